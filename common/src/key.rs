@@ -42,6 +42,12 @@ impl Database {
     pub const CLIENTS_MAX: u16 = 16_384;
     /// The first of those that are Tercet's own.
     pub const HIDDEN: Self = Self(Self::CLIENTS_MAX);
+    /// The records of transactions that are committed and not yet applied.
+    pub const TRANSACTIONS: Self = Self::HIDDEN;
+    /// Lua scripts and function libraries.
+    pub const SCRIPTS: Self = Self(Self::CLIENTS_MAX + 1);
+    /// What all frontends must agree on, such as users.
+    pub const SHARED: Self = Self(Self::CLIENTS_MAX + 2);
     /// The highest number. PostgreSQL's `smallint` holds it.
     pub const MAX: Self = Self(Self::CLIENTS_MAX + 255);
 
