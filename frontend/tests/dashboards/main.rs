@@ -192,7 +192,7 @@ fn every_metric_is_shown() {
             || ["_bucket", "_sum", "_count"].iter().any(|s| shown.contains(&format!("{name}{s}")))
     };
     let missing: Vec<_> = ALL.iter().map(|m| m.name).chain(PROCESS).filter(|name| !is_shown(name)).collect();
-    assert!(missing.is_empty(), "no panel shows {missing:?}");
+    assert!(missing.is_empty(), "no panel shows {missing:?}: see `grafana/add-panel --help`");
 }
 
 #[test]
