@@ -18,11 +18,13 @@
 //! The search is exponential in the worst case. It gets a bound, and [`Verdict::Undecided`] is no pass: record less per
 //! key, or fewer unknown outcomes.
 
+mod collection;
 mod counter;
 mod history;
 mod search;
 mod string;
 
+pub use collection::Edit;
 pub use counter::{Counter, CounterFault};
 pub use history::{Operation, Outcome, Span};
 pub use search::{Model, Verdict, check};

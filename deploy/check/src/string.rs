@@ -1,4 +1,5 @@
-//! One key that holds a string or nothing, with expiry: the commands of Redis that the fault tests send.
+//! One key that holds a string or nothing, with expiry: the commands that the fault tests send.
+//! A collection counts as the string of its elements (see [`Edit`]).
 //!
 //! Times to live are in the unit of the history's clock. An expiry is judged by a clock that the checker does not see, the owner's; so it knows a
 //! range: a time to live that was set between call and return ends between *call + ttl* and *return + ttl*, give or take
@@ -7,6 +8,7 @@
 
 use std::sync::Arc;
 
+use crate::collection::Edit;
 use crate::history::Span;
 use crate::search::Model;
 
@@ -31,6 +33,7 @@ pub enum Command {
     Expire {
         ttl: u64,
     },
+    Edit(Edit),
 }
 
 /// What the server said.
@@ -123,6 +126,11 @@ impl StringModel {
                     Some(next) => (Answer::Number(next), Some(old.with_value(next.to_string().as_bytes()))),
                     None => (Answer::NotAnInteger, state.clone()),
                 }
+            }
+            Command::Edit(edit) => {
+                let old = state.clone().unwrap_or_else(|| Stored::new(b""));
+                let (answer, elements) = edit.apply(&old.value);
+                (answer, (!elements.is_empty()).then(|| old.with_value(&elements)))
             }
             Command::Del => (existed, None),
             Command::Expire { ttl: 0 } => (existed, None),

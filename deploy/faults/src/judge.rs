@@ -100,6 +100,7 @@ fn command_text(command: &Command) -> String {
         Command::SetNx { value } => format!("SETNX {}", value.escape_ascii()),
         Command::Append { tail } => format!("APPEND {}", tail.escape_ascii()),
         Command::Incr => "INCR".to_owned(),
+        Command::Edit(edit) => format!("{edit:?}"),
         Command::Del => "DEL".to_owned(),
         Command::Expire { ttl } => format!("PEXPIRE {}", ttl / 1000),
     }

@@ -5,6 +5,7 @@
 //! - **hot** keys: each shared by a few clients, with all commands mixed. A key is put aside after some hundred operations
 //!   and another takes its place, so that each history can be searched; what it holds is still checked at the end.
 //! - **cold** keys: each client's own, touched now and then for the whole run. Those of the first client hold large values.
+//! - **collections**: one of each type for the clients of each hot key, and replaced like hot keys.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,6 +14,8 @@ use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tercet_check::{Answer, Command, Operation};
+
+use super::collections::Type;
 
 pub(crate) const COUNTERS: usize = 3;
 /// Clients that share a hot key: what can be concurrent in a history.
@@ -33,7 +36,7 @@ pub(super) fn is_large(key: &str) -> bool {
 
 pub(crate) type Event = Operation<Command, Answer>;
 
-/// One key of strings and its history.
+/// One key and its history.
 #[derive(Debug)]
 pub(crate) struct Key {
     pub(crate) name: String,
@@ -65,6 +68,7 @@ pub(crate) struct Keys {
     counters: Vec<String>,
     hot: Vec<Slot>,
     cold: Vec<Slot>,
+    collections: Vec<Slot>,
     all: Mutex<Vec<Arc<Key>>>,
     named: AtomicU64,
 }
@@ -93,10 +97,13 @@ impl Keys {
                     slot(format!("{kind}{n}"), COLD_OPERATIONS)
                 })
                 .collect(),
+            collections: (0..clients.div_ceil(CLIENTS_PER_HOT_KEY))
+                .flat_map(|n| Type::ALL.map(|kind| slot(format!("{}{n}", kind.prefix()), HOT_OPERATIONS)))
+                .collect(),
             all: Mutex::default(),
             named: AtomicU64::new(0),
         };
-        for slot in keys.hot.iter().chain(&keys.cold) {
+        for slot in keys.hot.iter().chain(&keys.cold).chain(&keys.collections) {
             *slot.current.lock() = keys.fresh(slot);
         }
         keys
@@ -121,7 +128,7 @@ impl Keys {
         &self.counters[n]
     }
 
-    /// Every key of strings that there ever was.
+    /// Every key that there ever was, except the counters.
     pub(crate) fn all(&self) -> Vec<Arc<Key>> {
         self.all.lock().clone()
     }
@@ -129,8 +136,13 @@ impl Keys {
     /// What `client` does as its `n`-th operation.
     pub(crate) fn step(&self, client: usize, n: u64, rng: &mut StdRng) -> Step {
         let slot = match rng.random_range(0..100) {
-            0..25 => return Step::Count(rng.random_range(0..COUNTERS)),
-            25..65 => &self.hot[client / CLIENTS_PER_HOT_KEY],
+            0..20 => return Step::Count(rng.random_range(0..COUNTERS)),
+            20..45 => {
+                let nth = rng.random_range(0..Type::ALL.len());
+                let slot = &self.collections[client / CLIENTS_PER_HOT_KEY * Type::ALL.len() + nth];
+                return Step::On(self.current(slot), Type::ALL[nth].draw(format!("c{client}.{n}"), rng));
+            }
+            45..75 => &self.hot[client / CLIENTS_PER_HOT_KEY],
             _ => &self.cold[client * COLD_KEYS_PER_CLIENT + rng.random_range(0..COLD_KEYS_PER_CLIENT)],
         };
         let (key, command) = (self.current(slot), command(client, n, rng));
@@ -186,6 +198,9 @@ mod tests {
     fn every_command_is_drawn() {
         let steps = steps(1);
         for name in ["Count(", "Get", "ttl: None", "ttl: Some(", "SetNx", "Append", "Incr", "Del", "Expire"] {
+            assert!(steps.contains(name), "{name}");
+        }
+        for name in Type::ALL.map(Type::prefix).into_iter().chain(["Add(", "Remove(", "Push(", "Trim("]) {
             assert!(steps.contains(name), "{name}");
         }
     }

@@ -4,6 +4,7 @@
 //! has not happened and never will; UNCERTAIN, or a lost connection: it may have happened, or may yet.
 
 mod client;
+mod collections;
 mod keys;
 mod padding;
 mod tally;

@@ -3,6 +3,7 @@
 use redis::{RedisError, Value};
 use tercet_check::{Answer, Command};
 
+use super::collections::Type;
 use super::padding;
 
 /// Times are in microseconds.
@@ -23,7 +24,11 @@ pub(crate) enum Ended {
 }
 
 pub(crate) fn encode(command: &Command, key: &str) -> redis::Cmd {
+    if let Some(cmd) = Type::of(key).and_then(|kind| kind.encode(command, key)) {
+        return cmd;
+    }
     let mut cmd = match command {
+        Command::Edit(_) => unreachable!("edits are drawn for collections only"),
         Command::Get => redis::cmd("GET"),
         Command::Set { .. } => redis::cmd("SET"),
         Command::SetNx { .. } => redis::cmd("SETNX"),
@@ -35,7 +40,7 @@ pub(crate) fn encode(command: &Command, key: &str) -> redis::Cmd {
     };
     cmd.arg(key);
     match command {
-        Command::Get | Command::Incr | Command::Del => {}
+        Command::Get | Command::Incr | Command::Del | Command::Edit(_) => {}
         Command::Set { value, ttl: None } | Command::SetNx { value } => {
             cmd.arg(&*padding::add(value, key));
         }
@@ -56,6 +61,11 @@ pub(crate) fn encode(command: &Command, key: &str) -> redis::Cmd {
 }
 
 pub(crate) fn decode(command: &Command, key: &str, result: Result<Value, RedisError>) -> Ended {
+    if let (Some(kind), Ok(reply)) = (Type::of(key), &result) {
+        return kind
+            .decode(command, reply)
+            .map_or_else(|| Ended::Absurd(format!("{reply:?}")), Ended::Answered);
+    }
     let answer = match (command, result) {
         (_, Err(error)) => return judge(command, &error),
         (Command::Get, Ok(Value::Nil)) => Answer::Value(None),
