@@ -5,12 +5,12 @@ use bytes::Bytes;
 use super::codec::{Reader, push_string};
 use super::{RestoreError, open, seal};
 
-const FUNCTION: u8 = 245;
+pub(super) const FUNCTION: u8 = 245;
 /// Of release candidates of Redis 7.0.
 const FUNCTION_BEFORE_7_0: u8 = 246;
 
 /// The version that Redis 7.0 writes; it was the first to have functions.
-const VERSION: u16 = 10;
+pub(super) const VERSION: u16 = 10;
 
 pub fn dump_functions<'a>(texts: impl IntoIterator<Item = &'a Bytes>) -> Bytes {
     let mut payload = Vec::new();

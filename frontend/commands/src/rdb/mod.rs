@@ -12,6 +12,7 @@
 //! Redis's `rdb.h`.
 
 mod codec;
+pub mod file;
 mod functions;
 mod intset;
 mod kind;

@@ -7,7 +7,7 @@ use super::codec::{push_number, push_string};
 use super::{BEFORE_ALL, kind, stream};
 
 /// Redis 5, 7.0 and 7.4.
-const VERSION_9: u16 = 9;
+pub(super) const VERSION_9: u16 = 9;
 const VERSION_10: u16 = 10;
 const VERSION_12: u16 = 12;
 
