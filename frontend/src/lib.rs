@@ -15,6 +15,7 @@ pub mod resp;
 pub mod rest;
 pub mod runner;
 pub mod server;
+pub mod snapshot;
 pub mod waiters;
 
 pub use config::Config;

@@ -23,6 +23,7 @@ use super::ahead::ReadAhead;
 use super::room::{Room, Taken};
 use super::status::ClusterStatus;
 use super::transaction::Locked;
+use crate::snapshot::{Snapshots, Ticket};
 use crate::waiters::Waiters;
 
 /// Why an operation gave no result. An answer is the result or exactly one of these:
@@ -305,6 +306,7 @@ pub trait Engine: Send + Sync + 'static {
 pub struct Coordinator {
     pub(super) engine: Arc<dyn Engine>,
     room: Room,
+    snapshots: Snapshots,
     ahead: ReadAhead,
     waiters: Waiters,
     /// What all writes through this handle hold until they have ended.
@@ -316,6 +318,7 @@ impl Coordinator {
         Self {
             engine,
             room: Room::default(),
+            snapshots: Snapshots::default(),
             ahead: ReadAhead::default(),
             waiters: Waiters::default(),
             taken: None,
@@ -325,6 +328,10 @@ impl Coordinator {
     /// Where commands with large values wait before they are begun.
     pub fn room(&self) -> &Room {
         &self.room
+    }
+
+    pub fn snapshots(&self) -> &Snapshots {
+        &self.snapshots
     }
 
     /// What was read ahead of scans.
@@ -434,8 +441,14 @@ impl Coordinator {
         F: FnMut(Option<&Row>, UnixMillis) -> (Change, T) + Send + 'static,
     {
         let (tx, rx) = oneshot::channel();
-        let update = Box::new(Closure { f, looks_at_bytes, out: None, tx, _taken: self.taken.clone() });
-        self.engine.submit(Op::Write(WriteOp { key, level, blind, update }));
+        let ticket = self.snapshots.ticket();
+        let saving = ticket.needs(&key).then(|| ticket.clone());
+        let update = Box::new(Closure { f, looks_at_bytes, out: None, tx, _held: (self.taken(), ticket) });
+        let mut op = WriteOp { key, level, blind, update };
+        if let Some(ticket) = saving {
+            op = ticket.saving(op);
+        }
+        self.engine.submit(Op::Write(op));
         Answer { rx, lost: OpError::Uncertain }
     }
 
@@ -510,7 +523,7 @@ struct Closure<F, T> {
     looks_at_bytes: bool,
     out: Option<T>,
     tx: oneshot::Sender<Result<(Written, T), OpError>>,
-    _taken: Option<Taken>,
+    _held: (Option<Taken>, Ticket),
 }
 
 impl<F, T> Update for Closure<F, T>

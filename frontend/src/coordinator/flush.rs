@@ -18,6 +18,10 @@ impl Coordinator {
     /// Deletes all keys that these databases have when it begins. Others may see some keys gone and others not yet. After an
     /// error some may be left.
     pub async fn flush(&self, databases: Databases) -> Result<(), OpError> {
+        let ticket = self.snapshots().ticket();
+        if !databases.first.is_hidden() {
+            ticket.abort("a database was flushed");
+        }
         let zero = async {
             match databases.has(Database::ZERO) {
                 true => self.engine.flush().await,

@@ -16,6 +16,7 @@ use tercet_common::{Content, Key, Row, UnixMillis};
 
 use super::api::{Change, Coordinator, OpError};
 use super::room::Taken;
+use crate::snapshot::Ticket;
 
 /// Why a transaction was not committed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -53,6 +54,7 @@ pub struct Transaction {
     rows: Vec<Option<Arc<Row>>>,
     locks: Box<dyn Locks>,
     taken: Option<Taken>,
+    ticket: Ticket,
 }
 
 impl Transaction {
@@ -90,10 +92,11 @@ impl Transaction {
                 Change::Write(content) => drop(last.insert(key, content)),
             }
         }
+        self.ticket.save(last.keys().map(|key| (key, self.get(key).map(Arc::as_ref))));
         let committed = self.locks.commit(last.into_iter().collect());
-        let taken = self.taken;
+        let held = (self.taken, self.ticket);
         async move {
-            let _taken = taken;
+            let _held = held;
             committed.await
         }
     }
@@ -122,11 +125,13 @@ impl Coordinator {
     ) -> impl Future<Output = Result<Transaction, OpError>> + Send + use<> {
         keys.sort_unstable();
         keys.dedup();
+        let ticket = self.snapshots().ticket();
+        let whole = whole || keys.iter().any(|key| ticket.needs(key));
         let locked = self.engine().begin(keys.clone(), whole);
         let taken = self.taken();
         async move {
             let Locked { now, rows, locks } = locked.await?;
-            Ok(Transaction { now, keys, rows, locks, taken })
+            Ok(Transaction { now, keys, rows, locks, taken, ticket })
         }
     }
 }

@@ -17,7 +17,7 @@ mod joined;
 mod look;
 mod one_of;
 mod pending;
-mod rows;
+pub(crate) mod rows;
 #[cfg(test)]
 mod tests;
 

@@ -41,7 +41,7 @@ pub(super) fn slice(used: &KeyUse, row: &Row) -> Option<Range<usize>> {
     }
 }
 
-pub(super) fn entry(row: Option<&Row>) -> Result<Option<Entry>, CommandError> {
+pub(crate) fn entry(row: Option<&Row>) -> Result<Option<Entry>, CommandError> {
     let Some(row) = row else { return Ok(None) };
     match &row.content {
         Content::Tombstone => Ok(None),

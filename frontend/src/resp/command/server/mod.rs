@@ -10,6 +10,7 @@ mod lolwut;
 mod refused;
 mod role;
 mod slowlog;
+mod snapshot;
 mod time;
 mod wait;
 
@@ -30,6 +31,7 @@ pub const COMMANDS: &[Spec] = &[
     role::ROLE,
     refused::SHUTDOWN,
     slowlog::SLOWLOG,
+    snapshot::SNAPSHOT,
     time::TIME,
     wait::WAIT,
     wait::WAITAOF,

@@ -1,0 +1,109 @@
+//! The bookkeeping of one snapshot: how far it is read, and what was overwritten ahead of that.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tercet_common::{Database, Key, PartitionId, Row};
+
+use super::SnapshotError;
+use crate::coordinator::ScanPosition;
+
+/// A snapshot that needs more memory than this is aborted.
+const BYTES_MAX: usize = 1024 * 1024 * 1024;
+/// One row counts as no more than this. A larger one is a collection, which shares most of its
+/// memory with the version that replaced it.
+const ROW_BYTES_MAX: usize = BYTES_MAX / 8;
+/// What an entry of a half-full B-tree takes.
+const PLACE_BYTES: usize = 2 * size_of::<Place>();
+
+/// A position in the order in which keys are read.
+pub(super) type Place = (Database, ScanPosition);
+
+pub(super) fn place_of(key: &Key) -> Place {
+    (key.database(), ScanPosition { partition: key.partition(), hash: key.hash() })
+}
+
+pub(super) fn start_of(database: Database) -> Place {
+    (database, ScanPosition::start_of(PartitionId::MIN))
+}
+
+/// Every key of a snapshot is on exactly one page. A page may be empty.
+#[derive(Debug)]
+pub struct Page {
+    pub rows: Vec<Arc<Row>>,
+    pub is_last: bool,
+}
+
+pub(super) struct Ledger {
+    is_cut: bool,
+    /// Where unread keys start; `None` once all are read.
+    unread: Result<Option<Place>, SnapshotError>,
+    /// Unread keys that were written after the cut.
+    overwritten: BTreeSet<Place>,
+    /// Their old values, until the next page takes them.
+    saved: Vec<Arc<Row>>,
+    saved_bytes: usize,
+}
+
+impl Default for Ledger {
+    fn default() -> Self {
+        let unread = Ok(Some(start_of(Database::ZERO)));
+        Self { is_cut: false, unread, overwritten: BTreeSet::new(), saved: Vec::new(), saved_bytes: 0 }
+    }
+}
+
+impl Ledger {
+    pub(super) fn cut(&mut self) {
+        self.is_cut = true;
+    }
+
+    pub(super) fn is_cut(&self) -> bool {
+        self.is_cut
+    }
+
+    pub(super) fn unread(&self) -> Result<Option<Place>, SnapshotError> {
+        self.unread.clone()
+    }
+
+    /// Once this is false for a key it stays false.
+    pub(super) fn needs(&self, key: &Key) -> bool {
+        let Ok(Some(unread)) = self.unread else { return false };
+        let place = place_of(key);
+        !key.database().is_hidden() && place >= unread && !self.overwritten.contains(&place)
+    }
+
+    pub(super) fn save(&mut self, key: &Key, old: Option<&Row>) {
+        if !self.is_cut || !self.needs(key) {
+            return;
+        }
+        self.overwritten.insert(place_of(key));
+        if let Some(row) = old {
+            self.saved_bytes += Row::weight_of(key, row.content.data_len()).min(ROW_BYTES_MAX);
+            self.saved.push(Arc::new(row.detached()));
+        }
+        if self.saved_bytes + self.overwritten.len() * PLACE_BYTES > BYTES_MAX {
+            self.abort("clients overwrote more than it has memory for");
+        }
+    }
+
+    pub(super) fn abort(&mut self, reason: &'static str) {
+        *self = Self { unread: Err(SnapshotError::Gone(reason)), ..Self::default() };
+    }
+
+    /// Makes a page of the live `rows` before `next`, which were read since the last page.
+    pub(super) fn page(
+        &mut self,
+        mut rows: Vec<Arc<Row>>,
+        next: Option<Place>,
+    ) -> Result<Page, SnapshotError> {
+        self.unread()?;
+        if !self.overwritten.is_empty() {
+            rows.retain(|row| !self.overwritten.contains(&place_of(&row.key)));
+        }
+        rows.append(&mut self.saved);
+        self.saved_bytes = 0;
+        self.overwritten = next.map(|next| self.overwritten.split_off(&next)).unwrap_or_default();
+        self.unread = Ok(next);
+        Ok(Page { rows, is_last: next.is_none() })
+    }
+}
