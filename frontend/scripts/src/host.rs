@@ -25,6 +25,8 @@ pub enum Stop {
     Killed,
     /// The host knows why: the script is to be run again, or its client is gone.
     Host,
+    /// A trial run needed more memory than it has. See [`crate::Limits::TRIAL`].
+    Outgrown,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

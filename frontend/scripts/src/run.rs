@@ -12,9 +12,11 @@ use super::host::{Host, Stop};
 use super::library::json::JsonOptions;
 use super::library::random::Rand48;
 use super::raise::Raise;
+use super::sandbox::Limits;
 
 /// Instructions of the Lua machine between two looks at whether the script may go on.
 const INSTRUCTIONS_PER_LOOK: u32 = 2_000;
+const INSTRUCTIONS_PER_LOOK_IN_TRIAL: u32 = 200;
 
 /// Lies in the app data of the Lua state while a script runs.
 pub(crate) struct Run {
@@ -25,17 +27,16 @@ pub(crate) struct Run {
     pub(crate) json: JsonOptions,
     pub(crate) started: Instant,
     pub(crate) stopped: Option<Stop>,
-    /// Longer texts are not made.
-    pub(crate) text_bytes_max: usize,
+    limits: Limits,
     /// What a library has registered so far.
     pub(crate) functions: Vec<Registered>,
 }
 
 impl Run {
-    pub(crate) fn new(host: Arc<Mutex<dyn Host>>, seed: u64, text_bytes_max: usize) -> Self {
+    pub(crate) fn new(host: Arc<Mutex<dyn Host>>, seed: u64, limits: Limits) -> Self {
         let (random, json) = (Rand48::new(seed), JsonOptions::default());
         let (started, functions) = (Instant::now(), Vec::new());
-        Self { host, resp: 2, random, json, started, stopped: None, text_bytes_max, functions }
+        Self { host, resp: 2, random, json, started, stopped: None, limits, functions }
     }
 }
 
@@ -47,13 +48,25 @@ pub(crate) fn with_run<R>(lua: &Lua, f: impl FnOnce(&mut Run) -> R) -> Result<R,
 
 /// To be asked before a function makes a text of this length: Lua counts it only when it is finished.
 pub(crate) fn check_text(lua: &Lua, len: usize) -> Result<(), Raise> {
-    let max = with_run(lua, |run| run.text_bytes_max)?;
-    if len <= max { Ok(()) } else { Err(Raise::text("resulting string too large")) }
+    let max = with_run(lua, |run| run.limits.memory_bytes_max)?;
+    if len <= max {
+        return Ok(());
+    }
+    out_of_memory(lua);
+    Err(Raise::text("resulting string too large"))
+}
+
+/// Voids a trial run: with more memory the script would have behaved differently.
+pub(crate) fn out_of_memory(lua: &Lua) {
+    if let Some(mut run) = lua.app_data_mut::<Run>().filter(|run| run.limits.is_trial) {
+        run.stopped.get_or_insert(Stop::Outgrown);
+    }
 }
 
 /// Sees to it that long computations are interrupted, in coroutines too: they inherit the hook.
-pub(crate) fn watch(lua: &Lua) -> mlua::Result<()> {
-    lua.set_global_hook(HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_LOOK), look)
+pub(crate) fn watch(lua: &Lua, limits: Limits) -> mlua::Result<()> {
+    let instructions = if limits.is_trial { INSTRUCTIONS_PER_LOOK_IN_TRIAL } else { INSTRUCTIONS_PER_LOOK };
+    lua.set_global_hook(HookTriggers::new().every_nth_instruction(instructions), look)
 }
 
 fn look(lua: &Lua, _: &Debug<'_>) -> mlua::Result<VmState> {

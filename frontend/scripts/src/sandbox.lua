@@ -74,26 +74,26 @@ function base.pcall(...)
   return caught(raw_pcall(...))
 end
 
--- Lua would not interrupt a handler that is told of an interrupt.
-function base.xpcall(run, handler)
-  return raw_xpcall(run, function(err)
-    local value, is_over = thrown(err)
-    if is_over then
-      return value
-    end
-    return handler(value)
-  end)
-end
-
-local function resumed(is_fine, first, ...)
+local function returned(is_fine, first, ...)
   if is_fine then
     return true, first, ...
   end
   return false, (thrown(first))
 end
 
+-- Lua would not interrupt a handler that is told of an interrupt.
+function base.xpcall(run, handler)
+  return returned(raw_xpcall(run, function(err)
+    local value, is_over = thrown(err)
+    if is_over then
+      return value
+    end
+    return handler(value)
+  end))
+end
+
 libraries.coroutine.resume = function(...)
-  return resumed(raw_resume(...))
+  return returned(raw_resume(...))
 end
 
 function base.load(pieces, name)

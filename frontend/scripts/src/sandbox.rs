@@ -26,11 +26,20 @@ const IDLE_MEMORY_MAX: usize = 8 * 1024 * 1024;
 pub struct Limits {
     /// All that it holds in Lua at a time. At least as much again may be in its reply and in texts that a function makes.
     pub memory_bytes_max: usize,
+    /// Running out of memory ends the run with [`Stop::Outgrown`] instead of raising an error that
+    /// the script could catch, and the host is asked more often whether to go on.
+    pub is_trial: bool,
+}
+
+impl Limits {
+    /// For a first try on a thread that must not be held up. A single instruction or library call
+    /// cannot be interrupted, so it is the lack of memory that keeps each of them short.
+    pub const TRIAL: Self = Self { memory_bytes_max: 256 * 1024, is_trial: true };
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { memory_bytes_max: 256 * 1024 * 1024 }
+        Self { memory_bytes_max: 256 * 1024 * 1024, is_trial: false }
     }
 }
 
@@ -85,7 +94,7 @@ impl Sandbox {
         let prelude = lua.load(include_str!("sandbox.lua")).set_name(OWN_CHUNK);
         let (eval, load_library, call_function) = prelude.call((native, libraries, loading_redis))?;
         let chunks = lua.create_table()?;
-        watch(&lua)?;
+        watch(&lua, limits)?;
         Ok(Self { lua, eval, load_library, call_function, chunks, chunk_count: 0, limits, is_spent: false })
     }
 
@@ -175,8 +184,11 @@ impl Sandbox {
         start: impl FnOnce(&Self) -> mlua::Result<(bool, Value)>,
     ) -> Outcome {
         let memory_max = self.lua.used_memory().saturating_add(self.limits.memory_bytes_max);
-        self.lua.set_app_data(Run::new(host, seed, self.limits.memory_bytes_max));
+        self.lua.set_app_data(Run::new(host, seed, self.limits));
         let result = self.lua.set_memory_limit(memory_max).and_then(|_| start(self));
+        // Compiling the next script is not part of a trial.
+        let between_runs = self.limits.memory_bytes_max.max(Limits::default().memory_bytes_max);
+        let result = self.lua.set_memory_limit(memory_max.saturating_add(between_runs)).and(result);
         let reply = result.and_then(|(is_fine, value)| match is_fine {
             true => {
                 let resp = self.lua.app_data_ref::<Run>().map_or(2, |run| run.resp);
@@ -184,7 +196,9 @@ impl Sandbox {
             }
             false => Ok(Reply::Error(self.describe(&value, name).into())),
         });
-        if let Some(why) = self.lua.remove_app_data::<Run>().and_then(|run| run.stopped) {
+        let is_outgrown = self.limits.is_trial && (self.is_spent || reply.is_err());
+        let stopped = self.lua.remove_app_data::<Run>().and_then(|run| run.stopped);
+        if let Some(why) = stopped.or(is_outgrown.then_some(Stop::Outgrown)) {
             self.is_spent = true;
             return Outcome::Stopped(why);
         }

@@ -102,3 +102,26 @@ fn a_host_can_end_a_script() {
     let outcome = sandbox.eval(&script, &[], &[], 0, host);
     assert!(matches!(outcome, Outcome::Stopped(Stop::Host)), "{outcome:?}");
 }
+
+#[test]
+fn a_script_never_sees_the_memory_limit_of_a_trial() {
+    let hungry = [
+        "return ('x'):rep(1e6)",
+        "local s = 'x' for i = 1, 20 do s = s .. s end",
+        "local s = ('x'):rep(1e5) return s:rep(2), s:upper()",
+    ];
+    let callers = [
+        "f()",
+        "pcall(f)",
+        "xpcall(f, function() end)",
+        "coroutine.resume(coroutine.create(f))",
+        "pcall(coroutine.wrap(f))",
+        "pcall(string.gsub, 'a', 'a', f)",
+    ];
+    for (body, caller) in hungry.into_iter().flat_map(|body| callers.map(|caller| (body, caller))) {
+        let script = format!("local function f() {body} end {caller} return 1");
+        let mut trial = tercet_scripts::Sandbox::new(tercet_scripts::Limits::TRIAL).unwrap();
+        assert_eq!(eval(&mut trial, &script), "Outgrown", "{script}");
+        assert_eq!(eval(&mut sandbox(), &script), ":1", "{script}");
+    }
+}

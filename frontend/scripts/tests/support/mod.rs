@@ -53,7 +53,8 @@ impl Host for Data {
 }
 
 pub(crate) fn sandbox() -> Sandbox {
-    Sandbox::new(Limits { memory_bytes_max: 32 * 1024 * 1024 }).expect("it fits into its limits")
+    Sandbox::new(Limits { memory_bytes_max: 32 * 1024 * 1024, is_trial: false })
+        .expect("it fits into its limits")
 }
 
 /// The reply to a script, or why it was stopped.
