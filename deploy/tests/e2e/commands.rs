@@ -278,9 +278,9 @@ async fn the_command_table_is_the_promised_one() {
         geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch \
         geosearchstore pfadd pfcount pfmerge \
         xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange xsetid xtrim \
-        multi exec discard watch unwatch waitaof \
+        multi exec discard watch unwatch waitaof eval eval_ro evalsha evalsha_ro fcall fcall_ro function script \
         blpop brpop blmove blmpop brpoplpush bzpopmin bzpopmax bzmpop";
-    const LATER: &[&str] = &["eval", "evalsha", "subscribe", "publish"];
+    const LATER: &[&str] = &["subscribe", "publish"];
     let cluster = shared().await;
     let Reply::Array(listed) = cluster.client().await.command("COMMAND LIST").await else { panic!("a list") };
     let listed: Vec<String> = listed.iter().map(Reply::expect_text).collect();

@@ -67,6 +67,8 @@ pub enum Flag {
     Blocking,
     NoMulti,
     SkipSlowlog,
+    SkipMonitor,
+    NoMandatoryKeys,
 }
 
 /// Positions of the keys among the arguments, the command's name at 0. `last` may count from the end (-1 is the last).

@@ -353,6 +353,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.reject(Some(entry), now, error);
             return None;
         }
+        if let Some(busy) = self.gateway.scripting.running.busy().filter(|_| !entry.has(Flag::AllowBusy)) {
+            let error = self.session.refuse(&words[0], busy);
+            self.reject(Some(entry), now, error);
+            return None;
+        }
         let writes = self.session.writes(entry);
         let pause = self.gateway.pause.holds(writes, now);
         if let Some(until) = pause.filter(|_| !lifts_pause(entry)) {

@@ -12,6 +12,7 @@ use super::command::table::CommandTable;
 use super::latency::Monitor;
 use super::pause::Pause;
 use super::scanner::Limits;
+use super::scripting::Scripting;
 use super::slowlog::Slowlog;
 use super::stats::Stats;
 use crate::Config;
@@ -38,6 +39,7 @@ pub struct Gateway {
     pub slowlog: Slowlog,
     pub latency: Monitor,
     pub pause: Pause,
+    pub(crate) scripting: Scripting,
     pub started_at: Instant,
     /// Where clients connect.
     pub port: u16,
@@ -57,6 +59,7 @@ impl Gateway {
         port: u16,
     ) -> Self {
         Self {
+            scripting: Scripting::new(&coordinator),
             config,
             coordinator,
             table,

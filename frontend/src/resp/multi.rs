@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use tercet_commands::Flag;
 use tercet_common::{Ballot, Key};
 
 use super::command::table::Entry;
@@ -40,7 +39,7 @@ impl Queue {
     }
 
     pub fn writes(&self) -> bool {
-        self.commands.iter().any(|queued| queued.entry.has(Flag::Write))
+        self.commands.iter().any(|queued| queued.entry.may_write())
     }
 }
 

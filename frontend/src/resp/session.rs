@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use tercet_commands::{CommandError, Flag};
+use tercet_commands::CommandError;
 use tercet_common::Database;
 
 use super::clients::{Client, Labels};
@@ -43,7 +43,6 @@ pub struct Session {
     pub client: Arc<Client>,
     pub authenticated: bool,
     pub reply_mode: ReplyMode,
-    database: Database,
     /// The connection ends once what has been answered is sent.
     pub close: bool,
     /// Since MULTI.
@@ -58,12 +57,17 @@ impl Session {
             client,
             authenticated,
             reply_mode: ReplyMode::On,
-            database: Database::ZERO,
             close: false,
             multi: None,
             watching: Watching::default(),
             version: Version::default(),
         }
+    }
+
+    /// A session of the same client, for commands that run outside the connection's task: in a
+    /// script, or after EXEC has committed. Only changes to [`Self::client`] reach the original.
+    pub fn fork(&self) -> Self {
+        Self { version: self.version, ..Self::new(self.client.clone(), self.authenticated) }
     }
 
     /// Whether a command waits for EXEC.
@@ -78,7 +82,7 @@ impl Session {
     }
 
     pub fn writes(&self, entry: &Entry) -> bool {
-        entry.has(Flag::Write) || self.queue_of(entry).is_some_and(Queue::writes)
+        entry.may_write() || self.queue_of(entry).is_some_and(Queue::writes)
     }
 
     pub fn queued_bytes(&self, entry: &Entry) -> usize {
@@ -106,11 +110,10 @@ impl Session {
     }
 
     pub fn database(&self) -> Database {
-        self.database
+        Database::new(self.client.database.load(Ordering::Relaxed)).unwrap_or_default()
     }
 
     pub fn select(&mut self, database: Database) {
-        self.database = database;
         self.client.database.store(database.get(), Ordering::Relaxed);
     }
 

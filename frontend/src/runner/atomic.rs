@@ -47,6 +47,12 @@ impl Keys {
         keys
     }
 
+    pub fn merge(&mut self, other: Self) {
+        self.names.extend(other.names);
+        self.whole |= other.whole;
+        self.is_slow |= other.is_slow;
+    }
+
     /// These are needed as well, and nothing is known of what for.
     fn extend(&mut self, missing: &[Key]) {
         self.names.extend(missing.iter().cloned());
@@ -72,6 +78,9 @@ impl Atomic {
 
     /// Locks the keys until [`Self::end`]. Calls may run on the draft on any thread.
     pub async fn begin(&mut self) -> Result<Draft, Failure> {
+        if self.keys.names.is_empty() {
+            return Ok(Draft::new(HashMap::new(), UnixMillis::now(), self.seed, limits(&self.coordinator)));
+        }
         let names = self.keys.names.iter().cloned().collect();
         let transaction = match self.keys.whole {
             true => self.coordinator.begin(names).await?,
@@ -84,15 +93,28 @@ impl Atomic {
         Ok(draft)
     }
 
+    /// Adds the keys that the draft is missing. `false`: that takes a new [`Self::begin`].
+    pub async fn extend(&mut self, draft: &mut Draft) -> Result<bool, Failure> {
+        self.keys.extend(draft.missing());
+        check_key_count(self.keys.names.len())?;
+        Ok(false)
+    }
+
+    /// Frees the keys without changing them.
+    pub fn abandon(&mut self) {
+        self.transaction = None;
+    }
+
     /// Whether what was read and changed counts. If not, all has to be done again from [`Self::begin`] on;
     /// nothing was changed.
     pub async fn end(&mut self, draft: Draft) -> Result<bool, Failure> {
-        let Some(transaction) = self.transaction.take() else { return Ok(false) };
+        let transaction = self.transaction.take();
         if !draft.missing().is_empty() {
             self.keys.extend(draft.missing());
             check_key_count(self.keys.names.len())?;
             return Ok(false);
         }
+        let Some(transaction) = transaction else { return Ok(self.keys.names.is_empty()) };
         let changes = draft.into_changes();
         check_workers(&self.coordinator, &changes)?;
         let tell = |(key, change): &(Key, Change)| {
@@ -198,7 +220,7 @@ pub(super) async fn look(coordinator: Coordinator, keys: Keys, order: Vec<Key>) 
 }
 
 /// Begins at once, and goes on whether or not anybody waits for the reply.
-pub(super) fn start(reply: impl Future<Output = Result<Reply, Failure>> + Send + 'static) -> Pending {
+pub(crate) fn start(reply: impl Future<Output = Result<Reply, Failure>> + Send + 'static) -> Pending {
     Pending::Later(ahead(reply))
 }
 

@@ -1,42 +1,50 @@
-//! What MULTI has gathered: commands that take effect together, one after the other.
+//! Runs the commands that MULTI has queued.
 //!
-//! Calls run on one draft. Commands that look at the whole store (KEYS, DBSIZE) cannot: they run before the
-//! calls if they were queued before all of them, and else after them, so that a client finds what it has
-//! written. A flush divides a batch.
+//! Calls and programs run in order on one draft and commit together. Any other command cannot be
+//! undone, so it runs outside that transaction: see [`When`].
 
-use hashbrown::HashMap;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
 use tercet_commands::{Call, CommandError, Reply};
-use tercet_common::{Ballot, Key, UnixMillis};
+use tercet_common::{Ballot, Key};
 
 use super::atomic::Keys;
 use super::draft::Draft;
-use super::{Failure, Pending, atomic, limits};
+use super::program::{self, Program, Scope};
+use super::{Failure, Pending, atomic};
 use crate::coordinator::Coordinator;
 
 /// One command of a batch.
 pub enum Step {
     Call(Call),
-    /// Needs the whole store.
-    Whole {
-        start: Start,
-        /// All keys are gone after it.
-        flushes: bool,
-    },
-    /// Under way, or refused.
+    /// Awaited just before the transaction begins.
+    Program(BoxFuture<'static, Result<Program, Failure>>),
+    Outside(When, Start),
+    /// Already under way, or refused.
     Started(Result<Pending, CommandError>),
+}
+
+/// When a command runs that is not part of the transaction.
+#[derive(Clone, Copy)]
+pub enum When {
+    /// Before it, even if a watched key has changed.
+    Before,
+    /// After it has committed.
+    After,
+    /// At its place in the queue, which splits the transaction in two.
+    Between,
 }
 
 pub type Start = Box<dyn FnOnce(&Coordinator) -> Result<Pending, CommandError> + Send>;
 
-/// A key and its version when it was looked at; `None`: there was none.
+/// A key and its version at the time of WATCH; `None` if it was missing.
 pub type Watched = (Key, Option<Ballot>);
 
-/// Steps with their places in the batch.
-#[derive(Default)]
-struct Part {
-    before: Vec<(usize, Start)>,
-    calls: Vec<(usize, Call)>,
-    after: Vec<(usize, Start)>,
+/// A step inside the transaction.
+enum Work {
+    Call(Call),
+    Program(Program),
 }
 
 /// Runs a batch unless a watched key has changed. The reply is an array of all replies, or null.
@@ -46,60 +54,54 @@ pub fn start(coordinator: &Coordinator, watched: Vec<Watched>, steps: Vec<Step>)
 
 async fn run(coordinator: Coordinator, watched: Vec<Watched>, steps: Vec<Step>) -> Result<Reply, Failure> {
     let mut replies = vec![Reply::Null; steps.len()];
-    let (parts, started) = divide(steps);
+    let mut steps = steps.into_iter().enumerate();
     let mut watched = Some(watched);
-    for part in parts {
+    while watched.is_some() || steps.len() > 0 {
+        let (mut work, mut after) = (Vec::new(), Vec::new());
+        for (place, step) in steps.by_ref() {
+            match step {
+                Step::Call(call) => work.push((place, Work::Call(call))),
+                Step::Program(program) => match program.await {
+                    Ok(program) => work.push((place, Work::Program(program))),
+                    // The others must not commit without a script that merely could not be read.
+                    Err(failure @ Failure::Op(_)) => work.push((place, Work::Program(failing(failure)))),
+                    Err(refusal) => replies[place] = Reply::Error(refusal.line()),
+                },
+                Step::Started(started) => replies[place] = finish(started).await,
+                Step::Outside(When::Before, start) => replies[place] = finish(start(&coordinator)).await,
+                Step::Outside(When::After, start) => after.push((place, start)),
+                Step::Outside(When::Between, start) => {
+                    after.push((place, start));
+                    break;
+                }
+            }
+        }
         let is_first = watched.is_some();
-        start_all(&coordinator, part.before, &mut replies).await;
-        let places: Vec<usize> = part.calls.iter().map(|(place, _)| *place).collect();
-        let calls = part.calls.into_iter().map(|(_, call)| call).collect();
-        match run_calls(&coordinator, watched.take().unwrap_or_default(), calls).await {
+        let (places, work): (Vec<usize>, _) = work.into_iter().unzip();
+        match transact(&coordinator, watched.take().unwrap_or_default(), work).await {
             Ok(Some(done)) => places.into_iter().zip(done).for_each(|(place, reply)| replies[place] = reply),
             Ok(None) => return Ok(Reply::NullArray),
             Err(failure) if is_first => return Err(failure),
-            // What was done before the flush stays done.
+            // What was done before the split stays done.
             Err(failure) => {
-                places.into_iter().for_each(|place| replies[place] = Reply::Error(failure.line()))
+                for place in places.into_iter().chain(after.drain(..).map(|(place, _)| place)) {
+                    replies[place] = Reply::Error(failure.line());
+                }
             }
         }
-        start_all(&coordinator, part.after, &mut replies).await;
-    }
-    for (place, started) in started {
-        replies[place] = finish(started).await;
+        for (place, start) in after {
+            replies[place] = finish(start(&coordinator)).await;
+        }
     }
     Ok(Reply::Array(replies))
 }
 
-type Started = Vec<(usize, Result<Pending, CommandError>)>;
-
-fn divide(steps: Vec<Step>) -> (Vec<Part>, Started) {
-    let (mut parts, mut started) = (Vec::new(), Vec::new());
-    let mut part = Part::default();
-    for (place, step) in steps.into_iter().enumerate() {
-        match step {
-            Step::Call(call) => part.calls.push((place, call)),
-            Step::Whole { start, flushes: false } if part.calls.is_empty() => {
-                part.before.push((place, start))
-            }
-            Step::Whole { start, flushes: false } => part.after.push((place, start)),
-            Step::Whole { start, flushes: true } => {
-                part.after.push((place, start));
-                parts.push(std::mem::take(&mut part));
-            }
-            Step::Started(outcome) => started.push((place, outcome)),
-        }
-    }
-    parts.push(part);
-    (parts, started)
+fn failing(failure: Failure) -> Program {
+    Program { keys: Keys::default(), run: Box::new(move |_| Err(failure.clone().into())) }
 }
 
-async fn start_all(coordinator: &Coordinator, steps: Vec<(usize, Start)>, replies: &mut [Reply]) {
-    for (place, start) in steps {
-        replies[place] = finish(start(coordinator)).await;
-    }
-}
-
-async fn finish(started: Result<Pending, CommandError>) -> Reply {
+/// The reply of a command, or its error as a reply.
+pub(crate) async fn finish(started: Result<Pending, CommandError>) -> Reply {
     let reply = match started {
         Ok(pending) => pending.await,
         Err(error) => Err(error.into()),
@@ -107,28 +109,33 @@ async fn finish(started: Result<Pending, CommandError>) -> Reply {
     reply.unwrap_or_else(|failure| Reply::Error(failure.line()))
 }
 
-/// `None`: a watched key has changed, and nothing was done.
-async fn run_calls(
+/// `None` if a watched key has changed. The error of a step is its reply; the others still run.
+async fn transact(
     coordinator: &Coordinator,
     watched: Vec<Watched>,
-    mut calls: Vec<Call>,
+    mut work: Vec<Work>,
 ) -> Result<Option<Vec<Reply>>, Failure> {
-    let mut keys = Keys::of(&calls);
+    let mut keys = Keys::default();
     keys.names.extend(watched.iter().map(|(key, _)| key.clone()));
-    if keys.names.is_empty() {
-        // OBJECT HELP, say.
-        let mut draft = Draft::new(HashMap::new(), UnixMillis::now(), 0, limits(coordinator));
-        return Ok(Some(run_on(&mut draft, &mut calls)));
+    for work in &mut work {
+        keys.merge(match work {
+            Work::Call(call) => Keys::of([&*call]),
+            Work::Program(program) => std::mem::take(&mut program.keys),
+        });
     }
-    let work = move |draft: &mut Draft| {
-        let is_same = |(key, version): &Watched| draft.row(key).map(|row| row.ballot) == *version;
-        Ok(watched.iter().all(is_same).then(|| run_on(draft, &mut calls)))
+    let run = move |scope: &Arc<Scope>| {
+        if !is_unchanged(&scope.draft(), &watched) {
+            return Ok(None);
+        }
+        let replies = work.iter_mut().map(|work| match work {
+            Work::Call(call) => scope.call(call),
+            Work::Program(program) => scope.check_time().and_then(|()| (program.run)(scope)),
+        });
+        replies.collect::<Result<_, _>>().map(Some)
     };
-    atomic::transact(coordinator.clone(), keys, work).await
+    program::run(coordinator.clone(), Program { keys, run: Box::new(run) }).await
 }
 
-/// The error of a call is its reply, and the others run all the same.
-fn run_on(draft: &mut Draft, calls: &mut [Call]) -> Vec<Reply> {
-    let replies = calls.iter_mut().map(|call| draft.run(call));
-    replies.map(|reply| reply.unwrap_or_else(|error| Reply::Error(error.line()))).collect()
+fn is_unchanged(draft: &Draft, watched: &[Watched]) -> bool {
+    watched.iter().all(|(key, version)| draft.row(key).map(|row| row.ballot) == *version)
 }

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use tercet_commands::{
     Access, Call, Change, CommandError, Entry, KeyUse, Limits, Part, Random, Reply, Slot, View,
 };
-use tercet_common::{Key, Row, UnixMillis};
+use tercet_common::{DataType, Key, Row, UnixMillis};
 
 use super::rows;
 
@@ -94,6 +94,21 @@ impl Draft {
     /// Keys that calls wanted and that are not here. If there are any, nothing of this draft counts.
     pub fn missing(&self) -> &[Key] {
         &self.missing
+    }
+
+    /// The keys that calls have changed so far, each with its type unless it is deleted.
+    pub fn changed(&self) -> impl Iterator<Item = (&Key, Option<DataType>)> {
+        let data_type = |key| Some(self.entries.get(key)?.as_ref()?.value.data_type());
+        self.changed.iter().map(move |key| (key, data_type(key)))
+    }
+
+    pub fn is_changed(&self, key: &Key) -> bool {
+        self.changed.contains(key)
+    }
+
+    /// Whether the key is here and known to hold nothing.
+    pub fn is_deleted(&self, key: &Key) -> bool {
+        matches!(self.entries.get(key), Some(None))
     }
 
     /// What has become of the keys, those that changed.

@@ -17,7 +17,7 @@ const SLOW_MAX: usize = 2;
 static SLOW: Semaphore = Semaphore::const_new(SLOW_MAX);
 
 /// Does slow work on a thread where nobody waits for it.
-pub(super) async fn aside<T: Send + 'static>(
+pub(crate) async fn aside<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Failure> {
     let given_up = || CommandError::text("ERR the command was given up");

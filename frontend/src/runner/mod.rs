@@ -17,6 +17,7 @@ mod joined;
 mod look;
 mod one_of;
 mod pending;
+pub mod program;
 pub(crate) mod rows;
 #[cfg(test)]
 mod tests;
@@ -31,6 +32,7 @@ use tercet_commands::{Access, Call, Change, CommandError, Entry, KeyUse, Limits,
 use tercet_common::{DataType, Key, Row, UnixMillis};
 
 use self::look::Look;
+pub(crate) use self::look::aside;
 pub use self::pending::{Failure, Pending};
 use crate::coordinator::{Answer, Coordinator, Found, OpError, ReadLevel, WriteLevel, Written};
 use crate::waiters::News;

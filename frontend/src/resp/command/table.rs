@@ -9,11 +9,11 @@ use tercet_commands::{
     Args, Call, CommandError, Flag, GROUPS, KeyUse, Keys, QUOTED_BYTES_MAX, quoted, quoted_to, wrong_arity,
 };
 
-use super::{Handler, Spec, connection, generic, server, transaction};
+use super::{Handler, Spec, connection, generic, scripting, server, transaction};
 
 /// The rows of commands that are no functions. To add a family, add its slice.
-static ROWS: [&[Spec]; 4] =
-    [generic::COMMANDS, connection::COMMANDS, server::COMMANDS, transaction::COMMANDS];
+static ROWS: [&[Spec]; 5] =
+    [generic::COMMANDS, connection::COMMANDS, scripting::COMMANDS, server::COMMANDS, transaction::COMMANDS];
 
 /// The table in use.
 pub static TABLE: LazyLock<CommandTable> = LazyLock::new(|| {
@@ -54,6 +54,11 @@ pub enum Overlap {
 impl Entry {
     pub fn has(&self, flag: Flag) -> bool {
         self.spec.flags.contains(&flag)
+    }
+
+    /// Whether it writes, or runs a script that may.
+    pub fn may_write(&self) -> bool {
+        self.has(Flag::Write) || self.has(Flag::NoMandatoryKeys) && !self.has(Flag::ReadOnly)
     }
 
     /// Whether it needs keys and values only, and no session.

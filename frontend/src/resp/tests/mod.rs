@@ -2,9 +2,11 @@
 
 mod blocking;
 mod commands;
+mod dialogue;
 mod hostile;
 mod page;
 mod pipelining;
+mod scripts;
 mod server;
 mod sessions;
 pub(crate) mod support;

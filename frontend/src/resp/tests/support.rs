@@ -27,7 +27,7 @@ use crate::resp::connection::{Connection, End};
 use crate::resp::gateway::Gateway;
 
 /// A wait that ends only when a test has failed.
-const HANG: Duration = Duration::from_secs(30);
+pub(super) const HANG: Duration = Duration::from_secs(30);
 
 /// An engine that can keep operations waiting.
 pub(crate) struct GatedEngine {

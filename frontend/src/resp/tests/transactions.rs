@@ -170,3 +170,32 @@ async fn blocking_commands_do_not_wait_in_a_transaction() {
     }
     client.ask("EXEC", "*4\r\n*-1\r\n$-1\r\n*-1\r\n*-1\r\n").await;
 }
+
+#[tokio::test]
+async fn a_listing_sees_exactly_the_commands_before_it() {
+    let dialogue = "
+        MULTI => OK
+        SET a 1 => QUEUED
+        KEYS * => QUEUED
+        DEL a => QUEUED
+        DBSIZE => QUEUED
+        SET b 1 => QUEUED
+        EXEC => [OK [a] 1 0 OK]
+    ";
+    TestServer::transacting().connect().play(dialogue).await;
+}
+
+#[tokio::test]
+async fn a_changed_watched_key_also_cancels_select_and_server_commands() {
+    let dialogue = "
+        WATCH k => OK
+        SET k v => OK
+        MULTI => OK
+        SELECT 1 => QUEUED
+        CONFIG SET slowlog-max-len 1 => QUEUED
+        EXEC => nil
+        GET k => v
+        CONFIG GET slowlog-max-len => [slowlog-max-len 128]
+    ";
+    TestServer::transacting().connect().play(dialogue).await;
+}

@@ -1,5 +1,7 @@
 //! CONFIG: the settings that Redis clients ask for, as far as they are true here.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use tercet_commands::glob::glob_match;
 use tercet_commands::{Args, CommandError, Flag, Reply, parse_i64, quoted};
@@ -120,6 +122,7 @@ const PARAMETERS: &[Parameter] = &[
     fixed("appendfsync", |_| text("always")),
     fixed("appendonly", |_| text("yes")),
     fixed("bind", |g| g.config.resp_listen.ip().to_string()),
+    integer("busy-reply-threshold", busy_threshold, (0, i64::MAX), set_busy_threshold),
     fixed("cluster-enabled", |_| text("no")),
     fixed("databases", |g| g.config.databases.to_string()),
     integer(
@@ -130,6 +133,7 @@ const PARAMETERS: &[Parameter] = &[
     ),
     fixed("latency-tracking", |_| text("yes")),
     fixed("latency-tracking-info-percentiles", |_| text("50 99 99.9")),
+    integer("lua-time-limit", busy_threshold, (0, i64::MAX), set_busy_threshold),
     fixed("maxclients", |g| g.config.clients_max.to_string()),
     fixed("maxmemory", |_| text("0")),
     fixed("maxmemory-policy", |_| text("noeviction")),
@@ -159,6 +163,14 @@ const PARAMETERS: &[Parameter] = &[
 
 /// Known, so that setting it is refused for the right reason, and never shown.
 const HIDDEN: &str = "requirepass";
+
+fn busy_threshold(gateway: &Gateway) -> String {
+    gateway.scripting.running.threshold_ms.load(Ordering::Relaxed).to_string()
+}
+
+fn set_busy_threshold(gateway: &Gateway, millis: i64) {
+    gateway.scripting.running.threshold_ms.store(millis, Ordering::Relaxed);
+}
 
 fn yes_no(value: bool) -> String {
     text(if value { "yes" } else { "no" })

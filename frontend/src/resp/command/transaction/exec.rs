@@ -1,5 +1,6 @@
 //! `EXEC`
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tercet_commands::{Args, CommandError, Flag, Reply, wrong_arity};
@@ -9,9 +10,13 @@ use crate::coordinator::Coordinator;
 use crate::resp::command::table::Entry;
 use crate::resp::command::{Handler, SessionContext, Spec};
 use crate::resp::gateway::Gateway;
+use crate::resp::keyspace::Keyspace;
 use crate::resp::multi::Queued;
+use crate::resp::scripting::invocation::{Form, Invocation};
 use crate::resp::stats::Outcome;
-use crate::runner::batch::{self, Step};
+use crate::runner::atomic::Keys;
+use crate::runner::batch::{self, Step, When};
+use crate::runner::program::{Program, Scope};
 use crate::runner::{self, Pending};
 
 pub(super) const EXEC: Spec = Spec {
@@ -19,10 +24,8 @@ pub(super) const EXEC: Spec = Spec {
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::SkipSlowlog],
     summary: "Executes all commands in a transaction.",
     complexity: "Depends on commands in the transaction",
-    notes: "Commands on keys take effect at one moment, or none does. KEYS, SCAN, DBSIZE and RANDOMKEY run \
-            before that moment if they are queued before all commands on keys, and else after it. FLUSHALL \
-            and FLUSHDB divide a transaction into two. Commands about the connection or the server run even \
-            if a watched key has changed.",
+    notes: "FLUSHALL, FLUSHDB and SWAPDB split a transaction in two. Commands about the connection, other \
+            than SELECT, run even if a watched key has changed.",
     run: Some(Handler::Session(exec)),
     ..MULTI
 };
@@ -38,37 +41,90 @@ fn exec(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandErr
     let started_at = Instant::now();
     let entries: Vec<&'static Entry> = queue.commands.iter().map(|queued| queued.entry).collect();
     context.may_wait = false;
-    let steps = queue.commands.into_iter().map(|queued| step(context, queued)).collect();
+    let (mut session, database) = (context.session.fork(), context.session.database());
+    let first_write = entries.iter().position(|entry| entry.may_write()).unwrap_or(entries.len());
+    let last_script = entries.iter().rposition(|entry| Form::of(entry.name).is_some()).unwrap_or(0);
+    let steps = queue.commands.into_iter().enumerate().map(|(at, queued)| {
+        let place = Place {
+            is_unconditional: watched.is_empty() && at < first_write,
+            precedes_script: at < last_script,
+        };
+        step(context, queued, place)
+    });
+    let steps = steps.collect();
     let replies = batch::start(context.coordinator, watched, steps);
     let gateway = context.gateway.clone();
     Ok(Pending::later(async move {
-        let replies = replies.await?;
-        count(&gateway, &entries, &replies, started_at.elapsed());
-        Ok(replies)
+        let replies = replies.await;
+        match &replies {
+            Ok(Reply::Array(replies)) => count(&gateway, &entries, replies, started_at.elapsed()),
+            _ => session.select(database),
+        }
+        replies
     }))
 }
 
-fn step(context: &mut SessionContext<'_>, Queued { entry, mut words }: Queued) -> Step {
+/// What the rest of the queue means for a command.
+#[derive(Clone, Copy)]
+struct Place {
+    /// No key is watched, and no earlier command writes.
+    is_unconditional: bool,
+    precedes_script: bool,
+}
+
+fn step(context: &mut SessionContext<'_>, Queued { entry, mut words }: Queued, place: Place) -> Step {
     words.drain(..entry.words);
     let args = Args::new(entry.name, words).within(runner::limits(context.coordinator));
     let args = args.in_database(context.session.database());
+    if let Some(form) = Form::of(entry.name) {
+        return Step::Program(Box::pin(Invocation::new(context, form, args).into_program()));
+    }
     match entry.spec.run {
-        Some(Handler::Call(parse)) => match parse(args) {
-            Ok(call) => Step::Call(call),
-            Err(error) => Step::Started(Err(error)),
-        },
-        Some(Handler::Data(run)) => {
-            let start = Box::new(move |coordinator: &Coordinator| run(coordinator, args));
-            Step::Whole { start, flushes: entry.has(Flag::Write) }
+        Some(Handler::Call(parse)) => parse(args).map_or_else(|error| Step::Started(Err(error)), Step::Call),
+        Some(Handler::Data(_)) if Keyspace::lists(entry.name) => {
+            listing(context.gateway.clone(), entry.name, args)
         }
-        Some(Handler::Session(run)) => Step::Started(run(context, args)),
+        Some(Handler::Data(run)) => {
+            let when = if entry.has(Flag::Write) { When::Between } else { When::After };
+            Step::Outside(when, Box::new(move |coordinator| run(coordinator, args)))
+        }
+        Some(Handler::Session(run)) => {
+            let Some(when) = when(entry, place) else { return Step::Started(run(context, args)) };
+            let (gateway, mut session) = (context.gateway.clone(), context.session.fork());
+            let start = move |coordinator: &Coordinator| {
+                let (gateway, session) = (&gateway, &mut session);
+                run(&mut SessionContext { gateway, session, may_wait: false, coordinator }, args)
+            };
+            Step::Outside(when, Box::new(start))
+        }
         None => Step::Started(Err(wrong_arity(entry.name))),
     }
 }
 
+/// When a command about the server runs. `None` for one that needs the connection's own session.
+fn when(entry: &Entry, place: Place) -> Option<When> {
+    match (entry.spec.group, entry.name) {
+        (_, "publish" | "spublish") => Some(When::After),
+        ("connection" | "transactions" | "pubsub", _) | (_, "monitor") => None,
+        _ if place.is_unconditional => Some(When::Before),
+        (_, "script|load") if place.precedes_script => Some(When::Before),
+        // The script has to see which code is stored by then.
+        (_, name) if place.precedes_script && (entry.has(Flag::Write) || name == "script|flush") => {
+            Some(When::Between)
+        }
+        _ => Some(When::After),
+    }
+}
+
+fn listing(gateway: Arc<Gateway>, name: &'static str, mut args: Args) -> Step {
+    let (database, args) = (args.database(), args.rest());
+    let run = move |scope: &Arc<Scope>| Keyspace { gateway: &gateway, scope, database }.list(name, &args);
+    let program = Program { keys: Keys { is_slow: true, ..Keys::default() }, run: Box::new(run) };
+    Step::Program(Box::pin(std::future::ready(Ok(program))))
+}
+
 /// Each command counts for itself, with its share of the time.
-fn count(gateway: &Gateway, entries: &[&'static Entry], replies: &Reply, took: Duration) {
-    let Reply::Array(replies) = replies else { return };
+fn count(gateway: &Gateway, entries: &[&'static Entry], replies: &[Reply], took: Duration) {
     let share = took / u32::try_from(entries.len().max(1)).unwrap_or(u32::MAX);
     for (entry, reply) in entries.iter().zip(replies) {
         let outcome = match reply {

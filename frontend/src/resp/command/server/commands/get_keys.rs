@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use tercet_commands::{Args, CommandError, Flag, Reply};
 
-use super::key_specs::{Flags, flag_set, flags_in, flags_of_use};
+use super::key_specs::{Flags, flag_set, flags_in, flags_of_script, flags_of_use};
 use super::{FLAGS, ROW};
 use crate::resp::command::{Handler, SessionContext, Spec};
+use crate::resp::scripting::invocation::Form;
 use crate::runner::Pending;
 
 pub(super) const GETKEYS: Spec = Spec {
@@ -54,6 +55,10 @@ fn find(context: &SessionContext<'_>, words: &[Bytes]) -> Result<Vec<(Bytes, Fla
             CommandError::text("ERR Invalid number of arguments specified for command")
         }
     })?;
+    if let Some(form) = Form::of(entry.name) {
+        let (keys, _) = form.split(words).unwrap_or_default();
+        return Ok(keys.iter().map(|key| (key.clone(), flags_of_script(form.is_read_only))).collect());
+    }
     let keys: Vec<_> = if entry.has(Flag::MovableKeys) {
         let wrong = |_| CommandError::text("ERR Invalid arguments specified for command");
         let keys = entry.parsed_keys(words).map_err(wrong)?;

@@ -71,6 +71,8 @@ fn flag_name(flag: Flag) -> &'static str {
         Flag::Blocking => "blocking",
         Flag::NoMulti => "no_multi",
         Flag::SkipSlowlog => "skip_slowlog",
+        Flag::SkipMonitor => "skip_monitor",
+        Flag::NoMandatoryKeys => "no_mandatory_keys",
     }
 }
 
@@ -94,7 +96,7 @@ pub(super) fn categories(entry: &Entry) -> Vec<&'static str> {
                 && !sorts
                 || WHOLE_KEYSPACE.contains(&entry.name),
         ),
-        ("read", has(Flag::ReadOnly)),
+        ("read", has(Flag::ReadOnly) && spec.group != "scripting"),
         ("write", has(Flag::Write)),
         ("set", spec.group == "set" || sorts),
         ("sortedset", spec.group == "sorted-set" || sorts),
@@ -112,6 +114,7 @@ pub(super) fn categories(entry: &Entry) -> Vec<&'static str> {
         ("dangerous", has(Flag::Admin) || sorts || DANGEROUS.contains(&entry.name)),
         ("connection", connection),
         ("transaction", spec.group == "transactions"),
+        ("scripting", spec.group == "scripting" && !is_container),
     ]
     .into_iter()
     .filter_map(|(category, is_one)| is_one.then_some(category))

@@ -58,6 +58,8 @@ enum Find {
 }
 
 const ONE_KEY: Find = Find::Range { last: 0, step: 1, limit: 0 };
+const SCRIPT_WRITES: &str = "We cannot tell how the keys will be used so we assume the worst, RW and UPDATE";
+const SCRIPT_READS: &str = "We cannot tell how the keys will be used so we assume the worst, RO and ACCESS";
 const BY_AND_GET: &str = "For the optional BY/GET keyword. It is marked 'unknown' because the key names derive from the \
                           content of the key we sort";
 const STORE: &str = "For the optional STORE keyword. It is marked 'unknown' because the keyword can appear anywhere in \
@@ -66,6 +68,9 @@ const STORE: &str = "For the optional STORE keyword. It is marked 'unknown' beca
 /// Those that only other arguments lead to.
 fn searched_keys(entry: &Entry) -> Vec<KeySpec> {
     let counted = |flags, at| vec![KeySpec::new(flags, Begin::Index(at), Find::Counted)];
+    let scripted = |flags, notes| {
+        vec![KeySpec { notes: Some(notes), ..KeySpec::new(flags, Begin::Index(2), Find::Counted) }]
+    };
     let streams = |from| {
         let half_of_the_rest = Find::Range { last: -1, step: 1, limit: 2 };
         vec![KeySpec::new(READ, Begin::Keyword("STREAMS", from), half_of_the_rest)]
@@ -75,6 +80,10 @@ fn searched_keys(entry: &Entry) -> Vec<KeySpec> {
         vec![behind("STORE"), behind("STOREDIST")]
     };
     match entry.name {
+        "evalsha" => counted(READ_CHANGE, 2),
+        "evalsha_ro" => counted(READ, 2),
+        "eval" | "fcall" => scripted(READ_CHANGE, SCRIPT_WRITES),
+        "eval_ro" | "fcall_ro" => scripted(READ, SCRIPT_READS),
         "lmpop" | "zmpop" => counted(READ_REMOVE, 1),
         "blmpop" | "bzmpop" => counted(READ_REMOVE, 2),
         "sintercard" | "zdiff" | "zinter" | "zintercard" | "zunion" => counted(READ, 1),
@@ -189,6 +198,11 @@ pub(super) fn flags_of_use(access: Access) -> Flags {
         Access::Update => READ_REMOVE,
         Access::Overwrite => REPLACE,
     }
+}
+
+/// Of the keys that are passed to a script.
+pub(super) fn flags_of_script(is_read_only: bool) -> Flags {
+    if is_read_only { READ } else { READ_CHANGE }
 }
 
 pub(super) fn status_set(names: impl Iterator<Item = String>) -> Reply {

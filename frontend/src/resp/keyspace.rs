@@ -1,0 +1,137 @@
+//! KEYS, SCAN, DBSIZE, RANDOMKEY and flushes inside a transaction.
+//!
+//! The workers list what is committed, so their answer is corrected by the keys that the
+//! transaction has created and deleted. Keys that it has not locked may come and go meanwhile.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use tercet_commands::glob::glob_match;
+use tercet_commands::{Args, CommandError, Reply};
+use tercet_common::{Database, Key};
+
+use super::command::Handler;
+use super::gateway::Gateway;
+use crate::runner::program::{Halt, Scope};
+
+/// A database as a running transaction sees it.
+#[derive(Clone, Copy)]
+pub(super) struct Keyspace<'a> {
+    pub(super) gateway: &'a Gateway,
+    pub(super) scope: &'a Scope,
+    pub(super) database: Database,
+}
+
+impl Keyspace<'_> {
+    /// Whether [`Self::list`] runs this command.
+    pub(super) fn lists(name: &str) -> bool {
+        matches!(name, "keys" | "scan" | "dbsize" | "randomkey")
+    }
+
+    pub(super) fn list(self, name: &'static str, args: &[Bytes]) -> Result<Reply, Halt> {
+        let mut reply = self.run(name, args.to_vec())?;
+        match (name, &mut reply) {
+            ("dbsize", Reply::Integer(count)) => *count = (*count + self.growth()).max(0),
+            ("keys", Reply::Array(keys)) => {
+                keys.retain(|key| !self.is_changed(key));
+                keys.extend(self.written(args.first(), None));
+            }
+            ("scan", Reply::Array(page)) => {
+                if let ([_, Reply::Array(keys)], [cursor, options @ ..]) = (&mut page[..], args) {
+                    self.correct_page(keys, cursor == "0", options);
+                }
+            }
+            ("randomkey", key) if *key == Reply::Null || self.is_changed(key) => {
+                let mut all = self.all()?;
+                let any = (!all.is_empty()).then(|| all.swap_remove(rand::random_range(0..all.len())));
+                *key = Reply::bulk_or_null(any);
+            }
+            _ => {}
+        }
+        Ok(reply)
+    }
+
+    /// FLUSHDB or FLUSHALL as a DEL of every key, so that it commits with the transaction.
+    pub(super) fn flush(self, all_databases: bool, mut args: Args) -> Result<Reply, Halt> {
+        if !args.take_keyword("ASYNC") {
+            args.take_keyword("SYNC");
+        }
+        if let Err(error) = args.finish() {
+            return Ok(Reply::Error(error.line()));
+        }
+        let mut databases = BTreeSet::from([self.database]);
+        if all_databases {
+            databases.extend(self.scope.wait(self.gateway.coordinator.count())??.into_keys());
+            databases.extend(self.scope.draft().changed().map(|(key, _)| key.database()));
+        }
+        for keyspace in databases.into_iter().map(|database| Self { database, ..self }) {
+            let keys = keyspace.all()?;
+            if !keys.is_empty() {
+                keyspace.run("del", keys)?;
+            }
+        }
+        Ok(Reply::OK)
+    }
+
+    /// Keys that were written before a scan began are on its first page. A later page may repeat
+    /// them, which SCAN is allowed to do.
+    fn correct_page(self, keys: &mut Vec<Reply>, is_first: bool, options: &[Bytes]) {
+        if !is_first {
+            return keys
+                .retain(|name| !self.key(name).is_some_and(|key| self.scope.draft().is_deleted(&key)));
+        }
+        let option = |name: &[u8]| {
+            options.chunks_exact(2).rfind(|pair| pair[0].eq_ignore_ascii_case(name)).map(|pair| &pair[1])
+        };
+        keys.retain(|key| !self.is_changed(key));
+        keys.extend(self.written(option(b"match"), option(b"type")));
+    }
+
+    fn all(self) -> Result<Vec<Bytes>, Halt> {
+        let Reply::Array(keys) = self.list("keys", &["*".into()])? else { return Ok(Vec::new()) };
+        Ok(keys.iter().filter_map(|name| self.key(name)).map(|key| key.bytes()).collect())
+    }
+
+    fn run(self, name: &'static str, args: Vec<Bytes>) -> Result<Reply, Halt> {
+        let args = Args::new(name, args).in_database(self.database);
+        match self.gateway.table.find(name.as_bytes()).and_then(|entry| entry.spec.run) {
+            Some(Handler::Call(parse)) => self.scope.call(&mut parse(args)?),
+            Some(Handler::Data(start)) => Ok(self.scope.wait(async {
+                match start(&self.gateway.coordinator, args) {
+                    Ok(pending) => pending.await,
+                    Err(error) => Ok(Reply::Error(error.line())),
+                }
+            })??),
+            _ => Err(CommandError::text(format!("ERR '{name}' cannot run in a transaction")).into()),
+        }
+    }
+
+    fn key(self, name: &Reply) -> Option<Key> {
+        let Reply::Bulk(name) = name else { return None };
+        Some(Key::new(name.clone()).ok()?.within(self.database))
+    }
+
+    fn is_changed(self, name: &Reply) -> bool {
+        self.key(name).is_some_and(|key| self.scope.draft().is_changed(&key))
+    }
+
+    /// Keys created minus keys deleted.
+    fn growth(self) -> i64 {
+        let draft = self.scope.draft();
+        let here = draft.changed().filter(|(key, _)| key.database() == self.database);
+        here.map(|(key, now)| i64::from(now.is_some()) - i64::from(draft.row(key).is_some())).sum()
+    }
+
+    /// The keys that the transaction has written and not deleted again.
+    fn written(self, pattern: Option<&Bytes>, type_name: Option<&Bytes>) -> Vec<Reply> {
+        let draft = self.scope.draft();
+        let live = draft.changed().filter_map(|(key, data_type)| Some((key, data_type?)));
+        live.filter(|(key, _)| key.database() == self.database)
+            .filter(|(key, _)| pattern.is_none_or(|pattern| glob_match(pattern, key.as_bytes(), false)))
+            .filter(|(_, data_type)| {
+                type_name.is_none_or(|name| name.eq_ignore_ascii_case(data_type.name().as_bytes()))
+            })
+            .map(|(key, _)| Reply::Bulk(key.bytes()))
+            .collect()
+    }
+}

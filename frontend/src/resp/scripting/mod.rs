@@ -1,0 +1,56 @@
+//! Lua scripts and functions: where they are stored, and how a run reaches the data.
+//!
+//! The interpreter is the crate `tercet_scripts`, the transaction around a run is
+//! [`crate::runner::program`], and the commands are in `command/scripting`.
+
+pub(crate) mod functions;
+pub(crate) mod host;
+pub(crate) mod invocation;
+mod pace;
+pub(crate) mod running;
+pub(crate) mod scripts;
+
+use std::sync::Arc;
+
+use tercet_commands::CommandError;
+use tercet_scripts::{Limits, Pool, Sandbox};
+
+use self::functions::Functions;
+use self::running::Running;
+use self::scripts::Scripts;
+use crate::coordinator::Coordinator;
+use crate::runner::{self, Failure};
+
+const NO_SANDBOX: &str = "ERR not enough memory for a Lua interpreter";
+
+/// A gateway's state for scripting. What is stored in the cluster is read on first use.
+pub(crate) struct Scripting {
+    pub(crate) scripts: Scripts,
+    pub(crate) functions: Functions,
+    pub(crate) running: Arc<Running>,
+    sandboxes: Arc<Pool>,
+    trial_sandboxes: Pool,
+}
+
+impl Scripting {
+    pub(crate) fn new(coordinator: &Coordinator) -> Self {
+        let sandboxes = Arc::new(Pool::new(Limits::default()));
+        Self {
+            scripts: Scripts::new(coordinator.clone(), sandboxes.clone()),
+            functions: Functions::new(coordinator.clone(), sandboxes.clone()),
+            running: Arc::default(),
+            sandboxes,
+            trial_sandboxes: Pool::new(Limits::TRIAL),
+        }
+    }
+}
+
+/// Compiles on another thread, because a large text takes a while.
+async fn compile<T: Send + 'static>(
+    sandboxes: &Arc<Pool>,
+    work: impl FnOnce(&mut Sandbox) -> Result<T, String> + Send + 'static,
+) -> Result<T, Failure> {
+    let sandboxes = sandboxes.clone();
+    let compiled = runner::aside(move || sandboxes.lend(work)).await?;
+    Ok(compiled.unwrap_or_else(|_| Err(NO_SANDBOX.to_owned())).map_err(CommandError::text)?)
+}

@@ -1,0 +1,143 @@
+//! Scripts by their SHA-1: the keys `script:<sha>` of [`Database::SCRIPTS`], and a cache of them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use parking_lot::Mutex;
+use tercet_commands::CommandError;
+use tercet_common::cache::{Cache, Footprint};
+use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, UnixMillis};
+use tercet_scripts::{Pool, Script};
+use tokio::sync::RwLock;
+
+use super::compile;
+use super::pace::Pace;
+use crate::coordinator::api::data_of;
+use crate::coordinator::{Change, Coordinator, ScanPosition};
+use crate::runner::Failure;
+
+const PREFIX: &str = "script:";
+const SHA_DIGITS: usize = 40;
+const CACHE_BYTES: usize = 64 * 1024 * 1024;
+const FLUSH_PAGE_KEYS: usize = 1_000;
+/// How long a script is stored that was only ever sent with EVAL. Some applications generate a new
+/// text for every call, and those must not fill the disks.
+const EVAL_LIFETIME_MS: i64 = 24 * 60 * 60 * 1_000;
+
+/// A script that compiles and has been stored.
+pub(crate) struct Stored {
+    pub(crate) script: Script,
+    pub(super) pace: Pace,
+    is_permanent: AtomicBool,
+}
+
+struct Cached(Arc<Stored>);
+
+impl Footprint for Cached {
+    fn footprint(&self) -> usize {
+        size_of::<Stored>() + 2 * SHA_DIGITS + self.0.script.text.len()
+    }
+}
+
+pub(crate) struct Scripts {
+    coordinator: Coordinator,
+    sandboxes: Arc<Pool>,
+    cache: Mutex<Cache<String, Cached>>,
+    /// Held exclusively by a flush, so that the cache never gains a script that it deletes.
+    flushing: RwLock<()>,
+}
+
+impl Scripts {
+    pub(super) fn new(coordinator: Coordinator, sandboxes: Arc<Pool>) -> Self {
+        Self { coordinator, sandboxes, cache: Mutex::new(Cache::new(CACHE_BYTES)), flushing: RwLock::new(()) }
+    }
+
+    /// Compiles and stores a script, unless that has been done.
+    pub(crate) async fn add(&self, text: Bytes, is_permanent: bool) -> Result<Arc<Stored>, Failure> {
+        let mut script = Script::new(text).map_err(CommandError::text)?;
+        if let Some(stored) = self.cached(&script.sha).filter(|stored| !is_permanent || stored.is_permanent())
+        {
+            return Ok(stored);
+        }
+        // The text may be a slice of a connection's buffer.
+        script.text = Bytes::copy_from_slice(&script.text);
+        let script = compile(&self.sandboxes, |sandbox| sandbox.compile(&script).map(|()| script)).await?;
+        let _no_flush = self.flushing.read().await;
+        self.store(&script, is_permanent).await?;
+        Ok(self.remember(script, is_permanent))
+    }
+
+    /// Finds a script by its SHA-1 in either case. A client relies on it, so it becomes permanent.
+    pub(crate) async fn find(&self, sha: &[u8]) -> Result<Option<Arc<Stored>>, Failure> {
+        if sha.len() != SHA_DIGITS {
+            return Ok(None);
+        }
+        let sha = String::from_utf8_lossy(sha).to_ascii_lowercase();
+        if let Some(stored) = self.cached(&sha).filter(|stored| stored.is_permanent()) {
+            return Ok(Some(stored));
+        }
+        let _no_flush = self.flushing.read().await;
+        let stored = match self.cached(&sha) {
+            Some(stored) => stored,
+            None => {
+                let Some(row) = self.coordinator.get(key(&sha)?).await? else { return Ok(None) };
+                let script = Script::new(data_of(&row)).map_err(CommandError::text)?;
+                self.remember(script, row.content.expires_at().is_none())
+            }
+        };
+        if !stored.is_permanent() {
+            self.store(&stored.script, true).await?;
+            stored.is_permanent.store(true, Ordering::Relaxed);
+        }
+        Ok(Some(stored))
+    }
+
+    pub(crate) async fn flush(&self) -> Result<(), Failure> {
+        let _alone = self.flushing.write().await;
+        *self.cache.lock() = Cache::new(CACHE_BYTES);
+        let filter = KeyFilter { database: Database::SCRIPTS, prefix: PREFIX.into(), data_type: None };
+        let mut next = PartitionId::new(0).map(ScanPosition::start_of);
+        while let Some(from) = next {
+            let page = self.coordinator.keys(from, FLUSH_PAGE_KEYS, filter.clone()).await?;
+            let keys = page.keys.into_iter().map(|listed| listed.key);
+            try_join_all(keys.map(|key| self.coordinator.set(key, Content::Tombstone))).await?;
+            next = page.next;
+        }
+        Ok(())
+    }
+
+    fn cached(&self, sha: &String) -> Option<Arc<Stored>> {
+        self.cache.lock().get(sha).map(|cached| cached.0.clone())
+    }
+
+    fn remember(&self, script: Script, is_permanent: bool) -> Arc<Stored> {
+        let stored = Arc::new(Stored { script, pace: Pace::default(), is_permanent: is_permanent.into() });
+        self.cache.lock().insert(stored.script.sha.clone(), Cached(stored.clone()));
+        stored
+    }
+
+    async fn store(&self, script: &Script, is_permanent: bool) -> Result<(), Failure> {
+        let text = script.text.clone();
+        let stored = self.coordinator.update_outline(key(&script.sha)?, move |row, now| {
+            if row.is_some_and(|row| row.content.expires_at().is_none()) {
+                return (Change::Keep, ());
+            }
+            let expires_at = (!is_permanent).then_some(UnixMillis(now.0 + EVAL_LIFETIME_MS));
+            (Change::Write(Content::string(text.clone(), expires_at)), ())
+        });
+        stored.await?;
+        Ok(())
+    }
+}
+
+impl Stored {
+    fn is_permanent(&self) -> bool {
+        self.is_permanent.load(Ordering::Relaxed)
+    }
+}
+
+fn key(sha: &str) -> Result<Key, CommandError> {
+    Ok(tercet_commands::key(format!("{PREFIX}{sha}").into())?.within(Database::SCRIPTS))
+}
