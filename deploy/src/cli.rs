@@ -7,9 +7,11 @@ use clap::builder::Resettable;
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::address;
+use crate::certs::{CertsArgs, ClientTlsArgs};
 use crate::settings::Flags;
 use crate::settings::frontend::FrontendRole;
 use crate::settings::worker::WorkerRole;
+use crate::up::tls::TlsArgs;
 
 #[derive(Debug, Parser)]
 #[command(
@@ -134,6 +136,8 @@ Examples:
   cache-bytes = \"1GiB\""
     )]
     Worker(WorkerArgs),
+    /// Create a private authority and certificates for TLS
+    Certs(CertsArgs),
     /// Ask a part's /readyz and exit with 0 or 1 (for containers)
     Healthcheck(HealthcheckArgs),
     /// Print completions for a shell
@@ -164,6 +168,8 @@ pub(crate) struct UpArgs {
     pub(crate) rest: SocketAddr,
     #[command(flatten)]
     pub(crate) password: PasswordArgs,
+    #[command(flatten)]
+    pub(crate) tls: TlsArgs,
     /// Directory with PostgreSQL's programs (initdb, postgres), instead of looking for it
     #[arg(long, value_name = "DIR", env = "TERCET_POSTGRES_BIN")]
     pub(crate) postgres_bin: Option<PathBuf>,
@@ -242,6 +248,8 @@ pub(crate) struct FrontendAt {
     pub(crate) place: PlaceArgs,
     #[command(flatten)]
     pub(crate) password: PasswordArgs,
+    #[command(flatten)]
+    pub(crate) tls: ClientTlsArgs,
 }
 
 #[derive(Args, Debug)]
@@ -293,6 +301,8 @@ pub(crate) struct HealthcheckArgs {
     /// How long to wait for the answer
     #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = crate::units::duration)]
     pub(crate) timeout: std::time::Duration,
+    #[command(flatten)]
+    pub(crate) tls: ClientTlsArgs,
 }
 
 /// Reads the command line and what stands for it in the environment. Says what is wrong with it, and ends, as

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use tercet_frontend::coordinator::status::ClusterStatus;
+use tercet_tls::Tls;
 
 use crate::cli::FrontendAt;
 use crate::http;
@@ -17,6 +18,7 @@ const SHOWN_BYTES: usize = 512;
 pub(crate) struct Frontend {
     base: String,
     password: Option<String>,
+    tls: Option<Tls>,
 }
 
 impl Frontend {
@@ -26,25 +28,27 @@ impl Frontend {
             Some(_) => None,
             None => DataDir::locate(at.place.data_dir.as_deref()).ok().filter(|dir| dir.running().is_some()),
         };
-        let base = match (&at.rest, local.as_ref().and_then(DataDir::running)) {
-            (Some(url), _) => http::base_url(url),
-            (None, Some(running)) => http::base_url(&running.rest.to_string()),
+        let running = local.as_ref().and_then(DataDir::running);
+        let tls = at.tls.load(running.as_ref().and_then(|running| running.tls.clone()))?;
+        let base = match (&at.rest, running) {
+            (Some(url), _) => http::base_url(url, tls.is_some()),
+            (None, Some(running)) => http::base_url(&running.rest.to_string(), running.tls.is_some()),
             (None, None) if at.place.data_dir.is_some() => {
                 bail!("no cluster runs in that directory: start it with `tercet up`")
             }
-            (None, None) => "http://127.0.0.1:8080".to_owned(),
+            (None, None) => http::base_url("127.0.0.1:8080", tls.is_some()),
         };
         let password = match at.password.read()? {
             Some(password) => Some(password),
             None => local.and_then(|dir| dir.password()),
         };
-        Ok(Self { base, password })
+        Ok(Self { base, password, tls })
     }
 
     /// Any answer; an error: there was none.
     pub(crate) async fn send(&self, method: reqwest::Method, path: &str) -> anyhow::Result<(u16, Vec<u8>)> {
         let url = format!("{}{path}", self.base);
-        let client = http::Client::new(&url)?;
+        let client = http::Client::with_tls(&url, self.tls.clone())?;
         let answer = client.send(method, &url, self.password.as_deref(), TIMEOUT).await;
         answer.with_context(|| format!("no frontend answers at {url}"))
     }

@@ -9,8 +9,9 @@ use crate::cli::HealthcheckArgs;
 /// 0 if the part says that it is ready.
 pub(crate) fn run(args: &HealthcheckArgs) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let client = crate::http::Client::with_tls(&args.url, args.tls.load(None)?)?;
     let (status, body) = runtime
-        .block_on(crate::http::get(&args.url, None, args.timeout))
+        .block_on(client.get(&args.url, None, args.timeout))
         .with_context(|| format!("asking {}", args.url))?;
     if status == 200 {
         return Ok(ExitCode::SUCCESS);

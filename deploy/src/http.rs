@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use tercet_tls::Tls;
 
 use crate::address;
 
@@ -17,7 +18,10 @@ pub(crate) fn install_tls() {
 
 /// A client; cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Client(reqwest::Client);
+pub(crate) struct Client {
+    shared: reqwest::Client,
+    tls: Option<Tls>,
+}
 
 impl Client {
     /// For `https:` with the machine's certificates. For plain HTTP, which is our own parts, without a proxy and
@@ -28,7 +32,22 @@ impl Client {
         if !url.starts_with("https:") {
             builder = builder.no_proxy().tls_certs_only([]);
         }
-        builder.build().map(Self).context("building the HTTP client")
+        Ok(Self { shared: builder.build().context("building the HTTP client")?, tls: None })
+    }
+
+    /// Like [`Self::new`], but `https:` uses these certificates if there are any.
+    pub(crate) fn with_tls(url: &str, tls: Option<Tls>) -> anyhow::Result<Self> {
+        let client = Self::new(if tls.is_some() { "http:" } else { url })?;
+        Ok(Self { tls, ..client })
+    }
+
+    /// Certificates may be replaced at any time, so each request that uses them gets its own client.
+    fn for_url(&self, url: &str) -> anyhow::Result<reqwest::Client> {
+        let Some(tls) = self.tls.as_ref().filter(|_| url.starts_with("https:")) else {
+            return Ok(self.shared.clone());
+        };
+        let builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).no_proxy();
+        builder.tls_backend_preconfigured(tls.client_config()).build().context("building the HTTP client")
     }
 
     /// Asks `url`; the answer's status and body, whatever the status.
@@ -49,7 +68,7 @@ impl Client {
         bearer: Option<&str>,
         timeout: Duration,
     ) -> anyhow::Result<(u16, Vec<u8>)> {
-        let mut request = self.0.request(method, url).timeout(timeout);
+        let mut request = self.for_url(url)?.request(method, url).timeout(timeout);
         if let Some(token) = bearer {
             request = request.bearer_auth(token);
         }
@@ -67,15 +86,6 @@ impl Client {
     }
 }
 
-/// Asks `url` once.
-pub(crate) async fn get(
-    url: &str,
-    bearer: Option<&str>,
-    timeout: Duration,
-) -> anyhow::Result<(u16, Vec<u8>)> {
-    Client::new(url)?.get(url, bearer, timeout).await
-}
-
 /// The innermost cause says it best: "Connection refused", not "error sending request".
 fn plain(error: &reqwest::Error) -> anyhow::Error {
     let mut cause: &dyn std::error::Error = error;
@@ -85,13 +95,14 @@ fn plain(error: &reqwest::Error) -> anyhow::Error {
     anyhow::anyhow!("{cause}")
 }
 
-/// `http://` in front of a bare address, and no slash behind.
-pub(crate) fn base_url(text: &str) -> String {
+/// Puts the scheme in front of a bare address and removes a trailing slash.
+pub(crate) fn base_url(text: &str, is_tls: bool) -> String {
     let text = text.trim_end_matches('/');
     if text.contains("://") {
         return text.to_owned();
     }
-    format!("http://{}", address::dial(text).unwrap_or_else(|_| text.to_owned()))
+    let scheme = if is_tls { "https" } else { "http" };
+    format!("{scheme}://{}", address::dial(text).unwrap_or_else(|_| text.to_owned()))
 }
 
 #[cfg(test)]
@@ -102,9 +113,13 @@ mod tests {
 
     #[test]
     fn addresses_become_urls() {
-        assert_eq!(base_url("127.0.0.1:8080"), "http://127.0.0.1:8080");
-        assert_eq!(base_url("https://kv.example/"), "https://kv.example");
-        assert_eq!(base_url(":8080"), "http://127.0.0.1:8080", "as the server's own setting may say it");
+        assert_eq!(base_url("127.0.0.1:8080", false), "http://127.0.0.1:8080");
+        assert_eq!(base_url("https://kv.example/", false), "https://kv.example");
+        assert_eq!(
+            base_url(":8080", false),
+            "http://127.0.0.1:8080",
+            "as the server's own setting may say it"
+        );
     }
 
     #[tokio::test]
@@ -121,7 +136,8 @@ mod tests {
             stream.write_all(answer).await.unwrap();
             String::from_utf8(request).unwrap()
         });
-        let answer = get(&url, Some("t0ken"), Duration::from_secs(30)).await.unwrap();
+        let answer =
+            Client::new(&url).unwrap().get(&url, Some("t0ken"), Duration::from_secs(30)).await.unwrap();
         assert_eq!(answer, (503, b"no!".to_vec()));
         assert!(server.await.unwrap().to_lowercase().contains("authorization: bearer t0ken"));
     }
@@ -129,8 +145,11 @@ mod tests {
     #[tokio::test]
     async fn a_refused_connection_is_told_plainly() {
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let error =
-            get(&format!("http://127.0.0.1:{port}/"), None, Duration::from_secs(30)).await.unwrap_err();
+        let error = Client::new("http:")
+            .unwrap()
+            .get(&format!("http://127.0.0.1:{port}/"), None, Duration::from_secs(30))
+            .await
+            .unwrap_err();
         assert!(error.to_string().to_lowercase().contains("refused"), "{error}");
     }
 }

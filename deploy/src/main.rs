@@ -6,6 +6,7 @@
 //! | `tercet node list\|stop\|kill\|start\|add\|replace` | acts on the parts of the cluster that `up` runs |
 //! | `tercet status` | workers, ring, epoch and health of any cluster |
 //! | `tercet frontend`, `tercet worker` | the two roles, for real deployments |
+//! | `tercet certs DIR` | a private authority and certificates for TLS |
 //! | `tercet healthcheck` | asks `/readyz`, for containers |
 //! | `tercet completions SHELL` | completions |
 //!
@@ -29,6 +30,7 @@
 //! - Exit codes: 0 done, 1 failed or not ready, 2 wrong usage, settings, or nobody there.
 
 mod address;
+mod certs;
 mod cli;
 mod drain;
 mod frontend;
@@ -72,6 +74,7 @@ fn main() -> ExitCode {
         Command::Worker(args) => {
             role::worker(args.flags, &ProcessEnvironment, args.exit_with_parent).map(done)
         }
+        Command::Certs(args) => certs::run(args),
         Command::Healthcheck(args) => healthcheck::run(&args),
         Command::Completions { shell } => {
             clap_complete::generate(shell, &mut Cli::command(), "tercet", &mut std::io::stdout());

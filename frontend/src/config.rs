@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tercet_common::{Database, WorkerId};
+use tercet_tls::Tls;
 
 /// Everything a frontend needs to know at start. Every bound has a documented default in [`Config::new`].
 #[derive(Clone, Debug)]
@@ -12,6 +13,10 @@ pub struct Config {
     pub cluster_id: String,
     /// Shared by all parts of a cluster; demanded on listeners that are not loopback.
     pub cluster_secret: Option<Secret>,
+    /// Mutual TLS with the other parts of the cluster.
+    pub cluster_tls: Option<Tls>,
+    /// TLS for RESP and REST.
+    pub tls: Option<Tls>,
     /// The workers of the first ring configuration, with virtual nodes and failure zone.
     pub workers: Vec<RingWorker>,
     pub resp_listen: SocketAddr,
@@ -74,6 +79,8 @@ impl Config {
         Self {
             cluster_id: "tercet".to_owned(),
             cluster_secret: None,
+            cluster_tls: None,
+            tls: None,
             workers,
             resp_listen: SocketAddr::from(([127, 0, 0, 1], Self::RESP_PORT)),
             rest_listen: SocketAddr::from(([127, 0, 0, 1], Self::REST_PORT)),

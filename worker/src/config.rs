@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tercet_common::WorkerId;
+use tercet_tls::Tls;
 
 /// Everything a worker needs to know at start. Defaults are in [`Config::new`].
 #[derive(Clone, Debug)]
@@ -13,6 +14,8 @@ pub struct Config {
     pub cluster_id: String,
     /// Demanded from callers when set; must be set when `grpc_listen` is not loopback.
     pub cluster_secret: Option<String>,
+    /// Mutual TLS with frontends.
+    pub cluster_tls: Option<Tls>,
     /// Where the Replica service listens. Port 0 picks a free one.
     pub grpc_listen: SocketAddr,
     /// What frontends are told to dial, `host:port`. `None`: the address it listens on.
@@ -55,6 +58,7 @@ impl Config {
             id,
             cluster_id: "tercet".to_owned(),
             cluster_secret: None,
+            cluster_tls: None,
             grpc_listen: SocketAddr::from(([127, 0, 0, 1], Self::GRPC_PORT)),
             advertise: None,
             frontends: vec!["127.0.0.1:7379".to_owned()],

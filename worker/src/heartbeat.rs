@@ -13,6 +13,7 @@ use tercet_common::backoff::BackoffPolicy;
 use tercet_common::message::KNOWS_GROWTH;
 use tercet_proto::v1;
 use tercet_proto::v1::controller_client::ControllerClient;
+use tercet_tls::{Tls, grpc};
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 use tonic::transport::Endpoint;
@@ -104,14 +105,19 @@ pub(crate) fn first_beat(config: &Config, address: String) -> v1::HeartbeatReque
 }
 
 /// Beats to one frontend for good, connecting again whenever it has to.
-pub(crate) async fn beat(frontend: Endpoint, secret: Secret, beats: watch::Receiver<v1::HeartbeatRequest>) {
+pub(crate) async fn beat(
+    frontend: Endpoint,
+    tls: Option<Tls>,
+    secret: Secret,
+    beats: watch::Receiver<v1::HeartbeatRequest>,
+) {
     let name = frontend.uri().to_string();
     let policy = BackoffPolicy::new(Duration::from_millis(50), RECONNECT_WAIT_MAX, 0.5);
     let mut backoff = policy.expect("constants in order").start(rand::random());
     let mut reported = false;
     loop {
         let mut registered = false;
-        let status = match beat_once(&frontend, &secret, beats.clone(), &mut registered).await {
+        let status = match beat_once(&frontend, tls.clone(), &secret, beats.clone(), &mut registered).await {
             Ok(()) => Status::unavailable("the frontend ended the stream"),
             Err(status) => status,
         };
@@ -131,11 +137,13 @@ pub(crate) async fn beat(frontend: Endpoint, secret: Secret, beats: watch::Recei
 
 async fn beat_once(
     frontend: &Endpoint,
+    tls: Option<Tls>,
     secret: &Secret,
     beats: watch::Receiver<v1::HeartbeatRequest>,
     registered: &mut bool,
 ) -> Result<(), Status> {
-    let channel = frontend.connect().await.map_err(|e| Status::unavailable(with_causes(&e)))?;
+    let channel = frontend.connect_with_connector(grpc::connector(tls)).await;
+    let channel = channel.map_err(|e| Status::unavailable(with_causes(&e)))?;
     let mut request = Request::new(each(beats));
     secret.attach(&mut request);
     let mut replies = ControllerClient::new(channel).heartbeat(request).await?.into_inner();

@@ -5,8 +5,9 @@
 //! PostgreSQL the tests fail with a message that says so: a store that was not tested is not a store that passed.
 
 use std::io::{self, BufRead, BufReader};
+use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -16,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, User, chown, geteuid};
+use tercet_tls::Identity;
 use tokio_postgres::NoTls;
 
 /// The role that owns the databases of tests. Not a superuser: a worker must not need one.
@@ -38,7 +40,7 @@ const SUPERVISOR: &str = r#"
 pub struct TestPostgres {
     bin: PathBuf,
     user: Option<User>,
-    settings: Vec<&'static str>,
+    settings: Vec<String>,
     supervisor: Option<Supervisor>,
     top: tempfile::TempDir,
 }
@@ -79,7 +81,8 @@ impl TestPostgres {
         if let Some(user) = &user {
             chown(top.path(), Some(user.uid), Some(user.gid)).expect("root may give a directory away");
         }
-        let mut server = Self { bin, user, settings: settings.to_vec(), supervisor: None, top };
+        let settings = settings.iter().map(ToString::to_string).collect();
+        let mut server = Self { bin, user, settings, supervisor: None, top };
         server.initdb();
         server.resume();
         let create_role = format!("CREATE ROLE {ROLE} LOGIN");
@@ -120,6 +123,27 @@ impl TestPostgres {
         let _ = std::fs::remove_file(self.top.path().join("keep"));
         let started = self.try_start(Instant::now() + START_TIMEOUT);
         self.supervisor = Some(started.unwrap_or_else(|log| panic!("PostgreSQL did not start:\n{log}")));
+    }
+
+    /// Restarts the server on a loopback port, where it accepts only TLS with a client certificate
+    /// from `ca`. Returns the port.
+    pub fn listen_with_tls(&mut self, identity: &Identity, ca: &Path) -> u16 {
+        self.kill();
+        for (from, name) in [(&*identity.cert, "server.crt"), (&*identity.key, "server.key"), (ca, "ca.crt")]
+        {
+            let to = self.data().join(name);
+            std::fs::copy(from, &to).expect("the directory is ours");
+            chown(&to, self.user.as_ref().map(|user| user.uid), None).expect("the file is ours");
+        }
+        let rule = "hostssl all all 127.0.0.1/32 trust clientcert=verify-ca\n";
+        std::fs::write(self.data().join("pg_hba.conf"), rule).expect("the directory is ours");
+        let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
+        let port = free.expect("a free port").port();
+        let settings =
+            ["listen_addresses=127.0.0.1", &format!("port={port}"), "ssl=on", "ssl_ca_file=ca.crt"];
+        self.settings.extend(settings.map(str::to_owned));
+        self.resume();
+        port
     }
 
     fn data(&self) -> PathBuf {

@@ -9,6 +9,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use tercet_common::metrics::BUILD_INFO;
 use tercet_proto::MESSAGE_BYTES_MAX;
 use tercet_proto::v1::replica_server::ReplicaServer;
+use tercet_tls::grpc;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -16,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::server::NamedService;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::server::{Router, TcpIncoming};
+use tonic::transport::server::Router;
 use tonic::transport::{Endpoint, Server};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
@@ -136,7 +137,7 @@ impl Worker {
         let (health, health_service) = tonic_health::server::health_reporter();
         until(&tasks, &stop, report_health(health, engine.watch_open()));
         let router = router(engine.clone(), secret.clone(), &stop_serving).add_service(health_service);
-        let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
+        let incoming = grpc::incoming(listener, config.cluster_tls.clone());
         let stopped = stop_serving.clone().cancelled_owned();
         let server =
             tokio::spawn(async { Ok(router.serve_with_incoming_shutdown(incoming, stopped).await?) });
@@ -146,7 +147,11 @@ impl Worker {
         let beats = watch::Sender::new(heartbeat::first_beat(&config, address));
         for frontend in frontends {
             let receiver = beats.subscribe();
-            until(&tasks, &stop, heartbeat::beat(frontend, secret.clone(), receiver));
+            until(
+                &tasks,
+                &stop,
+                heartbeat::beat(frontend, config.cluster_tls.clone(), secret.clone(), receiver),
+            );
         }
         until(&tasks, &stop, heartbeat::probe(engine.clone(), config.heartbeat_interval, beats));
         stop_on_error.disarm();
@@ -263,7 +268,6 @@ fn frontend_endpoint(frontend: &str, config: &Config) -> Result<Endpoint, RunErr
     let endpoint = Endpoint::from_shared(format!("http://{frontend}")).map_err(|_| invalid())?;
     Ok(endpoint
         .connect_timeout(config.connect_timeout)
-        .tcp_nodelay(true)
         .http2_keep_alive_interval(config.heartbeat_interval)
         .keep_alive_timeout(config.heartbeat_interval))
 }

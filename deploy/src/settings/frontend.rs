@@ -5,7 +5,9 @@ use tercet_frontend::Config;
 use tercet_frontend::config::{RingWorker, Secret};
 
 use super::process::Process;
-use super::{Environment, Flags, Problems, Reader, Role, Setting, count, list, name, size, timeout, yes_no};
+use super::{
+    Environment, Flags, Problems, Reader, Role, Setting, count, list, name, size, timeout, tls, yes_no,
+};
 use crate::address;
 
 /// Every key has three copies on different workers.
@@ -50,6 +52,14 @@ impl Role for FrontendRole {
             "cluster-secret",
             "Shared by all parts; a must where `listen` is not a loopback address",
         ),
+        tls::CERT,
+        tls::KEY,
+        tls::CLIENT_CA,
+        tls::MODE,
+        tls::CLUSTER_CERT,
+        tls::CLUSTER_KEY,
+        tls::CLUSTER_CA,
+        tls::CLUSTER_MODE,
         Setting::new("clients-max", "N", "10000", "Client connections at once"),
         Setting::new("pipeline-max", "N", "1024", "Commands of one connection in flight at once"),
         Setting::new("value-bytes-max", "SIZE", "64MiB", "Largest value, at most 512MiB"),
@@ -99,6 +109,8 @@ pub(crate) fn read(
     r.apply("protected-mode", &mut c.protected_mode, yes_no);
     r.apply("cluster-id", &mut c.cluster_id, cluster_id);
     c.cluster_secret = r.secret("cluster-secret").map(Secret::new);
+    c.tls = tls::for_clients(&mut r);
+    c.cluster_tls = tls::for_cluster(&mut r);
     r.apply("clients-max", &mut c.clients_max, count);
     r.apply("pipeline-max", &mut c.pipeline_max, count);
     r.apply("value-bytes-max", &mut c.value_bytes_max, value_bytes);
@@ -224,6 +236,7 @@ mod tests {
 
     #[test]
     fn every_setting_reaches_the_configuration() {
+        let (_dir, [cert, key, ca]) = tls::tests::certificates();
         let other = [
             ("workers", "a=7@x,b,c"),
             ("resp", "[::1]:1"),
@@ -233,6 +246,14 @@ mod tests {
             ("protected-mode", "no"),
             ("cluster-id", "c1"),
             ("cluster-secret", "s"),
+            ("tls-cert", &cert),
+            ("tls-key", &key),
+            ("tls-client-ca", &ca),
+            ("tls-mode", "require"),
+            ("cluster-tls-cert", &cert),
+            ("cluster-tls-key", &key),
+            ("cluster-tls-ca", &ca),
+            ("cluster-tls-mode", "allow"),
             ("clients-max", "4"),
             ("pipeline-max", "5"),
             ("value-bytes-max", "6kB"),

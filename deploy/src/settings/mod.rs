@@ -9,6 +9,7 @@
 
 pub(crate) mod frontend;
 pub(crate) mod process;
+mod tls;
 pub(crate) mod worker;
 
 use std::collections::BTreeMap;

@@ -7,7 +7,7 @@ use tercet_worker::Config;
 
 use super::frontend::{cluster_id, value_bytes, virtual_nodes};
 use super::process::Process;
-use super::{Environment, Flags, Problems, Reader, Role, Setting, count, list, name, size, timeout};
+use super::{Environment, Flags, Problems, Reader, Role, Setting, count, list, name, size, timeout, tls};
 use crate::address;
 
 /// More connections than this to one PostgreSQL make it slower, not faster.
@@ -57,6 +57,10 @@ impl Role for WorkerRole {
             "cluster-secret",
             "Shared by all parts; a must where `listen` is not a loopback address",
         ),
+        tls::CLUSTER_CERT,
+        tls::CLUSTER_KEY,
+        tls::CLUSTER_CA,
+        tls::CLUSTER_MODE,
         Setting::new("writers", "N", "2", "Connections that commit: one fsync overlaps the next batch"),
         Setting::new("readers", "N", "4", "Connections for reads and scans"),
         Setting::new("cache-bytes", "SIZE", "256MiB", "Memory for recent rows; 0 keeps none"),
@@ -95,6 +99,7 @@ pub(crate) fn read(
     });
     r.apply("cluster-id", &mut c.cluster_id, cluster_id);
     c.cluster_secret = r.secret("cluster-secret");
+    c.cluster_tls = tls::for_cluster(&mut r);
     r.apply("writers", &mut c.writers, connections);
     r.apply("readers", &mut c.readers, connections);
     r.apply("cache-bytes", &mut c.cache_bytes, crate::units::bytes);
@@ -169,6 +174,7 @@ mod tests {
 
     #[test]
     fn every_setting_reaches_the_configuration() {
+        let (_dir, [cert, key, ca]) = tls::tests::certificates();
         let other = [
             ("id", "w9"),
             ("postgres", "host=/y"),
@@ -180,6 +186,10 @@ mod tests {
             ("metrics-listen", "off"),
             ("cluster-id", "c1"),
             ("cluster-secret", "s"),
+            ("cluster-tls-cert", &cert),
+            ("cluster-tls-key", &key),
+            ("cluster-tls-ca", &ca),
+            ("cluster-tls-mode", "allow"),
             ("writers", "3"),
             ("readers", "5"),
             ("cache-bytes", "0"),

@@ -26,6 +26,7 @@ use super::ports::Ports;
 use super::postgres::create;
 use super::postgres::find::Installation;
 use super::postgres::server::Server;
+use super::tls::LocalTls;
 use super::welcome::Call;
 use super::{death, welcome};
 use crate::http;
@@ -61,6 +62,7 @@ pub(super) struct Plan {
     pub(super) resp: SocketAddr,
     pub(super) rest: SocketAddr,
     pub(super) password: bool,
+    pub(super) tls: Option<LocalTls>,
 }
 
 pub(super) struct Cluster {
@@ -109,13 +111,13 @@ impl Cluster {
         hurry: &CancellationToken,
         news: mpsc::Sender<News>,
     ) -> anyhow::Result<Self> {
-        let client = http::Client::new("http:")?;
+        let client = http::Client::with_tls("http:", plan.tls.as_ref().map(|tls| tls.client.clone()))?;
         let exe = std::env::current_exe().context("finding this program")?;
         // Chosen once: the workers are told, and a frontend that is started again must be found there.
         let grpc = plan.ports.internal()?;
         let ids = plan.manifest.workers.clone();
         let psql = ids.first().map(|id| Server::new(&plan.dir, &plan.run_dir, id).psql());
-        let ready_url = format!("http://{}/readyz", welcome::dial(plan.rest));
+        let ready_url = http::base_url(&welcome::dial(plan.rest).to_string(), plan.tls.is_some()) + "/readyz";
         let dir = plan.dir.clone();
         let mut maker = Maker { plan, exe, grpc, client: client.clone(), hurry: hurry.clone(), news };
         let nodes: Vec<_> = ids.iter().map(|id| maker.node(id)).collect::<anyhow::Result<_>>()?;
@@ -493,14 +495,16 @@ fn role(
     exe: &std::path::Path,
     id: String,
     kind: Kind,
-    args: Vec<String>,
+    mut args: Vec<String>,
     http_address: SocketAddr,
     client: http::Client,
 ) -> Spec {
     let exe = exe.to_owned();
+    args.extend(plan.tls.iter().flat_map(|tls| tls.flags(kind)));
+    let url = http::base_url(&http_address.to_string(), kind == Kind::Frontend && plan.tls.is_some());
     Spec {
         kind,
-        address: format!("http://{http_address}"),
+        address: url.clone(),
         log: plan.dir.logs().join(format!("{id}.log")),
         id,
         command: Box::new(move || {
@@ -521,7 +525,7 @@ fn role(
             death::with_parent(&mut command, Signal::SIGKILL);
             command
         }),
-        probe: Probe::Http(client, format!("http://{http_address}/healthz")),
+        probe: Probe::Http(client, format!("{url}/healthz")),
         start_deadline: ROLE_START,
         stop: ROLE_STOP,
         pauses: pauses(),

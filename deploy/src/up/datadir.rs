@@ -6,6 +6,7 @@
 //!      lock            held by the running `tercet up`
 //!      running.json    how to reach it
 //!      secrets/        cluster-secret, password (0700, files 0600)
+//!      tls/            authorities and certificates, with --tls
 //!      config/         PostgreSQL's configuration, written at every start
 //!      databases/w1/   PostgreSQL's data
 //!      postgresql/     PostgreSQL's programs, if they had to be fetched
@@ -39,8 +40,18 @@ pub(crate) const WORKERS_DEFAULT: u16 = 4;
 const SECRET_CHARS: usize = 43; // 256 bits
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 /// All that we put there, beside what [`DataDir::write`] has not finished.
-const ENTRIES: &[&str] =
-    &["tercet.json", "lock", "running.json", "secrets", "config", "databases", "postgresql", "logs", "run"];
+const ENTRIES: &[&str] = &[
+    "tercet.json",
+    "lock",
+    "running.json",
+    "secrets",
+    "tls",
+    "config",
+    "databases",
+    "postgresql",
+    "logs",
+    "run",
+];
 /// Behind the name of a file that is being written.
 const UNFINISHED: &str = ".new";
 /// Between a worker's name and the time at which its database was set aside.
@@ -111,6 +122,8 @@ pub(crate) struct Running {
     pub(crate) run_dir: PathBuf,
     pub(crate) resp: SocketAddr,
     pub(crate) rest: SocketAddr,
+    /// What clients connect with, if the frontend uses TLS.
+    pub(crate) tls: Option<tercet_tls::Files>,
 }
 
 /// The right to use the directory; given back when dropped or when the process ends.
@@ -150,6 +163,10 @@ impl DataDir {
 
     pub(super) fn logs(&self) -> PathBuf {
         self.root.join("logs")
+    }
+
+    pub(super) fn tls(&self) -> PathBuf {
+        self.root().join("tls")
     }
 
     pub(super) fn config(&self) -> PathBuf {

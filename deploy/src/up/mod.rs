@@ -21,6 +21,7 @@ mod logs;
 pub(crate) mod part;
 mod ports;
 mod postgres;
+pub(crate) mod tls;
 mod welcome;
 
 use std::io::ErrorKind;
@@ -46,6 +47,7 @@ use self::ports::Ports;
 use self::postgres::find::{self, Installation, NotFound};
 use self::postgres::server::Server;
 use self::postgres::{create, fetch};
+use self::tls::LocalTls;
 use self::welcome::Call;
 use crate::cli::{PasswordArgs, UpArgs};
 use crate::progress::Progress;
@@ -132,6 +134,7 @@ async fn up(args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
     let workers = dir.agree_on_workers(manifest.as_ref(), args.workers)?;
     dir.ensure_cluster_secret()?;
     dir.set_password(password.as_deref())?;
+    let tls = args.tls.prepare(&dir.tls(), [resp, rest])?;
     let run_dir = RunDir::choose(&dir, &account, &workers)?;
 
     let prepared = tokio::select! {
@@ -157,6 +160,7 @@ async fn up(args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
         resp,
         rest,
         password: password.is_some(),
+        tls: tls.clone(),
     };
     let cluster = Rc::new(Cluster::new(plan, &interrupt.hurry, news)?);
     let control = run_dir.path.join("control.sock");
@@ -169,6 +173,7 @@ async fn up(args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
         run_dir: run_dir.path.clone(),
         resp: welcome::dial(resp),
         rest: welcome::dial(rest),
+        tls: tls.as_ref().map(|tls| tls.client.files().clone()),
     })?;
 
     let call = Call::new(&args, &dir);
@@ -180,7 +185,8 @@ async fn up(args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
         progress.finish();
         progress.say(&welcome::ready_line(begun.elapsed(), resp, rest, dir.root()));
         let psql = cluster.psql();
-        progress.say(&welcome::welcome(resp, rest, &call, &psql, password.is_some()));
+        let tls = tls.as_ref().map(LocalTls::client_options);
+        progress.say(&welcome::welcome(resp, rest, &call, &psql, password.is_some(), tls.as_deref()));
         watch_over(&cluster, &interrupt, &mut told, &call, progress).await;
     }
     progress.say("stopping");

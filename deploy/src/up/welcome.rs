@@ -21,7 +21,14 @@ pub(super) fn ready_line(took: Duration, resp: SocketAddr, rest: SocketAddr, dat
 }
 
 /// Lines to copy. Rules above and below but none at the sides, which would be copied as well.
-pub(super) fn welcome(resp: SocketAddr, rest: SocketAddr, call: &Call, psql: &str, password: bool) -> String {
+pub(super) fn welcome(
+    resp: SocketAddr,
+    rest: SocketAddr,
+    call: &Call,
+    psql: &str,
+    password: bool,
+    tls_options: Option<&str>,
+) -> String {
     let Call { program: tercet, options } = call;
     let (resp, rest) = (dial(resp), dial(rest));
     let mut redis = format!("redis-cli -p {}", resp.port());
@@ -29,6 +36,11 @@ pub(super) fn welcome(resp: SocketAddr, rest: SocketAddr, call: &Call, psql: &st
         redis = format!("redis-cli -h {} -p {}", resp.ip(), resp.port());
     }
     let mut curl = "curl".to_owned();
+    let rest = crate::http::base_url(&rest.to_string(), tls_options.is_some());
+    if let Some(options) = tls_options {
+        redis = format!("{redis} --tls {options}");
+        curl = format!("{curl} {options}");
+    }
     if password {
         redis.push_str(" -a \"$TERCET_PASSWORD\"");
         curl.push_str(" -H \"Authorization: Bearer $TERCET_PASSWORD\"");
@@ -38,9 +50,9 @@ pub(super) fn welcome(resp: SocketAddr, rest: SocketAddr, call: &Call, psql: &st
         (
             "REST",
             vec![
-                format!("{curl} http://{rest}/readyz"),
-                format!("{curl} http://{rest}/api/kv/greeting"),
-                format!("{curl} http://{rest}/metrics"),
+                format!("{curl} {rest}/readyz"),
+                format!("{curl} {rest}/api/kv/greeting"),
+                format!("{curl} {rest}/metrics"),
             ],
         ),
         (
@@ -137,8 +149,14 @@ mod tests {
     #[test]
     fn the_box_follows_ports_and_password() {
         let call = Call { program: "tercet".to_owned(), options: " --data-dir d".to_owned() };
-        let text =
-            welcome("0.0.0.0:7000".parse().unwrap(), "127.0.0.1:7001".parse().unwrap(), &call, "psql", true);
+        let text = welcome(
+            "0.0.0.0:7000".parse().unwrap(),
+            "127.0.0.1:7001".parse().unwrap(),
+            &call,
+            "psql",
+            true,
+            None,
+        );
         for part in [
             "redis-cli -p 7000 -a",
             "http://127.0.0.1:7001/metrics",

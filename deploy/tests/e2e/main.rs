@@ -17,4 +17,5 @@ mod metrics;
 mod rest;
 mod starting;
 mod support;
+mod tls;
 mod tools;

@@ -43,11 +43,11 @@ use tercet_common::detector::{DetectorConfig, DetectorError};
 use tercet_common::sync::Witness;
 use tercet_common::{Epoch, Incarnation, Member, REPLICAS, RingConfig, RingError};
 use tercet_proto::v1::controller_server::ControllerServer;
+use tercet_tls::{Tls, grpc};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 use tonic::transport::Server;
-use tonic::transport::server::TcpIncoming;
 
 pub use embedded::Embedded;
 pub use members::{MembersView, Seen, Standing, WorkerView};
@@ -191,10 +191,11 @@ pub(crate) async fn start_with(
 
     let members = Members::new(detector, bootstrap.clone());
     let (cluster_id, secret) = (config.cluster_id.clone(), config.cluster_secret.clone());
-    let shared = Arc::new(Shared::new(cluster_id, secret, incarnation, timing, members));
+    let shared =
+        Arc::new(Shared::new(cluster_id, secret, config.cluster_tls.clone(), incarnation, timing, members));
     let embedded = Arc::new(Embedded::new(shared.clone(), bootstrap, retry_policy()));
     let tasks = TaskTracker::new();
-    tasks.spawn(serve(shared.clone(), listener));
+    tasks.spawn(serve(shared.clone(), listener, config.cluster_tls.clone()));
     tasks.spawn(ticker::run(shared.clone()));
     tasks.spawn(embedded.clone().tend());
     tasks.close();
@@ -206,7 +207,7 @@ fn retry_policy() -> BackoffPolicy {
     BackoffPolicy::new(min, max, 0.3).expect("constants in range")
 }
 
-async fn serve(shared: Arc<Shared>, listener: TcpListener) {
+async fn serve(shared: Arc<Shared>, listener: TcpListener, tls: Option<Tls>) {
     let service = ControllerServer::new(ControllerService::new(shared.clone()))
         .max_decoding_message_size(HEARTBEAT_BYTES_MAX);
     let served = Server::builder()
@@ -215,10 +216,7 @@ async fn serve(shared: Arc<Shared>, listener: TcpListener) {
         .http2_keepalive_interval(Some(shared.timing.heartbeat_timeout))
         .http2_keepalive_timeout(Some(shared.timing.heartbeat_timeout))
         .add_service(service)
-        .serve_with_incoming_shutdown(
-            TcpIncoming::from(listener).with_nodelay(Some(true)),
-            shared.stop.clone().cancelled_owned(),
-        );
+        .serve_with_incoming_shutdown(grpc::incoming(listener, tls), shared.stop.clone().cancelled_owned());
     if let Err(error) = served.await {
         tracing::error!(%error, "the gRPC server has ended");
     }

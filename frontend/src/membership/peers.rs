@@ -10,6 +10,7 @@ use tercet_proto::convert::{WireError, ask_to_wire};
 use tercet_proto::life;
 use tercet_proto::v1;
 use tercet_proto::v1::replica_client::ReplicaClient;
+use tercet_tls::{Tls, grpc};
 use tonic::metadata::Ascii;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
@@ -25,6 +26,7 @@ const ANSWER_BYTES_MAX: usize = 512 * 1024;
 pub(super) struct Peers {
     cluster_id: String,
     secret: Option<Secret>,
+    tls: Option<Tls>,
     /// Of one call, connection included.
     timeout: Duration,
     /// By address. Those that failed are forgotten, and those of workers that are gone: see [`Peers::keep`].
@@ -32,8 +34,13 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    pub(super) fn new(cluster_id: String, secret: Option<Secret>, timeout: Duration) -> Self {
-        Self { cluster_id, secret, timeout, channels: Mutex::new(HashMap::new()) }
+    pub(super) fn new(
+        cluster_id: String,
+        secret: Option<Secret>,
+        tls: Option<Tls>,
+        timeout: Duration,
+    ) -> Self {
+        Self { cluster_id, secret, tls, timeout, channels: Mutex::new(HashMap::new()) }
     }
 
     /// Forgets connections to other addresses than these.
@@ -103,7 +110,9 @@ impl Peers {
         }
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let channel = endpoint.connect_timeout(self.timeout).tcp_nodelay(true).connect_lazy();
+        let channel = endpoint
+            .connect_timeout(self.timeout)
+            .connect_with_connector_lazy(grpc::connector(self.tls.clone()));
         channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tercet_common::{Epoch, Incarnation, RingConfig, UnixMillis};
+use tercet_tls::Tls;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -32,13 +33,14 @@ impl Shared {
     pub(super) fn new(
         cluster_id: String,
         secret: Option<Secret>,
+        tls: Option<Tls>,
         incarnation: Incarnation,
         timing: Timing,
         members: Members,
     ) -> Self {
         let view = watch::Sender::new(Arc::new(members.view(Duration::ZERO)));
         Self {
-            peers: Peers::new(cluster_id.clone(), secret.clone(), timing.call_timeout),
+            peers: Peers::new(cluster_id.clone(), secret.clone(), tls, timing.call_timeout),
             cluster_id,
             secret,
             incarnation,

@@ -23,6 +23,7 @@ use tercet_common::{Epoch, Key, Refusal, ReplicaReply, ReplicaRequest, WorkerId,
 use tercet_proto::v1::replica_client::ReplicaClient;
 use tercet_proto::v1::{self, RequestBatch};
 use tercet_proto::{MESSAGE_BYTES_MAX, convert, life};
+use tercet_tls::{Tls, grpc};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -266,6 +267,7 @@ impl Link {
     pub async fn run(
         self: Arc<Self>,
         mut address: watch::Receiver<Option<Target>>,
+        tls: Option<Tls>,
         events: Arc<dyn Events>,
         shutdown: CancellationToken,
     ) {
@@ -282,7 +284,7 @@ impl Link {
                 () = shutdown.cancelled() => return,
                 // A worker that came back elsewhere: the old address is of no use.
                 _ = address.changed() => {}
-                end = self.connect_and_serve(&target, &*events) => {
+                end = self.connect_and_serve(&target, tls.as_ref(), &*events) => {
                     if let Err(error) = end {
                         tracing::debug!(worker = %self.id, target = target.address, %error, "link ended");
                     }
@@ -318,18 +320,22 @@ impl Link {
         events.lost(self.worker);
     }
 
-    async fn connect_and_serve(&self, target: &Target, events: &dyn Events) -> Result<(), LinkError> {
+    async fn connect_and_serve(
+        &self,
+        target: &Target,
+        tls: Option<&Tls>,
+        events: &dyn Events,
+    ) -> Result<(), LinkError> {
         let endpoint = Endpoint::from_shared(format!("http://{}", target.address))?
             .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW);
         // A connection per lane: a large value must not hold up the small ones in the socket either.
-        let small = endpoint.connect().await?;
-        let bulk = endpoint.connect().await?;
+        let small = endpoint.connect_with_connector(grpc::connector(tls.cloned())).await?;
+        let bulk = endpoint.connect_with_connector(grpc::connector(tls.cloned())).await?;
         *self.channel.lock() = Some(bulk.clone());
         let [small_lane, bulk_lane] = &self.lanes;
         for lane in &self.lanes {

@@ -20,6 +20,8 @@ pub struct Output {
     patience: Duration,
     /// Set while the client is not ready to take more.
     slow: Option<Slow>,
+    /// Whether the stream still buffers bytes that it has accepted, as TLS does.
+    is_flushing: bool,
 }
 
 struct Slow {
@@ -30,11 +32,11 @@ struct Slow {
 
 impl Output {
     pub fn new(patience: Duration) -> Self {
-        Self { buf: BytesMut::new(), patience, slow: None }
+        Self { buf: BytesMut::new(), patience, slow: None, is_flushing: false }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.buf.is_empty()
+        self.buf.is_empty() && !self.is_flushing
     }
 
     pub fn len(&self) -> usize {
@@ -56,26 +58,28 @@ impl Output {
         stream: &mut S,
         cx: &mut Context<'_>,
     ) -> io::Result<usize> {
-        if self.buf.is_empty() {
+        if self.is_empty() {
             return Ok(0);
         }
-        match Pin::new(stream).poll_write(cx, &self.buf)? {
-            Poll::Pending => {
-                let patience = self.patience;
-                self.slow.get_or_insert_with(|| Slow::new(patience));
-                Ok(0)
-            }
-            Poll::Ready(0) => Err(io::ErrorKind::WriteZero.into()),
-            Poll::Ready(taken) => {
-                self.buf.advance(taken);
-                self.took(taken);
-                Ok(taken)
+        let (mut taken, mut is_blocked) = (0, false);
+        if !self.buf.is_empty() {
+            match Pin::new(&mut *stream).poll_write(cx, &self.buf)? {
+                Poll::Pending => is_blocked = true,
+                Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Poll::Ready(bytes) => taken = bytes,
             }
         }
+        self.buf.advance(taken);
+        self.is_flushing = self.buf.is_empty() && Pin::new(stream).poll_flush(cx)?.is_pending();
+        self.took(taken);
+        if is_blocked || self.is_flushing {
+            self.slow.get_or_insert_with(|| Slow::new(self.patience));
+        }
+        Ok(taken)
     }
 
     fn took(&mut self, taken: usize) {
-        if self.buf.is_empty() {
+        if self.is_empty() {
             self.slow = None;
         } else if let Some(slow) = &mut self.slow {
             slow.left = slow.left.saturating_sub(taken);
@@ -102,6 +106,20 @@ impl Slow {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn bytes_that_the_stream_buffers_are_flushed_under_the_deadline() {
+        use tokio::io::{AsyncReadExt, BufWriter, duplex};
+        let (server, mut client) = duplex(4);
+        let (mut server, mut output) = (BufWriter::new(server), Output::new(SLOW_READER_DEADLINE));
+        let cx = &mut Context::from_waker(std::task::Waker::noop());
+        output.buf.extend_from_slice(b"+PONG\r\n");
+        assert_eq!(output.poll_write(&mut server, cx).unwrap(), 7);
+        assert!(!output.is_empty() && output.deadline().is_some());
+        client.read_u32().await.unwrap();
+        output.poll_write(&mut server, cx).unwrap();
+        assert!(output.is_empty() && output.deadline().is_none());
+    }
 
     #[test]
     fn the_deadline_moves_with_a_mebibyte_and_goes_when_all_is_taken() {

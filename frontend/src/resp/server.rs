@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use socket2::{SockRef, TcpKeepalive};
 use tercet_common::metrics;
+use tercet_tls::{Listener, Stream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -28,6 +29,7 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 pub const KEEPALIVE: Duration = Duration::from_secs(300);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
+const TLS_REQUIRED: &[u8] = b"-ERR this port requires TLS\r\n";
 const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 const PROTECTED: &[u8] = b"-DENIED Tercet is running in protected mode because protected mode is enabled and no \
 password is set. In this mode connections are only accepted from the loopback interface. If you want to connect from \
@@ -55,10 +57,12 @@ pub(super) async fn serve_table(
     table: &'static CommandTable,
 ) -> io::Result<()> {
     let port = listener.local_addr()?.port();
+    let refused = metrics::CLIENTS_REFUSED.counter(&["tls"]);
+    let mut listener = Listener::new(listener, config.tls.clone()).refusing(TLS_REQUIRED, refused);
     let gateway = Arc::new(Gateway::new(config, coordinator, table, port));
     let tasks = TaskTracker::new();
     let sampler = tokio::spawn(sample(gateway.clone()));
-    shutdown.run_until_cancelled(accept(&listener, &gateway, &tasks)).await;
+    shutdown.run_until_cancelled(accept(&mut listener, &gateway, &tasks)).await;
     // From here on new clients are refused by the system.
     drop(listener);
     gateway.drain();
@@ -81,7 +85,7 @@ async fn sample(gateway: Arc<Gateway>) {
     }
 }
 
-async fn accept(listener: &TcpListener, gateway: &Arc<Gateway>, tasks: &TaskTracker) {
+async fn accept(listener: &mut Listener, gateway: &Arc<Gateway>, tasks: &TaskTracker) {
     let accepted = metrics::CLIENTS_ACCEPTED.counter(&["resp"]);
     let mut failing = false;
     loop {
@@ -102,16 +106,16 @@ async fn accept(listener: &TcpListener, gateway: &Arc<Gateway>, tasks: &TaskTrac
     }
 }
 
-fn admit(stream: TcpStream, remote: SocketAddr, gateway: &Arc<Gateway>, tasks: &TaskTracker) {
+fn admit(stream: Stream, remote: SocketAddr, gateway: &Arc<Gateway>, tasks: &TaskTracker) {
     if let Some((text, reason)) = refusal(gateway, remote.ip()) {
-        return refuse(&stream, text, reason, gateway);
+        return refuse(stream, text, reason, gateway);
     }
-    if let Err(error) = prepare(&stream) {
+    if let Err(error) = prepare(stream.tcp()) {
         tracing::debug!(%error, "client was gone before it was served");
         return;
     }
-    let local = stream.local_addr().map(|a| a.to_string()).unwrap_or_default();
-    let peer = Peer { remote: remote.to_string(), local, fd: stream.as_raw_fd() };
+    let local = stream.tcp().local_addr().map(|a| a.to_string()).unwrap_or_default();
+    let peer = Peer { remote: remote.to_string(), local, fd: stream.tcp().as_raw_fd() };
     let connection = Connection::new(stream, gateway.clone(), gateway.clients.enter(peer));
     let gateway = gateway.clone();
     tasks.spawn(async move {
@@ -132,16 +136,13 @@ fn refusal(gateway: &Gateway, remote: IpAddr) -> Option<(&'static [u8], &'static
 }
 
 /// The refusal is sent if the socket takes it at once; a new one does.
-fn refuse(stream: &TcpStream, text: &[u8], reason: &str, gateway: &Gateway) {
+fn refuse(stream: Stream, text: &[u8], reason: &str, gateway: &Gateway) {
     gateway.stats.connections_rejected.fetch_add(1, Ordering::Relaxed);
     metrics::CLIENTS_REFUSED.counter(&[reason]).increment(1);
-    if let Err(error) = stream.try_write(text) {
-        tracing::debug!(%error, reason, "refused client did not take the reason");
-    }
+    stream.refuse(text);
 }
 
 fn prepare(stream: &TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(3);
     SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }

@@ -12,7 +12,8 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use metrics::Gauge;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tercet_common::metrics::{CLIENTS, CLIENTS_ACCEPTED, CLIENTS_REFUSED};
-use tokio::net::{TcpListener, TcpStream};
+use tercet_tls::{Listener, Stream};
+use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -35,6 +36,10 @@ const BUFFER_BYTES_MAX: usize = 128 * 1024;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// A pause after `accept` failed, which usually means that file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+const TLS_REQUIRED: &[u8] =
+    b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n\
+this port requires TLS: use https://\n";
 
 /// What a client beyond `clients_max` reads before it is closed.
 const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/problem+json\r\nretry-after: 1\r\n\
@@ -67,6 +72,8 @@ pub async fn serve(
     let refused = CLIENTS_REFUSED.counter(&["limit"]);
     let slots = Arc::new(Semaphore::new(config.clients_max.min(Semaphore::MAX_PERMITS)));
     let connections = TaskTracker::new();
+    let mut listener =
+        Listener::new(listener, config.tls.clone()).refusing(TLS_REQUIRED, CLIENTS_REFUSED.counter(&["tls"]));
     loop {
         let stream = tokio::select! {
             biased;
@@ -86,7 +93,7 @@ pub async fn serve(
         let Ok(slot) = slots.clone().try_acquire_owned() else {
             refused.increment(1);
             // As far as the socket's empty buffer takes it; a full server does not wait for clients.
-            let _ = stream.try_write(FULL);
+            stream.refuse(FULL);
             continue;
         };
         let server = server.clone();
@@ -122,12 +129,8 @@ struct Server {
 }
 
 impl Server {
-    async fn connection(&self, stream: TcpStream) {
+    async fn connection(&self, stream: Stream) {
         let _open = OpenGauge::new(&self.clients);
-        // Small answers must not wait for the client's acknowledgement of earlier ones.
-        if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "cannot set TCP_NODELAY");
-        }
         let io = TokioIo::new(ClientSocket::new(stream, self.sockets.clone()));
         let service = service_fn(|request: hyper::Request<hyper::body::Incoming>| {
             self.router.clone().oneshot(request.map(Body::new))

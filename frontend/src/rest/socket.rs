@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use metrics::Counter;
 use tercet_common::metrics::{CLIENT_BYTES, CLIENTS_REFUSED};
+use tercet_tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
 use super::observe::PROTOCOL;
@@ -78,10 +78,10 @@ impl<S> ClientSocket<S> {
     }
 }
 
-impl ClientSocket<TcpStream> {
+impl ClientSocket<Stream> {
     /// Ends the connection in a way that the client takes for a failure.
     pub(super) fn reset(self) {
-        if let Err(error) = self.inner.set_zero_linger() {
+        if let Err(error) = self.inner.tcp().set_zero_linger() {
             tracing::debug!(%error, "cannot reset a connection");
         }
     }
@@ -120,7 +120,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientSocket<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_flush(cx)
+        match Pin::new(&mut self.inner).poll_flush(cx) {
+            // TLS holds bytes that the client has not taken.
+            Poll::Pending => self.watch(cx, Poll::Pending).map_ok(drop),
+            flushed => {
+                self.stall = None;
+                flushed
+            }
+        }
     }
 
     /// Closes the write side, then reads to the client's end for a while.

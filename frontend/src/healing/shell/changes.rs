@@ -146,7 +146,8 @@ impl Driver {
             let (address, members) = (watch::channel(None), self.membership.subscribe());
             let follower = follow(peer.clone(), members, address.0);
             self.tasks.spawn(self.until.clone().run_until_cancelled_owned(follower));
-            self.tasks.spawn(peer.link.run(address.1, self.cluster.clone(), self.until.clone()));
+            let tls = self.cluster.config.cluster_tls.clone();
+            self.tasks.spawn(peer.link.run(address.1, tls, self.cluster.clone(), self.until.clone()));
         }
         if config.epoch <= self.config.epoch && self.adopted {
             return;

@@ -10,4 +10,5 @@ mod scripts;
 mod server;
 mod sessions;
 pub(crate) mod support;
+mod tls;
 mod transactions;

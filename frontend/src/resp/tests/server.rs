@@ -13,14 +13,14 @@ use crate::config::Secret;
 use crate::resp::command::table::TABLE;
 use crate::resp::server::serve_table;
 
-struct Running {
-    address: String,
+pub(super) struct Running {
+    pub(super) address: String,
     engine: Arc<GatedEngine>,
     shutdown: CancellationToken,
     task: JoinHandle<std::io::Result<()>>,
 }
 
-async fn start(change: impl FnOnce(&mut Config)) -> Running {
+pub(super) async fn start(change: impl FnOnce(&mut Config)) -> Running {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (engine, coordinator) = engine();
@@ -36,7 +36,7 @@ impl Running {
         TcpStream::connect(&self.address).await.unwrap()
     }
 
-    async fn stop(self) {
+    pub(super) async fn stop(self) {
         self.shutdown.cancel();
         self.task.await.unwrap().unwrap();
     }

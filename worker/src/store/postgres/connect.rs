@@ -1,7 +1,4 @@
 //! Connections: how they are made, what they are told first, and the two pools.
-//!
-//! TLS to PostgreSQL is not spoken: a worker's database is its own, on the same machine, in the same pod or behind a
-//! Unix socket. A connection string that demands it (`sslmode=require`) is refused rather than weakened.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,13 +10,17 @@ use deadpool_postgres::{
 };
 use futures_util::future::BoxFuture;
 use metrics::Gauge;
+use tercet_tls::Tls;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio_postgres::config::SslMode;
 use tokio_postgres::{Client, Error, NoTls};
+use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::super::StoreError;
 use super::error::{TAKEN_OVER, connect_error, statement_error};
 use super::metrics::Metrics;
+use super::tls;
 use crate::Config;
 
 /// Every application name of ours begins with it: `tercet <instance> <worker id>`.
@@ -37,6 +38,7 @@ const TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     pub(super) config: tokio_postgres::Config,
+    tls: Option<Tls>,
     /// As [`Config::postgres_data`].
     pub(super) data: Option<PathBuf>,
     /// Names this life of this process. PostgreSQL cuts application names at 63 bytes; this part always fits.
@@ -50,7 +52,12 @@ pub(super) struct Target {
 impl Target {
     pub(super) fn new(config: &Config) -> Result<Self, StoreError> {
         let instance = format!("{APPLICATION} {:016x}", rand::random::<u64>());
-        let mut target: tokio_postgres::Config = config.postgres.parse().map_err(|e| connect_error(&e))?;
+        let (options, connection) = tls::Options::extract(&config.postgres);
+        let mut target: tokio_postgres::Config = connection.parse().map_err(|e| connect_error(&e))?;
+        let tls = options.load().map_err(StoreError::Refused)?;
+        if tls.is_some() {
+            target.ssl_mode(SslMode::Require);
+        }
         if let Some(password) = &config.postgres_password {
             target.password(password);
         }
@@ -64,6 +71,7 @@ impl Target {
             .tcp_user_timeout(config.statement_timeout + TIMEOUT_MARGIN);
         Ok(Self {
             config: target,
+            tls,
             data: config.postgres_data.clone(),
             instance,
             statement_timeout: config.statement_timeout,
@@ -186,7 +194,17 @@ pub(super) async fn connect(
     target: &Target,
     ended: impl FnOnce(Option<Error>) + Send + 'static,
 ) -> Result<(Client, JoinHandle<()>), Error> {
-    let (client, connection) = target.config.connect(NoTls).await?;
+    let (client, connection): (_, BoxFuture<'static, _>) = match &target.tls {
+        Some(tls) => {
+            let connecting = target.config.connect(MakeRustlsConnect::new(tls.client_config()));
+            let (client, connection) = Box::pin(connecting).await?;
+            (client, Box::pin(connection))
+        }
+        None => {
+            let (client, connection) = target.config.connect(NoTls).await?;
+            (client, Box::pin(connection))
+        }
+    };
     let driver = tokio::spawn(async move { ended(connection.await.err()) });
     Ok((client, driver))
 }

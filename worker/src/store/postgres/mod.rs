@@ -35,6 +35,7 @@ mod read;
 mod redo;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -135,7 +136,7 @@ struct Session {
 }
 
 impl PostgresStore {
-    /// Checks the connection string; connects to nothing. PostgreSQL is spoken to without TLS.
+    /// Checks the connection string and loads the certificates that it names. Does not connect.
     pub fn new(config: &Config) -> Result<Self, StoreError> {
         Ok(Self {
             target: Target::new(config)?,

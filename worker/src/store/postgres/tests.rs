@@ -22,6 +22,7 @@ use crate::Config;
 use crate::testing::TestPostgres;
 
 mod formats;
+mod tls;
 
 struct OnPostgres {
     server: &'static TestPostgres,

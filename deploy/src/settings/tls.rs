@@ -1,0 +1,111 @@
+//! The TLS settings. Their files are loaded here, so that a bad one is reported with all other
+//! problems.
+
+use std::path::PathBuf;
+
+use tercet_tls::{Files, Identity, Mode, Tls};
+
+use super::{Reader, Setting};
+
+pub(super) const CERT: Setting =
+    Setting::new("tls-cert", "FILE", "", "Certificate chain (PEM) that turns on TLS for RESP and REST");
+pub(super) const KEY: Setting = Setting::new("tls-key", "FILE", "", "Private key of `tls-cert`");
+pub(super) const CLIENT_CA: Setting =
+    Setting::new("tls-client-ca", "FILE", "", "Require client certificates from these authorities");
+pub(super) const MODE: Setting =
+    Setting::new("tls-mode", "MODE", "require", "`allow` also serves clients without TLS on the same ports");
+
+pub(super) const CLUSTER_CERT: Setting = Setting::new(
+    "cluster-tls-cert",
+    "FILE",
+    "",
+    "Certificate chain (PEM) that turns on mutual TLS between frontends and workers",
+);
+pub(super) const CLUSTER_KEY: Setting =
+    Setting::new("cluster-tls-key", "FILE", "", "Private key of `cluster-tls-cert`");
+pub(super) const CLUSTER_CA: Setting =
+    Setting::new("cluster-tls-ca", "FILE", "", "Authorities that sign for frontends and workers");
+pub(super) const CLUSTER_MODE: Setting = Setting::new(
+    "cluster-tls-mode",
+    "MODE",
+    "require",
+    "To move a running cluster to TLS, roll out `allow`, then `prefer`, then `require`",
+);
+
+/// TLS for RESP and REST, if it is configured.
+pub(super) fn for_clients(r: &mut Reader<'_>) -> Option<Tls> {
+    let mode = r.get(MODE.key, mode).unwrap_or_default();
+    let files = files(r, [CERT.key, KEY.key, CLIENT_CA.key])?;
+    if files.ca.is_some() && mode != Mode::Require {
+        r.problem("`tls-client-ca` needs `tls-mode` require: clients without TLS show no certificate");
+    }
+    load(r, files, mode)
+}
+
+/// Mutual TLS between frontends and workers, if it is configured.
+pub(super) fn for_cluster(r: &mut Reader<'_>) -> Option<Tls> {
+    let mode = r.get(CLUSTER_MODE.key, mode).unwrap_or_default();
+    let mut files = files(r, [CLUSTER_CERT.key, CLUSTER_KEY.key, CLUSTER_CA.key])?;
+    files.ca = r.required(CLUSTER_CA.key, path);
+    load(r, files, mode)
+}
+
+/// Once any of the three is set, the certificate and its key are required.
+fn files(r: &mut Reader<'_>, [cert, key, ca]: [&str; 3]) -> Option<Files> {
+    [cert, key, ca].iter().find_map(|setting| r.get(setting, path))?;
+    let (cert, key) = (r.required(cert, path), r.required(key, path));
+    Some(Files { identity: Some(Identity { cert: cert?, key: key? }), ca: r.get(ca, path) })
+}
+
+fn load(r: &mut Reader<'_>, files: Files, mode: Mode) -> Option<Tls> {
+    let tls = Tls::load(files).map_err(|error| r.problem(format!("TLS file {error}"))).ok()?;
+    Some(tls.with_mode(mode))
+}
+
+fn path(text: &str) -> Result<PathBuf, String> {
+    Ok(text.into())
+}
+
+fn mode(text: &str) -> Result<Mode, String> {
+    match text {
+        "allow" => Ok(Mode::Allow),
+        "prefer" => Ok(Mode::Prefer),
+        "require" => Ok(Mode::Require),
+        _ => Err("allow, prefer or require".to_owned()),
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use std::collections::BTreeMap;
+
+    use tercet_tls::authority::Authority;
+
+    use super::super::{frontend, tests::flags};
+
+    /// A directory, and the paths of a certificate, its key and its authority in it.
+    pub(crate) fn certificates() -> (tempfile::TempDir, [String; 3]) {
+        let dir = tempfile::tempdir().unwrap();
+        Authority::open(dir.path()).unwrap().issue_host("a", &[], 1).unwrap();
+        let paths = ["a.crt", "a.key", "ca.crt"].map(|name| dir.path().join(name).display().to_string());
+        (dir, paths)
+    }
+
+    #[test]
+    fn incomplete_settings_never_fall_back_to_plain_connections() {
+        let (_dir, paths) = certificates();
+        let [cert, key, ca] = paths.each_ref().map(String::as_str);
+        for (settings, problem) in [
+            (&[("tls-cert", cert)][..], "`tls-key` is missing"),
+            (&[("tls-client-ca", ca)], "`tls-cert` is missing"),
+            (&[("cluster-tls-cert", cert), ("cluster-tls-key", key)], "`cluster-tls-ca` is missing"),
+            (&[("tls-cert", key), ("tls-key", key)], "a.key: no certificate"),
+            (&[("tls-cert", cert), ("tls-key", cert)], "a.crt: no unencrypted private key"),
+            (&[("tls-cert", ca), ("tls-key", key)], "a.key: not the key of"),
+            (&[("tls-cert", cert), ("tls-key", key), ("tls-client-ca", ca), ("tls-mode", "allow")], "needs"),
+        ] {
+            let text = frontend::read(flags(settings), &BTreeMap::new()).unwrap_err().to_string();
+            assert!(text.contains(problem), "{text}");
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! `tercet up --tls`: certificates for the local cluster, and the flags that hand them to its parts.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf, absolute};
+
+use anyhow::ensure;
+use clap::Args;
+use tercet_tls::authority::{Authority, DAYS_DEFAULT};
+use tercet_tls::{Files, Identity, Tls};
+
+use super::part::Kind;
+use super::welcome::{dial, quote};
+use crate::settings::{Environment, ProcessEnvironment};
+
+#[derive(Args, Debug, Clone, Default)]
+pub(crate) struct TlsArgs {
+    /// Use TLS for clients and between the parts, with a private authority in the data directory
+    #[arg(long, env = "TERCET_TLS", value_parser = clap::builder::BoolishValueParser::new())]
+    tls: bool,
+    /// Like --tls, and require client certificates
+    #[arg(long, env = "TERCET_TLS_AUTH_CLIENTS", value_parser = clap::builder::BoolishValueParser::new())]
+    tls_auth_clients: bool,
+    /// Like --tls, but present this certificate to clients
+    #[arg(long, value_name = "FILE", env = "TERCET_TLS_CERT", requires = "tls_key")]
+    tls_cert: Option<PathBuf>,
+    /// Private key of --tls-cert
+    #[arg(long, value_name = "FILE", env = "TERCET_TLS_KEY", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct LocalTls {
+    cluster: Files,
+    gateways: Files,
+    /// How the supervisor and local tools connect to the frontend.
+    pub(super) client: Tls,
+}
+
+impl TlsArgs {
+    /// Issues fresh certificates in `dir`, valid for `addresses`. `None` if TLS is off.
+    pub(super) fn prepare(&self, dir: &Path, addresses: [SocketAddr; 2]) -> anyhow::Result<Option<LocalTls>> {
+        ensure!(
+            ProcessEnvironment.set("TERCET_TLS_CLIENT_CA").is_none(),
+            "TERCET_TLS_CLIENT_CA would lock `tercet up` out of its own frontend: use --tls-auth-clients, and \
+             append your authority to {}/client-ca.crt",
+            dir.display()
+        );
+        if !self.tls && !self.tls_auth_clients && self.tls_cert.is_none() {
+            return Ok(None);
+        }
+        let authority = Authority::open(dir)?;
+        let aliases = addresses.map(|address| dial(address).ip().to_string());
+        let cluster = authority.issue_host("localhost", &aliases, DAYS_DEFAULT)?;
+        let mut gateways = Files { ca: None, ..cluster.clone() };
+        let mut client = Files { identity: None, ..cluster.clone() };
+        if self.tls_auth_clients {
+            gateways.ca = Some(authority.client_ca());
+            client = authority.issue_client("client", DAYS_DEFAULT)?;
+        }
+        if let (Some(cert), Some(key)) = (&self.tls_cert, &self.tls_key) {
+            gateways.identity = Some(Identity { cert: absolute(cert)?, key: absolute(key)? });
+            // Report unusable files before anything starts.
+            Tls::load(gateways.clone())?;
+            // It is unlikely to name a loopback address, so trust the certificate itself.
+            client.ca = Some(absolute(cert)?);
+        }
+        Ok(Some(LocalTls { cluster, gateways, client: Tls::load(client)? }))
+    }
+}
+
+impl LocalTls {
+    /// The flags for a frontend or a worker.
+    pub(super) fn flags(&self, kind: Kind) -> Vec<String> {
+        let mut flags = options(&self.cluster, ["cluster-tls-ca", "cluster-tls-cert", "cluster-tls-key"]);
+        if kind == Kind::Frontend {
+            flags.extend(options(&self.gateways, ["tls-client-ca", "tls-cert", "tls-key"]));
+        }
+        flags
+    }
+
+    /// The options that curl and redis-cli need, quoted for a shell.
+    pub(super) fn client_options(&self) -> String {
+        let words = options(self.client.files(), ["cacert", "cert", "key"]);
+        words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ")
+    }
+}
+
+/// Command-line words for the authority, certificate and key, as far as `files` has them.
+fn options(files: &Files, names: [&str; 3]) -> Vec<String> {
+    let identity = files.identity.as_ref();
+    let paths = [files.ca.as_ref(), identity.map(|own| &own.cert), identity.map(|own| &own.key)];
+    let given = names.iter().zip(paths).filter_map(|(name, path)| Some((name, path?)));
+    given.flat_map(|(name, path)| [format!("--{name}"), path.display().to_string()]).collect()
+}

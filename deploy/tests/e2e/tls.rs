@@ -1,0 +1,87 @@
+//! The examples of docs/tls.md, with stock redis-cli.
+
+use std::os::unix::fs::PermissionsExt;
+
+use tercet_tls::{Files, Identity, Tls};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::support::cluster::directory;
+use crate::support::{Cluster, eventually, in_time, tercet, turn};
+
+/// Runs a command line without quoting. Returns its output, or its error output if it fails.
+async fn run(line: &str) -> Result<String, String> {
+    let words: Vec<&str> = line.split(' ').collect();
+    let output = match words[0] {
+        "tercet" => tercet(&words[1..]).await,
+        other => {
+            in_time(line, tokio::process::Command::new(other).args(&words[1..]).output()).await.expect(other)
+        }
+    };
+    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+/// Whether a gRPC server answers the start of an HTTP/2 connection.
+async fn answers_grpc(address: &str, files: Option<Files>) -> bool {
+    let tls = files.map(|files| Tls::load(files).expect("the cluster's own files"));
+    let mut stream = tercet_tls::connect(address, tls.as_ref()).await.expect("the worker listens");
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.is_ok() && stream.read_u8().await.is_ok()
+}
+
+#[tokio::test]
+async fn a_cluster_with_tls_serves_only_certificate_holders_and_reloads() {
+    let _turn = turn().await;
+    let cluster = Cluster::start(&["--workers=3", "--tls-auth-clients"]).await;
+    let (data, rest) = (cluster.data_dir().display(), cluster.rest_address());
+    let trust = format!("--cacert {data}/tls/ca.crt");
+    let client = format!("--cert {data}/tls/client.crt --key {data}/tls/client.key");
+    let redis = format!("redis-cli -p {} --tls {trust}", cluster.resp().port());
+
+    assert_eq!(run(&format!("{redis} {client} SET greeting hello")).await.unwrap(), "OK");
+    run(&format!("{redis} GET greeting")).await.unwrap_err();
+    run(&format!("tercet healthcheck https://{rest}/readyz {trust} {client}")).await.unwrap();
+    run(&format!("tercet healthcheck https://{rest}/readyz {trust}")).await.unwrap_err();
+    let plain = run(&format!("tercet status --rest {rest}")).await.unwrap_err();
+    assert!(plain.contains("requires TLS"), "{plain}");
+    run(&format!("tercet drain w1 --cancel --rest {rest} {trust} {client}")).await.unwrap();
+
+    let status = run(&format!("tercet status --json --data-dir {data}")).await.unwrap();
+    let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+    let worker = status["workers"].as_array().unwrap().iter().find_map(|w| w["address"].as_str()).unwrap();
+    let file = |name: &str, ending| cluster.data_dir().join("tls").join(name).with_extension(ending);
+    let files = |name: Option<&str>| Files {
+        identity: name.map(|name| Identity { cert: file(name, "crt"), key: file(name, "key") }),
+        ca: Some(file("ca", "crt")),
+    };
+    assert!(answers_grpc(worker, Some(files(Some("localhost")))).await);
+    for outsider in [None, Some(files(None)), Some(files(Some("client")))] {
+        assert!(!answers_grpc(worker, outsider).await);
+    }
+
+    // Trusting only the renewed certificate succeeds once the frontend has picked it up.
+    run(&format!("tercet certs {data}/tls --host localhost --client shop")).await.unwrap();
+    let shop = format!("--cert {data}/tls/shop.crt --key {data}/tls/shop.key");
+    let renewed =
+        format!("tercet healthcheck https://{rest}/readyz --cacert {data}/tls/localhost.crt {shop}");
+    eventually("the certificate is reloaded", async || run(&renewed).await.ok()).await;
+    assert_eq!(run(&format!("{redis} {shop} GET greeting")).await.unwrap(), "hello");
+}
+
+#[tokio::test]
+async fn certs_keeps_keys_private_and_never_replaces_an_authority() {
+    let dir = directory();
+    let certs = format!("tercet certs {}", dir.path().display());
+    run(&format!("{certs} --host kv,kv.example.org,10.0.0.5 --host w1 --client shop")).await.unwrap();
+    for key in ["ca.key", "client-ca.key", "kv.key", "w1.key", "shop.key"] {
+        assert_eq!(dir.path().join(key).metadata().unwrap().permissions().mode() & 0o077, 0, "{key}");
+    }
+    let authority = || std::fs::read(dir.path().join("ca.crt")).unwrap();
+    let before = authority();
+    for bad in ["--host ca", "--client client-ca", "--client a/b", "--host w1:7380", "--host a --client a"] {
+        run(&format!("{certs} {bad}")).await.unwrap_err();
+    }
+    assert!(run(&format!("{certs} --json")).await.unwrap().contains("localhost.crt"));
+    std::fs::remove_file(dir.path().join("ca.key")).unwrap();
+    assert!(run(&certs).await.unwrap_err().contains("ca.key"));
+    assert_eq!(authority(), before);
+}

@@ -1,0 +1,162 @@
+//! Reading PEM files and turning them into rustls configurations.
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use serde::{Deserialize, Serialize};
+use time::OffsetDateTime;
+
+use crate::verify::{Verifier, Verify};
+
+/// A bundle of all public authorities has about 200 KiB.
+const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// The PEM files of one side of a connection.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Files {
+    /// What this side presents. A server needs one.
+    pub identity: Option<Identity>,
+    /// The authorities that the other side's certificate must come from. Without them, a server
+    /// asks for no certificate and a client trusts the system's authorities.
+    pub ca: Option<PathBuf>,
+}
+
+/// A certificate, followed by its intermediates, and its private key. They may share one file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identity {
+    pub cert: PathBuf,
+    pub key: PathBuf,
+}
+
+/// Why a file cannot be used. Never quotes a key.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {reason}", path.display())]
+pub struct FileError {
+    path: PathBuf,
+    reason: String,
+}
+
+impl FileError {
+    pub(crate) fn new(path: &Path, reason: impl Display) -> Self {
+        Self { path: path.to_owned(), reason: reason.to_string() }
+    }
+}
+
+/// What the files held at one moment. A file that is not configured is empty.
+#[derive(Default, PartialEq, Eq)]
+pub(crate) struct Contents {
+    cert: Vec<u8>,
+    key: Vec<u8>,
+    ca: Vec<u8>,
+}
+
+pub(crate) struct Loaded {
+    pub(crate) contents: Contents,
+    /// `None` without an identity.
+    pub(crate) server: Option<Arc<ServerConfig>>,
+    pub(crate) client: Arc<ClientConfig>,
+    /// When this side's certificate expires.
+    pub(crate) expires: Option<OffsetDateTime>,
+}
+
+impl Files {
+    pub(crate) fn read(&self) -> Result<Contents, FileError> {
+        let mut contents = Contents::default();
+        if let Some(Identity { cert, key }) = &self.identity {
+            (contents.cert, contents.key) = (read(cert)?, read(key)?);
+        }
+        if let Some(ca) = &self.ca {
+            contents.ca = read(ca)?;
+        }
+        Ok(contents)
+    }
+
+    pub(crate) fn parse(&self, contents: Contents, verify: Verify) -> Result<Loaded, FileError> {
+        const SUPPORTED: &str = "ring supports TLS 1.2 and 1.3";
+        let provider = Arc::new(ring::default_provider());
+        let mut clients = WebPkiClientVerifier::no_client_auth();
+        let mut servers = Verifier::new(verify, &provider);
+        if let Some(ca) = &self.ca {
+            let trusted = certificates(ca, &contents.ca)?;
+            let mut roots = RootCertStore::empty();
+            for certificate in &trusted {
+                roots.add(certificate.clone()).map_err(|error| FileError::new(ca, error))?;
+            }
+            let roots = Arc::new(roots);
+            clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
+                .build()
+                .map_err(|error| FileError::new(ca, error))?;
+            servers = servers.trusting(roots, trusted);
+        }
+        let client = ClientConfig::builder_with_provider(provider.clone())
+            .with_safe_default_protocol_versions()
+            .expect(SUPPORTED)
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(servers));
+        let Some(identity) = &self.identity else {
+            let client = Arc::new(client.with_no_client_auth());
+            return Ok(Loaded { contents, server: None, client, expires: None });
+        };
+        let own = identity.parse(&contents, &provider)?;
+        let expires = own.cert.first().and_then(expiry);
+        let own = Arc::new(SingleCertAndKey::from(own));
+        let server = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .expect(SUPPORTED)
+            .with_client_cert_verifier(clients)
+            .with_cert_resolver(own.clone());
+        let client = Arc::new(client.with_client_cert_resolver(own));
+        Ok(Loaded { contents, server: Some(Arc::new(server)), client, expires })
+    }
+}
+
+impl Identity {
+    fn parse(&self, contents: &Contents, provider: &CryptoProvider) -> Result<CertifiedKey, FileError> {
+        let chain = certificates(&self.cert, &contents.cert)?;
+        let key = PrivateKeyDer::from_pem_slice(&contents.key)
+            .map_err(|_| FileError::new(&self.key, "no unencrypted private key in PEM format"))?;
+        CertifiedKey::from_der(chain, key, provider).map_err(|error| match error {
+            rustls::Error::InconsistentKeys(_) => {
+                FileError::new(&self.key, format!("not the key of {}", self.cert.display()))
+            }
+            rustls::Error::InvalidCertificate(error) => {
+                FileError::new(&self.cert, format!("not a usable X.509 v3 certificate: {error}"))
+            }
+            error => FileError::new(&self.key, error),
+        })
+    }
+}
+
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FileError> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|error| FileError::new(path, error))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(FileError::new(path, format!("larger than {FILE_BYTES_MAX} bytes")));
+    }
+    Ok(bytes)
+}
+
+/// The certificates in `pem`, at least one. `path` is for the error.
+pub(crate) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, FileError> {
+    match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
+        Ok(found) if found.is_empty() => Err(FileError::new(path, "no certificate in PEM format")),
+        Ok(found) => Ok(found),
+        Err(_) => Err(FileError::new(path, "damaged or incomplete PEM")),
+    }
+}
+
+pub(crate) fn expiry(certificate: &CertificateDer<'_>) -> Option<OffsetDateTime> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    Some(parsed.validity().not_after.to_datetime())
+}

@@ -1,0 +1,45 @@
+//! tonic over [`Stream`]s. tonic's own TLS support cannot reload certificates.
+//!
+//! Endpoints are written `http://host:port` with and without TLS.
+
+use std::io;
+
+use futures_util::future::BoxFuture;
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpListener;
+use tonic::transport::Uri;
+use tonic::transport::server::{Connected, TcpConnectInfo};
+use tower::Service;
+
+use crate::{Listener, Stream, Tls, connect};
+
+type Io = TokioIo<Stream>;
+
+/// Connections for `Server::serve_with_incoming`.
+pub fn incoming(tcp: TcpListener, tls: Option<Tls>) -> impl futures_util::Stream<Item = io::Result<Stream>> {
+    futures_util::stream::unfold(Listener::new(tcp, tls).with_alpn(b"h2"), |mut listener| async {
+        let accepted = listener.accept().await.map(|(stream, _)| stream);
+        Some((accepted, listener))
+    })
+}
+
+/// A connector for `Endpoint::connect_with_connector`.
+pub fn connector(
+    tls: Option<Tls>,
+) -> impl Service<Uri, Response = Io, Error = io::Error, Future: Send> + Send {
+    tower::service_fn(move |uri: Uri| -> BoxFuture<'static, io::Result<Io>> {
+        let tls = tls.clone();
+        Box::pin(async move {
+            let address = uri.authority().ok_or(io::ErrorKind::InvalidInput)?;
+            connect(address.as_str(), tls.as_ref()).await.map(TokioIo::new)
+        })
+    })
+}
+
+impl Connected for Stream {
+    type ConnectInfo = TcpConnectInfo;
+
+    fn connect_info(&self) -> TcpConnectInfo {
+        self.tcp().connect_info()
+    }
+}

@@ -1,0 +1,19 @@
+//! TLS for every connection that Tercet accepts or makes. The operator's view is `docs/tls.md`.
+//!
+//! A [`Tls`] holds the certificates of one side and reloads them when their files change. A
+//! [`Listener`] and [`connect`] take an optional `Tls` and yield a [`Stream`], so the code above
+//! them is the same with and without TLS.
+
+pub mod authority;
+mod files;
+pub mod grpc;
+mod listener;
+mod stream;
+mod tls;
+mod verify;
+
+pub use files::{FileError, Files, Identity};
+pub use listener::Listener;
+pub use stream::{Stream, connect};
+pub use tls::{Mode, Tls};
+pub use verify::Verify;

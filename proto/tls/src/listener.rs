@@ -1,0 +1,125 @@
+//! Accepting connections, with handshakes that do not wait for each other.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use metrics::Counter;
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_rustls::TlsAcceptor;
+
+use crate::{Mode, Stream, Tls};
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Handshakes in progress. Further connections wait in the kernel's backlog.
+const HANDSHAKES_MAX: usize = 10_000;
+/// How long a refused peer's input is discarded. Closing with unread input resets the connection,
+/// and the peer might never see why it was refused.
+const LINGER: Duration = Duration::from_secs(1);
+/// The first byte that a TLS client sends. No RESP, HTTP or gRPC request starts with it.
+const HANDSHAKE_RECORD: u8 = 0x16;
+
+/// A TCP listener that yields connections after their handshake. Dropping it ends the handshakes in
+/// progress.
+pub struct Listener {
+    tcp: TcpListener,
+    tls: Option<Tls>,
+    protocol: Protocol,
+    handshakes: JoinSet<Option<(Stream, SocketAddr)>>,
+}
+
+/// What depends on the protocol above TLS.
+#[derive(Clone)]
+struct Protocol {
+    alpn: Option<&'static [u8]>,
+    tls_required: &'static [u8],
+    refused: Counter,
+}
+
+impl Listener {
+    pub fn new(tcp: TcpListener, tls: Option<Tls>) -> Self {
+        let protocol = Protocol { alpn: None, tls_required: b"", refused: Counter::noop() };
+        Self { tcp, tls, protocol, handshakes: JoinSet::new() }
+    }
+
+    /// Sends `tls_required` to peers that do not speak TLS, and counts them and failed handshakes.
+    pub fn refusing(mut self, tls_required: &'static [u8], refused: Counter) -> Self {
+        self.protocol = Protocol { tls_required, refused, ..self.protocol };
+        self
+    }
+
+    pub(crate) fn with_alpn(mut self, name: &'static [u8]) -> Self {
+        self.protocol.alpn = Some(name);
+        self
+    }
+
+    /// The next connection and its remote address. Errors are those of [`TcpListener::accept`];
+    /// failed handshakes are logged and skipped. Cancel-safe.
+    pub async fn accept(&mut self) -> io::Result<(Stream, SocketAddr)> {
+        loop {
+            let has_room = self.handshakes.len() < HANDSHAKES_MAX;
+            let (tcp, remote) = tokio::select! {
+                biased;
+                Some(done) = self.handshakes.join_next() => match done {
+                    Ok(Some(accepted)) => return Ok(accepted),
+                    _ => continue,
+                },
+                accepted = self.tcp.accept(), if has_room => accepted?,
+            };
+            // Fails only if the peer is already gone, which the first read reports.
+            let _ = tcp.set_nodelay(true);
+            let Some(tls) = self.tls.clone() else { return Ok((Stream::Plain(tcp), remote)) };
+            self.handshakes.spawn(self.protocol.clone().handshake(tcp, remote, tls));
+        }
+    }
+}
+
+impl Protocol {
+    async fn handshake(self, tcp: TcpStream, remote: SocketAddr, tls: Tls) -> Option<(Stream, SocketAddr)> {
+        let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+        let refuse = |reason: &str| {
+            self.refused.increment(1);
+            tls.log_failure(remote, reason);
+        };
+        let mut first = [0];
+        if let Ok(Ok(0) | Err(_)) = timeout_at(deadline, tcp.peek(&mut first)).await {
+            // A load balancer checking that the port is open.
+            return None;
+        }
+        // A peer that stays silent is plain too: a TLS client speaks first.
+        if first != [HANDSHAKE_RECORD] {
+            if tls.mode != Mode::Require {
+                return Some((Stream::Plain(tcp), remote));
+            }
+            refuse("the peer does not speak TLS");
+            close(tcp, self.tls_required).await;
+            return None;
+        }
+        let mut config = tls.server_config()?;
+        if let Some(name) = self.alpn {
+            Arc::make_mut(&mut config).alpn_protocols = vec![name.to_vec()];
+        }
+        match timeout_at(deadline, TlsAcceptor::from(config).accept(tcp).into_fallible()).await {
+            Ok(Ok(stream)) => return Some((Stream::Tls(Box::new(stream.into())), remote)),
+            Ok(Err((error, tcp))) => {
+                refuse(&error.to_string());
+                close(tcp, b"").await;
+            }
+            Err(_) => refuse("timed out"),
+        }
+        None
+    }
+}
+
+async fn close(mut tcp: TcpStream, message: &[u8]) {
+    let closing = async {
+        tcp.write_all(message).await?;
+        tcp.shutdown().await?;
+        tokio::io::copy(&mut tcp, &mut tokio::io::sink()).await
+    };
+    let _ = timeout(LINGER, closing).await;
+}

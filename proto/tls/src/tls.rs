@@ -1,0 +1,149 @@
+//! Certificates that follow their files.
+
+use std::fmt::{self, Display};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rustls::{ClientConfig, ServerConfig};
+use time::OffsetDateTime;
+
+use crate::files::{FileError, Files, Loaded};
+use crate::verify::Verify;
+
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// Anyone who reaches a port can fail a handshake, so warnings about that are rate-limited.
+const FAILURE_WARNING_INTERVAL: Duration = Duration::from_secs(10);
+const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const EXPIRY_NOTICE: time::Duration = time::Duration::days(14);
+
+/// Whether plain connections are still used. A running cluster moves to TLS through these in order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mode {
+    /// Accepts both kinds and dials without TLS.
+    Allow,
+    /// Accepts both kinds and dials with TLS.
+    Prefer,
+    #[default]
+    Require,
+}
+
+/// The certificates of one side. Cheap to clone.
+///
+/// A thread rereads the files every second until the last clone is dropped. New connections use the
+/// latest usable set; open connections are not affected.
+#[derive(Clone)]
+pub struct Tls {
+    shared: Arc<Shared>,
+    pub(crate) mode: Mode,
+}
+
+struct Shared {
+    files: Files,
+    verify: Verify,
+    loaded: Mutex<Loaded>,
+    failure_warnings: Mutex<Throttle>,
+}
+
+impl Tls {
+    /// Reads the files. The result requires TLS and verifies servers fully.
+    pub fn load(files: Files) -> Result<Self, FileError> {
+        Self::load_verifying(files, Verify::Full)
+    }
+
+    pub fn load_verifying(files: Files, verify: Verify) -> Result<Self, FileError> {
+        let loaded = Mutex::new(files.parse(files.read()?, verify)?);
+        let shared = Arc::new(Shared { files, verify, loaded, failure_warnings: Mutex::default() });
+        let weak = Arc::downgrade(&shared);
+        // A thread, because a slow file system must not stall the runtime.
+        std::thread::spawn(move || watch(&weak));
+        Ok(Self { shared, mode: Mode::Require })
+    }
+
+    pub fn with_mode(self, mode: Mode) -> Self {
+        Self { mode, ..self }
+    }
+
+    pub fn files(&self) -> &Files {
+        &self.shared.files
+    }
+
+    /// Rereads the files at once. After an error the previous certificates stay in use.
+    pub fn reload(&self) -> Result<(), FileError> {
+        self.shared.reload()
+    }
+
+    /// The current configuration, for libraries that dial by themselves. Ask for each connection.
+    pub fn client_config(&self) -> ClientConfig {
+        ClientConfig::clone(&self.shared.loaded.lock().client)
+    }
+
+    pub(crate) fn server_config(&self) -> Option<Arc<ServerConfig>> {
+        self.shared.loaded.lock().server.clone()
+    }
+
+    pub(crate) fn log_failure(&self, peer: impl Display, error: impl Display) {
+        if self.shared.failure_warnings.lock().allows(FAILURE_WARNING_INTERVAL) {
+            tracing::warn!(%peer, %error, "TLS handshake failed");
+        } else {
+            tracing::debug!(%peer, %error, "TLS handshake failed");
+        }
+    }
+}
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tls").field("files", self.files()).field("mode", &self.mode).finish()
+    }
+}
+
+impl Shared {
+    /// Compares contents, because modification times miss swapped symlinks and preserved times.
+    fn reload(&self) -> Result<(), FileError> {
+        let contents = self.files.read()?;
+        if contents != self.loaded.lock().contents {
+            let loaded = self.files.parse(contents, self.verify)?;
+            *self.loaded.lock() = loaded;
+            tracing::info!(file = self.name(), "certificates reloaded");
+        }
+        Ok(())
+    }
+
+    fn name(&self) -> Option<String> {
+        let own = self.files.identity.as_ref().map(|identity| &identity.cert);
+        own.or(self.files.ca.as_ref()).map(|path| path.display().to_string())
+    }
+}
+
+fn watch(shared: &Weak<Shared>) {
+    let (mut last_error, mut expiry_warnings) = (None, Throttle::default());
+    loop {
+        std::thread::sleep(RELOAD_INTERVAL);
+        let Some(shared) = shared.upgrade() else { return };
+        let error = shared.reload().err();
+        if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+            tracing::warn!(%error, "cannot reload certificates; the previous ones stay in use");
+        }
+        last_error = error;
+        let expires = shared.loaded.lock().expires;
+        if let Some(expires) = expires.filter(|at| *at - OffsetDateTime::now_utc() < EXPIRY_NOTICE)
+            && expiry_warnings.allows(EXPIRY_WARNING_INTERVAL)
+        {
+            tracing::warn!(file = shared.name(), expires = %expires.date(), "certificate needs renewal");
+        }
+    }
+}
+
+/// Lets one event through per interval.
+#[derive(Default)]
+struct Throttle(Option<Instant>);
+
+impl Throttle {
+    fn allows(&mut self, interval: Duration) -> bool {
+        let is_due = self.0.is_none_or(|last| last.elapsed() >= interval);
+        if is_due {
+            self.0 = Some(Instant::now());
+        }
+        is_due
+    }
+}
