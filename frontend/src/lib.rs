@@ -10,6 +10,7 @@ pub mod config;
 pub mod coordinator;
 mod document;
 pub mod healing;
+pub mod hub;
 pub mod membership;
 pub mod replica;
 pub mod resp;

@@ -279,16 +279,14 @@ async fn the_command_table_is_the_promised_one() {
         geosearchstore pfadd pfcount pfmerge \
         xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange xsetid xtrim \
         multi exec discard watch unwatch waitaof eval eval_ro evalsha evalsha_ro fcall fcall_ro function script \
+        subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe publish spublish pubsub monitor \
         blpop brpop blmove blmpop brpoplpush bzpopmin bzpopmax bzmpop";
-    const LATER: &[&str] = &["subscribe", "publish"];
     let cluster = shared().await;
     let Reply::Array(listed) = cluster.client().await.command("COMMAND LIST").await else { panic!("a list") };
     let listed: Vec<String> = listed.iter().map(Reply::expect_text).collect();
     let missing: Vec<&str> =
         PROMISED.split(' ').filter(|name| !listed.iter().any(|known| known == name)).collect();
     assert!(missing.is_empty(), "not listed by COMMAND: {missing:?}");
-    let untrue: Vec<&&str> = LATER.iter().filter(|name| listed.iter().any(|known| known == **name)).collect();
-    assert!(untrue.is_empty(), "listed by COMMAND, though not there: {untrue:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

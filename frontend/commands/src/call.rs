@@ -18,7 +18,21 @@ pub struct Call {
     pub wait: Option<Wait>,
     /// It may compute for long (LCS): who runs it sees to it that others need not wait.
     pub is_slow: bool,
+    lookup: Lookup,
     run: Run,
+}
+
+/// What it means for a key that a command has looked it up.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Lookup {
+    /// It counts as an access, unless the client has set NO-TOUCH.
+    Normal,
+    /// It always counts as an access.
+    Touch,
+    /// It is no access, but a missing key causes a `keymiss` event.
+    Peek,
+    /// It leaves no trace.
+    Silent,
 }
 
 pub type Join = fn(Vec<Reply>) -> Reply;
@@ -38,7 +52,7 @@ pub enum Access {
     Read,
     /// Looks at it, and may change it.
     Update,
-    /// Replaces or deletes it, whatever is there. The view does not show the key, which saves a read.
+    /// Replaces or deletes it, whatever is there. The view need not show it, which saves a read.
     Overwrite,
 }
 
@@ -61,7 +75,14 @@ impl Call {
         keys: impl IntoIterator<Item = KeyUse>,
         run: impl FnMut(&mut View<'_>) -> Result<Reply, CommandError> + Send + 'static,
     ) -> Self {
-        Self { keys: keys.into_iter().collect(), join: None, wait: None, is_slow: false, run: Box::new(run) }
+        Self {
+            keys: keys.into_iter().collect(),
+            join: None,
+            wait: None,
+            is_slow: false,
+            lookup: Lookup::Normal,
+            run: Box::new(run),
+        }
     }
 
     /// A command that looks at one key.
@@ -94,6 +115,10 @@ impl Call {
         self
     }
 
+    pub fn with_lookup(self, lookup: Lookup) -> Self {
+        Self { lookup, ..self }
+    }
+
     /// See [`Self::is_slow`].
     pub fn slow(self) -> Self {
         Self { is_slow: true, ..self }
@@ -116,6 +141,14 @@ impl Call {
     }
 
     pub fn run(&mut self, view: &mut View<'_>) -> Result<Reply, CommandError> {
+        if self.lookup != Lookup::Silent {
+            for at in view.places() {
+                view.server.touch(view.key(at), self.lookup, view.now());
+                if self.keys[at].access == Access::Read {
+                    view.notify_miss(at);
+                }
+            }
+        }
         (self.run)(view)
     }
 }

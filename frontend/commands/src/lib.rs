@@ -22,6 +22,7 @@ mod call;
 pub mod decimal;
 pub mod double;
 mod draw;
+mod event;
 pub mod generic;
 pub mod geo;
 pub mod glob;
@@ -33,6 +34,7 @@ pub mod list;
 pub mod rdb;
 mod reply;
 mod scan;
+mod server;
 pub mod set;
 pub mod sort;
 pub mod sorted_set;
@@ -47,8 +49,11 @@ mod wait;
 pub use self::args::{
     Args, QUOTED_BYTES_MAX, key, parse_i64, quoted, quoted_to, wrong_arity, wrong_subcommand_arity,
 };
-pub use self::call::{Access, Call, Join, KeyUse, Part};
+pub use self::call::{Access, Call, Join, KeyUse, Lookup, Part};
+pub use self::event::{Event, EventClasses};
+pub use self::generic::encoding::EncodingLimits;
 pub use self::reply::{CommandError, Reply};
+pub use self::server::{Message, Notice, Server, Usage};
 pub use self::spec::{Command, Flag, Keys, Parse, Spec};
 pub use self::view::{Change, Entry, Limits, Outline, Random, Slot, View};
 pub use self::wait::{Awaited, Wait};

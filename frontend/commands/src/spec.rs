@@ -57,6 +57,7 @@ pub enum Flag {
     ReadOnly,
     DenyOom,
     Admin,
+    PubSub,
     NoScript,
     Loading,
     Stale,

@@ -1,11 +1,14 @@
 //! What a running command sees: its keys, the time, random numbers.
 
+mod notices;
+
 use bytes::Bytes;
 use hashbrown::HashMap;
 use tercet_common::value::{Collection, Hash, List, Set, SortedSet, Stream};
 use tercet_common::{DataType, Database, Key, UnixMillis, Value};
 
-use super::CommandError;
+use super::server::NoServer;
+use super::{CommandError, EventClasses, Notice, Server};
 
 /// What a key holds. Cheap to clone.
 #[derive(Clone, PartialEq, Debug)]
@@ -49,6 +52,8 @@ pub struct Slot {
     /// Replaced, deleted or given another expiry; collections say for themselves that they changed.
     is_written: bool,
     is_new: bool,
+    /// Whether the command has recorded a keyspace event for it.
+    has_event: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -62,19 +67,19 @@ impl Slot {
     /// The live value of a key; `None` where there is none, or where the command overwrites it without a look.
     pub fn whole(key: Key, entry: Option<Entry>) -> Self {
         let is_new = entry.is_none();
-        Self { key, entry, part: None, is_written: false, is_new }
+        Self { key, entry, part: None, is_written: false, is_new, has_event: false }
     }
 
     /// For a command that asked for no more.
     pub fn outline(key: Key, outline: Outline) -> Self {
         let part = Some((outline, Shown::Nothing));
-        Self { key, entry: None, part, is_written: false, is_new: false }
+        Self { key, entry: None, part, is_written: false, is_new: false, has_event: false }
     }
 
     /// The bytes of a string from `offset` on, as many as the command asked for.
     pub fn slice(key: Key, outline: Outline, offset: usize, bytes: Bytes) -> Self {
         let part = Some((outline, Shown::Slice(offset, bytes)));
-        Self { key, entry: None, part, is_written: false, is_new: false }
+        Self { key, entry: None, part, is_written: false, is_new: false, has_event: false }
     }
 
     /// What the command made of the key. Empty collections and values whose time has passed are deleted.
@@ -150,11 +155,24 @@ pub struct View<'a> {
     now: UnixMillis,
     pub random: &'a mut Random,
     pub limits: Limits,
+    pub server: &'a dyn Server,
+    event_classes: EventClasses,
+    notices: Vec<Notice>,
 }
 
 impl<'a> View<'a> {
     pub fn new(slots: &'a mut [Slot], now: UnixMillis, random: &'a mut Random, limits: Limits) -> Self {
-        Self { slots, first: 0, others: None, now, random, limits }
+        Self {
+            slots,
+            first: 0,
+            others: None,
+            now,
+            random,
+            limits,
+            server: &NoServer,
+            event_classes: EventClasses::default(),
+            notices: Vec::new(),
+        }
     }
 
     /// A view of some keys only, of a call that can be split; `first` is the place of the first one.

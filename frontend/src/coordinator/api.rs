@@ -20,10 +20,12 @@ use tercet_common::{
 use tokio::sync::oneshot;
 
 use super::ahead::ReadAhead;
+use super::announced::Sight;
 use super::room::{Room, Taken};
 use super::status::ClusterStatus;
 use super::transaction::Locked;
-use crate::snapshot::{Snapshots, Ticket};
+use crate::hub::{Caller, Hub};
+use crate::snapshot::Snapshots;
 use crate::waiters::Waiters;
 
 /// Why an operation gave no result. An answer is the result or exactly one of these:
@@ -309,6 +311,7 @@ pub struct Coordinator {
     snapshots: Snapshots,
     ahead: ReadAhead,
     waiters: Waiters,
+    hub: Hub,
     /// What all writes through this handle hold until they have ended.
     taken: Option<Taken>,
 }
@@ -321,6 +324,7 @@ impl Coordinator {
             snapshots: Snapshots::default(),
             ahead: ReadAhead::default(),
             waiters: Waiters::default(),
+            hub: Hub::default(),
             taken: None,
         }
     }
@@ -342,6 +346,16 @@ impl Coordinator {
     /// Clients that wait for keys to be written.
     pub fn waiters(&self) -> &Waiters {
         &self.waiters
+    }
+
+    /// Subscribers, client-side caches and monitors.
+    pub fn hub(&self) -> &Hub {
+        &self.hub
+    }
+
+    /// A handle for one command of this client.
+    pub fn for_caller(self, caller: Caller) -> Self {
+        Self { hub: self.hub.for_caller(caller), ..self }
     }
 
     /// A handle for one command: its writes keep the room until they have ended.
@@ -389,7 +403,7 @@ impl Coordinator {
         T: Send + 'static,
         F: FnMut(Option<&Row>, UnixMillis) -> (Change, T) + Send + 'static,
     {
-        self.submit_write(key, WriteLevel::Quorum, false, false, f)
+        self.submit_write(key, WriteLevel::Quorum, Sight::Outline, f)
     }
 
     /// The live value of a key at the default level.
@@ -425,31 +439,21 @@ impl Coordinator {
         T: Send + 'static,
         F: FnMut(Option<&Row>, UnixMillis) -> (Change, T) + Send + 'static,
     {
-        self.submit_write(key, level, blind, true, f)
+        self.submit_write(key, level, if blind { Sight::Blind } else { Sight::Whole }, f)
     }
 
-    fn submit_write<T, F>(
-        &self,
-        key: Key,
-        level: WriteLevel,
-        blind: bool,
-        looks_at_bytes: bool,
-        f: F,
-    ) -> Answer<(Written, T)>
+    fn submit_write<T, F>(&self, key: Key, level: WriteLevel, sight: Sight, mut f: F) -> Answer<(Written, T)>
     where
         T: Send + 'static,
         F: FnMut(Option<&Row>, UnixMillis) -> (Change, T) + Send + 'static,
     {
-        let (tx, rx) = oneshot::channel();
-        let ticket = self.snapshots.ticket();
-        let saving = ticket.needs(&key).then(|| ticket.clone());
-        let update = Box::new(Closure { f, looks_at_bytes, out: None, tx, _held: (self.taken(), ticket) });
-        let mut op = WriteOp { key, level, blind, update };
-        if let Some(ticket) = saving {
-            op = ticket.saving(op);
-        }
-        self.engine.submit(Op::Write(op));
-        Answer { rx, lost: OpError::Uncertain }
+        self.write_announced(key.clone(), level, sight, move |current, now, announcement| {
+            let (change, out) = f(current.filter(|_| sight != Sight::Blind), now);
+            if let Change::Write(content) = &change {
+                announcement.replaced(&key, current.is_some(), content);
+            }
+            (change, out)
+        })
     }
 
     pub fn value_bytes_max(&self) -> usize {
@@ -503,9 +507,9 @@ impl Coordinator {
 
 /// What an operation yields, once it is there. It goes on whether or not anybody waits.
 pub struct Answer<T> {
-    rx: oneshot::Receiver<Result<T, OpError>>,
+    pub(super) rx: oneshot::Receiver<Result<T, OpError>>,
     /// The answer if the engine ends without one.
-    lost: OpError,
+    pub(super) lost: OpError,
 }
 
 impl<T> Future for Answer<T> {
@@ -514,41 +518,6 @@ impl<T> Future for Answer<T> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let polled = Pin::new(&mut self.rx).poll(cx);
         polled.map(|answer| answer.unwrap_or_else(|_| Err(self.lost.clone())))
-    }
-}
-
-/// An [`Update`] out of a closure that also yields the caller's answer.
-struct Closure<F, T> {
-    f: F,
-    looks_at_bytes: bool,
-    out: Option<T>,
-    tx: oneshot::Sender<Result<(Written, T), OpError>>,
-    _held: (Option<Taken>, Ticket),
-}
-
-impl<F, T> Update for Closure<F, T>
-where
-    F: FnMut(Option<&Row>, UnixMillis) -> (Change, T) + Send,
-    T: Send,
-{
-    fn apply(&mut self, current: Option<&Row>, now: UnixMillis) -> Change {
-        let (change, out) = (self.f)(current, now);
-        self.out = Some(out);
-        change
-    }
-
-    fn looks_at_bytes(&self) -> bool {
-        self.looks_at_bytes
-    }
-
-    fn finish(self: Box<Self>, outcome: Result<Written, OpError>) {
-        let answer = match (outcome, self.out) {
-            (Ok(written), Some(out)) => Ok((written, out)),
-            (Ok(_), None) => Err(OpError::Uncertain),
-            (Err(e), _) => Err(e),
-        };
-        // The asker may be gone.
-        let _ = self.tx.send(answer);
     }
 }
 

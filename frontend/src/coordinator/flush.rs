@@ -8,6 +8,7 @@ use std::time::Instant;
 use futures_util::{StreamExt, TryStreamExt, future, stream};
 use tercet_common::{Content, Database, Databases, PartitionId};
 
+use super::announced::Sight;
 use super::api::{Change, Coordinator, OpError, ScanFilter, ScanPosition, WriteLevel};
 
 const PAGE_KEYS: usize = 10_000;
@@ -44,7 +45,10 @@ impl Coordinator {
         while let Some(at) = from {
             let page = self.scan(at, filter).await?;
             let delete = |row: tercet_common::Row| {
-                self.write(row.key, WriteLevel::Quorum, true, |_, _| (Change::Write(Content::Tombstone), ()))
+                // A flush causes no keyspace events.
+                self.write_announced(row.key, WriteLevel::Quorum, Sight::Blind, |_, _, _| {
+                    (Change::Write(Content::Tombstone), ())
+                })
             };
             let deleted = stream::iter(page.rows).map(delete).buffer_unordered(AT_ONCE);
             deleted.try_for_each(|_| future::ok(())).await?;

@@ -1,6 +1,7 @@
 //! The coordinator: what RESP and REST call to read and write keys.
 
 pub mod ahead;
+pub mod announced;
 pub mod api;
 mod asks;
 mod bodies;

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use tercet_commands::{CommandError, Reply};
 use tokio::sync::oneshot;
 
+use crate::hub::Hub;
+use crate::hub::inbox::Inbox;
 use crate::runner::Failure;
 
 /// Where a connection comes from and arrives.
@@ -21,12 +22,30 @@ pub struct Peer {
     pub fd: i32,
 }
 
-/// What a client says of itself.
+/// The names that a client has given itself.
 #[derive(Debug, Clone, Default)]
 pub struct Labels {
     pub name: String,
     pub lib_name: String,
     pub lib_ver: String,
+}
+
+/// The bytes that a connection held when it last ran out of work.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Buffers {
+    /// Read, but not started yet.
+    pub input: usize,
+    pub input_free: usize,
+    /// The arguments of commands in flight.
+    pub arguments: usize,
+    /// The commands queued since MULTI.
+    pub multi: usize,
+    /// Encoded, but not sent yet.
+    pub output: usize,
+    pub output_capacity: usize,
+    pub output_peak: usize,
+    /// The size of the connection itself.
+    pub fixed: usize,
 }
 
 /// One connection, as others see it. The connection's task writes, everyone reads.
@@ -44,27 +63,25 @@ pub struct Client {
     pub resp: AtomicI64,
     /// The number of its database.
     pub database: AtomicU16,
-    /// Bytes read and not yet started; bytes answered and not yet sent.
-    pub input_bytes: AtomicUsize,
-    pub output_bytes: AtomicUsize,
+    pub buffers: Mutex<Buffers>,
+    pub inbox: Arc<Inbox>,
     /// Commands queued since MULTI; -1 without.
     pub queued: AtomicI64,
     killed: AtomicBool,
-    waker: AtomicWaker,
-    /// While a command waits for others.
+    /// Set while a command is blocked.
     unblock: Mutex<Option<oneshot::Sender<Unblock>>>,
 }
 
-/// What a client hears whose command waits no longer.
+/// How CLIENT UNBLOCK ends a blocked command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unblock {
-    /// The same as when its time has passed.
+    /// As if its timeout had passed.
     TimedOut,
     Failed,
 }
 
 impl Client {
-    fn new(id: u64, peer: Peer) -> Self {
+    fn new(id: u64, peer: Peer, inbox: Inbox) -> Self {
         Self {
             id,
             peer,
@@ -76,23 +93,38 @@ impl Client {
             no_touch: AtomicBool::new(false),
             resp: AtomicI64::new(2),
             database: AtomicU16::new(0),
-            input_bytes: AtomicUsize::new(0),
-            output_bytes: AtomicUsize::new(0),
+            buffers: Mutex::default(),
+            inbox: Arc::new(inbox),
             queued: AtomicI64::new(-1),
             killed: AtomicBool::new(false),
-            waker: AtomicWaker::new(),
             unblock: Mutex::default(),
         }
     }
 
     pub fn started(&self, entry: usize, now: Instant) {
+        self.command.store(entry + 1, Ordering::Relaxed);
+        self.was_active(now);
+    }
+
+    pub fn was_active(&self, now: Instant) {
         let after = now.saturating_duration_since(self.connected_at).as_millis();
         self.active_after_ms.store(u64::try_from(after).unwrap_or(u64::MAX), Ordering::Relaxed);
-        self.command.store(entry + 1, Ordering::Relaxed);
     }
 
     pub fn last_command(&self) -> Option<usize> {
         self.command.load(Ordering::Relaxed).checked_sub(1)
+    }
+
+    /// The bytes that the frontend holds for this client.
+    pub fn memory(&self) -> usize {
+        let Buffers { input, input_free, arguments, multi, output_capacity, fixed, .. } =
+            *self.buffers.lock();
+        let pushes = size_of::<Inbox>() + self.inbox.bytes() + self.inbox.subscriptions.bytes();
+        size_of::<Self>() + fixed + input + input_free + arguments + multi + output_capacity + pushes
+    }
+
+    pub fn is_subscribed(&self) -> bool {
+        !self.inbox.subscriptions.is_empty()
     }
 
     pub fn age(&self) -> Duration {
@@ -106,14 +138,15 @@ impl Client {
     /// Ends the connection at its next step, without waiting for what is in flight.
     pub fn kill(&self) {
         self.killed.store(true, Ordering::Release);
-        self.waker.wake();
+        self.inbox.waker.wake();
     }
 
     pub fn is_killed(&self) -> bool {
         self.killed.load(Ordering::Acquire)
     }
 
-    /// The answer to a waiting command once somebody ends its wait. From the first poll on the client is blocked.
+    /// The reply to a command that CLIENT UNBLOCK ends. The client counts as blocked from the
+    /// first poll on.
     pub async fn unblocked(self: Arc<Self>) -> Result<Reply, Failure> {
         let (tx, rx) = oneshot::channel();
         *self.unblock.lock() = Some(tx);
@@ -125,7 +158,7 @@ impl Client {
         }
     }
 
-    /// Ends the wait of its command. `false`: none waits.
+    /// Returns whether the client was blocked.
     pub fn unblock(&self, how: Unblock) -> bool {
         self.unblock.lock().take().is_some_and(|waits| waits.send(how).is_ok())
     }
@@ -134,33 +167,32 @@ impl Client {
         self.unblock.lock().as_ref().is_some_and(|waits| !waits.is_closed())
     }
 
-    /// Lets the connection look around: a pause ended, the server drains, it was killed.
+    /// Makes the connection check for the end of a pause, or a shutdown.
     pub fn wake(&self) {
-        self.waker.wake();
+        self.inbox.waker.wake();
     }
 
     pub fn register(&self, waker: &std::task::Waker) {
-        self.waker.register(waker);
+        self.inbox.waker.register(waker);
     }
 }
 
 /// All connected clients, oldest first. Ids are never used twice.
 pub struct Clients {
+    hub: Hub,
     last_id: AtomicU64,
     by_id: Mutex<BTreeMap<u64, Arc<Client>>>,
 }
 
-impl Default for Clients {
-    fn default() -> Self {
-        Self { last_id: AtomicU64::new(0), by_id: Mutex::default() }
-    }
-}
-
 impl Clients {
+    pub fn new(hub: Hub) -> Self {
+        Self { hub, last_id: AtomicU64::new(0), by_id: Mutex::default() }
+    }
+
     /// Enters a client; it leaves when the guard is dropped.
     pub fn enter(self: &Arc<Self>, peer: Peer) -> Registration {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
-        let client = Arc::new(Client::new(id, peer));
+        let client = Arc::new(Client::new(id, peer, Inbox::new(id, self.hub.inbox_limits().clone())));
         self.by_id.lock().insert(id, client.clone());
         Registration { clients: self.clone(), client }
     }
@@ -187,6 +219,21 @@ impl Clients {
         }
     }
 
+    pub fn memory(&self) -> usize {
+        self.all().iter().map(|client| client.memory()).sum()
+    }
+
+    /// Disconnects clients that have been idle for longer, except those that wait for something.
+    pub fn kill_idle(&self, idle_max: Duration) {
+        for client in self.all().iter().filter(|client| client.idle() > idle_max) {
+            let buffers = *client.buffers.lock();
+            let is_listening = client.is_subscribed() || self.hub.monitors().contains(client.id);
+            if !is_listening && buffers.arguments == 0 && buffers.output == 0 {
+                client.kill();
+            }
+        }
+    }
+
     pub fn kill_all(&self) {
         for client in self.all() {
             client.kill();
@@ -203,6 +250,8 @@ pub struct Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.clients.by_id.lock().remove(&self.client.id);
+        self.client.inbox.close();
+        self.clients.hub.forget(&self.client.inbox);
     }
 }
 
@@ -212,7 +261,7 @@ mod tests {
 
     #[test]
     fn clients_come_and_go() {
-        let clients = Arc::new(Clients::default());
+        let clients = Arc::new(Clients::new(Hub::default()));
         let first = clients.enter(Peer::default());
         let second = clients.enter(Peer::default());
         assert_eq!(clients.all().iter().map(|c| c.id).collect::<Vec<_>>(), [1, 2]);

@@ -24,20 +24,23 @@ use tercet_commands::{Args, CommandError, Flag, Reply, wrong_arity};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-use super::clients::Registration;
+use super::clients::{Buffers, Registration};
 use super::command::table::Entry;
 use super::command::{Handler, SessionContext, generic};
 use super::encode::encode;
 use super::gateway::{Gateway, unix_seconds};
+use super::monitor;
 use super::multi::Queue;
 use super::output::{Output, SLOW_READER_DEADLINE};
 use super::pipeline::{Call, Course, Footprint, Pipeline, Slot};
+use super::push::Pusher;
 use super::scanner::Scanner;
 use super::session::Session;
 use super::slowlog::Words;
 use super::stats::Outcome;
 use crate::coordinator::OpError;
 use crate::coordinator::room::{Line, Taken};
+use crate::hub::Caller;
 use crate::runner::{self, Failure, Pending};
 
 /// Bytes read at a time.
@@ -116,6 +119,10 @@ pub struct Connection<S> {
     pipeline: Pipeline,
     room: Line,
     output: Output,
+    output_peak: usize,
+    pusher: Pusher,
+    /// This connection's share of [`Gateway::partial_bytes`].
+    partial_bytes: usize,
     timer: Option<Pin<Box<Sleep>>>,
     cross_protocol: bool,
     shut_down: Option<Instant>,
@@ -136,6 +143,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             input_state: Input::Open,
             held: None,
             output: Output::new(SLOW_READER_DEADLINE),
+            output_peak: 0,
+            pusher: Pusher::default(),
+            partial_bytes: 0,
             timer: None,
             cross_protocol: false,
             shut_down: None,
@@ -159,6 +169,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         for _ in 0..STEPS_MAX {
             if self.registration.client.is_killed() {
                 return Poll::Ready(End::Killed);
+            }
+            if self.session.client.inbox.is_closed() {
+                return Poll::Ready(End::SlowReader);
             }
             if self.gateway.is_draining() && self.input_state == Input::Open {
                 self.close_input(Input::Closed);
@@ -234,7 +247,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     fn finish(&mut self, call: &Call, answer: Result<Reply, Failure>) {
         let took = match call.course {
-            Course::Waited => Duration::ZERO,
+            Course::Waited => {
+                self.session.client.was_active(Instant::now());
+                Duration::ZERO
+            }
             _ => Instant::now().saturating_duration_since(call.started_at),
         };
         let reply = answer.unwrap_or_else(|error| Reply::Error(error.line()));
@@ -275,11 +291,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
+    /// Moves pushes to the output. Returns whether further commands may start.
+    ///
+    /// A push waits for the replies that are on their way, and new commands wait for the push. So
+    /// an invalidation never overtakes the value that it is about, and a client that sends a
+    /// command after a write was acknowledged hears of that write before it gets the reply.
+    fn take_pushes(&mut self) -> bool {
+        if self.session.client.inbox.is_empty() || self.input_state != Input::Open {
+            return true;
+        }
+        (self.pipeline.is_empty() || self.session.client.is_blocked())
+            && self.pusher.send(&self.session, &mut self.output.buf)
+    }
+
     // Commands.
 
     fn start_commands(&mut self, cx: &mut Context<'_>) -> bool {
         let mut progress = false;
         let mut in_line = false;
+        let may_start = self.take_pushes();
         while self.input_state == Input::Open && !self.output.is_full() {
             let held = match self.held.take() {
                 Some(held) => held,
@@ -292,6 +322,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     }
                 },
             };
+            if !may_start {
+                self.held = Some(Held { until: None, large: 0, ..held });
+                break;
+            }
             match self.start(held, cx) {
                 None => progress = true,
                 Some(held) => {
@@ -302,6 +336,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             if self.session.close {
                 self.close_input(Input::Closed);
+            }
+            if !self.session.client.inbox.is_empty() && self.pipeline.has_barrier() {
+                // The push may be this command's answer, which not even a refusal may overtake.
+                break;
             }
         }
         if !in_line {
@@ -358,8 +396,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.reject(Some(entry), now, error);
             return None;
         }
+        if let Err(error) = self.session.check_subscribed_mode(entry) {
+            self.reject(Some(entry), now, error);
+            return None;
+        }
         let writes = self.session.writes(entry);
-        let pause = self.gateway.pause.holds(writes, now);
+        let pause = self.gateway.pause.holds(|| writes || self.session.publishes(entry), now);
         if let Some(until) = pause.filter(|_| !lifts_pause(entry)) {
             return Some(Held { words, footprint, until: Some(until), large: 0 });
         }
@@ -373,6 +415,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return None;
         }
         let footprint = footprint.unwrap_or_else(|| self.pipeline.footprint(entry, &words));
+        // Otherwise a write would invalidate what a read behind it has just fetched.
+        let footprint = if self.session.tracking.is_some() { footprint.exclusive() } else { footprint };
         let weight = words.iter().map(|word| word.len() + std::mem::size_of::<Bytes>()).sum::<usize>();
         let weight = weight + self.session.queued_bytes(entry);
         if !self.pipeline.admits(&footprint, weight) {
@@ -410,12 +454,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         now: Instant,
     ) {
         self.session.client.started(entry.id, now);
+        if matches!(entry.name, "client|info" | "client|list") {
+            self.publish_sizes();
+            self.session.client.buffers.lock().arguments = weight;
+        }
+        monitor::show(&self.gateway, &self.session, entry, &words);
         let kept = if carries_password(entry) { Words::redacted(&words) } else { Words::of(&words) };
         let mut keys = entry.key_places(words.len()).count();
         words.drain(..entry.words);
         self.session.reply_mode.next_command();
-        let with_room = taken.is_some().then(|| self.gateway.coordinator.with_room(taken));
-        let coordinator = with_room.as_ref().unwrap_or(&self.gateway.coordinator);
+        let caller = self.session.caller(entry);
+        let needs_handle = taken.is_some() || caller != Caller::default();
+        let handle = needs_handle.then(|| self.gateway.coordinator.with_room(taken).for_caller(caller));
+        let coordinator = handle.as_ref().unwrap_or(&self.gateway.coordinator);
         let args = Args::new(entry.name, words).within(runner::limits(coordinator));
         let args = args.in_database(self.session.database());
         let mut course = Course::Ran;
@@ -442,7 +493,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             None => Err(wrong_arity(entry.name)),
         };
-        let muted = self.session.reply_mode.mutes();
+        let muted = self.session.end_command(Some(entry));
         let call = Call { entry: Some(entry), started_at: now, words: kept, keys, course, muted };
         self.pipeline.push(Slot { call, answer: answer.map_err(Failure::from), footprint, weight });
     }
@@ -473,7 +524,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         answer: Result<Pending, Failure>,
     ) {
         self.session.reply_mode.next_command();
-        let muted = self.session.reply_mode.mutes();
+        let muted = self.session.end_command(entry);
         let call = Call { entry, started_at: now, words: Words::default(), keys: 0, course, muted };
         let footprint = Footprint::Many(smallvec::SmallVec::new());
         self.pipeline.push(Slot { call, answer, footprint, weight: 0 });
@@ -515,6 +566,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
+        self.output_peak = self.output_peak.max(self.output.len());
         let sent = self.output.poll_write(&mut self.stream, cx)?;
         self.gateway.stats.count_written(sent);
         Ok(sent > 0)
@@ -572,15 +624,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.pipeline.shrink();
     }
 
-    fn publish_sizes(&self) {
+    fn publish_sizes(&mut self) {
         let client = &self.registration.client;
-        client.output_bytes.store(self.output.len(), Ordering::Relaxed);
         let waiting = self.held.as_ref().map_or(0, |held| held.large);
         let queue = self.session.multi.as_ref();
         client.queued.store(queue.map_or(-1, |queue| queue.commands.len() as i64), Ordering::Relaxed);
         let queued = queue.map_or(0, Queue::bytes);
         let partial = self.input.len() + self.scanner.held_bytes() + waiting + queued;
-        let before = client.input_bytes.swap(partial, Ordering::Relaxed);
+        // Empty buffers are about to be released.
+        let capacity = |buffer: &BytesMut| if buffer.is_empty() { 0 } else { buffer.capacity() };
+        let held = self.held.as_ref().map_or(0, |held| held.words.len() * size_of::<Bytes>());
+        *client.buffers.lock() = Buffers {
+            input: partial - queued,
+            input_free: capacity(&self.input) - self.input.len(),
+            arguments: self.pipeline.bytes() + held,
+            multi: queued,
+            output: self.output.len(),
+            output_capacity: capacity(&self.output.buf),
+            output_peak: self.output_peak,
+            fixed: size_of::<Self>(),
+        };
+        let before = std::mem::replace(&mut self.partial_bytes, partial);
         if partial != before {
             self.gateway.change_partial_bytes(before, partial);
         }
@@ -596,8 +660,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
 impl<S> Drop for Connection<S> {
     fn drop(&mut self) {
-        let partial = self.registration.client.input_bytes.load(Ordering::Relaxed);
-        self.gateway.change_partial_bytes(partial, 0);
+        self.gateway.change_partial_bytes(self.partial_bytes, 0);
     }
 }
 

@@ -72,6 +72,12 @@ pub fn encode(reply: &Reply, version: Version, out: &mut BytesMut) {
     }
 }
 
+/// Appends a push of bulk strings without building a [`Reply`]: a message has many receivers.
+pub(super) fn encode_push_of_strings(items: &[&[u8]], version: Version, out: &mut BytesMut) {
+    length(narrow(version, b'>'), items.len(), out);
+    items.iter().for_each(|item| bulk(item, out));
+}
+
 /// An error line is the same in both versions. Texts may quote what a client sent, so CR and LF are taken out here,
 /// once for all.
 fn error(text: &str, out: &mut BytesMut) {

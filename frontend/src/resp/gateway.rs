@@ -1,7 +1,8 @@
 //! What all RESP connections of a frontend share.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -18,6 +19,7 @@ use super::stats::Stats;
 use crate::Config;
 use crate::coordinator::Coordinator;
 use crate::coordinator::status::ClusterStatus;
+use crate::hub::Hub;
 
 /// The Redis release whose commands and texts are followed, as INFO and HELLO name it.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -40,6 +42,12 @@ pub struct Gateway {
     pub latency: Monitor,
     pub pause: Pause,
     pub(crate) scripting: Scripting,
+    /// `maxclients`.
+    pub clients_max: AtomicUsize,
+    /// `timeout`: idle clients are disconnected after this long. 0 means never.
+    pub idle_seconds_max: AtomicU64,
+    /// The values of CONFIG SET that are kept nowhere else.
+    pub parameters: Mutex<BTreeMap<&'static str, String>>,
     pub started_at: Instant,
     /// Where clients connect.
     pub port: u16,
@@ -60,10 +68,13 @@ impl Gateway {
     ) -> Self {
         Self {
             scripting: Scripting::new(&coordinator),
+            clients: Arc::new(Clients::new(coordinator.hub().clone())),
+            clients_max: config.clients_max.into(),
+            idle_seconds_max: AtomicU64::new(0),
+            parameters: Mutex::default(),
             config,
             coordinator,
             table,
-            clients: Arc::default(),
             stats: Stats::new(table),
             slowlog: Slowlog::default(),
             latency: Monitor::default(),
@@ -76,6 +87,10 @@ impl Gateway {
             partial_bytes: AtomicUsize::new(0),
             http_warned_at: AtomicI64::new(0),
         }
+    }
+
+    pub fn hub(&self) -> &Hub {
+        self.coordinator.hub()
     }
 
     pub fn limits(&self, authenticated: bool) -> Limits {

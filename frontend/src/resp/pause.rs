@@ -40,12 +40,12 @@ impl Pause {
     }
 
     /// Until when a command must wait, if it must.
-    pub fn holds(&self, write: bool, now: Instant) -> Option<Instant> {
+    pub fn holds(&self, is_write: impl FnOnce() -> bool, now: Instant) -> Option<Instant> {
         if !self.set.load(Ordering::Acquire) {
             return None;
         }
         let (scope, until) = (*self.current.lock())?;
-        (until > now && (write || scope == Scope::All)).then_some(until)
+        (until > now && (scope == Scope::All || is_write())).then_some(until)
     }
 }
 
@@ -58,13 +58,13 @@ mod tests {
         let (pause, now) = (Pause::default(), Instant::now());
         let at = |secs| now + Duration::from_secs(secs);
         pause.pause(Scope::Writes, at(10), now);
-        assert_eq!(pause.holds(true, now), Some(at(10)));
-        assert_eq!(pause.holds(false, now), None);
+        assert_eq!(pause.holds(|| true, now), Some(at(10)));
+        assert_eq!(pause.holds(|| false, now), None);
         pause.pause(Scope::All, at(5), now);
         pause.pause(Scope::Writes, at(1), now);
-        assert_eq!(pause.holds(false, now), Some(at(10)));
-        assert_eq!(pause.holds(true, at(10)), None);
+        assert_eq!(pause.holds(|| false, now), Some(at(10)));
+        assert_eq!(pause.holds(|| true, at(10)), None);
         pause.unpause();
-        assert_eq!(pause.holds(true, now), None);
+        assert_eq!(pause.holds(|| true, now), None);
     }
 }

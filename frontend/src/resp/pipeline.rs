@@ -54,6 +54,14 @@ pub enum Footprint {
 }
 
 impl Footprint {
+    /// Keeps a write from overlapping with any other command on its key.
+    pub fn exclusive(self) -> Self {
+        match self {
+            Self::Write(key) => Self::Many(smallvec::smallvec![key]),
+            other => other,
+        }
+    }
+
     /// For a command that might have changed its key, and turns out only to look at it.
     pub fn look_only(&mut self) {
         if let Self::Write(key) = *self {
@@ -140,6 +148,15 @@ impl Pipeline {
 
     pub fn len(&self) -> usize {
         self.slots.len()
+    }
+
+    /// Bytes of the arguments of all commands in flight.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn has_barrier(&self) -> bool {
+        self.barrier
     }
 
     pub fn footprint(&self, entry: &Entry, words: &[Bytes]) -> Footprint {

@@ -82,6 +82,9 @@ async fn sample(gateway: Arc<Gateway>) {
     loop {
         ticks.tick().await;
         gateway.stats.sample(Instant::now());
+        if let seconds @ 1.. = gateway.idle_seconds_max.load(Ordering::Relaxed) {
+            gateway.clients.kill_idle(Duration::from_secs(seconds));
+        }
     }
 }
 
@@ -128,7 +131,7 @@ fn admit(stream: Stream, remote: SocketAddr, gateway: &Arc<Gateway>, tasks: &Tas
 /// Why a client is not let in: the text for it and the label for the metric. Protected mode looks at where the client
 /// comes from, as Redis does, so the host itself is served on any bind.
 fn refusal(gateway: &Gateway, remote: IpAddr) -> Option<(&'static [u8], &'static str)> {
-    if gateway.clients.len() >= gateway.config.clients_max {
+    if gateway.clients.len() >= gateway.clients_max.load(Ordering::Relaxed) {
         return Some((TOO_MANY_CLIENTS, "limit"));
     }
     let protected = gateway.config.protected_mode && !gateway.demands_password();
@@ -163,7 +166,7 @@ fn report(end: End, remote: SocketAddr, gateway: &Gateway) {
             refused("protocol");
         }
         End::SlowReader => {
-            tracing::warn!(%remote, "client cut off: it does not read its replies");
+            tracing::warn!(%remote, "client cut off: it does not keep up with its replies or messages");
             refused("slow_reader");
         }
     }

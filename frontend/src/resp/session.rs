@@ -10,6 +10,8 @@ use super::clients::{Client, Labels};
 use super::command::table::Entry;
 use super::encode::Version;
 use super::multi::{Queue, Watching};
+use crate::hub::Caller;
+use crate::hub::tracking::Mode;
 
 /// CLIENT REPLY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -48,6 +50,14 @@ pub struct Session {
     /// Since MULTI.
     pub multi: Option<Queue>,
     pub watching: Watching,
+    /// Whether it has any subscription.
+    pub is_subscribed: bool,
+    /// The running command has answered through the inbox, so its reply is not sent.
+    pub has_pushed_reply: bool,
+    /// CLIENT TRACKING.
+    pub tracking: Option<Mode>,
+    /// CLIENT CACHING has made the next command, or transaction, the exception from the mode.
+    pub caching: bool,
     version: Version,
 }
 
@@ -60,6 +70,10 @@ impl Session {
             close: false,
             multi: None,
             watching: Watching::default(),
+            is_subscribed: false,
+            has_pushed_reply: false,
+            tracking: None,
+            caching: false,
             version: Version::default(),
         }
     }
@@ -70,6 +84,59 @@ impl Session {
         Self { version: self.version, ..Self::new(self.client.clone(), self.authenticated) }
     }
 
+    /// A RESP2 subscriber cannot tell replies from messages, so it may send only a few commands.
+    pub fn is_in_subscribed_mode(&self) -> bool {
+        self.is_subscribed && self.version == Version::Resp2
+    }
+
+    pub fn check_subscribed_mode(&self, entry: &Entry) -> Result<(), CommandError> {
+        let name = entry.name;
+        if !self.is_in_subscribed_mode()
+            || name.ends_with("subscribe")
+            || matches!(name, "ping" | "quit" | "reset")
+        {
+            return Ok(());
+        }
+        Err(CommandError::text(format!(
+            "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
+             allowed in this context"
+        )))
+    }
+
+    /// What the hub has to know of the client while this command runs.
+    pub fn caller(&self, entry: &Entry) -> Caller {
+        let no_touch = self.client.no_touch.load(Ordering::Relaxed);
+        // A transaction may change the mode halfway. Then all that it reads is tracked.
+        let mut queued = self.queue_of(entry).into_iter().flat_map(|queue| &queue.commands);
+        if queued.any(|queued| matches!(queued.entry.name, "client|tracking" | "client|caching")) {
+            return Caller { tracker: Some(self.client.id), caches: true, no_touch };
+        }
+        let caches = match self.tracking {
+            Some(Mode::Default) => true,
+            Some(Mode::OptIn) => self.caching,
+            Some(Mode::OptOut) => !self.caching,
+            Some(Mode::Broadcast) | None => false,
+        };
+        Caller { tracker: self.tracking.map(|_| self.client.id), caches, no_touch }
+    }
+
+    /// Call it when a command has been started or refused. Returns whether its reply is dropped.
+    pub fn end_command(&mut self, entry: Option<&Entry>) -> bool {
+        if self.caching && self.multi.is_none() {
+            self.caching = entry.is_some_and(|entry| entry.name.starts_with("client|"));
+        }
+        std::mem::take(&mut self.has_pushed_reply) || self.reply_mode.mutes()
+    }
+
+    /// Whether CLIENT PAUSE WRITE holds the command up although it may change no key.
+    pub fn publishes(&self, entry: &Entry) -> bool {
+        let publishes = |entry: &Entry| matches!(entry.name, "publish" | "spublish");
+        publishes(entry)
+            || self
+                .queue_of(entry)
+                .is_some_and(|queue| queue.commands.iter().any(|queued| publishes(queued.entry)))
+    }
+
     /// Whether a command waits for EXEC.
     pub fn queues(&self, entry: &Entry) -> bool {
         const AT_ONCE: [&str; 6] = ["exec", "discard", "multi", "watch", "quit", "reset"];
@@ -77,7 +144,7 @@ impl Session {
     }
 
     /// What a command runs beside itself: EXEC's queue.
-    fn queue_of(&self, entry: &Entry) -> Option<&Queue> {
+    pub(super) fn queue_of(&self, entry: &Entry) -> Option<&Queue> {
         self.multi.as_ref().filter(|_| entry.name == "exec")
     }
 
@@ -132,6 +199,7 @@ impl Session {
         self.reply_mode = ReplyMode::On;
         self.multi = None;
         self.watching.take();
+        (self.is_subscribed, self.tracking, self.caching) = (false, None, false);
         self.select(Database::ZERO);
         self.set_version(Version::default());
         self.client.no_evict.store(false, Ordering::Relaxed);

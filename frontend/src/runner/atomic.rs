@@ -21,6 +21,7 @@ use super::draft::Draft;
 use super::look::aside;
 use super::{Failure, OLD_WORKERS, Pending, Rows, check_key_count, is_collection, limits, rows, write};
 use crate::coordinator::{CommitError, Coordinator, OpError, Transaction};
+use crate::hub::Announcement;
 use crate::waiters::News;
 
 /// How often a transaction begins again because somebody was in its way.
@@ -79,7 +80,13 @@ impl Atomic {
     /// Locks the keys until [`Self::end`]. Calls may run on the draft on any thread.
     pub async fn begin(&mut self) -> Result<Draft, Failure> {
         if self.keys.names.is_empty() {
-            return Ok(Draft::new(HashMap::new(), UnixMillis::now(), self.seed, limits(&self.coordinator)));
+            return Ok(Draft::new(
+                HashMap::new(),
+                UnixMillis::now(),
+                self.seed,
+                limits(&self.coordinator),
+                self.coordinator.hub().clone(),
+            ));
         }
         let names = self.keys.names.iter().cloned().collect();
         let transaction = match self.keys.whole {
@@ -88,7 +95,13 @@ impl Atomic {
         };
         let row = |key: &Key| (key.clone(), transaction.get(key).cloned());
         let rows = self.keys.names.iter().map(row).collect();
-        let draft = Draft::new(rows, transaction.now(), self.seed, limits(&self.coordinator));
+        let draft = Draft::new(
+            rows,
+            transaction.now(),
+            self.seed,
+            limits(&self.coordinator),
+            self.coordinator.hub().clone(),
+        );
         self.transaction = Some(transaction);
         Ok(draft)
     }
@@ -107,16 +120,26 @@ impl Atomic {
 
     /// Whether what was read and changed counts. If not, all has to be done again from [`Self::begin`] on;
     /// nothing was changed.
-    pub async fn end(&mut self, draft: Draft) -> Result<bool, Failure> {
+    pub async fn end(&mut self, mut draft: Draft) -> Result<bool, Failure> {
         let transaction = self.transaction.take();
         if !draft.missing().is_empty() {
             self.keys.extend(draft.missing());
             check_key_count(self.keys.names.len())?;
             return Ok(false);
         }
-        let Some(transaction) = transaction else { return Ok(self.keys.names.is_empty()) };
+        let mut announcement = Announcement::new(self.coordinator.hub().clone());
+        announcement.notices = draft.take_notices();
+        let Some(transaction) = transaction else {
+            let is_keyless = self.keys.names.is_empty();
+            if is_keyless {
+                announcement.committed();
+            }
+            return Ok(is_keyless);
+        };
         let changes = draft.into_changes();
         check_workers(&self.coordinator, &changes)?;
+        announcement.changed = changes.iter().map(|(key, _)| key.clone()).collect();
+        announcement.changed.sort_unstable();
         let tell = |(key, change): &(Key, Change)| {
             let mut news = News::new(self.coordinator.waiters().clone(), key.clone());
             news.note(change);
@@ -126,7 +149,10 @@ impl Atomic {
         let _news: Vec<News> = changes.iter().map(tell).collect();
         let changes = changes.into_iter().map(|(key, change)| (key, rows::change(change))).collect();
         match transaction.commit(changes).await {
-            Ok(()) => Ok(true),
+            Ok(()) => {
+                announcement.committed();
+                Ok(true)
+            }
             Err(CommitError::Again) if self.rounds < ROUNDS_MAX => {
                 self.rounds += 1;
                 Ok(false)
@@ -185,13 +211,14 @@ async fn update_one<T: Send + 'static>(
 ) -> Result<Result<T, CommandError>, Failure> {
     let (seed, limits) = (rand::random(), limits(coordinator));
     let key = used.key.clone();
-    let decide = move |row: Option<&Row>, now: UnixMillis| {
+    let decide = move |row: Option<&Row>, now: UnixMillis, announcement: &mut Announcement| {
         let rows = HashMap::from_iter([(key.clone(), row.map(|row| Arc::new(row.clone())))]);
-        let mut draft = Draft::new(rows, now, seed, limits);
+        let mut draft = Draft::new(rows, now, seed, limits, announcement.hub().clone());
         let result = (work.lock())(&mut draft);
         if !draft.missing().is_empty() {
             return (Change::Keep, Err(CommandError::Undeclared(draft.missing().to_vec())));
         }
+        announcement.notices = draft.take_notices();
         let change = draft.into_changes().pop().map_or(Change::Keep, |(_, change)| change);
         (change, result)
     };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tercet_commands::{Call, CommandError, Reply, Wait};
+use tercet_commands::{Call, CommandError, Lookup, Reply, Wait};
 
 use super::{Failure, Pending};
 use crate::coordinator::Coordinator;
@@ -62,4 +62,5 @@ async fn pass(patience: Option<Duration>) {
 fn attempt(call: &Arc<Mutex<Call>>, presence: Presence) -> Call {
     let (keys, call) = (call.lock().keys.clone(), call.clone());
     Call::new(keys, move |view| if presence.is_over() { Err(GONE) } else { call.lock().run(view) })
+        .with_lookup(Lookup::Silent)
 }

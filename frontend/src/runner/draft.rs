@@ -9,11 +9,12 @@ use std::sync::Arc;
 use hashbrown::{HashMap, HashSet};
 use smallvec::SmallVec;
 use tercet_commands::{
-    Access, Call, Change, CommandError, Entry, KeyUse, Limits, Part, Random, Reply, Slot, View,
+    Access, Call, Change, CommandError, Entry, KeyUse, Limits, Notice, Part, Random, Reply, Slot, View,
 };
 use tercet_common::{DataType, Key, Row, UnixMillis};
 
 use super::rows;
+use crate::hub::Hub;
 
 /// See the module.
 pub struct Draft {
@@ -27,11 +28,19 @@ pub struct Draft {
     changed: HashSet<Key>,
     /// Keys that calls wanted and that are not here.
     missing: Vec<Key>,
+    hub: Hub,
+    notices: Vec<Notice>,
 }
 
 impl Draft {
     /// `seed`: two drafts with the same seed draw the same random numbers.
-    pub fn new(rows: HashMap<Key, Option<Arc<Row>>>, now: UnixMillis, seed: u64, limits: Limits) -> Self {
+    pub fn new(
+        rows: HashMap<Key, Option<Arc<Row>>>,
+        now: UnixMillis,
+        seed: u64,
+        limits: Limits,
+        hub: Hub,
+    ) -> Self {
         Self {
             now,
             random: Random::new(seed),
@@ -40,6 +49,8 @@ impl Draft {
             entries: HashMap::new(),
             changed: HashSet::new(),
             missing: Vec::new(),
+            hub,
+            notices: Vec::new(),
         }
     }
 
@@ -64,11 +75,13 @@ impl Draft {
     /// what else is done to this draft is in vain.
     pub fn run(&mut self, call: &mut Call) -> Result<Reply, CommandError> {
         self.need(call.keys.iter().map(|used| &used.key))?;
-        let (reply, slots) = loop {
+        self.hub.track(call);
+        let (reply, notices, slots) = loop {
             let slots = call.keys.iter().map(|used| self.slot(used));
             let mut slots = slots.collect::<Result<SmallVec<[Slot; 2]>, _>>()?;
             let view = View::new(&mut slots, self.now, &mut self.random, self.limits);
-            let reply = call.run(&mut view.with_others(&self.entries));
+            let mut view = view.with_others(&self.entries).with_server(&self.hub);
+            let reply = call.run(&mut view);
             match reply {
                 Err(CommandError::Undeclared(found)) => {
                     self.need(&found)?;
@@ -76,9 +89,10 @@ impl Draft {
                         self.look_at(&key)?;
                     }
                 }
-                reply => break (reply?, slots),
+                reply => break (reply?, view.into_notices(), slots),
             }
         };
+        self.notices.extend(notices);
         for (used, slot) in call.keys.iter().zip(slots) {
             let entry = match slot.into_change(self.now) {
                 Change::Keep => continue,
@@ -111,6 +125,19 @@ impl Draft {
         matches!(self.entries.get(key), Some(None))
     }
 
+    pub fn hub(&self) -> &Hub {
+        &self.hub
+    }
+
+    pub fn add_notice(&mut self, notice: Notice) {
+        self.notices.push(notice);
+    }
+
+    /// The events and messages of all calls so far. They are to be sent after the commit.
+    pub fn take_notices(&mut self) -> Vec<Notice> {
+        std::mem::take(&mut self.notices)
+    }
+
     /// What has become of the keys, those that changed.
     pub fn into_changes(mut self) -> Vec<(Key, Change)> {
         let change = |key: Key| {
@@ -134,11 +161,10 @@ impl Draft {
     }
 
     fn slot(&mut self, used: &KeyUse) -> Result<Slot, CommandError> {
-        if used.access == Access::Overwrite {
-            return Ok(Slot::whole(used.key.clone(), None));
-        }
         let row = self.rows.get(&used.key).and_then(Option::as_deref);
-        if !self.entries.contains_key(&used.key) && used.part != Part::Whole {
+        if !self.entries.contains_key(&used.key)
+            && (used.part != Part::Whole || used.access == Access::Overwrite)
+        {
             return rows::slot(used, row, None);
         }
         Ok(Slot::whole(used.key.clone(), self.look_at(&used.key)?))

@@ -18,7 +18,9 @@ pub(super) fn start(coordinator: &Coordinator, call: Call, join: Join) -> Pendin
     let call = Arc::new(Mutex::new(call));
     let writes = keys.into_iter().enumerate().map(|(place, used)| {
         let call = call.clone();
-        let decide = move |row: Option<&Row>, now| update(&mut call.lock(), place, row, now, limits);
+        let decide = move |row: Option<&Row>, now, announcement: &mut _| {
+            update(&mut call.lock(), place, row, now, limits, announcement)
+        };
         let written = write(coordinator, used, decide);
         async move { Ok(written.await?.1?) }
     });

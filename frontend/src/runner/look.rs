@@ -10,6 +10,7 @@ use tokio::sync::Semaphore;
 
 use super::{Failure, KEYS_MAX, Others, RANDOM, Rows, fetch, rows};
 use crate::coordinator::Coordinator;
+use crate::hub::Hub;
 
 /// Slow calls that run at the same time.
 const SLOW_MAX: usize = 2;
@@ -72,19 +73,25 @@ impl Look {
         }
     }
 
-    pub(super) fn run(&mut self) -> Result<Reply, CommandError> {
+    pub(super) fn run(&mut self, hub: &Hub) -> Result<Reply, CommandError> {
         let shown = self.call.keys.iter().zip(&self.rows);
         let slots = shown.map(|(used, row)| rows::slot(used, row.as_deref(), self.bytes.as_ref()));
         let mut slots = slots.collect::<Result<SmallVec<[Slot; 1]>, _>>()?;
         RANDOM.with_borrow_mut(|random| {
             let view = View::new(&mut slots, UnixMillis::now(), random, self.limits);
-            self.call.run(&mut view.with_others(&self.others))
+            let mut view = view.with_others(&self.others).with_server(hub);
+            let reply = self.call.run(&mut view)?;
+            hub.send(view.into_notices());
+            Ok(reply)
         })
     }
 
-    pub(super) async fn run_aside(mut self) -> Result<(Self, Result<Reply, CommandError>), Failure> {
+    pub(super) async fn run_aside(
+        mut self,
+        hub: Hub,
+    ) -> Result<(Self, Result<Reply, CommandError>), Failure> {
         let run = move || {
-            let reply = self.run();
+            let reply = self.run(&hub);
             (self, reply)
         };
         aside(run).await
@@ -104,7 +111,7 @@ impl Look {
                     self.others.insert(key.clone(), rows::entry(row.as_deref())?);
                 }
             }
-            match self.run() {
+            match self.run(coordinator.hub()) {
                 Err(CommandError::Undeclared(more)) => missing = more,
                 reply => return Ok(reply?),
             }

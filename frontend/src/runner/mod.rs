@@ -34,7 +34,9 @@ use tercet_common::{DataType, Key, Row, UnixMillis};
 use self::look::Look;
 pub(crate) use self::look::aside;
 pub use self::pending::{Failure, Pending};
+use crate::coordinator::announced::Sight;
 use crate::coordinator::{Answer, Coordinator, Found, OpError, ReadLevel, WriteLevel, Written};
+use crate::hub::Announcement;
 use crate::waiters::News;
 
 /// Keys that one command may name. All its operations are submitted together, so this is also what one command can
@@ -90,6 +92,10 @@ pub fn limits(coordinator: &Coordinator) -> Limits {
 }
 
 fn read(coordinator: &Coordinator, call: Call) -> Pending {
+    if call.keys.is_empty() {
+        return answer(coordinator, call, std::future::ready(Ok(Rows::new())));
+    }
+    coordinator.hub().track(&call);
     if let [used] = &call.keys[..] {
         let found = look_up(coordinator, used);
         return answer(coordinator, call, async move { Ok(smallvec![found.await?.map(|found| found.row)]) });
@@ -143,11 +149,11 @@ fn answer(
             look = Box::pin(look.fetch_bytes(&coordinator, range)).await?;
         }
         let reply = if look.call.is_slow {
-            let (back, reply) = look.run_aside().await?;
+            let (back, reply) = look.run_aside(coordinator.hub().clone()).await?;
             look = back;
             reply
         } else {
-            look.run()
+            look.run(coordinator.hub())
         };
         match reply {
             Err(CommandError::Undeclared(missing)) if coordinator.engine().transacts() => {
@@ -161,7 +167,9 @@ fn answer(
 
 fn change(coordinator: &Coordinator, mut call: Call) -> Pending {
     let (used, limits) = (call.keys[0].clone(), limits(coordinator));
-    Pending::Written(write(coordinator, used, move |row, now| update(&mut call, 0, row, now, limits)))
+    Pending::Written(write(coordinator, used, move |row, now, announcement| {
+        update(&mut call, 0, row, now, limits, announcement)
+    }))
 }
 
 /// What a write yields: how it went, and the reply of the function that decided it.
@@ -170,24 +178,29 @@ type WrittenReply = (Written, Result<Reply, CommandError>);
 fn write<T: Send + 'static>(
     coordinator: &Coordinator,
     used: KeyUse,
-    mut decide: impl FnMut(Option<&Row>, UnixMillis) -> (Change, Result<T, CommandError>) + Send + 'static,
+    mut decide: impl FnMut(Option<&Row>, UnixMillis, &mut Announcement) -> (Change, Result<T, CommandError>)
+    + Send
+    + 'static,
 ) -> Answer<(Written, Result<T, CommandError>)> {
     let only_strings = coordinator.engine().stores_only_strings();
     let mut news = News::new(coordinator.waiters().clone(), used.key.clone());
-    let decide = move |row: Option<&Row>, now| match decide(row, now) {
-        (Change::Write(entry), _) if only_strings && is_collection(&entry) => {
-            (rows::change(Change::Keep), Err(OLD_WORKERS))
-        }
-        (change, reply) => {
-            news.note(&change);
-            (rows::change(change), reply)
-        }
+    let decide =
+        move |row: Option<&Row>, now, announcement: &mut Announcement| match decide(row, now, announcement) {
+            (Change::Write(entry), _) if only_strings && is_collection(&entry) => {
+                announcement.notices.clear();
+                (rows::change(Change::Keep), Err(OLD_WORKERS))
+            }
+            (change, reply) => {
+                news.note(&change);
+                (rows::change(change), reply)
+            }
+        };
+    let sight = match (used.access, used.part) {
+        (Access::Overwrite, _) => Sight::Blind,
+        (_, Part::Outline) => Sight::Outline,
+        _ => Sight::Whole,
     };
-    match (used.access, used.part) {
-        (Access::Overwrite, _) => coordinator.write(used.key, WriteLevel::Quorum, true, decide),
-        (_, Part::Outline) => coordinator.update_outline(used.key, decide),
-        _ => coordinator.write(used.key, WriteLevel::Quorum, false, decide),
-    }
+    coordinator.write_announced(used.key, WriteLevel::Quorum, sight, decide)
 }
 
 fn is_collection(entry: &Entry) -> bool {
@@ -201,13 +214,18 @@ fn update(
     row: Option<&Row>,
     now: UnixMillis,
     limits: Limits,
+    announcement: &mut Announcement,
 ) -> (Change, Result<Reply, CommandError>) {
     let mut slots = match rows::slot(&call.keys[place], row, None) {
         Ok(slot) => [slot],
         Err(error) => return (Change::Keep, Err(error)),
     };
     let reply = RANDOM.with_borrow_mut(|random| {
-        call.run(&mut View::new(&mut slots, now, random, limits).starting_at(place))
+        let mut view =
+            View::new(&mut slots, now, random, limits).starting_at(place).with_server(announcement.hub());
+        let reply = call.run(&mut view)?;
+        announcement.notices = view.into_notices();
+        Ok(reply)
     });
     let [slot] = slots;
     match reply {

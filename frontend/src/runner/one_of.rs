@@ -103,7 +103,7 @@ async fn change_one(
                 Err(error) => (Change::Keep, Err(error)),
             }
         };
-        match write(&coordinator, used, decide).await?.1 {
+        match write(&coordinator, used, move |row, now, _| decide(row, now)).await?.1 {
             Err(CommandError::Text(text)) if text == UNSTEADY => {}
             // It came upon a key that it did not need before.
             Err(CommandError::Undeclared(_)) => {}

@@ -121,7 +121,7 @@ impl Scope {
 
 /// Leaves an empty draft behind.
 fn take(draft: &mut Draft) -> Draft {
-    std::mem::replace(draft, Draft::new(HashMap::new(), draft.now(), 0, draft.limits()))
+    std::mem::replace(draft, Draft::new(HashMap::new(), draft.now(), 0, draft.limits(), draft.hub().clone()))
 }
 
 /// Runs a program and commits its changes, all or none.

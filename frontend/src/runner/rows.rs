@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tercet_commands::{CommandError, Entry, KeyUse, Outline, Part, Slot};
+use tercet_commands::{Access, CommandError, Entry, KeyUse, Outline, Part, Slot};
 use tercet_common::value::Open;
 use tercet_common::{Content, DataType, Row, Value};
 
@@ -16,6 +16,10 @@ pub(super) fn slot(used: &KeyUse, row: Option<&Row>, bytes: Option<&Bytes>) -> R
     let Some((row, outline)) = row.and_then(|row| Some((row, outline(row)?))) else {
         return Ok(Slot::whole(key, None));
     };
+    if used.access == Access::Overwrite {
+        // Only its events depend on whether the key exists.
+        return Ok(Slot::outline(key, outline));
+    }
     let is_here = row.content.body().is_none();
     // To decode a collection is the work that the call wants to spare.
     if is_here && (used.part == Part::Whole || outline.data_type == DataType::String) {

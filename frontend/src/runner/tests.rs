@@ -21,7 +21,6 @@ fn run(coordinator: &Coordinator, call: Call) -> Result<Reply, String> {
 
 fn set(name: &'static str, value: &'static str) -> Call {
     Call::overwrite(key(name), move |view| {
-        assert!(!view.exists(0), "an overwrite shows nothing");
         view.set(0, Entry::string(value, None));
         Ok(Reply::OK)
     })
@@ -166,7 +165,10 @@ fn of_a_large_string_only_the_part_is_fetched_that_a_call_wants() {
     let mut look = slicing(Part::Slice { start: -3, end: -2 });
     assert_eq!(look.missing_bytes(), Some(4_999_997..4_999_999));
     look.bytes = Some(Bytes::from_static(b"ab"));
-    assert_eq!(look.run(), Ok(Reply::array([Reply::Integer(5_000_000), Reply::bulk("ab")])));
+    assert_eq!(
+        look.run(&crate::hub::Hub::default()),
+        Ok(Reply::array([Reply::Integer(5_000_000), Reply::bulk("ab")]))
+    );
 }
 
 #[test]

@@ -5,7 +5,7 @@ use tercet_common::{Key, Value};
 
 use super::field::{FieldType, Overflow};
 use super::{BIT_OFFSET, BITS_PER_BYTE, bit_offset, grown};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Limits, Reply, parse_i64};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Limits, Reply, parse_i64};
 
 pub(super) const BITFIELD: Command = Command {
     name: "bitfield",
@@ -138,6 +138,7 @@ fn bitfield(mut args: Args) -> Result<Call, CommandError> {
         let replies = operations.iter().map(|operation| operation.apply(&mut data)).collect();
         if data != old {
             view.set_value(0, Value::String(data.freeze()));
+            view.notify(0, Event::string("setbit"));
         }
         Ok(Reply::Array(replies))
     }))

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{Args, Call, Command, CommandError, Entry, Flag, KeyUse, Keys, Reply};
+use crate::{Args, Call, Command, CommandError, Entry, Event, Flag, KeyUse, Keys, Reply};
 
 pub(super) const BITOP: Command = Command {
     name: "bitop",
@@ -72,6 +72,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         } else {
             view.set(0, Entry::string(result, None));
         }
+        view.notify_stored(0, Event::SET);
         Ok(reply)
     }))
 }

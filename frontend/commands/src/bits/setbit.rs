@@ -3,7 +3,7 @@
 use tercet_common::Value;
 
 use super::{BITS_PER_BYTE, grown, parse_bit_offset};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Part, Reply};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Part, Reply};
 
 pub(super) const SETBIT: Command = Command {
     name: "setbit",
@@ -56,6 +56,7 @@ fn setbit(mut args: Args) -> Result<Call, CommandError> {
                 data[offset / BITS_PER_BYTE] &= !mask;
             }
             view.set_value(0, Value::String(data.freeze()));
+            view.notify(0, Event::string("setbit"));
         }
         Ok(Reply::boolean_integer(before))
     }))

@@ -1,6 +1,6 @@
 //! `COPY source destination [DB destination-db] [REPLACE]`
 
-use crate::{Args, Call, Command, CommandError, Flag, KeyUse, Keys, Part, Reply};
+use crate::{Args, Call, Command, CommandError, Event, Flag, KeyUse, Keys, Part, Reply};
 
 pub(super) const COPY: Command = Command {
     name: "copy",
@@ -40,6 +40,8 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
             return Ok(Reply::Integer(0));
         };
         view.set(1, copied);
+        view.notify_only(1, Event::NEW);
+        view.notify_only(1, Event::generic("copy_to"));
         Ok(Reply::Integer(1))
     }))
 }

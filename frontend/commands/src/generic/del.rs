@@ -2,7 +2,7 @@
 
 use hashbrown::HashSet;
 
-use crate::{Args, Call, Command, CommandError, Flag, KeyUse, Keys, Part, Reply};
+use crate::{Args, Call, Command, CommandError, Event, Flag, KeyUse, Keys, Part, Reply};
 
 pub(super) const DEL: Command = Command {
     name: "del",
@@ -35,7 +35,10 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     keys.retain(|key| seen.insert(key.clone()));
     let delete = Call::new(keys.into_iter().map(KeyUse::update), |view| {
         let present: Vec<usize> = view.places().filter(|at| view.exists(*at)).collect();
-        present.iter().for_each(|at| view.delete(*at));
+        for at in &present {
+            view.delete(*at);
+            view.notify_only(*at, Event::DEL);
+        }
         Ok(Reply::length(present.len()))
     });
     Ok(delete.seeing(Part::Outline).joined(Reply::sum))

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use tercet_common::Value;
 
 use crate::ttl::{Base, Deadline, Unit};
-use crate::{Args, Call, Command, CommandError, Entry, Flag, Keys, Limits, Reply, View, parse_i64, rdb};
+use crate::{
+    Args, Call, Command, CommandError, Entry, Event, Flag, Keys, Limits, Reply, Usage, View, parse_i64, rdb,
+};
 
 pub(super) const DUMP: Command = Command {
     name: "dump",
@@ -29,7 +31,7 @@ pub(super) const RESTORE: Command = Command {
     summary: "Creates a key from the serialized representation of a value.",
     since: "2.6.0",
     complexity: "O(N) where N is the length of the value.",
-    notes: "IDLETIME and FREQ are checked and not kept.",
+    notes: "",
     subcommands: &[],
     run: Some(restore),
 };
@@ -46,6 +48,7 @@ fn dump(mut args: Args) -> Result<Call, CommandError> {
 struct Options {
     replace: bool,
     absolute_ttl: bool,
+    usage: Option<Usage>,
 }
 
 impl Options {
@@ -59,14 +62,16 @@ impl Options {
                 options.absolute_ttl = true;
             } else if !frequency && args.len() >= 2 && args.take_keyword("IDLETIME") {
                 idle_time = true;
-                if args.next_i64()? < 0 {
+                let Ok(seconds) = u64::try_from(args.next_i64()?) else {
                     return Err(CommandError::text("ERR Invalid IDLETIME value, must be >= 0"));
-                }
+                };
+                options.usage = Some(Usage::IdleSeconds(seconds.try_into().unwrap_or(u32::MAX)));
             } else if !idle_time && args.len() >= 2 && args.take_keyword("FREQ") {
                 frequency = true;
-                if !(0..=255).contains(&args.next_i64()?) {
+                let Ok(count) = u8::try_from(args.next_i64()?) else {
                     return Err(CommandError::text("ERR Invalid FREQ value, must be >= 0 and <= 255"));
-                }
+                };
+                options.usage = Some(Usage::Frequency(count));
             } else {
                 return Err(CommandError::SYNTAX);
             }
@@ -83,7 +88,7 @@ fn restore(mut args: Args) -> Result<Call, CommandError> {
     let parsed = parse(&ttl, &payload, options, &args.limits());
     if options.replace {
         let (value, deadline) = parsed?;
-        return Ok(Call::overwrite(key, move |view| Ok(put(view, value.clone(), deadline))));
+        return Ok(Call::overwrite(key, move |view| Ok(put(view, value.clone(), deadline, options.usage))));
     }
     // As in Redis, a key in the way is reported before a wrong payload is.
     Ok(Call::update(key, move |view| {
@@ -91,15 +96,22 @@ fn restore(mut args: Args) -> Result<Call, CommandError> {
             return Err(CommandError::text("BUSYKEY Target key name already exists."));
         }
         let (value, deadline) = parsed.clone()?;
-        Ok(put(view, value, deadline))
+        Ok(put(view, value, deadline, options.usage))
     }))
 }
 
-fn put(view: &mut View<'_>, value: Value, deadline: Option<Deadline>) -> Reply {
+fn put(view: &mut View<'_>, value: Value, deadline: Option<Deadline>, usage: Option<Usage>) -> Reply {
     let expires_at = deadline.map(|deadline| deadline.at(view.now()));
     match expires_at {
         Some(at) if at.has_come(view.now()) => view.delete(0),
-        _ => view.set(0, Entry { value, expires_at }),
+        _ => {
+            view.set(0, Entry { value, expires_at });
+            view.notify_only(0, Event::NEW);
+        }
+    }
+    view.notify_stored(0, Event::generic("restore"));
+    if let Some(usage) = usage {
+        view.server.set_usage(view.key(0), usage, view.now());
     }
     Reply::OK
 }

@@ -1,4 +1,4 @@
-//! How Redis 7.2 with its default limits would store a value of some content.
+//! How Redis 7.2 would store a value of some content.
 
 use tercet_common::value::{Hash, List, Set, SortedSet};
 use tercet_common::{UnixMillis, Value};
@@ -7,49 +7,92 @@ use crate::parse_i64;
 
 /// The longest string that is stored in one piece with its header.
 const EMBSTR_BYTES_MAX: usize = 44;
-/// The longest element of a collection that is stored in one piece.
-const ELEMENT_BYTES_MAX: usize = 64;
-const HASH_LISTPACK_MAX: usize = 512;
-const LIST_LISTPACK_BYTES_MAX: usize = 8 * 1024;
-const SET_INTSET_MAX: usize = 512;
-const SET_LISTPACK_MAX: usize = 128;
-const SORTED_SET_LISTPACK_MAX: usize = 128;
+/// The most bytes of a list in one piece, where the limit is given as a number of items.
+const LIST_BYTES_MAX: usize = 8 * 1024;
 
-/// As OBJECT ENCODING names it. Looks at a bounded part of a collection.
-pub(super) fn of(value: &Value) -> &'static str {
-    match value {
-        Value::String(text) if parse_i64(text).is_some() => "int",
-        Value::String(text) if text.len() <= EMBSTR_BYTES_MAX => "embstr",
-        Value::String(_) => "raw",
-        Value::Hash(hash) if is_small_hash(hash) => "listpack",
-        Value::List(list) if is_small_list(list) => "listpack",
-        Value::List(_) => "quicklist",
-        Value::Set(set) if is_set_of_integers(set) => "intset",
-        Value::Set(set) if is_small_set(set) => "listpack",
-        Value::Hash(_) | Value::Set(_) => "hashtable",
-        Value::SortedSet(set) if is_small_sorted_set(set) => "listpack",
-        Value::SortedSet(_) => "skiplist",
-        Value::Stream(_) => "stream",
+/// Up to which size Redis stores a collection in one piece: `hash-max-listpack-entries` and so on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct EncodingLimits {
+    pub hash_entries: i64,
+    pub hash_value: i64,
+    /// A number of items, or -1 to -5 for 4 KiB to 64 KiB.
+    pub list_size: i64,
+    pub intset_entries: i64,
+    pub set_entries: i64,
+    pub set_value: i64,
+    pub sorted_set_entries: i64,
+    pub sorted_set_value: i64,
+}
+
+impl Default for EncodingLimits {
+    fn default() -> Self {
+        Self {
+            hash_entries: 512,
+            hash_value: 64,
+            list_size: -2,
+            intset_entries: 512,
+            set_entries: 128,
+            set_value: 64,
+            sorted_set_entries: 128,
+            sorted_set_value: 64,
+        }
     }
 }
 
-fn is_short(element: &[u8]) -> bool {
-    element.len() <= ELEMENT_BYTES_MAX
+impl EncodingLimits {
+    /// As OBJECT ENCODING names it. Looks at no more of a collection than the limits allow.
+    pub(super) fn encoding_of(&self, value: &Value) -> &'static str {
+        match value {
+            Value::String(text) if parse_i64(text).is_some() => "int",
+            Value::String(text) if text.len() <= EMBSTR_BYTES_MAX => "embstr",
+            Value::String(_) => "raw",
+            Value::Hash(hash) if self.is_small_hash(hash) => "listpack",
+            Value::List(list) if self.is_small_list(list) => "listpack",
+            Value::List(_) => "quicklist",
+            Value::Set(set) if self.is_set_of_integers(set) => "intset",
+            Value::Set(set) if self.is_small_set(set) => "listpack",
+            Value::Hash(_) | Value::Set(_) => "hashtable",
+            Value::SortedSet(set) if self.is_small_sorted_set(set) => "listpack",
+            Value::SortedSet(_) => "skiplist",
+            Value::Stream(_) => "stream",
+        }
+    }
+
+    fn is_small_hash(&self, hash: &Hash) -> bool {
+        hash.iter(UnixMillis(i64::MIN)).zip(1..).all(|((name, field), count)| {
+            fits(count, self.hash_entries) && fits(name.len().max(field.value.len()), self.hash_value)
+        })
+    }
+
+    fn is_small_list(&self, list: &List) -> bool {
+        let (items_max, bytes_max) = match self.list_size {
+            ..0 => (i64::MAX, 2048 << self.list_size.unsigned_abs().min(5)),
+            items => (items.max(1), LIST_BYTES_MAX),
+        };
+        let mut bytes = 0;
+        fits(list.len(), items_max)
+            && list.iter().all(|item| {
+                bytes += listpack_bytes(item);
+                bytes <= bytes_max
+            })
+    }
+
+    fn is_set_of_integers(&self, set: &Set) -> bool {
+        fits(set.len(), self.intset_entries) && set.iter().all(|member| parse_i64(member).is_some())
+    }
+
+    fn is_small_set(&self, set: &Set) -> bool {
+        fits(set.len(), self.set_entries) && set.iter().all(|member| fits(member.len(), self.set_value))
+    }
+
+    fn is_small_sorted_set(&self, set: &SortedSet) -> bool {
+        fits(set.len(), self.sorted_set_entries)
+            && set.iter().all(|(member, _)| fits(member.len(), self.sorted_set_value))
+    }
 }
 
-fn is_small_hash(hash: &Hash) -> bool {
-    let all = hash.iter(UnixMillis(i64::MIN));
-    let mut seen = 0;
-    let mut fields = all.take(HASH_LISTPACK_MAX + 1).inspect(|_| seen += 1);
-    fields.all(|(name, field)| is_short(name) && is_short(&field.value)) && seen <= HASH_LISTPACK_MAX
-}
-
-fn is_small_list(list: &List) -> bool {
-    let mut bytes = 0;
-    list.iter().all(|item| {
-        bytes += listpack_bytes(item);
-        bytes <= LIST_LISTPACK_BYTES_MAX
-    })
+fn fits(len: usize, max: i64) -> bool {
+    i64::try_from(len).is_ok_and(|len| len <= max)
 }
 
 /// What an item takes in a listpack: a head, the bytes unless it is an integer, and its length once more.
@@ -66,18 +109,6 @@ fn listpack_bytes(item: &[u8]) -> usize {
         None => 5 + item.len(),
     };
     entry + if entry < 128 { 1 } else { 2 }
-}
-
-fn is_set_of_integers(set: &Set) -> bool {
-    set.len() <= SET_INTSET_MAX && set.iter().all(|member| parse_i64(member).is_some())
-}
-
-fn is_small_set(set: &Set) -> bool {
-    set.len() <= SET_LISTPACK_MAX && set.iter().all(|member| is_short(member))
-}
-
-fn is_small_sorted_set(set: &SortedSet) -> bool {
-    set.len() <= SORTED_SET_LISTPACK_MAX && set.iter().all(|(member, _)| is_short(member))
 }
 
 #[cfg(test)]

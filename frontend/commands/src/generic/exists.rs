@@ -1,6 +1,6 @@
 //! `EXISTS key [key …]`, `TOUCH key [key …]`
 
-use crate::{Args, Call, Command, CommandError, Flag, KeyUse, Keys, Part, Reply};
+use crate::{Args, Call, Command, CommandError, Flag, KeyUse, Keys, Lookup, Part, Reply};
 
 pub(super) const EXISTS: Command = Command {
     name: "exists",
@@ -13,7 +13,7 @@ pub(super) const EXISTS: Command = Command {
     complexity: "O(N) where N is the number of keys to check.",
     notes: "Each key is looked at on its own, not all as of one moment.",
     subcommands: &[],
-    run: Some(parse),
+    run: Some(|args| parse(args, Lookup::Peek)),
 };
 
 pub(super) const TOUCH: Command = Command {
@@ -21,16 +21,16 @@ pub(super) const TOUCH: Command = Command {
     summary: "Returns the number of existing keys out of those specified after updating the time they were last \
               accessed.",
     since: "3.2.1",
-    notes: "Counts only: access times are not kept.",
+    run: Some(|args| parse(args, Lookup::Touch)),
     ..EXISTS
 };
 
-fn parse(mut args: Args) -> Result<Call, CommandError> {
+fn parse(mut args: Args, lookup: Lookup) -> Result<Call, CommandError> {
     let keys = args.rest_as_keys()?;
     let count = Call::new(keys.into_iter().map(KeyUse::read), |view| {
         Ok(Reply::length(view.places().filter(|at| view.exists(*at)).count()))
     });
-    Ok(count.seeing(Part::Outline))
+    Ok(count.seeing(Part::Outline).with_lookup(lookup))
 }
 
 #[cfg(test)]

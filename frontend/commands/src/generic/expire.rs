@@ -3,7 +3,7 @@
 use tercet_common::UnixMillis;
 
 use crate::ttl::{Base, Deadline, Unit};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, parse_i64, quoted};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, parse_i64, quoted};
 
 pub(super) const EXPIRE: Command = Command {
     name: "expire",
@@ -112,6 +112,7 @@ fn parse(mut args: Args, unit: Unit, base: Base, name: &str) -> Result<Call, Com
         let allowed = view.entry(0).is_some_and(|entry| condition.allows(entry.expires_at, at));
         if allowed {
             view.set_expiry(0, Some(at));
+            view.notify_stored(0, Event::EXPIRE);
         }
         Ok(Reply::boolean_integer(allowed))
     }))
@@ -124,6 +125,7 @@ fn persist(mut args: Args) -> Result<Call, CommandError> {
         let expires = view.entry(0).is_some_and(|entry| entry.expires_at.is_some());
         if expires {
             view.set_expiry(0, None);
+            view.notify(0, Event::PERSIST);
         }
         Ok(Reply::boolean_integer(expires))
     }))

@@ -3,10 +3,9 @@
 mod copy;
 mod del;
 mod dump;
-mod encoding;
+pub(crate) mod encoding;
 mod exists;
 mod expire;
-mod memory;
 mod object;
 mod rename;
 mod ttl;
@@ -23,7 +22,6 @@ pub const COMMANDS: &[Command] = &[
     expire::EXPIRE,
     expire::EXPIREAT,
     ttl::EXPIRETIME,
-    memory::MEMORY,
     object::OBJECT,
     expire::PERSIST,
     expire::PEXPIRE,

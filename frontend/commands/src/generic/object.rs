@@ -2,8 +2,8 @@
 
 use tercet_common::Value;
 
-use super::{encoding, help};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use super::help;
+use crate::{Args, Call, Command, CommandError, Flag, Keys, Lookup, Reply, Usage, View};
 
 pub(super) const OBJECT: Command = Command {
     name: "object",
@@ -28,24 +28,26 @@ const ENCODING: Command = Command {
     summary: "Returns the internal encoding of an object.",
     since: "2.2.3",
     complexity: "O(1)",
-    notes: "What Redis would use for a value of this content, by its default limits. Tercet stores them all the same way.",
+    notes: "What Redis would use for a value of this content, by the limits of CONFIG SET. Tercet stores them all the same way.",
     subcommands: &[],
-    run: Some(|args| inspect(args, |value| Ok(Reply::bulk(encoding::of(value))))),
+    run: Some(|args| {
+        inspect(args, |view, value| Ok(Reply::bulk(view.server.encoding_limits().encoding_of(value))))
+    }),
 };
 
 const REFCOUNT: Command = Command {
     name: "refcount",
     summary: "Returns the reference count of a value of a key.",
     notes: "Always 1.",
-    run: Some(|args| inspect(args, |_| Ok(Reply::Integer(1)))),
+    run: Some(|args| inspect(args, |_, _| Ok(Reply::Integer(1)))),
     ..ENCODING
 };
 
 const IDLETIME: Command = Command {
     name: "idletime",
     summary: "Returns the time since the last access to a key.",
-    notes: "Always 0: access times are not kept.",
-    run: Some(|args| inspect(args, |_| Ok(Reply::Integer(0)))),
+    notes: "A lower bound: the frontend remembers the accesses of about 100,000 keys since its start.",
+    run: Some(|args| inspect(args, idle_time)),
     ..ENCODING
 };
 
@@ -53,8 +55,8 @@ const FREQ: Command = Command {
     name: "freq",
     summary: "Returns the logarithmic access frequency counter of a key.",
     since: "4.0.0",
-    notes: "Always the error that Redis answers without an LFU policy.",
-    run: Some(|args| inspect(args, |_| Err(NO_LFU))),
+    notes: "Remembered like the idle time. A key that was forgotten has frequency 0.",
+    run: Some(|args| inspect(args, frequency)),
     ..ENCODING
 };
 
@@ -75,24 +77,49 @@ const NO_LFU: CommandError = CommandError::Text(std::borrow::Cow::Borrowed(
      between policies at runtime LRU and LFU data will take some time to adjust.",
 ));
 
+const NO_LRU: CommandError = CommandError::Text(std::borrow::Cow::Borrowed(
+    "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching \
+     between policies at runtime LRU and LFU data will take some time to adjust.",
+));
+
 const HELP_LINES: &[&str] = &[
     "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "ENCODING <key>",
     "    The encoding that Redis would use for the value of <key>.",
     "FREQ <key>",
-    "    An error: access frequencies are not kept.",
+    "    A logarithmic count of the recent accesses to <key>.",
     "IDLETIME <key>",
-    "    Always 0: access times are not kept.",
+    "    Seconds since the last access to <key>.",
     "REFCOUNT <key>",
     "    Always 1.",
     "HELP",
     "    Prints this help.",
 ];
 
-fn inspect(mut args: Args, answer: fn(&Value) -> Result<Reply, CommandError>) -> Result<Call, CommandError> {
+fn idle_time(view: &View<'_>, _: &Value) -> Result<Reply, CommandError> {
+    match view.server.usage(view.key(0), view.now()) {
+        Usage::IdleSeconds(seconds) => Ok(Reply::Integer(seconds.into())),
+        Usage::Frequency(_) => Err(NO_LRU),
+    }
+}
+
+fn frequency(view: &View<'_>, _: &Value) -> Result<Reply, CommandError> {
+    match view.server.usage(view.key(0), view.now()) {
+        Usage::Frequency(count) => Ok(Reply::Integer(count.into())),
+        Usage::IdleSeconds(_) => Err(NO_LFU),
+    }
+}
+
+fn inspect(
+    mut args: Args,
+    answer: fn(&View<'_>, &Value) -> Result<Reply, CommandError>,
+) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     args.finish()?;
-    Ok(Call::read(key, move |view| view.entry(0).map_or(Ok(Reply::Null), |entry| answer(&entry.value))))
+    let call = Call::read(key, move |view| {
+        view.entry(0).map_or(Ok(Reply::Null), |entry| answer(view, &entry.value))
+    });
+    Ok(call.with_lookup(Lookup::Silent))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! `RENAME key newkey`, `RENAMENX key newkey`, `MOVE key db`
 
 use super::copy::SAME_KEY;
-use crate::{Args, Call, Command, CommandError, Flag, KeyUse, Keys, Part, Reply};
+use crate::{Args, Call, Command, CommandError, Event, Flag, KeyUse, Keys, Lookup, Part, Reply};
 
 pub(super) const RENAME: Command = Command {
     name: "rename",
@@ -48,6 +48,9 @@ fn move_key(mut args: Args) -> Result<Call, CommandError> {
         };
         view.set(1, moved);
         view.delete(0);
+        view.notify_only(1, Event::NEW);
+        view.notify_only(0, Event::generic("move_from"));
+        view.notify_only(1, Event::generic("move_to"));
         Ok(Reply::Integer(1))
     }))
 }
@@ -61,7 +64,7 @@ fn parse(mut args: Args, overwrites: bool) -> Result<Call, CommandError> {
         let look = move |view: &mut crate::View<'_>| {
             if view.exists(0) { Ok(reply(false)) } else { Err(no_such_key.clone()) }
         };
-        return Ok(Call::read(source, look).seeing(Part::Outline));
+        return Ok(Call::read(source, look).with_lookup(Lookup::Silent).seeing(Part::Outline));
     }
     let destination = KeyUse { part: Part::Outline, ..KeyUse::update(destination) };
     Ok(Call::new([KeyUse::update(source), destination], move |view| {
@@ -71,6 +74,9 @@ fn parse(mut args: Args, overwrites: bool) -> Result<Call, CommandError> {
         }
         view.set(1, moved);
         view.delete(0);
+        view.notify_only(1, Event::NEW);
+        view.notify_only(0, Event::generic("rename_from"));
+        view.notify_only(1, Event::generic("rename_to"));
         Ok(reply(true))
     }))
 }

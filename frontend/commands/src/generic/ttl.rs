@@ -3,7 +3,7 @@
 use tercet_common::UnixMillis;
 
 use crate::ttl::{Base, Unit};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Outline, Part, Reply};
+use crate::{Args, Call, Command, CommandError, Flag, Keys, Lookup, Outline, Part, Reply};
 
 pub(super) const TTL: Command = Command {
     name: "ttl",
@@ -51,7 +51,7 @@ fn parse(mut args: Args, unit: Unit, base: Base) -> Result<Call, CommandError> {
     args.finish()?;
     let answer =
         Call::read(key, move |view| Ok(Reply::Integer(answer(view.outline(0), unit, base, view.now()))));
-    Ok(answer.seeing(Part::Outline))
+    Ok(answer.seeing(Part::Outline).with_lookup(Lookup::Peek))
 }
 
 fn answer(outline: Option<Outline>, unit: Unit, base: Base, now: UnixMillis) -> i64 {

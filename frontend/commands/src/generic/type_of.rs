@@ -1,6 +1,6 @@
 //! `TYPE key`
 
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Part, Reply};
+use crate::{Args, Call, Command, CommandError, Flag, Keys, Lookup, Part, Reply};
 
 pub(super) const TYPE: Command = Command {
     name: "type",
@@ -23,7 +23,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         let name = view.outline(0).map_or("none", |outline| outline.data_type.name());
         Ok(Reply::Simple(name.into()))
     });
-    Ok(answer.seeing(Part::Outline))
+    Ok(answer.seeing(Part::Outline).with_lookup(Lookup::Peek))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use tercet_common::value::Score;
 use super::cell;
 use super::globe::Point;
 use crate::sorted_set::{Outcome, Rules, take_flags};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
 
 pub(super) const GEOADD: Command = Command {
     name: "geoadd",
@@ -41,13 +41,16 @@ fn geoadd(mut args: Args) -> Result<Call, CommandError> {
     }
     Ok(Call::update(key, move |view| {
         let set = view.sorted_set_mut(0)?;
-        let outcomes = members.iter().map(|(name, score)| rules.insert(set, name.clone(), *score));
-        let is_counted = |outcome: &Outcome| match outcome {
-            Outcome::Added => true,
-            Outcome::Changed => count_changed,
-            Outcome::Refused | Outcome::Same => false,
-        };
-        Ok(Reply::length(outcomes.filter(is_counted).count()))
+        let (mut added, mut changed) = (0, 0);
+        for (name, score) in &members {
+            match rules.insert(set, name.clone(), *score) {
+                Outcome::Added => added += 1,
+                Outcome::Changed => changed += 1,
+                Outcome::Refused | Outcome::Same => {}
+            }
+        }
+        view.notify_if(added + changed > 0, 0, Event::sorted_set("zadd"));
+        Ok(Reply::Integer(if count_changed { added + changed } else { added }))
     }))
 }
 

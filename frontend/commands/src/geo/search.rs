@@ -108,7 +108,8 @@ fn search(mut args: Args, command: &'static str, form: Form) -> Result<Call, Com
             if query.store_distance { distance } else { place.score }
         };
         let found: SortedSet = found.iter().map(|place| (place.name.clone(), score(place))).collect();
-        Ok(store(view, 1, found))
+        let event = if form == Form::SearchStore { "geosearchstore" } else { "georadiusstore" };
+        Ok(store(view, 1, found, event))
     }))
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tercet_common::value::Field;
 
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, View, wrong_arity};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, View, wrong_arity};
 
 pub(super) const HSET: Command = Command {
     name: "hset",
@@ -59,6 +59,7 @@ fn hset(mut args: Args, name: &str, answer: fn(usize) -> Reply) -> Result<Call, 
         for (name, value) in words.as_chunks().0.iter().map(|[name, value]| (name, value)) {
             added += usize::from(put(view, name, value)?.is_none());
         }
+        view.notify(0, Event::hash("hset"));
         Ok(answer(added))
     }))
 }
@@ -75,6 +76,7 @@ fn hsetnx(mut args: Args) -> Result<Call, CommandError> {
         let is_free = view.hash(0)?.is_none_or(|hash| hash.get(&name, view.now()).is_none());
         if is_free {
             put(view, &name, &value)?;
+            view.notify(0, Event::hash("hset"));
         }
         Ok(Reply::boolean_integer(is_free))
     }))
@@ -86,7 +88,9 @@ fn hdel(mut args: Args) -> Result<Call, CommandError> {
     Ok(Call::update(key, move |view| {
         let now = view.now();
         let hash = view.hash_mut(0)?;
-        Ok(Reply::length(names.iter().filter(|name| hash.remove(name, now).is_some()).count()))
+        let removed = names.iter().filter(|name| hash.remove(name, now).is_some()).count();
+        view.notify_if(removed > 0, 0, Event::hash("hdel"));
+        Ok(Reply::length(removed))
     }))
 }
 

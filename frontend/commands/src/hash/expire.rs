@@ -111,7 +111,9 @@ fn expire(mut args: Args, unit: Unit, base: Base, command: &'static str) -> Resu
         let now = view.now();
         let at = expiry.at(now)?;
         let hash = view.hash_mut(0)?;
-        Ok(Reply::array(fields.iter().map(|name| Reply::Integer(retime(hash, name, *condition, at, now)))))
+        let codes: Vec<i64> = fields.iter().map(|name| retime(hash, name, *condition, at, now)).collect();
+        view.notify_if(codes.iter().any(|code| *code > 0), 0, super::expiry_event(Some(at), now));
+        Ok(Reply::array(codes.into_iter().map(Reply::Integer)))
     }))
 }
 
@@ -142,7 +144,9 @@ fn persist(mut args: Args) -> Result<Call, CommandError> {
                 1
             }
         };
-        Ok(Reply::array(fields.iter().map(code).map(Reply::Integer)))
+        let codes: Vec<i64> = fields.iter().map(code).collect();
+        view.notify_if(codes.contains(&1), 0, super::expiry_event(None, now));
+        Ok(Reply::array(codes.into_iter().map(Reply::Integer)))
     }))
 }
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use tercet_common::value::Field;
 
 use super::fields::{BAD_COUNT, Expiry, next_fields};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
 
 pub(super) const HGETEX: Command = Command {
     name: "hgetex",
@@ -57,15 +57,19 @@ fn hgetex(mut args: Args) -> Result<Call, CommandError> {
             Retime::Keep | Retime::Persist => None,
         };
         let hash = view.hash_mut(0)?;
+        let mut is_changed = false;
         let get = |name: &Bytes| {
             let Some(field) = hash.get(name, now).cloned() else { return Reply::Null };
             let value = field.value.clone();
             if !matches!(retime, Retime::Keep) && field.expires_at != expires_at {
                 hash.insert(name.clone(), Field { expires_at, ..field }, now);
+                is_changed = true;
             }
             Reply::Bulk(value)
         };
-        Ok(Reply::array(fields.iter().map(get)))
+        let values = Reply::array(fields.iter().map(get));
+        view.notify_if(is_changed, 0, super::expiry_event(expires_at, now));
+        Ok(values)
     }))
 }
 
@@ -78,7 +82,9 @@ fn hgetdel(mut args: Args) -> Result<Call, CommandError> {
         let now = view.now();
         let hash = view.hash_mut(0)?;
         let take = |name: &Bytes| Reply::bulk_or_null(hash.remove(name, now).map(|field| field.value));
-        Ok(Reply::array(fields.iter().map(take)))
+        let values: Vec<Reply> = fields.iter().map(take).collect();
+        view.notify_if(values.iter().any(|value| *value != Reply::Null), 0, Event::hash("hdel"));
+        Ok(Reply::Array(values))
     }))
 }
 

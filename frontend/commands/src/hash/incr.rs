@@ -5,7 +5,7 @@ use tercet_common::value::Field;
 
 use super::read::field;
 use crate::decimal::{Decimal, Parsed};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, View, parse_i64};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, View, parse_i64};
 
 pub(super) const HINCRBY: Command = Command {
     name: "hincrby",
@@ -44,6 +44,7 @@ fn hincrby(mut args: Args) -> Result<Call, CommandError> {
         let overflow = CommandError::text("ERR increment or decrement would overflow");
         let new = old.checked_add(increment).ok_or(overflow)?;
         rewrite(view, &name, new.to_string().into())?;
+        view.notify(0, Event::hash("hincrby"));
         Ok(Reply::Integer(new))
     }))
 }
@@ -68,6 +69,7 @@ fn hincrbyfloat(mut args: Args) -> Result<Call, CommandError> {
         let sum = sum.ok_or(CommandError::text("ERR increment would produce NaN or Infinity"))?;
         let text = Bytes::from(sum.to_string());
         rewrite(view, &name, text.clone())?;
+        view.notify(0, Event::hash("hincrbyfloat"));
         Ok(Reply::Bulk(text))
     }))
 }

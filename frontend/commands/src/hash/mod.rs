@@ -11,7 +11,9 @@ mod scan;
 mod setex;
 mod ttl;
 
-use super::Command;
+use tercet_common::UnixMillis;
+
+use super::{Command, Event};
 
 /// The rows of this group.
 pub const COMMANDS: &[Command] = &[
@@ -44,3 +46,12 @@ pub const COMMANDS: &[Command] = &[
     ttl::HTTL,
     read::HVALS,
 ];
+
+/// The event for fields that were given this expiry.
+fn expiry_event(expires_at: Option<UnixMillis>, now: UnixMillis) -> Event {
+    Event::hash(match expires_at {
+        None => "hpersist",
+        Some(at) if at.has_come(now) => "hdel",
+        Some(_) => "hexpire",
+    })
+}

@@ -6,7 +6,7 @@ use tercet_common::value::Field;
 
 use super::fields::Expiry;
 use super::read::field;
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, parse_i64, quoted, wrong_arity};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, parse_i64, quoted, wrong_arity};
 
 pub(super) const HSETEX: Command = Command {
     name: "hsetex",
@@ -104,6 +104,13 @@ fn hsetex(mut args: Args) -> Result<Call, CommandError> {
             };
             hash.insert(name.clone(), Field { value: value.clone(), expires_at }, now);
         }
+        // If nothing is left, `del` follows the second event only.
+        if view.exists(0) {
+            view.notify(0, Event::hash("hset"));
+        } else {
+            view.notify_only(0, Event::hash("hset"));
+        }
+        view.notify_if(until.is_some(), 0, super::expiry_event(until, now));
         Ok(Reply::Integer(1))
     }))
 }

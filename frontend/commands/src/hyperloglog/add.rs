@@ -4,7 +4,7 @@ use tercet_common::Value;
 
 use super::estimate::place;
 use super::sketch::Sketch;
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
 
 pub(super) const PFADD: Command = Command {
     name: "pfadd",
@@ -35,6 +35,7 @@ fn pfadd(mut args: Args) -> Result<Call, CommandError> {
         }
         if is_changed {
             view.set_value(0, Value::String(sketch.to_bytes()));
+            view.notify(0, Event::string("pfadd"));
         }
         Ok(Reply::boolean_integer(is_changed))
     }))

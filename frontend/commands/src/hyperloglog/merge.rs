@@ -4,7 +4,7 @@ use tercet_common::Value;
 
 use super::estimate::REGISTERS;
 use super::sketch::{Encoding, Sketch};
-use crate::{Access, Args, Call, Command, CommandError, Flag, KeyUse, Keys, Reply, View};
+use crate::{Access, Args, Call, Command, CommandError, Event, Flag, KeyUse, Keys, Reply, View};
 
 pub(super) const PFMERGE: Command = Command {
     name: "pfmerge",
@@ -24,8 +24,10 @@ fn pfmerge(args: Args) -> Result<Call, CommandError> {
     let mut keys: Vec<_> = super::keys(args)?.into_iter().map(KeyUse::read).collect();
     keys[0].access = Access::Update;
     Ok(Call::new(keys, |view| {
+        view.notify_miss(0);
         let merged = merge(view)?;
         view.set_value(0, Value::String(merged.to_bytes()));
+        view.notify(0, Event::string("pfadd"));
         Ok(Reply::OK)
     }))
 }

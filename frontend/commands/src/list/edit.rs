@@ -1,6 +1,6 @@
 //! `LSET key index element`, `LINSERT key <BEFORE | AFTER> pivot element`, `LREM key count element`
 
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, index, parse_i64};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, index, parse_i64};
 
 pub(super) const LSET: Command = Command {
     name: "lset",
@@ -46,6 +46,7 @@ fn lset(mut args: Args) -> Result<Call, CommandError> {
         let index = parse_i64(&index).ok_or(CommandError::NOT_AN_INTEGER)?;
         let at = index::one(index, len).ok_or(CommandError::text("ERR index out of range"))?;
         view.list_mut(0)?.replace(at, item.clone());
+        view.notify(0, Event::list("lset"));
         Ok(Reply::OK)
     }))
 }
@@ -62,7 +63,9 @@ fn linsert(mut args: Args) -> Result<Call, CommandError> {
         let Some(at) = list.iter().position(|item| *item == pivot) else { return Ok(Reply::Integer(-1)) };
         let list = view.list_mut(0)?;
         list.insert(at + usize::from(behind), item.clone());
-        Ok(Reply::length(list.len()))
+        let len = list.len();
+        view.notify(0, Event::list("linsert"));
+        Ok(Reply::length(len))
     }))
 }
 
@@ -83,6 +86,7 @@ fn lrem(mut args: Args) -> Result<Call, CommandError> {
         if !hits.is_empty() {
             let list = view.list_mut(0)?;
             hits.iter().for_each(|at| drop(list.remove(*at)));
+            view.notify(0, Event::list("lrem"));
         }
         Ok(Reply::length(hits.len()))
     }))

@@ -60,6 +60,8 @@ fn move_item(view: &mut View<'_>, from: End, to: End) -> Result<Option<Bytes>, C
     let item = from.pop(view.list_mut(0)?, 1).pop();
     if let Some(item) = &item {
         to.push(view.list_mut(destination)?, item.clone());
+        view.notify(destination, to.push_event());
+        view.notify(0, from.pop_event());
     }
     Ok(item)
 }

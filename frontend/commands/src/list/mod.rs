@@ -11,7 +11,7 @@ mod range;
 use bytes::Bytes;
 use tercet_common::value::List;
 
-use super::{Args, Command, CommandError};
+use super::{Args, Command, CommandError, Event};
 
 /// The rows of this group.
 pub const COMMANDS: &[Command] = &[
@@ -58,6 +58,14 @@ impl End {
         } else {
             Err(CommandError::SYNTAX)
         }
+    }
+
+    fn push_event(self) -> Event {
+        Event::list(if self == Self::Left { "lpush" } else { "rpush" })
+    }
+
+    fn pop_event(self) -> Event {
+        Event::list(if self == Self::Left { "lpop" } else { "rpop" })
     }
 
     fn push(self, list: &mut List, item: Bytes) {

@@ -55,8 +55,8 @@ fn pop(mut args: Args, end: End) -> Result<Call, CommandError> {
         Ok(match count {
             None if is_missing => Reply::Null,
             Some(_) if is_missing => Reply::NullArray,
-            None => Reply::bulk_or_null(end.pop(view.list_mut(0)?, 1).pop()),
-            Some(count) => reply(end.pop(view.list_mut(0)?, to_usize(count))),
+            None => Reply::bulk_or_null(take(view, 0, end, 1)?.pop()),
+            Some(count) => reply(take(view, 0, end, to_usize(count))?),
         })
     }))
 }
@@ -92,10 +92,16 @@ pub(super) fn pop_first(
 ) -> Result<Option<(usize, Vec<Bytes>)>, CommandError> {
     for at in view.places() {
         if view.list(at)?.is_some_and(|list| !list.is_empty()) {
-            return Ok(Some((at, end.pop(view.list_mut(at)?, count))));
+            return Ok(Some((at, take(view, at, end, count)?)));
         }
     }
     Ok(None)
+}
+
+fn take(view: &mut View<'_>, at: usize, end: End, count: usize) -> Result<Vec<Bytes>, CommandError> {
+    let items = end.pop(view.list_mut(at)?, count);
+    view.notify_if(!items.is_empty(), at, end.pop_event());
+    Ok(items)
 }
 
 fn reply(items: Vec<Bytes>) -> Reply {

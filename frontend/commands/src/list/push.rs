@@ -52,7 +52,9 @@ fn push(mut args: Args, end: End, must_exist: bool) -> Result<Call, CommandError
         }
         let list = view.list_mut(0)?;
         items.iter().for_each(|item| end.push(list, item.clone()));
-        Ok(Reply::length(list.len()))
+        let len = list.len();
+        view.notify(0, end.push_event());
+        Ok(Reply::length(len))
     }))
 }
 

@@ -2,7 +2,7 @@
 
 use tercet_common::value::List;
 
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, index, parse_i64};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, index, parse_i64};
 
 pub(super) const LLEN: Command = Command {
     name: "llen",
@@ -80,6 +80,7 @@ fn ltrim(mut args: Args) -> Result<Call, CommandError> {
             let kept = index::range(start, end, list.len());
             list.remove_range(kept.end..list.len());
             list.remove_range(0..kept.start);
+            view.notify(0, Event::list("ltrim"));
         }
         Ok(Reply::OK)
     }))

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tercet_common::Value;
 use tercet_common::value::Set;
 
-use crate::{Args, Call, Command, CommandError, Entry, Flag, KeyUse, Keys, Reply, View};
+use crate::{Args, Call, Command, CommandError, Entry, Event, Flag, KeyUse, Keys, Reply, View};
 
 pub(super) const SINTER: Command = Command {
     name: "sinter",
@@ -40,7 +40,7 @@ pub(super) const SINTERSTORE: Command = Command {
     arity: -3,
     flags: &[Flag::Write, Flag::DenyOom],
     summary: "Stores the intersect of multiple sets in a key.",
-    run: Some(|args| store(args, intersection)),
+    run: Some(|args| store(args, intersection, "sinterstore")),
     ..SINTER
 };
 
@@ -56,7 +56,7 @@ pub(super) const SUNIONSTORE: Command = Command {
     name: "sunionstore",
     summary: "Stores the union of multiple sets in a key.",
     complexity: SUNION.complexity,
-    run: Some(|args| store(args, union)),
+    run: Some(|args| store(args, union, "sunionstore")),
     ..SINTERSTORE
 };
 
@@ -70,7 +70,7 @@ pub(super) const SDIFF: Command = Command {
 pub(super) const SDIFFSTORE: Command = Command {
     name: "sdiffstore",
     summary: "Stores the difference of multiple sets in a key.",
-    run: Some(|args| store(args, difference)),
+    run: Some(|args| store(args, difference, "sdiffstore")),
     ..SUNIONSTORE
 };
 
@@ -85,7 +85,7 @@ fn reply(mut args: Args, combine: Combine) -> Result<Call, CommandError> {
     }))
 }
 
-fn store(mut args: Args, combine: Combine) -> Result<Call, CommandError> {
+fn store(mut args: Args, combine: Combine, event: &'static str) -> Result<Call, CommandError> {
     let destination = KeyUse::overwrite(args.next_key()?);
     let sources = args.rest_as_keys()?.into_iter().map(KeyUse::read);
     Ok(Call::new([destination].into_iter().chain(sources), move |view| {
@@ -96,6 +96,7 @@ fn store(mut args: Args, combine: Combine) -> Result<Call, CommandError> {
         } else {
             view.set(0, Entry { value: Value::Set(combined), expires_at: None });
         }
+        view.notify_stored(0, Event::set(event));
         Ok(Reply::length(len))
     }))
 }

@@ -1,6 +1,6 @@
 //! `SADD key member [member …]`, `SREM key member [member …]`, `SMOVE source destination member`
 
-use crate::{Args, Call, Command, CommandError, Flag, KeyUse, Keys, Reply};
+use crate::{Args, Call, Command, CommandError, Event, Flag, KeyUse, Keys, Reply};
 
 pub(super) const SADD: Command = Command {
     name: "sadd",
@@ -42,8 +42,9 @@ fn sadd(mut args: Args) -> Result<Call, CommandError> {
     let members = args.rest();
     Ok(Call::update(key, move |view| {
         let set = view.set_of_mut(0)?;
-        let added = members.iter().filter(|member| set.insert((*member).clone()));
-        Ok(Reply::length(added.count()))
+        let added = members.iter().filter(|member| set.insert((*member).clone())).count();
+        view.notify_if(added > 0, 0, Event::set("sadd"));
+        Ok(Reply::length(added))
     }))
 }
 
@@ -52,7 +53,9 @@ fn srem(mut args: Args) -> Result<Call, CommandError> {
     let members = args.rest();
     Ok(Call::update(key, move |view| {
         let set = view.set_of_mut(0)?;
-        Ok(Reply::length(members.iter().filter(|member| set.remove(member)).count()))
+        let removed = members.iter().filter(|member| set.remove(member)).count();
+        view.notify_if(removed > 0, 0, Event::set("srem"));
+        Ok(Reply::length(removed))
     }))
 }
 
@@ -72,7 +75,9 @@ fn smove(mut args: Args) -> Result<Call, CommandError> {
         view.set_of(1)?;
         let is_moved = view.set_of_mut(0)?.remove(&member);
         if is_moved {
-            view.set_of_mut(1)?.insert(member.clone());
+            view.notify(0, Event::set("srem"));
+            let is_added = view.set_of_mut(1)?.insert(member.clone());
+            view.notify_if(is_added, 1, Event::set("sadd"));
         }
         Ok(Reply::boolean_integer(is_moved))
     }))

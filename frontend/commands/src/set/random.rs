@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tercet_common::value::Set;
 
 use crate::draw::{draw, next_count, places};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, View, parse_i64};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, View, parse_i64};
 
 pub(super) const SPOP: Command = Command {
     name: "spop",
@@ -39,6 +39,7 @@ fn spop(mut args: Args) -> Result<Call, CommandError> {
             let member = one(view)?;
             if let Some(member) = &member {
                 view.set_of_mut(0)?.remove(member);
+                view.notify(0, Event::set("spop"));
             }
             Ok(Reply::bulk_or_null(member))
         }));
@@ -47,7 +48,9 @@ fn spop(mut args: Args) -> Result<Call, CommandError> {
     args.finish()?;
     let count = count.ok_or(CommandError::text("ERR value is out of range, must be positive"))?;
     Ok(Call::update(key, move |view| {
-        Ok(Reply::Set(pop(view, count)?.into_iter().map(Reply::Bulk).collect()))
+        let members = pop(view, count)?;
+        view.notify_if(!members.is_empty(), 0, Event::set("spop"));
+        Ok(Reply::Set(members.into_iter().map(Reply::Bulk).collect()))
     }))
 }
 

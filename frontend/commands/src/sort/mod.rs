@@ -13,7 +13,7 @@ use tercet_common::value::List;
 
 use self::order::Order;
 use self::pattern::Pattern;
-use super::{Access, Args, Call, Command, CommandError, Entry, Flag, KeyUse, Keys, Reply, View};
+use super::{Access, Args, Call, Command, CommandError, Entry, Event, Flag, KeyUse, Keys, Reply, View};
 
 /// The rows of this group.
 pub const COMMANDS: &[Command] = &[SORT, SORT_RO];
@@ -115,6 +115,7 @@ fn store(view: &mut View<'_>, items: Vec<Option<Bytes>>) -> Reply {
     } else {
         view.set(destination, Entry { value: Value::List(list), expires_at: None });
     }
+    view.notify_stored(destination, Event::list("sortstore"));
     Reply::length(len)
 }
 

@@ -5,7 +5,7 @@ use tercet_common::Key;
 use tercet_common::value::{Score, SortedSet};
 
 use super::parse_score;
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
 
 pub(super) const ZADD: Command = Command {
     name: "zadd",
@@ -132,6 +132,7 @@ fn zadd(mut args: Args) -> Result<Call, CommandError> {
                 Outcome::Refused | Outcome::Same => {}
             }
         }
+        view.notify_if(added + changed > 0, 0, Event::sorted_set("zadd"));
         Ok(Reply::Integer(if count_changed { added + changed } else { added }))
     }))
 }
@@ -153,7 +154,10 @@ fn zincrby(mut args: Args) -> Result<Call, CommandError> {
 
 fn increment(key: Key, rules: Rules, name: Bytes, increment: Score) -> Call {
     Call::update(key, move |view| {
-        let sum = rules.increment(view.sorted_set_mut(0)?, &name, increment)?;
+        let set = view.sorted_set_mut(0)?;
+        let old = set.score(&name);
+        let sum = rules.increment(set, &name, increment)?;
+        view.notify_if(sum.is_some() && sum != old, 0, Event::sorted_set("zincr"));
         Ok(sum.map_or(Reply::Null, |sum| Reply::Double(sum.get())))
     })
 }

@@ -160,7 +160,12 @@ impl Options {
     }
 }
 
-fn parse(mut args: Args, command: &str, operation: Operation, answer: Answer) -> Result<Call, CommandError> {
+fn parse(
+    mut args: Args,
+    command: &'static str,
+    operation: Operation,
+    answer: Answer,
+) -> Result<Call, CommandError> {
     let mut keys = Vec::new();
     if answer == Answer::Store {
         keys.push(KeyUse::overwrite(args.next_key()?));
@@ -197,7 +202,7 @@ fn parse(mut args: Args, command: &str, operation: Operation, answer: Answer) ->
             }
         };
         Ok(match answer {
-            Answer::Store => store(view, 0, members),
+            Answer::Store => store(view, 0, members, command),
             _ if options.with_scores => {
                 Reply::Pairs(members.iter().map(|(name, score)| pair(name.clone(), score)).collect())
             }

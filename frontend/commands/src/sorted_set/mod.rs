@@ -16,7 +16,7 @@ use tercet_common::Value;
 use tercet_common::value::{Score, SortedSet};
 
 pub(crate) use self::add::{Outcome, Rules, take_flags};
-use super::{Command, CommandError, Entry, Reply, View, double};
+use super::{Command, CommandError, Entry, Event, Reply, View, double};
 
 /// The rows of this group.
 pub const COMMANDS: &[Command] = &[
@@ -63,13 +63,14 @@ fn parse_score(text: &[u8]) -> Result<Score, CommandError> {
 }
 
 /// Replaces what the key at `at` holds. The reply is the number of members; without any the key is deleted.
-pub(crate) fn store(view: &mut View<'_>, at: usize, set: SortedSet) -> Reply {
+pub(crate) fn store(view: &mut View<'_>, at: usize, set: SortedSet, event: &'static str) -> Reply {
     let reply = Reply::length(set.len());
     if set.is_empty() {
         view.delete(at);
     } else {
         view.set(at, Entry { value: Value::SortedSet(set), expires_at: None });
     }
+    view.notify_stored(at, Event::sorted_set(event));
     reply
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tercet_common::value::{Score, SortedSet};
 
 use super::pair;
-use crate::{Args, Call, Command, CommandError, Flag, KeyUse, Keys, Reply, View, parse_i64};
+use crate::{Args, Call, Command, CommandError, Event, Flag, KeyUse, Keys, Reply, View, parse_i64};
 
 pub(super) const ZPOPMIN: Command = Command {
     name: "zpopmin",
@@ -53,6 +53,12 @@ pub(super) enum End {
     Highest,
 }
 
+impl End {
+    fn event(self) -> Event {
+        Event::sorted_set(if self == Self::Lowest { "zpopmin" } else { "zpopmax" })
+    }
+}
+
 /// Members with their scores, as they were popped.
 type Popped = Vec<(Bytes, Score)>;
 
@@ -79,6 +85,7 @@ pub(super) fn pop_first(
     for at in places {
         if view.sorted_set(at)?.is_some() {
             let popped = pop_from(view.sorted_set_mut(at)?, end, count);
+            view.notify(at, end.event());
             return Ok(Some((view.key(at).bytes(), popped)));
         }
     }
@@ -96,8 +103,9 @@ fn pop(mut args: Args, end: End) -> Result<Call, CommandError> {
     });
     let count = count.transpose()?;
     Ok(Call::update(key, move |view| {
-        let popped = pop_from(view.sorted_set_mut(0)?, end, count.unwrap_or(1)).into_iter();
-        let mut pairs = popped.map(|(name, score)| pair(name, score));
+        let popped = pop_from(view.sorted_set_mut(0)?, end, count.unwrap_or(1));
+        view.notify_if(!popped.is_empty(), 0, end.event());
+        let mut pairs = popped.into_iter().map(|(name, score)| pair(name, score));
         // Without a count, a member and its score stand side by side in RESP3 too.
         Ok(match count {
             Some(_) => Reply::Pairs(pairs.collect()),

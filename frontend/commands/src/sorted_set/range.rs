@@ -170,7 +170,7 @@ fn range_store(mut args: Args) -> Result<Call, CommandError> {
             let members = set.range(query.ranks(set));
             members.map(|(name, score)| (name.clone(), score)).collect()
         });
-        Ok(store(view, 0, members.unwrap_or_default()))
+        Ok(store(view, 0, members.unwrap_or_default(), "zrangestore"))
     }))
 }
 

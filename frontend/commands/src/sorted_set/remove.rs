@@ -2,7 +2,7 @@
 //! `ZREMRANGEBYLEX key min max`
 
 use super::bounds::{Bounds, By};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
 
 pub(super) const ZREM: Command = Command {
     name: "zrem",
@@ -56,18 +56,27 @@ fn zrem(mut args: Args) -> Result<Call, CommandError> {
     let names = args.rest();
     Ok(Call::update(key, move |view| {
         let set = view.sorted_set_mut(0)?;
-        Ok(Reply::length(names.iter().filter(|name| set.remove(name).is_some()).count()))
+        let removed = names.iter().filter(|name| set.remove(name).is_some()).count();
+        view.notify_if(removed > 0, 0, Event::sorted_set("zrem"));
+        Ok(Reply::length(removed))
     }))
 }
 
 fn remove_range(mut args: Args, by: By) -> Result<Call, CommandError> {
     let key = args.next_key()?;
+    let event = Event::sorted_set(match by {
+        By::Rank => "zremrangebyrank",
+        By::Score => "zremrangebyscore",
+        By::Name => "zremrangebylex",
+    });
     let bounds = Bounds::parse(by, &args.next_bytes()?, &args.next_bytes()?)?;
     args.finish()?;
     Ok(Call::update(key, move |view| {
         let set = view.sorted_set_mut(0)?;
         let ranks = bounds.ranks(set, false);
-        Ok(Reply::length(set.remove_range(ranks).len()))
+        let removed = set.remove_range(ranks).len();
+        view.notify_if(removed > 0, 0, event);
+        Ok(Reply::length(removed))
     }))
 }
 

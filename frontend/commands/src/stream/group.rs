@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tercet_common::Key;
 use tercet_common::value::{Group, Stream};
 
-use crate::{CommandError, View, quoted};
+use crate::{CommandError, Event, View, quoted};
 
 /// The group of the first key, for XPENDING, XCLAIM and XAUTOCLAIM.
 pub(super) fn of_key(view: &View<'_>, name: &Bytes) -> Result<Group, CommandError> {
@@ -21,4 +21,17 @@ pub(super) fn of_stream(stream: &Stream, key: &Key, name: &Bytes) -> Result<Grou
         let (key, name) = (quoted(key.as_bytes()), quoted(name));
         CommandError::text(format!("NOGROUP No such consumer group '{name}' for key name '{key}'"))
     })
+}
+
+/// Records the event for a consumer that the command is about to create, if it does not exist yet.
+pub(super) fn notify_new_consumer(
+    view: &mut View<'_>,
+    at: usize,
+    group: &Bytes,
+    consumer: &Bytes,
+) -> Result<(), CommandError> {
+    let Some(stream) = view.stream(at)? else { return Ok(()) };
+    let is_new = stream.group(group).is_some_and(|group| stream.consumer(group.number, consumer).is_none());
+    view.notify_if(is_new, at, Event::stream("xgroup-createconsumer"));
+    Ok(())
 }

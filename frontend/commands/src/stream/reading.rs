@@ -147,6 +147,7 @@ impl Reading {
                 None => view.stream(*at)?.and_then(|stream| xread::entries(stream, from, self.count)),
                 Some(member) => {
                     member.check(view.stream(*at)?, view.key(*at))?;
+                    super::group::notify_new_consumer(view, *at, &member.group, &member.consumer)?;
                     let now = view.now();
                     xreadgroup::entries(view.stream_mut(*at)?, member, from, self.count, now)
                 }

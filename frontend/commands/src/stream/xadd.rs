@@ -7,7 +7,7 @@ use tercet_common::value::{StreamEntry, StreamId};
 
 use super::trim::{Trim, TrimOptions};
 use super::{id, reply};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, View, wrong_arity};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, View, wrong_arity};
 
 pub(super) const XADD: Command = Command {
     name: "xadd",
@@ -72,9 +72,9 @@ impl Addition {
             let text = "ERR The ID specified in XADD is equal or smaller than the target stream top item";
             return Err(CommandError::text(text));
         };
-        if let Some(trim) = self.trim {
-            trim.apply(stream);
-        }
+        let trimmed = self.trim.map_or(0, |trim| trim.apply(stream));
+        view.notify(0, Event::stream("xadd"));
+        view.notify_if(trimmed > 0, 0, Event::stream("xtrim"));
         Ok(reply::id(id))
     }
 }

@@ -44,6 +44,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     }
     Ok(Call::update(key, move |view| {
         let group = group::of_key(view, &name)?.number;
+        group::notify_new_consumer(view, 0, &name, &consumer)?;
         let now = view.now();
         Ok(sweep.run(view.stream_mut(0)?, group, &consumer, now))
     }))

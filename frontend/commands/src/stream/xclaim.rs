@@ -30,6 +30,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     Ok(Call::update(key, move |view| {
         let group = group::of_key(view, &name)?;
         let claim = claim.as_ref().map_err(Clone::clone)?;
+        group::notify_new_consumer(view, 0, &name, &consumer)?;
         let now = view.now();
         Ok(claim.run(view.stream_mut(0)?, group, &consumer, now))
     }))

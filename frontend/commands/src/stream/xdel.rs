@@ -1,7 +1,7 @@
 //! `XDEL key id [id …]`
 
 use super::id;
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
 
 pub(super) const XDEL: Command = Command {
     name: "xdel",
@@ -27,7 +27,9 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         }
         let ids = ids.as_ref().map_err(Clone::clone)?;
         let stream = view.stream_mut(0)?;
-        Ok(Reply::length(ids.iter().filter(|id| stream.remove(**id)).count()))
+        let removed = ids.iter().filter(|id| stream.remove(**id)).count();
+        view.notify_if(removed > 0, 0, Event::stream("xdel"));
+        Ok(Reply::length(removed))
     }))
 }
 

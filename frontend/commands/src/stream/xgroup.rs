@@ -5,7 +5,7 @@ use tercet_common::value::{Group, Stream, StreamId};
 
 use super::{KEY_OF_SUBCOMMAND, group, id};
 use crate::help::{HELP, help};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, View, wrong_subcommand_arity};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, View, wrong_subcommand_arity};
 
 pub(super) const XGROUP: Command = Command {
     name: "xgroup",
@@ -116,6 +116,7 @@ fn parse_create(mut args: Args) -> Result<Call, CommandError> {
         }
         let id = position.id(view.stream(0)?)?;
         if view.stream_mut(0)?.create_group(name.clone(), id, entries_read) {
+            view.notify(0, Event::stream("xgroup-create"));
             return Ok(Reply::OK);
         }
         Err(CommandError::text("BUSYGROUP Consumer Group name already exists"))
@@ -133,6 +134,7 @@ fn parse_set_id(mut args: Args) -> Result<Call, CommandError> {
         let group = existing_group(view, &name)?;
         let last_delivered_id = position.id(view.stream(0)?)?;
         view.stream_mut(0)?.update_group(Group { last_delivered_id, entries_read, ..group });
+        view.notify(0, Event::stream("xgroup-setid"));
         Ok(Reply::OK)
     }))
 }
@@ -157,6 +159,7 @@ fn parse_destroy(mut args: Args) -> Result<Call, CommandError> {
         let group = existing(view)?.group(&name).map(|group| group.number);
         if let Some(group) = group {
             view.stream_mut(0)?.destroy_group(group);
+            view.notify(0, Event::stream("xgroup-destroy"));
         }
         Ok(Reply::boolean_integer(group.is_some()))
     }))
@@ -168,6 +171,7 @@ fn parse_create_consumer(mut args: Args) -> Result<Call, CommandError> {
         let group = existing_group(view, &name)?.number;
         let is_new = existing(view)?.consumer(group, &consumer).is_none();
         if is_new {
+            group::notify_new_consumer(view, 0, &name, &consumer)?;
             let now = view.now();
             view.stream_mut(0)?.see_consumer(group, &consumer, now);
         }
@@ -181,7 +185,9 @@ fn parse_delete_consumer(mut args: Args) -> Result<Call, CommandError> {
         let group = existing_group(view, &name)?.number;
         let consumer = existing(view)?.consumer(group, &consumer).map(|consumer| consumer.number);
         let Some(consumer) = consumer else { return Ok(Reply::Integer(0)) };
-        Ok(Reply::length(view.stream_mut(0)?.remove_consumer(consumer)))
+        let pending = view.stream_mut(0)?.remove_consumer(consumer);
+        view.notify(0, Event::stream("xgroup-delconsumer"));
+        Ok(Reply::length(pending))
     }))
 }
 

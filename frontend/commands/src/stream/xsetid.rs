@@ -3,7 +3,7 @@
 use tercet_common::value::{Stream, StreamCounters, StreamId};
 
 use super::id;
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
 
 pub(super) const XSETID: Command = Command {
     name: "xsetid",
@@ -44,6 +44,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         }
         let stream = view.stream_mut(0)?;
         stream.set_counters(wanted.counters(stream)?);
+        view.notify(0, Event::stream("xsetid"));
         Ok(Reply::OK)
     }))
 }

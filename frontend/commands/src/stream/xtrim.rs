@@ -1,7 +1,7 @@
 //! `XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]`
 
 use super::trim::TrimOptions;
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
 
 pub(super) const XTRIM: Command = Command {
     name: "xtrim",
@@ -28,7 +28,9 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         if view.stream(0)?.is_none() {
             return Ok(Reply::Integer(0));
         }
-        Ok(Reply::length(trim.apply(view.stream_mut(0)?)))
+        let removed = trim.apply(view.stream_mut(0)?);
+        view.notify_if(removed > 0, 0, Event::stream("xtrim"));
+        Ok(Reply::length(removed))
     }))
 }
 

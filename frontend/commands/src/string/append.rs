@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use tercet_common::{DataType, Value};
 
 use super::check_length;
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Part, Reply};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Part, Reply};
 
 pub(super) const APPEND: Command = Command {
     name: "append",
@@ -42,6 +42,7 @@ fn append(mut args: Args) -> Result<Call, CommandError> {
         let data = joined(view.string(0)?.map_or(&[], |head| head), &tail, view.limits.value_bytes_max)?;
         let reply = Reply::length(data.len());
         view.set_value(0, Value::String(data));
+        view.notify(0, Event::string("append"));
         Ok(reply)
     }))
 }

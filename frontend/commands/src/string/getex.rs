@@ -1,7 +1,7 @@
 //! `GETEX key [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | PERSIST]`
 
 use crate::ttl::TtlOption;
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
 
 pub(super) const GETEX: Command = Command {
     name: "getex",
@@ -31,10 +31,15 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     // As in Redis, a missing key is answered before a senseless deadline is.
     let deadline = ttl.deadline(GETEX.name);
     Ok(Call::update(key, move |view| {
+        view.notify_miss(0);
         let Some(value) = view.string(0)?.cloned() else { return Ok(Reply::Null) };
         let expires_at = deadline.clone()?.map(|deadline| deadline.at(view.now()));
         if expires_at != view.entry(0).and_then(|entry| entry.expires_at) {
             view.set_expiry(0, expires_at);
+            view.notify_if(expires_at.is_none(), 0, Event::PERSIST);
+        }
+        if expires_at.is_some() {
+            view.notify_stored(0, Event::EXPIRE);
         }
         Ok(Reply::Bulk(value))
     }))

@@ -1,6 +1,6 @@
 //! `GETSET key value`, `GETDEL key`: the old value, and then another or none.
 
-use crate::{Args, Call, Command, CommandError, Entry, Flag, Keys, Reply};
+use crate::{Args, Call, Command, CommandError, Entry, Event, Flag, Keys, Reply};
 
 pub(super) const GETSET: Command = Command {
     name: "getset",
@@ -35,8 +35,10 @@ fn getset(mut args: Args) -> Result<Call, CommandError> {
     let value = args.next_bytes()?;
     args.finish()?;
     Ok(Call::update(key, move |view| {
+        view.notify_miss(0);
         let old = view.string(0)?.cloned();
         view.set(0, Entry::string(value.clone(), None));
+        view.notify(0, Event::SET);
         Ok(Reply::bulk_or_null(old))
     }))
 }
@@ -45,8 +47,10 @@ fn getdel(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     args.finish()?;
     Ok(Call::update(key, |view| {
+        view.notify_miss(0);
         let Some(old) = view.string(0)?.cloned() else { return Ok(Reply::Null) };
         view.delete(0);
+        view.notify_only(0, Event::DEL);
         Ok(Reply::Bulk(old))
     }))
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tercet_common::{Key, Value};
 
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, parse_i64};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, parse_i64};
 
 pub(super) const INCR: Command = Command {
     name: "incr",
@@ -75,6 +75,7 @@ fn add(key: Key, increment: i64) -> Call {
             .ok_or(CommandError::text("ERR increment or decrement would overflow"))?;
         let text = Bytes::copy_from_slice(itoa::Buffer::new().format(new).as_bytes());
         view.set_value(0, Value::String(text));
+        view.notify(0, Event::string("incrby"));
         Ok(Reply::Integer(new))
     })
 }

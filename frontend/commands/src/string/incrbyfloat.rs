@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tercet_common::Value;
 
 use crate::decimal::{Decimal, Parsed};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
 
 pub(super) const INCRBYFLOAT: Command = Command {
     name: "incrbyfloat",
@@ -39,6 +39,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         let sum = sum.ok_or(CommandError::text("ERR increment would produce NaN or Infinity"))?;
         let text = Bytes::from(sum.to_string());
         view.set_value(0, Value::String(text.clone()));
+        view.notify(0, Event::string("incrbyfloat"));
         Ok(Reply::Bulk(text))
     }))
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{Args, Call, Command, CommandError, Entry, Flag, KeyUse, Keys, Reply, wrong_arity};
+use crate::{Args, Call, Command, CommandError, Entry, Event, Flag, KeyUse, Keys, Reply, wrong_arity};
 
 pub(super) const MSET: Command = Command {
     name: "mset",
@@ -31,6 +31,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     let set = Call::new(keys, move |view| {
         for at in view.places() {
             view.set(at, Entry::string(values[at].clone(), None));
+            view.notify(at, Event::SET);
         }
         Ok(Reply::OK)
     });

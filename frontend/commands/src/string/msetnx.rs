@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{Args, Call, Command, CommandError, Entry, Flag, KeyUse, Keys, Part, Reply, wrong_arity};
+use crate::{Args, Call, Command, CommandError, Entry, Event, Flag, KeyUse, Keys, Part, Reply, wrong_arity};
 
 pub(super) const MSETNX: Command = Command {
     name: "msetnx",
@@ -33,6 +33,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         }
         for at in view.places() {
             view.set(at, Entry::string(values[at].clone(), None));
+            view.notify(at, Event::SET);
         }
         Ok(Reply::Integer(1))
     });

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tercet_common::Value;
 
 use crate::ttl::{Deadline, TtlOption};
-use crate::{Args, Call, Command, CommandError, Entry, Flag, Keys, Reply, View};
+use crate::{Args, Call, Command, CommandError, Entry, Event, Flag, Keys, Reply, View};
 
 pub(super) const SET: Command = Command {
     name: "set",
@@ -37,6 +37,8 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
 pub(super) fn put(view: &mut View<'_>, value: &Bytes, deadline: Option<Deadline>) {
     let expires_at = deadline.map(|deadline| deadline.at(view.now()));
     view.set(0, Entry::string(value.clone(), expires_at));
+    view.notify(0, Event::SET);
+    view.notify_if(expires_at.is_some(), 0, Event::EXPIRE);
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -89,6 +91,9 @@ impl Options {
         value: &Bytes,
         deadline: Option<Deadline>,
     ) -> Result<Reply, CommandError> {
+        if self.get {
+            view.notify_miss(0);
+        }
         // Only GET looks at the old value, so only GET minds its type.
         let old = if self.get { view.string(0)?.cloned() } else { None };
         let allowed = match self.condition {
@@ -98,6 +103,7 @@ impl Options {
         };
         if allowed && self.keep_ttl {
             view.set_value(0, Value::String(value.clone()));
+            view.notify(0, Event::SET);
         } else if allowed {
             put(view, value, deadline);
         }

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use tercet_common::Value;
 
 use super::check_length;
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
 
 pub(super) const SETRANGE: Command = Command {
     name: "setrange",
@@ -34,6 +34,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         let data = overwritten(&old, offset, &part, view.limits.value_bytes_max)?;
         let reply = Reply::length(data.len());
         view.set_value(0, Value::String(data));
+        view.notify(0, Event::string("setrange"));
         Ok(reply)
     }))
 }

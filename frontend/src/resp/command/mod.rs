@@ -10,6 +10,7 @@
 pub mod connection;
 pub mod generic;
 mod help;
+pub mod pubsub;
 pub mod scripting;
 pub mod server;
 pub mod table;

@@ -9,11 +9,17 @@ use tercet_commands::{
     Args, Call, CommandError, Flag, GROUPS, KeyUse, Keys, QUOTED_BYTES_MAX, quoted, quoted_to, wrong_arity,
 };
 
-use super::{Handler, Spec, connection, generic, scripting, server, transaction};
+use super::{Handler, Spec, connection, generic, pubsub, scripting, server, transaction};
 
 /// The rows of commands that are no functions. To add a family, add its slice.
-static ROWS: [&[Spec]; 5] =
-    [generic::COMMANDS, connection::COMMANDS, scripting::COMMANDS, server::COMMANDS, transaction::COMMANDS];
+static ROWS: [&[Spec]; 6] = [
+    generic::COMMANDS,
+    connection::COMMANDS,
+    pubsub::COMMANDS,
+    scripting::COMMANDS,
+    server::COMMANDS,
+    transaction::COMMANDS,
+];
 
 /// The table in use.
 pub static TABLE: LazyLock<CommandTable> = LazyLock::new(|| {
@@ -335,10 +341,7 @@ mod tests {
             "ERR unknown command 'NOPE', with args beginning with: 'a' 'b' "
         );
         assert_eq!(refusal(&["NOPE"]), "ERR unknown command 'NOPE', with args beginning with: ");
-        assert_eq!(
-            refusal(&["client", "TRACKING", "on"]),
-            "ERR unknown subcommand 'TRACKING'. Try CLIENT HELP."
-        );
+        assert_eq!(refusal(&["client", "NOPE", "on"]), "ERR unknown subcommand 'NOPE'. Try CLIENT HELP.");
         assert_eq!(refusal(&["client"]), "ERR wrong number of arguments for 'client' command");
         assert_eq!(refusal(&["CLIENT", "ID", "x"]), "ERR wrong number of arguments for 'client|id' command");
         let long = refusal(&[

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_commands::{Args, CommandError, Flag, Notice, Reply};
 use tercet_common::Database;
 use tercet_scripts::{Host, LogLevel, Stop};
 
@@ -18,6 +18,8 @@ use crate::runner::{self, Pending};
 
 /// Limits the arguments of all writes and messages of one run, which are in memory until it ends.
 const WRITTEN_BYTES_MAX: usize = 1024 * 1024 * 1024;
+/// MONITOR shows the commands of one run up to this size. They too are in memory until it ends.
+const MONITORED_BYTES_MAX: usize = 16 * 1024 * 1024;
 const LOGGED_BYTES_MAX: usize = 4 * 1024;
 
 const UNKNOWN: &str = "ERR Unknown Redis command called from script";
@@ -34,6 +36,7 @@ pub(super) struct ScriptHost {
     registration: Option<Registration>,
     is_read_only: bool,
     written_bytes: usize,
+    monitored_bytes: usize,
     /// Why this host stopped the script.
     pub(super) halt: Option<Halt>,
 }
@@ -47,7 +50,17 @@ impl ScriptHost {
         registration: Option<Registration>,
         is_read_only: bool,
     ) -> Self {
-        Self { gateway, session, database, scope, registration, is_read_only, written_bytes: 0, halt: None }
+        Self {
+            gateway,
+            session,
+            database,
+            scope,
+            registration,
+            is_read_only,
+            written_bytes: 0,
+            monitored_bytes: 0,
+            halt: None,
+        }
     }
 
     fn check_time(&self) -> Result<(), Halt> {
@@ -85,6 +98,13 @@ impl ScriptHost {
         Ok(entry)
     }
 
+    fn show_to_monitors(&mut self, words: &[Bytes]) {
+        if self.gateway.hub().monitors().is_active() && self.monitored_bytes < MONITORED_BYTES_MAX {
+            self.monitored_bytes += words.iter().map(|word| word.len() + size_of::<Notice>()).sum::<usize>();
+            self.scope.draft().add_notice(Notice::ScriptCommand(self.database, words.to_vec()));
+        }
+    }
+
     fn run(&mut self, mut words: Vec<Bytes>) -> Result<Reply, Halt> {
         self.check_time()?;
         let entry = match self.admit(&words) {
@@ -99,6 +119,7 @@ impl ScriptHost {
                 return Err(CommandError::text(text).into());
             }
         }
+        self.show_to_monitors(&words);
         words.drain(..entry.words);
         let (gateway, scope) = (&self.gateway, &*self.scope);
         let limits = scope.draft().limits();
@@ -116,6 +137,9 @@ impl ScriptHost {
             }
             ("flushdb" | "flushall", _) => keyspace.flush(entry.name == "flushall", args),
             (name, _) if Keyspace::lists(name) => keyspace.list(name, &args.rest()),
+            (_, Some(Handler::Data(run))) if entry.has(Flag::PubSub) => {
+                scope.wait(runner::batch::finish(run(&gateway.coordinator, args)))
+            }
             (_, Some(Handler::Session(run))) if !has_effects(entry) => {
                 // An inline run may hold a lock of the coordinator that the others need.
                 if scope.is_inline() && !matches!(entry.name, "time" | "ping" | "echo") {

@@ -112,7 +112,7 @@ async fn config_shows_and_changes_what_is_real() {
     let failed =
         |name, why| format!("-ERR CONFIG SET failed (possibly related to argument '{name}') - {why}\r\n");
     client.ask("CONFIG SET requirepass x", &failed("requirepass", "can't set immutable config")).await;
-    client.ask("CONFIG SET save 60", &failed("save", "can't set immutable config")).await;
+    client.ask("CONFIG SET save 60", &failed("save", "Invalid save parameters")).await;
     let integer = "argument couldn't be parsed into an integer";
     client.ask("CONFIG SET slowlog-max-len x", &failed("slowlog-max-len", integer)).await;
     let range = "argument must be between 0 and 1000000 inclusive";
@@ -236,7 +236,7 @@ async fn what_is_not_there_is_refused_clearly() {
     client.ask("WAIT 5 -1", "-ERR timeout is negative\r\n").await;
     client.ask("DEBUG SEGFAULT", "-ERR unknown subcommand 'SEGFAULT'. Try DEBUG HELP.\r\n").await;
     client.ask("DEBUG SLEEP 1e9", "-ERR DEBUG SLEEP is limited to 60 seconds\r\n").await;
-    for command in ["SUBSCRIBE", "MONITOR"] {
+    for command in ["PSYNC", "REPLCONF"] {
         client
             .ask(
                 &format!("{command} a"),

@@ -153,7 +153,6 @@ async fn clients_describe_themselves() {
         info.ends_with("events=r cmd=client|info user=default redir=-1 resp=2 lib-name=lib lib-ver=1.2\n"),
         "{info}"
     );
-    client.ask("CLIENT TRACKING ON", "-ERR unknown subcommand 'TRACKING'. Try CLIENT HELP.\r\n").await;
 }
 
 #[tokio::test]

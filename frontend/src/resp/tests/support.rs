@@ -31,7 +31,7 @@ pub(super) const HANG: Duration = Duration::from_secs(30);
 
 /// An engine that can keep operations waiting.
 pub(crate) struct GatedEngine {
-    inner: Arc<MemoryEngine>,
+    pub(super) inner: Arc<MemoryEngine>,
     held: Mutex<Option<VecDeque<Op>>>,
     submitted: watch::Sender<usize>,
     transacts: AtomicBool,
@@ -165,6 +165,12 @@ impl TestServer {
         TestClient { stream, task: tokio::spawn(connection.run()) }
     }
 
+    pub(super) async fn connect_resp3(&self) -> TestClient {
+        let mut client = self.connect();
+        client.ask("CLIENT REPLY SKIP\r\nHELLO 3\r\nPING", "+PONG\r\n").await;
+        client
+    }
+
     pub(super) fn connection(&self) -> (Connection<DuplexStream>, DuplexStream) {
         let (ours, theirs) = tokio::io::duplex(64 * 1024);
         let peer = Peer { remote: "127.0.0.1:5000".into(), local: "127.0.0.1:6379".into(), fd: 8 };
@@ -181,6 +187,16 @@ pub(crate) fn engine() -> (Arc<GatedEngine>, Coordinator) {
         transacts: AtomicBool::new(false),
     });
     (engine.clone(), Coordinator::new(engine))
+}
+
+/// An array (`*`) or push (`>`) of bulk strings. A word that starts with `:` is an integer.
+pub(super) fn frame(kind: char, words: &str) -> String {
+    let item = |word: &str| match word.starts_with(':') {
+        true => format!("{word}\r\n"),
+        false => format!("${}\r\n{word}\r\n", word.len()),
+    };
+    let items: Vec<String> = words.split(' ').map(item).collect();
+    format!("{kind}{}\r\n{}", items.len(), items.concat())
 }
 
 /// A client of raw bytes.
@@ -203,6 +219,26 @@ impl TestClient {
         assert_eq!(got.escape_ascii().to_string(), reply.as_ref().escape_ascii().to_string());
     }
 
+    /// Sends a line and expects `OK`.
+    pub(super) async fn ok(&mut self, line: &str) {
+        self.ask(line, "+OK\r\n").await;
+    }
+
+    /// No push may be waiting.
+    pub(super) async fn expect_nothing(&mut self) {
+        self.ask("PING", "+PONG\r\n").await;
+    }
+
+    /// The next line, without its end.
+    pub(super) async fn line(&mut self) -> String {
+        let mut line = Vec::new();
+        while !line.ends_with(b"\r\n") {
+            let byte = tokio::time::timeout(HANG, self.stream.read_u8()).await.expect("a reply");
+            line.push(byte.unwrap());
+        }
+        String::from_utf8(line).unwrap().trim_end().to_owned()
+    }
+
     /// Sends a line and expects a reply.
     pub(super) async fn ask(&mut self, line: &str, reply: &str) {
         self.send(format!("{line}\r\n")).await;
@@ -212,12 +248,7 @@ impl TestClient {
     /// Sends a line; the bulk string or verbatim text that comes back.
     pub(super) async fn ask_text(&mut self, line: &str) -> String {
         self.send(format!("{line}\r\n")).await;
-        let mut header = Vec::new();
-        while !header.ends_with(b"\r\n") {
-            let byte = tokio::time::timeout(HANG, self.stream.read_u8()).await.expect("a reply");
-            header.push(byte.unwrap());
-        }
-        let header = String::from_utf8(header).unwrap();
+        let header = self.line().await;
         let len: usize = header[1..].trim().parse().unwrap_or_else(|_| panic!("{header}"));
         let mut body = vec![0; len + 2];
         self.stream.read_exact(&mut body).await.unwrap();

@@ -26,8 +26,11 @@ pub(super) const ECHO: Spec = Spec {
     ..ROW
 };
 
-fn ping(_: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+fn ping(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     let reply = match args.len() {
+        0 | 1 if context.session.is_in_subscribed_mode() => {
+            Reply::array([Reply::bulk("pong"), Reply::Bulk(args.next_bytes().unwrap_or_default())])
+        }
         0 => Reply::Simple("PONG".into()),
         1 => Reply::Bulk(args.next_bytes()?),
         _ => return Err(wrong_arity("ping")),

@@ -7,6 +7,8 @@ mod debug;
 mod info;
 mod latency;
 mod lolwut;
+mod memory;
+mod monitor;
 mod refused;
 mod role;
 mod slowlog;
@@ -27,7 +29,9 @@ pub const COMMANDS: &[Spec] = &[
     info::INFO,
     latency::LATENCY,
     lolwut::LOLWUT,
+    memory::MEMORY,
     acl::MODULE,
+    monitor::MONITOR,
     role::ROLE,
     refused::SHUTDOWN,
     slowlog::SLOWLOG,

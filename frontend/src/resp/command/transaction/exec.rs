@@ -104,7 +104,6 @@ fn step(context: &mut SessionContext<'_>, Queued { entry, mut words }: Queued, p
 /// When a command about the server runs. `None` for one that needs the connection's own session.
 fn when(entry: &Entry, place: Place) -> Option<When> {
     match (entry.spec.group, entry.name) {
-        (_, "publish" | "spublish") => Some(When::After),
         ("connection" | "transactions" | "pubsub", _) | (_, "monitor") => None,
         _ if place.is_unconditional => Some(When::Before),
         (_, "script|load") if place.precedes_script => Some(When::Before),

@@ -4,7 +4,7 @@ use tercet_commands::{Args, CommandError, Reply, parse_i64, quoted};
 
 use super::super::ROW;
 use super::ADMIN;
-use super::list::is_normal_type;
+use super::list::ClientType;
 use crate::resp::clients::Client;
 use crate::resp::command::{Handler, SessionContext, Spec};
 use crate::resp::gateway::USER;
@@ -27,8 +27,9 @@ struct Filter {
     id: Option<u64>,
     addr: Option<Vec<u8>>,
     laddr: Option<Vec<u8>>,
-    /// Of the wrong type or user: nobody fits.
-    nobody: bool,
+    client_type: Option<ClientType>,
+    /// Only clients that have been connected for at least so many seconds.
+    age_min: u64,
     include_me: bool,
 }
 
@@ -57,7 +58,9 @@ fn parse(args: &mut Args) -> Result<Filter, CommandError> {
             let id = id.ok_or(CommandError::text("ERR client-id should be greater than 0"))?;
             filter.id = Some(id.unsigned_abs());
         } else if args.take_keyword("TYPE") {
-            filter.nobody |= !is_normal_type(&args.next_bytes()?)?;
+            filter.client_type = Some(ClientType::parse(&args.next_bytes()?)?);
+        } else if args.take_keyword("MAXAGE") {
+            filter.age_min = args.next_at_least(1, "ERR maxage should be greater than 0")?.unsigned_abs();
         } else if args.take_keyword("ADDR") {
             filter.addr = Some(args.next_bytes()?.to_vec());
         } else if args.take_keyword("LADDR") {
@@ -85,7 +88,8 @@ fn parse(args: &mut Args) -> Result<Filter, CommandError> {
 
 impl Filter {
     fn fits(&self, client: &Client) -> bool {
-        !self.nobody
+        self.client_type.is_none_or(|wanted| wanted == ClientType::of(client))
+            && client.age().as_secs() >= self.age_min
             && self.id.is_none_or(|id| id == client.id)
             && self.addr.as_ref().is_none_or(|addr| addr == client.peer.remote.as_bytes())
             && self.laddr.as_ref().is_none_or(|laddr| laddr == client.peer.local.as_bytes())

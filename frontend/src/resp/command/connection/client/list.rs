@@ -7,7 +7,9 @@ use tercet_commands::{Args, CommandError, Reply, parse_i64, quoted};
 
 use super::super::ROW;
 use super::ADMIN;
-use crate::resp::clients::Client;
+use crate::hub::channels::Kind;
+use crate::hub::tracking::{Mode, Tracker};
+use crate::resp::clients::{Buffers, Client};
 use crate::resp::command::{Handler, SessionContext, Spec};
 use crate::resp::gateway::{Gateway, USER};
 use crate::runner::Pending;
@@ -57,7 +59,8 @@ fn list(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Com
     let chosen = if args.is_empty() {
         clients.all()
     } else if args.len() == 2 && args.take_keyword("TYPE") {
-        if is_normal_type(&args.next_bytes()?)? { clients.all() } else { Vec::new() }
+        let wanted = ClientType::parse(&args.next_bytes()?)?;
+        clients.all().into_iter().filter(|client| ClientType::of(client) == wanted).collect()
     } else if args.len() >= 2 && args.take_keyword("ID") {
         let ids = args.rest().iter().map(|id| parse_id(id)).collect::<Result<Vec<_>, _>>()?;
         ids.into_iter().filter_map(|id| clients.get(id)).collect()
@@ -76,17 +79,32 @@ fn parse_id(text: &[u8]) -> Result<u64, CommandError> {
     id.ok_or(CommandError::text("ERR Invalid client ID"))
 }
 
-/// All clients here are normal ones: there are no replicas and no subscribers.
-pub(super) fn is_normal_type(name: &[u8]) -> Result<bool, CommandError> {
-    const OTHERS: [&[u8]; 4] = [b"master", b"replica", b"slave", b"pubsub"];
-    if name.eq_ignore_ascii_case(b"normal") {
-        return Ok(true);
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ClientType {
+    Normal,
+    PubSub,
+    /// A master or a replica. No client of Tercet is one.
+    Replication,
+}
+
+impl ClientType {
+    pub(super) fn parse(name: &[u8]) -> Result<Self, CommandError> {
+        match &name.to_ascii_lowercase()[..] {
+            b"normal" => Ok(Self::Normal),
+            b"pubsub" => Ok(Self::PubSub),
+            b"master" | b"replica" | b"slave" => Ok(Self::Replication),
+            _ => Err(CommandError::text(format!("ERR Unknown client type '{}'", quoted(name)))),
+        }
     }
-    if OTHERS.iter().any(|other| name.eq_ignore_ascii_case(other)) {
-        return Ok(false);
+
+    pub(super) fn of(client: &Client) -> Self {
+        if client.is_subscribed() { Self::PubSub } else { Self::Normal }
     }
-    let name = quoted(name);
-    Err(CommandError::text(format!("ERR Unknown client type '{name}'")))
+}
+
+/// Who receives a client's invalidations: -1 without tracking, 0 for the client itself.
+pub(super) fn redirect_id(tracker: Option<&Tracker>) -> i64 {
+    tracker.map_or(-1, |tracker| tracker.redirect.as_ref().map_or(0, |target| target.id.cast_signed()))
 }
 
 /// Redis's line of a client, with its newline.
@@ -94,9 +112,17 @@ fn describe(client: &Client, gateway: &Gateway, out: &mut String) {
     let labels = client.labels.lock().clone();
     let (age, idle) = (client.age().as_secs(), client.idle().as_secs());
     let queued = client.queued.load(Ordering::Relaxed);
+    let tracker = gateway.hub().tracking().tracker(client.id);
+    let tracker = tracker.as_deref();
     let flags = [
+        ('O', gateway.hub().monitors().contains(client.id)),
+        ('P', client.is_subscribed()),
         ('x', queued >= 0),
         ('b', client.is_blocked()),
+        ('t', tracker.is_some()),
+        ('R', tracker.is_some_and(Tracker::is_redirect_broken)),
+        ('B', tracker.is_some_and(|tracker| tracker.mode == Mode::Broadcast)),
+        ('A', client.is_killed()),
         ('e', client.no_evict.load(Ordering::Relaxed)),
         ('T', client.no_touch.load(Ordering::Relaxed)),
     ];
@@ -105,15 +131,20 @@ fn describe(client: &Client, gateway: &Gateway, out: &mut String) {
         flags.push('N');
     }
     let command = client.last_command().map_or("NULL", |id| gateway.table.entries()[id].name);
-    let input = client.input_bytes.load(Ordering::Relaxed);
-    let output = client.output_bytes.load(Ordering::Relaxed);
-    let memory = std::mem::size_of::<Client>() + input + output;
+    let [channels, patterns, shards] = Kind::ALL.map(|kind| client.inbox.subscriptions.count(kind));
+    let Buffers { input, input_free, arguments, multi, output, output_capacity, output_peak, .. } =
+        *client.buffers.lock();
+    let (pushes, unsent) = (client.inbox.len(), output + client.inbox.bytes());
+    let events = if unsent > 0 { "rw" } else { "r" };
+    let (memory, redirect) = (client.memory(), redirect_id(tracker));
     // Writing to a string does not fail.
     let _ = writeln!(
         out,
-        "id={} addr={} laddr={} fd={} name={} age={age} idle={idle} flags={flags} db={} sub=0 psub=0 ssub=0 \
-         multi={queued} qbuf={input} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl={output} oll=0 omem={output} \
-         tot-mem={memory} events=r cmd={command} user={USER} redir=-1 resp={} lib-name={} lib-ver={}",
+        "id={} addr={} laddr={} fd={} name={} age={age} idle={idle} flags={flags} db={} sub={channels} \
+         psub={patterns} ssub={shards} multi={queued} qbuf={input} qbuf-free={input_free} \
+         argv-mem={arguments} multi-mem={multi} rbs={output_capacity} rbp={output_peak} obl={output} \
+         oll={pushes} omem={unsent} tot-mem={memory} events={events} cmd={command} user={USER} \
+         redir={redirect} resp={} lib-name={} lib-ver={}",
         client.id,
         client.peer.remote,
         client.peer.local,

@@ -1,7 +1,4 @@
 //! CLIENT and its subcommands.
-//!
-//! TRACKING, CACHING, GETREDIR and MAINT_NOTIFICATIONS are missing on purpose: a client must not believe in
-//! notifications that never come, and clients take the error for "not supported".
 
 mod kill;
 pub(super) mod labels;

@@ -35,7 +35,6 @@ pub(super) const NO_TOUCH: Spec = Spec {
     arity: 3,
     summary: "Controls whether commands sent by the client affect the LRU/LFU of accessed keys.",
     since: "7.2.0",
-    notes: "Keys have no LRU or LFU; the mode is only shown.",
     run: Some(Handler::Session(no_touch)),
     ..ROW
 };

@@ -38,7 +38,7 @@ fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
 
 fn describe(entry: &Entry, table: &CommandTable) -> Reply {
     let spec = entry.spec;
-    let Keys { first, last, step } = spec.keys;
+    let Keys { first, last, step } = key_specs::routed_by(entry);
     Reply::Array(vec![
         Reply::bulk(entry.name),
         Reply::Integer(spec.arity.into()),
@@ -61,6 +61,7 @@ fn flag_name(flag: Flag) -> &'static str {
         Flag::ReadOnly => "readonly",
         Flag::DenyOom => "denyoom",
         Flag::Admin => "admin",
+        Flag::PubSub => "pubsub",
         Flag::NoScript => "noscript",
         Flag::Loading => "loading",
         Flag::Stale => "stale",
@@ -107,6 +108,7 @@ pub(super) fn categories(entry: &Entry) -> Vec<&'static str> {
         ("hyperloglog", spec.group == "hyperloglog"),
         ("geo", spec.group == "geo"),
         ("stream", spec.group == "stream" && !is_container),
+        ("pubsub", has(Flag::PubSub)),
         ("admin", has(Flag::Admin) || entry.name == "role"),
         ("fast", has(Flag::Fast)),
         ("slow", !has(Flag::Fast)),

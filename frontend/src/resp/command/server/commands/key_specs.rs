@@ -98,10 +98,19 @@ fn searched_keys(entry: &Entry) -> Vec<KeySpec> {
     }
 }
 
+/// The places that COMMAND reports as keys. Redis counts shard channels among them.
+pub(super) fn routed_by(entry: &Entry) -> Keys {
+    match entry.name {
+        "spublish" => Keys::FIRST,
+        "ssubscribe" | "sunsubscribe" => Keys::ALL,
+        _ => entry.spec.keys,
+    }
+}
+
 /// Those in the places that the row names.
 fn fixed_keys(entry: &Entry) -> Vec<KeySpec> {
-    let Keys { first, last, step } = entry.spec.keys;
-    if entry.spec.keys == Keys::NONE {
+    let Keys { first, last, step } = routed_by(entry);
+    if first == 0 {
         return Vec::new();
     }
     let (flags, others) = flags_of(entry);
@@ -170,6 +179,7 @@ fn flags_of(entry: &Entry) -> (Flags, Option<Flags>) {
         name if name.starts_with("object|") => LOOK,
         "pfcount" | "pfdebug" => READ_WRITE,
         "georadius" | "georadiusbymember" | "sort" => READ,
+        _ if entry.has(Flag::PubSub) => &["not_key"],
         _ if entry.has(Flag::Write) => CHANGE,
         _ => READ,
     };

@@ -1,6 +1,6 @@
 //! INFO: `# Section`, then `name:value` lines, all ended by CRLF.
 
-mod process;
+pub(super) mod process;
 mod sections;
 
 use std::time::{Duration, Instant};

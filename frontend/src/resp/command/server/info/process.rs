@@ -3,13 +3,22 @@
 use std::time::Duration;
 
 /// Resident memory in bytes.
-pub(super) fn resident_bytes() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    resident_kib(&status).unwrap_or(0) * 1024
+pub(crate) fn resident_bytes() -> u64 {
+    status_bytes("VmRSS:")
 }
 
-fn resident_kib(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+/// The most resident memory so far, in bytes.
+pub(crate) fn peak_bytes() -> u64 {
+    status_bytes("VmHWM:")
+}
+
+fn status_bytes(field: &str) -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    kib(&status, field).unwrap_or(0) * 1024
+}
+
+fn kib(status: &str, field: &str) -> Option<u64> {
+    let line = status.lines().find_map(|line| line.strip_prefix(field))?;
     line.trim().strip_suffix("kB")?.trim().parse().ok()
 }
 
@@ -35,7 +44,7 @@ mod tests {
 
     #[test]
     fn proc_files_are_understood() {
-        assert_eq!(resident_kib("Name:\ttercet\nVmHWM:\t    9000 kB\nVmRSS:\t    1234 kB\n"), Some(1234));
+        assert_eq!(kib("Name:\ttercet\nVmHWM:\t    9000 kB\nVmRSS:\t    1234 kB\n", "VmRSS:"), Some(1234));
         let stat = "42 (a) b) S 1 42 42 0 -1 4194560 100 0 0 0 150 25 0 0 20 0 4 0";
         assert_eq!(parse_cpu(stat), Some((Duration::from_millis(250), Duration::from_millis(1500))));
         assert_eq!(parse_cpu(""), None);

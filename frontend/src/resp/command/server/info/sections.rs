@@ -5,9 +5,11 @@ use std::fmt::{Display, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::super::config;
 use super::process;
 use crate::coordinator::KeyCounts;
 use crate::coordinator::status::ClusterStatus;
+use crate::hub::channels::Kind;
 use crate::resp::gateway::{Gateway, REDIS_VERSION};
 
 /// What the sections are made of.
@@ -80,12 +82,12 @@ fn server(facts: &Facts<'_>, out: &mut String) {
 fn clients(facts: &Facts<'_>, out: &mut String) {
     field(out, "connected_clients", facts.gateway.clients.len());
     field(out, "cluster_connections", 0);
-    field(out, "maxclients", facts.gateway.config.clients_max);
+    field(out, "maxclients", facts.gateway.clients_max.load(Ordering::Relaxed));
     field(out, "blocked_clients", facts.gateway.coordinator.waiters().len());
-    field(out, "tracking_clients", 0);
+    field(out, "tracking_clients", facts.gateway.hub().tracking().totals().clients);
 }
 
-fn memory(_: &Facts<'_>, out: &mut String) {
+fn memory(facts: &Facts<'_>, out: &mut String) {
     let resident = process::resident_bytes();
     let human = human_bytes(resident);
     // The frontend holds no data: its own memory is all there is to report.
@@ -93,9 +95,12 @@ fn memory(_: &Facts<'_>, out: &mut String) {
     field(out, "used_memory_human", &human);
     field(out, "used_memory_rss", resident);
     field(out, "used_memory_rss_human", &human);
+    let peak = process::peak_bytes();
+    field(out, "used_memory_peak", peak);
+    field(out, "used_memory_peak_human", human_bytes(peak));
     field(out, "maxmemory", 0);
     field(out, "maxmemory_human", "0B");
-    field(out, "maxmemory_policy", "noeviction");
+    field(out, "maxmemory_policy", config::value(facts.gateway, "maxmemory-policy"));
 }
 
 fn human_bytes(bytes: u64) -> String {
@@ -136,8 +141,13 @@ fn stats(facts: &Facts<'_>, out: &mut String) {
     field(out, "evicted_keys", 0);
     field(out, "keyspace_hits", load(&stats.hits));
     field(out, "keyspace_misses", load(&stats.misses));
-    field(out, "pubsub_channels", 0);
-    field(out, "pubsub_patterns", 0);
+    let (channels, tracking) = (facts.gateway.hub().channels(), facts.gateway.hub().tracking().totals());
+    field(out, "pubsub_channels", channels.count(Kind::Channel));
+    field(out, "pubsub_patterns", channels.count(Kind::Pattern));
+    field(out, "pubsubshard_channels", channels.count(Kind::Shard));
+    field(out, "tracking_total_keys", tracking.keys);
+    field(out, "tracking_total_items", tracking.items);
+    field(out, "tracking_total_prefixes", tracking.prefixes);
     field(out, "total_error_replies", load(&stats.errors));
 }
 
@@ -199,11 +209,16 @@ fn error_stats(facts: &Facts<'_>, out: &mut String) {
 }
 
 fn latency_stats(facts: &Facts<'_>, out: &mut String) {
+    let wanted = config::value(facts.gateway, "latency-tracking-info-percentiles");
+    let wanted: Vec<f64> = wanted.split(' ').filter_map(|percent| percent.parse().ok()).collect();
+    if wanted.is_empty() || config::value(facts.gateway, "latency-tracking") == "no" {
+        return;
+    }
     for entry in facts.gateway.table.entries() {
         let stats = facts.gateway.stats.command(entry.id);
         let Some(histogram) = stats.histogram().filter(|histogram| histogram.count() > 0) else { continue };
-        let [p50, p99, p999] = [0.5, 0.99, 0.999].map(|share| histogram.percentile(share) as f64);
-        let percentiles = format!("p50={p50:.3},p99={p99:.3},p99.9={p999:.3}");
+        let show = |percent: &f64| format!("p{percent}={:.3}", histogram.percentile(percent / 100.0) as f64);
+        let percentiles = wanted.iter().map(show).collect::<Vec<_>>().join(",");
         field(out, &format!("latency_percentiles_usec_{}", entry.name), percentiles);
     }
 }

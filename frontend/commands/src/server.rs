@@ -1,0 +1,63 @@
+//! What a command may know of the server that runs it, and what it leaves for other clients.
+
+use bytes::Bytes;
+use tercet_common::{Database, Key, UnixMillis};
+
+use crate::{EncodingLimits, Event, EventClasses, Lookup};
+
+/// The server around a running command. The defaults describe a server without other clients.
+pub trait Server {
+    /// The keyspace events that are worth recording.
+    fn event_classes(&self) -> EventClasses {
+        EventClasses::default()
+    }
+
+    /// How many subscriptions would receive the message right now.
+    fn receivers(&self, _message: &Message) -> usize {
+        0
+    }
+
+    fn encoding_limits(&self) -> EncodingLimits {
+        EncodingLimits::default()
+    }
+
+    /// Records that a command has looked the key up.
+    fn touch(&self, _key: &Key, _lookup: Lookup, _now: UnixMillis) {}
+
+    fn usage(&self, _key: &Key, _now: UnixMillis) -> Usage {
+        Usage::IdleSeconds(0)
+    }
+
+    fn set_usage(&self, _key: &Key, _usage: Usage, _now: UnixMillis) {}
+}
+
+/// The server of a view that was given none.
+pub(crate) struct NoServer;
+
+impl Server for NoServer {}
+
+/// How much a key is used. As in Redis, `maxmemory-policy` decides which measure is shown.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Usage {
+    IdleSeconds(u32),
+    /// A logarithmic count of accesses.
+    Frequency(u8),
+}
+
+/// What PUBLISH and SPUBLISH send.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Message {
+    pub channel: Bytes,
+    pub payload: Bytes,
+    /// Shard channels are a namespace of their own, which patterns do not match.
+    pub is_sharded: bool,
+}
+
+/// Something that other clients are told once the command's changes are durable.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Notice {
+    Event(Key, Event),
+    Message(Message),
+    /// For MONITOR. A script may be run several times, and only the last run is shown.
+    ScriptCommand(Database, Vec<Bytes>),
+}

@@ -1,0 +1,65 @@
+//! How a command records keyspace events and messages. Whoever runs it sends them after the commit.
+
+use super::View;
+use crate::{Event, Message, Notice, Server};
+
+impl<'a> View<'a> {
+    pub fn with_server(self, server: &'a dyn Server) -> Self {
+        Self { server, event_classes: server.event_classes(), ..self }
+    }
+
+    /// Records an event for a key that was just changed. `new` goes before it if the command has
+    /// created the key, and `del` after it if the command has emptied a collection.
+    pub fn notify(&mut self, at: usize, event: Event) {
+        let exists = self.exists(at);
+        if exists && self.slot(at).is_new && !self.slot(at).has_event {
+            self.notify_only(at, Event::NEW);
+        }
+        self.notify_only(at, event);
+        if !exists {
+            self.notify_only(at, Event::DEL);
+        }
+    }
+
+    pub fn notify_if(&mut self, is_changed: bool, at: usize, event: Event) {
+        if is_changed {
+            self.notify(at, event);
+        }
+    }
+
+    /// For a destination that is replaced by a result, or deleted if the result is empty.
+    pub fn notify_stored(&mut self, at: usize, event: Event) {
+        if self.exists(at) {
+            self.notify(at, event);
+        } else if !self.slot(at).is_new {
+            self.notify_only(at, Event::DEL);
+        }
+    }
+
+    /// Records `keymiss` if the key does not exist.
+    pub fn notify_miss(&mut self, at: usize) {
+        if self.event_classes.selects(Event::MISS) && !self.exists(at) {
+            self.notices.push(Notice::Event(self.key(at).clone(), Event::MISS));
+        }
+    }
+
+    /// Records this event, without `new` and `del` around it.
+    pub fn notify_only(&mut self, at: usize, event: Event) {
+        self.slot_mut(at).has_event = true;
+        if self.event_classes.selects(event) {
+            self.notices.push(Notice::Event(self.key(at).clone(), event));
+        }
+    }
+
+    /// Records a message, and returns how many subscriptions it would reach right now.
+    pub fn publish(&mut self, message: Message) -> usize {
+        let receivers = self.server.receivers(&message);
+        self.notices.push(Notice::Message(message));
+        receivers
+    }
+
+    /// What the command has recorded, in order.
+    pub fn into_notices(self) -> Vec<Notice> {
+        self.notices
+    }
+}

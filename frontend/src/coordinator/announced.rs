@@ -1,0 +1,98 @@
+//! Writes of one key, which the hub hears of before the writer does.
+
+use tercet_common::{Key, Row, UnixMillis};
+use tokio::sync::oneshot;
+
+use super::api::{Answer, Change, Coordinator, Op, OpError, Update, WriteLevel, WriteOp, Written};
+use super::room::Taken;
+use crate::hub::Announcement;
+use crate::snapshot::Ticket;
+
+/// How much a write needs to see of the version that it replaces.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Sight {
+    /// Nothing, which saves a read. The outline is shown anyway if a keyspace event depends on it.
+    Blind,
+    /// A large value may come without its bytes.
+    Outline,
+    Whole,
+}
+
+impl Coordinator {
+    /// Like [`Self::write`], but `decide` chooses the notices. Those of its last run are sent when
+    /// the write is acknowledged, whether or not anybody waits for the answer.
+    pub fn write_announced<T, F>(
+        &self,
+        key: Key,
+        level: WriteLevel,
+        sight: Sight,
+        decide: F,
+    ) -> Answer<(Written, T)>
+    where
+        T: Send + 'static,
+        F: FnMut(Option<&Row>, UnixMillis, &mut Announcement) -> (Change, T) + Send + 'static,
+    {
+        let sight =
+            if sight == Sight::Blind && self.hub().needs_old_version() { Sight::Outline } else { sight };
+        let (tx, rx) = oneshot::channel();
+        let ticket = self.snapshots().ticket();
+        let saving = ticket.needs(&key).then(|| ticket.clone());
+        let update = Box::new(Announced {
+            decide,
+            sight,
+            unchanged: Some(key.clone()),
+            announcement: Announcement::new(self.hub().clone()),
+            out: None,
+            tx,
+            _held: (self.taken(), ticket),
+        });
+        let mut op = WriteOp { key, level, blind: sight == Sight::Blind, update };
+        if let Some(ticket) = saving {
+            op = ticket.saving(op);
+        }
+        self.engine.submit(Op::Write(op));
+        Answer { rx, lost: OpError::Uncertain }
+    }
+}
+
+struct Announced<F, T> {
+    decide: F,
+    sight: Sight,
+    /// The key, until a run of `decide` changes it.
+    unchanged: Option<Key>,
+    announcement: Announcement,
+    out: Option<T>,
+    tx: oneshot::Sender<Result<(Written, T), OpError>>,
+    _held: (Option<Taken>, Ticket),
+}
+
+impl<F, T> Update for Announced<F, T>
+where
+    F: FnMut(Option<&Row>, UnixMillis, &mut Announcement) -> (Change, T) + Send,
+    T: Send,
+{
+    fn apply(&mut self, current: Option<&Row>, now: UnixMillis) -> Change {
+        self.announcement.notices.clear();
+        let (change, out) = (self.decide)(current, now, &mut self.announcement);
+        if matches!(change, Change::Write(_)) {
+            self.announcement.changed.extend(self.unchanged.take());
+        }
+        self.out = Some(out);
+        change
+    }
+
+    fn looks_at_bytes(&self) -> bool {
+        self.sight != Sight::Outline
+    }
+
+    fn finish(self: Box<Self>, outcome: Result<Written, OpError>) {
+        let Self { announcement, out, tx, .. } = *self;
+        let answer = outcome.and_then(|written| Ok((written, out.ok_or(OpError::Uncertain)?)));
+        match answer {
+            Ok(_) => announcement.committed(),
+            Err(_) => drop(announcement),
+        }
+        // The caller may be gone.
+        let _ = tx.send(answer);
+    }
+}

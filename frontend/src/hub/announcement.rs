@@ -1,0 +1,55 @@
+//! What other clients are told when a write ends.
+
+use smallvec::SmallVec;
+use tercet_commands::{Event, Notice, Server};
+use tercet_common::{Content, Key};
+
+use super::Hub;
+
+/// Collects what a write has to tell while it is under way.
+///
+/// Notices are sent by [`Self::committed`] only. Keys are invalidated however the write ends,
+/// because a write whose outcome is unknown may have changed them.
+pub struct Announcement {
+    hub: Hub,
+    pub changed: SmallVec<[Key; 1]>,
+    pub notices: Vec<Notice>,
+}
+
+impl Announcement {
+    pub fn new(hub: Hub) -> Self {
+        Self { hub, changed: SmallVec::new(), notices: Vec::new() }
+    }
+
+    pub fn hub(&self) -> &Hub {
+        &self.hub
+    }
+
+    /// For a write that is no command, such as a PUT over REST: adds the events of SET or DEL.
+    pub fn replaced(&mut self, key: &Key, existed: bool, content: &Content) {
+        let (classes, exists) = (self.hub.event_classes(), content.data_type().is_some());
+        let events = [
+            (Event::NEW, exists && !existed),
+            (Event::SET, exists),
+            (Event::EXPIRE, content.expires_at().is_some()),
+            (Event::DEL, !exists),
+        ];
+        let events = events.into_iter().filter(|(event, happened)| *happened && classes.selects(*event));
+        self.notices.extend(events.map(|(event, _)| Notice::Event(key.clone(), event)));
+    }
+
+    /// Call it before the writer gets its reply.
+    pub fn committed(mut self) {
+        // A subscriber that reacts to an event must not find the old value in its cache.
+        self.hub.tracking().invalidate(&self.changed, self.hub.caller.tracker);
+        self.changed.clear();
+        self.hub.send(std::mem::take(&mut self.notices));
+    }
+}
+
+impl Drop for Announcement {
+    fn drop(&mut self) {
+        // Even with NOLOOP the writer is told, because it cannot know what the keys hold.
+        self.hub.tracking().invalidate(&self.changed, None);
+    }
+}

@@ -1,0 +1,152 @@
+//! Who is subscribed to what.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use tercet_commands::Message;
+use tercet_commands::glob::glob_match;
+
+use super::inbox::{Inbox, Push};
+
+/// What a subscription takes in memory beside its name, roughly.
+const SUBSCRIPTION_OVERHEAD_BYTES: usize = 320;
+
+/// The three namespaces of subscriptions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    Channel,
+    Pattern,
+    Shard,
+}
+
+impl Kind {
+    pub const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::Shard];
+}
+
+/// The subscriptions of one client.
+#[derive(Default)]
+pub struct Subscriptions(Mutex<Names>);
+
+#[derive(Default)]
+struct Names {
+    by_kind: [BTreeSet<Bytes>; 3],
+    bytes: usize,
+}
+
+impl Subscriptions {
+    pub fn names(&self, kind: Kind) -> Vec<Bytes> {
+        self.0.lock().by_kind[kind as usize].iter().cloned().collect()
+    }
+
+    pub fn count(&self, kind: Kind) -> usize {
+        self.0.lock().by_kind[kind as usize].len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.bytes() == 0
+    }
+
+    /// What they take in memory.
+    pub fn bytes(&self) -> usize {
+        self.0.lock().bytes
+    }
+
+    /// What one subscription to this name takes in memory.
+    pub fn weight(name: &[u8]) -> usize {
+        name.len() + SUBSCRIPTION_OVERHEAD_BYTES
+    }
+}
+
+/// By client id.
+type Subscribers = BTreeMap<u64, Arc<Inbox>>;
+
+#[derive(Default)]
+struct Table([HashMap<Bytes, Subscribers>; 3]);
+
+impl Table {
+    /// The subscribers of the message's channel, then those of each pattern that matches it.
+    fn matching(&self, message: &Message) -> impl Iterator<Item = (Option<&Bytes>, &Subscribers)> {
+        let kind = if message.is_sharded { Kind::Shard } else { Kind::Channel };
+        let direct = self.0[kind as usize].get(&message.channel).map(|subscribers| (None, subscribers));
+        let patterns = self.0[Kind::Pattern as usize].iter().take_while(|_| !message.is_sharded);
+        let patterns = patterns.filter(|(pattern, _)| glob_match(pattern, &message.channel, false));
+        direct.into_iter().chain(patterns.map(|(pattern, subscribers)| (Some(pattern), subscribers)))
+    }
+}
+
+/// Messages are handed out under one lock, so all subscribers see them in the same order.
+#[derive(Default)]
+pub struct Channels(Mutex<Table>);
+
+impl Channels {
+    /// Subscribes, and calls `confirm` before the first message can reach the inbox.
+    pub fn subscribe(&self, inbox: &Arc<Inbox>, kind: Kind, name: &[u8], confirm: impl FnOnce()) {
+        let name = Bytes::copy_from_slice(name);
+        let mut table = self.0.lock();
+        if table.0[kind as usize].entry(name.clone()).or_default().insert(inbox.id, inbox.clone()).is_none() {
+            let mut own = inbox.subscriptions.0.lock();
+            own.bytes += Subscriptions::weight(&name);
+            own.by_kind[kind as usize].insert(name);
+        }
+        confirm();
+    }
+
+    pub fn unsubscribe(&self, inbox: &Inbox, kind: Kind, name: &[u8]) {
+        let by_name = &mut self.0.lock().0[kind as usize];
+        let Some(subscribers) = by_name.get_mut(name) else { return };
+        if subscribers.remove(&inbox.id).is_some() {
+            let mut own = inbox.subscriptions.0.lock();
+            own.bytes -= Subscriptions::weight(name);
+            own.by_kind[kind as usize].remove(name);
+        }
+        if subscribers.is_empty() {
+            by_name.remove(name);
+        }
+        if by_name.len() < by_name.capacity() / 8 {
+            by_name.shrink_to_fit();
+        }
+    }
+
+    pub(super) fn forget(&self, inbox: &Inbox) {
+        for kind in Kind::ALL {
+            for name in inbox.subscriptions.names(kind) {
+                self.unsubscribe(inbox, kind, &name);
+            }
+        }
+    }
+
+    pub(super) fn publish(&self, message: &Message) {
+        // A queued message must not keep the whole read buffer of its sender alive.
+        let detach = || Message {
+            channel: Bytes::copy_from_slice(&message.channel),
+            payload: Bytes::copy_from_slice(&message.payload),
+            ..*message
+        };
+        let mut detached = None;
+        for (pattern, subscribers) in self.0.lock().matching(message) {
+            let push = Arc::new(Push::Message(detached.get_or_insert_with(detach).clone(), pattern.cloned()));
+            subscribers.values().for_each(|inbox| inbox.push(push.clone()));
+        }
+    }
+
+    pub(super) fn receivers(&self, message: &Message) -> usize {
+        self.0.lock().matching(message).map(|(_, subscribers)| subscribers.len()).sum()
+    }
+
+    /// The names that have a subscriber, in no order.
+    pub fn names(&self, kind: Kind) -> Vec<Bytes> {
+        self.0.lock().0[kind as usize].keys().cloned().collect()
+    }
+
+    /// How many names have a subscriber.
+    pub fn count(&self, kind: Kind) -> usize {
+        self.0.lock().0[kind as usize].len()
+    }
+
+    pub fn subscribers(&self, kind: Kind, name: &[u8]) -> usize {
+        self.0.lock().0[kind as usize].get(name).map_or(0, Subscribers::len)
+    }
+}

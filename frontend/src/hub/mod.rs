@@ -1,0 +1,176 @@
+//! Everything that clients are told without asking: Pub/Sub messages, keyspace events,
+//! invalidations of client-side caches, and the lines of MONITOR.
+//!
+//! ```text
+//! command ─▶ notices ─▶ Announcement ─ write has ended ─┬─▶ channels ─┐
+//!                                                       └─▶ tracking ─┼─▶ Inbox ─▶ connection
+//! started command ────────────────────────────────────────▶ monitors ─┘
+//! ```
+//!
+//! All of it lives in the memory of one frontend. A sender never waits for a receiver: it appends
+//! to the receiver's bounded [`Inbox`]. See `docs/messaging.md` for the guarantees.
+
+mod announcement;
+pub mod channels;
+pub mod inbox;
+pub mod monitors;
+pub mod tracking;
+pub mod usage;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tercet_commands::{Call, EncodingLimits, Event, EventClasses, Lookup, Message, Notice, Server, Usage};
+use tercet_common::{Key, UnixMillis};
+
+pub use self::announcement::Announcement;
+use self::channels::Channels;
+use self::inbox::{Inbox, InboxLimits};
+use self::monitors::Monitors;
+use self::tracking::Tracking;
+use self::usage::UsageTable;
+
+/// A handle to the frontend's hub. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Hub {
+    shared: Arc<Shared>,
+    caller: Caller,
+}
+
+#[derive(Default)]
+struct Shared {
+    channels: Channels,
+    tracking: Tracking,
+    monitors: Monitors,
+    usage: UsageTable,
+    inbox_limits: Arc<InboxLimits>,
+    event_classes: AtomicU16,
+    encoding_limits: Mutex<EncodingLimits>,
+}
+
+/// The client whose command runs with a handle. The default suits all clients without tracking.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Caller {
+    /// The client's id, if it has tracking on.
+    pub tracker: Option<u64>,
+    /// Whether the client may cache what this command reads.
+    pub caches: bool,
+    /// CLIENT NO-TOUCH.
+    pub no_touch: bool,
+}
+
+impl Hub {
+    pub fn for_caller(self, caller: Caller) -> Self {
+        Self { caller, ..self }
+    }
+
+    pub fn channels(&self) -> &Channels {
+        &self.shared.channels
+    }
+
+    pub fn tracking(&self) -> &Tracking {
+        &self.shared.tracking
+    }
+
+    pub fn monitors(&self) -> &Monitors {
+        &self.shared.monitors
+    }
+
+    pub fn usage_table(&self) -> &UsageTable {
+        &self.shared.usage
+    }
+
+    pub fn inbox_limits(&self) -> &Arc<InboxLimits> {
+        &self.shared.inbox_limits
+    }
+
+    pub fn set_event_classes(&self, classes: EventClasses) {
+        self.shared.event_classes.store(classes.0, Ordering::Relaxed);
+    }
+
+    pub fn change_encoding_limits(&self, change: impl FnOnce(&mut EncodingLimits)) {
+        change(&mut self.shared.encoding_limits.lock());
+    }
+
+    /// Whether a write that replaces a key has to read it first, because an event depends on it.
+    pub fn needs_old_version(&self) -> bool {
+        let classes = self.event_classes();
+        classes.selects(Event::NEW) || classes.selects(Event::EXPIRED)
+    }
+
+    /// Remembers that the caller may cache what a call reads. Call it before the keys are read, or
+    /// while they are locked: a write in between would go unnoticed.
+    pub fn track(&self, call: &Call) {
+        if let Caller { tracker: Some(id), caches: true, .. } = self.caller
+            && call.only_reads()
+        {
+            self.tracking().remember(id, call.keys.iter().map(|used| &used.key));
+        }
+    }
+
+    /// Sends notices at once. Those of a write go through an [`Announcement`].
+    pub fn send(&self, notices: Vec<Notice>) {
+        for notice in notices {
+            match notice {
+                Notice::Message(message) => self.channels().publish(&message),
+                Notice::ScriptCommand(database, words) => self.monitors().show(database, "lua", &words),
+                Notice::Event(key, event) => self.notify(&key, event),
+            }
+        }
+    }
+
+    fn notify(&self, key: &Key, event: Event) {
+        let (classes, database) = (self.event_classes(), key.database());
+        if !classes.selects(event) || database.is_hidden() {
+            return;
+        }
+        let publish = |space: &str, subject: &[u8], payload: Bytes| {
+            let channel = [format!("__{space}@{database}__:").as_bytes(), subject].concat().into();
+            self.channels().publish(&Message { channel, payload, is_sharded: false });
+        };
+        if classes.contains(EventClasses::KEYSPACE) {
+            publish("keyspace", key.as_bytes(), event.name.into());
+        }
+        if classes.contains(EventClasses::KEYEVENT) {
+            publish("keyevent", event.name.as_bytes(), key.bytes());
+        }
+    }
+
+    /// Ends a client's subscriptions, tracking and monitoring, and drops what it has not read.
+    pub fn forget(&self, inbox: &Inbox) {
+        self.channels().forget(inbox);
+        self.tracking().stop(inbox.id);
+        self.monitors().remove(inbox.id);
+        inbox.clear();
+    }
+}
+
+impl Server for Hub {
+    fn event_classes(&self) -> EventClasses {
+        EventClasses(self.shared.event_classes.load(Ordering::Relaxed))
+    }
+
+    fn receivers(&self, message: &Message) -> usize {
+        self.channels().receivers(message)
+    }
+
+    fn encoding_limits(&self) -> EncodingLimits {
+        *self.shared.encoding_limits.lock()
+    }
+
+    fn touch(&self, key: &Key, lookup: Lookup, now: UnixMillis) {
+        if lookup == Lookup::Touch || lookup == Lookup::Normal && !self.caller.no_touch {
+            self.shared.usage.touch(key, now);
+        }
+    }
+
+    fn usage(&self, key: &Key, now: UnixMillis) -> Usage {
+        self.shared.usage.get(key, now)
+    }
+
+    fn set_usage(&self, key: &Key, usage: Usage, now: UnixMillis) {
+        self.shared.usage.set(key, usage, now);
+    }
+}

@@ -1,0 +1,69 @@
+//! From a client's inbox to its output.
+
+use bytes::BytesMut;
+use tercet_commands::Reply;
+
+use super::encode::{Version, encode, encode_push_of_strings};
+use super::session::Session;
+use crate::hub::inbox::Push;
+
+/// Pushes stay in the inbox, where receivers share them, while this much waits to be sent.
+const OUTPUT_BYTES_MAX: usize = 64 * 1024;
+/// The channel on which a RESP2 client receives invalidations.
+const INVALIDATIONS: &str = "__redis__:invalidate";
+
+/// Sends pushes in rounds, so that a steady flow of messages cannot starve a client's commands.
+#[derive(Default)]
+pub(super) struct Pusher {
+    /// Pushes that are left of this round.
+    due: usize,
+}
+
+impl Pusher {
+    /// Moves pushes to the output. Returns whether the round is complete.
+    pub(super) fn send(&mut self, session: &Session, out: &mut BytesMut) -> bool {
+        let inbox = &session.client.inbox;
+        self.due = if self.due == 0 { inbox.len() } else { self.due.min(inbox.len()) };
+        while self.due > 0 && out.len() < OUTPUT_BYTES_MAX && !inbox.is_empty() {
+            for push in inbox.take(self.due, OUTPUT_BYTES_MAX) {
+                self.due -= 1;
+                encode_push(&push, session, out);
+            }
+        }
+        self.due == 0 || inbox.is_empty()
+    }
+}
+
+fn encode_push(push: &Push, session: &Session, out: &mut BytesMut) {
+    let version = session.version();
+
+    let mut invalidate = |keys| {
+        let items = match version {
+            Version::Resp3 => vec![Reply::bulk("invalidate"), keys],
+            Version::Resp2 if session.is_subscribed => {
+                vec![Reply::bulk("message"), Reply::bulk(INVALIDATIONS), keys]
+            }
+            // The client would take it for a reply.
+            Version::Resp2 => return,
+        };
+        encode(&Reply::Push(items), version, out);
+    };
+    match push {
+        Push::Invalidate(keys) => invalidate(Reply::array(keys.iter().cloned().map(Reply::Bulk))),
+        Push::InvalidateAll => invalidate(Reply::Null),
+        Push::Message(message, Some(pattern)) => {
+            encode_push_of_strings(&[b"pmessage", pattern, &message.channel, &message.payload], version, out);
+        }
+        Push::Message(message, None) => {
+            let kind = if message.is_sharded { "smessage" } else { "message" };
+            encode_push_of_strings(&[kind.as_bytes(), &message.channel, &message.payload], version, out);
+        }
+        Push::RedirectBroken(_) if version == Version::Resp2 => {}
+        Push::RedirectBroken(id) => {
+            let items = vec![Reply::bulk("tracking-redir-broken"), Reply::Integer(id.cast_signed())];
+            encode(&Reply::Push(items), version, out);
+        }
+        Push::Monitor(line) => encode(&Reply::Simple(line.clone().into()), version, out),
+        Push::Confirmation(reply) => encode(reply, version, out),
+    }
+}
