@@ -1,4 +1,4 @@
-//! Decides whether a worker that can be asked again has its partitions compared, and how soon.
+//! Decides whether, and how soon, to compare the partitions of a worker that is reachable again.
 //!
 //! The repair queue remembers the keys that a worker misses, and its peers' journals name those that it missed before this
 //! frontend started. Comparing everything means reading all that three workers hold, which slows clients down. So it is done
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use crate::coordinator::core::WorkerIx;
 
-/// The state of a worker that can be asked.
+/// The state of a reachable worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Presence {
     /// Its boot generation, once a heartbeat has told it.
@@ -26,11 +26,11 @@ pub struct Presence {
 pub enum Compare {
     /// It lacks keys.
     AtOnce,
-    /// It should lack nothing: compared when there is time, before all others.
+    /// It should lack nothing, so it only goes first in the background scrub.
     InPassing,
 }
 
-/// See the module.
+/// The last known state of each worker.
 #[derive(Default)]
 pub struct Absences {
     workers: BTreeMap<WorkerIx, Last>,
@@ -44,9 +44,10 @@ struct Last {
 }
 
 impl Absences {
-    /// Takes a worker's present state; `None` if it cannot be asked. Returns whether to compare its partitions. `told`: its peers'
-    /// journals are read for what it missed before this frontend started. That is not so while some partition has no quorum and
-    /// may belong to another frontend.
+    /// Records a worker's state (`None` if unreachable) and returns whether to compare its
+    /// partitions. `told` says that a delta sync covers what it missed before this frontend
+    /// started. That is false while some partition has no quorum and may belong to another
+    /// frontend.
     pub fn observe(&mut self, worker: WorkerIx, present: Option<Presence>, told: bool) -> Option<Compare> {
         let last = self.workers.entry(worker).or_default();
         let was_present = std::mem::replace(&mut last.is_present, present.is_some());
@@ -101,8 +102,8 @@ mod tests {
         );
     }
 
-    /// Under a bulk load, each tenth of a second for which a worker was out of reach had all of its keys read on three workers,
-    /// which made them slower still.
+    /// Under bulk load, workers are briefly unreachable all the time. A full comparison each time
+    /// would slow them down further.
     #[test]
     fn a_worker_that_was_only_slow_is_not_compared() {
         let mut absences = Absences::default();
@@ -130,7 +131,8 @@ mod tests {
         assert_eq!(absences.observe(2, alive(1, 5), true), Some(Compare::AtOnce), "it was not there before");
     }
 
-    /// A partition without a quorum kept all others from being compared with what a dead frontend had remembered.
+    /// One partition without a quorum must not delay the repair of all others after a frontend
+    /// dies.
     #[test]
     fn what_no_journal_is_read_for_is_looked_for_at_once() {
         let mut absences = Absences::default();

@@ -3,16 +3,18 @@
 //! A tombstone keeps every older version of its key from coming back. It may go once no older version is left, neither
 //! in a replica nor on its way to one:
 //!
-//! - All replicas of a **stable** epoch hold it, at that exact ballot. One that has nothing and a floor at or above it
-//!   has collected it already: a collection that ended half-way is finished by the next one.
-//! - What is still on its way is refused: with the deletion, each replica raises its **floor** to the highest ballot
-//!   collected, and takes no put at or below it for a key that it has no row of.
-//! - So that this refuses nothing that the owner is just writing, only tombstones *below* its lowest ballot in flight are
-//!   collected, and none of a key whose base it is just reading; whatever it issues later is higher than all that was
-//!   seen. The owner is asked before and behind the digests: what is in flight at either time counts.
+//! - All replicas of a **stable** epoch hold it at exactly that ballot. A replica with no row and a
+//!   floor at or above the ballot has already collected it, so the next run finishes an interrupted
+//!   one.
+//! - Puts still in transit are refused. When it deletes, each replica raises its **floor** to the
+//!   highest collected ballot. For a key without a row, it accepts no put at or below the floor.
+//! - The floor must not refuse the owner's current writes. So only tombstones *below* the owner's
+//!   lowest ballot in flight are collected, and none for a key whose base it is reading. Later
+//!   ballots are higher anyway. The owner is asked before and after the digests are read, and both
+//!   answers count.
 //!
-//! A row that a replica missed, and that is now at or below the floor, is refused when it is re-sent, and goes to the
-//! owner, who puts it again ([`super::compare`]).
+//! If a replica missed a row that is now at or below its floor, it refuses the repair. The owner
+//! then puts the row again ([`super::compare`]).
 
 use futures_util::future::join_all;
 use smallvec::SmallVec;
@@ -23,7 +25,7 @@ use tercet_common::{Ballot, KeyHash, Promise, SyncRequest};
 use super::stretch::{START, Stretch};
 use super::{HealError, OwnerView, Peers, Stable, order};
 
-/// What a collection has found and done.
+/// The result of collecting tombstones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Collected {
     /// Tombstones that no replica has any more.
@@ -32,8 +34,8 @@ pub struct Collected {
     pub left: u64,
 }
 
-/// Collects what can go. All replicas have to answer. `done` is what was done, also after an error; what a replica has
-/// collected by then is harmless, and the next run finishes it.
+/// Collects the tombstones that can go. All replicas must answer. `done` records progress even
+/// after an error; the next run finishes a partial collection.
 pub async fn collect<P: Peers>(peers: &P, group: &Stable, done: &mut Collected) -> Result<(), HealError> {
     let mut from = START;
     loop {
@@ -91,7 +93,7 @@ impl Bound {
         Self { promise: behind.promise, lowest_in_flight, reading }
     }
 
-    /// A tombstone above the owner's own promise is another owner's business.
+    /// A tombstone above this owner's promise belongs to a later owner and is left alone.
     fn allows(&self, hash: KeyHash, ballot: Ballot) -> bool {
         let settled = self.lowest_in_flight.is_none_or(|lowest| ballot < lowest);
         ballot.promise() <= self.promise && settled && !self.reading.contains(&hash)

@@ -1,4 +1,4 @@
-//! Makes the replicas of a partition in a stable epoch equal: all of it, or some of its keys.
+//! Compares and repairs the replicas of a partition in a stable epoch, for all keys or for some.
 //!
 //! ```text
 //! summaries, side by side      equal: on to the next stretch
@@ -9,18 +9,18 @@
 //!   no majority does                      → the owner puts the highest again under a fresh ballot
 //! ```
 //!
-//! What the owner has under way is left alone: its calls end within their deadline, and then the replicas are equal or
-//! the key is known to be missed. It is reported as unsettled.
+//! Keys that the owner is writing are skipped and reported as unsettled. Each such put ends within
+//! its deadline, and then the replicas are equal or the key is in the repair queue.
 //!
-//! **Flushes.** A flush that a majority holds is chosen, and is given to those who lack it before any row is compared.
-//! Of a flush that only a minority holds, only the effect on each key is made equal, by rewriting those keys: the flush
-//! itself cannot be put again, neither at its own ballot (the owner has read keys since that it would hide) nor at a
-//! fresh one (it would delete what was written since). The replicas then hold the same rows, and different flushes below
-//! them.
+//! **Flushes.** A flush that a majority holds is chosen, and is sent to the other replicas before
+//! any row is compared. A flush that only a minority holds cannot be spread: at its own ballot it
+//! would hide keys that the owner has read since, and at a fresh ballot it would delete later
+//! writes. So the affected keys are rewritten instead. The replicas then hold the same rows above
+//! different flush ballots.
 //!
-//! **Collected tombstones.** A replica without the row and with a floor at or above a tombstone's ballot has collected
-//! it, or need not have it: a version below the floor cannot come back there. That is no difference; [`super::collect`]
-//! finishes it.
+//! **Collected tombstones.** A replica with no row and a floor at or above a tombstone's ballot
+//! does not need that tombstone, because no older version can return there. This does not count as
+//! a difference; [`super::collect`] removes the remaining copies.
 
 use futures_util::future::join_all;
 use smallvec::SmallVec;
@@ -35,13 +35,13 @@ use super::{
 };
 use crate::coordinator::core::WorkerIx;
 
-/// How often keys that are being written are looked at before they are reported as unsettled.
+/// How many times a key that is being written is checked before it is reported as unsettled.
 const LOOKS_MAX: u32 = 3;
 
-/// What a comparison has found and done.
+/// The result of a comparison.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Compared {
-    /// Rows of the replica that has most, as far as stretches were compared; of these, the tombstones.
+    /// Rows compared, counted on the replica that has most, and the tombstones among them.
     pub rows: u64,
     pub tombstones: u64,
     /// Stretches that were read because their summaries differed.
@@ -74,7 +74,8 @@ impl Compared {
     }
 }
 
-/// Compares a whole partition. All replicas have to answer. `done` is what was done, also after an error.
+/// Compares a whole partition. All replicas must answer. `done` records progress even after an
+/// error.
 pub async fn compare<P: Peers>(peers: &P, group: &Stable, done: &mut Compared) -> Result<(), HealError> {
     let promise = || Some(peers.owner_view(group.partition)?.promise);
     let began = promise();
@@ -86,7 +87,7 @@ pub async fn compare<P: Peers>(peers: &P, group: &Stable, done: &mut Compared) -
             flushed = true;
             let states = group.replicas.iter().copied().zip(summaries.iter().map(|summary| &summary.state));
             if settle_flush(peers, group, states, done).await? {
-                // Other rows are hidden now.
+                // The flush changed which rows are visible, so read the summaries again.
                 continue;
             }
         }
@@ -107,7 +108,7 @@ pub async fn compare<P: Peers>(peers: &P, group: &Stable, done: &mut Compared) -
     Ok(())
 }
 
-/// Compares some keys of a partition. All replicas have to answer. `done` is what was done, also after an error.
+/// Like [`compare`], for some keys only.
 pub async fn compare_keys<P: Peers>(
     peers: &P,
     group: &Stable,
@@ -119,8 +120,8 @@ pub async fn compare_keys<P: Peers>(
     settle(peers, group, hashes, done).await
 }
 
-/// Compares the flush of a partition. All replicas have to answer. `false`: a minority holds a higher one than the others, and
-/// which keys differ for it only a comparison of the whole partition tells.
+/// Compares only the flush ballots. All replicas must answer. Returns `false` if a minority holds a
+/// higher flush, in which case the whole partition must be compared.
 pub async fn compare_flush<P: Peers>(
     peers: &P,
     group: &Stable,
@@ -132,7 +133,7 @@ pub async fn compare_flush<P: Peers>(
     Ok(chosen_flush(flushes()) == flushes().max())
 }
 
-/// The highest flush that a majority holds, of what each replica holds.
+/// The highest of the replicas' flush ballots that a majority holds.
 fn chosen_flush(flushes: impl Iterator<Item = Ballot>) -> Option<Ballot> {
     let flushes: SmallVec<[Ballot; 3]> = flushes.collect();
     let holders = |flush: &Ballot| flushes.iter().filter(|held| *held == flush).count();
@@ -165,7 +166,7 @@ fn same(summaries: &[Summary]) -> bool {
     summaries.windows(2).all(|pair| told(&pair[0]) == told(&pair[1]))
 }
 
-/// Gives the highest flush that a majority holds to those who lack it. `true`: somebody lacked it.
+/// Sends the chosen flush to replicas that lack it. Returns whether any did.
 async fn settle_flush<'a, P: Peers>(
     peers: &P,
     group: &Stable,
@@ -212,21 +213,22 @@ async fn compare_stretch<P: Peers>(
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Verdict {
     Equal,
-    /// The version is chosen; of the parts, `to` lack it.
+    /// The version is chosen, and the parts in `to` lack it.
     Replicate {
         ballot: Ballot,
         from: usize,
         to: SmallVec<[usize; 3]>,
     },
-    /// No majority holds the highest version. The key's bytes can be had `from` this part.
+    /// No majority holds the highest version. The key itself can be fetched from part `from`.
     Rewrite {
         from: usize,
     },
-    /// It differs because the owner is at it.
+    /// The replicas differ because the owner is writing the key.
     UnderWay,
 }
 
-/// `across`: what each part has of the key. `in_flight`: the owner's lowest ballot under way.
+/// Decides how to repair one key. `across` is each part's entry for it, and `in_flight` the owner's
+/// lowest ballot in flight.
 fn judge(across: &[Option<DigestEntry>], states: &[&PartitionState], in_flight: Option<Ballot>) -> Verdict {
     let row = |part: usize| across[part].map_or(Ballot::ZERO, |entry| entry.ballot);
     // A key below the flush counts as deleted by it.
@@ -269,7 +271,8 @@ async fn settle<P: Peers>(
         }
         let mut under_way = Vec::new();
         for chunk in hashes.chunks(HASHES_MAX) {
-            // On both sides of the look: a put that it saw half done was in flight at one of them.
+            // Ask before and after the lookup: a put that it saw half done was in flight at one of
+            // these times.
             let in_flight = || peers.owner_view(group.partition)?.lowest_in_flight;
             let before = in_flight();
             let parts = look(peers, group.scope(), &group.replicas, chunk).await?;
@@ -293,7 +296,7 @@ async fn settle<P: Peers>(
     Ok(())
 }
 
-/// What was decided of some keys, by position of the replica from which they can be had.
+/// Pending repairs, each with the index of the replica to fetch from.
 struct Work<'a, P> {
     peers: &'a P,
     group: &'a Stable,
@@ -302,7 +305,7 @@ struct Work<'a, P> {
 }
 
 impl<P: Peers> Work<'_, P> {
-    /// Keys that have changed meanwhile go to `again`.
+    /// Carries out the repairs. Keys that changed in the meantime are added to `again`.
     async fn run(self, again: &mut Vec<KeyHash>, done: &mut Compared) -> Result<(), HealError> {
         let mut keys = Vec::new();
         for from in 0..self.group.replicas.len() {
@@ -341,7 +344,8 @@ impl<P: Peers> Work<'_, P> {
         fetch(self.peers, self.group.scope(), self.group.replicas[from], hashes).await
     }
 
-    /// Rows that are refused for their floor go to `rewrite`: only the owner may bring them back.
+    /// Sends rows to replicas. Rows below a replica's floor are added to `rewrite`, for the owner
+    /// to put again.
     async fn replicate(
         &self,
         calls: Vec<(usize, Row)>,

@@ -1,10 +1,10 @@
-//! The copy of one partition to a worker that becomes a replica of it. See `docs/protocol.md#copies`.
+//! Copies one partition to a newcomer. See `docs/protocol.md#copies`.
 //!
 //! The worker may be empty, or hold what it had when it was a replica before: rows that were replaced or deleted since,
 //! rows that were never chosen, and mostly rows that are still right. Afterwards it holds exactly
 //!
-//! - of each key, the highest version among a **majority** of the old replicas, each asked after its fence, so that any
-//!   version that was chosen before is among them, and absence at one of them never hides a row at another; and
+//! - for each key, the highest version among a **majority** of the old replicas. Each is read after
+//!   its fence, so every chosen version is found even if one source lacks it; and
 //! - what it accepted itself in the joint epoch, where that is higher.
 //!
 //! ```text
@@ -15,12 +15,14 @@
 //! Finish (floor, vector, highest)    all is shown
 //! ```
 //!
-//! A flush of the joint epoch can come at any time. It hides rows of the sources, so that a copy that goes on would
-//! lack them without the flush that explains it: it starts again, under the higher flush. The rows that it has
-//! installed already are not sent again. A newcomer never lowers a flush of the joint epoch on Begin.
+//! A flush in the joint epoch can arrive at any time and hide rows at the sources. Continuing would
+//! leave the newcomer with neither the rows nor the flush, so the copy restarts under the higher
+//! flush. Installed rows are not sent again. Beginning a copy never lowers a flush of the joint
+//! epoch.
 //!
-//! Two copies may run at once, of a frontend that is given up for dead and of its successor. The one that began last
-//! goes on; once one has finished, there is nothing left to copy, and the newcomer says so to whoever begins.
+//! Two copies may run at once, from a frontend that is presumed dead and from its successor. The
+//! one that began last continues. Once either has finished, the newcomer tells any new copy that
+//! nothing is left to do.
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::quorum::majority;
@@ -31,10 +33,10 @@ use super::stretch::{START, Stretch};
 use super::{HealError, Peers, Scope, fetch, look, order};
 use crate::coordinator::core::WorkerIx;
 
-/// One message to the newcomer holds no more rows than this, and no more bytes unless one row alone is larger.
+/// Limits of one message to the newcomer. A single row may exceed the byte limit.
 pub const INSTALL_ROWS_MAX: usize = 1_024;
 pub const INSTALL_BYTES_MAX: usize = 1024 * 1024;
-/// How often a copy starts again because of a flush, before it is given up for the moment.
+/// How many times flushes may restart a copy before it fails and is rescheduled.
 const PASSES_MAX: u32 = 4;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,10 +44,10 @@ pub struct CopyJob {
     pub partition: PartitionId,
     /// The joint epoch.
     pub epoch: Epoch,
-    /// All old replicas, those to be asked first in front. A majority of them is asked.
+    /// All old replicas, in order of preference. A majority of them is read.
     pub old: Vec<WorkerIx>,
     pub newcomer: WorkerIx,
-    /// Names the copy: no other one of the partition has it, also of another frontend. Drawn at random.
+    /// A random id that tells this copy from others of the same partition, across frontends.
     pub name: u64,
 }
 
@@ -57,12 +59,13 @@ pub struct Copied {
     pub bytes: u64,
     /// Rows that it had already.
     pub kept: u64,
-    /// Rows of its own that it had to give up.
+    /// Stale rows that it had to delete.
     pub evicted: u64,
     pub stretches: u64,
 }
 
-/// Copies. `done` is what was done, also after an error; `progress` is called whenever it grows.
+/// Runs the copy. `done` records progress even after an error, and `progress` is called whenever it
+/// changes.
 ///
 /// Replaces a source that fails by another old replica, as long as a majority is left. May be dropped at any time and
 /// run again: what the newcomer has by then is not sent again.
@@ -93,7 +96,7 @@ pub async fn copy<P: Peers>(
     Err(HealError::Unsteady)
 }
 
-/// What these workers have beside their rows, in their order. They need not ask their databases for it.
+/// Each worker's partition state, in the order of `workers`. They answer from memory.
 async fn states<P: Peers>(
     peers: &P,
     scope: Scope,
@@ -107,10 +110,10 @@ struct Run<'a, P> {
     scope: Scope,
     copy: u64,
     newcomer: WorkerIx,
-    /// A majority of the old replicas, and those that may take the place of one of them.
+    /// The majority of old replicas being read, and the rest as fallbacks.
     sources: Vec<WorkerIx>,
     spare: Vec<WorkerIx>,
-    /// Joined from all that the sources said.
+    /// The merged partition state of all sources.
     merged: PartitionState,
     done: &'a mut Copied,
     progress: &'a mut (dyn FnMut(&Copied) + Send),
@@ -120,7 +123,7 @@ struct Run<'a, P> {
 #[derive(Default)]
 struct Plan {
     evict: Vec<(KeyHash, Ballot)>,
-    /// By position of the source.
+    /// Rows to fetch, each with the index of its source.
     wanted: Vec<(usize, KeyHash, Ballot)>,
     kept: u64,
 }
@@ -128,12 +131,12 @@ struct Plan {
 /// How a stretch ended.
 enum Step {
     Done,
-    /// The flush has grown: begin again.
+    /// A newer flush has appeared, so the copy must restart.
     Flushed,
 }
 
 impl<P: Peers> Run<'_, P> {
-    /// Goes once through the partition. `false`: a flush came in between.
+    /// Makes one pass over the partition. Returns `false` if a flush interfered.
     async fn pass(&mut self) -> Result<bool, HealError> {
         if !self.begin().await? {
             return Ok(true);
@@ -178,8 +181,8 @@ impl<P: Peers> Run<'_, P> {
         Ok(true)
     }
 
-    /// Whether no source has been flushed since it began. A digest may miss rows that a flush hides whose commit has been
-    /// read, but not reported yet; this look stands behind it.
+    /// Whether no source was flushed since the pass began. A digest may already omit rows because
+    /// of a flush that its worker has not reported yet. This request is ordered after such a flush.
     async fn is_steady(&mut self) -> Result<bool, HealError> {
         let under = self.merged.flush;
         let states = states(self.peers, self.scope, &self.sources).await?;
@@ -187,7 +190,7 @@ impl<P: Peers> Run<'_, P> {
         Ok(self.merged.flush == under)
     }
 
-    /// Another old replica in the place of the source that is to blame for the error, if there is one.
+    /// Replaces the source that caused `error` with a fallback, or returns the error.
     fn replace_source(&mut self, error: HealError) -> Result<(), HealError> {
         let Some(at) = error.worker().and_then(|worker| self.sources.iter().position(|w| *w == worker))
         else {
@@ -200,7 +203,7 @@ impl<P: Peers> Run<'_, P> {
         Ok(())
     }
 
-    /// `false`: another copy has finished in the meantime, so that there is nothing to do.
+    /// Begins the copy at the newcomer. Returns `false` if another copy has already finished.
     async fn begin(&mut self) -> Result<bool, HealError> {
         let own = loop {
             let mut workers = self.sources.clone();
@@ -214,7 +217,7 @@ impl<P: Peers> Run<'_, P> {
                 Err(error) => self.replace_source(error)?,
             }
         };
-        // What it accepted in the joint epoch is its own to keep.
+        // The newcomer keeps a flush that it accepted in the joint epoch.
         if own.flush.epoch >= self.scope.epoch && own.flush > self.merged.flush {
             (self.merged.flush, self.merged.flush_clock) = (own.flush, own.flush_clock);
         }
@@ -264,7 +267,7 @@ impl<P: Peers> Run<'_, P> {
     fn plan(&self, stretch: &Stretch) -> Plan {
         let mut plan = Plan::default();
         for (hash, mut across) in stretch.hashes() {
-            // The newcomer was named last.
+            // The newcomer is the last part.
             let own = across.pop().flatten().map(|entry| entry.ballot);
             let shown =
                 across.iter().enumerate().filter_map(|(source, entry)| Some((source, entry.as_ref()?)));
@@ -284,7 +287,8 @@ impl<P: Peers> Run<'_, P> {
         plan
     }
 
-    /// Sends the rows but for the last message, which it hands back. `None`: a row has vanished under a flush.
+    /// Sends the rows, except those of the last message, which it returns. Returns `None` if a
+    /// flush has removed a row.
     async fn send(&mut self, wanted: Vec<(usize, KeyHash, Ballot)>) -> Result<Option<Vec<Row>>, HealError> {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         for source in 0..self.sources.len() {
@@ -296,7 +300,8 @@ impl<P: Peers> Run<'_, P> {
                 let fetched = fetch(self.peers, self.scope, worker, &hashes[at..]).await?;
                 for row in fetched {
                     let Some(row) = row else { return Ok(None) };
-                    // It may be newer by now: of the joint epoch, and higher than what the others showed.
+                    // The row may have been overwritten in the joint epoch, but can never be older
+                    // than its digest.
                     if row.ballot < ballots[at] {
                         return Err(HealError::Malformed { worker });
                     }

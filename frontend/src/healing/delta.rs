@@ -1,9 +1,9 @@
 //! Delta sync: what a worker missed while it was away, from its peers' journals. See
 //! `docs/protocol.md#delta-sync`.
 //!
-//! The target remembers how far it has all that a peer's journal says: a position, which is a seq of that journal and
-//! never a time. What the journal says behind it is compared, key by key, and only rows that the target lacks are sent:
-//! the work is that of what was written, the traffic that of what was missed.
+//! The target stores a *position* for each peer: the seq of that peer's journal up to which it has
+//! everything. Keys that the journal lists after the position are compared, and only missing rows
+//! are sent. So the work is proportional to what was written, and the traffic to what was missed.
 //!
 //! ```text
 //! target remembers   w1: 4711   w2: 830
@@ -11,11 +11,12 @@
 //! journal of w2      reaches back to 900 only → compare all partitions that both have                → remember
 //! ```
 //!
-//! Keys are compared partition by partition, and a page of a journal names a few of each: so pages are gathered before they are
-//! compared. A position moves only behind what was compared, so that a sync that breaks off goes on from there.
-//! What cannot be compared now (a partition that is changing hands, a key that is being written, what a flush hides that only a
-//! minority holds) is handed back for a comparison later. [`Positions`](super::positions::Positions) moves positions without
-//! reading journals while the repair queue knows all that a worker misses.
+//! Keys are compared per partition, and a journal page has only a few for each, so several pages
+//! are gathered first. A position advances only past compared keys, so an interrupted sync resumes
+//! there. Partitions that cannot be settled now are returned for a later comparison: those in a
+//! ring change, with a key being written, or with a minority flush.
+//! [`Positions`](super::positions::Positions) advances positions without reading journals as long
+//! as the repair queue knows everything that a worker missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +27,8 @@ use super::compare::{Compared, compare, compare_flush, compare_keys};
 use super::{HealError, Peers, Stable, order};
 use crate::coordinator::core::WorkerIx;
 
-/// Entries of a journal after which what was gathered is compared: some dozens for each partition. A page more may come.
+/// Journal entries to gather before comparing, a few dozen per partition. May be exceeded by one
+/// page.
 const GATHERED_MAX: usize = 16 * SYNC_ENTRIES_MAX;
 
 /// A worker whose journal is read.
@@ -34,8 +36,8 @@ const GATHERED_MAX: usize = 16 * SYNC_ENTRIES_MAX;
 pub struct Peer {
     pub worker: WorkerIx,
     pub uuid: String,
-    /// A seq of its journal that was durable before the sync began, as its heartbeats tell: how far it is to be read, and
-    /// where the target is once all partitions have been compared.
+    /// The peer's durable journal seq before the sync began, from its heartbeats. The journal is
+    /// read up to here, and this becomes the target's position after a full comparison.
     pub journal_seq: u64,
 }
 
@@ -46,21 +48,21 @@ pub struct DeltaJob {
     pub peers: Vec<Peer>,
 }
 
-/// What a delta sync has found and done.
+/// The result of a delta sync.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Delta {
     /// Keys that journals named.
     pub keys: u64,
     pub pages: u64,
     pub compared: Compared,
-    /// Partitions compared as a whole, because a journal did not reach back.
+    /// Partitions compared in full, because a journal was pruned past the position.
     pub partitions: u64,
-    /// To be compared later: see the module.
+    /// Partitions that could not be settled and need a later comparison.
     pub later: BTreeSet<PartitionId>,
 }
 
-/// Brings the target up to what its peers' journals say. A peer that fails does not keep the others from being read; its
-/// error is returned at the end. `done` is what was done, also after an error.
+/// Brings the target up to date with its peers' journals. If a peer fails, the others are still
+/// read and the error is returned at the end. `done` records progress even after an error.
 pub async fn delta<P: Peers>(peers: &P, job: &DeltaJob, done: &mut Delta) -> Result<(), HealError> {
     let memory = recall(peers, job.target).await?;
     let mut outcome = Ok(());
@@ -100,7 +102,7 @@ struct Named {
 }
 
 impl Named {
-    /// `false`: the whole partition is to be compared.
+    /// Compares the gathered keys. Returns `false` if the whole partition must be compared.
     async fn compare<P: Peers>(
         self,
         peers: &P,
@@ -130,18 +132,19 @@ impl Gathered {
 #[derive(PartialEq, Eq)]
 enum End {
     Full,
-    /// All that is to be read was.
+    /// The journal was read as far as needed.
     Reached,
-    /// The journal does not reach back so far.
+    /// The needed entries have been pruned.
     Pruned,
 }
 
-/// The part of one peer.
+/// The sync from one peer.
 struct Sync<'a, P> {
     peers: &'a P,
     target: WorkerIx,
     peer: &'a Peer,
-    /// Partitions that were compared as a whole since the sync began. That was with all their replicas, so also for the next peer.
+    /// Partitions already compared in full. That covered all their replicas, so later peers skip
+    /// them.
     whole: &'a mut BTreeSet<PartitionId>,
     done: &'a mut Delta,
 }
@@ -177,7 +180,8 @@ impl<P: Peers> Sync<'_, P> {
             self.done.pages += 1;
             let more = changes.more;
             gathered.add(changes);
-            // What clients write meanwhile is not missed, and there is no end to it.
+            // Stop at the seq from before the sync. The target receives later writes directly, and
+            // they never end.
             if !more || gathered.upto >= self.peer.journal_seq {
                 return Ok(End::Reached);
             }
@@ -191,7 +195,7 @@ impl<P: Peers> Sync<'_, P> {
         let worker = self.peer.worker;
         let limit = SYNC_ENTRIES_MAX as u32;
         match self.peers.ask(worker, SyncRequest::Changes { since, limit }).await {
-            // More without being further would never end.
+            // A reply that announces more without advancing would loop forever.
             Ok(SyncReply::Changed(changes))
                 if changes.pruned || changes.upto > since || (changes.upto == since && !changes.more) =>
             {
@@ -202,7 +206,8 @@ impl<P: Peers> Sync<'_, P> {
         }
     }
 
-    /// The partition, if both are replicas of it. One that is changing hands is left for later.
+    /// The partition's replicas, if they include both target and peer. A partition in a ring change
+    /// is deferred.
     fn shared(&mut self, partition: PartitionId) -> Option<Stable> {
         let group = self.peers.stable(partition);
         if group.is_none() {

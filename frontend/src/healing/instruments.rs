@@ -71,7 +71,7 @@ impl Instruments {
         self.oldest_compare.set(backlog.oldest_compare.unwrap_or_default().as_secs_f64());
     }
 
-    /// A copy has come from `before` to `now`: its progress is shown while it goes on.
+    /// Counts the progress of a running copy between `before` and `now`.
     pub fn copied(&self, before: &Copied, now: &Copied) {
         let counts = |copied: &Copied| [copied.rows, copied.kept, copied.evicted];
         for ((counter, before), now) in self.copied_rows.iter().zip(counts(before)).zip(counts(now)) {
@@ -80,13 +80,13 @@ impl Instruments {
         self.copied_bytes.increment(now.bytes.saturating_sub(before.bytes));
     }
 
-    /// A comparison of one whole partition has ended without an error.
+    /// Counts a successful comparison of a whole partition.
     pub fn compared(&self, compared: &Compared) {
         self.compared[usize::from(!compared.was_equal())].increment(1);
         self.repaired(compared);
     }
 
-    /// A comparison has ended, with an error or of some keys only.
+    /// Counts the work of any comparison, including failed and partial ones.
     pub fn repaired(&self, compared: &Compared) {
         self.compared_rows.increment(compared.rows);
         self.compared_stretches.increment(compared.stretches_read);

@@ -1,5 +1,5 @@
-//! What makes replicas equal: the copies of ring changes, comparison and repair, delta sync, the collection
-//! of tombstones. The rules are in `docs/protocol.md`, from `#tombstones` to `#lost-data`.
+//! Healing makes replicas equal: copies for ring changes, comparison and repair, delta sync, and
+//! tombstone collection. The rules are in `docs/protocol.md`, from `#tombstones` to `#lost-data`.
 //!
 //! ```text
 //! schedule ── what next? ──▶ copy     a newcomer, from a majority of the old replicas
@@ -11,14 +11,14 @@
 //!                             Peers   one request to one worker; rewrite a key; the owner's view
 //! ```
 //!
-//! The procedures are straight-line `async fn`s over [`Peers`]. They read no clock, spawn nothing and keep nothing: what
-//! they have done is in the workers, and a procedure that failed or was dropped half-way is simply run again. So the
-//! simulation polls exactly this code, and a throttle is a [`Peers::ask`] that takes its time.
+//! The procedures are straight-line `async fn`s over [`Peers`]. They read no clock, spawn nothing
+//! and keep no state, so one that fails or is dropped is simply run again. The simulation polls
+//! exactly this code. Throttling is done by delaying [`Peers::ask`].
 //!
-//! Why none of this can undo what a client was told: rows only ever move *up* in ballots, and only two kinds of row
-//! move at all. One that a majority holds is chosen, and may be given to anybody. Any other one goes to the owner, who
-//! puts the highest version again under a fresh ballot, like a read that found a minority. The exception is the copy of
-//! a ring change, whose rule (a majority of the old replicas, each snapshot taken after its fence) stands in [`copy`].
+//! Healing cannot undo an acknowledged write, because rows only move *up* in ballot order, in one
+//! of two ways. A version that a majority holds is chosen and may be sent to any replica. For any
+//! other version, the owner puts the highest one again under a fresh ballot. Copies for ring
+//! changes have their own rule: see [`copy`].
 
 pub mod absences;
 pub mod collect;
@@ -43,9 +43,9 @@ use tercet_common::{
 use crate::coordinator::OpError;
 use crate::coordinator::core::WorkerIx;
 
-/// What the procedures need of the rest. Every call ends in bounded time; that is the implementation's duty.
+/// What the procedures need from the cluster. Implementations must end every call in bounded time.
 pub trait Peers: Sync {
-    /// Asks one worker. The answer fits the request, or counts as [`Unanswered::Lost`].
+    /// Sends one request. A reply of the wrong kind counts as [`Unanswered::Lost`].
     fn ask(
         &self,
         worker: WorkerIx,
@@ -66,16 +66,17 @@ pub trait Peers: Sync {
     ) -> impl Future<Output = Result<(), Unanswered>> + Send;
     /// Has the owner put the key's highest version again under a fresh ballot, tombstones too.
     fn rewrite(&self, key: Key) -> impl Future<Output = Result<(), OpError>> + Send;
-    /// What the partition's owner is about; `None`: this frontend does not own it.
+    /// What the owner has in flight; `None` if this frontend does not own the partition.
     fn owner_view(&self, partition: PartitionId) -> Option<OwnerView>;
-    /// The partition's replicas were found equal, while this frontend owned it under this promise. So earlier
-    /// writers can be pruned from its clocks: see `docs/protocol.md#vector-clocks`.
+    /// Reports that the replicas were found equal while this frontend owned the partition under
+    /// `promise`. Earlier writers can then be pruned from its clocks: see
+    /// `docs/protocol.md#vector-clocks`.
     fn passed(&self, partition: PartitionId, promise: Promise);
-    /// The partition's replicas, unless it is changing hands.
+    /// The partition's replicas; `None` during a ring change.
     fn stable(&self, partition: PartitionId) -> Option<Stable>;
 }
 
-/// No effect that can be relied on. Refused: none at all; lost: unknown.
+/// A failed call. `Refused` had no effect; the effect of `Lost` is unknown.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Unanswered {
     #[error("refused: {0}")]
@@ -97,10 +98,10 @@ pub struct ChosenFlush {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OwnerView {
     pub promise: Promise,
-    /// Of the puts and flushes whose calls have not all ended, and of those whose outcome is still to be learned.
+    /// The lowest ballot among puts and flushes with open calls or an unknown outcome.
     pub lowest_in_flight: Option<Ballot>,
-    /// Keys whose base is being read: an answer that has come may be older than a tombstone that is collected before the
-    /// others come.
+    /// Keys whose base is being read. One reply may predate a tombstone, which the other replies
+    /// must still show.
     pub reading: Vec<KeyHash>,
 }
 
@@ -118,7 +119,7 @@ impl Stable {
     }
 }
 
-/// Why a procedure stopped. What it did until then is done; running it again goes on from there.
+/// Why a procedure stopped. Its progress is kept, and running it again continues from there.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HealError {
     #[error("worker {worker}: {why}")]
@@ -136,7 +137,7 @@ pub enum HealError {
     Unsteady,
     #[error("this frontend does not own the partition")]
     NotOwned,
-    /// A fault of ours; the next run may meet it again.
+    /// A bug. The next run may hit it again.
     #[error("the task has panicked")]
     Panicked,
     #[error("the owner could not rewrite a key: {0}")]
@@ -151,7 +152,7 @@ impl HealError {
         }
     }
 
-    /// The worker to blame, if there is one.
+    /// The worker that caused the error, if any.
     pub fn worker(&self) -> Option<WorkerIx> {
         match self {
             Self::Worker { worker, .. } | Self::Malformed { worker } => Some(*worker),
@@ -160,19 +161,19 @@ impl HealError {
     }
 }
 
-/// What every request of a procedure names.
+/// The partition and epoch that every request of a procedure carries.
 #[derive(Clone, Copy, Debug)]
 struct Scope {
     partition: PartitionId,
     epoch: Epoch,
 }
 
-/// Hashes of one look or fetch.
+/// The most hashes in one lookup or fetch.
 const HASHES_MAX: usize = 1_024;
-/// Calls of one procedure under way at once, where each concerns one key: below client traffic.
+/// Concurrent single-key calls per procedure, kept low to leave room for clients.
 const CALLS_AT_ONCE: usize = 16;
 
-/// Asks for something whose answer is only that it is done.
+/// Sends a request whose only expected reply is `Done`.
 async fn order<P: Peers>(peers: &P, worker: WorkerIx, request: SyncRequest) -> Result<(), HealError> {
     match peers.ask(worker, request).await {
         Ok(SyncReply::Done) => Ok(()),
@@ -181,7 +182,7 @@ async fn order<P: Peers>(peers: &P, worker: WorkerIx, request: SyncRequest) -> R
     }
 }
 
-/// The rows of the first of these hashes, at least one (of a non-empty list).
+/// Fetches the rows for a prefix of `hashes`: at least one, unless the list is empty.
 async fn fetch<P: Peers>(
     peers: &P,
     scope: Scope,
@@ -203,7 +204,7 @@ async fn fetch<P: Peers>(
     if sized && rows.iter().zip(hashes).all(fits) { Ok(rows) } else { Err(HealError::Malformed { worker }) }
 }
 
-/// What one worker has of a set of hashes, and of the partition.
+/// One worker's entries for a set of hashes, and its partition state.
 struct Part {
     worker: WorkerIx,
     state: PartitionState,
@@ -211,7 +212,7 @@ struct Part {
     entries: Vec<DigestEntry>,
 }
 
-/// What each worker has of these hashes (sorted, at most [`HASHES_MAX`]).
+/// Looks up these hashes (sorted, at most [`HASHES_MAX`]) on each worker.
 async fn look<P: Peers>(
     peers: &P,
     scope: Scope,

@@ -22,7 +22,7 @@ use tercet_common::sync::Position;
 use crate::coordinator::core::WorkerIx;
 use crate::coordinator::repair::Standing;
 
-/// What one worker has missed, and how far it has its peers' journals.
+/// What one worker has missed, and its positions in its peers' journals.
 #[derive(Default)]
 struct Target {
     /// When everything it missed had last been repaired; `None`: it has missed something since.
@@ -39,7 +39,7 @@ struct Target {
     confirmed: BTreeMap<String, u64>,
 }
 
-/// See the module. All times are of one clock that never goes back.
+/// The positions of all workers. All times come from one monotonic clock.
 pub struct Positions {
     put_life: Duration,
     report_age: Duration,
@@ -53,7 +53,7 @@ impl Positions {
         Self { put_life, report_age, targets: BTreeMap::new() }
     }
 
-    /// A worker that is to be kept up to date, and has missed nothing yet.
+    /// Starts tracking a worker that has missed nothing yet.
     pub fn add(&mut self, target: WorkerIx) {
         self.targets.entry(target).or_default();
     }
@@ -62,7 +62,8 @@ impl Positions {
         self.targets.remove(&target);
     }
 
-    /// A heartbeat has told how far a peer's journal is. Call [`Self::missed`] first for what was missed before it.
+    /// Records a peer's journal seq from a heartbeat. Report earlier misses with [`Self::missed`]
+    /// first.
     pub fn observe(&mut self, peer: WorkerIx, uuid: &str, seq: u64, now: Duration) {
         let put_life = self.put_life;
         for (_, target) in self.targets.iter_mut().filter(|(worker, _)| **worker != peer) {
@@ -97,7 +98,7 @@ impl Positions {
         }
     }
 
-    /// Takes the state of the worker's repairs.
+    /// Records the state of the worker's repair queue.
     pub fn repairs(&mut self, worker: WorkerIx, standing: Standing, now: Duration) {
         let Some(target) = self.targets.get_mut(&worker) else { return };
         target.whole = standing.is_done.then_some(now);
@@ -155,7 +156,7 @@ mod tests {
     const WAITS: Standing = Standing { is_done: false, forgotten: 0, unrepaired: 0 };
     const DONE: Standing = Standing { is_done: true, ..WAITS };
 
-    /// Worker 2's journal, and then worker 1's repairs, are looked at.
+    /// Observes worker 2's journal, then worker 1's repairs.
     fn look(positions: &mut Positions, second: u64, seq: u64, standing: Standing) {
         positions.observe(2, "w2", seq, at(second));
         positions.repairs(1, standing, at(second));
@@ -184,8 +185,8 @@ mod tests {
         assert!(confirmed(&mut positions).is_empty());
     }
 
-    /// Under a bulk load, each moment for which a worker was out of reach had all read again that had been written since the
-    /// moment before it.
+    /// Under bulk load, workers are briefly unreachable all the time. Reading journals each time
+    /// would be far too expensive.
     #[test]
     fn what_the_repair_queue_has_mended_takes_no_journal() {
         let mut positions = positions();
@@ -199,7 +200,7 @@ mod tests {
         assert_eq!(confirmed(&mut positions), [11], "a moment without is enough");
     }
 
-    /// After each start of the frontend, all that clients wrote in the next twenty seconds was read again from three journals.
+    /// A late sync would have to read everything that clients wrote while it waited.
     #[test]
     fn a_sync_begins_as_soon_as_journals_show_what_is_unknown_and_no_earlier() {
         let mut positions = positions();

@@ -9,8 +9,8 @@
 //!                          there are some whose replicas have started since
 //! ```
 //!
-//! A lower kind waits as long as a higher one can begin. No partition has two tasks at once, and no worker more than a
-//! few, so that clients keep the larger part of every worker. A task that fails is tried again after a wait that doubles.
+//! More urgent kinds go first. A partition has one task at a time and a worker only a few, so that
+//! clients keep most of each worker's capacity. A failed task is retried with exponential backoff.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -63,13 +63,13 @@ impl Work {
     }
 }
 
-/// A task that has begun. To be given back to [`Schedule::ended`].
+/// A running task. Pass it to [`Schedule::ended`] when it ends.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Task {
     pub kind: Kind,
     pub work: Work,
     pub began: Duration,
-    /// Who is asked.
+    /// The workers that it keeps busy.
     workers: Vec<WorkerIx>,
     failures: u32,
 }
@@ -85,7 +85,7 @@ pub enum Ended {
 }
 
 impl Ended {
-    /// A copy for an epoch that is over is not needed any more. Anything else is as needed in the next one.
+    /// A ring change makes a copy obsolete. All other work is retried in the new epoch.
     pub fn of(kind: Kind, outcome: &Result<(), HealError>) -> Self {
         match outcome {
             Ok(()) => Self::Done,
@@ -143,12 +143,12 @@ impl Backlog {
 
 #[derive(Default)]
 struct Place {
-    /// All replicas, old and new. Empty: not known.
+    /// All replicas, old and new; empty until known.
     workers: Vec<WorkerIx>,
     joint: bool,
     busy: bool,
     compared: Option<Duration>,
-    /// A replica has started since the task that is under way began.
+    /// A replica has restarted since the running task began.
     outdated: bool,
 }
 
@@ -159,7 +159,7 @@ struct Waiting {
     not_before: Duration,
 }
 
-/// See the module.
+/// The waiting and running healing tasks.
 pub struct Schedule {
     tuning: Tuning,
     places: Vec<Place>,
@@ -186,8 +186,8 @@ impl Schedule {
         }
     }
 
-    /// Tells the replicas of a partition; in a joint epoch, the next ones too. Drops waiting copies to workers that are not
-    /// among `newcomers`.
+    /// Sets a partition's replicas, old and new. Drops waiting copies to workers that are not among
+    /// `newcomers`.
     pub fn place(&mut self, partition: PartitionId, workers: Vec<WorkerIx>, newcomers: &[WorkerIx]) {
         let place = &mut self.places[partition.index()];
         (place.workers, place.joint) = (workers, !newcomers.is_empty());
@@ -202,7 +202,7 @@ impl Schedule {
         self.wait(Kind::Copy, Work::Copy { partition, newcomer });
     }
 
-    /// The partition's replicas may differ.
+    /// Schedules a comparison, because the replicas may differ.
     pub fn touched(&mut self, partition: PartitionId) {
         self.wait(Kind::Touched, Work::Compare { partition });
     }
@@ -214,7 +214,7 @@ impl Schedule {
         self.waiting.entry((Kind::Touched, Work::Compare { partition })).or_insert(later);
     }
 
-    /// The worker was away and it is not known what it missed: all its partitions are compared.
+    /// Schedules a comparison of all partitions of a worker that missed unknown writes.
     pub fn touched_worker(&mut self, worker: WorkerIx) {
         self.partitions_of(worker).into_iter().for_each(|partition| self.touched(partition));
     }
@@ -234,20 +234,20 @@ impl Schedule {
         PartitionId::all().filter(holds).collect()
     }
 
-    /// The worker has missed writes that are in its peers' journals. Ignored while a delta sync of it is under way: the caller
-    /// finds it due again afterwards.
+    /// Schedules a delta sync. Ignored while one is running for this worker; the caller asks again
+    /// afterwards.
     pub fn delta(&mut self, target: WorkerIx) {
         if !self.syncing.contains(&target) {
             self.wait(Kind::Delta, Work::Delta { target });
         }
     }
 
-    /// The worker has left the ring.
+    /// Forgets a worker that has left the ring.
     pub fn gone(&mut self, worker: WorkerIx) {
         self.waiting.remove(&(Kind::Delta, Work::Delta { target: worker }));
     }
 
-    /// The partition holds tombstones.
+    /// Schedules the collection of the partition's tombstones.
     pub fn collect(&mut self, partition: PartitionId) {
         self.wait(Kind::Collect, Work::Collect { partition });
     }
@@ -342,7 +342,7 @@ impl Schedule {
         Task { kind, work, began: now, workers, failures }
     }
 
-    /// A task has ended. One that failed waits and is tried again.
+    /// Records the end of a task, and schedules a retry if it failed.
     pub fn ended(&mut self, task: Task, how: Ended, now: Duration) {
         self.under_way = self.under_way.saturating_sub(1);
         for worker in &task.workers {
@@ -388,7 +388,7 @@ impl Schedule {
         self.places[partition.index()].compared
     }
 
-    /// What waits for or happens to a partition, the most urgent first.
+    /// The kinds of work waiting for a partition, most urgent first.
     pub fn pending(&self, partition: PartitionId) -> impl Iterator<Item = Kind> {
         let of_it = self.waiting.keys().filter(move |(_, work)| work.partition() == Some(partition));
         of_it.map(|(kind, _)| *kind)
@@ -512,7 +512,7 @@ mod tests {
         assert_eq!(schedule.next(at(270), |_| true), None);
     }
 
-    /// It waited for good, as a worker that comes back with other data is another one.
+    /// It would wait forever, because a worker that returns with other data gets a new index.
     #[test]
     fn the_delta_sync_of_a_worker_that_has_left_is_forgotten() {
         let leave = |schedule: &mut Schedule| {
@@ -617,7 +617,7 @@ mod tests {
         assert_eq!(schedule.backlog(last).oldest_compare, Some(9 * TUNING.scrub_every));
     }
 
-    /// Each start of a worker had all that it and its peers hold read at once, which cost clients half of their throughput.
+    /// Comparing all of them at once would cost clients about half their throughput.
     #[test]
     fn the_partitions_of_a_worker_that_has_started_come_before_others_and_in_passing() {
         let mut schedule = schedule();

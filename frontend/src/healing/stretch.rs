@@ -1,7 +1,8 @@
-//! Digests of several workers side by side.
+//! Aligns the digests of several workers over one *stretch*, a range of key hashes.
 //!
-//! All are asked from the same hash on; the answers end at different hashes, and what lies behind the nearest end is
-//! cut off and read again with the next stretch. Where the workers hold about the same, little is read twice.
+//! All digests start at the same hash but end at different ones. Entries after the earliest end are
+//! dropped and read again with the next stretch. If the workers hold similar rows, little is read
+//! twice.
 //!
 //! ```text
 //! w1  a b c d │ e        ends at e
@@ -26,11 +27,11 @@ pub(super) struct Stretch {
     pub(super) next: Option<KeyHash>,
 }
 
-/// What each part has of one hash.
+/// Each part's entry for one hash.
 pub(super) type Across = SmallVec<[Option<DigestEntry>; 4]>;
 
 impl Stretch {
-    /// The stretch that begins at `from`, of all these workers or of none.
+    /// Reads the stretch that begins at `from`. Fails if any worker does.
     pub(super) async fn read<P: Peers>(
         peers: &P,
         scope: Scope,
@@ -51,7 +52,7 @@ impl Stretch {
         Ok(stretch)
     }
 
-    /// Drops what lies at or behind `end`, unless the stretch ends before it anyway.
+    /// Drops the entries at or after `end`.
     pub(super) fn cut(&mut self, end: Option<KeyHash>) {
         let Some(end) = end else { return };
         if self.next.is_some_and(|next| next <= end) {
@@ -69,7 +70,7 @@ impl Stretch {
     }
 }
 
-/// Every hash that any of the parts has, in order, with what each of them has of it.
+/// Every hash that any part has, in order, with each part's entry for it.
 pub(super) fn across(parts: &[Part]) -> impl Iterator<Item = (KeyHash, Across)> {
     let mut rest: SmallVec<[&[DigestEntry]; 4]> = parts.iter().map(|part| &part.entries[..]).collect();
     std::iter::from_fn(move || {
@@ -83,7 +84,7 @@ pub(super) fn across(parts: &[Part]) -> impl Iterator<Item = (KeyHash, Across)> 
     })
 }
 
-/// One worker's digest, checked: in order, inside its bounds, and such that asking on comes to an end.
+/// Reads one worker's digest, and checks that it is sorted, within bounds, and makes progress.
 pub(super) async fn digest<P: Peers>(
     peers: &P,
     scope: Scope,

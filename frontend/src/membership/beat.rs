@@ -1,5 +1,5 @@
-//! One heartbeat, checked. What a worker says of itself goes into logs, metrics and dial attempts, so it is taken in
-//! only within limits.
+//! A validated heartbeat. Its fields end up in logs, metrics and dial attempts, so each is checked
+//! against a limit.
 
 use http::uri::Authority;
 use tercet_common::ring::{NAME_BYTES_MAX, VIRTUAL_NODES_MAX};
@@ -12,17 +12,17 @@ pub const ADDRESS_BYTES_MAX: usize = 260;
 /// The longest uuid and version text.
 pub const TEXT_BYTES_MAX: usize = 64;
 
-/// What a heartbeat says.
+/// The contents of a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Beat {
     pub worker: WorkerId,
     pub identity: Identity,
     /// Where its Replica service is, `host:port`.
     pub address: String,
-    /// The last journal seq that is durable, and that which was when it started.
+    /// The last durable journal seq: now, and when the worker started.
     pub journal_seq: u64,
     pub opened_journal_seq: u64,
-    /// How many frontends it beats to; 0 if it does not say.
+    /// How many frontends the worker sends heartbeats to; 0 if it does not say.
     pub frontends: u32,
     pub zone: String,
     pub virtual_nodes: u32,
@@ -30,19 +30,19 @@ pub struct Beat {
     pub report: Report,
 }
 
-/// Who the worker's data is.
+/// Identifies a worker's data, and one boot over that data.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Identity {
-    /// Drawn when its database was first used.
+    /// Chosen at random when the database was first used.
     pub uuid: String,
     /// Grows with every start over the same data.
     pub boot_generation: u64,
 }
 
-/// How a worker says it fares.
+/// A worker's report of its own health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Report {
-    /// Its PostgreSQL has committed for this very beat.
+    /// The commit probe for this heartbeat succeeded.
     pub database_commits: bool,
     pub commit_micros: u64,
     pub write_backlog: u64,
@@ -52,11 +52,11 @@ pub struct Report {
     pub pool_size: u32,
     pub read_only: bool,
     pub keys: u64,
-    /// What it understands: see `HeartbeatRequest.features`.
+    /// The protocol features that it supports: see `HeartbeatRequest.features`.
     pub features: u32,
 }
 
-/// Why a heartbeat is refused, whoever sent it.
+/// Why a heartbeat is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BeatError {
     #[error("this is a frontend of cluster `{ours}`, the worker belongs to cluster `{theirs}`")]
@@ -117,7 +117,7 @@ impl Beat {
 
 #[cfg(test)]
 impl Beat {
-    /// Of a worker to which nothing has happened yet.
+    /// The heartbeat of a healthy worker with an empty journal.
     pub(super) fn plain(worker: &str, uuid: &str, boot_generation: u64) -> Self {
         Self {
             worker: WorkerId::new(worker).unwrap(),
@@ -134,7 +134,7 @@ impl Beat {
     }
 }
 
-/// The beginning of a text from outside, for a message.
+/// Truncates untrusted text for an error message.
 fn shown(text: &str) -> String {
     text.chars().take(NAME_BYTES_MAX).collect()
 }
@@ -144,7 +144,7 @@ fn check_text(what: &'static str, text: &str, min: usize, max: usize) -> Result<
     if ok { Ok(()) } else { Err(BeatError::Text { what, min, max }) }
 }
 
-/// `host:port`, not the unspecified address that a careless configuration announces.
+/// Whether this is `host:port` with a real host, rather than `0.0.0.0` or the like.
 fn can_be_dialled(address: &str) -> bool {
     if address.len() > ADDRESS_BYTES_MAX || address.contains('@') {
         return false;
@@ -155,7 +155,7 @@ fn can_be_dialled(address: &str) -> bool {
     !host.is_empty() && !unspecified && authority.port_u16().is_some_and(|port| port != 0)
 }
 
-/// A configuration in words that show how two of them differ: `w1, w2 (zone b), w3 (256 virtual nodes)`.
+/// Describes a configuration for the log: `w1, w2 (zone b), w3 (256 virtual nodes)`.
 pub(super) fn described(config: &RingConfig) -> String {
     let usual = crate::Config::VIRTUAL_NODES;
     let member = |m: &tercet_common::Member| {

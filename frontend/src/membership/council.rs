@@ -1,6 +1,6 @@
-//! What a frontend makes of its workers, as a plain struct: who of them may vote, which configuration is decided, and what
-//! each is to be asked. Registrations, answers and `now` go in, findings and calls come out. The shell around it makes the
-//! calls: that of the frontend (`embedded`), and that of the simulation.
+//! The pure core of membership. It decides which workers may vote, which configuration is in force,
+//! and which calls to make. Registrations, replies and `now` go in; findings and calls come out. A
+//! shell makes the calls: `embedded` in the frontend, or the simulation.
 //!
 //! ```text
 //!  Members::registered ─▶ step: who came and went, who is sound ─▶ findings ─▶ Members::found
@@ -10,15 +10,16 @@
 //!                        due ─▶ decide, recall, renew, remember ─▶ workers
 //! ```
 //!
-//! There is at most one call of a kind to a worker at a time, and after a failure the next one only once its backoff has
-//! passed. What is said in answer counts for the start of the worker that was called.
+//! Each worker has at most one call of each kind in flight, with a backoff after a failure. A reply
+//! counts only for the boot of the worker that was called.
 //!
-//! **Who is likely sound** (see [`super::witnesses`]) may vote once nobody has come for [`Waits::witness`]
-//! who could tell more. It is the same as that after which a silent worker counts as dead: whoever is missing
-//! at a start is a failure like any other.
+//! **A worker that is likely sound** (see [`super::witnesses`]) may vote after waiting
+//! [`Waits::witness`] for a missing witness. That equals the heartbeat timeout, so a worker that is
+//! missing at startup is treated like any other failed worker.
 //!
-//! **Reminders.** What heartbeats say is passed on: every member is told how far the others have come, for them to be held to
-//! it after a crash (see [`super::witnesses`]). One call per member and [`Council::remind`], and only with what changed.
+//! **Reminders** pass each member's journal mark on to the other members, so that lost data can be
+//! detected after a crash (see [`super::witnesses`]). Each [`Council::remind`] causes one call per
+//! member, with only the marks that changed.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -33,36 +34,37 @@ use tercet_common::{Epoch, Incarnation, RingConfig, WorkerId};
 use super::members::{Findings, Registered, Standing};
 use super::witnesses::{Soundness, Witnesses};
 
-/// Calls at a time; the rest of a large cluster waits for its turn.
+/// The most calls in flight. In a large cluster the rest wait.
 pub const CALLS_MAX: usize = 64;
-/// Reminders among them: members that hang must not keep the others from deciding that they are replaced.
+/// The most reminders in flight. Members that hang must not use up the calls needed to replace
+/// them.
 const REMINDERS_MAX: usize = CALLS_MAX / 2;
 
-/// How long a council waits for what.
+/// The council's timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Waits {
-    /// A majority of the first members, for the others.
+    /// How long a majority of the first members waits for the rest before the cluster forms.
     pub form: Duration,
-    /// A worker that is likely sound, for one who could tell more.
+    /// How long a worker that is likely sound waits for a missing witness.
     pub witness: Duration,
-    /// Who was called in vain.
+    /// The backoff after a failed call.
     pub retry: BackoffPolicy,
 }
 
-/// What a worker as a whole is asked.
+/// A call that concerns a whole worker rather than a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Call {
     /// A step of the ring register.
     Decide(Ask),
-    /// What were you told of the others?
+    /// Asks for the journal marks that the worker has stored about the others.
     Recall,
-    /// Your data is older than what you once said: take another identity.
+    /// Tells a worker that has lost data to take a new identity.
     Renew,
-    /// So far have the others come.
+    /// Asks the worker to store these journal marks of other workers.
     Remember(Vec<Witness>),
 }
 
-/// Of a call. There is at most one of each under way to a worker.
+/// The kind of a [`Call`]. At most one of each kind is in flight per worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     Decide,
@@ -91,34 +93,35 @@ impl Call {
 pub enum Reply {
     State(RegisterState),
     Memory(Vec<Witness>),
-    /// It is another worker now.
+    /// The worker has taken this new identity.
     NewUuid(String),
-    /// It remembers what it was told.
+    /// The worker has stored the journal marks.
     Remembered,
 }
 
 /// A call to be made.
 #[derive(Clone, Debug)]
 pub struct Errand {
-    /// No other one has this number.
+    /// Unique among this council's calls.
     pub nr: u64,
-    /// The worker as it is known: its answer is void when it has registered anew since.
+    /// The worker to call. Its reply is ignored if it has registered again in the meantime.
     pub to: Registered,
     pub call: Call,
 }
 
-/// What became of an answer.
+/// What the council did with a reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Taken {
-    /// Nobody waits for it any longer.
+    /// The reply was outdated and is ignored.
     Void,
     Noted,
-    /// The worker has taken this uuid. The registry is to be told: see [`super::members::Members::renewed`].
+    /// The worker has taken this uuid. The caller must report that to
+    /// [`super::members::Members::renewed`].
     Renewed(String),
 }
 
-/// Calls of one kind to one worker.
+/// Retry state for one kind of call to one worker.
 #[derive(Debug)]
 struct Attempt {
     backoff: Backoff,
@@ -126,19 +129,19 @@ struct Attempt {
     under_way: Option<u64>,
 }
 
-/// One start of a worker at one address.
+/// One boot of a worker at one address.
 #[derive(Debug)]
 struct Known {
     voter: Voter,
     boot_generation: u64,
     address: String,
     soundness: Soundness,
-    /// Since when it is likely sound, and no more than that.
+    /// When its soundness became [`Soundness::Likely`].
     likely_since: Option<Duration>,
-    /// What it was judged by last: its beat, its standing, and what it had answered before.
+    /// The inputs of the last judgement: heartbeat count, standing, and answered journal seq.
     judged: Option<(u64, Standing, u64)>,
     attempts: [Option<Attempt>; Kind::ALL.len()],
-    /// It is to be told how far the others have come, and was told this.
+    /// Whether a reminder is due, and the journal marks that the worker already has.
     remind: bool,
     told: BTreeMap<WorkerId, Witness>,
 }
@@ -171,8 +174,8 @@ impl Known {
         self.soundness == Soundness::Lost
     }
 
-    /// Takes in what the witnesses say. Whether it is taken for sound since nobody who could tell more has
-    /// come in time.
+    /// Records the witnesses' judgement. Returns whether the worker counts as sound only because
+    /// the wait for a missing witness has run out.
     fn settle(&mut self, judged: Soundness, patience: Duration, now: Duration) -> bool {
         self.soundness = judged;
         if judged != Soundness::Likely {
@@ -189,7 +192,7 @@ impl Known {
         self.attempts[kind as usize].as_ref().is_some_and(|attempt| attempt.under_way.is_some())
     }
 
-    /// The last call has failed just now.
+    /// Whether calls of this kind are backing off after a failure.
     fn waits(&self, kind: Kind, now: Duration) -> bool {
         self.attempts[kind as usize].as_ref().is_some_and(|attempt| attempt.not_before > now)
     }
@@ -199,12 +202,12 @@ impl Known {
             || Attempt { backoff: retry.start(now.as_nanos() as u64), not_before: now, under_way: None };
         let attempt = self.attempts[kind as usize].get_or_insert_with(fresh);
         attempt.under_way = Some(nr);
-        // What is not told now is told after the next reminder.
+        // Later changes go out with the next reminder.
         self.remind &= kind != Kind::Remember;
     }
 
-    /// What has changed since it was told of the other members, if it is to be told. Only who may vote has said what it must
-    /// be held to.
+    /// The changed journal marks to send to this worker, if a reminder is due. Only voting members
+    /// are included, because only they have made promises.
     fn reminder(&mut self, standing: Standing, workers: &[Registered]) -> Option<Vec<Witness>> {
         if !self.remind || standing != Standing::Member {
             return None;
@@ -218,23 +221,24 @@ impl Known {
     }
 }
 
-/// See the module.
+/// The membership state of one frontend.
 #[derive(Debug)]
 pub struct Council {
     proposer: Proposer,
     witnesses: Witnesses,
     waits: Waits,
     known: BTreeMap<WorkerId, Known>,
-    /// Something was heard, and this configuration decided, since all were judged.
+    /// Whether new information has arrived since all workers were last judged, and the
+    /// configuration that was decided at that time.
     unjudged: bool,
     judged_by: Epoch,
     last_call: u64,
-    /// How often a worker was read again.
+    /// Rotates through the workers to choose which one to read again.
     looked: usize,
 }
 
 impl Council {
-    /// `first` is configuration number 1 as the settings say.
+    /// `first` is configuration number 1, built from the settings.
     pub fn new(me: Incarnation, first: Arc<RingConfig>, waits: Waits) -> Self {
         Self {
             proposer: Proposer::new(me, Some(first), waits.form),
@@ -248,8 +252,9 @@ impl Council {
         }
     }
 
-    /// Takes in who has registered, and what time it is. To be called when either may have changed something, before
-    /// [`Council::due`]. What was found out goes to the registry; if that is news there, it is worth another step.
+    /// Processes the current registrations and time. Call it before [`Council::due`] whenever
+    /// either may have changed. Pass the findings to the registry, and step again if they change
+    /// it.
     pub fn step<'a>(&mut self, workers: &'a [Registered], now: Duration) -> Vec<(&'a Registered, Findings)> {
         if self.proposer.wakes_at().is_some_and(|at| at <= now) {
             self.proposer.tick(now);
@@ -260,7 +265,7 @@ impl Council {
         news
     }
 
-    /// Who came, who went, and who came back.
+    /// Tracks workers that appeared, left or restarted.
     fn follow(&mut self, workers: &[Registered]) {
         for worker in workers {
             let known = self.known.get(worker.id());
@@ -290,7 +295,7 @@ impl Council {
         self.witnesses.parted(voter);
     }
 
-    /// Finds out who may vote; the result is what the registry does not know yet.
+    /// Decides which workers may vote. Returns the findings that the registry lacks.
     fn judge<'a>(&mut self, workers: &'a [Registered], now: Duration) -> Vec<(&'a Registered, Findings)> {
         let newest = self.proposer.decided().cloned();
         let number = ring_register::number(newest.as_ref());
@@ -319,8 +324,9 @@ impl Council {
         news
     }
 
-    /// A member that was not there when the cluster formed has no identity in the configuration: it gets the one that it
-    /// votes with, so that other data under its id is told apart from then on.
+    /// A member that was absent when the cluster formed has no uuid in the configuration. This
+    /// proposes to record the uuid that it votes with, so that a different database under the same
+    /// id is detected later.
     fn name_members(&mut self, workers: &[Registered], now: Duration) {
         let is_nameless = |ring: &&Arc<RingConfig>| ring.members.iter().any(|member| member.uuid.is_empty());
         let ring = self.proposer.in_force().filter(is_nameless).filter(|_| self.proposer.is_idle());
@@ -337,15 +343,15 @@ impl Council {
         let mut next = RingConfig::clone(&ring);
         next.epoch = Epoch(ring.epoch.0 + 1);
         names.into_iter().for_each(|(nth, uuid)| next.members[nth].uuid.clone_from(uuid));
-        // Stale: something newer was decided, and this is looked at again once that is in force.
+        // If a newer configuration was decided, this runs again once that one is in force.
         let _ = self.proposer.propose(Arc::new(next), now);
     }
 
-    /// To be called now and then. Members are to be told how far the others have come. And another frontend may have decided
-    /// or found out something: one worker after the other is read again.
+    /// Call periodically. Schedules a reminder for every member, and reads one worker again in case
+    /// another frontend has decided or learned something.
     pub fn remind(&mut self) {
         self.known.values_mut().for_each(|known| known.remind = true);
-        // Who still waits for what others remember says so again.
+        // Judging again reveals whether a worker still waits for witnesses.
         self.unjudged = true;
         self.looked = self.looked.wrapping_add(1);
         if let Some(known) = self.known.values().nth(self.looked % self.known.len().max(1)) {
@@ -354,7 +360,8 @@ impl Council {
         }
     }
 
-    /// The calls to make now, at most `room`. `workers`: those of the last [`Council::step`].
+    /// Returns up to `room` calls to make now. `workers` must be those of the last
+    /// [`Council::step`].
     pub fn due(&mut self, workers: &[Registered], room: usize, now: Duration) -> Vec<Errand> {
         let mut due = Vec::new();
         let mut reminders = self.known.values().filter(|known| known.has_under_way(Kind::Remember)).count();
@@ -364,7 +371,7 @@ impl Council {
                 if due.len() >= room {
                     return due;
                 }
-                // To put a reminder together takes long where there are many members.
+                // Skip early: building a reminder is expensive in a large cluster.
                 if known.has_under_way(kind) || kind == Kind::Remember && known.waits(kind, now) {
                     continue;
                 }
@@ -395,17 +402,17 @@ impl Council {
         due
     }
 
-    /// The next moment at which something is due although nobody answered. `has_room`: for another call; without, that is when
-    /// one ends.
+    /// When the next timer is due. Without room for another call (`has_room`), retries are left
+    /// out, since they must wait for a call to end.
     pub fn wakes_at(&self, has_room: bool) -> Option<Duration> {
         let attempts = self.known.values().flat_map(|known| known.attempts.iter().flatten());
         let waiting = attempts.filter(|attempt| has_room && attempt.under_way.is_none());
         waiting.map(|attempt| attempt.not_before).chain(self.proposer.wakes_at()).min()
     }
 
-    /// What became of a call; `None`: it failed, or nobody waits any longer.
+    /// Records the outcome of a call. `reply` is `None` if it failed or was abandoned.
     pub fn answered(&mut self, errand: &Errand, reply: Option<Reply>, now: Duration) -> Taken {
-        // Void when the worker has come back since, perhaps with less.
+        // Ignore the reply if the worker has restarted since: it may have lost data.
         let known = self.known.get_mut(errand.to.id()).filter(|known| known.is(&errand.to));
         let Some(known) = known else { return Taken::Void };
         let attempt = known.attempts[errand.call.kind() as usize].as_mut();
@@ -419,7 +426,7 @@ impl Council {
             }
         }
         match reply {
-            // Late or twice does no harm here.
+            // The proposer tolerates late and duplicate replies.
             Some(Reply::State(state)) => self.proposer.answered(&known.voter, state, now),
             _ if !is_awaited => return Taken::Void,
             Some(Reply::Memory(memory)) => {
@@ -467,7 +474,7 @@ impl Council {
         self.proposer.is_idle()
     }
 
-    /// Idle, and everybody who can be asked knows what was decided.
+    /// Whether the council is idle and every registered worker knows the decided configuration.
     pub fn is_at_rest(&self) -> bool {
         let knows = |known: &Known| !known.is_lost() && self.proposer.ask_of(&known.voter).is_none();
         self.is_idle() && self.known.values().all(knows)
@@ -491,7 +498,7 @@ mod tests {
         WorkerId::new(id).unwrap()
     }
 
-    /// A council and its registry, and the registers of workers that do what they are asked.
+    /// A council, its registry, and the ring registers of well-behaved workers.
     struct Rig {
         council: Council,
         members: Members,
@@ -539,7 +546,7 @@ mod tests {
             self.members.register(beat, self.now, UnixMillis(0)).unwrap();
         }
 
-        /// Steps until nothing is news; the calls to make then.
+        /// Steps until nothing changes, and returns the calls that are due.
         fn due(&mut self, room: usize) -> Vec<Errand> {
             loop {
                 self.workers = self.members.registered();
@@ -573,7 +580,7 @@ mod tests {
             self.council.answered(errand, Some(reply), self.now)
         }
 
-        /// Everybody answers until nothing is left to be asked.
+        /// Answers calls until none are left.
         fn settle(&mut self) {
             loop {
                 let due = self.due(CALLS_MAX);
@@ -584,7 +591,7 @@ mod tests {
             }
         }
 
-        /// All power was cut: frontend and workers start again, but only `back` of them.
+        /// Restarts the frontend and only the workers in `back`.
         fn power_cut(&mut self, back: &[&str]) {
             let listed: Vec<String> = self.registers.keys().map(WorkerId::to_string).collect();
             let fresh = Self::new(&listed.iter().map(String::as_str).collect::<Vec<_>>());
@@ -593,7 +600,7 @@ mod tests {
             self.settle();
         }
 
-        /// Who may vote, and who of them although one who could tell more is missing.
+        /// The workers that may vote, and those among them that do so despite a missing witness.
         fn trusted(&self) -> (Vec<String>, Vec<String>) {
             let named = |is_so: fn(&Findings) -> bool| {
                 let workers = self.workers.iter().filter(|worker| is_so(&worker.findings));
@@ -602,7 +609,7 @@ mod tests {
             (named(|found| found.soundness == Soundness::Sound), named(|found| found.is_trusted_early))
         }
 
-        /// Who would be told of whom now.
+        /// The reminders that are due: each recipient, and the workers whose marks it gets.
         fn told(&mut self) -> Vec<(String, Vec<String>)> {
             let due = self.due(CALLS_MAX).into_iter().filter_map(|errand| {
                 _ = self.answer(&errand);
@@ -656,7 +663,7 @@ mod tests {
         assert!(moved.iter().all(|errand| rig.answer(errand) == Taken::Void));
     }
 
-    /// Else what it was asked first would count as what it said when it was asked last.
+    /// Otherwise a late reply to an earlier call would pass for the reply to the latest one.
     #[test]
     fn what_a_worker_remembers_counts_for_the_call_that_is_under_way() {
         let mut rig = Rig::new(&["w1"]);

@@ -1,5 +1,6 @@
-//! The embedded membership: the workers themselves keep the configuration. [`Council`] says who may vote, what is decided and what
-//! each worker is to be asked; one task here gives it what it needs to know, makes its calls, and shows what it has come to.
+//! The shell around [`Council`]: one task feeds it registrations, makes its calls and publishes its
+//! results. "Embedded" means that the workers store the ring configuration, without an outside
+//! service.
 
 use std::sync::Arc;
 
@@ -20,10 +21,10 @@ use super::council::{CALLS_MAX, Call, Council, Errand, Kind, Reply, Taken, Waits
 use super::shared::Shared;
 use super::{Formation, Membership, MembershipError, Timing};
 
-/// See the module.
+/// Runs the council and accepts proposals for new configurations.
 pub struct Embedded {
     shared: Arc<Shared>,
-    /// What the settings say, to tell where the workers' configuration differs.
+    /// The configuration from the settings, kept to log how the workers' one differs.
     bootstrap: Arc<RingConfig>,
     council: Mutex<Council>,
     proposed: Notify,
@@ -49,7 +50,7 @@ impl Membership for Embedded {
     }
 }
 
-/// Withdraws a proposal when nobody waits for it any longer, if no worker can have voted for it.
+/// Withdraws a proposal when its caller stops waiting, unless a worker may have voted for it.
 struct Withdrawal<'a> {
     council: &'a Mutex<Council>,
     config: &'a Arc<RingConfig>,
@@ -131,7 +132,7 @@ impl Embedded {
         }
     }
 
-    /// Lets the council look at who is there, and shows what it finds. The calls to make now, at most `room`.
+    /// Steps the council and publishes its findings. Returns up to `room` calls to make.
     fn step(&self, room: usize) -> Vec<Errand> {
         let workers = self.shared.read(|members, _| members.registered());
         self.shared.peers.keep(workers.iter().map(|worker| worker.address.as_str()));
@@ -183,8 +184,8 @@ impl Embedded {
                     "worker lost something that it once said; it is another one now");
                 self.shared.change(|members, _, _| members.renewed(worker));
             }
-            // Starting, stopping, gone, or another life by now: heartbeats and breaker tell of it. A reminder is made again
-            // and again, and its failure costs nothing until a disk is lost. Anything else needs a person.
+            // Heartbeats and the breaker already report a worker that is down or restarting, and
+            // reminders are retried anyway. Other errors need an operator.
             (Taken::Noted, Some(status))
                 if call == Kind::Remember
                     || matches!(
@@ -200,7 +201,7 @@ impl Embedded {
         }
     }
 
-    /// Shows what the council has come to.
+    /// Publishes the configuration in force and the progress of forming.
     fn publish(&self) {
         let (in_force, progress) = {
             let council = self.council.lock();
@@ -256,7 +257,7 @@ impl Embedded {
     }
 }
 
-/// Tells what the ring asks of each member.
+/// Updates the gauges for the ring's epoch and each member's share.
 fn report_ring(config: &RingConfig) {
     metrics::RING_EPOCH.gauge(&[]).set(config.epoch.0 as f64);
     for (member, owned) in config.members.iter().zip(config.ownership()) {

@@ -1,12 +1,13 @@
-//! Who the workers are, as they say themselves: addresses, identities, health. A plain struct: beats and `now` go in,
-//! views come out.
+//! The registry of workers: addresses, identities and health, as their heartbeats report them.
+//! Pure: heartbeats and `now` go in, views come out.
 //!
-//! A worker registers by its first beat on a stream, which gives it a *session*; beats of an older session of the same
-//! worker are refused, so that a half-dead connection cannot overwrite what a newer one said.
+//! A worker registers with its first heartbeat on a stream, which opens a *session*. Heartbeats
+//! from an older session are refused, so that a half-dead connection cannot overwrite newer
+//! information.
 //!
-//! Being registered and being allowed to vote are two things, see [`Standing`]. A worker votes only **over the data
-//! that the configuration names**, once it is known to have lost nothing of it, and knows the configuration itself: a
-//! replica that forgot its promises breaks the register protocol.
+//! A registered worker may not necessarily vote: see [`Standing`]. It must have the data that the
+//! configuration names, be known to have lost none of it, and know the configuration. A replica
+//! that forgot its promises would break the register protocol.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,21 +22,24 @@ use super::beat::{Beat, Identity, Report};
 use super::witnesses::{Claim, Soundness};
 use crate::coordinator::status::Health;
 
-/// The most workers that a frontend keeps track of: the members of the largest ring and as many spares again, thrice.
+/// The most workers that a frontend tracks: the largest ring, plus three times as many spares.
 pub const WORKERS_MAX: usize = 1_024;
 
-/// What a worker is to the ring.
+/// A worker's relation to the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Standing {
     /// Not in the configuration: alive, and waiting for a ring change to use it.
     Spare,
     /// In the configuration; not known to be sound yet, or does not know the configuration yet.
     Joining,
-    /// In the configuration, sound, and knows it durably: the only standing in which it counts as a replica.
+    /// In the configuration, sound, and has stored the configuration. Only then does it count as a
+    /// replica.
     Member,
-    /// The configuration names its id over other data. It must not vote; a ring change may take it in.
+    /// The configuration lists its id with a different uuid. It must not vote until a ring change
+    /// adds it.
     Replaced,
-    /// Its data is older than what it once said. It must not vote, and is told to take another identity.
+    /// It has lost data that it once reported. It must not vote, and is told to take a new
+    /// identity.
     Lost,
 }
 
@@ -56,11 +60,12 @@ pub struct WorkerView {
     pub id: WorkerId,
     pub standing: Standing,
     pub health: Health,
-    /// The number of the newest configuration that it is known to hold, 0 if it holds none; `None` before it said so.
+    /// The number of the newest configuration that it holds, or 0 for none. `None` until it has
+    /// answered.
     pub holds: Option<Epoch>,
-    /// How often it came back from the dead.
+    /// How often it has returned after being declared dead.
     pub returns: u32,
-    /// What it said last; `None` before it registered.
+    /// Its last heartbeat; `None` until it registers.
     pub seen: Option<Seen>,
 }
 
@@ -85,11 +90,11 @@ pub struct Seen {
     pub last_beat: UnixMillis,
 }
 
-/// The right to beat for a worker; the newest one counts.
+/// Identifies a worker's heartbeat stream. Only the newest session is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Session(u64);
 
-/// Why a worker may not register or go on.
+/// Why a registration or a later heartbeat is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RegisterError {
     #[error(
@@ -110,13 +115,14 @@ pub enum RegisterError {
     OtherWorker,
 }
 
-/// What was found out about a worker in this start of it.
+/// What the council has found out about one boot of a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Findings {
     pub soundness: Soundness,
-    /// It is taken for sound although one who is missing could not be asked.
+    /// It counts as sound although a missing witness could not be asked.
     pub is_trusted_early: bool,
-    /// The number of the newest configuration that it knows to be decided, 0 if it knows none; `None` before it said so.
+    /// The number of the newest decided configuration that it knows, or 0 for none. `None` until it
+    /// has answered.
     pub holds: Option<Epoch>,
 }
 
@@ -126,11 +132,12 @@ struct Entry {
     session: Session,
     last_beat: UnixMillis,
     findings: Findings,
-    /// Sound, and has known a configuration while that was the newest: a member, as long as it is in the configuration.
+    /// It is sound and has once known the newest configuration, so it is a member for as long as
+    /// the configuration lists it.
     admitted: bool,
-    /// It was told to take another identity, and did: whoever comes under its id now may.
+    /// It has taken a new identity as told, so another uuid may register under its id at once.
     renewed: bool,
-    /// How many beats of this start of it came before the last one.
+    /// How many heartbeats of this boot preceded the latest one.
     beats: u64,
 }
 
@@ -139,7 +146,7 @@ impl Entry {
         Voter { id: self.beat.worker.clone(), uuid: self.beat.identity.uuid.clone() }
     }
 
-    /// Of the worker that said this.
+    /// Whether the mark comes from this boot of the worker.
     fn is_start(&self, witness: &Witness) -> bool {
         let Identity { uuid, boot_generation } = &self.beat.identity;
         *uuid == witness.uuid && *boot_generation == witness.boot_generation
@@ -152,21 +159,20 @@ impl Entry {
     }
 }
 
-/// A registered worker, for those who call it.
+/// A registered worker, as the council sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registered {
     pub witness: Witness,
     /// The journal seq that it started with.
     pub opened_journal_seq: u64,
-    /// The highest that it named in its answers to this frontend before it started; 0: none.
+    /// The highest journal seq in its replies to this frontend before this boot, or 0.
     pub answered_journal_seq: u64,
-    /// How many beats of this start of it came before the last one.
+    /// How many heartbeats of this boot preceded the latest one.
     pub beats: u64,
-    /// It beats to this frontend and to no other.
+    /// It sends heartbeats to this frontend only.
     pub is_ours_alone: bool,
     pub address: String,
     pub standing: Standing,
-    /// What was found out about it so far.
     pub findings: Findings,
 }
 
@@ -194,12 +200,12 @@ impl Registered {
 #[derive(Debug)]
 pub struct Members {
     detector: Detector,
-    /// Whose members are expected.
+    /// The configuration whose members are expected.
     ring: Arc<RingConfig>,
-    /// It is in force; else it is what the settings say.
+    /// Whether `ring` is in force, rather than taken from the settings.
     in_force: bool,
     workers: BTreeMap<WorkerId, Entry>,
-    /// How far workers had come by their answers, when these ended.
+    /// The journal mark in each worker's last reply before its link ended.
     answered: BTreeMap<WorkerId, Witness>,
     sessions: u64,
 }
@@ -217,7 +223,7 @@ impl Members {
         }
     }
 
-    /// The first beat of a stream.
+    /// Handles the first heartbeat of a stream.
     pub fn register(
         &mut self,
         beat: Beat,
@@ -241,7 +247,7 @@ impl Members {
         }
         self.sessions += 1;
         let session = Session(self.sessions);
-        // The same start of the same worker over a new connection: what is known of it stays known.
+        // If the worker has only reconnected, keep what is known about it.
         let known = self.workers.get(id).filter(|known| known.beat.identity == beat.identity);
         let known = known.map(|known| (known.findings, known.admitted, known.beats + 1));
         let (findings, admitted, beats) = known.unwrap_or_default();
@@ -251,7 +257,7 @@ impl Members {
         Ok(session)
     }
 
-    /// A further beat of a stream.
+    /// Handles a later heartbeat of a stream.
     pub fn beat(
         &mut self,
         session: Session,
@@ -262,7 +268,7 @@ impl Members {
         let entry = match self.workers.get_mut(&beat.worker) {
             Some(entry) if entry.session == session => entry,
             Some(entry) if entry.session.0 > session.0 => return Err(RegisterError::Superseded(beat.worker)),
-            // Another id than the stream's, or a spare that had to make room.
+            // The id differs from the stream's, or this spare was evicted.
             _ => return Err(RegisterError::OtherWorker),
         };
         if entry.beat.identity != beat.identity {
@@ -275,7 +281,7 @@ impl Members {
         Ok(())
     }
 
-    /// Members of the ring always have room; of the spares the one that is silent the longest makes it.
+    /// Members always fit. To fit another spare, evicts the dead one that has been silent longest.
     fn make_room(&mut self, newcomer: &WorkerId, now: Duration) -> Result<(), RegisterError> {
         let spares = |id: &&WorkerId| self.ring.index_of(id).is_none();
         let room = WORKERS_MAX - self.ring.members.len();
@@ -303,15 +309,15 @@ impl Members {
         }
     }
 
-    /// Another configuration is in force.
+    /// Records that a new configuration is in force.
     pub fn set_ring(&mut self, ring: Arc<RingConfig>) {
         self.ring = ring;
         self.in_force = true;
         self.workers.values_mut().for_each(|entry| Self::admit(&self.ring, entry));
     }
 
-    /// Something was found out about this start of a worker. `false`: nothing that was not known; or another start has
-    /// registered meanwhile, and the finding is void.
+    /// Records findings about one boot of a worker. Returns `false` if they are not new, or if the
+    /// worker has restarted since.
     pub fn found(&mut self, of: &Witness, findings: Findings) -> bool {
         let Some(entry) = self.workers.get_mut(&of.worker).filter(|entry| entry.is_start(of)) else {
             return false;
@@ -334,15 +340,15 @@ impl Members {
         entry.admitted |= knows && entry.voter().is_member(ring);
     }
 
-    /// The worker has taken another identity than this, and will register under it.
+    /// Records that the worker has given up the identity `was` and will register with a new one.
     pub fn renewed(&mut self, was: &Witness) {
         if let Some(entry) = self.workers.get_mut(&was.worker).filter(|entry| entry.is_start(was)) {
             entry.renewed = true;
         }
     }
 
-    /// When a link to a worker ended, this start of it had come as far as this. Heartbeats tell it later, and nothing if it does not
-    /// live until the next one.
+    /// Records the journal mark of a worker's last reply when its link ends. Heartbeats lag behind
+    /// replies, and a worker that crashes sends no final one.
     pub fn answered(&mut self, last: Witness) {
         let known = self.answered.get(&last.worker);
         if known.is_none_or(|known| known.uuid != last.uuid || known.journal_seq < last.journal_seq) {
@@ -356,7 +362,7 @@ impl Members {
         before.map_or(0, |last| last.journal_seq)
     }
 
-    /// Everyone who can be called.
+    /// The workers that can be called.
     pub fn registered(&self) -> Vec<Registered> {
         let registered = |entry: &Entry| Registered {
             opened_journal_seq: entry.beat.opened_journal_seq,
@@ -461,7 +467,7 @@ mod tests {
             )
         }
 
-        /// Number `epoch` is in force, of these workers with these data.
+        /// Puts configuration `epoch` in force, with these (id, uuid) members.
         fn forms(&mut self, epoch: u64, members: &[(&str, &str)]) {
             let member = |(w, uuid): &(&str, &str)| Member {
                 uuid: (*uuid).to_owned(),

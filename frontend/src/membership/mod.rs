@@ -8,15 +8,15 @@
 //!                                                        (proposer, witnesses)
 //! ```
 //!
-//! `members`, `council`, `witnesses`, `beat`, `sightings` and the proposer (`tercet_common::ring_proposer`) are plain rules,
-//! tested without sockets, and run by the simulation (`deploy/sim`) as they are. The first configuration comes from the
-//! frontend's settings as number 1; the workers keep it, and from then on theirs is the truth. Nothing is kept here: a
-//! frontend that restarts asks each worker once.
+//! `members`, `council`, `witnesses`, `beat`, `sightings` and the proposer
+//! (`tercet_common::ring_proposer`) are pure, and the simulation (`deploy/sim`) runs them
+//! unchanged. Configuration number 1 comes from the frontend's settings. From then on the workers'
+//! copy is authoritative. The frontend stores nothing: after a restart it asks each worker once.
 //!
-//! **What is guaranteed.** No number has two configurations, whoever proposes. A ring is shown only once a
-//! majority of its members knows it durably. A worker that comes back over other data, or over older data
-//! than it once had by what others remember, is not let vote. Whoever is missing at a start, the others serve
-//! without it after a short wait, if they are a majority.
+//! **Guarantees.** Each number has at most one configuration, even with several proposers. A ring
+//! is published only after a majority of its members has stored it. A worker that returns with
+//! different data, or with older data than the others have on record, may not vote. If workers are
+//! missing at startup, a majority serves without them after a short wait.
 
 pub mod beat;
 pub mod council;
@@ -60,7 +60,7 @@ use shared::Shared;
 
 /// The largest heartbeat, in bytes. A real one has about 200.
 const HEARTBEAT_BYTES_MAX: usize = 4 * 1024;
-/// The most bytes of headers of a call: the secret and some.
+/// The limit on a call's headers, which carry little besides the secret.
 const HEADER_BYTES_MAX: u32 = 8 * 1024;
 /// Calls at a time on one connection. A worker makes one.
 const CALLS_PER_CONNECTION_MAX: u32 = 8;
@@ -102,7 +102,7 @@ pub enum MembershipError {
 /// Whether the cluster can be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Formation {
-    /// Not enough of the members are there, or know the configuration yet.
+    /// Too few members are present or know the configuration.
     Forming {
         confirmed: usize,
         needed: usize,
@@ -123,7 +123,7 @@ pub enum StartError {
     Listen { address: SocketAddr, source: io::Error },
 }
 
-/// Every wait of membership.
+/// The timeouts and intervals of membership.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// A worker is dead, and its stream is cut, after this long without a heartbeat.
@@ -132,13 +132,13 @@ pub struct Timing {
     pub first_beat: Duration,
     /// How long a majority of members waits for the others before the cluster forms.
     pub form_grace: Duration,
-    /// How long a worker that is likely sound waits for one who could tell more.
+    /// How long a worker that is likely sound waits for a missing witness.
     pub witness_grace: Duration,
     /// The deadline of one call to a worker, connection included.
     pub call_timeout: Duration,
-    /// How often workers are told what the others have come to.
+    /// How often workers are sent each other's journal marks.
     pub remind_interval: Duration,
-    /// How often verdicts are looked at.
+    /// How often the failure detector is polled.
     pub tick: Duration,
 }
 
@@ -157,7 +157,7 @@ impl Timing {
     }
 }
 
-/// Membership at work. Stops when dropped.
+/// The running membership tasks. They stop when this is dropped.
 pub struct MembershipHandle {
     shared: Arc<Shared>,
     embedded: Arc<Embedded>,
@@ -254,12 +254,12 @@ impl MembershipHandle {
         self.shared.change(|members, _, _| members.answered(last));
     }
 
-    /// Where heartbeats are taken: the actual port, where 0 was asked for.
+    /// The address of the heartbeat listener, with the real port if 0 was configured.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// Ends all streams and tasks, and waits for them a moment.
+    /// Stops all streams and tasks, and waits briefly for them to end.
     pub async fn shutdown(self) {
         self.shared.stop.cancel();
         // What is still open then ends with the process.

@@ -1,4 +1,5 @@
-//! Calls to workers that concern them as a whole. Rare and small, on connections of their own beside those of clients.
+//! Membership calls to workers. They are rare and small, and use separate connections from client
+//! traffic.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -27,9 +28,9 @@ pub(super) struct Peers {
     cluster_id: String,
     secret: Option<Secret>,
     tls: Option<Tls>,
-    /// Of one call, connection included.
+    /// The deadline of one call, including connecting.
     timeout: Duration,
-    /// By address. Those that failed are forgotten, and those of workers that are gone: see [`Peers::keep`].
+    /// Connections by address. One is dropped when a call on it fails, or by [`Peers::keep`].
     channels: Mutex<HashMap<String, Channel>>,
 }
 
@@ -43,7 +44,7 @@ impl Peers {
         Self { cluster_id, secret, tls, timeout, channels: Mutex::new(HashMap::new()) }
     }
 
-    /// Forgets connections to other addresses than these.
+    /// Drops the connections to all other addresses.
     pub(super) fn keep<'a>(&self, addresses: impl Iterator<Item = &'a str>) {
         let addresses: HashSet<&str> = addresses.collect();
         self.channels.lock().retain(|known, _| addresses.contains(known.as_str()));
@@ -56,7 +57,7 @@ impl Peers {
         reply.try_into().map_err(unusable)
     }
 
-    /// The worker's new uuid.
+    /// Makes the worker take a new identity, and returns its uuid.
     pub(super) async fn renew(&self, to: &Registered) -> Result<String, Status> {
         let worker_uuid = to.witness.uuid.clone();
         let request = v1::RenewRequest { cluster_id: self.cluster_id.clone(), worker_uuid };
@@ -64,7 +65,7 @@ impl Peers {
         Ok(reply.worker_uuid)
     }
 
-    /// What the worker was told of the others.
+    /// Fetches the journal marks that the worker has stored about the others.
     pub(super) async fn recall(&self, to: &Registered) -> Result<Vec<Witness>, Status> {
         let request = v1::RecallRequest { cluster_id: self.cluster_id.clone() };
         let reply = self.call(to, request, |mut client, r| async move { client.recall(r).await }).await?;

@@ -53,17 +53,17 @@ impl Shared {
         }
     }
 
-    /// What the rules call `now`.
+    /// The current time, as the pure code takes it.
     pub(super) fn now(&self) -> Duration {
         self.origin.elapsed()
     }
 
-    /// The moment that the rules call `at`.
+    /// The inverse of [`Self::now`].
     pub(super) fn instant(&self, at: Duration) -> Instant {
         self.origin + at
     }
 
-    /// Changes the registry and shows watchers the result.
+    /// Changes the registry and publishes a new view.
     pub(super) fn change<T>(&self, f: impl FnOnce(&mut Members, Duration, UnixMillis) -> T) -> T {
         let mut members = self.members.lock();
         let now = self.now();
@@ -73,7 +73,7 @@ impl Shared {
         result
     }
 
-    /// Changes the registry, and shows watchers the result if `f` says that there is one.
+    /// Changes the registry, and publishes a new view if `f` returns true.
     pub(super) fn change_if(&self, f: impl FnOnce(&mut Members) -> bool) {
         let mut members = self.members.lock();
         if f(&mut members) {
@@ -81,12 +81,12 @@ impl Shared {
         }
     }
 
-    /// Changes what no view shows, such as which verdicts were told.
+    /// Changes state that views do not show, such as which verdicts were logged.
     pub(super) fn change_unseen<T>(&self, f: impl FnOnce(&mut Members, Duration) -> T) -> T {
         f(&mut self.members.lock(), self.now())
     }
 
-    /// Shows watchers the registry as of now.
+    /// Publishes the current view.
     pub(super) fn publish(&self) {
         self.change(|_, _, _| ());
     }

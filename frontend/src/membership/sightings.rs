@@ -1,5 +1,5 @@
-//! What a plan for ring changes is told of the workers: the registry's view, and since when each has been as it is. A plain
-//! struct.
+//! Builds the ring planner's input: the registry's view, plus how long each worker has been alive
+//! or unreachable. Pure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,17 +11,18 @@ use tercet_common::ring_change::Sighting;
 use super::members::{MembersView, Seen, Standing, WorkerView};
 use crate::coordinator::status::Health;
 
-/// See the module.
+/// Tracks uptime and unreachability between views.
 #[derive(Debug, Default)]
 pub struct Sightings {
     /// Since when each worker has been alive over the same data.
     uptimes: BTreeMap<WorkerId, (String, Duration)>,
-    /// Since when calls to a worker have not got through.
+    /// Since when each unreachable worker has been so.
     unreachable: BTreeMap<WorkerId, Duration>,
 }
 
 impl Sightings {
-    /// All who have registered. `is_connected`: whether the link to a member works; `None`, if there is no such link.
+    /// Describes every registered worker. `is_connected` says whether the link to a member works,
+    /// or `None` if there is no link.
     pub fn look(
         &mut self,
         view: &MembersView,
@@ -32,7 +33,8 @@ impl Sightings {
         for worker in &view.workers {
             let Some(seen) = &worker.seen else { continue };
             let link = (worker.standing == Standing::Member).then(|| is_connected(worker, seen)).flatten();
-            // A member has a link; of any other, that it has said what configuration it holds shows that calls get through.
+            // Only members have links. Any other worker is reachable if it has reported its
+            // configuration.
             let reached = link.unwrap_or(worker.holds.is_some());
             sightings.push(self.sighting(worker, seen, reached, now));
         }
@@ -44,7 +46,7 @@ impl Sightings {
     fn sighting(&mut self, worker: &WorkerView, seen: &Seen, reached: bool, now: Duration) -> Sighting {
         let uuid = &seen.identity.uuid;
         let verdict = match worker.health {
-            // Its data has lost something: it is to come back as somebody else.
+            // It has lost data, and will return with a new identity.
             _ if worker.standing == Standing::Lost => Verdict::Suspect,
             Health::Alive => Verdict::Alive,
             Health::Suspect => Verdict::Suspect,
@@ -59,7 +61,7 @@ impl Sightings {
             self.unreachable.remove(&worker.id);
         }
         let unreachable = (!reached).then(|| *self.unreachable.entry(worker.id.clone()).or_insert(now));
-        // Not zero while it lasts, also at the very first look.
+        // Zero means reachable, so report at least 1 ms.
         let lasts = |since| now.saturating_sub(since).max(Duration::from_millis(1));
         Sighting {
             id: worker.id.clone(),

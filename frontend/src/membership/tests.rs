@@ -34,7 +34,7 @@ fn config(workers: &[&str]) -> Config {
     config
 }
 
-/// Number `number`, of these workers over the data that they have.
+/// Configuration `number`, with these workers and their uuids.
 fn ring(number: u64, workers: &[&str]) -> Arc<RingConfig> {
     let member = |w: &&str| Member { uuid: format!("uuid-of-{w}"), ..Member::named(id(w), 128, "") };
     let members = workers.iter().map(member).collect();
@@ -43,7 +43,7 @@ fn ring(number: u64, workers: &[&str]) -> Arc<RingConfig> {
 
 fn timing() -> Timing {
     let mut timing = Timing::new(Duration::from_secs(6));
-    // What is to form without all members says so.
+    // Tests that form a cluster without all members shorten this.
     timing.form_grace = PATIENCE;
     timing.tick = Duration::from_millis(10);
     timing.remind_interval = Duration::from_millis(10);
@@ -54,7 +54,7 @@ async fn frontend(workers: &[&str]) -> MembershipHandle {
     start_with(&config(workers), Incarnation(7), timing()).await.unwrap()
 }
 
-/// Keeps the register and what it is told of others, as the Replica service is documented.
+/// Stores the ring register and recovery notes, like the real Replica service.
 #[derive(Default)]
 struct FakeReplica {
     register: Mutex<RegisterState>,
@@ -403,7 +403,7 @@ async fn what_the_workers_formed_is_used_instead_of_another_list() {
     assert_eq!(w4.knows(), 0);
 }
 
-/// That it answers at all is what shows that calls to it get through: without it no ring change takes it in.
+/// A ring change adds a worker only after it has answered a call.
 #[tokio::test]
 async fn an_empty_worker_is_known_to_answer_calls() {
     let frontend = frontend(&["w1"]).await;
@@ -514,7 +514,7 @@ async fn members_are_told_of_each_other_and_hold_each_other_to_it() {
         })
         .await;
     }
-    // Another frontend, that has seen nothing; w1 comes with the disk of the day before, and w3 is dead.
+    // A new frontend starts. w1 returns with an old backup, and w3 is dead.
     let frontend = frontend(&workers).await;
     let mut message = first[0].message();
     (message.boot_generation, message.journal_seq, message.opened_journal_seq) = (2, 40, 40);
@@ -523,7 +523,7 @@ async fn members_are_told_of_each_other_and_hold_each_other_to_it() {
     w2.journal_seq = 50;
     let _w2 = beat_to(&frontend, w2, None).await.unwrap();
     sees(&frontend, |view| view.get(&id("w1")).unwrap().standing == Standing::Lost).await;
-    // It comes back as another worker, without waiting for the death of the one that it was.
+    // It returns with a new identity, without waiting for the old one to time out.
     let mut ticks = tokio::time::interval(Duration::from_millis(5));
     let _new = within(async {
         loop {

@@ -1,4 +1,4 @@
-//! Looks at the verdicts from time to time: logs what changed, tells watchers, sets the gauges.
+//! Polls the failure detector: logs changed verdicts, publishes them and updates the gauges.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ impl Gauges {
     }
 }
 
-/// As the metric's help says.
+/// The values that the metric's help documents.
 fn health_number(health: Health) -> f64 {
     match health {
         Health::Alive => 3.0,

@@ -1,34 +1,36 @@
-//! Whether a worker has lost something that it once said: a restored disk, a commit that was not durable after all.
+//! Detects workers that have lost acknowledged data, for example through a restored disk or a
+//! commit that was not durable.
 //!
-//! Each start raises a worker's boot generation, each commit its journal seq. The frontend sees both in
-//! heartbeats and passes them on to the other workers, which store them. A worker that comes back with less
-//! than anyone remembers is *lost*: it has forgotten promises, and must not vote under its old identity. See
-//! `docs/protocol.md#lost-data`.
+//! Each start raises a worker's boot generation, and each commit its journal seq. The frontend
+//! reads this *journal mark* from heartbeats and passes it to the other workers, the *witnesses*,
+//! which store it. A worker that returns with a lower mark than any witness has is *lost*: it has
+//! forgotten promises and must not vote under its old identity. See `docs/protocol.md#lost-data`.
 //!
-//! A worker is *sound* when nobody who was asked remembers more, and one of these holds:
+//! A worker is *sound* if no witness that was asked has a higher mark, and one of these holds:
 //!
-//! - a majority of the others were asked. Fewer do not do: what one of them missed while it was away, the worker may have
-//!   acknowledged together with one that is away now;
-//! - somebody remembers it in the very life that it is in: it has not been started again since, so it has lost nothing;
-//! - this frontend has let it vote before, and so has seen all that anyone could remember;
-//! - it is in its first life.
+//! - a majority of the other workers was asked. Fewer are not enough: while they were down, the
+//!   worker may have acknowledged writes together with one that is down now;
+//! - a witness has a mark from its current boot, so it has not restarted since;
+//! - this frontend has let it vote before, and has therefore seen every mark;
+//! - this is its first boot.
 //!
-//! So a frontend may start again while workers are dead, and a worker may. When both did, as after a power
-//! cut, a majority of the others has to be there, and of two others that is both. A cluster of three shall
-//! survive one failure, though: so where the worker and those who were asked are a majority of all, it is
-//! *likely* sound, and [`super::council`] takes it for sound if nobody else comes for a while. That is wrong
-//! only where two failures come together: the disk was set back, and who is missing was the only one to be
-//! told of what it lacks. Should that one come back, it is found out.
+//! So either a frontend or a worker may restart while other workers are down. If both restart, as
+//! after a power cut, a majority of the others is needed, which in a cluster of three means
+//! everyone. Such a cluster must still survive one failure. So if the worker and the witnesses that
+//! answered form a majority of all, it is *likely* sound, and [`super::council`] accepts it after a
+//! wait. That is wrong only after a double failure: its disk was rolled back, and only the missing
+//! witness had the higher mark. The loss is then detected when that witness returns.
 //!
-//! Witnesses lag by a heartbeat. This frontend does not: answers name the worker's journal seq too, and a
-//! worker that starts with less than it has answered with is lost. So data that is older by less than a heartbeat goes unrecognised
-//! only if the frontend has started again as well, or if the worker had opened its store again and not yet beaten since.
+//! Witnesses lag by one heartbeat. This frontend does not, because replies carry the journal seq
+//! too, and a worker that starts below a seq that it has replied with is lost. A rollback by less
+//! than one heartbeat is missed only if the frontend has restarted as well, or if the worker had
+//! reopened its store and sent no heartbeat since.
 //!
-//! **With several frontends**, another one may have let the worker vote until it stopped, and have told the others then. So
-//! they are asked again when a worker has started: a majority of them by a frontend that has not let it vote, and by one that
-//! has, as many as no majority is without: that finds out what a majority was told, and does not wait for one that is gone.
-//! Others may also have been told of a later beat of a worker, or of a later start, than any that came here. So a beat that
-//! says less is not yet a loss; it is one if further beats of the same start say less, too.
+//! **With several frontends**, another one may have passed on newer marks. So witnesses are asked
+//! again whenever a worker starts. A frontend that has never let it vote asks a majority. One that
+//! has asks just enough to overlap every majority, which avoids waiting for a dead witness. A
+//! witness may also know a later heartbeat or boot than this frontend has received. So one
+//! heartbeat with a lower mark is not yet a loss; several from the same boot are.
 
 use std::collections::BTreeMap;
 
@@ -42,53 +44,53 @@ pub enum Soundness {
     /// Not enough of the others have been asked.
     #[default]
     Open,
-    /// As [`Self::Open`], but they are enough if one who is missing does not come back.
+    /// Like [`Self::Open`], but enough were asked to go ahead if a missing witness stays away.
     Likely,
     Sound,
-    /// It has lost something.
+    /// It has lost data.
     Lost,
-    /// Its member's data was not known, and others remember another data's uuid.
+    /// The configuration has no uuid for it, and witnesses know a different one.
     Other,
 }
 
-/// The most identities that others are heard of; beyond any number that workers really had.
+/// The most identities tracked, far more than a real cluster goes through.
 const IDENTITIES_MAX: usize = 64 * super::members::WORKERS_MAX;
 
-/// So many beats later a worker that still says less than others remember has lost something. The first of them may have
-/// been under way when that was found.
+/// A worker is lost if its mark is still too low after this many further heartbeats. The first may
+/// already have been in flight.
 const BEATS_DOUBTED: u64 = 2;
 
-/// How far a worker is known to have come over certain data.
+/// The highest known journal mark of one uuid.
 #[derive(Clone, Copy, Debug, Default)]
 struct Reached {
     boot_generation: u64,
     journal_seq: u64,
 }
 
-/// What a worker says of itself with a heartbeat.
+/// What a worker claims in its heartbeat.
 #[derive(Clone, Copy, Debug)]
 pub struct Claim<'a> {
     pub now: &'a Witness,
-    /// The journal seq that this life of it started with.
+    /// The journal seq at the start of this boot.
     pub opened_journal_seq: u64,
-    /// The highest that it named in its answers to this frontend in lives before.
+    /// The highest journal seq in its replies to this frontend during earlier boots.
     pub answered_journal_seq: u64,
-    /// Heartbeats of this life.
+    /// The number of heartbeats in this boot.
     pub beats: u64,
-    /// It beats to this frontend and to no other.
+    /// It sends heartbeats to this frontend only.
     pub is_ours_alone: bool,
 }
 
-/// A moment, as the count of workers' starts until then.
+/// Logical time: the number of worker registrations so far.
 type Start = u64;
 
-/// When a worker was asked what it remembers.
+/// When a witness was asked for its marks.
 #[derive(Clone, Copy, Debug, Default)]
 struct Asked {
     last: Start,
-    /// The last time that it answered.
+    /// When the last question that it answered was asked.
     answered: Option<Start>,
-    /// It may have been told since what somebody waits for.
+    /// Ask again: it may have received a mark that another worker waits for.
     again: bool,
 }
 
@@ -101,43 +103,45 @@ struct Saw {
     is_ours_alone: bool,
 }
 
-/// What is remembered of workers. Judging one is asked for with every heartbeat, so what others tell is folded on arrival.
+/// The known journal marks. Workers are judged at every heartbeat, so marks are merged as they
+/// arrive.
 #[derive(Debug, Default)]
 pub struct Witnesses {
     starts: Start,
-    /// When each worker that is there started.
+    /// When each current worker registered.
     started: BTreeMap<WorkerId, Start>,
     asked: BTreeMap<Voter, Asked>,
-    /// What others told before this is not enough to judge everybody who is there.
+    /// Witnesses that were last asked before this must be asked again.
     wanted: Start,
-    /// Somebody is judged by what others remember, and they do not say enough.
+    /// Some worker cannot be judged until more witnesses answer.
     somebody_waits: bool,
-    /// The highest that anyone told of a worker id, by uuid. True for good, whatever becomes of who told it.
+    /// The highest reported mark, by worker id and uuid. It stays valid after its witness is gone.
     told: BTreeMap<WorkerId, BTreeMap<String, Reached>>,
     identities: usize,
     seen: BTreeMap<WorkerId, Saw>,
-    /// Who says less than others remember: in which boot generation, and since which beat.
+    /// Workers whose mark is below a witness's, with the boot generation and heartbeat at which
+    /// that was noticed.
     doubts: BTreeMap<Voter, (u64, u64)>,
-    /// When those members of the configuration of this number that have told what they remember were asked, in order.
-    /// `None`: to be found out.
+    /// A cache for one configuration: the sorted times at which the members that answered were
+    /// asked.
     members_asked: Option<(Epoch, Vec<Start>)>,
 }
 
 impl Witnesses {
-    /// A worker has registered: it is there for the first time, or again.
+    /// Records that a worker has registered, for the first time or after a restart.
     pub fn started(&mut self, voter: &Voter) {
         self.forget(voter);
         self.starts += 1;
         self.started.insert(voter.id.clone(), self.starts);
     }
 
-    /// It is not there any longer.
+    /// Records that a worker is gone.
     pub fn parted(&mut self, voter: &Voter) {
         self.forget(voter);
         self.started.remove(&voter.id);
     }
 
-    /// It may have been told more since: it is to be asked again.
+    /// Forgets that the worker was asked, since it may have newer marks by now.
     fn forget(&mut self, voter: &Voter) {
         self.doubts.remove(voter);
         if self.asked.remove(voter).is_some() {
@@ -145,13 +149,14 @@ impl Witnesses {
         }
     }
 
-    /// Whether it is to be asked what it remembers.
+    /// Whether this witness should be asked for its marks.
     pub fn wants_recall(&self, voter: &Voter) -> bool {
         let asked = self.asked.get(voter).filter(|asked| !asked.again);
         asked.and_then(|asked| asked.answered).is_none_or(|answered| answered < self.wanted)
     }
 
-    /// Has one asked again if that could help anybody. To be called of one after the other, now and then.
+    /// Schedules this witness to be asked again if a worker is waiting. Call it periodically, for
+    /// each witness in turn.
     pub fn revisit(&mut self, voter: &Voter) {
         if let Some(asked) = self.asked.get_mut(voter).filter(|_| self.somebody_waits) {
             asked.again = true;
@@ -159,12 +164,12 @@ impl Witnesses {
         self.somebody_waits = false;
     }
 
-    /// It is asked now.
+    /// Records that this witness is being asked.
     pub fn asks(&mut self, voter: Voter) {
         self.asked.entry(voter).or_default().last = self.starts;
     }
 
-    /// What it remembered when it was last asked. Nothing is made of what was not asked for.
+    /// Records a witness's answer. Unsolicited answers are ignored.
     pub fn recalled(&mut self, by: &Voter, witnesses: Vec<Witness>) {
         let Some(asked) = self.asked.get_mut(by) else { return };
         (asked.answered, asked.again) = (Some(asked.last), false);
@@ -184,7 +189,7 @@ impl Witnesses {
         }
     }
 
-    /// How many members under other ids than this have told what they remember, and were asked `since`.
+    /// How many members other than `worker` have answered a question asked at or after `since`.
     fn others_asked(&mut self, config: &RingConfig, worker: &WorkerId, since: Start) -> usize {
         let answered = |(by, asked): (&Voter, &Asked)| asked.answered.filter(|_| by.is_member(config));
         let count = || {
@@ -200,7 +205,7 @@ impl Witnesses {
         all - own.filter_map(answered).filter(|asked| *asked >= since).count()
     }
 
-    /// A worker that votes has come as far as this.
+    /// Records the journal mark of a voting worker.
     pub fn saw(&mut self, witness: &Witness, is_ours_alone: bool) {
         let fresh = || Saw { uuid: witness.uuid.clone(), reached: Reached::default(), is_ours_alone };
         let seen = self.seen.entry(witness.worker.clone()).or_insert_with(fresh);
@@ -212,10 +217,10 @@ impl Witnesses {
         seen.reached.journal_seq = seen.reached.journal_seq.max(witness.journal_seq);
     }
 
-    /// `config` is the newest configuration that anyone knows.
+    /// Judges whether a worker has lost data. `config` is the newest known configuration.
     ///
-    /// What is remembered of an earlier life of the worker is held against the journal that it started with: since then it
-    /// may have grown by what was asked of it before it could be judged.
+    /// Marks from earlier boots are compared with the journal seq at the start of this boot,
+    /// because the journal may have grown since.
     pub fn judge(&mut self, claim: Claim<'_>, config: Option<&RingConfig>) -> Soundness {
         let Claim { now, opened_journal_seq, answered_journal_seq, beats, is_ours_alone } = claim;
         let ours = self.seen.get(&now.worker);
@@ -223,7 +228,7 @@ impl Witnesses {
         let told = theirs.and_then(|told| told.get(&now.uuid)).copied();
         let ours_of_it = ours.filter(|seen| seen.uuid == now.uuid);
         let seen = ours_of_it.map(|seen| seen.reached);
-        // Now, and when it was seen.
+        // No other frontend works with it now, or did when this one last saw it.
         let nobody_else = is_ours_alone && ours_of_it.is_none_or(|seen| seen.is_ours_alone);
         let saw_all = nobody_else && seen.is_some();
         let since = match nobody_else {
@@ -232,7 +237,6 @@ impl Witnesses {
         };
         let same_data = || told.into_iter().chain(seen);
         let same_life = |then: Reached| then.boot_generation == now.boot_generation;
-        // Its own start says what it began with.
         let began_with_less = |then: Reached| {
             then.boot_generation < now.boot_generation && then.journal_seq > opened_journal_seq
         };
@@ -242,7 +246,7 @@ impl Witnesses {
         if has_answered_more || same_data().any(began_with_less) || seen.is_some_and(is_behind) {
             return Soundness::Lost;
         }
-        // One that this frontend has let vote in this life has lost nothing since.
+        // If this frontend has let it vote in this boot, it has lost nothing since.
         let votes = |then: Reached| same_life(then) && seen.is_some_and(same_life);
         let voter = Voter { id: now.worker.clone(), uuid: now.uuid.clone() };
         if told.is_some_and(|then| is_behind(then) && !votes(then)) {
@@ -264,7 +268,7 @@ impl Witnesses {
         if saw_all || continuous || others == 0 {
             return Soundness::Sound;
         }
-        // As many as no majority of the others is without.
+        // For a worker seen before, enough witnesses to overlap every majority.
         let enough = if seen.is_some() { others - majority(others) + 1 } else { majority(others) };
         let asked = self.others_asked(config, &now.worker, since);
         if asked >= enough {
@@ -272,7 +276,7 @@ impl Witnesses {
         }
         self.wanted = self.wanted.max(since);
         self.somebody_waits = true;
-        // With the worker itself.
+        // The worker itself counts towards this majority.
         if asked > 0 && asked + 1 >= majority(others + 1) { Soundness::Likely } else { Soundness::Open }
     }
 }
@@ -297,12 +301,12 @@ mod tests {
         Witness { worker, uuid, boot_generation, journal_seq }
     }
 
-    /// Of a worker that beats to several frontends.
+    /// The claim of a worker with several frontends.
     fn claim(now: &Witness, opened_journal_seq: u64, beats: u64) -> Claim<'_> {
         Claim { now, opened_journal_seq, answered_journal_seq: 0, beats, is_ours_alone: false }
     }
 
-    /// Of a worker that has done nothing yet since it started.
+    /// Judges a worker that has committed nothing since it started.
     fn judge(witnesses: &mut Witnesses, now: &Witness, config: Option<&RingConfig>) -> Soundness {
         witnesses.judge(claim(now, now.journal_seq, 0), config)
     }
@@ -329,7 +333,7 @@ mod tests {
         );
     }
 
-    /// A disk was set back by a second or two, and no heartbeat had told of what it lacked then.
+    /// A disk was rolled back by a second or two, before any heartbeat reported the lost commits.
     #[test]
     fn a_worker_that_starts_with_less_than_it_answered_with_is_lost() {
         let (mut witnesses, config) = (Witnesses::default(), config());

@@ -1,7 +1,8 @@
-//! What waits to be sent to a worker on one stream, and when it goes.
+//! The send queue of one stream to a worker, and the rules for when to send.
 //!
-//! A worker brings all puts that came together into one commit, and a commit costs much, whatever it holds. So while a batch
-//! of puts is unanswered, those that come behind it gather, and leave together when the answer is there:
+//! A worker commits all puts that arrive together in one transaction, and a commit is expensive
+//! regardless of its size. So while a batch of puts is unanswered, later puts are held, and sent
+//! together when the reply arrives:
 //!
 //! ```text
 //! puts     a     b c d e         f g h
@@ -9,26 +10,26 @@
 //! answers              a               b c d e
 //! ```
 //!
-//! A lone put never waits, and commits grow with the load. No put waits for longer than [`HOLD_MAX`], or once a
-//! batch's worth has gathered. One that is *patient*, since nobody waits for its answer, gathers in any case, longer and
-//! with more of its kind, and leaves with the next that is not. Reads wait for nothing, and so may overtake puts, as they
-//! may on any network; all else keeps its place.
+//! A lone put never waits, and commits grow with the load. Puts are held for at most [`HOLD_MAX`],
+//! or until there are enough for a batch. *Patient* puts, whose reply nobody awaits, are always
+//! held, with higher limits, or go along with the next ordinary put. Reads are never held and may
+//! overtake puts, as on any network. All other requests keep their order.
 
 use std::time::{Duration, Instant};
 
 use tercet_common::ReplicaRequest;
 use tercet_proto::{BATCH_BYTES_TARGET, BATCH_LEN_MAX};
 
-/// The longest that a put waits for the answer to those before it: little to a client whose worker hangs, and more than a
-/// commit takes on a disk that is fit for a database.
+/// The longest that a put is held. Short for a client whose worker hangs, but longer than a commit
+/// on a reasonable disk.
 const HOLD_MAX: Duration = Duration::from_millis(5);
-/// The same where all that wait are patient. A client may need one of them after all, when another worker hangs.
+/// The same if all held puts are patient. A client may need one after all, if another worker hangs.
 const PATIENCE: Duration = Duration::from_millis(10);
-/// Puts that are worth a commit of their own: from here on, clients lose more by the wait than the commit saves.
+/// This many puts are sent at once: further waiting costs clients more than it saves in commits.
 const PUTS_ENOUGH: usize = 16;
-/// The same by their bytes.
+/// The same limit in bytes.
 const PUT_BYTES_ENOUGH: usize = 64 * 1024;
-/// Both where all are patient: one more makes the commit hardly cheaper.
+/// The limits if all held puts are patient. Larger commits save almost nothing more.
 const PATIENT_PUTS_ENOUGH: usize = 512;
 const PATIENT_BYTES_ENOUGH: usize = 128 * 1024;
 /// Bytes that may wait; beyond it requests are refused as busy.
@@ -46,7 +47,7 @@ pub struct Full;
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Due {
     Now,
-    /// Unless an answer or another request comes before.
+    /// At this time, unless a reply or another request arrives first.
     At(Instant),
     /// Nothing waits.
     #[default]
@@ -55,19 +56,19 @@ pub(super) enum Due {
 
 #[derive(Default)]
 pub(super) struct Waiting {
-    /// What goes with the next batch.
+    /// Requests for the next batch.
     ready: Batch,
-    /// Puts that gather.
+    /// Puts that are held back.
     held: Batch,
     held_bytes: usize,
-    /// When the first of those came.
+    /// When the oldest held put arrived.
     held_since: Option<Instant>,
-    /// Not all of them are patient.
+    /// At least one held put is not patient.
     wanted: bool,
     /// The last put of the latest batch that has any, until it is answered.
     unanswered: Option<u64>,
     bytes: usize,
-    /// What the sender was told last.
+    /// The last result of [`Self::next`].
     told: Due,
 }
 
@@ -92,7 +93,7 @@ impl Waiting {
                 self.held.push((id, request));
             }
             ReplicaRequest::Get { .. } | ReplicaRequest::Promises { .. } => self.ready.push((id, request)),
-            // A promise that overtook an older put would have it refused.
+            // If a promise overtook an older put, the worker would refuse that put.
             _ => {
                 self.release();
                 self.ready.push((id, request));
@@ -108,13 +109,13 @@ impl Waiting {
         (self.held_bytes, self.held_since, self.wanted) = (0, None, false);
     }
 
-    /// For the sender, who will be back by then.
+    /// When the sender must check again. The result is kept for [`Self::is_news`].
     pub(super) fn next(&mut self, now: Instant) -> Due {
         self.told = self.due(now);
         self.told
     }
 
-    /// Whether the sender has to look again before the time that it was told.
+    /// Whether the sender must be woken earlier than [`Self::next`] said.
     pub(super) fn is_news(&self, now: Instant) -> bool {
         match self.due(now) {
             Due::Now => true,
@@ -139,7 +140,7 @@ impl Waiting {
         if self.wanted { HOLD_MAX } else { PATIENCE }
     }
 
-    /// Whether the puts that are held may.
+    /// Whether the held puts may be sent.
     fn may_go(&self, now: Instant) -> bool {
         let is_over = self.held_since.is_some_and(|since| now >= since + self.hold_max());
         let (puts, bytes) = match self.wanted {
@@ -150,7 +151,7 @@ impl Waiting {
         self.wanted && self.unanswered.is_none() || is_enough || is_over
     }
 
-    /// All that may go, within the bounds of a message.
+    /// Takes all requests that may be sent, up to the limits of one message.
     pub(super) fn take(&mut self, now: Instant) -> Batch {
         if self.may_go(now) {
             self.release();
@@ -170,7 +171,7 @@ impl Waiting {
         }
     }
 
-    /// Answers have come. Whether puts that were held for them may go.
+    /// Records replies. Returns whether that releases held puts.
     pub(super) fn answered(&mut self, mut ids: impl Iterator<Item = u64>) -> bool {
         let Some(last) = self.unanswered else { return false };
         if !ids.any(|id| id == last) {
@@ -202,7 +203,7 @@ mod tests {
         ReplicaRequest::Prepare { partition, promise: Promise::ZERO }
     }
 
-    /// With a put, 0, that was sent and is not answered.
+    /// A queue whose put 0 is sent and unanswered.
     fn busy(now: Instant) -> Waiting {
         let mut waiting = Waiting::default();
         waiting.push(0, put(1), false, now).unwrap();

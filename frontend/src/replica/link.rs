@@ -5,10 +5,10 @@
 //!      ◀────────────────── replies, one lock per batch ───────────────────┘
 //! ```
 //!
-//! A batch is whatever has come together while the previous one was being handed over, and puts wait for each other
-//! ([`super::lane`]): no timer delays a lonely request, and a loaded link makes large batches by itself. Large values
-//! have a lane of their own, so that small requests do not wait behind them. Nothing here is retried: a broken stream
-//! loses its requests, and the core decides.
+//! A batch holds whatever was queued while the previous one was being sent, and puts are grouped
+//! further ([`super::lane`]). So a lone request is never delayed, and batches grow with the load.
+//! Large values have their own lane, so that small requests do not wait behind them. Nothing is
+//! retried here: a broken stream loses its requests, and the core decides what to do.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -35,7 +35,7 @@ use crate::coordinator::core::WorkerIx;
 
 /// Requests larger than this travel on the bulk lane.
 const BULK_BYTES: usize = 128 * 1024;
-/// Batches that may be on their way into the stream.
+/// Batches buffered ahead of the stream.
 const BATCHES_AHEAD: usize = 2;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection that answers no ping for interval + timeout is dead.
@@ -46,17 +46,17 @@ const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 /// Waits between attempts to connect.
 const RECONNECT_MIN: Duration = Duration::from_millis(20);
 const RECONNECT_MAX: Duration = Duration::from_millis(500);
-/// Calls in a row without an answer, after which the worker is not asked any more.
+/// Consecutive unanswered calls that open the breaker.
 const FAILURES_TO_OPEN: u32 = 3;
-/// How long it is left alone before a probe.
+/// How long the breaker stays open before a probe.
 const BREAKER_OPEN_MIN: Duration = Duration::from_millis(100);
 const BREAKER_OPEN_MAX: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The id of requests that the link itself sends, to see whether a worker answers again.
 const PROBE: u64 = u64::MAX;
 
-/// Where a worker is, and which life of which data is meant. Another one refuses the streams: until the frontend has let
-/// it vote, nothing may be asked of it.
+/// A worker's address, uuid and boot generation. Any other boot refuses the streams, because it
+/// must not serve requests until the frontend lets it vote.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Target {
     pub address: String,
@@ -64,7 +64,7 @@ pub struct Target {
     pub boot_generation: u64,
 }
 
-/// What a link tells its owner. Called from the link's tasks, never under the link's locks.
+/// A link's callbacks. Called from the link's tasks, never under its locks.
 pub trait Events: Send + Sync + 'static {
     /// Replies of one batch, in the order of arrival. Ids are those given to [`Link::push`].
     fn replies(&self, worker: WorkerIx, replies: Vec<(u64, ReplicaReply)>);
@@ -72,14 +72,14 @@ pub trait Events: Send + Sync + 'static {
     fn lost(&self, worker: WorkerIx);
     /// Whether the worker may be asked.
     fn available(&self, worker: WorkerIx, available: bool);
-    /// How far the worker had come in this start of it when the link ended.
+    /// Reports the worker's last journal mark when the link ends.
     fn left(&self, last: Witness);
 }
 
 #[derive(Default)]
 struct Lane {
     waiting: Mutex<Waiting>,
-    /// Something may be due.
+    /// Wakes the sender.
     stirred: Notify,
 }
 
@@ -88,14 +88,14 @@ impl Lane {
         *self.waiting.lock() = Waiting::default();
     }
 
-    /// Something was pushed.
+    /// Wakes the sender if a push has made something due earlier.
     fn wake(&self) {
         if self.waiting.lock().is_news(Instant::now()) {
             self.stirred.notify_one();
         }
     }
 
-    /// The next batch: all that may go, within the bounds of a message.
+    /// Waits for the next batch that may be sent.
     async fn next_batch(&self) -> Batch {
         loop {
             let due = self.waiting.lock().next(Instant::now());
@@ -106,13 +106,13 @@ impl Lane {
                     continue;
                 }
                 Due::At(at) => {
-                    // Whether it stirred or the time has come: look again.
+                    // Check again after a wake-up or the timeout.
                     let _ = tokio::time::timeout_at(at.into(), self.stirred.notified()).await;
                     continue;
                 }
             }
-            // Whoever pushed the first one woke this task, which would run at once and send it alone. So everybody else who is
-            // ready has their turn before: what they push goes along.
+            // The first push woke this task. Yield, so that other ready tasks can add their
+            // requests to the same batch.
             tokio::task::yield_now().await;
             let batch = self.waiting.lock().take(Instant::now());
             if !batch.is_empty() {
@@ -128,23 +128,23 @@ impl Lane {
     }
 }
 
-/// What the link's owner knows of it.
+/// The availability that was last reported to [`Events`].
 #[derive(Default)]
 struct Told {
     available: bool,
-    /// Somebody is just telling. Whoever has news meanwhile leaves them to it.
+    /// A report is in progress. Its thread also reports any change that happens meanwhile.
     telling: bool,
 }
 
-/// See the module.
+/// The connection to one worker, with its queues and circuit breaker.
 pub struct Link {
     worker: WorkerIx,
     id: WorkerId,
     lanes: [Lane; 2],
     connected: AtomicBool,
-    /// How far the worker's journal was durable by its last answer; 0: none has come since the link is up.
+    /// The durable journal seq in the worker's last reply; 0 if there was none on this connection.
     journal_seq: AtomicU64,
-    /// The worker's own word that its database does not commit.
+    /// Whether the worker's heartbeats report that its database commits.
     healthy: AtomicBool,
     told: Mutex<Told>,
     breaker: Mutex<Breaker>,
@@ -189,9 +189,10 @@ impl Link {
         &self.id
     }
 
-    /// Queues a request. [`Link::wake`] must follow once a round of pushes is done. A `patient` put may gather with others.
+    /// Queues a request. Call [`Link::wake`] after a round of pushes. A `patient` put may be held
+    /// longer.
     pub fn push(&self, id: u64, request: ReplicaRequest, patient: bool) -> Result<(), Full> {
-        // What heals is never in a hurry, and its replies are large.
+        // Healing is never urgent, and its replies are large.
         let bulk = request.weight() > BULK_BYTES || matches!(request, ReplicaRequest::Sync(_));
         self.lanes[usize::from(bulk)].waiting.lock().push(id, request, patient, Instant::now())
     }
@@ -201,14 +202,14 @@ impl Link {
         self.lanes.iter().for_each(Lane::wake);
     }
 
-    /// A call got no answer in time.
+    /// Records that a call timed out.
     pub fn timed_out(&self, events: &dyn Events) {
         self.breaker.lock().on_failure(self.origin.elapsed(), FailureKind::Timeout);
         self.breaker_changed.notify_one();
         self.tell(events);
     }
 
-    /// The worker says whether its database commits.
+    /// Records whether the worker's database commits.
     pub fn set_healthy(&self, healthy: bool, events: &dyn Events) {
         self.healthy.store(healthy, Ordering::SeqCst);
         self.tell(events);
@@ -245,8 +246,8 @@ impl Link {
             BreakerState::HalfOpen => 0.5,
             BreakerState::Open => 1.0,
         });
-        // One at a time and never under the lock, as telling may bring more news. Two that told at once could arrive in
-        // the wrong order, and nobody would correct that.
+        // Only one thread reports at a time, or reports could arrive out of order. The lock is
+        // released first, because the callback may change the state again.
         loop {
             let available = {
                 let mut told = self.told.lock();
@@ -282,7 +283,7 @@ impl Link {
             let started = Instant::now();
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                // A worker that came back elsewhere: the old address is of no use.
+                // The worker has restarted or moved.
                 _ = address.changed() => {}
                 end = self.connect_and_serve(&target, tls.as_ref(), &*events) => {
                     if let Err(error) = end {
@@ -372,7 +373,7 @@ impl Link {
 
     async fn send(&self, lane: &Lane, stream: &mpsc::Sender<RequestBatch>) -> Result<(), LinkError> {
         loop {
-            // Room first, so that everything that comes together meanwhile makes one batch.
+            // Reserve first, so that all requests queued during the wait go into one batch.
             let room = stream.reserve().await.map_err(|_| LinkError::Closed)?;
             let batch = lane.next_batch().await;
             self.batch_sizes.record(batch.len() as f64);
@@ -417,7 +418,8 @@ impl Link {
         Err(LinkError::Closed)
     }
 
-    /// While the breaker is not closed, tries the worker with a read of our own, so that no client's request is the guinea pig.
+    /// While the breaker is not closed, probes the worker with a dummy read, so that no client
+    /// request is put at risk.
     async fn probe(&self, lane: &Lane) -> Result<(), LinkError> {
         const LOOK_EVERY: Duration = Duration::from_millis(50);
         loop {
@@ -427,9 +429,9 @@ impl Link {
             }
             if self.breaker.lock().allow(self.origin.elapsed()) {
                 let Ok(key) = Key::new(&b""[..]) else { return Err(LinkError::Closed) };
-                // Epoch 0 is older than every real one: the worker answers with a refusal, which is answer enough.
+                // The worker refuses epoch 0, which is enough to show that it responds.
                 let request = ReplicaRequest::Get { epoch: Epoch(0), key, digest: true };
-                // A full queue has no need of it: what waits there tells as much.
+                // If the queue is full, the queued requests test the worker just as well.
                 let _ = lane.waiting.lock().push(PROBE, request, false, Instant::now());
                 lane.wake();
             }
@@ -456,7 +458,7 @@ fn backoff(min: Duration, max: Duration) -> BackoffPolicy {
     BackoffPolicy::new(min, max, 0.3).expect("constants in range")
 }
 
-/// The next address; `None` when nobody will ever give one.
+/// Waits for an address. Returns `None` if the sender is gone.
 async fn wait_for_address(address: &mut watch::Receiver<Option<Target>>) -> Option<Target> {
     let known = address.wait_for(Option::is_some).await.ok()?;
     known.clone()
@@ -478,7 +480,7 @@ enum LinkError {
 mod tests {
     use super::*;
 
-    /// Believes what it is told, but is slow: by the time it does, the worker's health is another.
+    /// A listener during whose callback the worker becomes unhealthy.
     struct Slow {
         link: Arc<Link>,
         believes: Mutex<Vec<bool>>,

@@ -1,4 +1,4 @@
-//! The way to the workers: one [`link::Link`] each.
+//! The connections to the workers: one [`link::Link`] each.
 
 mod lane;
 pub mod link;

@@ -1,8 +1,9 @@
-//! Which writes were accepted before a point in time, and whether they have all ended.
+//! Tracks whether all writes accepted before some moment have ended.
 //!
-//! A prepare is answered only once every write accepted before it has ended. Counting the writes under way is not
-//! enough: under load the count never falls to zero. So they are counted in generations. A waiter closes the current
-//! one; what is accepted later is counted in the next, and the waiter passes when all up to its own are empty:
+//! A prepare is answered only after every earlier write has ended. A single counter would never
+//! reach zero under load, so writes are counted in generations. A waiter closes the current
+//! generation, later writes join the next, and the waiter passes when its own and all earlier ones
+//! are empty:
 //!
 //! ```text
 //! accepted:   a b │ c │ d e        two waiters, one behind b, one behind c
@@ -15,7 +16,7 @@ use std::collections::VecDeque;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Generation(u64);
 
-/// What a waiter waits for: that every generation below it is empty.
+/// A waiter's position. It passes when every generation below it is empty.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Mark(u64);
 
@@ -28,7 +29,7 @@ pub(super) struct Barrier {
 }
 
 impl Barrier {
-    /// A write is accepted.
+    /// Counts an accepted write.
     pub(super) fn enter(&mut self) -> Generation {
         if self.counts.is_empty() {
             self.counts.push_back(0);
@@ -38,7 +39,7 @@ impl Barrier {
         Generation(self.first + last as u64)
     }
 
-    /// A write has ended, whatever its outcome.
+    /// Counts off a write that has ended, whatever its outcome.
     pub(super) fn leave(&mut self, generation: Generation) {
         let index = (generation.0 - self.first) as usize;
         self.counts[index] -= 1;
@@ -48,7 +49,7 @@ impl Barrier {
         }
     }
 
-    /// Stands behind all that was accepted so far.
+    /// Returns a mark after all writes accepted so far.
     pub(super) fn mark(&mut self) -> Mark {
         if self.counts.back().is_some_and(|open| *open > 0) {
             self.counts.push_back(0);

@@ -1,5 +1,5 @@
-//! Recent rows, bounded in bytes. Coherent, because the worker is the only writer of its database: what is here is
-//! what is committed, including the knowledge that a key has no row.
+//! The row cache: recent committed rows, and keys known to have none, bounded in bytes. It is
+//! coherent because the worker is the only writer of its database.
 
 use std::sync::Arc;
 
@@ -24,18 +24,18 @@ impl RowCache {
         self.0.peek(slot)
     }
 
-    /// For who is about to replace what is at these slots: see [`Cache::warm`].
+    /// Prefetches entries that are about to be replaced: see [`Cache::warm`].
     pub(super) fn warm<'a>(&self, slots: impl Iterator<Item = &'a Slot>) {
         let first = |row: &Arc<Row>| row.key.as_bytes().first().copied();
         self.0.warm(slots, |_, row| row.as_ref().and_then(first).map_or(0, usize::from));
     }
 
-    /// Whether there is room for such a row.
+    /// Whether the row is small enough to be cached.
     pub(super) fn keeps(&self, row: &Row) -> bool {
         self.0.keeps(row.footprint())
     }
 
-    /// Keeps what is committed for a slot; an older version never replaces a newer one.
+    /// Caches committed state. An older version never replaces a newer one.
     pub(super) fn insert(&mut self, slot: Slot, row: Option<Arc<Row>>) {
         let ballot = |row: &Option<Arc<Row>>| row.as_ref().map(|r| r.ballot);
         let new = ballot(&row);
@@ -50,7 +50,7 @@ impl RowCache {
         self.remove_where(|slot| slot.partition == partition);
     }
 
-    /// Looks at every entry; for what is rare.
+    /// Visits every entry, so use it rarely.
     pub(super) fn remove_where(&mut self, goes: impl Fn(&Slot) -> bool) {
         self.0.remove_where(goes);
     }

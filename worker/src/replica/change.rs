@@ -1,15 +1,17 @@
-//! Changes: errands that write to one partition beside the group commits, in a transaction of their own.
+//! Changes: sync requests that write to one partition in their own transaction, outside the group
+//! commits.
 //!
-//! They compete with group commits; the store compares ballots, and the rules here see to the rest:
+//! They race with group commits. The store compares ballots, and these rules cover the rest:
 //!
-//! - From its acceptance to its end, no write of the partition is said to be known ([`crate::store::Write`]): what it is
-//!   written over is what the change may be about to write.
-//! - A change stands in the barrier like a write, and waits behind it like a prepare. So a prepare waits for it, a
-//!   collection for an earlier install, and the changes of one partition run one after the other, in their order.
-//! - A change that would change nothing durable is not sent: it ends when its turn comes, as if it had been.
+//! - While a change is pending, no write to the partition is marked as known
+//!   ([`crate::store::Write`]), because the change may be about to write the same row.
+//! - A change enters the barrier like a write and waits at it like a prepare. So prepares wait for
+//!   changes, and the changes of one partition run one at a time, in order.
+//! - A change with no durable effect is not sent to the store. It succeeds when its turn comes.
 //! - What a change touched is dropped from the cache, and a commit that raced it does not fill the cache.
-//! - While a copy begins, no flush is accepted: the copy sets the flush, and must not undo one that is later.
-//! - Once a copy has finished, nothing of a copy is accepted in its epoch any more.
+//! - While a copy is beginning, flushes are refused: the copy sets the flush ballot and must not
+//!   undo a later one.
+//! - Once a copy has finished, no further copy is accepted in that epoch.
 
 use std::collections::VecDeque;
 
@@ -31,7 +33,7 @@ pub(super) struct Change {
     pub(super) ticket: Ticket,
     pub(super) weight: usize,
     pub(super) partition: PartitionId,
-    /// What must be promised, and not exceeded, when it is sent to the store.
+    /// The change is sent to the store only if this promise still holds.
     pub(super) need: Promise,
     pub(super) generation: Generation,
     pub(super) deed: Deed,
@@ -42,11 +44,11 @@ pub(super) struct Change {
 pub(super) struct Changing {
     end: End,
     sent: PartitionChange,
-    /// What the copy's progress is then.
+    /// The copy's progress once this change is durable.
     copying: Option<Copying>,
 }
 
-/// What is to be undone when a change ends, however it ends.
+/// The bookkeeping to release when a change ends, whatever its outcome.
 #[derive(Clone, Copy, Debug)]
 struct End {
     ticket: Ticket,
@@ -72,7 +74,7 @@ impl Change {
     }
 }
 
-/// Why a change ends without the store.
+/// Why a change ends without being sent to the store.
 enum NotSent {
     Refused(Refusal),
     /// The copy of this epoch has finished.
@@ -88,7 +90,7 @@ impl From<NotSent> for ReplicaReply {
     }
 }
 
-/// At most one of each partition: the barrier holds back the others.
+/// Changes that are ready to run. The barrier lets through at most one per partition.
 #[derive(Debug, Default)]
 pub(super) struct ChangeQueue {
     waiting: VecDeque<Change>,
@@ -119,7 +121,7 @@ impl Replica {
                     if !knows {
                         return Some((id, sent));
                     }
-                    // Of an empty partition, only the end of the copy costs a transaction.
+                    // Copying an empty partition thus costs only one transaction, at its end.
                     self.on_change(id, CommitOutcome::Committed { journal_seq: 0, rows: Vec::new() });
                 }
                 Err(not_sent) => {
@@ -131,7 +133,7 @@ impl Replica {
         None
     }
 
-    /// What to send to the store, and what the copy's progress is once that is durable; or the answer at once.
+    /// Builds the store's change and the copy's resulting progress, or says why nothing is sent.
     fn prepare_change(&self, change: Change) -> Result<(PartitionChange, Option<Copying>), NotSent> {
         if let Some(refusal) = self.outdated(change.partition, change.need) {
             return Err(NotSent::Refused(refusal));
@@ -141,7 +143,7 @@ impl Replica {
         }
         let partition = &self.partitions[change.partition.index()];
         let none = PartitionChange::none(change.partition);
-        // Whatever was accepted under a promise is not durable without it.
+        // A write must never be durable without the promise that it was accepted under.
         let mut sent = PartitionChange { promise: partition.promise, ..none };
         const INVALID: NotSent = NotSent::Refused(Refusal::Invalid);
         let begun = |copy| {
@@ -154,8 +156,8 @@ impl Replica {
                 if copying.is_whole() {
                     return Err(NotSent::Whole);
                 }
-                // A flush of the joint epoch was accepted here, and one that an earlier copy of this epoch set explains
-                // what that left out: they stay. What the worker had before counts for nothing.
+                // Keep a flush from the joint epoch, or one that an earlier copy in this epoch set
+                // and relied on. A flush from the worker's former membership is discarded.
                 let own = partition.flush.epoch < copying.since && copying.begun.is_none();
                 if own || partition.flush < flush {
                     sent.highest = flush;
@@ -200,7 +202,7 @@ impl Replica {
         let reply = match outcome {
             CommitOutcome::Committed { rows, .. } if rows.len() == sent.rows.len() => {
                 let collided = rows.contains(&RowOutcome::KeyCollision);
-                // A row that another key keeps out is not copied, so the copy has not passed it.
+                // A row lost to a hash collision was not copied, so the copy does not advance.
                 self.change_committed(sent, copying.filter(|_| !collided));
                 match collided {
                     false => ReplicaReply::Synced(Box::new(SyncReply::Done)),
@@ -218,7 +220,7 @@ impl Replica {
                 }
                 ReplicaReply::Refused(Refusal::Unavailable)
             }
-            // Lost first, as in `on_commit`.
+            // Mark the store as lost before ending the change, as in `on_commit`.
             CommitOutcome::Unknown(_) | CommitOutcome::Committed { .. } => {
                 self.lose();
                 ReplicaReply::Unknown
@@ -250,7 +252,7 @@ impl Replica {
         if let Some((flush, clock)) = sent.flush {
             let changed = partition.flush != flush;
             (partition.flush, partition.flush_clock) = (flush, clock);
-            // Rows that the former flush covered were absent, and may be there now.
+            // Keys cached as absent under the previous flush may be visible now.
             if changed {
                 self.cache.remove_partition(id);
             }
@@ -265,7 +267,7 @@ impl Replica {
         self.end_errand(end.ticket, end.weight, reply);
     }
 
-    /// Refuses a change that was not sent. Those that it held back are released by the caller.
+    /// Refuses a change that was not sent. The caller must release the requests waiting behind it.
     pub(super) fn refuse_change(&mut self, change: &Change, refusal: Refusal) {
         self.end_change(change.end(), ReplicaReply::Refused(refusal));
     }

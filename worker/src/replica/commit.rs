@@ -31,7 +31,7 @@ pub(super) enum Floor {
     Answer(ReplicaReply),
 }
 
-/// What a flush counts for in the queue's bytes.
+/// The bytes that a flush counts for in the queue.
 const FLUSH_WEIGHT: usize = 128;
 
 impl Replica {
@@ -41,7 +41,7 @@ impl Replica {
         self.write(ticket, slot, row, promise)
     }
 
-    /// Accepts a row and raises the promise to `promise`, which the caller has checked as far as it has to be.
+    /// Accepts a row and raises the promise to `promise`. The caller has done any promise check.
     pub(super) fn write(
         &mut self,
         ticket: Ticket,
@@ -74,7 +74,7 @@ impl Replica {
         Ok(())
     }
 
-    /// What is checked of every write. `false`: it is answered already.
+    /// The checks common to all writes. Returns `false` if the write was answered here.
     fn is_wanted(&mut self, ticket: Ticket, slot: Slot, row: &Row, weight: usize) -> Result<bool, Refusal> {
         if row.ballot == Ballot::ZERO || !self.limits.allow(row) {
             return Err(Refusal::Invalid);
@@ -82,7 +82,8 @@ impl Replica {
         self.check_room(weight)?;
         let partition = self.partition(slot);
         if partition.hides(slot.hash, row.ballot) {
-            // What is stored is shown. The copy brings it, if it is to be there.
+            // A newcomer must not acknowledge a row that it would hide. The copy brings the row if
+            // it is needed.
             return Err(Refusal::Unavailable);
         }
         let flush = partition.flush_of(row.key.database());
@@ -93,7 +94,7 @@ impl Replica {
         Ok(true)
     }
 
-    /// A put of a row whose body is made of the one before.
+    /// Accepts a put whose body extends the previous version's.
     pub(super) fn grow(
         &mut self,
         ticket: Ticket,
@@ -108,12 +109,12 @@ impl Replica {
             return Ok(());
         }
         let partition = self.partition(slot);
-        // A change may take away what it grows from; and at the floor nothing may be there any more.
+        // A change may remove the previous body, and at or below the floor it may already be gone.
         if partition.changes > 0 || row.ballot <= partition.floor {
             return Err(Refusal::Unavailable);
         }
         let held = match (self.writes.newest(&slot), self.cache.peek(&slot)) {
-            // It waits, or is being committed: what becomes of it is not known yet.
+            // That version is not committed yet, so its outcome is unknown.
             (Some(newest), _) if newest.ballot >= row.ballot => Some(Err(ReplicaReply::Unknown)),
             (Some(newest), _) => Some(held_body(Some(newest), &row, growth.from)),
             (None, Some(stored)) => Some(held_body(stored.as_deref(), &row, growth.from)),
@@ -134,7 +135,7 @@ impl Replica {
         Ok(())
     }
 
-    /// `held` is the body that it grows from, as it lies here.
+    /// `held` is this worker's copy of the body being extended.
     pub(super) fn queue_growth(
         &mut self,
         slot: Slot,
@@ -151,9 +152,9 @@ impl Replica {
 
     /// Judges a write at or below the floor by the row that is stored.
     ///
-    /// One that is there already is answered at once: in the queue, a collection could delete what is stored before
-    /// its turn, and the write would come as new. Above what is stored it may be queued, since a collection deletes
-    /// exact ballots that no replica has gone beyond.
+    /// A write that is not above the stored row is answered at once. If it were queued, the stored
+    /// tombstone might be collected first, and the write would resurrect the key. A higher write
+    /// may be queued, because only exact ballots that no replica has passed are collected.
     pub(super) fn check_floor(&self, slot: Slot, put: &Row, stored: Option<&Row>) -> Floor {
         match stored {
             None => {
@@ -175,7 +176,7 @@ impl Replica {
         clock: VectorClock,
         chosen: Option<Epoch>,
     ) -> Result<(), Refusal> {
-        // One that a quorum holds cannot be refused any more, whoever owns the partition now.
+        // A chosen flush skips the promise check, whoever owns the partition now.
         let promise = chosen.map_or(ballot.promise(), fence);
         if chosen.is_some_and(|epoch| ballot.epoch > epoch) {
             return Err(Refusal::Invalid);
@@ -211,7 +212,7 @@ impl Replica {
         if full { Err(Refusal::Busy) } else { Ok(()) }
     }
 
-    /// From here on a prepare waits for this write.
+    /// Registers an accepted write. From here on, prepares wait for it.
     fn accept(
         &mut self,
         ticket: Ticket,
@@ -228,8 +229,8 @@ impl Replica {
         writer
     }
 
-    /// The bytes of what is to be remembered are moved out of the message that they came in, once for all who will hold them,
-    /// and while they are still near.
+    /// Queues a write. A row that will be cached is first copied out of its gRPC message, once for
+    /// all holders and while its bytes are still in the CPU cache.
     pub(super) fn queue_write(&mut self, slot: Slot, row: Row, growth: Option<Growth>, writer: Writer) {
         let row = Arc::new(if self.cache.keeps(&row) { row.detached() } else { row });
         if let Err(writer) = self.writes.push(slot, row, growth, writer) {
@@ -258,7 +259,7 @@ impl Replica {
         let mut touched: Vec<_> = taken.partitions().collect();
         touched.sort_unstable();
         touched.dedup();
-        // Whatever was accepted under a promise is not durable without it.
+        // A write must never be durable without the promise that it was accepted under.
         let promises: Vec<_> = touched
             .into_iter()
             .map(|id| (id, &self.partitions[id.index()]))
@@ -281,16 +282,16 @@ impl Replica {
         Some((id, batch))
     }
 
-    /// What the store is told of a write.
+    /// Converts a queued write for the store.
     fn write_of(&self, KeyWrite { slot, row, growth, .. }: &KeyWrite) -> Write {
         let lower = |stored: &Option<Arc<Row>>| {
             stored.as_ref().is_none_or(|stored| stored.key == row.key && stored.ballot < row.ballot)
         };
         let partition = self.partition(*slot);
-        // A change that is accepted waits for the writes before it, and may run beside those that came later.
+        // A pending change waits for earlier writes, but may run concurrently with later ones.
         let alone = partition.changes == 0 || mutants::on(Mutant::KnownWhileChanging);
-        // Above all that was ever stored in the partition it is above whatever stands there, and no two commits under way write
-        // to one place. So nearly all that an owner puts is known, however many keys there are.
+        // A ballot above the partition's highest is above any stored row, and concurrent commits
+        // never write the same row. So nearly every put is known, even if its key is not cached.
         let known = alone && (row.ballot > partition.highest || self.cache.peek(slot).is_some_and(lower));
         Write { place: (slot.partition, slot.hash), row: row.clone(), known, growth: growth.clone() }
     }
@@ -317,7 +318,7 @@ impl Replica {
             }
             CommitOutcome::Aborted(error) => {
                 match error {
-                    // Those who wait would fail too, one batch after the other.
+                    // The waiting writes would fail as well.
                     StoreError::DiskFull(_) => {
                         self.read_only = true;
                         self.refuse_waiting_writes();
@@ -327,8 +328,8 @@ impl Replica {
                 }
                 self.end_all(taken, ReplicaReply::Refused(Refusal::Unavailable));
             }
-            // Closed first: a prepare that waits behind these writes must not be answered as if they had ended.
-            // (A commit whose outcomes do not match its rows says nothing either.)
+            // Close first, so that a prepare waiting for these writes is not answered as if they
+            // had ended. A commit with the wrong number of row outcomes counts as unknown too.
             CommitOutcome::Unknown(_) | CommitOutcome::Committed { .. } => {
                 self.lose();
                 let unknown = ReplicaReply::Unknown;
@@ -353,7 +354,8 @@ impl Replica {
         }
     }
 
-    /// With `raced`, a change of the partition ended meanwhile, perhaps of this very key and after this commit.
+    /// `raced` means that a change to the partition ended meanwhile, and may have overwritten this
+    /// row.
     fn row_committed(&mut self, write: KeyWrite, outcome: RowOutcome, raced: bool) {
         let KeyWrite { slot, row, writers, .. } = write;
         let winner = match outcome {
@@ -366,7 +368,7 @@ impl Replica {
         };
         let is_last = !raced && winner == Some(row.ballot);
         if !is_last {
-            // Rare, and cheaper than to reason about whether the cache knows what the database has.
+            // This is rare, so drop the entry rather than work out what the database holds.
             self.cache.remove(&slot);
         } else if self.is_open() {
             self.cache.insert(slot, Some(row));
@@ -399,7 +401,7 @@ impl Replica {
     }
 }
 
-/// The body of the newest version here, if that is the one that a row's grows from. `Err`: the answer to that row.
+/// Returns the newest local body if it is the one that `row` extends, or else the reply to send.
 pub(super) fn held_body(newest: Option<&Row>, row: &Row, from: Body) -> Result<Body, ReplicaReply> {
     if let Some(newest) = newest.filter(|newest| newest.key == row.key && newest.ballot >= row.ballot) {
         return Err(settled(row.ballot, newest.ballot));

@@ -1,10 +1,10 @@
-//! Versions whose clocks contradict their ballots. This must never happen (`docs/protocol.md#vector-clocks`);
-//! if it does, both are kept for people to look at.
+//! Detects versions whose clocks contradict their ballots. That must never happen
+//! (`docs/protocol.md#vector-clocks`); if it does, both are saved for inspection.
 //!
-//! A row that arrives is compared with the row in the cache, before anything else is decided about it. Rows
-//! that are not in the cache are not looked up, since a put must not cost a read. A frontend that finds such
-//! a pair sends the higher version to whoever holds the lower, which has just been read and so is in the
-//! cache. What is stored follows the ballots, as always.
+//! An incoming row is first compared with the cached one. Uncached rows are not looked up, because
+//! a put must not cost a read. A frontend that finds such a pair sends the higher version to the
+//! replica with the lower one, which has just read and cached it. Ballots still decide what is
+//! stored.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use tercet_common::Row;
 use super::{Replica, Slot};
 use crate::store::Conflict;
 
-/// The most that wait to be written; more of the same adds nothing.
+/// The most conflicts waiting to be saved. More would add no information.
 const WAITING_MAX: usize = 8;
 
 #[derive(Default)]
@@ -33,8 +33,8 @@ impl Conflicts {
 }
 
 impl Replica {
-    /// A put has arrived. Nearly all are above everything that the partition has stored, whose latest clock would know it if
-    /// any did: owners join what they find. So there is no need to look.
+    /// Checks a put for a conflict. Most puts are above the partition's highest ballot, and can
+    /// skip the cache lookup unless the partition's vector has already seen them.
     pub(super) fn meet_put(&mut self, slot: &Slot, row: &Row) {
         let partition = self.partition(*slot);
         if row.ballot <= partition.highest || partition.vector.has_seen(row.ballot) {
@@ -42,7 +42,7 @@ impl Replica {
         }
     }
 
-    /// A row has arrived.
+    /// Checks an incoming row against the cached one.
     pub(super) fn meet(&mut self, slot: &Slot, row: &Row) {
         let Some(stored) = self.cache.peek(slot).and_then(Option::as_deref) else { return };
         if !row.contradicts(stored) {
@@ -56,7 +56,7 @@ impl Replica {
         }
     }
 
-    /// Two versions to write to the store; nobody waits for that.
+    /// The next conflict to save. No request waits for this.
     pub fn next_conflict(&mut self) -> Option<Conflict> {
         self.conflicts.waiting.pop_front().filter(|_| self.is_open())
     }

@@ -1,19 +1,20 @@
 //! What a newcomer shows of a partition while it copies it.
 //!
-//! It may have been a replica before, and hold values that were deleted since and whose tombstones are collected, or
-//! a flush that never was chosen. So of what is older than its joint epoch it shows only what the copy has passed:
+//! A newcomer may have been a replica before. It may hold deleted values whose tombstones are
+//! already collected, or a flush that was never chosen. So it hides anything older than its joint
+//! epoch until the copy has passed it:
 //!
 //! ```text
 //!   hash:    00 ─────────────── copied to ─────────────── ff
 //!   shown:   every row            │       rows of the joint epoch
 //! ```
 //!
-//! How far the copy has come is kept in memory only. After a restart all is hidden again, and the copy begins anew;
-//! rows that are there already are not sent again.
+//! The copy's progress is kept in memory only. After a restart everything is hidden again and the
+//! copy starts over, without resending rows that are present.
 //!
-//! That it has **finished** is durable, and final in its epoch: the configuration that makes the newcomer a full replica
-//! may be decided, by a frontend that is slow or dead by now, at any time from then on. A second copy would evict rows
-//! and set a flush that its own sources explain only when it has come to its end, so it is not let in.
+//! A **finished** copy is durable and final for its epoch. From then on a frontend, even a slow or
+//! dying one, may make the newcomer a full replica at any time. A second copy would leave the
+//! partition inconsistent until it finished too, so it is refused.
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Ballot, Epoch, KeyHash};
@@ -22,7 +23,7 @@ use tercet_common::{Ballot, Epoch, KeyHash};
 pub(super) struct Copying {
     /// The joint epoch. Whatever was accepted in it is shown.
     pub(super) since: Epoch,
-    /// The copy that has begun last: the flush is its sources'.
+    /// The id of the copy that began last. Once set, the flush ballot comes from its sources.
     pub(super) begun: Option<u64>,
     pub(super) copied: Copied,
 }
@@ -40,8 +41,8 @@ impl Copied {
 }
 
 impl Copying {
-    /// At the beginning of the joint epoch `since`, or behind the copy that has finished in it. `finished`: the last
-    /// epoch whose copy has.
+    /// The initial state for the joint epoch `since`. `finished` is the last epoch in which a copy
+    /// finished.
     pub(super) fn new(since: Epoch, finished: Epoch) -> Self {
         let whole = finished == since && !mutants::on(Mutant::CopyAfterFinish);
         Self { since, begun: None, copied: if whole { Copied::All } else { Copied::NOTHING } }

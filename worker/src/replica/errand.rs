@@ -1,8 +1,9 @@
-//! Errands: requests that make replicas equal, from their checks to the queue of scans or of changes.
+//! Errands are the sync requests that healing sends. This file checks them and queues them as scans
+//! or changes.
 //!
-//! All that concern a partition wait like a prepare: until their epoch is durable and every write accepted before has
-//! ended. So a digest misses nothing that an older epoch may still acknowledge, and a collected tombstone is deleted
-//! only behind the older puts that it protects from.
+//! An errand for a partition waits like a prepare, until its epoch is durable and all earlier
+//! writes have ended. So a digest misses nothing that an older epoch may still acknowledge, and a
+//! tombstone is deleted only after the older puts that it guards against.
 
 use tercet_common::sync::SYNC_ENTRIES_MAX;
 use tercet_common::{
@@ -16,7 +17,7 @@ use super::partition::Then;
 use super::scan::{Scan, ScanJob};
 use super::{Replica, Ticket, fence};
 
-/// A sync request, checked as far as that needs no state.
+/// A sync request that has passed the stateless checks.
 #[derive(Debug)]
 pub(super) struct Errand {
     weight: usize,
@@ -91,7 +92,7 @@ impl Errand {
                 Task::Change(partition, fence(epoch), Deed::Finish { copy, floor, vector, highest })
             }
             SyncRequest::Collect { partition, promise, floor, tombstones } => {
-                // A collected tombstone above the floor would let in the puts below it.
+                // Collecting a tombstone above the floor would let older puts back in.
                 check(floor.promise() <= promise && tombstones.iter().all(|t| t.1 <= floor))?;
                 Task::Change(partition, promise, Deed::Collect { floor, tombstones: sorted(tombstones)? })
             }
@@ -168,7 +169,8 @@ impl Replica {
                 check(place.is_none_or(|place| place.role == Role::Replica && !place.joint))?;
                 self.check_promise(id, need)?;
                 let partition = self.partition_mut(id);
-                // From here on no put at or below it comes as new: the tombstone that would stop it may go any time.
+                // Raise the floor at once, because the tombstones may be deleted at any moment from
+                // here on.
                 partition.floor = partition.floor.max(*floor);
             }
             Deed::Begin { .. } => {
@@ -182,7 +184,7 @@ impl Replica {
             }
             Deed::Finish { .. } => check(self.partition_mut(id).copying.is_some())?,
         }
-        // Behind all that was accepted earlier, and before all that comes later. In this order: else it would wait for
+        // Order it after earlier writes and before later waiters. Mark first, or it would wait for
         // itself.
         let partition = self.partition_mut(id);
         partition.changes += 1;

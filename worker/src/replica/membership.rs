@@ -1,15 +1,15 @@
-//! What the held ring configuration makes of this worker.
+//! This worker's role in each partition, according to its ring configuration.
 
 use tercet_common::{Epoch, PartitionId, RingConfig, WorkerId};
 
-/// What this worker is to a partition.
+/// This worker's role in one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
     /// Not one of its replicas.
     Stranger,
-    /// It has all that it ever acknowledged of the partition.
+    /// A full replica: it has everything that it ever acknowledged.
     Replica,
-    /// It comes with the change under way, and copies the partition: what it held before counts for nothing.
+    /// It is copying the partition during a ring change. Rows that it held before do not count.
     Newcomer,
 }
 
@@ -21,21 +21,22 @@ pub struct Place {
     pub role: Role,
 }
 
-/// The places of a worker in one configuration. Before the first: none, and the worker takes part in every partition and
-/// every epoch.
+/// A worker's roles in one configuration. Until it has a configuration, it serves every partition
+/// in every epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Membership(Option<Held>);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Held {
     number: Epoch,
-    /// The configuration names the worker's id over other data: what is here may be the last copy of something.
+    /// The configuration lists this worker's id with another uuid. Its rows may be the last copy of
+    /// some data.
     displaced: bool,
     places: Box<[Place]>,
 }
 
 impl Membership {
-    /// For the worker `id` over the data `uuid`.
+    /// The roles of the worker with this `id` and `uuid`.
     pub fn from_config(config: &RingConfig, id: &WorkerId, uuid: &str) -> Self {
         let me = config.index_of_identity(id, uuid).and_then(|index| u16::try_from(index).ok());
         let place = |partition| {
@@ -51,7 +52,7 @@ impl Membership {
         Self(Some(Held { number: config.epoch, displaced, places: PartitionId::all().map(place).collect() }))
     }
 
-    /// Of the first partitions only, for a replica that has no others.
+    /// For a replica made by [`super::Replica::with_partitions`].
     pub fn from_places(number: Epoch, places: impl IntoIterator<Item = Place>) -> Self {
         Self(Some(Held { number, displaced: false, places: places.into_iter().collect() }))
     }

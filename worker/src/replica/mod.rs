@@ -1,7 +1,8 @@
 //! The rules of a replica: what a worker may accept, when it may answer, and what.
 //!
-//! Nothing here waits, reads a clock or touches a socket. A driver feeds requests and the outcomes of database calls
-//! in, asks for the next call to make, and takes the answers out; so a simulation can drive exactly this code.
+//! This code never waits, reads a clock or touches a socket. A driver feeds in requests and the
+//! results of database calls, asks which call to make next, and takes the answers. The simulation
+//! drives exactly this code.
 //!
 //! ```text
 //!   submit ──▶ ┌─────────┐ ──▶ next_commit    ─▶ database ─▶ on_commit
@@ -14,15 +15,15 @@
 //! The golden rule: *refused* means not applied, and never will be; *stored* means durable; everything else
 //! is *unknown*. The rules in short; their reasons are in `docs/protocol.md#ballots-and-promises`:
 //!
-//! - A promise binds from its arrival. It is answered once it is durable **and** every write that was accepted before
-//!   it has ended; otherwise a write that passed its check would commit behind it.
+//! - A promise binds from its arrival. It is answered once it is durable **and** every earlier
+//!   write has ended; otherwise a write that had passed its check could commit after the answer.
 //! - A write raises the promise to its own term, in the same transaction.
 //! - The cache changes only after COMMIT, and a read fills it only if no commit ended in its partition meanwhile.
-//! - What concerns a partition is answered only in the epoch that the held configuration gives it, and holding one binds
-//!   like a promise of that epoch.
+//! - A partition is served only in the epoch that the current configuration gives it. Holding a
+//!   configuration binds like a promise of that epoch.
 //! - A newcomer shows nothing of its own from before its epoch until the copy has passed it.
-//! - A commit without an outcome closes the replica: nothing is answered until the store was opened again, which
-//!   ends whatever was still under way.
+//! - A commit with an unknown outcome closes the replica. Nothing is served until the store is
+//!   reopened, which ends any leftover transaction.
 //!
 //! Example: `a@1.1.7` waits for its commit when `prepare(term 2)` arrives. From now on term 1 is refused. When `a` is
 //! committed and the promise is durable, the prepare is answered with a vector that includes `a`.
@@ -71,8 +72,8 @@ use crate::store::PartitionRecord;
 /// Bounds of a replica.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Writes that are accepted and not ended: number and bytes. One write alone may be larger. The same again of sync
-    /// requests.
+    /// Limits on pending writes, and separately on pending sync requests. A single write may exceed
+    /// the byte limit.
     pub queue_len_max: usize,
     pub queue_bytes_max: usize,
     pub cache_bytes: usize,
@@ -83,7 +84,8 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Of large collections only the owner knows how long they are: their logs hold what is outdated, too.
+    /// Whether the value is within the size limit. Only the owner can check large collections,
+    /// because their logs include outdated elements.
     fn allow(&self, row: &Row) -> bool {
         match &row.content {
             Content::Large { data_type, .. } if *data_type != DataType::String => true,
@@ -92,7 +94,7 @@ impl Limits {
     }
 }
 
-/// What a request asks for; a label of metrics.
+/// The kind of a request, used as a metric label.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub enum Op {
     Put,
@@ -144,7 +146,7 @@ impl Op {
     }
 }
 
-/// Whose request it is, echoed with the answer. The replica only compares tickets.
+/// Identifies a request and is echoed with its answer. The replica only compares tickets.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket {
     pub caller: u64,
@@ -154,11 +156,11 @@ pub struct Ticket {
     pub arrived_us: u64,
 }
 
-/// A request with what is derived from its key, computed outside of any lock.
+/// A request with its row id, computed before taking any lock.
 #[derive(Debug)]
 pub struct Arrival {
     ticket: Ticket,
-    /// The partition that it concerns, and the epoch in which it speaks.
+    /// The request's partition and epoch.
     scope: Option<(PartitionId, Epoch)>,
     slot: Slot,
     body: Body,
@@ -168,7 +170,7 @@ pub struct Arrival {
 enum Body {
     /// Any but a sync request.
     Request(ReplicaRequest),
-    /// What is checked of it without any state.
+    /// A sync request, after the stateless checks.
     Sync(Result<Errand, Refusal>),
 }
 
@@ -202,7 +204,7 @@ pub struct Answer {
     pub reply: ReplicaReply,
 }
 
-/// A key's place in the database. Ordered as batches are sorted.
+/// Identifies a key's row in the database. Batches are sorted in this order.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 struct Slot {
     partition: PartitionId,
@@ -241,7 +243,7 @@ pub struct Stats {
     pub cache_bytes: usize,
     pub cache_rows: usize,
     pub read_only: bool,
-    /// Rows that came whose clocks contradict their ballots.
+    /// Incoming rows whose clocks contradicted their ballots.
     pub conflicts: u64,
 }
 
@@ -253,7 +255,7 @@ enum Phase {
     Lost,
 }
 
-/// See the module.
+/// The state of all partitions on one worker.
 pub struct Replica {
     limits: Limits,
     phase: Phase,
@@ -271,11 +273,11 @@ pub struct Replica {
     changes: ChangeQueue,
     changing: HashMap<ChangeId, Changing>,
     changes_ended: u64,
-    /// Partitions whose promise is above the durable one and waited for.
+    /// Partitions with a promise that is awaited but not durable yet.
     unkept: Vec<PartitionId>,
     /// The promises being persisted, one call at a time.
     keeping: Option<Vec<(PartitionId, Promise)>>,
-    /// Prepares, and all that waits like one.
+    /// The number of prepares and other requests waiting for a promise.
     waiting_promises: usize,
     /// How many times a promise was raised.
     raised: u64,
@@ -288,12 +290,13 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Closed: refuses everything until [`Self::open`].
+    /// Creates a closed replica, which refuses everything until [`Self::open`].
     pub fn new(limits: Limits) -> Self {
         Self::with_partitions(limits, usize::from(PARTITIONS))
     }
 
-    /// One of the first partitions only, which is asked for no other: a simulation makes thousands in a second.
+    /// A replica with only the first few partitions, for the simulation, which creates thousands
+    /// per second.
     pub fn with_partitions(limits: Limits, partitions: usize) -> Self {
         Self {
             limits,
@@ -324,8 +327,8 @@ impl Replica {
         }
     }
 
-    /// Takes what the store loaded, by partition index, and begins to answer. No call to the store may be under way.
-    /// A promise in memory is joined with the loaded one, never lowered.
+    /// Starts serving with the records that the store loaded, by partition index. No store call may
+    /// be in flight. Promises in memory are never lowered.
     pub fn open(&mut self, loaded: Vec<PartitionRecord>) {
         debug_assert!(self.commits.is_empty() && self.looking_up.is_empty() && self.keeping.is_none());
         debug_assert!(self.scanning.is_empty() && self.changing.is_empty() && self.errands.len() == 0);
@@ -343,7 +346,8 @@ impl Replica {
         self.phase == Phase::Open
     }
 
-    /// The store is gone. What waits is refused; what is under way is answered by its own outcome.
+    /// Marks the store as lost. Waiting requests are refused; those in flight get their own
+    /// outcome.
     pub fn lose(&mut self) {
         if self.phase == Phase::Open {
             self.phase = Phase::Lost;
@@ -351,13 +355,13 @@ impl Replica {
         }
     }
 
-    /// Refuses what waits, and all that comes, for good.
+    /// Refuses all waiting and future requests.
     pub fn close(&mut self) {
         self.phase = Phase::Closed;
         self.refuse_all_waiting();
     }
 
-    /// Promises first: nobody may be answered because the writes that held him back were refused here.
+    /// Refuses promises first, so that refusing the writes they wait for does not release them.
     fn refuse_all_waiting(&mut self) {
         self.refuse_waiting_promises();
         self.refuse_waiting_writes();
@@ -368,8 +372,8 @@ impl Replica {
         }
     }
 
-    /// Holds a configuration, unless a later one is held. Its epochs bind at once; the first request of each makes
-    /// it durable.
+    /// Adopts a configuration unless it has a newer one. Its epochs bind at once, and the first
+    /// request in each makes it durable.
     pub fn set_membership(&mut self, membership: Membership) {
         if membership.number() < self.membership.number() {
             return;
@@ -385,8 +389,8 @@ impl Replica {
                 self.refuse_older_epochs(id);
             }
         }
-        // What is remembered of what it comes to hold may have been deleted since it was held before. One pass for all: there
-        // may be many partitions, and many rows.
+        // Cached rows of regained partitions may be stale. Drop them in one pass, since the cache
+        // is large.
         if begins.contains(&true) {
             self.cache.remove_where(|slot| begins[slot.partition.index()]);
         }
@@ -396,12 +400,13 @@ impl Replica {
         &self.membership
     }
 
-    /// Whether a row is this worker's to show: that of a replica, or of a newcomer as far as its copy has come.
+    /// Whether the worker may show this row: as a full replica, or as a newcomer whose copy has
+    /// passed it.
     pub fn shows(&self, id: PartitionId, hash: KeyHash, ballot: Ballot) -> bool {
         self.membership.contains(id) && !self.partitions[id.index()].hides(hash, ballot)
     }
 
-    /// Rows of these partitions were deleted behind the back of the rules, as the worker holds them no longer.
+    /// Records that the rows of these former partitions were deleted directly in the store.
     pub fn dropped(&mut self, partitions: &[PartitionId]) {
         self.cache.clear();
         for id in partitions {
@@ -409,12 +414,12 @@ impl Replica {
         }
     }
 
-    /// What became of a probing commit. A success ends read-only.
+    /// Records the outcome of a commit probe. Success ends read-only mode.
     pub fn on_probe(&mut self, committed: bool) {
         self.read_only &= !committed;
     }
 
-    /// Takes the answers that are ready. Their order means nothing.
+    /// Takes the answers that are ready, in no particular order.
     pub fn take_answers(&mut self) -> Vec<Answer> {
         std::mem::take(&mut self.answers)
     }
@@ -454,7 +459,7 @@ impl Replica {
         }
     }
 
-    /// `Err` is the answer; after `Ok` it is given or will be.
+    /// On `Err` the caller sends the refusal. On `Ok` the request has been or will be answered.
     fn admit(&mut self, Arrival { ticket, scope, slot, body }: Arrival) -> Result<(), Refusal> {
         if !self.is_open() {
             return Err(Refusal::Unavailable);
@@ -490,19 +495,19 @@ impl Replica {
                 self.tell_promises(ticket, since);
                 Ok(())
             }
-            // Became an errand on its arrival.
+            // Sync requests were turned into errands on arrival.
             ReplicaRequest::Sync(_) => Err(Refusal::Invalid),
         }
     }
 
-    /// Whether this is the epoch of the partition, and the worker one of its replicas in it.
+    /// Checks that `epoch` is the partition's current one and that this worker is a replica in it.
     fn check_epoch(&self, id: PartitionId, epoch: Epoch) -> Result<(), Refusal> {
         let current = self.partitions[id.index()].promise.epoch;
         if epoch < current {
             return Err(Refusal::Epoch { current });
         }
         match self.membership.place(id) {
-            // Whether it is one of its replicas in that epoch is not known yet.
+            // This worker does not know that configuration yet.
             Some(place) if epoch > place.epoch => Err(Refusal::Unavailable),
             Some(place) if place.role == Role::Stranger => Err(Refusal::NotMember),
             _ => Ok(()),
@@ -526,7 +531,7 @@ impl Replica {
         self.answers.push(Answer { ticket, reply });
     }
 
-    /// Ends an accepted write: with this it no longer holds back those who wait for it.
+    /// Answers an accepted write and removes it from the barrier.
     fn end_write(&mut self, writer: Writer, reply: ReplicaReply) {
         self.writes.ended(&writer);
         self.partition_mut(writer.partition).barrier.leave(writer.generation);
@@ -536,13 +541,13 @@ impl Replica {
     }
 }
 
-/// The least promise of an epoch: below every term's, above all of earlier epochs. This is how an epoch is held that
-/// was seen in a request that claims no term.
+/// The lowest promise of an epoch: below all its terms and above all earlier epochs. Requests
+/// without a term raise the promise to this.
 fn fence(epoch: Epoch) -> Promise {
     Promise { epoch, ..Promise::ZERO }
 }
 
-/// The answer to a write at `ballot` when `winner`, at or above it, is what is durable.
+/// The reply to a write at `ballot`, given that `winner`, at or above it, is durable.
 fn settled(ballot: Ballot, winner: Ballot) -> ReplicaReply {
     if ballot.promise() == winner.promise() {
         ReplicaReply::Stored

@@ -1,4 +1,4 @@
-//! One partition's part of the state.
+//! The state of one partition.
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Ballot, Database, Epoch, KeyHash, Promise, VectorClock};
@@ -16,36 +16,36 @@ use crate::store::{PartitionChange, PartitionRecord};
 pub(super) struct Partition {
     /// Binding from the moment it was seen. Set by [`Self::raise`] only.
     pub(super) promise: Promise,
-    /// Which raise of the replica's promises it was.
+    /// The replica's count of raised promises when this one was raised.
     pub(super) raised_at: u64,
-    /// The part of it that is known to be durable.
+    /// The highest promise known to be durable.
     pub(super) durable: Promise,
     /// Binding from the moment it was seen.
     pub(super) floor: Ballot,
-    /// The part of it that is known to be durable: what others may build on.
+    /// The highest floor known to be durable. Only this is reported to others.
     pub(super) durable_floor: Ballot,
-    /// Committed. What counts is [`Self::flush_of`].
+    /// The committed flush ballot. Read it through [`Self::flush_of`].
     pub(super) flush: Ballot,
     pub(super) flush_clock: VectorClock,
     /// The highest ballot that is committed, and its clock.
     pub(super) highest: Ballot,
     pub(super) vector: VectorClock,
-    /// The worker is a newcomer.
+    /// Set while the worker is a newcomer.
     pub(super) copying: Option<Copying>,
     /// The last epoch in which a copy finished. Durable.
     pub(super) copied: Epoch,
     /// Changes that are accepted and not ended.
     pub(super) changes: usize,
-    /// Those of them that begin a copy.
+    /// How many of those begin a copy.
     pub(super) beginning: usize,
     /// Accepted writes and changes that have not ended.
     pub(super) barrier: Barrier,
     /// How many commits that concern the partition have ended.
     pub(super) commits_ended: u64,
-    /// When a change of the partition ended last, counted in changes of the replica.
+    /// The replica's count of ended changes when this partition's last one ended.
     pub(super) changed_at: u64,
     pub(super) waiting: Vec<PromiseWaiter>,
-    /// Listed among those whose promise is to be persisted.
+    /// Whether it is queued to have its promise persisted.
     pub(super) unkept: bool,
 }
 
@@ -67,7 +67,8 @@ pub(super) enum Then {
 }
 
 impl Partition {
-    /// `raised` counts the raises of all promises of the replica.
+    /// Raises the promise if `promise` is higher. `raised` is the replica's count of raised
+    /// promises.
     pub(super) fn raise(&mut self, promise: Promise, raised: &mut u64) {
         if promise > self.promise {
             self.promise = promise;
@@ -87,11 +88,11 @@ impl Partition {
         self.vector = record.vector;
         self.highest = record.highest;
         self.copied = record.copied;
-        // How far an unfinished copy had come is not kept.
+        // An unfinished copy starts over.
         self.copying = self.copying.map(|copying| Copying::new(copying.since, self.copied));
     }
 
-    /// The place that a new configuration gives it. `true`: it is a newcomer that was none before.
+    /// Applies a new configuration. Returns whether the worker has just become a newcomer.
     pub(super) fn hold(&mut self, place: Place, raised: &mut u64) -> bool {
         self.raise(fence(place.epoch), raised);
         let copying = self.copying.filter(|copying| copying.since == place.epoch);
@@ -109,17 +110,17 @@ impl Partition {
         self.copying.is_some_and(|copying| copying.hides_flush(ballot))
     }
 
-    /// The flush that counts for the keys of a database. There is one for database 0 only.
+    /// The flush ballot that applies to a database's keys. Only database 0 has one.
     pub(super) fn flush_of(&self, database: Database) -> Ballot {
         if database != Database::ZERO || self.hides_flush(self.flush) { Ballot::ZERO } else { self.flush }
     }
 
-    /// A version is committed.
+    /// Updates the highest ballot and the vector for a committed version.
     pub(super) fn learn(&mut self, ballot: Ballot, clock: &VectorClock) {
         self.vector.follow(&mut self.highest, ballot, clock);
     }
 
-    /// Whether all that the change would make durable is so already.
+    /// Whether the change would have no durable effect.
     pub(super) fn knows(&self, change: &PartitionChange) -> bool {
         let PartitionChange { partition: _, rows, evict, flush, floor, vector, highest, promise, copied } =
             change;

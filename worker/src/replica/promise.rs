@@ -45,8 +45,8 @@ impl Replica {
         digest: bool,
     ) -> Result<(), Refusal> {
         let wanted = Wanted { epoch, key, digest };
-        // An epoch that is seen for the first time is a fence: it is kept, and what older epochs were allowed to
-        // write ends, before anything is answered in it.
+        // A new epoch is a fence. Before anything is answered in it, it must be durable and all
+        // writes of older epochs must have ended.
         let fenced = mutants::on(Mutant::EpochWithoutFence);
         if fence(epoch) > self.partition(slot).durable && !fenced {
             return self.await_promise(ticket, slot.partition, fence(epoch), Then::Read { slot, wanted });
@@ -55,7 +55,7 @@ impl Replica {
         Ok(())
     }
 
-    /// The partition's epoch was checked already.
+    /// Refuses a promise below the current one. The caller has checked the epoch.
     pub(super) fn check_promise(&self, partition: PartitionId, promise: Promise) -> Result<(), Refusal> {
         let promised = self.partitions[partition.index()].promise;
         if promise < promised { Err(Refusal::Promise { promised }) } else { Ok(()) }
@@ -91,8 +91,8 @@ impl Replica {
         self.release(id);
     }
 
-    /// Tells the promises that were raised behind `since`. Also those that are not durable yet: a put that was let in under
-    /// one may be in the database already, and be read there.
+    /// Replies with the promises raised after `since`. That includes those not yet durable, because
+    /// a put accepted under one may already be readable in the database.
     pub(super) fn tell_promises(&mut self, ticket: Ticket, since: u64) {
         let mut promises = Promises { since, upto: self.raised, raised: Vec::new() };
         if since < self.raised {
@@ -103,19 +103,20 @@ impl Replica {
         self.answer(ticket, ReplicaReply::Promises(promises));
     }
 
-    /// Why what asked for `need` is out of date.
+    /// The refusal for a request that needs `need`, if a newer epoch or term has superseded it.
     pub(super) fn outdated(&self, id: PartitionId, need: Promise) -> Option<Refusal> {
         let promised = self.partitions[id.index()].promise;
         if need.epoch < promised.epoch {
             return Some(Refusal::Epoch { current: promised.epoch });
         }
-        // What claims no term is not deposed by one.
+        // A request without a term cannot be deposed by a higher term.
         (need != fence(need.epoch) && need < promised).then_some(Refusal::Promise { promised })
     }
 
-    /// Answers those whose wait is over. Called whenever a write ended or a promise became durable.
+    /// Answers the requests whose wait is over. Call it whenever a write ends or a promise becomes
+    /// durable.
     pub(super) fn release(&mut self, id: PartitionId) {
-        // Again and again: a change that is refused here no longer holds back those behind it.
+        // Loop, because refusing a change may release the requests behind it.
         loop {
             let partition = &mut self.partitions[id.index()];
             if partition.waiting.is_empty() {
@@ -172,8 +173,8 @@ impl Replica {
         Some(promises)
     }
 
-    /// After a failure those who wait are refused, but what was promised in memory stays promised: whether it is
-    /// durable is not known.
+    /// Records the outcome of persisting promises. After a failure the waiters are refused, but the
+    /// promises still bind, since they may be durable.
     pub fn on_promises(&mut self, outcome: Result<(), StoreError>) {
         let kept = self.keeping.take().unwrap_or_default();
         if let Err(StoreError::Unreachable(_) | StoreError::Refused(_)) = outcome {
@@ -193,15 +194,15 @@ impl Replica {
         }
     }
 
-    /// Those of an epoch that a new configuration ended. What was accepted and waits no more ends as usual: all that
-    /// comes later waits for it.
+    /// Refuses waiters from an epoch that has ended. Accepted writes finish as usual, and the new
+    /// epoch waits for them.
     pub(super) fn refuse_older_epochs(&mut self, id: PartitionId) {
         let current = self.partitions[id.index()].promise.epoch;
         self.refuse_waiters(id, |waiter| waiter.need.epoch < current, &Refusal::Epoch { current });
         self.release(id);
     }
 
-    /// The caller releases those who waited behind them.
+    /// Refuses the matching waiters. The caller must release those behind them.
     fn refuse_waiters(
         &mut self,
         id: PartitionId,
@@ -227,7 +228,7 @@ impl Replica {
         }
     }
 
-    /// Releases nobody: everyone is refused.
+    /// Refuses every waiter.
     pub(super) fn refuse_waiting_promises(&mut self) {
         for id in PartitionId::all().take(self.partitions.len()) {
             self.refuse_waiters(id, |_| true, &Refusal::Unavailable);

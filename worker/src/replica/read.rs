@@ -42,7 +42,8 @@ impl Replica {
         let partition = self.partition(slot);
         let flush = partition.flush_of(wanted.key.database());
         let reply = match row.filter(|row| !partition.hides(slot.hash, row.ballot)) {
-            // It was asked as one of the replicas of an earlier epoch, and has to hide by now what it knew then.
+            // The read was admitted in an earlier epoch, and the worker has since become a newcomer
+            // that must hide its old rows.
             _ if partition.copying.is_some_and(|copying| wanted.epoch < copying.since) => {
                 ReplicaReply::Refused(Refusal::Epoch { current: partition.promise.epoch })
             }
@@ -78,7 +79,8 @@ impl Replica {
         Some((id, keys))
     }
 
-    /// The rows in the order of the keys. Keys at the end that have none are read again.
+    /// Takes the rows, in the order of the keys. If there are fewer rows, the remaining keys are
+    /// read again.
     pub fn on_read(&mut self, id: ReadId, outcome: Result<Vec<Option<Row>>, StoreError>) {
         let Some(mut look_ups) = self.looking_up.remove(&id) else { return };
         if let Err(StoreError::Unreachable(_) | StoreError::Refused(_)) = outcome {
@@ -96,7 +98,8 @@ impl Replica {
         let bytes = rows.iter().flatten().map(Row::weight).sum();
         self.reads.brought(bytes);
         for (LookUp { slot, askers, began }, row) in look_ups.into_iter().zip(rows) {
-            // The copy may have passed the row meanwhile, and replaced it behind this read.
+            // Use the copy's progress from when the read began: the copy may have replaced the row
+            // since.
             let hid = |row: &&Row| began.copying.is_some_and(|copying| copying.hides(slot.hash, row.ballot));
             let shown = row.as_ref().filter(|row| !hid(row));
             for asker in askers {

@@ -1,7 +1,7 @@
 //! The queue of cache misses.
 //!
-//! Askers of one key share a look-up that has not started. They never join one that has: it may show a state from
-//! before a write that was acknowledged before they asked.
+//! Requests for one key share a lookup that has not started. They never join a running one, which
+//! might miss a write that was acknowledged before they arrived.
 
 use std::collections::VecDeque;
 
@@ -16,7 +16,7 @@ use super::read::Wanted;
 use super::writes::Writer;
 use super::{Slot, Ticket};
 
-/// Who wants to know what is stored for a key.
+/// A request that needs a key's stored row.
 #[derive(Debug)]
 pub(super) enum Asker {
     Reader {
@@ -28,7 +28,7 @@ pub(super) enum Asker {
         writer: Writer,
         row: Row,
     },
-    /// A row whose body is made of the one that is stored.
+    /// A put whose body extends the stored one.
     GrowthCheck {
         writer: Writer,
         row: Row,
@@ -44,7 +44,7 @@ pub(super) struct LookUp {
     pub(super) began: Began,
 }
 
-/// How the partition stood when a look-up started.
+/// The partition's state when a lookup started.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Began {
     /// Its count of ended commits.
@@ -59,7 +59,8 @@ pub(super) struct ReadQueue {
     batch_keys: usize,
 }
 
-/// What a batch of look-ups should bring back at most. Sizes are known only afterwards, so the number of keys adapts.
+/// The target size of a batch's result. Sizes are known only afterwards, so the number of keys
+/// adapts.
 const BATCH_BYTES_TARGET: usize = 4 * 1024 * 1024;
 const BATCH_KEYS_MAX: usize = 512;
 const BATCH_KEYS_AT_FIRST: usize = 32;
@@ -99,7 +100,7 @@ impl ReadQueue {
         look_ups
     }
 
-    /// What could not be looked up yet goes first next time.
+    /// Returns unfinished lookups to the front of the queue.
     pub(super) fn put_back(&mut self, look_ups: Vec<LookUp>) {
         for LookUp { slot, askers, .. } in look_ups.into_iter().rev() {
             self.len += askers.len();
@@ -113,7 +114,7 @@ impl ReadQueue {
         }
     }
 
-    /// Learns from what a batch brought back: large values, fewer keys next time.
+    /// Adapts the batch size to the bytes that the last batch returned.
     pub(super) fn brought(&mut self, bytes: usize) {
         self.batch_keys = if bytes > BATCH_BYTES_TARGET {
             (self.batch_keys / 4).max(1)
@@ -122,7 +123,7 @@ impl ReadQueue {
         };
     }
 
-    /// Takes out all who wait, oldest key first.
+    /// Removes all waiting requests, oldest key first.
     pub(super) fn drain(&mut self) -> Vec<Asker> {
         self.len = 0;
         let mut askers = Vec::new();

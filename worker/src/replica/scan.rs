@@ -37,7 +37,7 @@ pub enum ScanResult {
     /// From [`super::SummaryFold::finish`].
     Summed(Summary),
     Present(Vec<DigestEntry>),
-    /// Of the first of the hashes, in order; at least one.
+    /// The rows for a non-empty prefix of the hashes, in order.
     Rows(Vec<Option<Row>>),
     Changed(Changes),
     Remembered,
@@ -67,7 +67,7 @@ impl ScanQueue {
     }
 }
 
-/// What the answer to a scan needs of its job.
+/// What is needed to answer a running scan.
 #[derive(Debug)]
 pub(super) struct Scanning {
     ticket: Ticket,
@@ -121,13 +121,13 @@ impl Replica {
         };
         match (reply, about) {
             (Some(reply), _) => self.synced(ticket, weight, reply),
-            // It may have been kept.
+            // The notes may have been stored.
             (None, About::Remember) => self.end_errand(ticket, weight, ReplicaReply::Unknown),
             (None, _) => self.refuse_scan(ticket, weight),
         }
     }
 
-    /// `None` where the result does not answer the job.
+    /// Builds the reply; `None` if the result does not match the job.
     fn scanned(&self, about: &About, result: ScanResult) -> Option<SyncReply> {
         Some(match (about, result) {
             (About::Digest(id), ScanResult::Stretch(Stretch { entries, next })) => {
@@ -156,7 +156,7 @@ impl Replica {
         })
     }
 
-    /// Taken when the scan has ended: a row that it missed because it was collected meanwhile is below this floor.
+    /// Call this after the scan, so that the floor covers any tombstone collected during it.
     fn state(&self, id: PartitionId) -> PartitionState {
         let partition = &self.partitions[id.index()];
         PartitionState {

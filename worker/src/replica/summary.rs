@@ -1,12 +1,12 @@
-//! A stretch of a partition as one number: folded from digests, so that no store needs to know the rule.
+//! A checksum over a range of a partition. It is computed from digests, so stores need not
+//! implement it.
 
 use tercet_common::KeyHash;
 use tercet_common::sync::{SUMMARY_ROWS_MAX, SYNC_ENTRIES_MAX, Summary};
 
 use crate::store::Stretch;
 
-/// Stretches of one summary. Those of a store may come short, where it meets rows below the flush; this bounds the
-/// work all the same.
+/// The most stretches per summary. This bounds the work when flushed rows make stretches short.
 const STRETCHES_MAX: usize = 4 * SUMMARY_ROWS_MAX / SYNC_ENTRIES_MAX;
 
 /// Folds the stretches that [`Self::wants`] asks for, one after the other, into a [`Summary`].
@@ -22,7 +22,7 @@ pub struct SummaryFold {
 }
 
 impl SummaryFold {
-    /// Of the rows at or after `from`.
+    /// Summarises the rows at or after `from`.
     pub fn new(from: KeyHash) -> Self {
         Self { hasher: blake3::Hasher::new(), rows: 0, tombstones: 0, stretches: 0, next: Some(from) }
     }
@@ -47,7 +47,7 @@ impl SummaryFold {
         self.next = stretch.next;
     }
 
-    /// Without the partition's state, which the replica adds.
+    /// Returns the summary. The replica adds the partition state.
     pub fn finish(self) -> Summary {
         let mut first = [0; 8];
         first.copy_from_slice(&self.hasher.finalize().as_bytes()[..8]);

@@ -278,7 +278,8 @@ fn a_lost_store_refuses_what_waits_and_what_comes_until_it_is_open_again() {
     rig.submit(put("a", 1, 1));
     rig.submit(put("b", 1, 2));
     rig.submit(get("c"));
-    // Durable already: only the writes hold it back, and their refusal must not let it pass.
+    // This promise is already durable. Only the writes hold it back, and refusing them must not
+    // release it.
     rig.submit(prepare(term(1)));
     rig.submit(prepare(term(2)));
     rig.replica.lose();
@@ -289,7 +290,7 @@ fn a_lost_store_refuses_what_waits_and_what_comes_until_it_is_open_again() {
     assert_eq!((rig.replica.stats().waiting_writes, rig.replica.stats().waiting_reads), (0, 0));
 
     rig.open(PartitionRecord { promise: term(1), ..Default::default() });
-    // The promise of term 2 was made, if not answered.
+    // The promise of term 2 binds although it was never answered.
     assert_eq!(rig.ask(put("a", 1, 3)), refused(Refusal::Promise { promised: term(2) }));
     rig.submit(put("a", 2, 1));
     rig.commit();

@@ -1,7 +1,8 @@
 //! The queue of group commits.
 //!
-//! Writes of one key that wait are merged on arrival: only the highest ballot will be written, the others share its
-//! fate. A key whose commit is under way waits for the next batch, so that no two group commits ever compete for a row.
+//! Waiting writes to one key are merged on arrival: only the highest ballot is written, and the
+//! others share its outcome. A key that is being committed waits for the next batch, so two group
+//! commits never compete for a row.
 //!
 //! ```text
 //! submit k1@5, k2@1, k1@7   →  waiting: k1@7 (answers 5 and 7), k2@1
@@ -9,8 +10,9 @@
 //! submit k1@9               →  waiting: k1@9, parked until the batch has ended
 //! ```
 //!
-//! A row whose body grows ([`tercet_common::body`]) takes the growth of the one that it replaces along. Behind a commit that failed there is
-//! nothing to grow from: what waits there is refused, and sent again.
+//! When a row with a growing body ([`tercet_common::body`]) replaces a waiting one, their growths
+//! are joined. If the commit before it fails, the growth has no base, so it is refused and the
+//! owner sends it again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -33,12 +35,12 @@ pub(super) struct Writer {
     pub(super) weight: usize,
 }
 
-/// The version to write, and all who wait for it or for a lower one of the same key.
+/// The version to write, and the requests waiting for it or for a lower version of the key.
 #[derive(Debug)]
 pub(super) struct KeyWrite {
     pub(super) slot: Slot,
     pub(super) row: Arc<Row>,
-    /// How the row's body is made of the one that is stored.
+    /// How the row's body extends the stored one.
     pub(super) growth: Option<Growth>,
     pub(super) writers: SmallVec<[Writer; 1]>,
 }
@@ -48,7 +50,7 @@ impl KeyWrite {
         self.row.weight() + self.growth.as_ref().map_or(0, |growth| growth.more.len())
     }
 
-    /// A newer version takes the place of the one that waits.
+    /// Replaces the waiting version with a newer one.
     fn replace(&mut self, row: Arc<Row>, growth: Option<Growth>) {
         let has_same_body = self.row.content.body() == row.content.body();
         self.growth = match (self.growth.take(), growth) {
@@ -72,7 +74,7 @@ pub(super) struct FlushWrite {
 /// What goes into one transaction.
 #[derive(Debug, Default)]
 pub(super) struct Taken {
-    /// Sorted by slot, each once.
+    /// Sorted by row id, without duplicates.
     pub(super) keys: Vec<KeyWrite>,
     /// Sorted by partition, each once.
     pub(super) flushes: Vec<FlushWrite>,
@@ -189,8 +191,8 @@ impl WriteQueue {
         Taken { keys, flushes: std::mem::take(&mut self.flushes).into_values().collect() }
     }
 
-    /// The commit of a key has ended, and what waited behind it may go. Gives it back where it has nothing to grow from: the version before
-    /// is not `stored`.
+    /// Ends a key's commit and readies the write behind it. Returns that write instead if it is a
+    /// growth whose base was not `stored`.
     pub(super) fn landed(&mut self, slot: &Slot, stored: bool) -> Option<KeyWrite> {
         let state = self.keys.get_mut(slot)?;
         state.in_flight = None;
@@ -203,7 +205,7 @@ impl WriteQueue {
         orphan
     }
 
-    /// Takes out all who wait, in the order of their tickets. What is in flight stays.
+    /// Removes all waiting requests, in ticket order. Those in flight stay.
     pub(super) fn drain_waiting(&mut self) -> Vec<Writer> {
         self.ready.clear();
         let mut writers: Vec<Writer> = Vec::new();

@@ -4,8 +4,9 @@
 //! plan ─▶ hold and drain the partitions ─▶ decide the configuration ─▶ cores take it ─▶ newcomers copy ─▶ plan …
 //! ```
 //!
-//! `tercet_common::ring_change` says what comes next, the register decides it, and newcomers copy (`tasks`). Nothing of it
-//! is kept: after a restart of the frontend copies are made again, and send little.
+//! `tercet_common::ring_change` plans the next step, the ring register decides it, and newcomers
+//! copy (`tasks`). Progress is not stored: after a frontend restart the copies run again, but send
+//! little.
 
 use std::mem::Discriminant;
 use std::sync::Arc;
@@ -29,22 +30,22 @@ use crate::membership::sightings::Sightings;
 use crate::membership::{MembersView, Membership, MembershipHandle, Seen, Standing, WorkerView};
 use crate::replica::link::Target;
 
-/// How often the plan is looked at.
+/// How often the planner runs.
 const TICK: Duration = Duration::from_millis(250);
-/// How often a frontend that starts looks whether all partitions can be taken over.
+/// How often a starting frontend checks whether it can take over all partitions.
 const STARTING_TICK: Duration = Duration::from_millis(20);
 /// While partitions are being copied, a configuration completes at least this share of those that are left ...
 const COMPLETE_SHARE: usize = 4;
 /// ... or whatever is copied after this long.
 const COMPLETE_EVERY: Duration = Duration::from_secs(5);
-/// How long puts that are under way may take to end before their partition changes all the same. (They are not lost
-/// then: the new epoch finds out what became of them.)
+/// How long to wait for puts in flight before changing their partition anyway. They are not lost:
+/// the new epoch determines their outcome.
 const DRAIN_PATIENCE: Duration = Duration::from_millis(300);
 const DRAIN_POLL: Duration = Duration::from_millis(5);
 /// How long a configuration may take to be decided.
 const DECIDE_PATIENCE: Duration = Duration::from_secs(5);
 
-/// See the module. Runs until `until`.
+/// Plans and carries out ring changes and healing, until `until` is cancelled.
 pub(crate) async fn run(
     cluster: &Arc<Cluster>,
     membership: &Arc<MembershipHandle>,
@@ -76,7 +77,7 @@ pub(crate) async fn run(
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut starting = tokio::time::interval(STARTING_TICK);
-    // A look may take longer than a tick, and others want the processor too.
+    // A check may take longer than a tick, and must not starve other tasks.
     starting.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
@@ -97,7 +98,7 @@ pub(crate) async fn run(
     }
 }
 
-/// A configuration on its way to be decided.
+/// A proposed configuration that is not decided yet.
 struct Deciding {
     outcome: JoinHandle<Result<(), String>>,
     change: Change,
@@ -105,11 +106,11 @@ struct Deciding {
     held: Vec<PartitionId>,
     /// A ring change begins with it.
     starts: bool,
-    /// Whose order it is.
+    /// Where to report the outcome, if an operator ordered the change.
     order: Option<oneshot::Sender<Result<(), DrainError>>>,
 }
 
-/// The outcome of what is being decided; never, while nothing is.
+/// Waits for the pending decision, or forever if there is none.
 async fn decision(deciding: &mut Option<Deciding>) -> Result<(), String> {
     match deciding {
         Some(deciding) => (&mut deciding.outcome).await.unwrap_or_else(|error| Err(error.to_string())),
@@ -133,14 +134,14 @@ struct Driver {
     adopted: bool,
     /// Every partition was taken over once, so that first writes need not wait.
     taken_over: bool,
-    /// What was told last of why nothing begins.
+    /// The last logged reason for not starting a change.
     waits_for: Option<Discriminant<Wait>>,
-    /// One at a time.
+    /// At most one configuration is proposed at a time.
     deciding: Option<Deciding>,
 }
 
 impl Driver {
-    /// A configuration is decided: cores and links take it.
+    /// Hands a decided configuration to the cores and links.
     fn adopt(&mut self, config: Arc<RingConfig>) {
         for peer in self.cluster.apply(&config) {
             let (address, members) = (watch::channel(None), self.membership.subscribe());
@@ -167,8 +168,8 @@ impl Driver {
         }
     }
 
-    /// Takes over every partition once a quorum of each is connected, so that first writes need not wait. (What is wanted
-    /// before is taken over by whoever wants it.)
+    /// Takes over every partition once each has a quorum, so that first writes need not wait. Until
+    /// then partitions are taken over on demand.
     fn take_over(&mut self) {
         if self.cluster.unavailable_partitions() == 0 {
             self.taken_over = true;
@@ -176,7 +177,7 @@ impl Driver {
         }
     }
 
-    /// One look at the plan, and what follows from it.
+    /// Runs the planner once and acts on its decision.
     fn step(&mut self) {
         self.healer.look(&self.membership.members_now());
         if self.deciding.is_some() {
@@ -210,7 +211,7 @@ impl Driver {
         self.planner.plan(&situation)
     }
 
-    /// Partitions that have been copied one by one need not be completed one by one.
+    /// Whether to propose the change now. Copied partitions are completed in batches.
     fn is_due(&self, change: &Change) -> bool {
         let left = self.config.joint_partitions().count();
         let many = change.next.is_stable() || change.partitions * COMPLETE_SHARE >= left;
@@ -230,7 +231,7 @@ impl Driver {
         self.cluster.healing.progress.waits(why.map(|why| why.to_string()));
     }
 
-    /// All who have registered, as the plan sees them.
+    /// The registered workers, as input for the planner.
     fn sightings(&mut self) -> Vec<Sighting> {
         let cluster = &self.cluster;
         let is_connected = |worker: &WorkerView, seen: &Seen| {
@@ -275,7 +276,7 @@ impl Driver {
                 self.adopt(Arc::new(change.next));
             }
             Err(error) => {
-                // It may be decided yet; then the watch tells of it.
+                // If it is decided after all, the ring watch reports it.
                 tracing::warn!(what, error, "a configuration was not decided");
                 self.cluster.with_partitions(&held, |core, id| core.release(id));
                 if starts {
@@ -284,12 +285,12 @@ impl Driver {
             }
         }
         if let Some(order) = order {
-            // Who ordered it may be gone.
+            // The caller may have stopped waiting.
             let _ = order.send(outcome.map_err(DrainError::Undecided));
         }
     }
 
-    /// An estimate of the rows to be copied: what the newcomers are to hold, of what all hold now.
+    /// Estimates the rows to copy, from the newcomers' share of all stored rows.
     fn about_keys(&self, copies: usize) -> u64 {
         let view = self.membership.members_now();
         let keys: u64 =
@@ -302,9 +303,10 @@ impl Driver {
         let Order { worker, leaving, decided } = order;
         let outcome = match ring_change::mark(&self.config, &worker, leaving) {
             Some(change) => return self.decide(change, Some(decided)),
-            // So marked already.
+            // The configuration already says so.
             None if self.config.index_of(&worker).is_some() => Ok(()),
-            // A drained worker that was away is in the ring no longer, nor is the order to leave it: it comes in as any other.
+            // A drained worker that was down has been dropped from the ring, and its drain order
+            // with it. It rejoins like any other worker.
             None if !leaving && self.membership.members_now().get(&worker).is_some() => Ok(()),
             None => Err(DrainError::Unknown(worker.to_string())),
         };
@@ -339,7 +341,7 @@ fn described(what: &What) -> String {
     }
 }
 
-/// Tells a link where its worker is, for as long as the worker may be asked.
+/// Keeps a link's target up to date. The target is `None` while the worker must not be asked.
 async fn follow(
     peer: Peer,
     mut members: watch::Receiver<Arc<MembersView>>,

@@ -1,4 +1,5 @@
-//! The shell around healing: runs what the rules decide, over the real links, below the traffic of clients.
+//! The shell around healing: runs the procedures over the real links, at lower priority than
+//! clients.
 //!
 //! ```text
 //! changes      watches workers and configuration; decides ring changes
@@ -26,7 +27,7 @@ use crate::coordinator::status::{HealingStatus, RingStatus};
 /// Orders that may wait.
 const ORDERS: usize = 16;
 
-/// A person's order: a worker is to leave, or to stay after all.
+/// An operator's order to drain a worker, or to cancel that.
 pub(crate) struct Order {
     pub(crate) worker: WorkerId,
     pub(crate) leaving: bool,
@@ -37,9 +38,9 @@ pub(crate) struct Order {
 pub(crate) struct Healing {
     pub(crate) progress: Progress,
     orders: mpsc::Sender<Order>,
-    /// Taken by the one who carries them out.
+    /// Taken by the task that carries out the orders.
     queue: Mutex<Option<mpsc::Receiver<Order>>>,
-    /// Workers that may have missed something since this was looked at.
+    /// Workers that may have missed a write since healing last checked.
     missed: Mutex<BTreeSet<WorkerIx>>,
 }
 
@@ -49,7 +50,7 @@ impl Healing {
         Self { progress: Progress::new(), orders, queue: Mutex::new(Some(queue)), missed: Mutex::default() }
     }
 
-    /// Something did not reach a worker, or may not have.
+    /// Records that a write may not have reached these workers.
     pub(crate) fn missed(&self, workers: impl IntoIterator<Item = WorkerIx>) {
         self.missed.lock().extend(workers);
     }
@@ -62,7 +63,7 @@ impl Healing {
         self.progress.status()
     }
 
-    /// Has a worker hand over what it holds, or stay. Returns once that is decided.
+    /// Starts or cancels draining a worker. Returns once the configuration is decided.
     pub(crate) async fn drain(&self, worker: String, leaving: bool) -> Result<(), DrainError> {
         let Ok(id) = WorkerId::new(&worker) else { return Err(DrainError::Unknown(worker)) };
         let (decided, decision) = oneshot::channel();

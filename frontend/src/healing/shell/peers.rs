@@ -1,4 +1,4 @@
-//! The procedures' way to the workers: over the links, each call with a deadline, and below the traffic of clients.
+//! [`Peers`] over the real links, with deadlines and with pauses that leave room for clients.
 
 use std::time::{Duration, Instant};
 
@@ -14,13 +14,14 @@ use crate::coordinator::core::WorkerIx;
 
 /// A stretch of large values, or a database that is busy with clients, may take this long.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// While clients have operations under way, a pause follows each request, as a multiple of what it took ...
+/// While clients are active, each request is followed by a pause of this many times its duration
+/// ...
 const PAUSE_FACTOR: u32 = 1;
-/// ... up to this: a request that took longer has waited, and not worked.
+/// ... up to this limit. A longer request spent its time waiting rather than working.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 impl Cluster {
-    /// Leaves the machine to clients for a while after a request that took so long.
+    /// Pauses after a request that started at `began`, if clients are active.
     async fn yield_to_clients(&self, began: Instant) {
         if self.load() > 0 {
             let pause = began.elapsed().saturating_mul(PAUSE_FACTOR).min(PAUSE_MAX);
@@ -51,7 +52,7 @@ impl Cluster {
 
     async fn store(&self, worker: WorkerIx, request: ReplicaRequest) -> Result<(), Unanswered> {
         match self.order(worker, request).await {
-            // Something higher is there.
+            // A higher version there is just as good.
             Ok(ReplicaReply::Stored) | Err(Unanswered::Refused(Refusal::Superseded { .. })) => Ok(()),
             Ok(_) => Err(Unanswered::Lost),
             Err(why) => Err(why),

@@ -1,4 +1,4 @@
-//! What healing shows of itself: to status, metrics and logs.
+//! The progress of healing, for status, metrics and logs.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use crate::coordinator::status::{ChangeStatus, HealingStatus, RingStatus};
 use crate::healing::copy::Copied;
 
-/// Counters that procedures feed, and the present state in words.
+/// Counters and descriptions that the healing tasks update.
 pub(crate) struct Progress(Mutex<State>);
 
 #[derive(Default)]
@@ -43,7 +43,7 @@ impl Progress {
         (RingStatus { change, waiting: state.waiting.clone() }, state.healing.clone())
     }
 
-    /// A ring change begins, or is found under way.
+    /// Records that a ring change has begun, or was found in progress.
     pub(super) fn began(&self, what: String, copies: usize) {
         let change = Change { what, since: Instant::now(), copies, copied: 0, sent: Copied::default() };
         self.0.lock().change = Some(change);
@@ -53,14 +53,14 @@ impl Progress {
         self.0.lock().change.is_some()
     }
 
-    /// One more copy is made.
+    /// Counts a finished copy.
     pub(super) fn copied(&self) {
         if let Some(change) = &mut self.0.lock().change {
             change.copied += 1;
         }
     }
 
-    /// A copy has sent more.
+    /// Counts what a copy has sent between `before` and `now`.
     pub(super) fn sent(&self, before: &Copied, now: &Copied) {
         if let Some(change) = &mut self.0.lock().change {
             let sent = &mut change.sent;
@@ -71,13 +71,13 @@ impl Progress {
         }
     }
 
-    /// The change is over: what it was, how long it took, and what was sent for it.
+    /// Ends the change. Returns its description, duration, number of copies and totals.
     pub(super) fn ended(&self) -> Option<(String, Duration, usize, Copied)> {
         let change = self.0.lock().change.take()?;
         Some((change.what, change.since.elapsed(), change.copied, change.sent))
     }
 
-    /// Why nothing begins although something is to be done.
+    /// Records why a needed change cannot begin.
     pub(super) fn waits(&self, why: Option<String>) {
         self.0.lock().waiting = why;
     }

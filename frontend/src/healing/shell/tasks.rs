@@ -1,4 +1,4 @@
-//! The work that the schedule hands out, each piece a task of its own: copies, comparisons, delta syncs, collections.
+//! Runs scheduled work as tokio tasks: copies, comparisons, delta syncs and tombstone collections.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::coordinator::core::{WorkerIx, put_life};
 use crate::coordinator::status::HealingStatus;
 use crate::membership::{MembersView, Seen};
 
-/// Where clients come first, but a missing replica must not wait for long.
+/// Favours clients, but restores a missing replica quickly.
 const TUNING: Tuning = Tuning {
     at_once: 16,
     at_once_per_worker: 8,
@@ -35,22 +35,23 @@ const TUNING: Tuning = Tuning {
 /// A new frontend owns all partitions by then, if each has a quorum.
 const OWNING_PATIENCE: Duration = Duration::from_secs(30);
 
-/// A copy: of which partition, in which joint epoch, to whom.
+/// Identifies a copy by partition, joint epoch and newcomer.
 pub(super) type CopyName = (PartitionId, Epoch, WorkerIx);
 
-/// Runs tasks and keeps their books. Times are those since it was made.
+/// Runs healing tasks and tracks their results. Times count from its creation.
 pub(super) struct Tasks {
     cluster: Arc<Cluster>,
     instruments: Arc<Instruments>,
     schedule: Schedule,
     positions: Positions,
-    /// All partitions were owned: what former frontends had under way has ended, as far as it can be chosen.
+    /// This frontend has owned all partitions, so no further put of an earlier frontend can be
+    /// chosen.
     owned_all: bool,
     running: JoinSet<Finished>,
-    /// By the number of the task, for one that panics.
+    /// Running tasks by tokio id, to identify one that panics.
     names: HashMap<tokio::task::Id, Task>,
     began: Instant,
-    /// Copies that this ring change calls for, as far as they were handed to the schedule; and those that are done.
+    /// The copies of this ring change that were scheduled, and those that are done.
     called_for: BTreeSet<CopyName>,
     copied: BTreeSet<CopyName>,
     /// All replicas, old and new.
@@ -100,7 +101,8 @@ impl Tasks {
         self.began.elapsed()
     }
 
-    /// The cores have taken a configuration: newcomers are to copy, and what was planned for other replicas is void.
+    /// Follows a new configuration: schedules copies for newcomers and drops work for former
+    /// replicas.
     pub(super) fn placed(&mut self) {
         let mut workers = BTreeSet::new();
         let mut epochs = BTreeMap::new();
@@ -136,7 +138,7 @@ impl Tasks {
         self.copied.contains(name)
     }
 
-    /// Looks at what has happened to workers, moves positions, and says what waits.
+    /// Checks the workers' state, advances journal positions and publishes the backlog.
     pub(super) fn look(&mut self, members: &MembersView) {
         let now = self.now();
         for worker in self.cluster.healing.take_missed() {
@@ -144,7 +146,7 @@ impl Tasks {
         }
         if !self.owned_all && self.cluster.owns_all() {
             self.owned_all = true;
-            // What that was, this frontend never knew.
+            // This frontend cannot know which writes of earlier frontends were missed.
             self.workers.iter().for_each(|worker| self.positions.lost_track(*worker, now));
         }
         let seen = self.seen(members);
@@ -182,7 +184,7 @@ impl Tasks {
         });
     }
 
-    /// Tells targets the positions that were confirmed. One that is lost on the way is made good by a later one.
+    /// Sends confirmed positions to their targets. If one is lost, a later one replaces it.
     fn remember(&mut self) {
         for (target, positions) in self.positions.take_confirmed() {
             let cluster = self.cluster.clone();
@@ -193,14 +195,14 @@ impl Tasks {
         }
     }
 
-    /// Members, as their last heartbeats tell.
+    /// The last heartbeat of each member.
     fn seen<'a>(&self, members: &'a MembersView) -> BTreeMap<WorkerIx, &'a Seen> {
         let seen = members.workers.iter().filter_map(|worker| Some((&worker.id, worker.seen.as_ref()?)));
         seen.filter_map(|(id, seen)| Some((self.cluster.find_worker(id, &seen.identity.uuid)?, seen)))
             .collect()
     }
 
-    /// Begins whatever may begin now.
+    /// Starts every task that may start now.
     pub(super) fn start(&mut self, members: impl Fn() -> MembersView) {
         let now = self.now();
         let is_available = |worker: &WorkerIx| self.cluster.is_available(*worker);
@@ -245,7 +247,7 @@ impl Tasks {
         self.names.insert(name, task);
     }
 
-    /// The next task that has ended; never, while none runs. Cancel-safe.
+    /// Waits for a task to end, or forever if none is running. Cancel-safe.
     pub(super) async fn finished(&mut self) -> Option<Finished> {
         let Some(ended) = self.running.join_next_with_id().await else { return std::future::pending().await };
         match ended {

@@ -68,7 +68,8 @@ fn the_floor_stays_below_what_the_owner_has_in_flight() {
     assert!(world.0.lock().workers[1].put(in_flight, false).is_ok());
 }
 
-/// The base has the answer of a replica from before it was given the tombstone: the others must still show that.
+/// One replica answered the base read before it got the tombstone, so the others must still show
+/// it.
 #[test]
 fn a_tombstone_stays_while_the_base_of_its_key_is_read() {
     let (world, group) = world();

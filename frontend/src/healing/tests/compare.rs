@@ -119,7 +119,7 @@ fn what_is_being_written_is_left_alone() {
     assert_equal(&world);
 }
 
-/// It began behind the digests, and is half done when the keys are looked at.
+/// The put begins after the digests, and is half done when the keys are looked up.
 #[test]
 fn what_began_meanwhile_is_left_alone() {
     let (world, group) = world();
@@ -188,8 +188,8 @@ fn a_silent_replica_and_a_newer_epoch_end_it() {
 }
 
 proptest! {
-    /// Puts that reached any replicas, flushes that reached any, floors of any height: all are equal afterwards, nothing
-    /// that a majority held is lost, and a second comparison finds nothing to do.
+    /// With arbitrary partial puts, partial flushes and floors: the replicas end up equal, no
+    /// chosen version is lost, and a second comparison finds nothing.
     #[test]
     fn all_replicas_are_equal_afterwards(
         puts in prop::collection::vec((0_usize..12, 0_u8..8, any::<bool>()), 0..40),
@@ -213,7 +213,7 @@ proptest! {
             state.put(EPOCH, key(*n), content, &members(*to));
         }
         for (worker, floor) in floors.into_iter().enumerate() {
-            // That of a replica that has lost nothing, as it holds nothing.
+            // Only an empty replica gets a floor, so that it has lost nothing.
             let floor = floor.min(state.seq);
             if state.held(worker as u16).rows.is_empty() {
                 state.held(worker as u16).state.floor = promise(EPOCH, 1).ballot(floor);
@@ -249,7 +249,7 @@ proptest! {
     }
 }
 
-/// Only an owner that was one all the time, and only of equal replicas: that is what pruning rests on.
+/// Pruning clocks is safe only if the replicas are equal and the owner did not change meanwhile.
 #[test]
 fn equal_replicas_have_passed_what_was_before_their_owner() {
     let (world, group) = world();

@@ -294,7 +294,8 @@ proptest! {
     }
 }
 
-/// Of a frontend that is given up for dead, for example: the ring may be changed on the strength of its copy at any time.
+/// The first copy may come from a frontend that is presumed dead, and that can still complete the
+/// ring change at any time.
 #[test]
 fn a_second_copy_leaves_a_newcomer_alone_whose_copy_has_finished() {
     let world = world(&[(0, row(1, old(2), value("only one has it"))), (1, row(1, old(1), value("a")))]);

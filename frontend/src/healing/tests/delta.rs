@@ -94,7 +94,8 @@ fn positions_follow_what_was_compared() {
     in_step(&world);
     assert_eq!(positions(&world), [10, 10]);
     (0..7).for_each(|n| put(&world, n, &[0, 1]));
-    // The second page of the first journal gets no answer: the first one, with which it was to be compared, counts for nothing.
+    // The second page of the first journal is lost, so the first page, gathered but not compared,
+    // does not count.
     let mut pages = 0;
     world.before_each(move |state, worker, request| {
         if worker == 0 && matches!(request, SyncRequest::Changes { .. }) {
@@ -111,7 +112,7 @@ fn positions_follow_what_was_compared() {
     world.0.lock().workers[0].down = false;
     assert_eq!(synced(&world).1, Ok(()));
     assert_eq!(positions(&world), [17, 17]);
-    // Keys from before the positions are none of its business.
+    // Keys from before the positions are not synced.
     assert_eq!(world.0.lock().visible(TARGET).len(), 7);
 }
 
@@ -150,7 +151,7 @@ fn a_missed_flush_comes_with_the_journal() {
     assert!(world.0.lock().visible(TARGET).is_empty());
 }
 
-/// A frontend died in the middle of a FLUSHALL, and one replica hid for long what the others went on showing.
+/// This happens when a frontend dies during FLUSHALL: one replica hides rows that the others show.
 #[test]
 fn a_flush_that_only_a_minority_holds_calls_for_the_whole_partition() {
     let (world, _) = world();

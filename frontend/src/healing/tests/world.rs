@@ -1,5 +1,5 @@
-//! Workers as maps that keep the rules of `tercet_common::sync`, an owner that puts to all who are up, and a hook that
-//! lets a test act between any two requests.
+//! A fake cluster: workers are maps that follow the rules of `tercet_common::sync`, the owner puts
+//! to all that are up, and a hook lets a test act between any two requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use crate::healing::{ChosenFlush, OwnerView, Peers, Stable, Unanswered};
 
 type Hook = Box<dyn FnMut(&mut State, WorkerIx, &SyncRequest) + Send>;
 
-/// See the module. Pages are small, so that a few keys make many of them.
+/// The fake cluster. Pages are small, so that a few keys fill many.
 pub(super) struct World(pub(super) Mutex<State>);
 
 pub(super) struct State {
@@ -487,7 +487,7 @@ impl Peers for World {
     }
 }
 
-/// The end of a procedure that never has to wait.
+/// Runs a procedure that never has to wait.
 pub(super) fn run<T>(procedure: impl Future<Output = T>) -> T {
     procedure.now_or_never().expect("workers in memory answer at once")
 }

@@ -7,7 +7,7 @@ use tercet_worker::{Config as WorkerConfig, Worker as RealWorker};
 
 use super::*;
 
-/// Disks, and the workers over them that run.
+/// The disks, and the workers running on them.
 struct Machines {
     disks: BTreeMap<&'static str, MemoryDisk>,
     running: BTreeMap<&'static str, RealWorker>,
@@ -54,7 +54,7 @@ impl Machines {
     }
 }
 
-/// Workers die soon, so that who comes back over other data need not wait long.
+/// Has a short heartbeat timeout, so that a worker with new data can register soon.
 async fn quick_frontend(listed: &[&str], address: SocketAddr) -> MembershipHandle {
     let mut timing = timing();
     timing.heartbeat_timeout = Duration::from_millis(600);

@@ -92,7 +92,7 @@ fn nothing_is_collected_in_a_joint_epoch() {
     }
 }
 
-/// The delayed put is older than the tombstone, which alone stands in its way. It may come at any point.
+/// Only the tombstone stops the older, delayed put, which may arrive at any point.
 #[test]
 fn a_delayed_older_put_never_comes_back_whenever_it_arrives() {
     let (old, dead, floor) = (term(1).ballot(3), term(1).ballot(5), term(1).ballot(7));
@@ -225,7 +225,8 @@ pub(super) fn a_collection_waits_for_an_install_of_the_epoch_before() {
     assert!(rig.replica.next_change().is_some());
 }
 
-/// The store does not look at what a known write is written over, and a change may be about to put something else there.
+/// The store does not check the row under a known write, and a change may be about to replace that
+/// row.
 #[test]
 pub(super) fn a_write_beside_a_change_is_not_said_to_be_known() {
     let mut rig = Rig::new();

@@ -46,7 +46,7 @@ fn begun() -> Rig {
     rig
 }
 
-/// The first hash behind a key's.
+/// The hash right after a key's.
 fn behind(name: &str) -> Option<KeyHash> {
     Some(KeyHash((u128::from_be_bytes(key(name).hash().0) + 1).to_be_bytes()))
 }
@@ -541,8 +541,8 @@ fn each_part_of_a_change_is_sent_unless_it_is_durable() {
     }
 }
 
-/// A second copy would evict what only its own end explains, while the next configuration may be decided on the strength
-/// of the first one: an acknowledged write was lost.
+/// A second copy would evict rows while the cluster may already rely on the first, and so could
+/// lose an acknowledged write.
 #[test]
 pub(super) fn a_copy_that_has_finished_is_final_in_its_epoch() {
     let whole = || ReplicaReply::Synced(Box::new(SyncReply::Whole));

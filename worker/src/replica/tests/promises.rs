@@ -32,8 +32,8 @@ fn a_promise_binds_on_arrival() {
     assert_eq!(rig.ask(flush(term(1).ballot(1))), refused(Refusal::Promise { promised: term(2) }));
 }
 
-/// A put that comes in under it may be read from the database before its commit is known here. Who asks for the proof that
-/// nobody has deposed them must not get it from then on.
+/// A put under this promise may be readable in the database before the replica hears of its commit.
+/// From then on the old owner must not get a proof.
 #[test]
 fn a_promise_is_told_from_its_arrival() {
     let mut rig = Rig::new();
@@ -151,7 +151,7 @@ fn one_call_keeps_all_promises_that_wait() {
     for partition in PartitionId::all() {
         rig.submit(ReplicaRequest::Prepare { partition, promise: term(2) });
     }
-    // The first hundred: the bound on who may wait.
+    // The first hundred fit the queue.
     assert_eq!(rig.answers().len(), usize::from(tercet_common::PARTITIONS) - LIMITS.queue_len_max);
     assert_eq!(rig.keep_promises().len(), LIMITS.queue_len_max);
     assert_eq!(rig.answers().len(), LIMITS.queue_len_max);

@@ -1,5 +1,5 @@
-//! Random schedules of requests, commits, losses and reopenings over a model of the database, which holds the golden
-//! rule against every answer. The seed is printed on failure.
+//! Random schedules of requests, commits, lost stores and reopenings over a model database. Every
+//! answer is checked against the golden rule. The seed is printed on failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -116,7 +116,7 @@ impl World {
 
     fn put(&mut self) {
         self.seq += 1;
-        // Now and then of the term before, as from an owner that does not know that it is deposed.
+        // Sometimes use the previous term, like an owner that does not know it is deposed.
         let n = self.term - u64::from(self.term > 1 && self.rng.random_bool(0.2));
         let row = row_at(&self.rng.random_range(0..4).to_string(), term(n).ballot(self.seq));
         let (ballot, hash) = (row.ballot, row.key.hash());

@@ -78,7 +78,7 @@ impl Disk {
         for (hash, ballot) in &change.evict {
             if self.rows.get(hash).is_some_and(|row| row.ballot == *ballot) {
                 self.rows.remove(hash);
-                // Behind the copy only tombstones are evicted.
+                // After the copy, only tombstones are evicted.
                 if change.floor > Ballot::ZERO {
                     self.collected.insert(*hash, *ballot);
                 }
@@ -142,7 +142,7 @@ struct World {
     copying: bool,
     epoch: u64,
     seq: u64,
-    /// Puts whose packets are on the way for long.
+    /// Puts that the network delays.
     delayed: Vec<ReplicaRequest>,
     answered: usize,
     collections: usize,

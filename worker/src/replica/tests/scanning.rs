@@ -1,4 +1,4 @@
-//! Digests, summaries, look-ups of ballots, rows, journals and memories.
+//! Digests, summaries, ballot lookups, rows, journals and recovery notes.
 
 use tercet_common::sync::{
     Changes, Digest, DigestEntry, Memory, PartitionState, Position, SYNC_ENTRIES_MAX, Summary,

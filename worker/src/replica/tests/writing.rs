@@ -360,7 +360,7 @@ fn a_full_disk_refuses_writes_until_a_probe_commits_and_goes_on_reading() {
 fn two_keys_of_one_hash_are_not_merged() {
     let mut rig = Rig::new();
     let (first, second) = (row_at("a", term(1).ballot(1)), row_at("b", term(1).ballot(2)));
-    // No such keys are known; the queue is told that these are.
+    // No real hash collision is known, so fake one.
     let slot = Slot::of(&first.key);
     for row in [first, second] {
         rig.last += 1;
