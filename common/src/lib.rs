@@ -41,4 +41,4 @@ pub use row::{Content, DataType, Row};
 pub use sync::{SyncReply, SyncRequest};
 pub use time::UnixMillis;
 pub use value::Value;
-pub use worker_id::WorkerId;
+pub use worker_id::{WorkerId, WorkerIx};

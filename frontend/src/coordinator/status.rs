@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use tercet_common::WorkerId;
 
+pub use crate::membership::Health;
+
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ClusterStatus {
     pub cluster_id: String,
@@ -97,19 +99,6 @@ pub struct WorkerStatus {
     /// Partitions of which it is a replica, and of those the ones where it comes first.
     pub partitions: usize,
     pub primary_partitions: usize,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Health {
-    /// Heartbeats arrive and report commits.
-    Alive,
-    /// Heartbeats are late, or report that the database does not commit.
-    Suspect,
-    /// No heartbeat within the timeout.
-    Dead,
-    /// Has not registered since this frontend started.
-    Unknown,
 }
 
 /// What a worker is to the ring.

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tercet_common::backoff::BackoffPolicy;
@@ -19,7 +18,7 @@ use tonic::{Code, Status};
 use super::beat::described;
 use super::council::{CALLS_MAX, Call, Council, Errand, Kind, Reply, Taken, Waits};
 use super::shared::Shared;
-use super::{Formation, Membership, MembershipError, Timing};
+use super::{Formation, MembershipError, Timing};
 
 /// Runs the council and accepts proposals for new configurations.
 pub struct Embedded {
@@ -29,25 +28,6 @@ pub struct Embedded {
     council: Mutex<Council>,
     proposed: Notify,
     formation: watch::Sender<Formation>,
-}
-
-impl Membership for Embedded {
-    fn load(&self) -> BoxFuture<'_, Result<Option<Arc<RingConfig>>, MembershipError>> {
-        let ring = self.shared.ring.borrow().clone();
-        Box::pin(async { Ok(ring) })
-    }
-
-    fn compare_and_swap(
-        &self,
-        expected: Epoch,
-        next: RingConfig,
-    ) -> BoxFuture<'_, Result<(), MembershipError>> {
-        Box::pin(self.swap(expected, next))
-    }
-
-    fn watch(&self) -> watch::Receiver<Option<Arc<RingConfig>>> {
-        self.shared.ring.subscribe()
-    }
 }
 
 /// Withdraws a proposal when its caller stops waiting, unless a worker may have voted for it.
@@ -80,7 +60,12 @@ impl Embedded {
         self.council.lock().is_idle()
     }
 
-    async fn swap(&self, expected: Epoch, next: RingConfig) -> Result<(), MembershipError> {
+    /// Proposes `next` as the successor of configuration `expected`, and returns once it is in
+    /// force. There is no deadline.
+    ///
+    /// If the future is dropped, or fails with anything but [`MembershipError::Stale`], `next` is
+    /// withdrawn. It may still be decided later if a worker was already asked to vote for it.
+    pub async fn compare_and_swap(&self, expected: Epoch, next: RingConfig) -> Result<(), MembershipError> {
         if expected == Epoch(0) {
             return Err(MembershipError::NotFormed);
         }

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tercet_common::detector::{Detector, DetectorConfig, Transition, Verdict};
 use tercet_common::ring_proposer::Voter;
 use tercet_common::sync::Witness;
@@ -20,10 +21,23 @@ use tercet_common::{Epoch, RingConfig, UnixMillis, WorkerId};
 
 use super::beat::{Beat, Identity, Report};
 use super::witnesses::{Claim, Soundness};
-use crate::coordinator::status::Health;
 
 /// The most workers that a frontend tracks: the largest ring, plus three times as many spares.
 pub const WORKERS_MAX: usize = 1_024;
+
+/// The failure detector's verdict, as the status shows it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Health {
+    /// Heartbeats arrive and report commits.
+    Alive,
+    /// Heartbeats are late, or report that the database does not commit.
+    Suspect,
+    /// No heartbeat within the timeout.
+    Dead,
+    /// Has not registered since this frontend started.
+    Unknown,
+}
 
 /// A worker's relation to the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

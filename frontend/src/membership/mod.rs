@@ -37,7 +37,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tercet_common::backoff::BackoffPolicy;
 use tercet_common::detector::{DetectorConfig, DetectorError};
 use tercet_common::sync::Witness;
@@ -50,7 +49,7 @@ use tokio_util::task::TaskTracker;
 use tonic::transport::Server;
 
 pub use embedded::Embedded;
-pub use members::{MembersView, Seen, Standing, WorkerView};
+pub use members::{Health, MembersView, Seen, Standing, WorkerView};
 pub use witnesses::Soundness;
 
 use crate::Config;
@@ -66,24 +65,6 @@ const HEADER_BYTES_MAX: u32 = 8 * 1024;
 const CALLS_PER_CONNECTION_MAX: u32 = 8;
 /// How long [`MembershipHandle::shutdown`] waits for streams to end.
 const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(2);
-
-/// Where the ring configuration lives.
-pub trait Membership: Send + Sync + 'static {
-    /// The configuration that is in force; `None` before the first.
-    fn load(&self) -> BoxFuture<'_, Result<Option<Arc<RingConfig>>, MembershipError>>;
-
-    /// Decides `next` if number `expected` is in force, and returns once it is in force itself. Waits for as long as it
-    /// takes. When the future is dropped, or ends in an error other than [`MembershipError::Stale`], `next` is withdrawn;
-    /// only where a worker may have been asked to vote for it, it may be decided later.
-    fn compare_and_swap(
-        &self,
-        expected: Epoch,
-        next: RingConfig,
-    ) -> BoxFuture<'_, Result<(), MembershipError>>;
-
-    /// The configuration in force, now and whenever it changes. One that is soon followed by another may not be seen.
-    fn watch(&self) -> watch::Receiver<Option<Arc<RingConfig>>>;
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
@@ -224,13 +205,13 @@ async fn serve(shared: Arc<Shared>, listener: TcpListener, tls: Option<Tls>) {
 
 impl MembershipHandle {
     /// Decides ring changes.
-    pub fn membership(&self) -> Arc<dyn Membership> {
+    pub fn membership(&self) -> Arc<Embedded> {
         self.embedded.clone()
     }
 
     /// The configuration in force; `None` until the cluster has formed.
     pub fn ring(&self) -> watch::Receiver<Option<Arc<RingConfig>>> {
-        self.embedded.watch()
+        self.shared.ring.subscribe()
     }
 
     /// Whether the cluster has formed, and if not, why.

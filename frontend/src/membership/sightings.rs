@@ -8,8 +8,8 @@ use tercet_common::WorkerId;
 use tercet_common::detector::Verdict;
 use tercet_common::ring_change::Sighting;
 
+use super::Health;
 use super::members::{MembersView, Seen, Standing, WorkerView};
-use crate::coordinator::status::Health;
 
 /// Tracks uptime and unreachability between views.
 #[derive(Debug, Default)]

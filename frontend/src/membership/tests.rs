@@ -18,7 +18,6 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::*;
 use crate::config::{RingWorker, Secret};
-use crate::coordinator::status::Health;
 
 /// Long enough for a loaded machine; only a failing test waits for its end.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -447,7 +446,7 @@ async fn compare_and_swap_takes_the_next_number_and_refuses_what_is_not_so() {
     let not_next = MembershipError::NotNext { expected: Epoch(1), next: Epoch(3) };
     assert_eq!(membership.compare_and_swap(Epoch(1), next(3, &["w1"])).await, Err(not_next));
     assert_eq!(within(membership.compare_and_swap(Epoch(1), next(2, &["w1", "w2"]))).await, Ok(()));
-    assert_eq!(membership.load().await.unwrap(), Some(ring(2, &["w1", "w2"])));
+    assert_eq!(*frontend.ring().borrow(), Some(ring(2, &["w1", "w2"])));
     stands(&frontend, "w2", Standing::Member).await;
     assert_eq!((w1.knows(), w2.knows()), (2, 2));
 }

@@ -8,9 +8,9 @@ use tercet_common::detector::{Transition, Verdict};
 use tercet_common::{WorkerId, metrics as m};
 use tokio::time::MissedTickBehavior;
 
+use super::Health;
 use super::members::MembersView;
 use super::shared::Shared;
-use crate::coordinator::status::Health;
 
 /// Runs until the frontend stops.
 pub(super) async fn run(shared: Arc<Shared>) {

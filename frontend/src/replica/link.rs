@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tercet_common::backoff::BackoffPolicy;
 use tercet_common::breaker::{Breaker, BreakerConfig, BreakerState, FailureKind};
 use tercet_common::sync::Witness;
-use tercet_common::{Epoch, Key, Refusal, ReplicaReply, ReplicaRequest, WorkerId, metrics as m};
+use tercet_common::{Epoch, Key, Refusal, ReplicaReply, ReplicaRequest, WorkerId, WorkerIx, metrics as m};
 use tercet_proto::v1::replica_client::ReplicaClient;
 use tercet_proto::v1::{self, RequestBatch};
 use tercet_proto::{MESSAGE_BYTES_MAX, convert, life};
@@ -31,7 +31,6 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::lane::{Batch, Due, Full, Waiting};
 use crate::config::Secret;
-use crate::coordinator::core::WorkerIx;
 
 /// Requests larger than this travel on the bulk lane.
 const BULK_BYTES: usize = 128 * 1024;

@@ -77,8 +77,7 @@ use self::timer::{Timer, Timers};
 pub use self::transfer::{Cargo, Lacking, Moved, Transfer, TransferId};
 use super::api::{Found, Op, OpError, ReadLevel, ReadOp, Update, Written};
 
-/// A worker's place in the list of all workers that this process came to know. Never given to another one.
-pub type WorkerIx = u16;
+pub use tercet_common::WorkerIx;
 
 /// The name of one request to one replica. Its top byte is zero and free for the shell.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]

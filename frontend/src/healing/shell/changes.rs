@@ -27,7 +27,7 @@ use crate::coordinator::cluster::Cluster;
 use crate::coordinator::roster::Peer;
 use crate::healing::copy::Copied;
 use crate::membership::sightings::Sightings;
-use crate::membership::{MembersView, Membership, MembershipHandle, Seen, Standing, WorkerView};
+use crate::membership::{Embedded, MembersView, MembershipHandle, Seen, Standing, WorkerView};
 use crate::replica::link::Target;
 
 /// How often the planner runs.
@@ -121,7 +121,7 @@ async fn decision(deciding: &mut Option<Deciding>) -> Result<(), String> {
 struct Driver {
     cluster: Arc<Cluster>,
     membership: Arc<MembershipHandle>,
-    register: Arc<dyn Membership>,
+    register: Arc<Embedded>,
     tasks: TaskTracker,
     until: CancellationToken,
     config: Arc<RingConfig>,
