@@ -64,7 +64,7 @@ pub enum SyncRequest {
     /// → [`SyncReply::Changed`]
     Changes { since: u64, limit: u32 },
     /// Keeps what others may ask for after a crash; numbers only grow. → [`SyncReply::Done`]
-    Remember { memory: Memory },
+    Remember { memory: RecoveryNotes },
     /// → [`SyncReply::Remembered`]
     Recall,
 }
@@ -114,7 +114,7 @@ pub enum SyncReply {
     /// A copy of this epoch has finished before: the newcomer has all that it needs.
     Whole,
     Changed(Changes),
-    Remembered(Memory),
+    Remembered(RecoveryNotes),
 }
 
 /// What a replica holds of a partition beside its rows.
@@ -173,11 +173,11 @@ pub struct Changes {
 
 /// What a worker keeps for after a crash: see `docs/protocol.md#delta-sync` and `#lost-data`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Memory {
+pub struct RecoveryNotes {
     /// How far this worker has all that its peers' journals say.
     pub positions: Vec<Position>,
     /// What is known of the other workers.
-    pub witnesses: Vec<Witness>,
+    pub witnesses: Vec<JournalMark>,
 }
 
 /// A place in a peer's journal.
@@ -190,7 +190,7 @@ pub struct Position {
 
 /// How far a worker is known to have come. One that comes back with less has lost something.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Witness {
+pub struct JournalMark {
     pub worker: WorkerId,
     pub uuid: String,
     pub boot_generation: u64,

@@ -2,7 +2,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tercet_common::sync::{
-    Changes, Digest, DigestEntry, Memory, PartitionState, Position, SYNC_ENTRIES_MAX, Summary, Witness,
+    Changes, Digest, DigestEntry, JournalMark, PartitionState, Position, RecoveryNotes, SYNC_ENTRIES_MAX,
+    Summary,
 };
 use tercet_common::{Ballot, Epoch, KeyHash, PartitionId, SyncReply, SyncRequest, VectorClock, WorkerId};
 
@@ -190,10 +191,10 @@ impl TryFrom<v1::Sync> for SyncRequest {
     }
 }
 
-impl From<Memory> for v1::SyncMemory {
-    fn from(memory: Memory) -> Self {
+impl From<RecoveryNotes> for v1::SyncMemory {
+    fn from(memory: RecoveryNotes) -> Self {
         let position = |p: Position| v1::SyncPosition { peer: p.peer, seq: p.seq };
-        let witness = |w: Witness| v1::SyncWitness {
+        let witness = |w: JournalMark| v1::SyncWitness {
             worker: w.worker.as_str().to_owned(),
             uuid: w.uuid,
             boot_generation: w.boot_generation,
@@ -206,7 +207,7 @@ impl From<Memory> for v1::SyncMemory {
     }
 }
 
-impl TryFrom<v1::SyncMemory> for Memory {
+impl TryFrom<v1::SyncMemory> for RecoveryNotes {
     type Error = WireError;
     fn try_from(memory: v1::SyncMemory) -> Result<Self> {
         if memory.positions.len().max(memory.witnesses.len()) > MEMORY_ENTRIES_MAX {
@@ -214,7 +215,7 @@ impl TryFrom<v1::SyncMemory> for Memory {
         }
         let position = |p: v1::SyncPosition| Ok(Position { peer: uuid(p.peer)?, seq: bounded(p.seq)? });
         let witness = |w: v1::SyncWitness| {
-            Ok(Witness {
+            Ok(JournalMark {
                 worker: WorkerId::new(&w.worker)?,
                 uuid: uuid(w.uuid)?,
                 boot_generation: bounded(w.boot_generation)?,

@@ -542,10 +542,10 @@ impl Engine {
 
     /// Proves that the database commits, and how long that took. Dropped half-way, it leaves the store's reserved
     /// connection in the middle of a commit: poll it to its end.
-    pub async fn prove_commit(&self) -> Result<Duration, StoreError> {
+    pub async fn probe_commit(&self) -> Result<Duration, StoreError> {
         let _gate = self.pass()?;
         let began = Instant::now();
-        let outcome = self.store.prove_commit().await;
+        let outcome = self.store.probe_commit().await;
         let took = began.elapsed();
         self.with(|replica| {
             replica.on_probe(outcome.is_ok());

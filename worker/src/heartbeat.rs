@@ -1,7 +1,7 @@
 //! Heartbeats: the worker proves to itself that its database commits, and tells every frontend.
 //!
-//! One prober, one proof per interval, shared by all streams; a beat goes out with every proof, good or bad. A
-//! database that hangs makes the proof overdue, and beats go on saying so.
+//! One prober, one probe per interval, shared by all streams; a beat goes out with every probe, good or bad. A
+//! database that hangs makes the probe overdue, and beats go on saying so.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -28,7 +28,7 @@ use crate::store::StoreError;
 /// A frontend that restarts is to serve within 3 s, and knows nobody before.
 const RECONNECT_WAIT_MAX: Duration = Duration::from_millis(500);
 
-type Proof = Pin<Box<dyn Future<Output = Result<Duration, StoreError>> + Send>>;
+type Probe = Pin<Box<dyn Future<Output = Result<Duration, StoreError>> + Send>>;
 
 /// Probes for good, once per `interval`, and publishes what it finds.
 pub(crate) async fn probe(
@@ -39,27 +39,27 @@ pub(crate) async fn probe(
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // Kept when it is overdue: a commit must not be dropped half-way, and a second one would only queue behind it.
-    let mut overdue: Option<Proof> = None;
+    let mut overdue: Option<Probe> = None;
     let mut healthy = true;
     loop {
         ticks.tick().await;
-        let mut proof = overdue.take().unwrap_or_else(|| {
+        let mut probe = overdue.take().unwrap_or_else(|| {
             let engine = engine.clone();
-            Box::pin(async move { engine.prove_commit().await })
+            Box::pin(async move { engine.probe_commit().await })
         });
-        let proven = match tokio::time::timeout(interval, &mut proof).await {
-            Ok(proven) => proven,
+        let probed = match tokio::time::timeout(interval, &mut probe).await {
+            Ok(probed) => probed,
             Err(_) => {
-                overdue = Some(proof);
+                overdue = Some(probe);
                 Err(StoreError::Timeout(format!("no commit within {interval:?}")))
             }
         };
-        match &proven {
+        match &probed {
             Err(error) if healthy => warn!(%error, "the database does not commit"),
             Ok(_) if !healthy => info!("the database commits again"),
             _ => {}
         }
-        healthy = proven.is_ok();
+        healthy = probed.is_ok();
         let (stats, usage) = (engine.stats(), engine.usage());
         // Before the identity: a store that is opened again has its new one before it commits anything, and a beat must not name
         // later commits under the old one.
@@ -72,8 +72,8 @@ pub(crate) async fn probe(
             }
             beat.journal_seq = journal_seq.max(beat.opened_journal_seq);
             beat.health = Some(v1::WorkerHealth {
-                database_commits: proven.is_ok(),
-                commit_micros: proven.map_or(0, |took| took.as_micros() as u64),
+                database_commits: probed.is_ok(),
+                commit_micros: probed.map_or(0, |took| took.as_micros() as u64),
                 write_backlog: stats.waiting_writes as u64,
                 disk_free_bytes: usage.disk.map_or(0, |disk| disk.free_bytes),
                 disk_total_bytes: usage.disk.map_or(0, |disk| disk.total_bytes),
@@ -155,8 +155,8 @@ async fn beat_once(
     Ok(())
 }
 
-/// The newest beat at once, if there was a proof yet, then every new one. What a slow stream misses is not sent late.
-/// (`beats` has seen only what stood there before the first proof.)
+/// The newest beat at once, if there was a probe yet, then every new one. What a slow stream misses is not sent late.
+/// (`beats` has seen only what stood there before the first probe.)
 fn each(beats: watch::Receiver<v1::HeartbeatRequest>) -> impl Stream<Item = v1::HeartbeatRequest> {
     stream::unfold(beats, async |mut beats| {
         beats.changed().await.ok()?;

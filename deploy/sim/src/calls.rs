@@ -24,6 +24,6 @@ impl Parcel {
 
     /// Whose data, and which start over it, the caller takes it for.
     pub(crate) fn life(&self) -> (&str, u64) {
-        (&self.errand.to.witness.uuid, self.errand.to.witness.boot_generation)
+        (&self.errand.to.mark.uuid, self.errand.to.mark.boot_generation)
     }
 }

@@ -110,7 +110,7 @@ impl Council {
                 self.refresh();
             }
             for (worker, findings) in self.rules.step(&self.workers, Duration::from_micros(now)) {
-                self.stale |= self.members.found(&worker.witness, findings);
+                self.stale |= self.members.found(&worker.mark, findings);
             }
             if let Some(ring) = self.rules.in_force().filter(|ring| ring.epoch > self.number) {
                 self.number = ring.epoch;
@@ -134,7 +134,7 @@ impl Council {
 
     /// As [`Self::is_member`], and it is this start of the worker.
     pub(crate) fn is_member_since(&self, slot: usize, generation: u64) -> bool {
-        let is_it = |worker: &Registered| worker.witness.boot_generation == generation;
+        let is_it = |worker: &Registered| worker.mark.boot_generation == generation;
         self.worker(slot).is_some_and(is_it) && self.is_member(slot)
     }
 
@@ -162,7 +162,7 @@ impl Council {
     pub(crate) fn answered(&mut self, errand: &Errand, reply: Option<Reply>, now: Time) -> bool {
         let taken = self.rules.answered(errand, reply, Duration::from_micros(now));
         if let Taken::Renewed(_) = taken {
-            self.members.renewed(&errand.to.witness);
+            self.members.renewed(&errand.to.mark);
             self.stale = true;
         }
         taken != Taken::Void

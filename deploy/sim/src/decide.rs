@@ -186,7 +186,7 @@ impl World {
                 worker.decide(parcel);
                 return self.pump(slot);
             }
-            Call::Recall => worker.recall().map(Reply::Memory),
+            Call::Recall => worker.recall().map(Reply::Marks),
             Call::Remember(witnesses) => worker.remember(witnesses.clone()).map(|()| Reply::Remembered),
             Call::Renew => self.renew(slot).map(Reply::NewUuid),
         };

@@ -336,7 +336,7 @@ impl Worker {
             }
             Step::Probe => {
                 process.probing = false;
-                let outcome = process.store.prove_commit().now_or_never().unwrap_or(Ok(()));
+                let outcome = process.store.probe_commit().now_or_never().unwrap_or(Ok(()));
                 process.replica.on_probe(outcome.is_ok());
                 if let Err(StoreError::Unreachable(_) | StoreError::Refused(_)) = outcome {
                     process.replica.lose();

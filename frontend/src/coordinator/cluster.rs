@@ -18,7 +18,7 @@ use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 use tercet_common::body::INLINE_BYTES_MAX;
 use tercet_common::message::{KNOWS_COLLECTIONS, KNOWS_DATABASES, KNOWS_GROWTH};
-use tercet_common::sync::Witness;
+use tercet_common::sync::JournalMark;
 use tercet_common::{
     Ballot, Database, Incarnation, Key, KeyFilter, Member, PARTITIONS, PartitionId, ReplicaReply,
     ReplicaRequest, RingConfig, Row, UnixMillis, VectorClock, WorkerId,
@@ -695,7 +695,7 @@ impl Events for Cluster {
         self.each_core(|core| core.peer(worker, available));
     }
 
-    fn left(&self, last: Witness) {
+    fn left(&self, last: JournalMark) {
         self.membership.answered(last);
     }
 }

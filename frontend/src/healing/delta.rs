@@ -20,7 +20,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tercet_common::sync::{Changes, Memory, Position, SYNC_ENTRIES_MAX};
+use tercet_common::sync::{Changes, Position, RecoveryNotes, SYNC_ENTRIES_MAX};
 use tercet_common::{KeyHash, PartitionId, SyncReply, SyncRequest};
 
 use super::compare::{Compared, compare, compare_flush, compare_keys};
@@ -79,7 +79,7 @@ pub async fn delta<P: Peers>(peers: &P, job: &DeltaJob, done: &mut Delta) -> Res
     outcome
 }
 
-async fn recall<P: Peers>(peers: &P, worker: WorkerIx) -> Result<Memory, HealError> {
+async fn recall<P: Peers>(peers: &P, worker: WorkerIx) -> Result<RecoveryNotes, HealError> {
     match peers.ask(worker, SyncRequest::Recall).await {
         Ok(SyncReply::Remembered(memory)) => Ok(memory),
         Ok(_) => Err(HealError::Malformed { worker }),
@@ -267,7 +267,7 @@ impl<P: Peers> Sync<'_, P> {
 
     async fn remember(&self, seq: u64) -> Result<(), HealError> {
         let position = Position { peer: self.peer.uuid.clone(), seq };
-        let memory = Memory { positions: vec![position], ..Memory::default() };
+        let memory = RecoveryNotes { positions: vec![position], ..RecoveryNotes::default() };
         order(self.peers, self.target, SyncRequest::Remember { memory }).await
     }
 }

@@ -28,7 +28,7 @@ use std::time::Duration;
 use tercet_common::backoff::{Backoff, BackoffPolicy};
 use tercet_common::ring_proposer::{Progress, Proposer, StaleProposal, Voter};
 use tercet_common::ring_register::{self, Ask, RegisterState};
-use tercet_common::sync::Witness;
+use tercet_common::sync::JournalMark;
 use tercet_common::{Epoch, Incarnation, RingConfig, WorkerId};
 
 use super::members::{Findings, Registered, Standing};
@@ -61,7 +61,7 @@ pub enum Call {
     /// Tells a worker that has lost data to take a new identity.
     Renew,
     /// Asks the worker to store these journal marks of other workers.
-    Remember(Vec<Witness>),
+    Remember(Vec<JournalMark>),
 }
 
 /// The kind of a [`Call`]. At most one of each kind is in flight per worker.
@@ -92,7 +92,7 @@ impl Call {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
     State(RegisterState),
-    Memory(Vec<Witness>),
+    Marks(Vec<JournalMark>),
     /// The worker has taken this new identity.
     NewUuid(String),
     /// The worker has stored the journal marks.
@@ -143,14 +143,14 @@ struct Known {
     attempts: [Option<Attempt>; Kind::ALL.len()],
     /// Whether a reminder is due, and the journal marks that the worker already has.
     remind: bool,
-    told: BTreeMap<WorkerId, Witness>,
+    told: BTreeMap<WorkerId, JournalMark>,
 }
 
 impl Known {
     fn new(worker: &Registered) -> Self {
         Self {
             voter: worker.voter(),
-            boot_generation: worker.witness.boot_generation,
+            boot_generation: worker.mark.boot_generation,
             address: worker.address.clone(),
             soundness: Soundness::Open,
             likely_since: None,
@@ -162,7 +162,7 @@ impl Known {
     }
 
     fn is_same_start(&self, worker: &Registered) -> bool {
-        let Witness { uuid, boot_generation, .. } = &worker.witness;
+        let JournalMark { uuid, boot_generation, .. } = &worker.mark;
         self.voter.uuid == *uuid && self.boot_generation == *boot_generation
     }
 
@@ -208,12 +208,12 @@ impl Known {
 
     /// The changed journal marks to send to this worker, if a reminder is due. Only voting members
     /// are included, because only they have made promises.
-    fn reminder(&mut self, standing: Standing, workers: &[Registered]) -> Option<Vec<Witness>> {
+    fn reminder(&mut self, standing: Standing, workers: &[Registered]) -> Option<Vec<JournalMark>> {
         if !self.remind || standing != Standing::Member {
             return None;
         }
         let members = workers.iter().filter(|worker| worker.standing == Standing::Member);
-        let others = members.map(|worker| &worker.witness).filter(|other| other.worker != self.voter.id);
+        let others = members.map(|worker| &worker.mark).filter(|other| other.worker != self.voter.id);
         let news: Vec<_> =
             others.filter(|other| self.told.get(&other.worker) != Some(*other)).cloned().collect();
         self.remind = !news.is_empty();
@@ -312,7 +312,7 @@ impl Council {
                 let is_sound = known.soundness == Soundness::Sound;
                 self.proposer.trust(&known.voter, is_sound, now);
                 if worker.standing == Standing::Member && is_sound {
-                    self.witnesses.saw(&worker.witness, worker.is_ours_alone);
+                    self.witnesses.saw(&worker.mark, worker.is_ours_alone);
                 }
             }
             let holds = self.proposer.knows(&known.voter);
@@ -333,7 +333,7 @@ impl Council {
         let Some(ring) = ring.cloned() else { return };
         let named = |id: &WorkerId| {
             let is_it = |worker: &&Registered| worker.standing == Standing::Member && worker.id() == id;
-            workers.iter().find(is_it).map(|worker| &worker.witness.uuid)
+            workers.iter().find(is_it).map(|worker| &worker.mark.uuid)
         };
         let nameless = ring.members.iter().enumerate().filter(|(_, member)| member.uuid.is_empty());
         let names: Vec<_> = nameless.filter_map(|(nth, member)| Some((nth, named(&member.id)?))).collect();
@@ -429,7 +429,7 @@ impl Council {
             // The proposer tolerates late and duplicate replies.
             Some(Reply::State(state)) => self.proposer.answered(&known.voter, state, now),
             _ if !is_awaited => return Taken::Void,
-            Some(Reply::Memory(memory)) => {
+            Some(Reply::Marks(memory)) => {
                 self.unjudged = true;
                 self.witnesses.recalled(&known.voter, memory);
             }
@@ -551,7 +551,7 @@ mod tests {
             loop {
                 self.workers = self.members.registered();
                 for (worker, findings) in self.council.step(&self.workers, self.now) {
-                    self.members.found(&worker.witness, findings);
+                    self.members.found(&worker.mark, findings);
                 }
                 if let Some(ring) = self.council.in_force() {
                     self.members.set_ring(ring.clone());
@@ -569,7 +569,7 @@ mod tests {
                     register.step(ask).into_iter().for_each(|next| *register = next);
                     Reply::State(register.clone())
                 }
-                Call::Recall => Reply::Memory(Vec::new()),
+                Call::Recall => Reply::Marks(Vec::new()),
                 Call::Renew => Reply::NewUuid("another".to_owned()),
                 Call::Remember(_) => Reply::Remembered,
             }

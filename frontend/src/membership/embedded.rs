@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tercet_common::backoff::BackoffPolicy;
 use tercet_common::ring_proposer::Progress;
-use tercet_common::sync::Witness;
+use tercet_common::sync::JournalMark;
 use tercet_common::{Epoch, RingConfig, metrics};
 use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
@@ -130,7 +130,7 @@ impl Embedded {
             }
         }
         self.shared.change_if(|members| {
-            let news = findings.into_iter().filter(|(worker, found)| members.found(&worker.witness, *found));
+            let news = findings.into_iter().filter(|(worker, found)| members.found(&worker.mark, *found));
             news.count() > 0
         });
         self.publish();
@@ -143,7 +143,7 @@ impl Embedded {
             let (peers, to) = (&shared.peers, &errand.to);
             let reply = match &errand.call {
                 Call::Decide(ask) => peers.decide(to, ask).await.map(Reply::State),
-                Call::Recall => peers.recall(to).await.map(Reply::Memory),
+                Call::Recall => peers.recall(to).await.map(Reply::Marks),
                 Call::Renew => peers.renew(to).await.map(Reply::NewUuid),
                 Call::Remember(witnesses) => {
                     peers.remember(to, witnesses.clone()).await.map(|()| Reply::Remembered)
@@ -159,12 +159,12 @@ impl Embedded {
             Err(status) => (None, Some(status)),
         };
         let taken = self.council.lock().answered(errand, reply, self.shared.now());
-        let (worker, call) = (&errand.to.witness, errand.call.kind());
+        let (worker, call) = (&errand.to.mark, errand.call.kind());
         let id = &worker.worker;
         match (taken, error) {
             (Taken::Void, _) | (Taken::Noted, None) => {}
             (Taken::Renewed(uuid), _) => {
-                let Witness { uuid: was, boot_generation, journal_seq, .. } = worker;
+                let JournalMark { uuid: was, boot_generation, journal_seq, .. } = worker;
                 tracing::warn!(worker = %id, was, uuid, boot_generation, journal_seq,
                     "worker lost something that it once said; it is another one now");
                 self.shared.change(|members, _, _| members.renewed(worker));

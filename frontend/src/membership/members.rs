@@ -16,7 +16,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tercet_common::detector::{Detector, DetectorConfig, Transition, Verdict};
 use tercet_common::ring_proposer::Voter;
-use tercet_common::sync::Witness;
+use tercet_common::sync::JournalMark;
 use tercet_common::{Epoch, RingConfig, UnixMillis, WorkerId};
 
 use super::beat::{Beat, Identity, Report};
@@ -161,22 +161,22 @@ impl Entry {
     }
 
     /// Whether the mark comes from this boot of the worker.
-    fn is_start(&self, witness: &Witness) -> bool {
+    fn is_start(&self, mark: &JournalMark) -> bool {
         let Identity { uuid, boot_generation } = &self.beat.identity;
-        *uuid == witness.uuid && *boot_generation == witness.boot_generation
+        *uuid == mark.uuid && *boot_generation == mark.boot_generation
     }
 
-    fn witness(&self) -> Witness {
+    fn mark(&self) -> JournalMark {
         let Voter { id: worker, uuid } = self.voter();
         let (boot_generation, journal_seq) = (self.beat.identity.boot_generation, self.beat.journal_seq);
-        Witness { worker, uuid, boot_generation, journal_seq }
+        JournalMark { worker, uuid, boot_generation, journal_seq }
     }
 }
 
 /// A registered worker, as the council sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registered {
-    pub witness: Witness,
+    pub mark: JournalMark,
     /// The journal seq that it started with.
     pub opened_journal_seq: u64,
     /// The highest journal seq in its replies to this frontend before this boot, or 0.
@@ -192,16 +192,16 @@ pub struct Registered {
 
 impl Registered {
     pub fn id(&self) -> &WorkerId {
-        &self.witness.worker
+        &self.mark.worker
     }
 
     pub fn voter(&self) -> Voter {
-        Voter { id: self.witness.worker.clone(), uuid: self.witness.uuid.clone() }
+        Voter { id: self.mark.worker.clone(), uuid: self.mark.uuid.clone() }
     }
 
     pub fn claim(&self) -> Claim<'_> {
         Claim {
-            now: &self.witness,
+            now: &self.mark,
             opened_journal_seq: self.opened_journal_seq,
             answered_journal_seq: self.answered_journal_seq,
             beats: self.beats,
@@ -220,7 +220,7 @@ pub struct Members {
     in_force: bool,
     workers: BTreeMap<WorkerId, Entry>,
     /// The journal mark in each worker's last reply before its link ended.
-    answered: BTreeMap<WorkerId, Witness>,
+    answered: BTreeMap<WorkerId, JournalMark>,
     sessions: u64,
 }
 
@@ -332,7 +332,7 @@ impl Members {
 
     /// Records findings about one boot of a worker. Returns `false` if they are not new, or if the
     /// worker has restarted since.
-    pub fn found(&mut self, of: &Witness, findings: Findings) -> bool {
+    pub fn found(&mut self, of: &JournalMark, findings: Findings) -> bool {
         let Some(entry) = self.workers.get_mut(&of.worker).filter(|entry| entry.is_start(of)) else {
             return false;
         };
@@ -355,7 +355,7 @@ impl Members {
     }
 
     /// Records that the worker has given up the identity `was` and will register with a new one.
-    pub fn renewed(&mut self, was: &Witness) {
+    pub fn renewed(&mut self, was: &JournalMark) {
         if let Some(entry) = self.workers.get_mut(&was.worker).filter(|entry| entry.is_start(was)) {
             entry.renewed = true;
         }
@@ -363,7 +363,7 @@ impl Members {
 
     /// Records the journal mark of a worker's last reply when its link ends. Heartbeats lag behind
     /// replies, and a worker that crashes sends no final one.
-    pub fn answered(&mut self, last: Witness) {
+    pub fn answered(&mut self, last: JournalMark) {
         let known = self.answered.get(&last.worker);
         if known.is_none_or(|known| known.uuid != last.uuid || known.journal_seq < last.journal_seq) {
             self.answered.insert(last.worker.clone(), last);
@@ -383,7 +383,7 @@ impl Members {
             answered_journal_seq: self.answered_before(entry),
             beats: entry.beats,
             is_ours_alone: entry.beat.frontends == 1,
-            witness: entry.witness(),
+            mark: entry.mark(),
             address: entry.beat.address.clone(),
             standing: self.standing(entry),
             findings: entry.findings,
@@ -458,8 +458,8 @@ mod tests {
         Members::new(DetectorConfig::default(), Arc::new(config))
     }
 
-    fn start(worker: &str, uuid: &str, boot_generation: u64) -> Witness {
-        Witness { worker: id(worker), uuid: uuid.to_owned(), boot_generation, journal_seq: 0 }
+    fn start(worker: &str, uuid: &str, boot_generation: u64) -> JournalMark {
+        JournalMark { worker: id(worker), uuid: uuid.to_owned(), boot_generation, journal_seq: 0 }
     }
 
     impl Members {
@@ -505,11 +505,11 @@ mod tests {
         let mut members = members();
         let answered = |members: &Members| members.registered()[0].answered_journal_seq;
         members.registers("w1", "a", 1, 0).unwrap();
-        members.answered(Witness { journal_seq: 70, ..start("w1", "a", 1) });
+        members.answered(JournalMark { journal_seq: 70, ..start("w1", "a", 1) });
         assert_eq!(answered(&members), 0, "a link may end though the worker goes on");
         members.registers("w1", "a", 2, 1).unwrap();
         assert_eq!(answered(&members), 70);
-        members.answered(Witness { journal_seq: 60, ..start("w1", "a", 2) });
+        members.answered(JournalMark { journal_seq: 60, ..start("w1", "a", 2) });
         assert_eq!(answered(&members), 70, "the most counts");
         members.renewed(&start("w1", "a", 2));
         members.registers("w1", "b", 1, 2).unwrap();

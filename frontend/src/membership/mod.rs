@@ -39,7 +39,7 @@ use std::time::Duration;
 
 use tercet_common::backoff::BackoffPolicy;
 use tercet_common::detector::{DetectorConfig, DetectorError};
-use tercet_common::sync::Witness;
+use tercet_common::sync::JournalMark;
 use tercet_common::{Epoch, Incarnation, Member, REPLICAS, RingConfig, RingError};
 use tercet_proto::v1::controller_server::ControllerServer;
 use tercet_tls::{Tls, grpc};
@@ -231,7 +231,7 @@ impl MembershipHandle {
     }
 
     /// A link to a worker has ended: see [`Members::answered`].
-    pub(crate) fn answered(&self, last: Witness) {
+    pub(crate) fn answered(&self, last: JournalMark) {
         self.shared.change(|members, _, _| members.answered(last));
     }
 

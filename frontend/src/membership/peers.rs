@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tercet_common::ring_register::{Ask, RegisterState};
-use tercet_common::sync::{Memory, Witness};
+use tercet_common::sync::{JournalMark, RecoveryNotes};
 use tercet_proto::convert::{WireError, ask_to_wire};
 use tercet_proto::life;
 use tercet_proto::v1;
@@ -52,28 +52,28 @@ impl Peers {
 
     /// One step of the ring register.
     pub(super) async fn decide(&self, to: &Registered, ask: &Ask) -> Result<RegisterState, Status> {
-        let request = ask_to_wire(&self.cluster_id, &to.witness.uuid, ask);
+        let request = ask_to_wire(&self.cluster_id, &to.mark.uuid, ask);
         let reply = self.call(to, request, |mut client, r| async move { client.decide(r).await }).await?;
         reply.try_into().map_err(unusable)
     }
 
     /// Makes the worker take a new identity, and returns its uuid.
     pub(super) async fn renew(&self, to: &Registered) -> Result<String, Status> {
-        let worker_uuid = to.witness.uuid.clone();
+        let worker_uuid = to.mark.uuid.clone();
         let request = v1::RenewRequest { cluster_id: self.cluster_id.clone(), worker_uuid };
         let reply = self.call(to, request, |mut client, r| async move { client.renew(r).await }).await?;
         Ok(reply.worker_uuid)
     }
 
     /// Fetches the journal marks that the worker has stored about the others.
-    pub(super) async fn recall(&self, to: &Registered) -> Result<Vec<Witness>, Status> {
+    pub(super) async fn recall(&self, to: &Registered) -> Result<Vec<JournalMark>, Status> {
         let request = v1::RecallRequest { cluster_id: self.cluster_id.clone() };
         let reply = self.call(to, request, |mut client, r| async move { client.recall(r).await }).await?;
-        Ok(Memory::try_from(reply).map_err(unusable)?.witnesses)
+        Ok(RecoveryNotes::try_from(reply).map_err(unusable)?.witnesses)
     }
 
-    pub(super) async fn remember(&self, to: &Registered, witnesses: Vec<Witness>) -> Result<(), Status> {
-        let memory = Memory { witnesses, ..Memory::default() };
+    pub(super) async fn remember(&self, to: &Registered, witnesses: Vec<JournalMark>) -> Result<(), Status> {
+        let memory = RecoveryNotes { witnesses, ..RecoveryNotes::default() };
         let request =
             v1::RememberRequest { cluster_id: self.cluster_id.clone(), memory: Some(memory.into()) };
         self.call(to, request, |mut client, r| async move { client.remember(r).await }).await?;
@@ -93,7 +93,7 @@ impl Peers {
         if let Some(secret) = &self.secret {
             request.metadata_mut().insert("authorization", bearer(secret)?);
         }
-        life::name_life(request.metadata_mut(), &to.witness.uuid, to.witness.boot_generation);
+        life::name_life(request.metadata_mut(), &to.mark.uuid, to.mark.boot_generation);
         let client =
             ReplicaClient::new(self.channel(&to.address)?).max_decoding_message_size(ANSWER_BYTES_MAX);
         let answer = tokio::time::timeout(self.timeout, call(client, request)).await;

@@ -36,7 +36,7 @@ use std::collections::BTreeMap;
 
 use tercet_common::quorum::majority;
 use tercet_common::ring_proposer::Voter;
-use tercet_common::sync::Witness;
+use tercet_common::sync::JournalMark;
 use tercet_common::{Epoch, RingConfig, WorkerId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
@@ -70,7 +70,7 @@ struct Reached {
 /// What a worker claims in its heartbeat.
 #[derive(Clone, Copy, Debug)]
 pub struct Claim<'a> {
-    pub now: &'a Witness,
+    pub now: &'a JournalMark,
     /// The journal seq at the start of this boot.
     pub opened_journal_seq: u64,
     /// The highest journal seq in its replies to this frontend during earlier boots.
@@ -170,11 +170,11 @@ impl Witnesses {
     }
 
     /// Records a witness's answer. Unsolicited answers are ignored.
-    pub fn recalled(&mut self, by: &Voter, witnesses: Vec<Witness>) {
+    pub fn recalled(&mut self, by: &Voter, witnesses: Vec<JournalMark>) {
         let Some(asked) = self.asked.get_mut(by) else { return };
         (asked.answered, asked.again) = (Some(asked.last), false);
         self.members_asked = None;
-        for Witness { worker, uuid, boot_generation, journal_seq } in witnesses {
+        for JournalMark { worker, uuid, boot_generation, journal_seq } in witnesses {
             let known = self.told.get_mut(&worker).and_then(|told| told.get_mut(&uuid));
             let reached = match known {
                 Some(known) => known,
@@ -206,15 +206,15 @@ impl Witnesses {
     }
 
     /// Records the journal mark of a voting worker.
-    pub fn saw(&mut self, witness: &Witness, is_ours_alone: bool) {
-        let fresh = || Saw { uuid: witness.uuid.clone(), reached: Reached::default(), is_ours_alone };
-        let seen = self.seen.entry(witness.worker.clone()).or_insert_with(fresh);
-        if seen.uuid != witness.uuid {
+    pub fn saw(&mut self, mark: &JournalMark, is_ours_alone: bool) {
+        let fresh = || Saw { uuid: mark.uuid.clone(), reached: Reached::default(), is_ours_alone };
+        let seen = self.seen.entry(mark.worker.clone()).or_insert_with(fresh);
+        if seen.uuid != mark.uuid {
             *seen = fresh();
         }
         seen.is_ours_alone &= is_ours_alone;
-        seen.reached.boot_generation = seen.reached.boot_generation.max(witness.boot_generation);
-        seen.reached.journal_seq = seen.reached.journal_seq.max(witness.journal_seq);
+        seen.reached.boot_generation = seen.reached.boot_generation.max(mark.boot_generation);
+        seen.reached.journal_seq = seen.reached.journal_seq.max(mark.journal_seq);
     }
 
     /// Judges whether a worker has lost data. `config` is the newest known configuration.
@@ -296,23 +296,23 @@ mod tests {
         RingConfig::new("c", Epoch(1), REPLICAS, ["w1", "w2", "w3"].map(member).to_vec()).unwrap()
     }
 
-    fn witness(id: &str, boot_generation: u64, journal_seq: u64) -> Witness {
+    fn mark(id: &str, boot_generation: u64, journal_seq: u64) -> JournalMark {
         let Voter { id: worker, uuid } = voter(id);
-        Witness { worker, uuid, boot_generation, journal_seq }
+        JournalMark { worker, uuid, boot_generation, journal_seq }
     }
 
     /// The claim of a worker with several frontends.
-    fn claim(now: &Witness, opened_journal_seq: u64, beats: u64) -> Claim<'_> {
+    fn claim(now: &JournalMark, opened_journal_seq: u64, beats: u64) -> Claim<'_> {
         Claim { now, opened_journal_seq, answered_journal_seq: 0, beats, is_ours_alone: false }
     }
 
     /// Judges a worker that has committed nothing since it started.
-    fn judge(witnesses: &mut Witnesses, now: &Witness, config: Option<&RingConfig>) -> Soundness {
+    fn judge(witnesses: &mut Witnesses, now: &JournalMark, config: Option<&RingConfig>) -> Soundness {
         witnesses.judge(claim(now, now.journal_seq, 0), config)
     }
 
     /// Asks a worker what it remembers.
-    fn recall(witnesses: &mut Witnesses, by: &str, memory: Vec<Witness>) {
+    fn recall(witnesses: &mut Witnesses, by: &str, memory: Vec<JournalMark>) {
         witnesses.asks(voter(by));
         witnesses.recalled(&voter(by), memory);
     }
@@ -321,13 +321,13 @@ mod tests {
     fn what_a_worker_has_done_since_it_started_hides_no_loss() {
         let (mut witnesses, config) = (Witnesses::default(), config());
         for other in ["w2", "w3"] {
-            recall(&mut witnesses, other, vec![witness("w1", 5, 50)]);
+            recall(&mut witnesses, other, vec![mark("w1", 5, 50)]);
         }
-        let now = witness("w1", 6, 60);
+        let now = mark("w1", 6, 60);
         assert_eq!(witnesses.judge(claim(&now, 49, 0), Some(&config)), Soundness::Lost);
         assert_eq!(witnesses.judge(claim(&now, 50, 0), Some(&config)), Soundness::Sound);
         assert_eq!(
-            witnesses.judge(claim(&witness("w1", 5, 60), 10, 0), Some(&config)),
+            witnesses.judge(claim(&mark("w1", 5, 60), 10, 0), Some(&config)),
             Soundness::Sound,
             "the same life"
         );
@@ -337,8 +337,8 @@ mod tests {
     #[test]
     fn a_worker_that_starts_with_less_than_it_answered_with_is_lost() {
         let (mut witnesses, config) = (Witnesses::default(), config());
-        witnesses.saw(&witness("w1", 5, 50), true);
-        let now = witness("w1", 9, 50);
+        witnesses.saw(&mark("w1", 5, 50), true);
+        let now = mark("w1", 9, 50);
         let mut judge = |answered_journal_seq| {
             let claim = Claim { answered_journal_seq, is_ours_alone: true, ..claim(&now, 50, 0) };
             witnesses.judge(claim, Some(&config))
@@ -352,17 +352,17 @@ mod tests {
         let (mut witnesses, config) = (Witnesses::default(), config());
         let tell = |witnesses: &mut Witnesses, journal_seq: u64| {
             for other in ["w2", "w3"] {
-                recall(witnesses, other, vec![witness("w1", 5, journal_seq)]);
+                recall(witnesses, other, vec![mark("w1", 5, journal_seq)]);
             }
         };
         tell(&mut witnesses, 60);
         let beat = |witnesses: &mut Witnesses, journal_seq: u64, nth: u64| {
-            witnesses.judge(claim(&witness("w1", 5, journal_seq), 40, nth), Some(&config))
+            witnesses.judge(claim(&mark("w1", 5, journal_seq), 40, nth), Some(&config))
         };
         assert_eq!(beat(&mut witnesses, 50, 7), Soundness::Open);
         assert_eq!(beat(&mut witnesses, 50, 7), Soundness::Open, "the same beat says nothing new");
         assert_eq!(beat(&mut witnesses, 60, 8), Soundness::Sound);
-        witnesses.saw(&witness("w1", 5, 60), false);
+        witnesses.saw(&mark("w1", 5, 60), false);
         tell(&mut witnesses, 70);
         assert_eq!(beat(&mut witnesses, 65, 9), Soundness::Sound, "it has voted in this life");
         assert_eq!(beat(&mut witnesses, 55, 10), Soundness::Lost, "it said more itself");
@@ -371,26 +371,25 @@ mod tests {
     #[test]
     fn a_later_start_that_another_frontend_passed_on_is_no_loss_of_the_one_that_is_over() {
         let (mut witnesses, config) = (Witnesses::default(), config());
-        witnesses.saw(&witness("w1", 5, 50), false);
-        recall(&mut witnesses, "w2", vec![witness("w1", 6, 55)]);
-        assert_eq!(judge(&mut witnesses, &witness("w1", 5, 50), Some(&config)), Soundness::Open);
+        witnesses.saw(&mark("w1", 5, 50), false);
+        recall(&mut witnesses, "w2", vec![mark("w1", 6, 55)]);
+        assert_eq!(judge(&mut witnesses, &mark("w1", 5, 50), Some(&config)), Soundness::Open);
         witnesses.started(&voter("w1"));
-        assert_eq!(witnesses.judge(claim(&witness("w1", 6, 55), 50, 0), Some(&config)), Soundness::Sound);
+        assert_eq!(witnesses.judge(claim(&mark("w1", 6, 55), 50, 0), Some(&config)), Soundness::Sound);
     }
 
     #[test]
     fn a_worker_that_was_set_back_is_lost_though_its_boot_generation_is_as_high_as_before() {
         let (mut witnesses, config) = (Witnesses::default(), config());
-        recall(&mut witnesses, "w2", vec![witness("w1", 5, 60)]);
-        let beats =
-            [0, 1, 2].map(|nth| witnesses.judge(claim(&witness("w1", 5, 50), 40, nth), Some(&config)));
+        recall(&mut witnesses, "w2", vec![mark("w1", 5, 60)]);
+        let beats = [0, 1, 2].map(|nth| witnesses.judge(claim(&mark("w1", 5, 50), 40, nth), Some(&config)));
         assert_eq!(beats, [Soundness::Open, Soundness::Open, Soundness::Lost]);
     }
 
     #[test]
     fn a_majority_of_the_others_has_to_know_nothing_higher() {
         let (mut witnesses, config) = (Witnesses::default(), config());
-        let now = witness("w1", 3, 50);
+        let now = mark("w1", 3, 50);
         assert_eq!(judge(&mut witnesses, &now, None), Soundness::Sound, "nobody is a member of anything");
         assert_eq!(judge(&mut witnesses, &now, Some(&config)), Soundness::Open);
         recall(&mut witnesses, "w1", vec![]);
@@ -400,24 +399,23 @@ mod tests {
             Soundness::Open,
             "neither itself nor a spare counts"
         );
-        recall(&mut witnesses, "w2", vec![witness("w1", 2, 50)]);
+        recall(&mut witnesses, "w2", vec![mark("w1", 2, 50)]);
         assert_eq!(judge(&mut witnesses, &now, Some(&config)), Soundness::Likely, "w3 may remember more");
         recall(&mut witnesses, "w3", vec![]);
         assert_eq!(judge(&mut witnesses, &now, Some(&config)), Soundness::Sound);
-        assert_eq!(judge(&mut witnesses, &witness("w9", 1, 0), Some(&config)), Soundness::Sound, "a spare");
+        assert_eq!(judge(&mut witnesses, &mark("w9", 1, 0), Some(&config)), Soundness::Sound, "a spare");
     }
 
     #[test]
     fn one_who_remembers_more_is_enough_to_be_lost() {
         let (mut witnesses, config) = (Witnesses::default(), config());
         recall(&mut witnesses, "w3", vec![]);
-        recall(&mut witnesses, "w2", vec![witness("w1", 5, 50)]);
-        assert_eq!(judge(&mut witnesses, &witness("w1", 6, 49), Some(&config)), Soundness::Lost);
-        let older =
-            [0, 1, 2].map(|nth| witnesses.judge(claim(&witness("w1", 4, 50), 50, nth), Some(&config)));
+        recall(&mut witnesses, "w2", vec![mark("w1", 5, 50)]);
+        assert_eq!(judge(&mut witnesses, &mark("w1", 6, 49), Some(&config)), Soundness::Lost);
+        let older = [0, 1, 2].map(|nth| witnesses.judge(claim(&mark("w1", 4, 50), 50, nth), Some(&config)));
         assert_eq!(older, [Soundness::Open, Soundness::Open, Soundness::Lost]);
-        assert_eq!(judge(&mut witnesses, &witness("w1", 6, 50), Some(&config)), Soundness::Sound);
-        let other = Witness { uuid: "fresh".to_owned(), ..witness("w1", 1, 0) };
+        assert_eq!(judge(&mut witnesses, &mark("w1", 6, 50), Some(&config)), Soundness::Sound);
+        let other = JournalMark { uuid: "fresh".to_owned(), ..mark("w1", 1, 0) };
         assert_eq!(
             judge(&mut witnesses, &other, Some(&config)),
             Soundness::Sound,
@@ -428,11 +426,11 @@ mod tests {
     #[test]
     fn a_worker_that_was_not_started_again_has_lost_nothing() {
         let (mut witnesses, config) = (Witnesses::default(), config());
-        recall(&mut witnesses, "w2", vec![witness("w1", 5, 50)]);
-        assert_eq!(judge(&mut witnesses, &witness("w1", 5, 60), Some(&config)), Soundness::Sound);
-        assert_eq!(judge(&mut witnesses, &witness("w1", 6, 60), Some(&config)), Soundness::Likely);
+        recall(&mut witnesses, "w2", vec![mark("w1", 5, 50)]);
+        assert_eq!(judge(&mut witnesses, &mark("w1", 5, 60), Some(&config)), Soundness::Sound);
+        assert_eq!(judge(&mut witnesses, &mark("w1", 6, 60), Some(&config)), Soundness::Likely);
         assert_eq!(
-            judge(&mut witnesses, &witness("w3", 1, 0), Some(&config)),
+            judge(&mut witnesses, &mark("w3", 1, 0), Some(&config)),
             Soundness::Sound,
             "its first life"
         );
@@ -441,31 +439,27 @@ mod tests {
     #[test]
     fn what_was_told_stays_true_and_a_majority_is_counted_anew() {
         let (mut witnesses, config) = (Witnesses::default(), config());
-        recall(&mut witnesses, "w2", vec![witness("w1", 5, 50)]);
-        recall(&mut witnesses, "w3", vec![witness("w1", 4, 60)]);
-        assert_eq!(judge(&mut witnesses, &witness("w1", 6, 60), Some(&config)), Soundness::Sound);
-        assert_eq!(judge(&mut witnesses, &witness("w1", 6, 59), Some(&config)), Soundness::Lost);
+        recall(&mut witnesses, "w2", vec![mark("w1", 5, 50)]);
+        recall(&mut witnesses, "w3", vec![mark("w1", 4, 60)]);
+        assert_eq!(judge(&mut witnesses, &mark("w1", 6, 60), Some(&config)), Soundness::Sound);
+        assert_eq!(judge(&mut witnesses, &mark("w1", 6, 59), Some(&config)), Soundness::Lost);
         witnesses.parted(&voter("w3"));
-        assert_eq!(
-            judge(&mut witnesses, &witness("w1", 6, 60), Some(&config)),
-            Soundness::Likely,
-            "one of two"
-        );
-        assert_eq!(judge(&mut witnesses, &witness("w1", 6, 59), Some(&config)), Soundness::Lost);
+        assert_eq!(judge(&mut witnesses, &mark("w1", 6, 60), Some(&config)), Soundness::Likely, "one of two");
+        assert_eq!(judge(&mut witnesses, &mark("w1", 6, 59), Some(&config)), Soundness::Lost);
         recall(&mut witnesses, "w3", vec![]);
-        assert_eq!(judge(&mut witnesses, &witness("w1", 6, 60), Some(&config)), Soundness::Sound);
+        assert_eq!(judge(&mut witnesses, &mark("w1", 6, 60), Some(&config)), Soundness::Sound);
     }
 
     #[test]
     fn what_the_only_frontend_saw_counts_for_all() {
         let (mut witnesses, config) = (Witnesses::default(), config());
-        let (same, less) = (witness("w1", 6, 50), witness("w1", 6, 40));
+        let (same, less) = (mark("w1", 6, 50), mark("w1", 6, 40));
         let alone = |now| Claim { is_ours_alone: true, ..claim(now, now.journal_seq, 0) };
-        witnesses.saw(&witness("w1", 5, 50), true);
+        witnesses.saw(&mark("w1", 5, 50), true);
         assert_eq!(witnesses.judge(alone(&same), Some(&config)), Soundness::Sound);
         assert_eq!(witnesses.judge(alone(&less), Some(&config)), Soundness::Lost);
         assert_eq!(judge(&mut witnesses, &same, Some(&config)), Soundness::Open, "it has others by now");
-        witnesses.saw(&witness("w1", 5, 50), false);
+        witnesses.saw(&mark("w1", 5, 50), false);
         assert_eq!(witnesses.judge(alone(&same), Some(&config)), Soundness::Open, "it had others then");
         assert_eq!(judge(&mut witnesses, &less, Some(&config)), Soundness::Lost, "what was seen was seen");
     }
@@ -475,22 +469,22 @@ mod tests {
         let (mut witnesses, config) = (Witnesses::default(), config());
         ["w1", "w2", "w3"].iter().for_each(|id| witnesses.started(&voter(id)));
         for other in ["w2", "w3"] {
-            recall(&mut witnesses, other, vec![witness("w1", 5, 50)]);
+            recall(&mut witnesses, other, vec![mark("w1", 5, 50)]);
         }
-        assert_eq!(judge(&mut witnesses, &witness("w1", 5, 50), Some(&config)), Soundness::Sound);
-        witnesses.saw(&witness("w1", 5, 50), false);
+        assert_eq!(judge(&mut witnesses, &mark("w1", 5, 50), Some(&config)), Soundness::Sound);
+        witnesses.saw(&mark("w1", 5, 50), false);
         assert!(!witnesses.wants_recall(&voter("w2")), "all that is wanted is known");
         // Another frontend lets it vote up to seq 80, and tells the others. Its disk is set back to seq 60.
         witnesses.asks(voter("w3"));
         witnesses.started(&voter("w1"));
-        let set_back = witness("w1", 6, 60);
+        let set_back = mark("w1", 6, 60);
         assert_eq!(judge(&mut witnesses, &set_back, Some(&config)), Soundness::Open);
         witnesses.recalled(&voter("w3"), vec![]);
         assert!(witnesses.wants_recall(&voter("w3")), "it was asked before");
         assert!(witnesses.wants_recall(&voter("w2")));
-        recall(&mut witnesses, "w2", vec![witness("w1", 5, 80)]);
+        recall(&mut witnesses, "w2", vec![mark("w1", 5, 80)]);
         assert_eq!(judge(&mut witnesses, &set_back, Some(&config)), Soundness::Lost);
-        let whole = witness("w1", 6, 80);
+        let whole = mark("w1", 6, 80);
         assert_eq!(judge(&mut witnesses, &whole, Some(&config)), Soundness::Sound, "w3 may be gone");
         assert!(!witnesses.wants_recall(&voter("w2")));
     }
@@ -499,8 +493,8 @@ mod tests {
     fn others_are_asked_again_while_somebody_waits() {
         let (mut witnesses, config) = (Witnesses::default(), config());
         ["w1", "w2"].iter().for_each(|id| witnesses.started(&voter(id)));
-        recall(&mut witnesses, "w2", vec![witness("w1", 5, 50)]);
-        let now = witness("w1", 6, 50);
+        recall(&mut witnesses, "w2", vec![mark("w1", 5, 50)]);
+        let now = mark("w1", 6, 50);
         assert_eq!(judge(&mut witnesses, &now, Some(&config)), Soundness::Likely, "w3 is gone");
         witnesses.revisit(&voter("w2"));
         assert!(witnesses.wants_recall(&voter("w2")));
@@ -519,10 +513,10 @@ mod tests {
     fn a_member_whose_data_was_not_known_is_recognised_by_what_others_remember() {
         let (mut witnesses, mut config) = (Witnesses::default(), config());
         config.members[0].uuid.clear();
-        recall(&mut witnesses, "w2", vec![witness("w1", 5, 50)]);
+        recall(&mut witnesses, "w2", vec![mark("w1", 5, 50)]);
         recall(&mut witnesses, "w3", vec![]);
-        let other = Witness { uuid: "fresh".to_owned(), ..witness("w1", 1, 0) };
+        let other = JournalMark { uuid: "fresh".to_owned(), ..mark("w1", 1, 0) };
         assert_eq!(judge(&mut witnesses, &other, Some(&config)), Soundness::Other);
-        assert_eq!(judge(&mut witnesses, &witness("w1", 6, 50), Some(&config)), Soundness::Sound);
+        assert_eq!(judge(&mut witnesses, &mark("w1", 6, 50), Some(&config)), Soundness::Sound);
     }
 }

@@ -18,7 +18,7 @@ use metrics::{Gauge, Histogram};
 use parking_lot::Mutex;
 use tercet_common::backoff::BackoffPolicy;
 use tercet_common::breaker::{Breaker, BreakerConfig, BreakerState, FailureKind};
-use tercet_common::sync::Witness;
+use tercet_common::sync::JournalMark;
 use tercet_common::{Epoch, Key, Refusal, ReplicaReply, ReplicaRequest, WorkerId, WorkerIx, metrics as m};
 use tercet_proto::v1::replica_client::ReplicaClient;
 use tercet_proto::v1::{self, RequestBatch};
@@ -72,7 +72,7 @@ pub trait Events: Send + Sync + 'static {
     /// Whether the worker may be asked.
     fn available(&self, worker: WorkerIx, available: bool);
     /// Reports the worker's last journal mark when the link ends.
-    fn left(&self, last: Witness);
+    fn left(&self, last: JournalMark);
 }
 
 #[derive(Default)]
@@ -306,7 +306,7 @@ impl Link {
         let journal_seq = self.journal_seq.swap(0, Ordering::Relaxed);
         if journal_seq > 0 {
             let (worker, uuid) = (self.id.clone(), target.uuid.clone());
-            events.left(Witness { worker, uuid, boot_generation: target.boot_generation, journal_seq });
+            events.left(JournalMark { worker, uuid, boot_generation: target.boot_generation, journal_seq });
         }
         *self.channel.lock() = None;
         if self.connected.swap(false, Ordering::SeqCst) {
@@ -490,7 +490,7 @@ mod tests {
 
         fn lost(&self, _: WorkerIx) {}
 
-        fn left(&self, _: Witness) {}
+        fn left(&self, _: JournalMark) {}
 
         fn available(&self, _: WorkerIx, available: bool) {
             if available {

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use prost::Message;
 use tercet_common::RingConfig;
 use tercet_common::ring_register::{Ask, RegisterState};
-use tercet_common::sync::Memory;
+use tercet_common::sync::RecoveryNotes;
 use tercet_proto::convert::{WireError, register_from_record};
 use tercet_proto::v1;
 use tracing::{info, warn};
@@ -140,7 +140,7 @@ impl Engine {
         Ok(uuid)
     }
 
-    pub(crate) async fn remember(self: &Arc<Self>, memory: Memory) -> Result<(), Refused> {
+    pub(crate) async fn remember(self: &Arc<Self>, memory: RecoveryNotes) -> Result<(), Refused> {
         let engine = self.clone();
         to_the_end(async move {
             let _gate = engine.pass()?;
@@ -149,7 +149,7 @@ impl Engine {
         .await
     }
 
-    pub(crate) async fn recall(&self) -> Result<Memory, Refused> {
+    pub(crate) async fn recall(&self) -> Result<RecoveryNotes, Refused> {
         let _gate = self.pass()?;
         Ok(self.store.recall().await?)
     }

@@ -20,7 +20,7 @@ use tercet_common::{KeyHash, PartitionId, Promise, Refusal, ReplicaReply, SyncRe
 use super::barrier::Generation;
 use super::copying::{Copied, Copying};
 use super::errand::Deed;
-use super::{Replica, Slot, Ticket};
+use super::{Replica, RowId, Ticket};
 use crate::store::{CommitOutcome, PartitionChange, RowOutcome, StoreError};
 
 /// Names a change between [`Replica::next_change`] and [`Replica::on_change`].
@@ -235,7 +235,7 @@ impl Replica {
         let touched = sent.rows.iter().map(|row| row.key.hash());
         let touched: Vec<KeyHash> = touched.chain(sent.evict.iter().map(|version| version.0)).collect();
         for hash in touched {
-            self.cache.remove(&Slot { partition: id, hash });
+            self.cache.remove(&RowId { partition: id, hash });
         }
         let partition = self.partition_mut(id);
         partition.durable = partition.durable.max(sent.promise);

@@ -10,7 +10,7 @@ use tercet_common::{
 
 use super::reads::Asker;
 use super::writes::{FlushWrite, KeyWrite, Taken, Writer};
-use super::{Replica, Slot, Ticket, fence, settled};
+use super::{Replica, RowId, Ticket, fence, settled};
 use crate::store::{CommitBatch, CommitOutcome, RowOutcome, StoreError, Write};
 
 /// Names a batch between [`Replica::next_commit`] and [`Replica::on_commit`].
@@ -35,53 +35,59 @@ pub(super) enum Floor {
 const FLUSH_WEIGHT: usize = 128;
 
 impl Replica {
-    pub(super) fn put(&mut self, ticket: Ticket, slot: Slot, row: Row) -> Result<(), Refusal> {
+    pub(super) fn put(&mut self, ticket: Ticket, row_id: RowId, row: Row) -> Result<(), Refusal> {
         let promise = row.ballot.promise();
-        self.check_promise(slot.partition, promise)?;
-        self.write(ticket, slot, row, promise)
+        self.check_promise(row_id.partition, promise)?;
+        self.write(ticket, row_id, row, promise)
     }
 
     /// Accepts a row and raises the promise to `promise`. The caller has done any promise check.
     pub(super) fn write(
         &mut self,
         ticket: Ticket,
-        slot: Slot,
+        row_id: RowId,
         row: Row,
         promise: Promise,
     ) -> Result<(), Refusal> {
         let weight = row.weight();
-        if !self.is_wanted(ticket, slot, &row, weight)? {
+        if !self.is_wanted(ticket, row_id, &row, weight)? {
             return Ok(());
         }
-        let partition = self.partition(slot);
+        let partition = self.partition(row_id);
         let mut known = true;
         if row.ballot <= partition.floor && !mutants::on(Mutant::NoFloorCheck) {
-            let stored = self.cache.peek(&slot);
+            let stored = self.cache.peek(&row_id);
             known = stored.is_some();
             if let Some(stored) = stored
-                && let Floor::Answer(reply) = self.check_floor(slot, &row, stored.as_deref())
+                && let Floor::Answer(reply) = self.check_floor(row_id, &row, stored.as_deref())
             {
                 self.answer(ticket, reply);
                 return Ok(());
             }
         }
-        let writer = self.accept(ticket, slot.partition, row.ballot, promise, weight);
+        let writer = self.accept(ticket, row_id.partition, row.ballot, promise, weight);
         if known {
-            self.queue_write(slot, row, None, writer);
+            self.queue_write(row_id, row, None, writer);
         } else {
-            self.reads.push(slot, Asker::FloorCheck { writer, row });
+            self.reads.push(row_id, Asker::FloorCheck { writer, row });
         }
         Ok(())
     }
 
     /// The checks common to all writes. Returns `false` if the write was answered here.
-    fn is_wanted(&mut self, ticket: Ticket, slot: Slot, row: &Row, weight: usize) -> Result<bool, Refusal> {
+    fn is_wanted(
+        &mut self,
+        ticket: Ticket,
+        row_id: RowId,
+        row: &Row,
+        weight: usize,
+    ) -> Result<bool, Refusal> {
         if row.ballot == Ballot::ZERO || !self.limits.allow(row) {
             return Err(Refusal::Invalid);
         }
         self.check_room(weight)?;
-        let partition = self.partition(slot);
-        if partition.hides(slot.hash, row.ballot) {
+        let partition = self.partition(row_id);
+        if partition.hides(row_id.hash, row.ballot) {
             // A newcomer must not acknowledge a row that it would hide. The copy brings the row if
             // it is needed.
             return Err(Refusal::Unavailable);
@@ -98,22 +104,22 @@ impl Replica {
     pub(super) fn grow(
         &mut self,
         ticket: Ticket,
-        slot: Slot,
+        row_id: RowId,
         row: Row,
         growth: Growth,
     ) -> Result<(), Refusal> {
         let promise = row.ballot.promise();
-        self.check_promise(slot.partition, promise)?;
+        self.check_promise(row_id.partition, promise)?;
         let weight = row.weight() + growth.more.len();
-        if !self.is_wanted(ticket, slot, &row, weight)? {
+        if !self.is_wanted(ticket, row_id, &row, weight)? {
             return Ok(());
         }
-        let partition = self.partition(slot);
+        let partition = self.partition(row_id);
         // A change may remove the previous body, and at or below the floor it may already be gone.
         if partition.changes > 0 || row.ballot <= partition.floor {
             return Err(Refusal::Unavailable);
         }
-        let held = match (self.writes.newest(&slot), self.cache.peek(&slot)) {
+        let held = match (self.writes.newest(&row_id), self.cache.peek(&row_id)) {
             // That version is not committed yet, so its outcome is unknown.
             (Some(newest), _) if newest.ballot >= row.ballot => Some(Err(ReplicaReply::Unknown)),
             (Some(newest), _) => Some(held_body(Some(newest), &row, growth.from)),
@@ -127,10 +133,10 @@ impl Replica {
                 return Ok(());
             }
         };
-        let writer = self.accept(ticket, slot.partition, row.ballot, promise, weight);
+        let writer = self.accept(ticket, row_id.partition, row.ballot, promise, weight);
         match held {
-            Some(held) => self.queue_growth(slot, row, growth, held, writer),
-            None => self.reads.push(slot, Asker::GrowthCheck { writer, row, growth }),
+            Some(held) => self.queue_growth(row_id, row, growth, held, writer),
+            None => self.reads.push(row_id, Asker::GrowthCheck { writer, row, growth }),
         }
         Ok(())
     }
@@ -138,7 +144,7 @@ impl Replica {
     /// `held` is this worker's copy of the body being extended.
     pub(super) fn queue_growth(
         &mut self,
-        slot: Slot,
+        row_id: RowId,
         mut row: Row,
         growth: Growth,
         held: Body,
@@ -147,7 +153,7 @@ impl Replica {
         if let Content::Large { body, .. } = &mut row.content {
             body.root = held.root;
         }
-        self.queue_write(slot, row, Some(Growth { from: held, ..growth }), writer);
+        self.queue_write(row_id, row, Some(Growth { from: held, ..growth }), writer);
     }
 
     /// Judges a write at or below the floor by the row that is stored.
@@ -155,10 +161,10 @@ impl Replica {
     /// A write that is not above the stored row is answered at once. If it were queued, the stored
     /// tombstone might be collected first, and the write would resurrect the key. A higher write
     /// may be queued, because only exact ballots that no replica has passed are collected.
-    pub(super) fn check_floor(&self, slot: Slot, put: &Row, stored: Option<&Row>) -> Floor {
+    pub(super) fn check_floor(&self, row_id: RowId, put: &Row, stored: Option<&Row>) -> Floor {
         match stored {
             None => {
-                let floor = self.partition(slot).floor;
+                let floor = self.partition(row_id).floor;
                 Floor::Answer(ReplicaReply::Refused(Refusal::Floor { floor }))
             }
             Some(stored) if stored.key == put.key && stored.ballot >= put.ballot => {
@@ -231,11 +237,11 @@ impl Replica {
 
     /// Queues a write. A row that will be cached is first copied out of its gRPC message, once for
     /// all holders and while its bytes are still in the CPU cache.
-    pub(super) fn queue_write(&mut self, slot: Slot, row: Row, growth: Option<Growth>, writer: Writer) {
+    pub(super) fn queue_write(&mut self, row_id: RowId, row: Row, growth: Option<Growth>, writer: Writer) {
         let row = Arc::new(if self.cache.keeps(&row) { row.detached() } else { row });
-        if let Err(writer) = self.writes.push(slot, row, growth, writer) {
+        if let Err(writer) = self.writes.push(row_id, row, growth, writer) {
             self.end_write(writer, ReplicaReply::Refused(Refusal::KeyCollision));
-            self.release(slot.partition);
+            self.release(row_id.partition);
         }
     }
 
@@ -283,17 +289,17 @@ impl Replica {
     }
 
     /// Converts a queued write for the store.
-    fn write_of(&self, KeyWrite { slot, row, growth, .. }: &KeyWrite) -> Write {
+    fn write_of(&self, KeyWrite { row_id, row, growth, .. }: &KeyWrite) -> Write {
         let lower = |stored: &Option<Arc<Row>>| {
             stored.as_ref().is_none_or(|stored| stored.key == row.key && stored.ballot < row.ballot)
         };
-        let partition = self.partition(*slot);
+        let partition = self.partition(*row_id);
         // A pending change waits for earlier writes, but may run concurrently with later ones.
         let alone = partition.changes == 0 || mutants::on(Mutant::KnownWhileChanging);
         // A ballot above the partition's highest is above any stored row, and concurrent commits
         // never write the same row. So nearly every put is known, even if its key is not cached.
-        let known = alone && (row.ballot > partition.highest || self.cache.peek(slot).is_some_and(lower));
-        Write { place: (slot.partition, slot.hash), row: row.clone(), known, growth: growth.clone() }
+        let known = alone && (row.ballot > partition.highest || self.cache.peek(row_id).is_some_and(lower));
+        Write { place: (row_id.partition, row_id.hash), row: row.clone(), known, growth: growth.clone() }
     }
 
     pub fn on_commit(&mut self, id: CommitId, outcome: CommitOutcome) {
@@ -310,9 +316,9 @@ impl Replica {
                     partition.durable = partition.durable.max(promise);
                 }
                 taken.flushes.into_iter().for_each(|flush| self.flush_committed(flush));
-                self.cache.warm(taken.keys.iter().map(|write| &write.slot));
+                self.cache.warm(taken.keys.iter().map(|write| &write.row_id));
                 for (write, outcome) in taken.keys.into_iter().zip(rows) {
-                    let raced = self.partition(write.slot).changed_at > changes_ended;
+                    let raced = self.partition(write.row_id).changed_at > changes_ended;
                     self.row_committed(write, outcome, raced);
                 }
             }
@@ -357,10 +363,10 @@ impl Replica {
     /// `raced` means that a change to the partition ended meanwhile, and may have overwritten this
     /// row.
     fn row_committed(&mut self, write: KeyWrite, outcome: RowOutcome, raced: bool) {
-        let KeyWrite { slot, row, writers, .. } = write;
+        let KeyWrite { row_id, row, writers, .. } = write;
         let winner = match outcome {
             RowOutcome::Stored => {
-                self.partition_mut(slot.partition).learn(row.ballot, &row.clock);
+                self.partition_mut(row_id.partition).learn(row.ballot, &row.clock);
                 Some(row.ballot)
             }
             RowOutcome::Superseded { ballot } => Some(ballot),
@@ -369,9 +375,9 @@ impl Replica {
         let is_last = !raced && winner == Some(row.ballot);
         if !is_last {
             // This is rare, so drop the entry rather than work out what the database holds.
-            self.cache.remove(&slot);
+            self.cache.remove(&row_id);
         } else if self.is_open() {
-            self.cache.insert(slot, Some(row));
+            self.cache.insert(row_id, Some(row));
         }
         for writer in writers {
             let reply = match winner {
@@ -380,11 +386,11 @@ impl Replica {
             };
             self.end_write(writer, reply);
         }
-        self.landed(slot, is_last);
+        self.landed(row_id, is_last);
     }
 
-    fn landed(&mut self, slot: Slot, stored: bool) {
-        let orphan = self.writes.landed(&slot, stored);
+    fn landed(&mut self, row_id: RowId, stored: bool) {
+        let orphan = self.writes.landed(&row_id, stored);
         for writer in orphan.into_iter().flat_map(|write| write.writers) {
             self.end_write(writer, ReplicaReply::Refused(Refusal::Unavailable));
         }
@@ -396,7 +402,7 @@ impl Replica {
         }
         for write in taken.keys {
             write.writers.into_iter().for_each(|writer| self.end_write(writer, reply.clone()));
-            self.landed(write.slot, false);
+            self.landed(write.row_id, false);
         }
     }
 }
@@ -414,6 +420,6 @@ pub(super) fn held_body(newest: Option<&Row>, row: &Row, from: Body) -> Result<B
 
 impl Taken {
     fn partitions(&self) -> impl Iterator<Item = PartitionId> {
-        self.keys.iter().map(|write| write.slot.partition).chain(self.flushes.iter().map(|f| f.partition))
+        self.keys.iter().map(|write| write.row_id.partition).chain(self.flushes.iter().map(|f| f.partition))
     }
 }

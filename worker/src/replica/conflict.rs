@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 
 use tercet_common::Row;
 
-use super::{Replica, Slot};
+use super::{Replica, RowId};
 use crate::store::Conflict;
 
 /// The most conflicts waiting to be saved. More would add no information.
@@ -35,16 +35,16 @@ impl Conflicts {
 impl Replica {
     /// Checks a put for a conflict. Most puts are above the partition's highest ballot, and can
     /// skip the cache lookup unless the partition's vector has already seen them.
-    pub(super) fn meet_put(&mut self, slot: &Slot, row: &Row) {
-        let partition = self.partition(*slot);
+    pub(super) fn meet_put(&mut self, row_id: &RowId, row: &Row) {
+        let partition = self.partition(*row_id);
         if row.ballot <= partition.highest || partition.vector.has_seen(row.ballot) {
-            self.meet(slot, row);
+            self.meet(row_id, row);
         }
     }
 
     /// Checks an incoming row against the cached one.
-    pub(super) fn meet(&mut self, slot: &Slot, row: &Row) {
-        let Some(stored) = self.cache.peek(slot).and_then(Option::as_deref) else { return };
+    pub(super) fn meet(&mut self, row_id: &RowId, row: &Row) {
+        let Some(stored) = self.cache.peek(row_id).and_then(Option::as_deref) else { return };
         if !row.contradicts(stored) {
             return;
         }

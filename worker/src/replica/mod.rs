@@ -162,7 +162,7 @@ pub struct Arrival {
     ticket: Ticket,
     /// The request's partition and epoch.
     scope: Option<(PartitionId, Epoch)>,
-    slot: Slot,
+    row_id: RowId,
     body: Body,
 }
 
@@ -190,7 +190,7 @@ impl Arrival {
             ReplicaRequest::Sync(request) => Body::Sync(Errand::parse(*request)),
             request => Body::Request(request),
         };
-        Self { ticket, scope, slot: Slot { partition, hash }, body }
+        Self { ticket, scope, row_id: RowId { partition, hash }, body }
     }
 
     pub fn ticket(&self) -> Ticket {
@@ -206,13 +206,13 @@ pub struct Answer {
 
 /// Identifies a key's row in the database. Batches are sorted in this order.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
-struct Slot {
+struct RowId {
     partition: PartitionId,
     hash: KeyHash,
 }
 
 #[cfg(test)]
-impl Slot {
+impl RowId {
     fn of(key: &tercet_common::Key) -> Self {
         Self { partition: key.partition(), hash: key.hash() }
     }
@@ -392,7 +392,7 @@ impl Replica {
         // Cached rows of regained partitions may be stale. Drop them in one pass, since the cache
         // is large.
         if begins.contains(&true) {
-            self.cache.remove_where(|slot| begins[slot.partition.index()]);
+            self.cache.remove_where(|row_id| begins[row_id.partition.index()]);
         }
     }
 
@@ -460,7 +460,7 @@ impl Replica {
     }
 
     /// On `Err` the caller sends the refusal. On `Ok` the request has been or will be answered.
-    fn admit(&mut self, Arrival { ticket, scope, slot, body }: Arrival) -> Result<(), Refusal> {
+    fn admit(&mut self, Arrival { ticket, scope, row_id, body }: Arrival) -> Result<(), Refusal> {
         if !self.is_open() {
             return Err(Refusal::Unavailable);
         }
@@ -472,24 +472,28 @@ impl Replica {
             Body::Request(request) => request,
         };
         match request {
-            ReplicaRequest::Prepare { promise, .. } => self.prepare(ticket, slot.partition, promise),
-            ReplicaRequest::GetForWrite { promise, key } => self.get_for_write(ticket, slot, promise, key),
-            ReplicaRequest::Get { epoch, key, digest } => self.get(ticket, slot, epoch, key, digest),
+            ReplicaRequest::Prepare { promise, .. } => self.prepare(ticket, row_id.partition, promise),
+            ReplicaRequest::GetForWrite { promise, key } => self.get_for_write(ticket, row_id, promise, key),
+            ReplicaRequest::Get { epoch, key, digest } => self.get(ticket, row_id, epoch, key, digest),
             ReplicaRequest::Put { row } => {
-                self.meet_put(&slot, &row);
-                self.put(ticket, slot, row)
+                self.meet_put(&row_id, &row);
+                self.put(ticket, row_id, row)
             }
             ReplicaRequest::Grow { row, growth } => {
-                self.meet_put(&slot, &row);
-                self.grow(ticket, slot, row, *growth)
+                self.meet_put(&row_id, &row);
+                self.grow(ticket, row_id, row, *growth)
             }
             ReplicaRequest::Replicate { row, epoch, .. } if row.ballot.epoch > epoch => Err(Refusal::Invalid),
             ReplicaRequest::Replicate { row, chosen, epoch } => {
-                self.meet(&slot, &row);
-                if chosen { self.write(ticket, slot, row, fence(epoch)) } else { self.put(ticket, slot, row) }
+                self.meet(&row_id, &row);
+                if chosen {
+                    self.write(ticket, row_id, row, fence(epoch))
+                } else {
+                    self.put(ticket, row_id, row)
+                }
             }
             ReplicaRequest::Flush { ballot, clock, chosen, .. } => {
-                self.flush(ticket, slot.partition, ballot, clock, chosen)
+                self.flush(ticket, row_id.partition, ballot, clock, chosen)
             }
             ReplicaRequest::Promises { since } => {
                 self.tell_promises(ticket, since);
@@ -514,8 +518,8 @@ impl Replica {
         }
     }
 
-    fn partition(&self, slot: Slot) -> &Partition {
-        &self.partitions[slot.partition.index()]
+    fn partition(&self, row_id: RowId) -> &Partition {
+        &self.partitions[row_id.partition.index()]
     }
 
     fn partition_mut(&mut self, partition: PartitionId) -> &mut Partition {

@@ -9,7 +9,7 @@ use super::copying::Copying;
 use super::membership::{Place, Role};
 use super::read::Wanted;
 use super::scan::Scan;
-use super::{Slot, Ticket, fence};
+use super::{RowId, Ticket, fence};
 use crate::store::{PartitionChange, PartitionRecord};
 
 #[derive(Debug, Default)]
@@ -61,7 +61,7 @@ pub(super) struct PromiseWaiter {
 #[derive(Debug)]
 pub(super) enum Then {
     AnswerPrepared,
-    Read { slot: Slot, wanted: Wanted },
+    Read { row_id: RowId, wanted: Wanted },
     Scan(Scan),
     Change(Box<Change>),
 }

@@ -7,7 +7,7 @@ use tercet_common::{Epoch, Key, PartitionId, Promise, Refusal, ReplicaReply};
 use super::barrier::Mark;
 use super::partition::{PromiseWaiter, Then};
 use super::read::Wanted;
-use super::{Replica, Slot, Ticket, fence};
+use super::{Replica, RowId, Ticket, fence};
 use crate::store::StoreError;
 
 impl Replica {
@@ -24,22 +24,22 @@ impl Replica {
     pub(super) fn get_for_write(
         &mut self,
         ticket: Ticket,
-        slot: Slot,
+        row_id: RowId,
         promise: Promise,
         key: Key,
     ) -> Result<(), Refusal> {
         if mutants::on(Mutant::BaseWithoutPromise) {
-            return self.get(ticket, slot, promise.epoch, key, false);
+            return self.get(ticket, row_id, promise.epoch, key, false);
         }
-        self.check_promise(slot.partition, promise)?;
+        self.check_promise(row_id.partition, promise)?;
         let wanted = Wanted { epoch: promise.epoch, key, digest: false };
-        self.await_promise(ticket, slot.partition, promise, Then::Read { slot, wanted })
+        self.await_promise(ticket, row_id.partition, promise, Then::Read { row_id, wanted })
     }
 
     pub(super) fn get(
         &mut self,
         ticket: Ticket,
-        slot: Slot,
+        row_id: RowId,
         epoch: Epoch,
         key: Key,
         digest: bool,
@@ -48,10 +48,10 @@ impl Replica {
         // A new epoch is a fence. Before anything is answered in it, it must be durable and all
         // writes of older epochs must have ended.
         let fenced = mutants::on(Mutant::EpochWithoutFence);
-        if fence(epoch) > self.partition(slot).durable && !fenced {
-            return self.await_promise(ticket, slot.partition, fence(epoch), Then::Read { slot, wanted });
+        if fence(epoch) > self.partition(row_id).durable && !fenced {
+            return self.await_promise(ticket, row_id.partition, fence(epoch), Then::Read { row_id, wanted });
         }
-        self.look_up(ticket, slot, wanted);
+        self.look_up(ticket, row_id, wanted);
         Ok(())
     }
 
@@ -145,7 +145,7 @@ impl Replica {
                 let (vector, highest) = (partition.vector.clone(), partition.highest);
                 self.answer(ticket, ReplicaReply::Prepared { vector, highest });
             }
-            Then::Read { slot, wanted } => self.look_up(ticket, slot, wanted),
+            Then::Read { row_id, wanted } => self.look_up(ticket, row_id, wanted),
             Then::Scan(scan) => self.scans.push(scan),
             Then::Change(change) => self.changes.push(*change),
         }

@@ -8,7 +8,7 @@ use tercet_common::{Ballot, Epoch, Key, KeyHash, PartitionId, Refusal, ReplicaRe
 
 use super::commit::{Floor, held_body};
 use super::reads::{Asker, Began, LookUp};
-use super::{Replica, Slot, Ticket};
+use super::{Replica, RowId, Ticket};
 use crate::store::StoreError;
 
 /// Names a batch of look-ups between [`Replica::next_read`] and [`Replica::on_read`].
@@ -25,23 +25,23 @@ pub(super) struct Wanted {
 }
 
 impl Replica {
-    pub(super) fn look_up(&mut self, ticket: Ticket, slot: Slot, wanted: Wanted) {
-        if let Some(row) = self.cache.get(&slot) {
+    pub(super) fn look_up(&mut self, ticket: Ticket, row_id: RowId, wanted: Wanted) {
+        if let Some(row) = self.cache.get(&row_id) {
             let row = row.clone();
             self.cache_hits += 1;
-            self.answer_version(ticket, slot, &wanted, row.as_deref());
+            self.answer_version(ticket, row_id, &wanted, row.as_deref());
         } else if self.reads.len() >= self.limits.queue_len_max {
             self.answer(ticket, ReplicaReply::Refused(Refusal::Busy));
         } else {
             self.cache_misses += 1;
-            self.reads.push(slot, Asker::Reader { ticket, wanted });
+            self.reads.push(row_id, Asker::Reader { ticket, wanted });
         }
     }
 
-    fn answer_version(&mut self, ticket: Ticket, slot: Slot, wanted: &Wanted, row: Option<&Row>) {
-        let partition = self.partition(slot);
+    fn answer_version(&mut self, ticket: Ticket, row_id: RowId, wanted: &Wanted, row: Option<&Row>) {
+        let partition = self.partition(row_id);
         let flush = partition.flush_of(wanted.key.database());
-        let reply = match row.filter(|row| !partition.hides(slot.hash, row.ballot)) {
+        let reply = match row.filter(|row| !partition.hides(row_id.hash, row.ballot)) {
             // The read was admitted in an earlier epoch, and the worker has since become a newcomer
             // that must hide its old rows.
             _ if partition.copying.is_some_and(|copying| wanted.epoch < copying.since) => {
@@ -69,11 +69,11 @@ impl Replica {
             return None;
         }
         let partitions = &self.partitions;
-        let look_ups = self.reads.take(|slot| {
-            let partition = &partitions[slot.partition.index()];
+        let look_ups = self.reads.take(|row_id| {
+            let partition = &partitions[row_id.partition.index()];
             Began { commits_ended: partition.commits_ended, copying: partition.copying }
         });
-        let keys = look_ups.iter().map(|look_up| (look_up.slot.partition, look_up.slot.hash)).collect();
+        let keys = look_ups.iter().map(|look_up| (look_up.row_id.partition, look_up.row_id.hash)).collect();
         let id = ReadId(self.next_id());
         self.looking_up.insert(id, look_ups);
         Some((id, keys))
@@ -97,26 +97,27 @@ impl Replica {
         self.reads.put_back(look_ups.split_off(rows.len()));
         let bytes = rows.iter().flatten().map(Row::weight).sum();
         self.reads.brought(bytes);
-        for (LookUp { slot, askers, began }, row) in look_ups.into_iter().zip(rows) {
+        for (LookUp { row_id, askers, began }, row) in look_ups.into_iter().zip(rows) {
             // Use the copy's progress from when the read began: the copy may have replaced the row
             // since.
-            let hid = |row: &&Row| began.copying.is_some_and(|copying| copying.hides(slot.hash, row.ballot));
+            let hid =
+                |row: &&Row| began.copying.is_some_and(|copying| copying.hides(row_id.hash, row.ballot));
             let shown = row.as_ref().filter(|row| !hid(row));
             for asker in askers {
                 match asker {
-                    Asker::Reader { ticket, wanted } => self.answer_version(ticket, slot, &wanted, shown),
+                    Asker::Reader { ticket, wanted } => self.answer_version(ticket, row_id, &wanted, shown),
                     Asker::FloorCheck { writer, row: put } => {
-                        match self.check_floor(slot, &put, row.as_ref()) {
-                            Floor::Write => self.queue_write(slot, put, None, writer),
+                        match self.check_floor(row_id, &put, row.as_ref()) {
+                            Floor::Write => self.queue_write(row_id, put, None, writer),
                             Floor::Answer(reply) => {
                                 self.end_write(writer, reply);
-                                self.release(slot.partition);
+                                self.release(row_id.partition);
                             }
                         }
                     }
                     Asker::GrowthCheck { writer, row: grown, growth } => {
-                        let is_late = self.partition(slot).commits_ended != began.commits_ended;
-                        let held = match self.writes.newest(&slot) {
+                        let is_late = self.partition(row_id).commits_ended != began.commits_ended;
+                        let held = match self.writes.newest(&row_id) {
                             // A commit may have written it, or may do so yet.
                             Some(newest) if newest.ballot >= grown.ballot => Err(ReplicaReply::Unknown),
                             None if is_late => Err(ReplicaReply::Unknown),
@@ -124,20 +125,20 @@ impl Replica {
                             None => held_body(row.as_ref(), &grown, growth.from),
                         };
                         match held {
-                            Ok(held) => self.queue_growth(slot, grown, growth, held, writer),
+                            Ok(held) => self.queue_growth(row_id, grown, growth, held, writer),
                             Err(reply) => {
                                 self.end_write(writer, reply);
-                                self.release(slot.partition);
+                                self.release(row_id.partition);
                             }
                         }
                     }
                 }
             }
             // A commit that ended meanwhile may have written what this read did not see.
-            if self.partition(slot).commits_ended == began.commits_ended
+            if self.partition(row_id).commits_ended == began.commits_ended
                 || mutants::on(Mutant::CacheFilledLate)
             {
-                self.cache.insert(slot, row.map(Arc::new));
+                self.cache.insert(row_id, row.map(Arc::new));
             }
         }
     }

@@ -14,7 +14,7 @@ use tercet_common::body::Growth;
 use super::copying::Copying;
 use super::read::Wanted;
 use super::writes::Writer;
-use super::{Slot, Ticket};
+use super::{RowId, Ticket};
 
 /// A request that needs a key's stored row.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(super) enum Asker {
 /// One key of a batch of look-ups.
 #[derive(Debug)]
 pub(super) struct LookUp {
-    pub(super) slot: Slot,
+    pub(super) row_id: RowId,
     pub(super) askers: SmallVec<[Asker; 1]>,
     pub(super) began: Began,
 }
@@ -53,8 +53,8 @@ pub(super) struct Began {
 }
 
 pub(super) struct ReadQueue {
-    waiting: HashMap<Slot, SmallVec<[Asker; 1]>>,
-    order: VecDeque<Slot>,
+    waiting: HashMap<RowId, SmallVec<[Asker; 1]>>,
+    order: VecDeque<RowId>,
     len: usize,
     batch_keys: usize,
 }
@@ -78,22 +78,22 @@ impl ReadQueue {
         self.len
     }
 
-    pub(super) fn push(&mut self, slot: Slot, asker: Asker) {
+    pub(super) fn push(&mut self, row_id: RowId, asker: Asker) {
         self.len += 1;
-        let askers = self.waiting.entry(slot).or_default();
+        let askers = self.waiting.entry(row_id).or_default();
         if askers.is_empty() {
-            self.order.push_back(slot);
+            self.order.push_back(row_id);
         }
         askers.push(asker);
     }
 
-    pub(super) fn take(&mut self, begins: impl Fn(&Slot) -> Began) -> Vec<LookUp> {
+    pub(super) fn take(&mut self, begins: impl Fn(&RowId) -> Began) -> Vec<LookUp> {
         let n = self.order.len().min(self.batch_keys);
-        let slots = self.order.drain(..n);
-        let look_ups: Vec<_> = slots
-            .map(|slot| {
-                let askers = self.waiting.remove(&slot).unwrap_or_default();
-                LookUp { slot, askers, began: begins(&slot) }
+        let row_ids = self.order.drain(..n);
+        let look_ups: Vec<_> = row_ids
+            .map(|row_id| {
+                let askers = self.waiting.remove(&row_id).unwrap_or_default();
+                LookUp { row_id, askers, began: begins(&row_id) }
             })
             .collect();
         self.len -= look_ups.iter().map(|look_up| look_up.askers.len()).sum::<usize>();
@@ -102,13 +102,13 @@ impl ReadQueue {
 
     /// Returns unfinished lookups to the front of the queue.
     pub(super) fn put_back(&mut self, look_ups: Vec<LookUp>) {
-        for LookUp { slot, askers, .. } in look_ups.into_iter().rev() {
+        for LookUp { row_id, askers, .. } in look_ups.into_iter().rev() {
             self.len += askers.len();
-            match self.waiting.entry(slot) {
+            match self.waiting.entry(row_id) {
                 Entry::Occupied(waiting) => waiting.into_mut().extend(askers),
                 Entry::Vacant(none) => {
                     none.insert(askers);
-                    self.order.push_front(slot);
+                    self.order.push_front(row_id);
                 }
             }
         }
@@ -127,8 +127,8 @@ impl ReadQueue {
     pub(super) fn drain(&mut self) -> Vec<Asker> {
         self.len = 0;
         let mut askers = Vec::new();
-        for slot in std::mem::take(&mut self.order) {
-            askers.extend(self.waiting.remove(&slot).unwrap_or_default());
+        for row_id in std::mem::take(&mut self.order) {
+            askers.extend(self.waiting.remove(&row_id).unwrap_or_default());
         }
         askers
     }
@@ -146,9 +146,9 @@ mod tests {
     fn ask(queue: &mut ReadQueue, n: u64) {
         let key = Key::new(format!("key{n}")).unwrap();
         let ticket = Ticket { caller: 0, id: n, op: Op::Get, arrived_us: 0 };
-        let slot = Slot::of(&key);
+        let row_id = RowId::of(&key);
         let wanted = Wanted { epoch: Epoch(1), key, digest: false };
-        queue.push(slot, Asker::Reader { ticket, wanted });
+        queue.push(row_id, Asker::Reader { ticket, wanted });
     }
 
     #[test]

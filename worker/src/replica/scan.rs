@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use tercet_common::sync::{Changes, Digest, DigestEntry, Memory, PartitionState, Summary};
+use tercet_common::sync::{Changes, Digest, DigestEntry, PartitionState, RecoveryNotes, Summary};
 use tercet_common::{KeyHash, PartitionId, Refusal, ReplicaReply, Row, SyncReply};
 
 use super::{Replica, Ticket};
@@ -26,7 +26,7 @@ pub enum ScanJob {
     /// `Store::changes` → [`ScanResult::Changed`]
     Changes { since: u64, limit: usize },
     /// `Store::remember` → [`ScanResult::Remembered`]
-    Remember { memory: Memory },
+    Remember { memory: RecoveryNotes },
     /// `Store::recall` → [`ScanResult::Recalled`]
     Recall,
 }
@@ -41,7 +41,7 @@ pub enum ScanResult {
     Rows(Vec<Option<Row>>),
     Changed(Changes),
     Remembered,
-    Recalled(Memory),
+    Recalled(RecoveryNotes),
 }
 
 /// An accepted errand that scans.

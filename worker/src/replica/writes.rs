@@ -23,7 +23,7 @@ use tercet_common::body::Growth;
 use tercet_common::{Ballot, PartitionId, Row, VectorClock};
 
 use super::barrier::Generation;
-use super::{Slot, Ticket};
+use super::{RowId, Ticket};
 
 /// One accepted request that waits for a commit.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +38,7 @@ pub(super) struct Writer {
 /// The version to write, and the requests waiting for it or for a lower version of the key.
 #[derive(Debug)]
 pub(super) struct KeyWrite {
-    pub(super) slot: Slot,
+    pub(super) row_id: RowId,
     pub(super) row: Arc<Row>,
     /// How the row's body extends the stored one.
     pub(super) growth: Option<Growth>,
@@ -89,9 +89,9 @@ struct KeyState {
 #[derive(Default)]
 pub(super) struct WriteQueue {
     /// Keys that wait, are in flight, or both.
-    keys: HashMap<Slot, KeyState>,
+    keys: HashMap<RowId, KeyState>,
     /// Keys that wait and are not in flight, oldest first.
-    ready: VecDeque<Slot>,
+    ready: VecDeque<RowId>,
     flushes: BTreeMap<PartitionId, FlushWrite>,
     /// Requests accepted and not ended, waiting or in flight, and their bytes.
     len: usize,
@@ -125,12 +125,12 @@ impl WriteQueue {
     /// Queues an accepted write. Hands the writer back when another key of the same hash waits: it cannot be merged.
     pub(super) fn push(
         &mut self,
-        slot: Slot,
+        row_id: RowId,
         row: Arc<Row>,
         growth: Option<Growth>,
         writer: Writer,
     ) -> Result<(), Writer> {
-        let state = self.keys.entry(slot).or_default();
+        let state = self.keys.entry(row_id).or_default();
         match &mut state.waiting {
             Some(waiting) if waiting.row.key != row.key => return Err(writer),
             Some(waiting) => {
@@ -141,9 +141,9 @@ impl WriteQueue {
             }
             None => {
                 let writers = SmallVec::from_buf([writer]);
-                state.waiting = Some(KeyWrite { slot, row, growth, writers });
+                state.waiting = Some(KeyWrite { row_id, row, growth, writers });
                 if state.in_flight.is_none() {
-                    self.ready.push_back(slot);
+                    self.ready.push_back(row_id);
                 }
             }
         }
@@ -151,8 +151,8 @@ impl WriteQueue {
     }
 
     /// The newest version of a key that is accepted and not committed.
-    pub(super) fn newest(&self, slot: &Slot) -> Option<&Row> {
-        let state = self.keys.get(slot)?;
+    pub(super) fn newest(&self, row_id: &RowId) -> Option<&Row> {
+        let state = self.keys.get(row_id)?;
         state.waiting.as_ref().map(|write| &*write.row).or(state.in_flight.as_deref())
     }
 
@@ -177,8 +177,8 @@ impl WriteQueue {
         let mut keys = Vec::with_capacity(self.ready.len().min(rows_max));
         let mut bytes = 0;
         while keys.len() < rows_max {
-            let Some(slot) = self.ready.front() else { break };
-            let Some(state) = self.keys.get_mut(slot) else { break };
+            let Some(row_id) = self.ready.front() else { break };
+            let Some(state) = self.keys.get_mut(row_id) else { break };
             let Some(write) = state.waiting.take_if(|w| bytes == 0 || bytes + w.weight() <= bytes_max) else {
                 break;
             };
@@ -187,20 +187,20 @@ impl WriteQueue {
             bytes += write.weight();
             keys.push(write);
         }
-        keys.sort_unstable_by_key(|write| write.slot);
+        keys.sort_unstable_by_key(|write| write.row_id);
         Taken { keys, flushes: std::mem::take(&mut self.flushes).into_values().collect() }
     }
 
     /// Ends a key's commit and readies the write behind it. Returns that write instead if it is a
     /// growth whose base was not `stored`.
-    pub(super) fn landed(&mut self, slot: &Slot, stored: bool) -> Option<KeyWrite> {
-        let state = self.keys.get_mut(slot)?;
+    pub(super) fn landed(&mut self, row_id: &RowId, stored: bool) -> Option<KeyWrite> {
+        let state = self.keys.get_mut(row_id)?;
         state.in_flight = None;
         let orphan = state.waiting.take_if(|waiting| !stored && waiting.growth.is_some());
         if state.waiting.is_some() {
-            self.ready.push_back(*slot);
+            self.ready.push_back(*row_id);
         } else {
-            self.keys.remove(slot);
+            self.keys.remove(row_id);
         }
         orphan
     }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::sync::{Changes, DigestEntry, Memory};
+use tercet_common::sync::{Changes, DigestEntry, RecoveryNotes};
 use tercet_common::{
     Ballot, Body, BodyId, Databases, Epoch, KeyHash, PARTITIONS, PartitionId, Promise, Row, Term, UnixMillis,
 };
@@ -525,7 +525,7 @@ impl Store for MemoryStore {
         Box::pin(async move { self.with(|data| Ok(data.durable.changes(since, data.settled_seq(), limit))) })
     }
 
-    fn remember(&self, memory: Memory) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn remember(&self, memory: RecoveryNotes) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
             self.with(|data| {
                 data.room()?;
@@ -535,7 +535,7 @@ impl Store for MemoryStore {
         })
     }
 
-    fn recall(&self) -> BoxFuture<'_, Result<Memory, StoreError>> {
+    fn recall(&self) -> BoxFuture<'_, Result<RecoveryNotes, StoreError>> {
         Box::pin(async { self.with(|data| Ok(data.durable.recall())) })
     }
 
@@ -610,7 +610,7 @@ impl Store for MemoryStore {
         })
     }
 
-    fn prove_commit(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn probe_commit(&self) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async { self.with(|data| data.room()) })
     }
 
@@ -704,7 +704,7 @@ mod tests {
             store.open().await.unwrap();
             disk.fail_next(Fault::Orphaned);
             assert!(matches!(store.commit(batch([row(key, 1, "v")])).await, CommitOutcome::Unknown(_)));
-            assert!(matches!(store.prove_commit().await, Err(StoreError::Unreachable(_))));
+            assert!(matches!(store.probe_commit().await, Err(StoreError::Unreachable(_))));
             if lands {
                 disk.land_orphans();
             }
@@ -755,7 +755,7 @@ mod tests {
         store.open().await.unwrap();
         disk.hold_commits(true);
         assert!(store.commit(batch([row("a", 1, "v")])).now_or_never().is_none());
-        assert!(matches!(store.prove_commit().await, Err(StoreError::Unreachable(_))));
+        assert!(matches!(store.probe_commit().await, Err(StoreError::Unreachable(_))));
     }
 
     #[tokio::test]
@@ -795,7 +795,7 @@ mod tests {
         store.commit(batch([row("a", 2, "v"), row("b", 2, "v")])).await;
         let renewed = store.renew_identity().await.unwrap();
         disk.restore(&backup);
-        assert!(matches!(store.prove_commit().await, Err(StoreError::Unreachable(_))));
+        assert!(matches!(store.probe_commit().await, Err(StoreError::Unreachable(_))));
         let identity = store.open().await.unwrap().identity;
         assert_eq!((identity.worker_uuid.as_str(), identity.journal_seq), ("memory", 1));
         assert_eq!(read_one(&store, "a").await, Some(row("a", 1, "v")));

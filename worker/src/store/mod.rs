@@ -26,7 +26,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tercet_common::body::Growth;
-use tercet_common::sync::{Changes, DigestEntry, Memory};
+use tercet_common::sync::{Changes, DigestEntry, RecoveryNotes};
 use tercet_common::{
     Ballot, Body, BodyId, Content, Database, Databases, Epoch, KeyFilter, KeyHash, ListedKey, PartitionId,
     Promise, Row, Term, UnixMillis, VectorClock,
@@ -486,9 +486,9 @@ pub trait Store: Send + Sync + 'static {
     /// that is durable (or `since`), so that it means the same after a crash; `more` says that the limit ended it.
     fn changes(&self, since: u64, limit: usize) -> BoxFuture<'_, Result<Changes, StoreError>>;
     /// Keeps positions and witnesses, whose numbers only grow. A witness of another uuid of the same worker replaces.
-    fn remember(&self, memory: Memory) -> BoxFuture<'_, Result<(), StoreError>>;
+    fn remember(&self, memory: RecoveryNotes) -> BoxFuture<'_, Result<(), StoreError>>;
     /// All that was remembered, sorted by peer and by worker.
-    fn recall(&self) -> BoxFuture<'_, Result<Memory, StoreError>>;
+    fn recall(&self) -> BoxFuture<'_, Result<RecoveryNotes, StoreError>>;
     /// Overwrites the register. After an error the new one may be durable or not.
     fn keep_register(&self, register: RingRegister) -> BoxFuture<'_, Result<(), StoreError>>;
     /// Draws and keeps a new `worker_uuid`: for others, the data is from now on of another worker. After an error it may be
@@ -519,7 +519,7 @@ pub trait Store: Send + Sync + 'static {
     /// the protocol reads them again.
     fn keep_conflict(&self, conflict: Conflict) -> BoxFuture<'_, Result<bool, StoreError>>;
     /// Proves with a real commit, on a connection reserved for it, that the database commits.
-    fn prove_commit(&self) -> BoxFuture<'_, Result<(), StoreError>>;
+    fn probe_commit(&self) -> BoxFuture<'_, Result<(), StoreError>>;
     /// Persists promises on the reserved connection, past the queue of group commits, with a journal row that names no
     /// key. After an error they may be durable or not.
     fn keep_promises(&self, promises: Vec<(PartitionId, Promise)>) -> BoxFuture<'_, Result<(), StoreError>>;

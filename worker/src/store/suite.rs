@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use tercet_common::body::{Growth, PIECE_BYTES};
-use tercet_common::sync::{Changes, DigestEntry, Memory, Position, Witness};
+use tercet_common::sync::{Changes, DigestEntry, JournalMark, Position, RecoveryNotes};
 use tercet_common::{
     Ballot, Body, BodyId, Content, DataType, Database, Databases, Epoch, Incarnation, Key, KeyFilter,
     KeyHash, ListedKey, PartitionId, Promise, Row, Term, UnixMillis, VectorClock, WorkerId,
@@ -992,9 +992,9 @@ pub(crate) async fn a_stretch_of_the_journal_is_bounded_and_never_torn(fixture: 
 
 pub(crate) async fn what_is_remembered_only_grows(fixture: &dyn Fixture) {
     let (store, _) = opened(fixture).await;
-    assert_eq!(store.recall().await, Ok(Memory::default()));
+    assert_eq!(store.recall().await, Ok(RecoveryNotes::default()));
     let position = |peer: &str, seq| Position { peer: peer.to_owned(), seq };
-    let witness = |worker: &str, uuid: &str, boot_generation, journal_seq| Witness {
+    let witness = |worker: &str, uuid: &str, boot_generation, journal_seq| JournalMark {
         worker: WorkerId::new(worker).unwrap(),
         uuid: uuid.to_owned(),
         boot_generation,
@@ -1002,12 +1002,12 @@ pub(crate) async fn what_is_remembered_only_grows(fixture: &dyn Fixture) {
     };
     let positions = vec![position("b", 5), position("B", 1), position("a", 7)];
     let witnesses = vec![witness("w2", "u2", 3, 30), witness("w1", "u1", 1, 10)];
-    store.remember(Memory { positions, witnesses }).await.unwrap();
+    store.remember(RecoveryNotes { positions, witnesses }).await.unwrap();
     let positions = vec![position("a", 6), position("b", 8), position("b", 7)];
     let witnesses = vec![witness("w1", "u1", 2, 9), witness("w2", "other", 1, 2)];
-    store.remember(Memory { positions, witnesses }).await.unwrap();
-    store.remember(Memory::default()).await.unwrap();
-    let expected = Memory {
+    store.remember(RecoveryNotes { positions, witnesses }).await.unwrap();
+    store.remember(RecoveryNotes::default()).await.unwrap();
+    let expected = RecoveryNotes {
         positions: vec![position("B", 1), position("a", 7), position("b", 8)],
         witnesses: vec![witness("w1", "u1", 2, 10), witness("w2", "other", 1, 2)],
     };
@@ -1050,11 +1050,11 @@ pub(crate) async fn a_loss_is_told(fixture: &dyn Fixture) {
 
 pub(crate) async fn a_closed_store_answers_unreachable(fixture: &dyn Fixture) {
     let unopened = fixture.store();
-    assert!(matches!(unopened.prove_commit().await, Err(StoreError::Unreachable(_))));
+    assert!(matches!(unopened.probe_commit().await, Err(StoreError::Unreachable(_))));
     let (store, _) = opened(fixture).await;
-    store.prove_commit().await.unwrap();
+    store.probe_commit().await.unwrap();
     store.close().await;
-    assert!(matches!(store.prove_commit().await, Err(StoreError::Unreachable(_))));
+    assert!(matches!(store.probe_commit().await, Err(StoreError::Unreachable(_))));
     assert!(matches!(store.read(vec![]).await, Err(StoreError::Unreachable(_))));
     let outcome = store.commit(batch([row("k", 1, "v")])).await;
     assert!(matches!(outcome, CommitOutcome::Aborted(StoreError::Unreachable(_))), "nothing was sent");

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tercet_common::sync::{Changes, DigestEntry, Memory};
+use tercet_common::sync::{Changes, DigestEntry, RecoveryNotes};
 use tercet_common::{
     Body, BodyId, Database, KeyHash, ListedKey, PARTITIONS, PartitionId, Promise, Row, UnixMillis,
 };
@@ -229,11 +229,11 @@ impl Store for ScriptedStore {
         async { Err(unscripted()) }.boxed()
     }
 
-    fn remember(&self, _: Memory) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn remember(&self, _: RecoveryNotes) -> BoxFuture<'_, Result<(), StoreError>> {
         async { Err(unscripted()) }.boxed()
     }
 
-    fn recall(&self) -> BoxFuture<'_, Result<Memory, StoreError>> {
+    fn recall(&self) -> BoxFuture<'_, Result<RecoveryNotes, StoreError>> {
         async { Err(unscripted()) }.boxed()
     }
 
@@ -261,7 +261,7 @@ impl Store for ScriptedStore {
         async { Err(unscripted()) }.boxed()
     }
 
-    fn prove_commit(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn probe_commit(&self) -> BoxFuture<'_, Result<(), StoreError>> {
         let failure = self.state.lock().proofs.pop_front();
         async { failure.map_or(Ok(()), Err) }.boxed()
     }

@@ -1,6 +1,6 @@
 //! What makes replicas equal, over real gRPC and the store in memory.
 
-use tercet_common::sync::{DigestEntry, Memory, Position};
+use tercet_common::sync::{DigestEntry, Position, RecoveryNotes};
 use tercet_common::{KeyHash, PartitionId, SyncReply, SyncRequest};
 
 use super::*;
@@ -79,7 +79,8 @@ async fn journals_are_read_and_memories_kept_through_the_store() {
         panic!("changes")
     };
     assert!(changes.entries.contains(&(scope().0, key("{t}a").hash())) && !changes.pruned, "{changes:?}");
-    let memory = Memory { positions: vec![Position { peer: "two".into(), seq: 7 }], witnesses: vec![] };
+    let memory =
+        RecoveryNotes { positions: vec![Position { peer: "two".into(), seq: 7 }], witnesses: vec![] };
     assert_eq!(ask(&mut stream, SyncRequest::Remember { memory: memory.clone() }).await, SyncReply::Done);
     assert_eq!(ask(&mut stream, SyncRequest::Recall).await, SyncReply::Remembered(memory));
     worker.stop().await.unwrap();

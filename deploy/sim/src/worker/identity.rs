@@ -3,7 +3,7 @@
 use futures_util::FutureExt;
 use tercet_common::ring_proposer::Voter;
 use tercet_common::ring_register::RegisterState;
-use tercet_common::sync::{Memory, Witness};
+use tercet_common::sync::{JournalMark, RecoveryNotes};
 use tercet_frontend::membership::beat::{Beat, Identity, Report};
 use tercet_worker::store::memory::Snapshot;
 use tercet_worker::store::{MemoryDisk, Store};
@@ -81,13 +81,13 @@ impl Worker {
     }
 
     /// What it was told of the others, durably.
-    pub(crate) fn recall(&self) -> Option<Vec<Witness>> {
+    pub(crate) fn recall(&self) -> Option<Vec<JournalMark>> {
         let memory = self.process.as_ref()?.store.recall().now_or_never()?.ok()?;
         Some(memory.witnesses)
     }
 
-    pub(crate) fn remember(&self, witnesses: Vec<Witness>) -> Option<()> {
-        let memory = Memory { witnesses, ..Memory::default() };
+    pub(crate) fn remember(&self, witnesses: Vec<JournalMark>) -> Option<()> {
+        let memory = RecoveryNotes { witnesses, ..RecoveryNotes::default() };
         self.process.as_ref()?.store.remember(memory).now_or_never()?.ok()
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tercet_common::sync::Memory;
+use tercet_common::sync::RecoveryNotes;
 use tercet_common::{Epoch, PartitionId, SyncRequest};
 use tokio::task::JoinSet;
 
@@ -188,7 +188,7 @@ impl Tasks {
     fn remember(&mut self) {
         for (target, positions) in self.positions.take_confirmed() {
             let cluster = self.cluster.clone();
-            let memory = Memory { positions, witnesses: Vec::new() };
+            let memory = RecoveryNotes { positions, witnesses: Vec::new() };
             tokio::spawn(async move {
                 Peers::ask(&*cluster, target, SyncRequest::Remember { memory }).await.is_ok()
             });

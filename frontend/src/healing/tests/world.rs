@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tercet_common::message::Refusal;
 use tercet_common::quorum::majority;
-use tercet_common::sync::{Changes, Digest, DigestEntry, Memory, PartitionState, Summary};
+use tercet_common::sync::{Changes, Digest, DigestEntry, PartitionState, RecoveryNotes, Summary};
 use tercet_common::{
     Ballot, Content, Database, Epoch, Incarnation, Key, KeyHash, PartitionId, Promise, Row, SyncReply,
     SyncRequest, Term, VectorClock,
@@ -51,7 +51,7 @@ pub(super) struct Worker {
     pub(super) journal: Vec<(u64, PartitionId, Option<KeyHash>)>,
     pub(super) seq: u64,
     pub(super) pruned_to: u64,
-    pub(super) memory: Memory,
+    pub(super) memory: RecoveryNotes,
 }
 
 /// A partition in a worker.

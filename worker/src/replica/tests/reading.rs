@@ -70,8 +70,8 @@ fn what_a_read_left_out_is_read_again_first() {
     assert_eq!(rig.answers(), [(1, version(rows[0].clone()))]);
     assert_eq!(rig.replica.stats().waiting_reads, 4);
     let (read, keys) = rig.replica.next_read().unwrap();
-    let slots = ["c", "d", "b"].map(|name| (partition(), key(name).hash()));
-    assert_eq!(keys, slots);
+    let row_ids = ["c", "d", "b"].map(|name| (partition(), key(name).hash()));
+    assert_eq!(keys, row_ids);
     rig.replica.on_read(read, Ok(vec![Some(rows[2].clone()), None, Some(rows[1].clone())]));
     let (b, c) = (version(rows[1].clone()), version(rows[2].clone()));
     assert_eq!(rig.answers(), [(2, b.clone()), (3, c), (4, absent()), (5, b)]);

@@ -1,7 +1,7 @@
 //! Digests, summaries, ballot lookups, rows, journals and recovery notes.
 
 use tercet_common::sync::{
-    Changes, Digest, DigestEntry, Memory, PartitionState, Position, SYNC_ENTRIES_MAX, Summary,
+    Changes, Digest, DigestEntry, PartitionState, Position, RecoveryNotes, SYNC_ENTRIES_MAX, Summary,
 };
 
 use super::*;
@@ -24,7 +24,7 @@ fn look(hashes: usize) -> ReplicaRequest {
 }
 
 fn remember() -> ReplicaRequest {
-    let memory = Memory { positions: vec![Position { peer: "p".into(), seq: 3 }], witnesses: vec![] };
+    let memory = RecoveryNotes { positions: vec![Position { peer: "p".into(), seq: 3 }], witnesses: vec![] };
     sync(SyncRequest::Remember { memory })
 }
 
@@ -151,7 +151,7 @@ fn what_concerns_the_whole_worker_asks_for_no_membership() {
         synced(SyncReply::Changed(changes))
     );
     assert_eq!(rig.scan_as(remember(), ScanResult::Remembered), done());
-    let memory = Memory::default();
+    let memory = RecoveryNotes::default();
     let recalled = rig.scan_as(sync(SyncRequest::Recall), ScanResult::Recalled(memory.clone()));
     assert_eq!(recalled, synced(SyncReply::Remembered(memory)));
 }

@@ -29,8 +29,8 @@ fn a_batch_holds_each_key_once_sorted_and_at_its_highest_ballot() {
         rig.submit(put(name, 1, seq));
     }
     let (id, batch) = rig.take();
-    let slots: Vec<_> = batch.rows.iter().map(|write| write.place).collect();
-    assert!(slots.is_sorted() && slots.len() == 4);
+    let row_ids: Vec<_> = batch.rows.iter().map(|write| write.place).collect();
+    assert!(row_ids.is_sorted() && row_ids.len() == 4);
     assert!(batch.rows.contains(&known(row_at("a", term(1).ballot(5)))));
     rig.committed((id, batch));
     assert_eq!(rig.answers(), (1..=5).map(|id| (id, ReplicaReply::Stored)).collect::<Vec<_>>());
@@ -361,11 +361,11 @@ fn two_keys_of_one_hash_are_not_merged() {
     let mut rig = Rig::new();
     let (first, second) = (row_at("a", term(1).ballot(1)), row_at("b", term(1).ballot(2)));
     // No real hash collision is known, so fake one.
-    let slot = Slot::of(&first.key);
+    let row_id = RowId::of(&first.key);
     for row in [first, second] {
         rig.last += 1;
         let ticket = Ticket { caller: 7, id: rig.last, op: Op::Put, arrived_us: 0 };
-        rig.replica.put(ticket, slot, row).unwrap();
+        rig.replica.put(ticket, row_id, row).unwrap();
     }
     assert_eq!(rig.answers(), [(2, refused(Refusal::KeyCollision))]);
     assert_eq!(rig.take().1.rows.len(), 1);

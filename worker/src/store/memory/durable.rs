@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tercet_common::body::Growth;
-use tercet_common::sync::{Changes, DigestEntry, Memory, Position, Witness};
+use tercet_common::sync::{Changes, DigestEntry, JournalMark, Position, RecoveryNotes};
 use tercet_common::{Ballot, Body, BodyId, Content, KeyHash, PartitionId, Promise, Row, WorkerId};
 
 use super::super::{
@@ -40,7 +40,7 @@ pub(super) struct Durable {
     /// The highest seq that is no longer in the journal for its age.
     pruned_seq: u64,
     positions: BTreeMap<String, u64>,
-    witnesses: BTreeMap<WorkerId, Witness>,
+    witnesses: BTreeMap<WorkerId, JournalMark>,
     conflicts: Vec<Conflict>,
     /// Of large values, in the order of their pieces.
     pieces: BTreeMap<(Place, BodyId), BTreeMap<u32, Bytes>>,
@@ -303,7 +303,7 @@ impl Durable {
         self.pruned_seq = gone.last_key_value().map_or(self.pruned_seq, |(seq, _)| *seq);
     }
 
-    pub(super) fn remember(&mut self, memory: Memory) {
+    pub(super) fn remember(&mut self, memory: RecoveryNotes) {
         for Position { peer, seq } in memory.positions {
             let kept = self.positions.entry(peer).or_default();
             *kept = seq.max(*kept);
@@ -317,9 +317,12 @@ impl Durable {
         }
     }
 
-    pub(super) fn recall(&self) -> Memory {
+    pub(super) fn recall(&self) -> RecoveryNotes {
         let positions = self.positions.iter().map(|(peer, seq)| Position { peer: peer.clone(), seq: *seq });
-        Memory { positions: positions.collect(), witnesses: self.witnesses.values().cloned().collect() }
+        RecoveryNotes {
+            positions: positions.collect(),
+            witnesses: self.witnesses.values().cloned().collect(),
+        }
     }
 
     pub(super) fn keep_conflict(&mut self, conflict: Conflict) -> bool {

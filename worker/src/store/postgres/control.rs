@@ -43,7 +43,7 @@ impl ControlStatements {
     }
 }
 
-pub(super) async fn prove_commit(session: &Session) -> Result<(), StoreError> {
+pub(super) async fn probe_commit(session: &Session) -> Result<(), StoreError> {
     on_control(session, session.control.execute(&session.statements.prove, &[])).await.map(drop)
 }
 

@@ -46,7 +46,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
-use tercet_common::sync::{Changes, DigestEntry, Memory};
+use tercet_common::sync::{Changes, DigestEntry, RecoveryNotes};
 use tercet_common::{Body, BodyId, KeyHash, PartitionId, Promise, Row, UnixMillis};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinHandle;
@@ -310,11 +310,11 @@ impl Store for PostgresStore {
         Box::pin(async move { journal::changes(&*self.session()?, since, limit).await })
     }
 
-    fn remember(&self, memory: Memory) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn remember(&self, memory: RecoveryNotes) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move { memory::remember(&*self.session()?, &memory).await })
     }
 
-    fn recall(&self) -> BoxFuture<'_, Result<Memory, StoreError>> {
+    fn recall(&self) -> BoxFuture<'_, Result<RecoveryNotes, StoreError>> {
         Box::pin(async move { memory::recall(&*self.session()?).await })
     }
 
@@ -358,8 +358,8 @@ impl Store for PostgresStore {
         Box::pin(async move { conflict::keep(&*self.session()?, &conflict).await })
     }
 
-    fn prove_commit(&self) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async move { control::prove_commit(&*self.session()?).await })
+    fn probe_commit(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move { control::probe_commit(&*self.session()?).await })
     }
 
     fn keep_promises(&self, promises: Vec<(PartitionId, Promise)>) -> BoxFuture<'_, Result<(), StoreError>> {

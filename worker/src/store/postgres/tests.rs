@@ -169,7 +169,7 @@ async fn a_server_killed_in_mid_commit_leaves_it_unknown_and_heals() {
     };
     let (outcome, mut server) = join(store.commit(batch([row("k", 2, "lost")])), power_cut).await;
     assert!(matches!(outcome, CommitOutcome::Unknown(_)), "{outcome:?}");
-    assert!(matches!(store.prove_commit().await, Err(StoreError::Unreachable(_))));
+    assert!(matches!(store.probe_commit().await, Err(StoreError::Unreachable(_))));
     let outcome = store.commit(batch([row("k", 3, "refused")])).await;
     assert!(matches!(outcome, CommitOutcome::Aborted(StoreError::Unreachable(_))), "{outcome:?}");
     assert!(matches!(store.open().await, Err(StoreError::Unreachable(_))), "there is no server");
@@ -368,7 +368,7 @@ async fn a_store_that_was_taken_over_makes_no_new_connection() {
     admin.batch_execute("UPDATE tercet.identity SET boot_generation = boot_generation + 1").await.unwrap();
     let outcome = store.commit(batch([row("k", 1, "v")])).await;
     assert!(matches!(outcome, CommitOutcome::Aborted(StoreError::Refused(_))), "{outcome:?}");
-    assert!(matches!(store.prove_commit().await, Err(StoreError::Unreachable(_))), "lost");
+    assert!(matches!(store.probe_commit().await, Err(StoreError::Unreachable(_))), "lost");
     store.open().await.unwrap();
     assert_eq!(read_one(&store, "k").await, None);
 }
@@ -486,7 +486,7 @@ async fn a_change_whose_commit_is_not_answered_is_unknown_and_heals() {
     at_commit(&admin, "PERFORM pg_terminate_backend(pg_backend_pid())").await;
     let outcome = store.change(change(3)).await;
     assert!(matches!(outcome, CommitOutcome::Unknown(_)), "{outcome:?}");
-    assert!(matches!(store.prove_commit().await, Err(StoreError::Unreachable(_))));
+    assert!(matches!(store.probe_commit().await, Err(StoreError::Unreachable(_))));
     store.open().await.unwrap();
     assert_eq!(read_one(&store, "{t}3").await, None);
     admin.batch_execute("DROP TRIGGER at_commit ON tercet.entry").await.unwrap();
@@ -509,11 +509,11 @@ async fn a_renewal_of_the_identity_whose_commit_is_not_answered_loses_the_store(
     };
     admin.batch_execute(&at_renewal("RAISE 'refused'")).await.unwrap();
     assert!(matches!(store.renew_identity().await, Err(StoreError::Failed(_))));
-    store.prove_commit().await.expect("nothing has happened");
+    store.probe_commit().await.expect("nothing has happened");
 
     admin.batch_execute(&at_renewal("PERFORM pg_terminate_backend(pg_backend_pid())")).await.unwrap();
     assert!(matches!(store.renew_identity().await, Err(StoreError::Unreachable(_))));
-    assert!(matches!(store.prove_commit().await, Err(StoreError::Unreachable(_))));
+    assert!(matches!(store.probe_commit().await, Err(StoreError::Unreachable(_))));
     assert_eq!(store.open().await.unwrap().identity.worker_uuid, before);
     admin.batch_execute("DROP TRIGGER at_renewal ON tercet.identity").await.unwrap();
     let renewed = store.renew_identity().await.unwrap();
@@ -650,7 +650,7 @@ async fn a_commit_that_nobody_waits_for_loses_the_store() {
         () = wait_until_blocked(&admin) => {}
     }
     drop(abandoned);
-    assert_eq!(store.prove_commit().now_or_never().map(|r| r.is_err()), Some(true));
+    assert_eq!(store.probe_commit().now_or_never().map(|r| r.is_err()), Some(true));
     // It was still waiting for the lock; after the opening it cannot land any more.
     store.open().await.unwrap();
     admin.batch_execute("ROLLBACK").await.unwrap();
