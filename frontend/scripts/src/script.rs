@@ -33,6 +33,8 @@ impl Flags {
             "allow-stale" => &mut self.allow_stale,
             "no-cluster" => &mut self.no_cluster,
             "allow-cross-slot-keys" => &mut self.allow_cross_slot_keys,
+            // Upstash's libraries send it. Scripts here always lock only their own keys.
+            "allow-key-locking" => return true,
             _ => return false,
         };
         *flag = true;
