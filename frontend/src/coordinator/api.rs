@@ -283,6 +283,10 @@ pub trait Engine: Send + Sync + 'static {
     /// it is done: see [`ClusterStatus`].
     fn drain(&self, worker: &str, leaving: bool) -> BoxFuture<'static, Result<(), DrainError>>;
     fn status(&self) -> ClusterStatus;
+    /// Read-only access to single workers. `None` if the engine has no workers.
+    fn inspect(&self) -> Option<Arc<dyn super::inspect::Inspect>> {
+        None
+    }
     fn value_bytes_max(&self) -> usize;
     /// How many numbered databases clients have.
     fn databases(&self) -> u16 {

@@ -119,6 +119,7 @@ pub struct Cluster {
     proofs_due: Notify,
     pub(super) instruments: Instruments,
     asks: Asks,
+    pub(super) names: super::inspect::KeyNames,
     pub(super) bodies: Bodies,
     /// What all members understand: `HeartbeatRequest.features`.
     features: AtomicU32,
@@ -142,6 +143,7 @@ impl Cluster {
             proofs_due: Notify::new(),
             instruments: Instruments::new(),
             asks: Asks::default(),
+            names: super::inspect::KeyNames::default(),
             bodies: Bodies::new(this.clone()),
             features: AtomicU32::new(u32::MAX),
             healing: Healing::new(),
@@ -757,6 +759,10 @@ impl Engine for ClusterEngine {
 
     fn status(&self) -> ClusterStatus {
         self.0.status()
+    }
+
+    fn inspect(&self) -> Option<Arc<dyn super::inspect::Inspect>> {
+        Some(self.0.clone())
     }
 
     fn value_bytes_max(&self) -> usize {

@@ -9,8 +9,10 @@ pub mod cluster;
 
 pub mod core;
 
+pub mod feed;
 mod flush;
 mod gather;
+pub mod inspect;
 mod instruments;
 mod listing;
 pub mod memory;

@@ -302,6 +302,11 @@ impl Link {
         }
     }
 
+    /// How far the worker's journal was durable at its last answer; 0 if it has not answered yet.
+    pub(crate) fn journal_seq(&self) -> u64 {
+        self.journal_seq.load(Ordering::Relaxed)
+    }
+
     fn disconnected(&self, target: &Target, events: &dyn Events) {
         let journal_seq = self.journal_seq.swap(0, Ordering::Relaxed);
         if journal_seq > 0 {

@@ -62,6 +62,9 @@ impl Cluster {
 
 impl Peers for Cluster {
     async fn ask(&self, worker: WorkerIx, request: SyncRequest) -> Result<SyncReply, Unanswered> {
+        if let SyncRequest::Collect { partition, tombstones, .. } = &request {
+            self.keep_names(worker, *partition, tombstones).await;
+        }
         match self.order(worker, ReplicaRequest::Sync(Box::new(request))).await? {
             ReplicaReply::Synced(reply) => Ok(*reply),
             _ => Err(Unanswered::Lost),

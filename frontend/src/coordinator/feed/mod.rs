@@ -1,0 +1,226 @@
+//! The change feed: which keys have changed, from the workers' journals.
+//!
+//! ```text
+//! journals of all workers ─hashes─▶ names ─keys─▶ linearizable reads ─▶ events ─▶ checkpoint
+//! ```
+//!
+//! - **Nothing is missed.** An acknowledged write is in the journals of a quorum. The cursor passes
+//!   a journal entry only after its key was read and reported.
+//! - **Each key is reported in order**, and never with a value that was not committed, because an
+//!   event is the result of an ordinary read. Journals hold no values, so changes to one key that
+//!   follow each other closely become one event.
+//! - **If the journals cannot tell** what has changed, the feed reports [`Event::Reset`] and then
+//!   every key there is.
+
+mod cursor;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use futures_util::future::{join_all, try_join_all};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tercet_common::quorum::majority;
+use tercet_common::sync::Changes;
+use tercet_common::{Ballot, Database, Key, KeyFilter, KeyHash, Member, PartitionId, RingConfig, Row};
+
+pub use self::cursor::Cursor;
+use super::inspect::Inspect;
+use super::{Coordinator, OpError, ScanPosition};
+
+/// Keys read at once. A read brings up to 1 MiB.
+const READS_MAX: usize = 64;
+/// Partitions whose names are looked up at once.
+const LOOKUPS_MAX: usize = 16;
+const SNAPSHOT_PAGE_KEYS: usize = 1_000;
+/// Versions remembered in order to leave out duplicates.
+const REPORTED_MAX: usize = 16_384;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Event {
+    /// The key's current version. A large value comes without its bytes.
+    Put(Arc<Row>),
+    Delete(Key),
+    /// Every key that exists follows, up to the next checkpoint. All others are gone.
+    Reset,
+    /// All changes up to this cursor have been reported.
+    Checkpoint(Cursor),
+}
+
+/// One client's feed.
+pub struct Feed {
+    coordinator: Coordinator,
+    workers: Arc<dyn Inspect>,
+    filter: KeyFilter,
+    /// Where the feed is once `unread` and `snapshot` are done.
+    cursor: Cursor,
+    unread: Vec<Key>,
+    /// Where the listing after a reset goes on.
+    snapshot: Option<ScanPosition>,
+    checkpoint_due: bool,
+    is_idle: bool,
+    /// Three journals name each write, often in different rounds.
+    reported: HashMap<KeyHash, Ballot>,
+}
+
+impl Feed {
+    /// A feed of the changes after `from`, or of those from this moment on.
+    pub fn open(
+        coordinator: Coordinator,
+        workers: Arc<dyn Inspect>,
+        filter: KeyFilter,
+        from: Option<Cursor>,
+    ) -> Result<Self, OpError> {
+        let ring = workers.ring().ok_or(OpError::Loading)?;
+        Ok(Self {
+            checkpoint_due: from.is_none(),
+            cursor: from.map_or_else(|| present(&*workers, &ring), Ok)?,
+            coordinator,
+            workers,
+            filter,
+            unread: Vec::new(),
+            snapshot: None,
+            is_idle: false,
+            reported: HashMap::new(),
+        })
+    }
+
+    /// Whether the last step has reported all that the journals had, so that the caller may pause.
+    pub fn is_idle(&self) -> bool {
+        self.is_idle && !self.checkpoint_due
+    }
+
+    /// Does a bounded piece of work. After an error nothing is lost: call it again later.
+    pub async fn step(&mut self) -> Result<Vec<Event>, OpError> {
+        if !self.unread.is_empty() {
+            return self.read_keys().await;
+        }
+        if let Some(from) = self.snapshot {
+            let page = self.coordinator.keys(from, SNAPSHOT_PAGE_KEYS, self.filter.clone()).await?;
+            self.unread = page.keys.into_iter().map(|listed| listed.key).collect();
+            self.snapshot = page.next;
+            return Ok(Vec::new());
+        }
+        if std::mem::take(&mut self.checkpoint_due) {
+            return Ok(vec![Event::Checkpoint(self.cursor.clone())]);
+        }
+        let ring = self.workers.ring().ok_or(OpError::Loading)?;
+        if self.cursor.is_covered_by(&ring) && self.read_journals(&ring).await? {
+            return Ok(Vec::new());
+        }
+        self.cursor = present(&*self.workers, &ring)?;
+        self.snapshot = Some(ScanPosition::start_of(PartitionId::MIN));
+        (self.checkpoint_due, self.is_idle) = (true, true);
+        self.reported.clear();
+        Ok(vec![Event::Reset])
+    }
+
+    async fn read_keys(&mut self) -> Result<Vec<Event>, OpError> {
+        let first = self.unread.len().saturating_sub(READS_MAX);
+        // A read takes effect after the writes of its key that are under way, so it cannot miss
+        // the one that a journal has named.
+        let reads = self.unread[first..].iter().map(|key| self.coordinator.outline(key.clone()));
+        let found = try_join_all(reads).await?;
+        if self.reported.len() > REPORTED_MAX {
+            self.reported.clear();
+        }
+        let events = self.unread.drain(first..).zip(found).filter_map(|(key, found)| {
+            let Some(found) = found else { return Some(Event::Delete(key)) };
+            let is_new = self.reported.insert(key.hash(), found.row.ballot) != Some(found.row.ballot);
+            is_new.then_some(Event::Put(found.row))
+        });
+        Ok(events.collect())
+    }
+
+    /// Takes a page of each journal into `unread`. Returns `false` if the journals cannot tell
+    /// which keys have changed.
+    async fn read_journals(&mut self, ring: &RingConfig) -> Result<bool, OpError> {
+        let pages = join_all(ring.members.iter().map(|worker| self.page(worker))).await;
+        let mut cursor = self.cursor.clone();
+        let mut named = BTreeMap::<PartitionId, BTreeSet<KeyHash>>::new();
+        let (mut silent, mut more) = (0, false);
+        for (worker, page) in ring.members.iter().zip(pages) {
+            // Its position stays. Meanwhile the other replicas' journals name the same writes.
+            let Some(page) = page else {
+                silent += 1;
+                continue;
+            };
+            if page.pruned || (!page.flushed.is_empty() && self.filter.database == Database::ZERO) {
+                return Ok(false);
+            }
+            for (partition, hash) in page.entries {
+                named.entry(partition).or_default().insert(hash);
+            }
+            more |= page.more;
+            cursor.advance(worker, page.upto);
+        }
+        if !more && silent < majority(ring.replicas) {
+            cursor.caught_up(ring);
+        }
+        let lookups: Vec<_> =
+            named.into_iter().map(|(partition, hashes)| self.names(ring, partition, hashes)).collect();
+        let keys: Vec<_> = stream::iter(lookups).buffer_unordered(LOOKUPS_MAX).try_collect().await?;
+        if keys.contains(&None) {
+            return Ok(false);
+        }
+        self.unread = keys.into_iter().flatten().flatten().collect();
+        (self.checkpoint_due, self.is_idle) = (cursor != self.cursor, !more);
+        self.cursor = cursor;
+        Ok(true)
+    }
+
+    async fn page(&self, worker: &Member) -> Option<Changes> {
+        let since = self.cursor.position(worker).unwrap_or(0);
+        match self.workers.journal_end(worker)? > since {
+            true => self.workers.journal(worker, since).await,
+            false => Some(Changes { upto: since, ..Changes::default() }),
+        }
+    }
+
+    /// The keys behind these hashes that the client wants. `None` if nobody knows one of them.
+    async fn names(
+        &self,
+        ring: &RingConfig,
+        partition: PartitionId,
+        mut unknown: BTreeSet<KeyHash>,
+    ) -> Result<Option<Vec<Key>>, OpError> {
+        let (names, mut keys) = (self.workers.names(), Vec::new());
+        unknown.retain(|hash| names.get(*hash).map(|key| keys.push(key)).is_none());
+        let mut silent = 0;
+        for replica in ring.assignment(partition).everyone() {
+            let worker = &ring.members[usize::from(replica)];
+            let mut hashes: Vec<_> = unknown.iter().copied().collect();
+            while !hashes.is_empty() {
+                let Some(rows) = self.workers.rows(worker, partition, &hashes).await else {
+                    silent += 1;
+                    break;
+                };
+                for (hash, row) in hashes.drain(..rows.len()).zip(rows) {
+                    if let Some(key) = row.map(|row| names.keep(&row.key)).or_else(|| names.get(hash)) {
+                        unknown.remove(&hash);
+                        keys.push(key);
+                    }
+                }
+            }
+        }
+        if !unknown.is_empty() && silent >= majority(ring.replicas) {
+            return Err(OpError::ReadUnavailable);
+        }
+        let KeyFilter { database, prefix, .. } = &self.filter;
+        keys.retain(|key| key.database() == *database && key.as_bytes().starts_with(prefix));
+        Ok(unknown.is_empty().then_some(keys))
+    }
+}
+
+/// A cursor before all writes that begin from here on.
+fn present(workers: &dyn Inspect, ring: &RingConfig) -> Result<Cursor, OpError> {
+    let mut cursor = Cursor::default();
+    for worker in &ring.members {
+        if let Some(end) = workers.journal_end(worker) {
+            cursor.advance(worker, end);
+        }
+    }
+    cursor.caught_up(ring);
+    if cursor.is_covered_by(ring) { Ok(cursor) } else { Err(OpError::ReadUnavailable) }
+}
