@@ -48,6 +48,8 @@ impl Database {
     pub const SCRIPTS: Self = Self(Self::CLIENTS_MAX + 1);
     /// What all frontends must agree on, such as users.
     pub const SHARED: Self = Self(Self::CLIENTS_MAX + 2);
+    /// The `Content-Type` of values that were stored over REST.
+    pub const MEDIA_TYPES: Self = Self(Self::CLIENTS_MAX + 8);
     /// The highest number. PostgreSQL's `smallint` holds it.
     pub const MAX: Self = Self(Self::CLIENTS_MAX + 255);
 

@@ -17,6 +17,8 @@ use crate::coordinator::cluster::{Cluster, ClusterEngine};
 use crate::coordinator::{repair, sweeper};
 use crate::healing::shell::changes;
 use crate::membership;
+use crate::resp::command::table::TABLE;
+use crate::resp::gateway::Gateway;
 use crate::{resp, rest};
 
 /// How often metrics are drained and gauges looked at.
@@ -108,10 +110,10 @@ impl Frontend {
         let (until, prover) = (served.clone(), cluster.clone());
         // A task of its own: clients wait for it.
         tasks.spawn(async move { until.run_until_cancelled(prover.run_proofs()).await });
-        let rest =
-            rest::serve(rest_listener, config.clone(), coordinator.clone(), prometheus, shutdown.clone());
+        let gateway = Arc::new(Gateway::new(config, coordinator.clone(), &TABLE, addresses.resp.port()));
+        let rest = rest::serve(rest_listener, gateway.clone(), prometheus, shutdown.clone());
         let rest = tasks.spawn(rest);
-        let resp = resp::serve(resp_listener, config, coordinator.clone(), shutdown.clone());
+        let resp = resp::server::serve_gateway(resp_listener, gateway, shutdown.clone());
         let resp = tasks.spawn(async move {
             if let Err(error) = resp.await {
                 tracing::error!(%error, "the RESP gateway has ended");

@@ -57,9 +57,18 @@ pub(super) async fn serve_table(
     table: &'static CommandTable,
 ) -> io::Result<()> {
     let port = listener.local_addr()?.port();
-    let refused = metrics::CLIENTS_REFUSED.counter(&["tls"]);
-    let mut listener = Listener::new(listener, config.tls.clone()).refusing(TLS_REQUIRED, refused);
     let gateway = Arc::new(Gateway::new(config, coordinator, table, port));
+    serve_gateway(listener, gateway, shutdown).await
+}
+
+/// As [`serve`], for a gateway that REST clients use too.
+pub async fn serve_gateway(
+    listener: TcpListener,
+    gateway: Arc<Gateway>,
+    shutdown: CancellationToken,
+) -> io::Result<()> {
+    let refused = metrics::CLIENTS_REFUSED.counter(&["tls"]);
+    let mut listener = Listener::new(listener, gateway.config.tls.clone()).refusing(TLS_REQUIRED, refused);
     let tasks = TaskTracker::new();
     let sampler = tokio::spawn(sample(gateway.clone()));
     shutdown.run_until_cancelled(accept(&mut listener, &gateway, &tasks)).await;

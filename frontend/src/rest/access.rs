@@ -9,10 +9,19 @@
 
 use std::net::IpAddr;
 
-use http::{HeaderMap, Method, header};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use http::{HeaderMap, Method, Request, header};
 
+use super::caller::Identity;
+use super::observe::Endpoint;
+use super::path;
 use super::problem::{Kind, Problem};
 use crate::config::{Config, Secret};
+
+/// Upstash's protocol takes the password in the query, too.
+pub(super) const TOKEN_PARAMETER: &str = "_token";
 
 /// The rules of one listener.
 pub(super) struct Access {
@@ -31,28 +40,39 @@ impl Access {
         }
     }
 
-    pub(super) fn admit(&self, method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
+    pub(super) fn admit<B>(&self, endpoint: Endpoint, request: &Request<B>) -> Result<Identity, Problem> {
         match &self.password {
-            Some(password) if bearer(headers).is_some_and(|token| password.matches(token)) => Ok(()),
-            Some(_) => Err(Problem::new(
-                Kind::Unauthorized,
-                "send the header `Authorization: Bearer <password>` with the right password",
-            )),
+            _ if endpoint.is_open() => Ok(Identity::default()),
+            Some(password) => match token(endpoint, request).filter(|token| password.matches(token)) {
+                Some(token) => Ok(Identity { auth: vec![token] }),
+                None => Err(Problem::new(
+                    Kind::Unauthorized,
+                    "send the header `Authorization: Bearer <password>` with the right password",
+                )),
+            },
             None if self.protected_mode && !self.loopback => Err(Problem::new(
                 Kind::ProtectedMode,
                 "this server listens on an address that is not loopback and has no password: set a password, \
                  listen on 127.0.0.1, or turn protected_mode off",
             )),
-            None => self.admit_browser(method, headers),
+            None => self
+                .admit_browser(endpoint, request.method(), request.headers())
+                .map(|()| Identity::default()),
         }
     }
 
-    fn admit_browser(&self, method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
+    fn admit_browser(&self, endpoint: Endpoint, method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
         let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).map(host_of);
         if self.loopback && host.is_some_and(|host| !names_loopback(host)) {
             return Err(Problem::new(
                 Kind::CrossSite,
                 "a loopback listener without a password answers only to an address or localhost in `Host`",
+            ));
+        }
+        if endpoint == Endpoint::Upstash && method.is_safe() && may_be_a_link(headers) {
+            return Err(Problem::new(
+                Kind::CrossSite,
+                "without a password, a browser may not run a command by following a link",
             ));
         }
         if !method.is_safe() && is_cross_site(headers, host) {
@@ -65,12 +85,32 @@ impl Access {
     }
 }
 
-/// The token of `Authorization: Bearer`. The scheme is compared without case (RFC 9110, 11.1).
-fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
-    const SCHEME: &[u8] = b"bearer ";
-    let value = headers.get(header::AUTHORIZATION)?.as_bytes();
-    let (scheme, token) = value.split_at_checked(SCHEME.len())?;
-    scheme.eq_ignore_ascii_case(SCHEME).then(|| token.trim_ascii())
+/// The password that a request carries.
+fn token<B>(endpoint: Endpoint, request: &Request<B>) -> Option<Bytes> {
+    match (authorization(request.headers(), b"bearer "), endpoint) {
+        (Some(token), _) => Some(Bytes::copy_from_slice(token)),
+        (None, Endpoint::Upstash) => path::parameter(request.uri(), TOKEN_PARAMETER).ok()?,
+        // A browser repeats these credentials by itself, so they open only pages that change nothing.
+        (None, Endpoint::Help) => {
+            let pair = BASE64_STANDARD.decode(authorization(request.headers(), b"basic ")?).ok()?;
+            pair.splitn(2, |byte| *byte == b':').nth(1).map(Bytes::copy_from_slice)
+        }
+        (None, _) => None,
+    }
+}
+
+/// What follows the scheme, which is compared without case (RFC 9110, 11.1).
+fn authorization<'a>(headers: &'a HeaderMap, scheme: &[u8]) -> Option<&'a [u8]> {
+    let (sent, token) = headers.get(header::AUTHORIZATION)?.as_bytes().split_at_checked(scheme.len())?;
+    sent.eq_ignore_ascii_case(scheme).then(|| token.trim_ascii())
+}
+
+/// Whether a browser may have sent a GET for a link or an image. Such a request has no `Origin`,
+/// and it may come from a stored page, which is of our own site.
+fn may_be_a_link(headers: &HeaderMap) -> bool {
+    let is_browser =
+        headers.get(header::USER_AGENT).is_some_and(|name| name.as_bytes().starts_with(b"Mozilla/"));
+    (is_browser || headers.contains_key("sec-fetch-site")) && authorization(headers, b"bearer ").is_none()
 }
 
 /// Browsers send `Sec-Fetch-Site` to loopback addresses and `Origin` with every write; other clients send
@@ -117,7 +157,9 @@ mod tests {
             .iter()
             .map(|(k, v)| (HeaderName::from_static(k), HeaderValue::from_static(v)))
             .collect::<HeaderMap>();
-        access.admit(&method, &headers).err().map(|problem| problem.kind)
+        let mut request = Request::new(());
+        (*request.method_mut(), *request.headers_mut()) = (method, headers);
+        access.admit(Endpoint::KvGet, &request).err().map(|problem| problem.kind)
     }
 
     #[test]

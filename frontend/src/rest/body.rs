@@ -7,7 +7,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
+use axum::response::Response;
 use bytes::Bytes;
+use http::{HeaderValue, header};
 use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -20,12 +22,18 @@ use crate::coordinator::OpError;
 const BYTES_PER_SECOND_MIN: u64 = 64 * 1024;
 const KIB: usize = 1024;
 
+pub(super) const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-stream");
+
 /// The memory that bodies may hold in all requests together. What does not fit is shed, not queued.
 #[derive(Clone)]
 pub(super) struct Budget(Arc<Semaphore>);
 
 /// Held for as long as the bytes are; gives them back when dropped.
-pub(super) struct Reserved(Option<OwnedSemaphorePermit>);
+#[derive(Default)]
+pub(super) struct Reserved {
+    bytes: usize,
+    permit: Option<OwnedSemaphorePermit>,
+}
 
 impl Budget {
     pub(super) fn new(bytes: usize) -> Self {
@@ -33,24 +41,29 @@ impl Budget {
     }
 
     pub(super) fn reserve(&self, bytes: usize) -> Result<Reserved, OpError> {
-        let mut reserved = Reserved(None);
-        reserved.grow(self, bytes.div_ceil(KIB))?;
+        let mut reserved = Reserved::default();
+        reserved.add(self, bytes)?;
         Ok(reserved)
     }
 }
 
 impl Reserved {
     fn kib(&self) -> usize {
-        self.0.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
+        self.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
     }
 
-    fn grow(&mut self, budget: &Budget, kib: usize) -> Result<(), OpError> {
-        let missing = u32::try_from(kib.saturating_sub(self.kib())).map_err(|_| OpError::Busy)?;
-        let more = budget.0.clone().try_acquire_many_owned(missing).map_err(|_| OpError::Busy)?;
-        match &mut self.0 {
-            Some(held) => held.merge(more),
-            none => *none = Some(more),
+    /// Reserves so many bytes more.
+    pub(super) fn add(&mut self, budget: &Budget, bytes: usize) -> Result<(), OpError> {
+        let bytes = self.bytes.saturating_add(bytes);
+        let missing = u32::try_from(bytes.div_ceil(KIB) - self.kib()).map_err(|_| OpError::Busy)?;
+        if missing > 0 {
+            let more = budget.0.clone().try_acquire_many_owned(missing).map_err(|_| OpError::Busy)?;
+            match &mut self.permit {
+                Some(held) => held.merge(more),
+                none => *none = Some(more),
+            }
         }
+        self.bytes = bytes;
         Ok(())
     }
 }
@@ -76,7 +89,7 @@ pub(super) async fn receive(
         false => Ok(()),
     };
     check(declared)?;
-    let mut reserved = Reserved(None);
+    let mut reserved = Reserved::default();
     let mut value = Vec::new();
     loop {
         let earned = Duration::from_secs(value.len() as u64 / BYTES_PER_SECOND_MIN);
@@ -90,7 +103,7 @@ pub(super) async fn receive(
         let Ok(data) = frame.into_data() else { continue };
         let len = value.len().saturating_add(data.len());
         check(len)?;
-        reserved.grow(budget, len.div_ceil(KIB))?;
+        reserved.add(budget, data.len())?;
         value.extend_from_slice(&data);
     }
     Ok(Received { value: value.into_boxed_slice().into(), reserved })
@@ -98,6 +111,13 @@ pub(super) async fn receive(
 
 fn too_slow(received: usize) -> Problem {
     Problem::new(Kind::BodyTimeout, format!("only {received} bytes of the body arrived in time"))
+}
+
+/// An answer that keeps `held` until it is sent.
+pub(super) fn respond(content_type: HeaderValue, body: Bytes, held: Reserved) -> Response {
+    let mut response = Response::new(Body::new(Pieces::new([body], held)));
+    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
+    response
 }
 
 /// A body of pieces whose whole length is known, so that a large value is not copied to be framed by text.

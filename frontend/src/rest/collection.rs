@@ -7,7 +7,7 @@
 //! | sorted set | `{"member":1.5,…}`, the lowest score first; an infinite one is `"inf"` or `"-inf"` |
 //! | stream | `[{"id":"1-0","fields":[["field","value"],…]},…]` |
 //!
-//! Bytes that are not UTF-8 are written as listings write them.
+//! Bytes that are not UTF-8 are written as [`super::json::Text`] says.
 
 use bytes::Bytes;
 use serde::ser::{Serialize, SerializeMap, SerializeSeq, Serializer};
@@ -15,7 +15,7 @@ use tercet_commands::double;
 use tercet_common::value::{StreamEntry, StreamId};
 use tercet_common::{Content, Row, UnixMillis, Value};
 
-use super::listing::as_text;
+use super::json::as_text;
 use crate::coordinator::api::data_of;
 
 /// What a client is shown of a live row: a string as it is, a collection as JSON. A damaged value is shown as it is stored.
@@ -31,7 +31,8 @@ pub(super) fn shown(row: &Row, now: UnixMillis) -> Bytes {
     }
 }
 
-struct Json<'a>(&'a Value, UnixMillis);
+/// A value, without the fields that have expired by this time.
+pub(super) struct Json<'a>(pub(super) &'a Value, pub(super) UnixMillis);
 
 impl Serialize for Json<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {

@@ -1,6 +1,6 @@
 //! ETags and conditional requests (RFC 9110, 8.8.3 and 13).
 //!
-//! A version's ETag is its ballot: opaque to clients, never used twice for one key. It is weak, because
+//! Under `/api/kv` a version's ETag is its ballot, never used twice for one key. It is weak, because
 //! answers name the replica that they come from, and so differ in their bytes. What it says of the value is
 //! exact, though; so `If-Match` takes it all the same, where RFC 9110 wants a strong one. Writes hand their
 //! conditions to the coordinator, which judges them against the version that the write would replace, so
@@ -8,6 +8,7 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use tercet_common::{Ballot, VectorClock};
+use utoipa::IntoParams;
 
 use super::problem::Problem;
 
@@ -16,9 +17,14 @@ pub(super) const CLOCK: HeaderName = HeaderName::from_static("x-tercet-clock");
 const CLOCK_HEADER_ENTRIES_MAX: usize = 64;
 
 /// The conditions of one request.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, IntoParams)]
+#[into_params(parameter_in = Header)]
 pub(super) struct Conditions {
+    /// Only if the value has one of these ETags; with `*`, only if the key exists.
+    #[param(rename = "If-Match", value_type = Option<String>, nullable = false)]
     if_match: Option<Tags>,
+    /// Only if the value has none of these ETags; with `*`, only if the key does not exist.
+    #[param(rename = "If-None-Match", value_type = Option<String>, nullable = false)]
     if_none_match: Option<Tags>,
 }
 
@@ -49,16 +55,30 @@ impl Conditions {
         })
     }
 
+    /// The conditions of an operation in a batch.
+    pub(super) fn of_lines(if_match: Option<&str>, if_none_match: Option<&str>) -> Result<Self, Problem> {
+        let parse = |name, line: Option<&str>| {
+            line.map(|line| parse_line(line).ok_or_else(|| malformed(name))).transpose()
+        };
+        Ok(Self {
+            if_match: parse("if_match", if_match)?,
+            if_none_match: parse("if_none_match", if_none_match)?,
+        })
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.if_match.is_none() && self.if_none_match.is_none()
     }
 
     pub(super) fn judge(&self, current: Option<Ballot>) -> Verdict {
-        let current = current.map(|ballot| ballot.to_string());
-        let named = |tags: &Tags| match (tags, &current) {
-            (_, None) => false,
-            (Tags::Any, Some(_)) => true,
-            (Tags::Listed(tags), Some(current)) => tags.contains(current),
+        self.judge_tags(current.map(|ballot| ballot.to_string()).as_slice())
+    }
+
+    /// `current` are the tags that stand for the value, without quotes; none if there is no value.
+    pub(super) fn judge_tags(&self, current: &[String]) -> Verdict {
+        let named = |tags: &Tags| match tags {
+            Tags::Any => !current.is_empty(),
+            Tags::Listed(tags) => current.iter().any(|tag| tags.contains(tag)),
         };
         if self.if_match.as_ref().is_some_and(|tags| !named(tags)) {
             return Verdict::Changed;
@@ -74,11 +94,7 @@ fn parse(headers: &HeaderMap, name: HeaderName) -> Result<Option<Tags>, Problem>
     let mut tags = None;
     for value in headers.get_all(&name) {
         let parsed = value.to_str().ok().and_then(parse_line);
-        let Some(parsed) = parsed else {
-            return Err(Problem::bad_request(format!(
-                "`{name}` must be `*` or a list of ETags, each in double quotes as the ETag header has it"
-            )));
-        };
+        let parsed = parsed.ok_or_else(|| malformed(name.as_str()))?;
         tags = match (tags, parsed) {
             (Some(Tags::Listed(mut all)), Tags::Listed(more)) => {
                 all.extend(more);
@@ -89,6 +105,12 @@ fn parse(headers: &HeaderMap, name: HeaderName) -> Result<Option<Tags>, Problem>
         };
     }
     Ok(tags)
+}
+
+fn malformed(name: &str) -> Problem {
+    Problem::bad_request(format!(
+        "`{name}` must be `*` or a list of ETags, each in double quotes as the ETag header has it"
+    ))
 }
 
 fn parse_line(line: &str) -> Option<Tags> {

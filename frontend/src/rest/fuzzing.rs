@@ -7,10 +7,12 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::BodyExt;
+use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use crate::Config;
 use crate::coordinator::Coordinator;
+use crate::resp::command::table::TABLE;
+use crate::{Config, resp};
 
 /// Routes, decodes and answers requests as the server does once hyper has parsed them.
 #[derive(Clone)]
@@ -18,7 +20,8 @@ pub struct Gateway(Router);
 
 impl Gateway {
     pub fn new(config: &Config, coordinator: Coordinator) -> Self {
-        Self(super::router(Arc::new(super::App::new(config, None, coordinator, None))))
+        let resp = Arc::new(resp::gateway::Gateway::new(Arc::new(config.clone()), coordinator, &TABLE, 0));
+        Self(super::router(Arc::new(super::App::new(resp, None, None, CancellationToken::new()))))
     }
 
     /// The whole answer; a body that breaks off is an error.

@@ -6,12 +6,15 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use serde::Serialize;
+use utoipa::ToSchema;
 
-use super::App;
+use super::caller::Caller;
+use super::headers::accepts;
 use super::kv::TEXT;
 use super::problem::{Kind, Problem};
+use super::{App, page};
 use crate::coordinator::status::ClusterStatus;
 
 const INDEX: &str = "\
@@ -24,6 +27,14 @@ Tercet: a distributed, fault-tolerant key-value store. Redis clients: port 6379.
   GET    /api/kv/worker/{id}   every pair that a worker holds (?limit=, ?cursor=, ?format=ndjson)
          ?db=1 behind any of these paths names a numbered database, as SELECT does
 
+  GET    /v1/kv/{key}          the value alone, with its Content-Type (also HEAD, PUT, DELETE)
+  GET    /v1/kv?prefix=        list keys
+  POST   /v1/batch             several operations, atomic on request
+  GET    /v1/changes?prefix=   follow changes as server-sent events
+  POST   /                     any Redis command as a JSON array, as Upstash's clients send it
+  GET    /docs, /openapi.json  all routes, for people and for programs
+
+  GET    /                     in a browser: the state of the cluster
   GET    /healthz              this process lives
   GET    /readyz               every key can be read and written
   GET    /metrics              for Prometheus
@@ -39,8 +50,17 @@ fn text(text: impl IntoResponse) -> Response {
     ([(header::CONTENT_TYPE, TEXT)], text).into_response()
 }
 
-pub(super) async fn index() -> Response {
-    text(INDEX)
+/// Show the status page
+///
+/// Clients that do not ask for HTML get a list of the routes.
+#[utoipa::path(get, path = "/", tag = "Cluster",
+    responses((status = 200, description = "The page", content(("text/html"), ("text/plain")))))]
+pub(super) async fn index(caller: Caller, target: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    let page = match accepts(&headers, "text/html") {
+        true => page::status::serve(&caller, &target).await?,
+        false => text(INDEX),
+    };
+    Ok(([(header::VARY, "accept")], page).into_response())
 }
 
 pub(super) async fn problems() -> Response {
@@ -66,17 +86,25 @@ fn explain(kind: Kind, page: &mut String) {
     let _ = writeln!(page, "{} ({})\n{}\n{}\n", facts.name, facts.status, facts.title, facts.meaning);
 }
 
+/// Check that the process lives
+#[utoipa::path(get, path = "/healthz", tag = "Cluster",
+    responses((status = 200, description = "It does", body = String)))]
 pub(super) async fn healthz() -> Response {
     text("ok\n")
 }
 
-#[derive(Serialize)]
+/// Whether every key can be read and written.
+#[derive(Serialize, ToSchema)]
 struct Readiness {
     ready: bool,
     /// Why not.
     reasons: Vec<String>,
 }
 
+/// Check that every key can be read and written
+#[utoipa::path(get, path = "/readyz", tag = "Cluster",
+    responses((status = 200, description = "Ready", body = Readiness),
+        (status = 503, description = "Not ready", body = Readiness)))]
 pub(super) async fn readyz(State(app): State<Arc<App>>) -> Response {
     let readiness = Readiness::of(&app.coordinator.status());
     let status = if readiness.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
@@ -105,8 +133,13 @@ impl Readiness {
     }
 }
 
-pub(super) async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Problem> {
+/// Read the metrics
+#[utoipa::path(get, path = "/metrics", tag = "Cluster",
+    responses((status = 200, description = "In Prometheus's text format", body = String)))]
+pub(super) async fn metrics(caller: Caller) -> Result<Response, Problem> {
     const EXPOSITION: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+    caller.permit("info", None)?;
+    let app = &caller.app;
     let Some(prometheus) = &app.prometheus else {
         return Err(Problem::new(Kind::UnknownPath, "this process exports no metrics"));
     };
@@ -114,8 +147,12 @@ pub(super) async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Pro
     Ok(([(header::CONTENT_TYPE, EXPOSITION)], prometheus.render()).into_response())
 }
 
-pub(super) async fn admin_status(State(app): State<Arc<App>>) -> Response {
-    Json(app.coordinator.status()).into_response()
+/// Read the state of the cluster
+#[utoipa::path(get, path = "/admin/status", tag = "Cluster",
+    responses((status = 200, description = "What `tercet status` shows", body = Object)))]
+pub(super) async fn admin_status(caller: Caller) -> Result<Response, Problem> {
+    caller.permit("info", None)?;
+    Ok(Json(caller.app.coordinator.status()).into_response())
 }
 
 pub(super) async fn unknown_path() -> Problem {

@@ -1,7 +1,7 @@
 //! The REST gateway: HTTP/1.1 over the coordinator.
 //!
-//! Clients find the API in `docs/rest.md`, shorter at `GET /` (`help`). The texts of `/api/kv` are those of an older service and
-//! stay to the letter.
+//! `docs/rest.md` describes the API. The texts of `/api/kv` are those of an older service, and must
+//! not change.
 //!
 //! # The way of a request
 //!
@@ -11,44 +11,53 @@
 
 mod access;
 mod body;
+mod caller;
+mod channel;
 mod collection;
 mod condition;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
+mod headers;
 mod help;
+mod json;
 mod kv;
 mod listing;
 mod observe;
+mod openapi;
+mod page;
 mod path;
 mod problem;
+mod routes;
 mod server;
 mod socket;
+mod sse;
+mod upstash;
+mod v1;
 mod workers;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
-use axum::extract::{Request, State};
-use axum::handler::Handler;
-use axum::middleware::{Next, from_fn_with_state};
-use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get, post};
-use http::{HeaderValue, Uri, header};
+use axum::body::Body;
+use http::Uri;
 use metrics_exporter_prometheus::PrometheusHandle;
-use tercet_common::Key;
+use tercet_common::{Database, Key};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use self::access::Access;
-use self::body::Budget;
-use self::observe::{Endpoint, Outcome, RequestMetrics};
+use self::body::{Budget, Received};
+use self::observe::RequestMetrics;
+use self::page::rates::{self, Rates};
 use self::problem::Problem;
+use self::routes::router;
 pub use self::server::serve;
-use crate::Config;
+use self::v1::media_types::{self, RecordWrites};
 use crate::coordinator::{Coordinator, OpError};
+use crate::resp::gateway::Gateway;
 
 /// How much longer than the coordinator a request waits, so that the coordinator's own, better informed
 /// answer at its deadline is the one that clients see.
@@ -58,6 +67,8 @@ const BODY_PATIENCE: u32 = 2;
 
 /// What handlers share.
 struct App {
+    /// Shared with Redis clients.
+    gateway: Arc<Gateway>,
     coordinator: Coordinator,
     prometheus: Option<PrometheusHandle>,
     process: metrics_process::Collector,
@@ -67,6 +78,11 @@ struct App {
     budget: Budget,
     /// Listings that may start.
     listings: Arc<Semaphore>,
+    /// Change feeds that may start.
+    feeds: Arc<Semaphore>,
+    record_writes: RecordWrites,
+    rates: Rates,
+    shutdown: CancellationToken,
     /// What a body may take on top of its size.
     body_time: Duration,
     /// What the coordinator may take.
@@ -75,30 +91,77 @@ struct App {
 
 impl App {
     fn new(
-        config: &Config,
+        gateway: Arc<Gateway>,
         listener: Option<IpAddr>,
-        coordinator: Coordinator,
         prometheus: Option<PrometheusHandle>,
+        shutdown: CancellationToken,
     ) -> Self {
+        let config = gateway.config.clone();
         let process = metrics_process::Collector::default();
         process.describe();
         Self {
-            coordinator,
+            coordinator: gateway.coordinator.clone(),
+            gateway,
             prometheus,
             process,
-            access: Access::new(config, listener),
+            access: Access::new(&config, listener),
             requests: RequestMetrics::new(),
             budget: Budget::new(config.operation_bytes_max),
             listings: Arc::new(Semaphore::new(listing::LISTINGS_MAX)),
+            feeds: Arc::new(Semaphore::new(v1::changes::FEEDS_MAX)),
+            record_writes: RecordWrites::default(),
+            rates: Rates::default(),
+            shutdown,
             body_time: config.request_timeout * BODY_PATIENCE,
             answer_time: config.request_timeout.saturating_add(ANSWER_MARGIN),
         }
     }
 
-    /// The key that a target names, in the database that it names.
-    fn key(&self, target: &Uri) -> Result<Key, Problem> {
-        let database = path::database_of(target, self.coordinator.databases())?;
-        Ok(path::key_of(target)?.within(database))
+    /// An app whose background work runs until `shutdown`.
+    fn start(
+        gateway: Arc<Gateway>,
+        listener: Option<IpAddr>,
+        prometheus: Option<PrometheusHandle>,
+        shutdown: CancellationToken,
+    ) -> Arc<Self> {
+        let app = Arc::new(Self::new(gateway, listener, prometheus, shutdown.clone()));
+        let shared = app.clone();
+        tokio::spawn(shutdown.run_until_cancelled_owned(async move {
+            tokio::join!(rates::keep_sampling(&shared), media_types::keep_sweeping(&shared.coordinator))
+        }));
+        app
+    }
+
+    fn database(&self, target: &Uri) -> Result<Database, Problem> {
+        path::database_of(target, self.coordinator.databases())
+    }
+
+    /// The key that a target names after `prefix`, in the database that it names.
+    fn key(&self, prefix: &str, target: &Uri) -> Result<Key, Problem> {
+        let database = self.database(target)?;
+        Ok(path::key_of(prefix, target)?.within(database))
+    }
+
+    /// A body that is one value.
+    async fn receive(&self, body: Body) -> Result<Received, Problem> {
+        body::receive(body, self.coordinator.value_bytes_max(), self.body_time, &self.budget).await
+    }
+
+    /// A JSON body, which may be as long as a Redis command. Memory is reserved for its parsed
+    /// form too: many short strings take far more room than their text.
+    async fn receive_json(&self, body: Body) -> Result<Received, Problem> {
+        const ELEMENT_BYTES: usize = 96;
+        let bytes_max = self.gateway.limits(true).command_bytes_max;
+        let mut received = body::receive(body, bytes_max, self.body_time, &self.budget).await?;
+        let elements = memchr::memchr_iter(b',', &received.value).count();
+        received.reserved.add(&self.budget, received.value.len() + elements * ELEMENT_BYTES)?;
+        Ok(received)
+    }
+
+    /// The coordinator, once it has room for a write of so many bytes.
+    async fn with_room(&self, bytes: usize) -> Result<Coordinator, OpError> {
+        let room = async { Ok(self.coordinator.room().enter(bytes).await) };
+        Ok(self.coordinator.with_room(self.in_time(room, OpError::Busy).await?))
     }
 
     /// Waits for the coordinator, which has its own deadline and should never be later than this.
@@ -109,48 +172,4 @@ impl App {
     ) -> Result<T, OpError> {
         timeout(self.answer_time, answer).await.unwrap_or(Err(late))
     }
-}
-
-fn router(app: Arc<App>) -> Router {
-    use Endpoint as E;
-    let gated = |endpoint| from_fn_with_state((app.clone(), endpoint), gate);
-    let write = || post(kv::write).put(kv::write).route_layer(gated(E::KvPut));
-    let remove = || delete(kv::delete).route_layer(gated(E::KvDelete));
-    // The methods of a key, with one of its own for GET.
-    let key = |read: axum::routing::MethodRouter<Arc<App>>| read.merge(write()).merge(remove());
-    Router::new()
-        .route("/api/kv/workers", key(get(workers::list).route_layer(gated(E::Workers))))
-        .route("/api/kv/worker/{id}", key(get(listing::list).route_layer(gated(E::Worker))))
-        .route("/api/kv/{*key}", key(get(kv::read).route_layer(gated(E::KvGet))))
-        .route("/healthz", get(help::healthz).route_layer(gated(E::Healthz)))
-        .route("/readyz", get(help::readyz).route_layer(gated(E::Readyz)))
-        .route("/metrics", get(help::metrics).route_layer(gated(E::Metrics)))
-        .route("/admin/status", get(help::admin_status).route_layer(gated(E::AdminStatus)))
-        .route(
-            "/admin/workers/{id}/drain",
-            post(workers::drain).delete(workers::stay).route_layer(gated(E::AdminDrain)),
-        )
-        .route("/", get(help::index).route_layer(gated(E::Help)))
-        .route("/problems", get(help::problems).route_layer(gated(E::Help)))
-        .route("/problems/{name}", get(help::problem).route_layer(gated(E::Help)))
-        .fallback(help::unknown_path.layer(gated(E::Unknown)))
-        .method_not_allowed_fallback(help::method_not_allowed.layer(gated(E::Unknown)))
-        .with_state(app)
-}
-
-/// The one place that every request goes through: it is measured, and admitted or not.
-async fn gate(State((app, endpoint)): State<(Arc<App>, Endpoint)>, request: Request, next: Next) -> Response {
-    let observation = app.requests.start(endpoint);
-    let admitted = match endpoint.is_open() {
-        true => Ok(()),
-        false => app.access.admit(request.method(), request.headers()),
-    };
-    let mut response = match admitted {
-        Ok(()) => next.run(request).await,
-        Err(problem) => problem.into_response(),
-    };
-    // Values are whatever clients stored: no browser shall guess that one is a page.
-    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    observation.finish(response.extensions().get::<Outcome>().copied().unwrap_or(Outcome::Ok));
-    response
 }

@@ -1,5 +1,6 @@
 //! What is measured of a request. Labels are closed sets, so clients cannot make series.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use metrics::{Counter, Histogram};
@@ -10,6 +11,14 @@ pub(super) const PROTOCOL: &str = "rest";
 /// The resources, as the label `command` names them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Endpoint {
+    Get,
+    Put,
+    Delete,
+    List,
+    Batch,
+    Changes,
+    Elements,
+    Upstash,
     KvPut,
     KvGet,
     KvDelete,
@@ -26,7 +35,15 @@ pub(super) enum Endpoint {
 }
 
 impl Endpoint {
-    const ALL: [(Self, &'static str); 12] = [
+    const ALL: [(Self, &'static str); 20] = [
+        (Self::Get, "v1_get"),
+        (Self::Put, "v1_put"),
+        (Self::Delete, "v1_delete"),
+        (Self::List, "v1_list"),
+        (Self::Batch, "v1_batch"),
+        (Self::Changes, "v1_changes"),
+        (Self::Elements, "v1_elements"),
+        (Self::Upstash, "upstash"),
         (Self::KvPut, "kv_put"),
         (Self::KvGet, "kv_get"),
         (Self::KvDelete, "kv_delete"),
@@ -83,6 +100,9 @@ impl Outcome {
 /// The handles of all endpoints, made once.
 pub(super) struct RequestMetrics {
     endpoints: [EndpointMetrics; Endpoint::ALL.len()],
+    /// For the status page: requests other than its own, and those that the cluster could not serve.
+    pub(super) answered: AtomicU64,
+    pub(super) failed: AtomicU64,
 }
 
 struct EndpointMetrics {
@@ -96,19 +116,19 @@ impl RequestMetrics {
             seconds: COMMAND_SECONDS.histogram(&[PROTOCOL, command]),
             outcomes: Outcome::ALL.map(|(_, outcome)| COMMANDS.counter(&[PROTOCOL, command, outcome])),
         });
-        Self { endpoints }
+        Self { endpoints, answered: AtomicU64::new(0), failed: AtomicU64::new(0) }
     }
 
     /// Starts the clock of one request.
     pub(super) fn start(&self, endpoint: Endpoint) -> Observation<'_> {
-        let metrics = &self.endpoints[endpoint as usize];
-        Observation { metrics, started: Instant::now(), outcome: Outcome::Cancelled }
+        Observation { all: self, endpoint, started: Instant::now(), outcome: Outcome::Cancelled }
     }
 }
 
 /// A request under way. Counts it when dropped, so that one whose client left is counted too.
 pub(super) struct Observation<'a> {
-    metrics: &'a EndpointMetrics,
+    all: &'a RequestMetrics,
+    endpoint: Endpoint,
     started: Instant,
     outcome: Outcome,
 }
@@ -121,8 +141,16 @@ impl Observation<'_> {
 
 impl Drop for Observation<'_> {
     fn drop(&mut self) {
-        self.metrics.outcomes[self.outcome as usize].increment(1);
-        self.metrics.seconds.record(self.started.elapsed());
+        use Outcome as O;
+        let metrics = &self.all.endpoints[self.endpoint as usize];
+        metrics.outcomes[self.outcome as usize].increment(1);
+        metrics.seconds.record(self.started.elapsed());
+        if self.endpoint != Endpoint::Help {
+            self.all.answered.fetch_add(1, Ordering::Relaxed);
+        }
+        if matches!(self.outcome, O::Busy | O::NoQuorum | O::Unavailable | O::Uncertain | O::Loading) {
+            self.all.failed.fetch_add(1, Ordering::Relaxed);
+        }
     }
 }
 

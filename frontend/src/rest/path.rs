@@ -1,14 +1,16 @@
-//! From a request's target to a key.
+//! Keys and parameters from a request's target.
 //!
-//! Keys are bytes, so the path is taken apart as it came: everything behind `/api/kv/`, slashes included,
-//! with `%XX` decoded once and `+` left alone.
+//! Keys are bytes, so the path is taken apart as it came: everything after the route's prefix,
+//! slashes included, with `%XX` decoded once and `+` left alone.
 
 use axum::extract::Query;
-use axum::extract::rejection::QueryRejection;
+use bytes::Bytes;
 use http::Uri;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use tercet_common::{Database, Key};
+use utoipa::IntoParams;
 
 use super::problem::{Kind, Problem};
 
@@ -17,9 +19,19 @@ pub(super) const KV: &str = "/api/kv/";
 /// What stands as it is in a path segment: the unreserved characters of RFC 3986.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// The key that a target names. An escape that is none is refused rather than taken literally.
-pub(super) fn key_of(target: &Uri) -> Result<Key, Problem> {
-    let raw = target.path().strip_prefix(KV).unwrap_or_default();
+/// About 317 years, which is far from overflow.
+const TTL_SECONDS_MAX: i64 = 10_000_000_000;
+
+pub(super) fn key_of(prefix: &str, target: &Uri) -> Result<Key, Problem> {
+    key(decode(target.path().strip_prefix(prefix).unwrap_or_default())?)
+}
+
+pub(super) fn key(name: Bytes) -> Result<Key, Problem> {
+    Key::new(name).map_err(|e| Problem::new(Kind::KeyTooLong, e.to_string()))
+}
+
+/// The bytes of a part of a path. A malformed escape is refused rather than taken literally.
+pub(super) fn decode(raw: &str) -> Result<Bytes, Problem> {
     let malformed = raw.match_indices('%').find(|(at, _)| {
         let digits = raw.as_bytes().get(at + 1..at + 3);
         !digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
@@ -29,18 +41,76 @@ pub(super) fn key_of(target: &Uri) -> Result<Key, Problem> {
             "the `%` at byte {at} of the key is not followed by two hexadecimal digits; write a percent sign as %25"
         )));
     }
-    let bytes: Vec<u8> = percent_decode_str(raw).collect();
-    Key::new(bytes).map_err(|e| Problem::new(Kind::KeyTooLong, e.to_string()))
+    Ok(percent_decode_str(raw).collect())
 }
 
-#[derive(Deserialize)]
-struct Selection {
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Selection {
+    /// The number of the database, 0 by default.
     db: Option<u16>,
+}
+
+/// Unknown parameters are refused: a misspelled `ttl` would keep the value for ever.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct WriteQuery {
+    /// Seconds until the key expires. Without it, the key does not expire.
+    #[param(minimum = 1, maximum = 10_000_000_000_i64)]
+    ttl: Option<i64>,
+    /// The number of the database, 0 by default.
+    #[serde(rename = "db")]
+    _database: Option<u16>,
+}
+
+impl WriteQuery {
+    pub(super) fn ttl_of(target: &Uri) -> Result<Option<i64>, Problem> {
+        check_ttl(query::<Self>(target)?.ttl)
+    }
+}
+
+pub(super) fn check_ttl(ttl: Option<i64>) -> Result<Option<i64>, Problem> {
+    match ttl {
+        None | Some(1..=TTL_SECONDS_MAX) => Ok(ttl),
+        _ => Err(Problem::bad_request(format!("`ttl` is a number of seconds from 1 to {TTL_SECONDS_MAX}"))),
+    }
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Limit {
+    /// The size of a page, 100 by default.
+    #[param(minimum = 1, maximum = 10_000)]
+    limit: Option<usize>,
+}
+
+impl Limit {
+    pub(super) fn of(target: &Uri) -> Result<usize, Problem> {
+        match query::<Self>(target)?.limit.unwrap_or(100) {
+            limit @ 1..=10_000 => Ok(limit),
+            _ => Err(Problem::bad_request("`limit` is a number from 1 to 10000")),
+        }
+    }
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Prefix {
+    /// Only keys that begin with these bytes.
+    #[param(value_type = Option<String>)]
+    pub(super) prefix: Bytes,
+}
+
+impl Prefix {
+    pub(super) fn of(target: &Uri) -> Result<Self, Problem> {
+        Ok(Self { prefix: parameter(target, "prefix")?.unwrap_or_default() })
+    }
 }
 
 /// The database that a target names with `db`; else 0. `count`: how many there are.
 pub(super) fn database_of(target: &Uri, count: u16) -> Result<Database, Problem> {
-    database(query(Query::<Selection>::try_from_uri(target))?.db, count)
+    database(query::<Selection>(target)?.db, count)
 }
 
 pub(super) fn database(number: Option<u16>, count: u16) -> Result<Database, Problem> {
@@ -53,8 +123,26 @@ pub(super) fn encode_segment(text: &str) -> impl std::fmt::Display {
 }
 
 /// Query parameters, or what is wrong with them.
-pub(super) fn query<T>(query: Result<Query<T>, QueryRejection>) -> Result<T, Problem> {
-    query.map(|Query(parsed)| parsed).map_err(|e| Problem::bad_request(e.body_text()))
+pub(super) fn query<T: DeserializeOwned>(target: &Uri) -> Result<T, Problem> {
+    Query::try_from_uri(target).map(|Query(parsed)| parsed).map_err(|e| Problem::bad_request(e.body_text()))
+}
+
+/// The query's names and values as bytes, which need not be UTF-8.
+pub(super) fn parameters(target: &Uri) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
+    let decode = |raw: &str| percent_decode_str(&raw.replace('+', " ")).collect::<Bytes>();
+    let pairs = target.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
+    pairs.map(move |pair| match pair.split_once('=') {
+        Some((name, value)) => (decode(name), Some(decode(value))),
+        None => (decode(pair), None),
+    })
+}
+
+pub(super) fn parameter(target: &Uri, wanted: &str) -> Result<Option<Bytes>, Problem> {
+    let mut values = parameters(target).filter(|(name, _)| name == wanted).map(|(_, value)| value);
+    match (values.next(), values.next()) {
+        (value, None) => Ok(value.flatten()),
+        _ => Err(Problem::bad_request(format!("`{wanted}` is given twice"))),
+    }
 }
 
 #[cfg(test)]
@@ -62,7 +150,7 @@ mod tests {
     use super::*;
 
     fn key(target: &str) -> Result<Vec<u8>, Kind> {
-        key_of(&target.parse().unwrap()).map(|key| key.as_bytes().to_vec()).map_err(|p| p.kind)
+        key_of(KV, &target.parse().unwrap()).map(|key| key.as_bytes().to_vec()).map_err(|p| p.kind)
     }
 
     #[test]

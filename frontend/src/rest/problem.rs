@@ -3,9 +3,13 @@
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, Uri, header};
 use problem_details::ProblemDetails;
+use serde::Serialize;
+use tercet_commands::CommandError;
+use utoipa::ToSchema;
 
 use super::observe::Outcome;
 use crate::coordinator::{DrainError, OpError, WorkerReadError};
+use crate::runner::Failure;
 
 /// What a client may wait before it tries again after a refusal for load, in seconds.
 const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
@@ -27,6 +31,10 @@ pub(super) enum Kind {
     ContentEncoding,
     KeyTooLong,
     TooManyListings,
+    Forbidden,
+    ElementNotFound,
+    WrongType,
+    TooManyFeeds,
     NoQuorum,
     ReadUnavailable,
     Loading,
@@ -47,7 +55,7 @@ pub(super) struct Facts {
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 20] = [
+    pub(super) const ALL: [Self; 24] = [
         Self::BadRequest,
         Self::Unauthorized,
         Self::ProtectedMode,
@@ -62,6 +70,10 @@ impl Kind {
         Self::ContentEncoding,
         Self::KeyTooLong,
         Self::TooManyListings,
+        Self::Forbidden,
+        Self::ElementNotFound,
+        Self::WrongType,
+        Self::TooManyFeeds,
         Self::NoQuorum,
         Self::ReadUnavailable,
         Self::Loading,
@@ -176,6 +188,34 @@ impl Kind {
                 Outcome::Busy,
                 "Listing a worker is heavy, so only a few run at once. Try again when one has ended.",
             ),
+            Self::Forbidden => (
+                S::FORBIDDEN,
+                "forbidden",
+                "The user may not do this",
+                Outcome::Unauthorized,
+                "The user has no right to this command or key. Nothing was done.",
+            ),
+            Self::ElementNotFound => (
+                S::NOT_FOUND,
+                "element-not-found",
+                "There is no such element",
+                Outcome::NotFound,
+                "The collection does not exist, or has no such field, item, member or entry.",
+            ),
+            Self::WrongType => (
+                S::CONFLICT,
+                "wrong-type",
+                "The key holds another type",
+                Outcome::Refused,
+                "The route is for another type of value than the key holds. Nothing was done.",
+            ),
+            Self::TooManyFeeds => (
+                S::TOO_MANY_REQUESTS,
+                "too-many-feeds",
+                "Too many change feeds are open",
+                Outcome::Busy,
+                "Try again when one has ended, or share one feed with a shorter prefix.",
+            ),
             Self::NoQuorum => (
                 S::SERVICE_UNAVAILABLE,
                 "no-quorum",
@@ -222,6 +262,21 @@ impl Kind {
         };
         Facts { status, name, title, meaning, outcome }
     }
+
+    /// Gives a response the status and the headers of this kind.
+    pub(super) fn mark(self, mut response: Response) -> Response {
+        let Facts { status, outcome, .. } = self.facts();
+        *response.status_mut() = status;
+        if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
+            response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER_SECONDS);
+        }
+        if status == StatusCode::UNAUTHORIZED {
+            let challenge = HeaderValue::from_static("Bearer realm=\"tercet\"");
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+        }
+        response.extensions_mut().insert(outcome);
+        response
+    }
 }
 
 /// Why a request has no result.
@@ -239,6 +294,49 @@ impl Problem {
 
     pub(super) fn bad_request(detail: impl Into<String>) -> Self {
         Self::new(Kind::BadRequest, detail)
+    }
+
+    pub(super) fn key_not_found() -> Self {
+        Self::new(Kind::KeyNotFound, "no value is stored under this key")
+    }
+
+    pub(super) fn precondition_failed() -> Self {
+        Self::new(
+            Kind::PreconditionFailed,
+            "the key's version is not the one that the request wants; nothing was done",
+        )
+    }
+
+    /// The problem that a command's error reply stands for.
+    pub(super) fn of_error_line(line: &str) -> Self {
+        let kind = match line.split_once(' ').unwrap_or_default() {
+            ("WRONGTYPE", _) => Kind::WrongType,
+            ("NOAUTH" | "WRONGPASS", _) => Kind::Unauthorized,
+            ("NOPERM", _) => Kind::Forbidden,
+            ("NOREPLICAS", _) => Kind::NoQuorum,
+            ("CLUSTERDOWN", _) => Kind::ReadUnavailable,
+            ("LOADING", _) => Kind::Loading,
+            ("BUSY", _) => Kind::Busy,
+            ("UNCERTAIN", _) => Kind::Uncertain,
+            ("ERR", "no such key" | "index out of range") => Kind::ElementNotFound,
+            _ => Kind::BadRequest,
+        };
+        Self::new(kind, line)
+    }
+}
+
+impl From<CommandError> for Problem {
+    fn from(error: CommandError) -> Self {
+        Self::of_error_line(&error.line())
+    }
+}
+
+impl From<Failure> for Problem {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Command(error) => error.into(),
+            Failure::Op(error) => error.into(),
+        }
     }
 }
 
@@ -279,24 +377,22 @@ impl From<DrainError> for Problem {
     }
 }
 
+/// A problem as it is sent. Its schema is in [`super::openapi`].
+#[derive(Serialize, ToSchema)]
+#[schema(as = Problem, value_type = Object)]
+pub(super) struct ProblemDocument(ProblemDetails);
+
+impl From<Problem> for ProblemDocument {
+    fn from(Problem { kind, detail }: Problem) -> Self {
+        let Facts { status, name, title, .. } = kind.facts();
+        let page = Uri::try_from(format!("/problems/{name}")).unwrap_or_default();
+        Self(ProblemDetails::new().with_type(page).with_status(status).with_title(title).with_detail(detail))
+    }
+}
+
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let Facts { status, name, title, outcome, .. } = self.kind.facts();
-        let mut document =
-            ProblemDetails::new().with_status(status).with_title(title).with_detail(self.detail);
-        if let Ok(uri) = Uri::try_from(format!("/problems/{name}")) {
-            document = document.with_type(uri);
-        }
-        let mut response = document.into_response();
-        if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
-            response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER_SECONDS);
-        }
-        if status == StatusCode::UNAUTHORIZED {
-            let challenge = HeaderValue::from_static("Bearer realm=\"tercet\"");
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
-        }
-        response.extensions_mut().insert(outcome);
-        response
+        self.kind.mark(ProblemDocument::from(self).0.into_response())
     }
 }
 

@@ -23,8 +23,7 @@ use tower::ServiceExt;
 use super::observe::PROTOCOL;
 use super::socket::{ClientSocket, SocketMetrics};
 use super::{App, router};
-use crate::Config;
-use crate::coordinator::Coordinator;
+use crate::resp::gateway::Gateway;
 
 /// Request line and headers together. The target alone is at most 65,534 bytes (414 above).
 const HEADER_BYTES_MAX: usize = 96 * 1024;
@@ -53,13 +52,13 @@ connection: close\r\ncontent-length: 102\r\n\r\n\
 /// Dropping the future stops accepting; connections that are open go on until `shutdown`.
 pub async fn serve(
     listener: TcpListener,
-    config: Arc<Config>,
-    coordinator: Coordinator,
+    gateway: Arc<Gateway>,
     prometheus: Option<PrometheusHandle>,
     shutdown: CancellationToken,
 ) {
     let address = listener.local_addr();
-    let app = Arc::new(App::new(&config, address.ok().map(|a| a.ip()), coordinator, prometheus));
+    let config = gateway.config.clone();
+    let app = App::start(gateway, address.ok().map(|a| a.ip()), prometheus, shutdown.clone());
     let grace = app.answer_time + app.body_time;
     let server = Arc::new(Server {
         router: router(app),

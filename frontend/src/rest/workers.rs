@@ -1,39 +1,50 @@
 //! The workers: `/api/kv/workers` lists the active ones, `/admin/workers/{id}/drain` empties one.
 
-use std::sync::Arc;
-
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::Path;
+use axum::extract::rejection::PathRejection;
 use axum::response::{IntoResponse, Response};
 use http::{StatusCode, header};
 use serde::ser::{Serialize, Serializer};
 
-use super::App;
+use super::caller::Caller;
 use super::kv::TEXT;
 use super::problem::Problem;
 use crate::coordinator::status::{ClusterStatus, Health, WorkerStatus};
 
-pub(super) async fn list(State(app): State<Arc<App>>) -> Response {
-    Json(Active(app.coordinator.status())).into_response()
+type WorkerPath = Result<Path<String>, PathRejection>;
+
+/// List the active workers
+#[utoipa::path(get, path = "/api/kv/workers", tag = "Text", operation_id = "list_workers",
+    responses((status = 200, description = "Address and last heartbeat by name", body = Object)))]
+pub(super) async fn list(caller: Caller) -> Result<Response, Problem> {
+    caller.permit("info", None)?;
+    Ok(Json(Active(caller.app.coordinator.status())).into_response())
 }
 
-/// Has a worker hand over all that it holds.
-pub(super) async fn drain(state: State<Arc<App>>, id: Path<String>) -> Result<Response, Problem> {
+/// Have a worker hand over all that it holds
+#[utoipa::path(post, path = "/admin/workers/{id}/drain", tag = "Cluster",
+    responses((status = 202, description = "Decided; `/admin/status` shows the progress", body = String), (status = 404)))]
+pub(super) async fn drain(caller: Caller, id: WorkerPath) -> Result<Response, Problem> {
     let text = "It hands over what it holds; GET /admin/status shows how far it is.\n";
-    mark(state, id, true).await.map(|()| answer(text))
+    mark(caller, id, true).await.map(|()| answer(text))
 }
 
-/// Lets it stay after all.
-pub(super) async fn stay(state: State<Arc<App>>, id: Path<String>) -> Result<Response, Problem> {
-    mark(state, id, false).await.map(|()| answer("It stays, and gets its share of the ring again.\n"))
+/// Let a draining worker stay
+#[utoipa::path(delete, path = "/admin/workers/{id}/drain", tag = "Cluster",
+    responses((status = 202, description = "Decided; `/admin/status` shows the progress", body = String), (status = 404)))]
+pub(super) async fn stay(caller: Caller, id: WorkerPath) -> Result<Response, Problem> {
+    mark(caller, id, false).await.map(|()| answer("It stays, and gets its share of the ring again.\n"))
 }
 
 fn answer(text: &'static str) -> Response {
     (StatusCode::ACCEPTED, [(header::CONTENT_TYPE, TEXT)], text).into_response()
 }
 
-async fn mark(State(app): State<Arc<App>>, Path(id): Path<String>, leaving: bool) -> Result<(), Problem> {
-    Ok(app.coordinator.drain(&id, leaving).await?)
+async fn mark(caller: Caller, id: WorkerPath, leaving: bool) -> Result<(), Problem> {
+    caller.permit("config|set", None)?;
+    let Path(id) = id.map_err(|e| Problem::bad_request(e.body_text()))?;
+    Ok(caller.app.coordinator.drain(&id, leaving).await?)
 }
 
 /// An object from worker id to [`Entry`], in the order of the status.

@@ -170,8 +170,8 @@ impl Draft {
         Ok(Slot::whole(used.key.clone(), self.look_at(&used.key)?))
     }
 
-    /// Decoded once for all calls.
-    fn look_at(&mut self, key: &Key) -> Result<Option<Entry>, CommandError> {
+    /// What a key of the draft holds after the calls so far. It is decoded once for all calls.
+    pub fn look_at(&mut self, key: &Key) -> Result<Option<Entry>, CommandError> {
         if let Some(entry) = self.entries.get(key) {
             return Ok(entry.clone());
         }

@@ -12,7 +12,7 @@
 pub mod atomic;
 pub mod batch;
 pub mod blocking;
-mod draft;
+pub mod draft;
 mod joined;
 mod look;
 mod one_of;

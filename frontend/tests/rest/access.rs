@@ -64,3 +64,26 @@ async fn a_web_page_of_another_site_cannot_write() {
     assert_eq!(answer.header("x-content-type-options"), Some("nosniff"));
     gateway.get("/api/kv/k").await.problem(404, "key-not-found");
 }
+
+#[tokio::test]
+async fn a_link_cannot_run_a_command() {
+    let gateway = start().await;
+    for (name, value) in [("sec-fetch-site", "same-origin"), ("user-agent", "Mozilla/5.0")] {
+        assert_eq!(gateway.send(Request::get("/set/k/v").header(name, value), "").await.status, 403);
+    }
+    gateway.send(Request::head("/set/k/v"), "").await;
+    gateway.get("/v1/kv/k").await.problem(404, "key-not-found");
+}
+
+#[tokio::test]
+async fn what_a_browser_remembers_opens_only_pages() {
+    let gateway = start_with("127.0.0.1:0", |c| c.password = Some(Secret::new("x")), None).await;
+    for (target, status) in [("/", 200), ("/docs", 200), ("/v1/kv/k", 401), ("/set/k/v", 401)] {
+        let request = Request::get(target).header("authorization", "Basic ZGVmYXVsdDp4");
+        assert_eq!(gateway.send(request, "").await.status, status, "{target}");
+    }
+    assert_eq!(
+        gateway.send(Request::get("/").header("authorization", "Basic ZGVmYXVsdDp5"), "").await.status,
+        401
+    );
+}

@@ -22,7 +22,8 @@ use tercet_frontend::coordinator::{
     Coordinator, DrainError, Engine, KeyCounts, KeyPage, Op, OpError, ScanFilter, ScanPage, ScanPosition,
     WorkerReadError,
 };
-use tercet_frontend::rest;
+use tercet_frontend::resp::command::table::TABLE;
+use tercet_frontend::{resp, rest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -97,6 +98,10 @@ impl Engine for TestEngine {
         self.status.lock().clone()
     }
 
+    fn transacts(&self) -> bool {
+        true
+    }
+
     fn value_bytes_max(&self) -> usize {
         self.value_bytes_max
     }
@@ -161,7 +166,8 @@ pub(crate) async fn start_with(
     let address = SocketAddr::from(([127, 0, 0, 1], listener.local_addr().unwrap().port()));
     let shutdown = CancellationToken::new();
     let coordinator = Coordinator::new(engine.clone());
-    let served = rest::serve(listener, Arc::new(config), coordinator, prometheus, shutdown.clone());
+    let resp = Arc::new(resp::gateway::Gateway::new(Arc::new(config), coordinator, &TABLE, 0));
+    let served = rest::serve(listener, resp, prometheus, shutdown.clone());
     let task = tokio::spawn(served);
     Gateway { address, engine, _stop: shutdown.clone().drop_guard(), shutdown, task }
 }

@@ -8,3 +8,5 @@ mod kv;
 mod limits;
 mod listing;
 mod pages;
+mod upstash;
+mod v1;

@@ -61,7 +61,7 @@ async fn unknown_paths_and_methods_are_problems() {
         ("PATCH", "/api/kv/k", "GET,HEAD,POST,PUT,DELETE"),
         ("OPTIONS", "/api/kv/workers", "GET,HEAD,POST,PUT,DELETE"),
         ("POST", "/healthz", "GET,HEAD"),
-        ("DELETE", "/", "GET,HEAD"),
+        ("DELETE", "/", "GET,HEAD,POST"),
     ] {
         let answer = gateway.send(Request::builder().method(method).uri(target), "").await;
         answer.problem(405, "method-not-allowed");
@@ -143,5 +143,37 @@ async fn http_1_0_is_answered_like_http_1_1_on_every_route() {
         let by_new = new.raw(format!("{line} HTTP/1.1\r\nhost: localhost\r\n{rest}").as_bytes()).await;
         assert!(by_old.starts_with("HTTP/1.0 ") && by_new.starts_with("HTTP/1.1 "), "{line}: {by_old}");
         assert_eq!(status(&by_old), status(&by_new), "{line}");
+    }
+}
+
+#[tokio::test]
+async fn the_status_page_shows_trouble_and_keeps_text_as_text() {
+    let gateway = start().await;
+    {
+        let mut status = gateway.engine.status.lock();
+        status.workers = vec![worker("w1", Some("<i>"), Health::Dead, None)];
+        status.partitions.under_replicated = 700;
+    }
+    gateway.get("/config/set/slowlog-log-slower-than/0").await;
+    gateway.get("/echo/%3Ci%3E").await;
+    let page = gateway.send(Request::get("/?key=%27%3Ci%3E").header("accept", "text/html"), "").await;
+    for part in ["Copies are missing", "Out of service: w1", "700 partitions", "echo &#60;i", "'&#39;&#60;i"]
+    {
+        assert!(page.text().contains(part), "{part}");
+    }
+    assert!(!page.text().contains("<i>"));
+}
+
+#[tokio::test]
+async fn the_docs_show_every_route_and_every_schema_that_is_named() {
+    let gateway = start().await;
+    let (api, docs) = (gateway.get("/openapi.json").await, gateway.get("/docs").await);
+    assert_eq!(api.json()["openapi"], "3.1.0");
+    for path in api.json()["paths"].as_object().unwrap().keys() {
+        assert!(docs.text().contains(&format!("<code>{path}</code>")), "{path}");
+    }
+    for reference in api.text().split("#/components/schemas/").skip(1) {
+        let name = reference.split('"').next().unwrap();
+        assert!(docs.text().contains(&format!("id='schema-{name}'")), "{name}");
     }
 }

@@ -5,17 +5,16 @@
 //! Lines say everything: `key` or `key_base64`, `value` or `value_base64`, `ballot`, `clock`,
 //! `expires_at_ms`.
 
-use std::borrow::Cow;
-
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderMap, HeaderValue};
 use serde::ser::{Serialize, Serializer};
 use tercet_common::{Row, VectorClock};
 
 use crate::coordinator::api::data_of;
+use crate::rest::headers::accepts;
+use crate::rest::json::as_text;
 
-const DATA_URL: &str = "data:;base64,";
 const NDJSON: &str = "application/x-ndjson";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,15 +26,11 @@ pub(super) enum Format {
 impl Format {
     /// `?format=` decides, else `Accept`. `None`: there is no such format.
     pub(super) fn choose(parameter: Option<&str>, headers: &HeaderMap) -> Option<Self> {
-        let accepted = |value: &HeaderValue| {
-            let names = value.to_str().unwrap_or_default().split(',');
-            names.map(|range| range.split(';').next().unwrap_or_default().trim()).any(|name| name == NDJSON)
-        };
         match parameter {
             Some("json") => Some(Self::Object),
             Some("ndjson") => Some(Self::Lines),
             Some(_) => None,
-            None if headers.get_all(header::ACCEPT).iter().any(accepted) => Some(Self::Lines),
+            None if accepts(headers, NDJSON) => Some(Self::Lines),
             None => Some(Self::Object),
         }
     }
@@ -95,13 +90,6 @@ impl Format {
         }
         self.close(out);
         Ok(())
-    }
-}
-
-pub(in crate::rest) fn as_text(bytes: &[u8]) -> Cow<'_, str> {
-    match std::str::from_utf8(bytes) {
-        Ok(text) if !text.starts_with(DATA_URL) => Cow::Borrowed(text),
-        _ => Cow::Owned(format!("{DATA_URL}{}", BASE64_STANDARD.encode(bytes))),
     }
 }
 
@@ -202,7 +190,8 @@ mod tests {
     fn the_parameter_goes_before_the_header() {
         let mut headers = HeaderMap::new();
         assert_eq!(Format::choose(None, &headers), Some(Format::Object));
-        headers.insert(header::ACCEPT, HeaderValue::from_static("text/html, application/x-ndjson;q=0.9"));
+        headers
+            .insert(http::header::ACCEPT, HeaderValue::from_static("text/html, application/x-ndjson;q=0.9"));
         assert_eq!(Format::choose(None, &headers), Some(Format::Lines));
         assert_eq!(Format::choose(Some("json"), &headers), Some(Format::Object));
         assert_eq!(Format::choose(Some("xml"), &headers), None);

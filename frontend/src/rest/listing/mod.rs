@@ -16,27 +16,27 @@
 
 mod encode;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::BoxError;
 use axum::body::Body;
-use axum::extract::rejection::{PathRejection, QueryRejection};
-use axum::extract::{Path, Query, State};
+use axum::extract::Path;
+use axum::extract::rejection::PathRejection;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream;
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 use serde::Deserialize;
 use tercet_common::{Database, KeyHash, PartitionId, Row};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
+use utoipa::IntoParams;
 
 use self::encode::Format;
-pub(super) use self::encode::as_text;
+use super::caller::Caller;
+use super::path;
 use super::problem::{Kind, Problem};
-use super::{App, path};
-use crate::coordinator::{Coordinator, ScanPage, ScanPosition, WorkerReadError};
+use crate::coordinator::{ScanPage, ScanPosition, WorkerReadError};
 
 /// Listings that may run at once. Each holds a page of at most the size that a worker sends.
 pub(super) const LISTINGS_MAX: usize = 4;
@@ -50,23 +50,37 @@ const CHUNK_BYTES: usize = 64 * 1024;
 const FIRST_PARTITION: PartitionId = PartitionId::new(0).expect("there are partitions");
 const NEXT_CURSOR: HeaderName = HeaderName::from_static("x-tercet-next-cursor");
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct ListQuery {
+struct ListQuery {
+    /// Answer with one page of about so many pairs, instead of all.
+    #[param(minimum = 1, maximum = 10_000)]
     limit: Option<usize>,
+    /// The header `X-Tercet-Next-Cursor` of the page before.
     cursor: Option<String>,
+    /// `json` for one object, `ndjson` for a line for each pair with its version.
+    #[param(pattern = "^(nd)?json$")]
     format: Option<String>,
+    /// The number of the database, 0 by default.
     db: Option<u16>,
 }
 
+/// List what one worker holds
+#[utoipa::path(get, path = "/api/kv/worker/{id}", tag = "Text", operation_id = "list_worker", params(ListQuery),
+    responses(
+        (status = 200, description = "Keys and values", content((Object = "application/json"), ("application/x-ndjson"))),
+        (status = 404), (status = 429)))]
 pub(super) async fn list(
-    State(app): State<Arc<App>>,
+    caller: Caller,
     id: Result<Path<String>, PathRejection>,
-    query: Result<Query<ListQuery>, QueryRejection>,
+    target: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
+    caller.permit("scan", None)?;
+    let app = &caller.app;
     let Path(id) = id.map_err(|e| Problem::bad_request(e.body_text()))?;
-    let ListQuery { limit, cursor, format, db } = path::query(query)?;
+    let ListQuery { limit, cursor, format, db } = path::query(&target)?;
     let database = path::database(db, app.coordinator.databases())?;
     if limit.is_some_and(|limit| !(1..=LIMIT_MAX).contains(&limit)) {
         return Err(Problem::bad_request(format!("`limit` is a number from 1 to {LIMIT_MAX}")));
@@ -83,7 +97,7 @@ pub(super) async fn list(
         Problem::new(Kind::TooManyListings, format!("{LISTINGS_MAX} listings are running already"))
     })?;
 
-    let source = Source { coordinator: app.coordinator.clone(), id, database, page_time: app.answer_time };
+    let source = Source { caller: caller.clone(), id, database, page_time: app.answer_time };
     let first = source.page(from, limit.unwrap_or(PAGE_ROWS)).await?;
     let mut response = match limit {
         Some(limit) => one_page(first, limit, &source, format)?,
@@ -120,11 +134,11 @@ fn one_page(page: ScanPage, limit: usize, source: &Source, format: Format) -> Re
 }
 
 /// `partition-hash`, the hash in 32 hexadecimal digits. Opaque to clients.
-fn cursor_text(at: ScanPosition) -> String {
+pub(super) fn cursor_text(at: ScanPosition) -> String {
     format!("{}-{:032x}", at.partition, u128::from_be_bytes(at.hash.0))
 }
 
-fn parse_cursor(text: &str) -> Option<ScanPosition> {
+pub(super) fn parse_cursor(text: &str) -> Option<ScanPosition> {
     let (partition, hash) = text.split_once('-')?;
     let digits = hash.len() == 32 && hash.bytes().all(|b| b.is_ascii_hexdigit());
     let hash = u128::from_str_radix(hash, 16).ok().filter(|_| digits)?;
@@ -134,7 +148,7 @@ fn parse_cursor(text: &str) -> Option<ScanPosition> {
 
 /// Where pages come from.
 struct Source {
-    coordinator: Coordinator,
+    caller: Caller,
     id: String,
     database: Database,
     /// What one page may take.
@@ -143,9 +157,11 @@ struct Source {
 
 impl Source {
     async fn page(&self, from: ScanPosition, limit: usize) -> Result<ScanPage, WorkerReadError> {
-        let page = self.coordinator.worker_page(&self.id, from, limit, self.database);
+        let page = self.caller.app.coordinator.worker_page(&self.id, from, limit, self.database);
         let late = |_| WorkerReadError::Failed(self.id.clone(), "no page came in time".to_owned());
-        timeout(self.page_time, page).await.map_err(late)?
+        let mut page = timeout(self.page_time, page).await.map_err(late)??;
+        page.rows.retain(|row| self.caller.permit("get", Some(&row.key)).is_ok());
+        Ok(page)
     }
 }
 

@@ -1,0 +1,158 @@
+//! The OpenAPI document. Each handler describes itself; what all routes share is added here.
+
+use std::sync::LazyLock;
+
+use axum::Json;
+use http::StatusCode;
+use serde_json::{Value, json};
+use utoipa::OpenApi;
+
+use super::problem::ProblemDocument;
+use super::v1::elements::{hashes, lists, sets, streams, zsets};
+use super::v1::{batch, changes, keys, list};
+use super::{help, kv, listing, upstash, workers};
+
+#[derive(OpenApi)]
+#[openapi(
+    info(title = "Tercet", description = "A distributed key-value store. These routes serve the same \
+        data that Redis clients see. If a password is set, send `Authorization: Bearer <password>`."),
+    tags(
+        (name = "Keys", description = "Whole values of any type."),
+        (name = "Hashes"), (name = "Lists"), (name = "Sets"), (name = "Sorted sets"), (name = "Streams"),
+        (name = "Upstash", description = "Any Redis command, in the protocol of Upstash's client libraries."),
+        (name = "Text", description = "Answers in plain text that name the replicas."),
+        (name = "Cluster", description = "Health, metrics and workers."),
+    ),
+    paths(
+        keys::get_value, keys::put_value, keys::delete_value,
+        list::list_keys, batch::run_batch, changes::follow_changes,
+        hashes::list_fields, hashes::get_field, hashes::put_field, hashes::delete_field,
+        lists::list_items, lists::push_items, lists::pop_item, lists::get_item, lists::put_item,
+        sets::list_members, sets::has_member, sets::put_member, sets::delete_member,
+        zsets::list_scores, zsets::get_score, zsets::put_score, zsets::delete_score,
+        streams::list_entries, streams::add_entry, streams::get_entry, streams::delete_entry,
+        upstash::command, upstash::pipeline, upstash::multi_exec,
+        kv::read, kv::write, kv::delete, listing::list, workers::list, workers::drain, workers::stay,
+        help::index, help::healthz, help::readyz, help::metrics, help::admin_status,
+    ),
+    components(schemas(ProblemDocument)),
+)]
+struct Api;
+
+pub(super) static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
+    let mut document = json!(Api::openapi());
+    document["security"] = json!([{}, {"password": []}]);
+    document["components"]["securitySchemes"] = json!({"password": {"type": "http", "scheme": "bearer"}});
+    for (name, schema) in members(&mut other_schemas()) {
+        document["components"]["schemas"][name] = schema.take();
+    }
+    for (path, item) in members(&mut document["paths"]) {
+        members(item).for_each(|(method, operation)| complete(path, method, operation));
+    }
+    let text = &mut document["paths"]["/api/kv/{key}"];
+    text["put"]["operationId"] = json!("put_text");
+    let value = &mut document["paths"]["/v1/kv/{key}"];
+    value["head"] = head_of(&value["get"]);
+    document
+});
+
+pub(super) async fn serve() -> Json<&'static Value> {
+    Json(&DOCUMENT)
+}
+
+/// Schemas that utoipa cannot derive.
+fn other_schemas() -> Value {
+    let array = |items: Value| json!({"type": "array", "minItems": 1, "items": items});
+    json!({
+        "Problem": {
+            "description": "An error, as RFC 9457 describes it.",
+            "type": "object",
+            "required": ["type", "status", "title", "detail"],
+            "properties": {
+                "type": {"type": "string", "description": "The path of a page that explains it."},
+                "status": {"type": "integer"},
+                "title": {"type": "string"},
+                "detail": {"type": "string", "description": "What went wrong with this request."},
+            },
+        },
+        "Score": {"anyOf": [{"type": "number"}, {"enum": ["inf", "-inf"]}]},
+        "AnyValue": {
+            "description": "By type: a string; a hash's fields; a list's items or a set's members; \
+                a sorted set's scores; a stream's entries.",
+            "anyOf": [
+                schema("Text"),
+                {"type": "object", "additionalProperties": schema("Text")},
+                schema("Items"),
+                {"type": "object", "additionalProperties": schema("Score")},
+                {"type": "array", "items": schema("StreamEntry")},
+            ],
+        },
+        "Items": array(schema("Text")),
+        "Command": array(json!({})),
+        "Commands": array(schema("Command")),
+    })
+}
+
+/// Adds the path's parameters, the errors that any route may answer, and the bodies of errors.
+fn complete(path: &str, method: &str, operation: &mut Value) {
+    let names = path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
+    let declared = operation["parameters"].as_array().cloned().unwrap_or_default();
+    operation["parameters"] = names.map(path_parameter).chain(declared).collect();
+
+    let error = match operation["tags"][0] == "Upstash" {
+        true => json!({"application/json": {"schema": schema("Answer")}}),
+        false => json!({"application/problem+json": {"schema": schema("Problem")}}),
+    };
+    let mut common = vec!["400", "401", "403", "503"];
+    common.extend((method != "get").then_some("504"));
+    if let Some(body) = operation.get_mut("requestBody") {
+        common.extend(["408", "413"]);
+        let bytes = body["content"].get_mut("application/octet-stream");
+        let may_be_empty = bytes.map(|bytes| bytes["schema"] = json!({"type": "string", "format": "binary"}));
+        body["required"] = json!(may_be_empty.is_none());
+    }
+    let responses = &mut operation["responses"];
+    for status in common {
+        if responses[status].is_null() {
+            responses[status] = json!({});
+        }
+    }
+    for (status, response) in members(responses) {
+        let status = status.parse::<StatusCode>().unwrap_or_default();
+        if status >= StatusCode::BAD_REQUEST && response.get("content").is_none() {
+            *response = json!({"description": status.canonical_reason(), "content": error});
+        }
+    }
+}
+
+fn path_parameter(name: &str) -> Value {
+    let text = json!({"type": "string", "minLength": 1});
+    let (description, schema) = match name {
+        "index" => {
+            ("From 0; negative ones count from the end.", json!({"type": "integer", "format": "int64"}))
+        }
+        "entry" => ("The entry's id.", json!({"type": "string", "pattern": "^[0-9]+-[0-9]+$"})),
+        "id" => ("The worker's name.", text),
+        _ => ("Any bytes, percent-encoded.", text),
+    };
+    json!({"name": name, "in": "path", "required": true, "description": description, "schema": schema})
+}
+
+fn head_of(get: &Value) -> Value {
+    let mut head = get.clone();
+    head["operationId"] = json!("head_value");
+    head["summary"] = json!("Read a value's headers");
+    head["description"] = json!("As `GET`, without the body.");
+    for response in members(&mut head["responses"]).filter_map(|(_, response)| response.as_object_mut()) {
+        response.remove("content");
+    }
+    head
+}
+
+fn schema(name: &str) -> Value {
+    json!({"$ref": format!("#/components/schemas/{name}")})
+}
+
+fn members(object: &mut Value) -> impl Iterator<Item = (&String, &mut Value)> {
+    object.as_object_mut().into_iter().flatten()
+}

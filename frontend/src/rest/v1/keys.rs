@@ -1,0 +1,150 @@
+//! `/v1/kv/{key}`: one whole value.
+
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use serde::Deserialize;
+use tercet_common::{UnixMillis, Value};
+use utoipa::ToSchema;
+
+use super::item::{Document, JSON_TAG_SUFFIX, quoted};
+use super::store::{self, Done, Operation};
+use super::value::{AnyValue, NewValue, Type};
+use crate::rest::body::{OCTET_STREAM, respond};
+use crate::rest::caller::Caller;
+use crate::rest::condition::{Conditions, Verdict};
+use crate::rest::headers::{accepts, describe_expiry, is_media_type, refuse_encoded};
+use crate::rest::json::{self, JSON};
+use crate::rest::path::{Selection, WriteQuery};
+use crate::rest::problem::Problem;
+
+const PREFIX: &str = "/v1/kv/";
+/// The body is a [`TypedValue`], and not the value's own bytes.
+const TYPED: &str = "application/vnd.tercet+json";
+
+/// A value of any type. A document that `GET` has returned will do.
+#[derive(Deserialize, ToSchema)]
+struct TypedValue {
+    r#type: Type,
+    value: AnyValue,
+    /// The `Content-Type` to keep with a string.
+    content_type: Option<String>,
+}
+
+/// Read a value
+///
+/// A string comes as its bytes, with the `Content-Type` it was stored with. A collection, and with
+/// `Accept: application/json` a string too, comes as a document. `HEAD` gives the headers alone.
+#[utoipa::path(get, path = "/v1/kv/{key}", tag = "Keys", params(Selection, Conditions), responses(
+    (status = 200, description = "The value", content((Document = "application/json"), ("*/*")), headers(
+        ("ETag" = String, description = "Changes with the value, its type and its expiry"),
+        ("X-Tercet-Type" = String, description = "The type of the value"),
+        ("X-Tercet-TTL" = u64, description = "Seconds until the key expires, if it does"))),
+    (status = 304, description = "`If-None-Match` names the current value"),
+    (status = 404), (status = 412)))]
+pub(in crate::rest) async fn get_value(caller: Caller, request: Request) -> Result<Response, Problem> {
+    let (request, _) = request.into_parts();
+    let key = caller.app.key(PREFIX, &request.uri)?;
+    let conditions = Conditions::of(&request.headers)?;
+    let get = Operation::get(&caller, key.clone(), Conditions::default())?;
+    let Done::Found(item) = store::one(&caller, get).await? else { return Err(Problem::key_not_found()) };
+
+    let now = UnixMillis::now();
+    let tag = item.tag(now);
+    let (bytes, sent_tag) = match &item.entry.value {
+        Value::String(_) if accepts(&request.headers, JSON) => (None, format!("{tag}{JSON_TAG_SUFFIX}")),
+        Value::String(bytes) => (Some(bytes), tag.clone()),
+        _ => (None, tag.clone()),
+    };
+    let mut response = match (conditions.judge_tags(std::slice::from_ref(&sent_tag)), bytes) {
+        (Verdict::Changed, _) => return Err(Problem::precondition_failed()),
+        (Verdict::Same, _) => StatusCode::NOT_MODIFIED.into_response(),
+        (Verdict::Proceed, Some(bytes)) => {
+            let media_type = item.media_type.as_ref().and_then(|name| name.parse().ok());
+            respond(
+                media_type.unwrap_or(OCTET_STREAM),
+                bytes.clone(),
+                caller.app.budget.reserve(bytes.len())?,
+            )
+        }
+        (Verdict::Proceed, None) => {
+            let document = json::to_string(&item.document(&key, &sent_tag, now));
+            let held = caller.app.budget.reserve(document.len())?;
+            respond(HeaderValue::from_static(JSON), document.into(), held)
+        }
+    };
+    let headers = response.headers_mut();
+    set_tag(headers, &sent_tag);
+    describe_expiry(headers, item.entry.expires_at);
+    headers.insert("x-tercet-type", HeaderValue::from_static(item.entry.value.data_type().name()));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    headers.insert(header::VARY, HeaderValue::from_static("accept"));
+    if item.media_type.is_some() {
+        // A stored page must not run as one of ours, nor a stored script in another site's page.
+        headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+        headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-site"));
+    }
+    Ok(response)
+}
+
+/// Store a value
+///
+/// The body becomes a string, whatever the key held before, and its `Content-Type` is kept. A body
+/// of type `application/vnd.tercet+json` describes a value of any type instead.
+#[utoipa::path(put, path = "/v1/kv/{key}", tag = "Keys", params(WriteQuery, Conditions),
+    request_body(content(("application/octet-stream"),
+        (TypedValue = "application/vnd.tercet+json", example = json!({"type": "hash", "value": {"name": "Ada"}})))),
+    responses(
+        (status = 201, description = "The key was created", headers(("ETag" = String))),
+        (status = 204, description = "The value was replaced", headers(("ETag" = String))),
+        (status = 412), (status = 415)))]
+pub(in crate::rest) async fn put_value(caller: Caller, request: Request) -> Result<Response, Problem> {
+    let (request, body) = request.into_parts();
+    let key = caller.app.key(PREFIX, &request.uri)?;
+    let ttl = WriteQuery::ttl_of(&request.uri)?;
+    let conditions = Conditions::of(&request.headers)?;
+    refuse_encoded(&request.headers)?;
+    let media_type = request.headers.get(header::CONTENT_TYPE);
+    let (value, _held) =
+        if media_type.is_some_and(|sent| is_media_type(sent.to_str().unwrap_or_default(), TYPED)) {
+            let body = caller.app.receive_json(body).await?;
+            let typed: TypedValue = json::parse_object(&body.value)?;
+            (NewValue::parse(typed.r#type, &typed.value, typed.content_type.as_deref())?, body.reserved)
+        } else {
+            let body = caller.app.receive(body).await?;
+            (NewValue::string(body.value, media_type.map(HeaderValue::as_bytes))?, body.reserved)
+        };
+    acknowledge(store::one(&caller, Operation::put(&caller, key, conditions, value, ttl)?).await?)
+}
+
+/// Delete a key
+#[utoipa::path(delete, path = "/v1/kv/{key}", tag = "Keys", params(Selection, Conditions),
+    responses((status = 204, description = "The key was deleted"), (status = 404), (status = 412)))]
+pub(in crate::rest) async fn delete_value(caller: Caller, request: Request) -> Result<Response, Problem> {
+    let (request, _) = request.into_parts();
+    let key = caller.app.key(PREFIX, &request.uri)?;
+    acknowledge(
+        store::one(&caller, Operation::delete(&caller, key, Conditions::of(&request.headers)?)?).await?,
+    )
+}
+
+pub(super) fn status(done: &Done) -> Result<StatusCode, Problem> {
+    match done {
+        Done::Found(_) => Ok(StatusCode::OK),
+        Done::Created(_) => Ok(StatusCode::CREATED),
+        Done::Replaced(_) | Done::Deleted => Ok(StatusCode::NO_CONTENT),
+        Done::Absent => Err(Problem::key_not_found()),
+    }
+}
+
+fn acknowledge(done: Done) -> Result<Response, Problem> {
+    let mut response = status(&done)?.into_response();
+    if let Done::Created(item) | Done::Replaced(item) = done {
+        set_tag(response.headers_mut(), &item.tag(UnixMillis::now()));
+    }
+    Ok(response)
+}
+
+fn set_tag(headers: &mut HeaderMap, tag: &str) {
+    headers.insert(header::ETAG, quoted(tag).try_into().expect("a tag is ASCII"));
+}

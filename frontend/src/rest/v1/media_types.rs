@@ -1,0 +1,177 @@
+//! Keeps the `Content-Type` of values.
+//!
+//! A value stays a plain string for Redis clients and in SQL. Its type is a record in a hidden
+//! database, written in one transaction with the value. The record holds a hash of the value, so
+//! it stops applying when a Redis client writes other bytes, and Redis commands need not know of
+//! it. A sweep removes the records of keys that are gone.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tercet_commands::Entry;
+use tercet_common::{Content, Database, Key, PARTITIONS, PartitionId, Row, Value};
+
+use crate::coordinator::{Change, Coordinator, OpError, ScanFilter, ScanPosition};
+use crate::rest::body::OCTET_STREAM;
+use crate::rest::json::{self, Text};
+use crate::rest::problem::Problem;
+
+const MEDIA_TYPE_BYTES_MAX: usize = 1024;
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
+const SWEEP_PAGE_RECORDS: usize = 500;
+
+/// The stored form, as JSON.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    db: u16,
+    key: Text,
+    /// BLAKE3 of the value, in hexadecimal.
+    hash: String,
+    media_type: String,
+}
+
+/// The type to keep; `None` for the default, which needs no record.
+pub(super) fn parse(sent: &[u8]) -> Result<Option<String>, Problem> {
+    if sent.len() > MEDIA_TYPE_BYTES_MAX || !sent.iter().all(|byte| matches!(byte, b'\t' | b' '..=b'~')) {
+        return Err(Problem::bad_request(format!(
+            "a content type is at most {MEDIA_TYPE_BYTES_MAX} characters of printable ASCII"
+        )));
+    }
+    let is_default = sent.is_empty() || OCTET_STREAM == *sent;
+    Ok((!is_default).then(|| String::from_utf8_lossy(sent).into_owned()))
+}
+
+pub(super) fn record_key(key: &Key) -> Key {
+    Key::new(key.hash().0.to_vec()).expect("a hash is short").within(Database::MEDIA_TYPES)
+}
+
+pub(super) fn record(key: &Key, value: &[u8], media_type: &str) -> Bytes {
+    let (hash, media_type) = (blake3::hash(value).to_string(), media_type.to_owned());
+    json::to_string(&Record { db: key.database().get(), key: Text(key.bytes()), hash, media_type }).into()
+}
+
+/// The type of a value, if the record was written for these very bytes.
+pub(super) fn of(value: &Value, record: Option<Entry>) -> Option<String> {
+    let (Value::String(value), Value::String(record)) = (value, record?.value) else { return None };
+    let record: Record = json::parse(&record).ok()?;
+    (record.hash == blake3::hash(value).to_hex().as_str()).then_some(record.media_type)
+}
+
+/// Counts, for each partition, the transactions that may write a record. A reader that overlaps
+/// none of them can read value and record without a transaction of its own.
+pub(in crate::rest) struct RecordWrites(Vec<Counts>);
+
+#[derive(Default)]
+struct Counts {
+    begun: AtomicU64,
+    ended: AtomicU64,
+}
+
+/// Counts as a write until it is dropped.
+pub(super) struct Writing<'a>(&'a Counts);
+
+impl Default for RecordWrites {
+    fn default() -> Self {
+        Self((0..PARTITIONS).map(|_| Counts::default()).collect())
+    }
+}
+
+impl RecordWrites {
+    pub(super) fn begin(&self, key: &Key) -> Writing<'_> {
+        let counts = &self.0[key.partition().index()];
+        counts.begun.fetch_add(1, Ordering::SeqCst);
+        Writing(counts)
+    }
+
+    /// Returns a function that says whether any write was under way between the two calls.
+    pub(super) fn watch(&self, key: &Key) -> impl Fn() -> bool {
+        let counts = &self.0[key.partition().index()];
+        let ended = counts.ended.load(Ordering::SeqCst);
+        move || counts.begun.load(Ordering::SeqCst) != ended
+    }
+}
+
+impl Drop for Writing<'_> {
+    fn drop(&mut self) {
+        self.0.ended.fetch_add(1, Ordering::SeqCst);
+    }
+}
+
+/// Never returns.
+pub(in crate::rest) async fn keep_sweeping(coordinator: &Coordinator) {
+    loop {
+        tokio::time::sleep(SWEEP_INTERVAL).await;
+        if let Err(error) = sweep(coordinator).await {
+            tracing::debug!(%error, "unused content types stay until the next sweep");
+        }
+    }
+}
+
+/// Looks at one record at a time, which leaves the cluster to clients.
+async fn sweep(coordinator: &Coordinator) -> Result<(), OpError> {
+    let databases = Database::MEDIA_TYPES.into();
+    let filter = ScanFilter { limit: SWEEP_PAGE_RECORDS, with_data: true, expired_by: None, databases };
+    let mut from = Some(ScanPosition::start_of(PartitionId::MIN));
+    while let Some(at) = from {
+        let page = coordinator.scan(at, filter).await?;
+        for row in page.rows {
+            let Some(key) = described_key(&row) else { continue };
+            if coordinator.outline(key).await?.is_none() {
+                // Whoever has stored the key with a type meanwhile has written the record, too.
+                let remove = move |current: Option<&Row>, _| match current {
+                    Some(current) if current.ballot == row.ballot => (Change::Write(Content::Tombstone), ()),
+                    _ => (Change::Keep, ()),
+                };
+                coordinator.update(row.key, remove).await?;
+            }
+        }
+        from = page.next;
+    }
+    Ok(())
+}
+
+fn described_key(record: &Row) -> Option<Key> {
+    let record: Record = json::parse(record.content.inline_data()).ok()?;
+    Some(Key::new(record.key.0).ok()?.within(Database::new(record.db)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::coordinator::memory::MemoryEngine;
+
+    #[test]
+    fn a_stored_record_opens() {
+        let stored = r#"{"db":0,"key":"k","hash":"af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262","media_type":"a/b"}"#;
+        let type_of =
+            |value: &'static str| of(&Value::String(value.into()), Some(Entry::string(stored, None)));
+        assert_eq!((type_of(""), type_of("other")), (Some("a/b".to_owned()), None));
+        assert_eq!(record(&Key::new("k").unwrap(), b"", "a/b"), stored);
+    }
+
+    #[test]
+    fn a_reader_notices_every_write_that_it_overlaps() {
+        let (writes, key) = (RecordWrites::default(), Key::new("k").unwrap());
+        let before = writes.watch(&key);
+        let writing = writes.begin(&key);
+        let during = writes.watch(&key);
+        drop(writing);
+        assert_eq!([before(), during(), writes.watch(&key)()], [true, true, false]);
+    }
+
+    #[tokio::test]
+    async fn a_sweep_removes_only_the_records_of_absent_keys() {
+        let coordinator = Coordinator::new(MemoryEngine::new());
+        let gone = Key::new("k").unwrap();
+        let kept = gone.clone().within(Database::new(3).unwrap());
+        coordinator.set(kept.clone(), Content::string("v", None)).await.unwrap();
+        for key in [&gone, &kept] {
+            coordinator.set(record_key(key), Content::string(record(key, b"v", "a/b"), None)).await.unwrap();
+        }
+        sweep(&coordinator).await.unwrap();
+        assert!(coordinator.get(record_key(&gone)).await.unwrap().is_none());
+        assert!(coordinator.get(record_key(&kept)).await.unwrap().is_some());
+    }
+}

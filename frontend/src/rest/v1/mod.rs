@@ -1,0 +1,13 @@
+//! The API under `/v1`. `docs/rest.md` describes it for clients.
+//!
+//! The doc comments of handlers, parameters and bodies become the OpenAPI document.
+
+pub(super) mod batch;
+pub(super) mod changes;
+pub(super) mod elements;
+mod item;
+pub(super) mod keys;
+pub(super) mod list;
+pub(super) mod media_types;
+mod store;
+mod value;

@@ -1,0 +1,228 @@
+//! Gets, puts and deletes of whole values, alone or as one transaction. Writes run the same
+//! functions as the commands of Redis clients.
+
+use bytes::Bytes;
+use tercet_commands::{Args, Call, CommandError, Part, Reply};
+use tercet_common::Key;
+
+use super::item::{Item, JSON_TAG_SUFFIX};
+use super::media_types::{self, record_key};
+use super::value::NewValue;
+use crate::coordinator::OpError;
+use crate::resp::command::Handler;
+use crate::rest::App;
+use crate::rest::caller::Caller;
+use crate::rest::channel::Words;
+use crate::rest::condition::{Conditions, Verdict};
+use crate::rest::problem::{Kind, Problem};
+use crate::runner::atomic::{self, Keys};
+use crate::runner::draft::Draft;
+use crate::runner::{self, rows};
+
+/// An operation that has been parsed and permitted.
+pub(super) struct Operation {
+    key: Key,
+    record: Key,
+    conditions: Conditions,
+    action: Action,
+    /// What it does to the key.
+    calls: Vec<Call>,
+    /// What it does to the record of the key's content type.
+    record_call: Option<Call>,
+}
+
+enum Action {
+    Get,
+    Put { media_type: Option<String>, bytes: usize },
+    Delete,
+}
+
+pub(super) enum Done {
+    Found(Item),
+    Created(Item),
+    Replaced(Item),
+    Deleted,
+    Absent,
+}
+
+impl Operation {
+    fn new(caller: &Caller, key: Key, conditions: Conditions, action: Action) -> Result<Self, Problem> {
+        // A condition tells something about the value.
+        if matches!(action, Action::Get) || !conditions.is_empty() {
+            caller.permit("get", Some(&key))?;
+        }
+        Ok(Self { record: record_key(&key), key, conditions, action, calls: Vec::new(), record_call: None })
+    }
+
+    pub(super) fn get(caller: &Caller, key: Key, conditions: Conditions) -> Result<Self, Problem> {
+        Self::new(caller, key, conditions, Action::Get)
+    }
+
+    pub(super) fn delete(caller: &Caller, key: Key, conditions: Conditions) -> Result<Self, Problem> {
+        let mut delete = Self::new(caller, key, conditions, Action::Delete)?;
+        delete.add(caller, "del", Vec::new())?;
+        delete.record_call = Some(call(&caller.app, "del", &delete.record, Vec::new())?);
+        Ok(delete)
+    }
+
+    /// `ttl` is in seconds, and has been checked.
+    pub(super) fn put(
+        caller: &Caller,
+        key: Key,
+        conditions: Conditions,
+        value: NewValue,
+        ttl: Option<i64>,
+    ) -> Result<Self, Problem> {
+        let (media_type, record) = match &value {
+            NewValue::String { bytes, media_type: Some(name) } => {
+                (Some(name.clone()), Some(media_types::record(&key, bytes, name)))
+            }
+            _ => (None, None),
+        };
+        let mut put = Self::new(caller, key, conditions, Action::Put { media_type, bytes: value.bytes() })?;
+        let record_command = if record.is_some() { "set" } else { "del" };
+        put.record_call = Some(call(&caller.app, record_command, &put.record, Vec::from_iter(record))?);
+        let ttl = ttl.map(|seconds| Bytes::from(seconds.to_string()));
+        match (value, ttl) {
+            (NewValue::String { bytes, .. }, None) => put.add(caller, "set", vec![bytes])?,
+            (NewValue::String { bytes, .. }, Some(ttl)) => {
+                put.add(caller, "set", vec![bytes, "ex".into(), ttl])?
+            }
+            (NewValue::Collection { command, calls }, ttl) => {
+                put.add(caller, "del", Vec::new())?;
+                calls.into_iter().try_for_each(|arguments| put.add(caller, command, arguments))?;
+                ttl.map_or(Ok(()), |ttl| put.add(caller, "expire", vec![ttl]))?;
+            }
+        }
+        Ok(put)
+    }
+
+    fn add(&mut self, caller: &Caller, command: &'static str, arguments: Words) -> Result<(), Problem> {
+        caller.permit(command, Some(&self.key))?;
+        self.calls.push(call(&caller.app, command, &self.key, arguments)?);
+        Ok(())
+    }
+
+    pub(super) fn key(&self) -> &Key {
+        &self.key
+    }
+
+    fn reads_value(&self) -> bool {
+        matches!(self.action, Action::Get) || !self.conditions.is_empty()
+    }
+
+    fn item(&self, draft: &mut Draft) -> Result<Option<Item>, CommandError> {
+        let Some(entry) = draft.look_at(&self.key)? else { return Ok(None) };
+        Ok(Some(Item { media_type: media_types::of(&entry.value, draft.look_at(&self.record)?), entry }))
+    }
+
+    fn conditions_hold(&self, draft: &mut Draft) -> Result<bool, CommandError> {
+        if self.conditions.is_empty() {
+            return Ok(true);
+        }
+        let tag = self.item(draft)?.map(|item| item.tag(draft.now()));
+        let tags: Vec<_> = tag.into_iter().flat_map(|tag| [format!("{tag}{JSON_TAG_SUFFIX}"), tag]).collect();
+        Ok(self.conditions.judge_tags(&tags) == Verdict::Proceed)
+    }
+
+    fn apply(&mut self, draft: &mut Draft) -> Result<Done, CommandError> {
+        let exists = Call::update(self.key.clone(), |view| Ok(Reply::Boolean(view.exists(0))));
+        let existed = draft.run(&mut exists.seeing(Part::Outline))? == Reply::Boolean(true);
+        for call in self.calls.iter_mut().chain(&mut self.record_call) {
+            draft.run(call)?;
+        }
+        let done = match &self.action {
+            Action::Get => self.item(draft)?.map(Done::Found),
+            Action::Delete => existed.then_some(Done::Deleted),
+            Action::Put { media_type, .. } => draft
+                .look_at(&self.key)?
+                .map(|entry| Item { entry, media_type: media_type.clone() })
+                .map(if existed { Done::Replaced } else { Done::Created }),
+        };
+        Ok(done.unwrap_or(Done::Absent))
+    }
+}
+
+fn call(app: &App, command: &'static str, key: &Key, mut arguments: Words) -> Result<Call, CommandError> {
+    let Some(Handler::Call(parse)) =
+        app.gateway.table.find(command.as_bytes()).and_then(|entry| entry.spec.run)
+    else {
+        unreachable!("`{command}` is a function of its keys");
+    };
+    arguments.insert(0, key.bytes());
+    parse(Args::new(command, arguments).within(runner::limits(&app.coordinator)).in_database(key.database()))
+}
+
+/// Runs one operation, without a transaction over two keys where that gives the same result.
+pub(super) async fn one(caller: &Caller, mut operation: Operation) -> Result<Done, Problem> {
+    let app = &caller.app;
+    match &operation.action {
+        _ if !operation.conditions.is_empty() => {}
+        Action::Put { media_type: Some(_), .. } => {}
+        Action::Get => {
+            let overlapped = app.record_writes.watch(&operation.key);
+            let value = app.coordinator.get(operation.key.clone());
+            let record = app.coordinator.get(operation.record.clone());
+            let (value, record) = (value.await?, record.await?);
+            if !overlapped() {
+                let Some(entry) = rows::entry(value.as_deref())? else { return Ok(Done::Absent) };
+                let media_type = media_types::of(&entry.value, rows::entry(record.as_deref())?);
+                return Ok(Done::Found(Item { entry, media_type }));
+            }
+        }
+        Action::Put { .. } | Action::Delete => {
+            // A record that appears after this look is for other bytes, or for an equal value that
+            // may as well have been written last.
+            if app.coordinator.get(operation.record.clone()).await?.is_none() {
+                operation.record_call = None;
+                return Ok(transact(app, vec![operation]).await?.remove(0));
+            }
+        }
+    }
+    Ok(all(caller, vec![operation]).await?.remove(0))
+}
+
+/// Runs all operations or none. Their conditions are judged before the first of them runs.
+pub(super) async fn all(caller: &Caller, operations: Vec<Operation>) -> Result<Vec<Done>, Problem> {
+    let app = caller.app.clone();
+    // A task of its own, because the commit goes on when the client leaves.
+    let task = tokio::spawn(async move {
+        let writes = operations.iter().filter(|operation| operation.record_call.is_some());
+        let _writing: Vec<_> = writes.map(|operation| app.record_writes.begin(&operation.key)).collect();
+        transact(&app, operations).await
+    });
+    task.await.map_err(|_| OpError::Uncertain)?
+}
+
+async fn transact(app: &App, mut operations: Vec<Operation>) -> Result<Vec<Done>, Problem> {
+    let (mut keys, mut weight) = (Keys::default(), 0);
+    for operation in &operations {
+        keys.names.insert(operation.key.clone());
+        if operation.reads_value() || operation.record_call.is_some() {
+            keys.names.insert(operation.record.clone());
+        }
+        keys.whole |= operation.reads_value();
+        if let Action::Put { bytes, .. } = operation.action {
+            weight += bytes;
+        }
+    }
+    let work = move |draft: &mut Draft| {
+        for (index, operation) in operations.iter().enumerate() {
+            if !operation.conditions_hold(draft)? {
+                return Ok(Err(failed_condition(index, operations.len())));
+            }
+        }
+        operations.iter_mut().map(|operation| operation.apply(draft)).collect::<Result<_, _>>().map(Ok)
+    };
+    atomic::transact(app.with_room(weight).await?, keys, work).await?
+}
+
+fn failed_condition(index: usize, count: usize) -> Problem {
+    match count {
+        1 => Problem::precondition_failed(),
+        _ => Problem::new(
+            Kind::PreconditionFailed,
+            format!("the condition of operation {index} does not hold; nothing was done"),
+        ),
+    }
+}
