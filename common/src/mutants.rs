@@ -101,6 +101,28 @@ mutants! {
     DecideWithoutElectors => "decide-without-electors",
     /// A worker that forgot promises and votes counts as a voter.
     CountForgetful => "count-forgetful",
+    /// A frontend becomes the active one without giving the partitions new epochs.
+    ClaimWithoutEpochs => "claim-without-epochs",
+    /// A transaction is answered before a quorum has it in the log.
+    AnswerBeforeLog => "answer-before-log",
+    /// A transaction's changes are put to their keys before a quorum has them in the log.
+    ApplyBeforeLog => "apply-before-log",
+    /// A key is unpinned while the stored log still names it.
+    UnpinWhileLogged => "unpin-while-logged",
+    /// A read of a pinned key does not wait for its transaction.
+    ReadPastPin => "read-past-pin",
+    /// A new active frontend ignores the steps in the log.
+    LogNotReplayed => "log-not-replayed",
+    /// A new active frontend serves without having put the log again.
+    LogUnsealed => "log-unsealed",
+    /// Edits are logged against a version that a leftover on a minority may outrank.
+    EditUnsealed => "edit-unsealed",
+    /// A read of several keys is answered without a proof that the frontend is still active.
+    MultiReadUnproven => "multi-read-unproven",
+    /// A read of several keys is answered before the changes that it saw are durable.
+    ReadUncommitted => "read-uncommitted",
+    /// A flush does not wait for the transactions under way.
+    FlushAmidTransactions => "flush-amid-transactions",
 }
 
 #[cfg(any(test, feature = "mutants"))]

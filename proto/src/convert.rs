@@ -427,19 +427,24 @@ impl From<&RingConfig> for v1::RingConfiguration {
             replicas: indexes(&a.replicas),
             next: a.next.as_ref().map(indexes).unwrap_or_default(),
         };
-        Self {
+        let mut wire = Self {
             cluster_id: config.cluster_id.clone(),
             epoch: config.epoch.0,
             replicas: u32::try_from(config.replicas).unwrap_or(u32::MAX),
             members: config.members.iter().map(member).collect(),
             partitions: config.partitions.iter().map(assignment).collect(),
+        };
+        if let Some(active) = &config.active {
+            crate::active::insert(&mut wire, active);
         }
+        wire
     }
 }
 
 impl TryFrom<v1::RingConfiguration> for RingConfig {
     type Error = WireError;
-    fn try_from(config: v1::RingConfiguration) -> Result<Self, WireError> {
+    fn try_from(mut config: v1::RingConfiguration) -> Result<Self, WireError> {
+        let active = crate::active::take(&mut config)?;
         if config.members.len() > MEMBERS_MAX {
             return Err(RingError::Members(config.members.len()).into());
         }
@@ -460,7 +465,7 @@ impl TryFrom<v1::RingConfiguration> for RingConfig {
             return Err(RingError::Partitions(config.partitions.len()).into());
         }
         let table = config.partitions.into_iter().map(assignment_from_wire).collect::<Result<_, _>>()?;
-        Ok(Self::from_table(config.cluster_id, epoch, replicas, members, table)?)
+        Ok(Self { active, ..Self::from_table(config.cluster_id, epoch, replicas, members, table)? })
     }
 }
 

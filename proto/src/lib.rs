@@ -3,6 +3,7 @@
 //! Generated types stay at the edges: shells turn them into the domain types of `tercet-common` at once (see
 //! [`convert`]), and malformed ones are refused there.
 
+mod active;
 pub mod clock;
 pub mod convert;
 pub mod life;

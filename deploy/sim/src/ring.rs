@@ -151,6 +151,7 @@ pub(crate) fn after(ring: &RingConfig, partitions: usize, partition: usize, step
         replicas: base.replicas,
         members: base.members.clone(),
         partitions: rows,
+        active: base.active.clone(),
     }
 }
 
@@ -198,7 +199,7 @@ mod tests {
 
     /// The real check of a table, such as bytes from outside have to pass.
     fn is_sound(ring: &RingConfig) -> bool {
-        let RingConfig { cluster_id, epoch, replicas, members, partitions } = ring.clone();
+        let RingConfig { cluster_id, epoch, replicas, members, partitions, .. } = ring.clone();
         RingConfig::from_table(cluster_id, epoch, replicas, members, partitions).is_ok()
     }
 
