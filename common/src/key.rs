@@ -42,8 +42,10 @@ impl Database {
     pub const CLIENTS_MAX: u16 = 16_384;
     /// The first of those that are Tercet's own.
     pub const HIDDEN: Self = Self(Self::CLIENTS_MAX);
-    /// The records of transactions that are committed and not yet applied.
+    /// The log of transactions that are committed and not yet applied.
     pub const TRANSACTIONS: Self = Self::HIDDEN;
+    /// Values that are too large for that log.
+    pub const ATTACHMENTS: Self = Self(Self::CLIENTS_MAX + 8);
     /// Lua scripts and function libraries.
     pub const SCRIPTS: Self = Self(Self::CLIENTS_MAX + 1);
     /// What all frontends must agree on, such as users.

@@ -100,7 +100,12 @@ impl Frontend {
                     changes::run(&cluster, &membership, &tasks, &until),
                     cluster.run_timers(),
                     sweeper::run(coordinator.clone(), sweep_interval),
-                    repair::run(&cluster, coordinator),
+                    repair::run(&cluster, coordinator.clone()),
+                    async {
+                        while cluster.delete_old_attachments(&coordinator).await.is_err() {
+                            tokio::time::sleep(UPKEEP).await;
+                        }
+                    },
                     upkeep(&cluster, prometheus),
                 );
             }

@@ -160,6 +160,17 @@ pub(super) fn log(out: &mut Vec<u8>, name: &[u8], data: Option<&[u8]>) {
     out.extend_from_slice(data.unwrap_or_default());
 }
 
+/// The last edit of each element in a stretch of a log, in the order of [`Collection::take_edits`].
+pub(super) fn net_edits(stretch: &[u8]) -> Result<Vec<Edit>, Damaged> {
+    let log = Bytes::from([&[LOG], stretch].concat());
+    let last: std::collections::BTreeMap<_, _> = parse(&log)?.into_iter().collect();
+    let edit = |(name, data): Logged<'_>| Edit {
+        name: log.slice_ref(name),
+        data: data.map(|data| log.slice_ref(data)),
+    };
+    Ok(last.into_iter().map(edit).collect())
+}
+
 /// What an element takes in a log, in bytes.
 pub(super) fn logged_len(name: &[u8], data: &[u8]) -> usize {
     length_len(name.len()) + name.len() + length_len(data.len() + 1) + data.len()

@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 
-use super::elements::{State, encode_log, log, logged_len, parse};
+use super::elements::{State, encode_log, log, logged_len, net_edits, parse};
 use super::{Collection, Damaged, Edit, Value};
 use crate::DataType;
 use crate::cache::Footprint;
@@ -99,6 +99,18 @@ impl Open {
         }
         self.state = self.begin();
         edits
+    }
+
+    /// A copy with these edits, to be settled. They come from [`Self::settle`], several of which may
+    /// be concatenated. Edits that it has had already change nothing.
+    pub fn edited(&self, edits: &[u8]) -> Result<Self, Damaged> {
+        let edits = net_edits(edits)?;
+        let mut value = self.value.clone();
+        with_collection!(&mut value, collection => {
+            collection.apply(&edits)?;
+            edits.into_iter().for_each(|edit| collection.touched().note(edit.name));
+        }, _ => return Err(Damaged));
+        Ok(Self::made(value))
     }
 
     fn count_len(&self) -> usize {

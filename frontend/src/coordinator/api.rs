@@ -23,7 +23,7 @@ use super::ahead::ReadAhead;
 use super::announced::Sight;
 use super::room::{Room, Taken};
 use super::status::ClusterStatus;
-use super::transaction::Locked;
+use super::transaction::{Locked, Need};
 use crate::hub::{Caller, Hub};
 use crate::snapshot::Snapshots;
 use crate::waiters::Waiters;
@@ -56,9 +56,6 @@ pub enum OpError {
     /// The key is in another database than 0, and some worker knows of that one only. It will once it is updated.
     #[error("a worker is from a release that knows only database 0; update it first")]
     OldWorkers,
-    /// The engine cannot do this.
-    #[error("transactions over several keys are not supported by this engine yet")]
-    NoTransactions,
     /// A collection would have more elements than it may.
     #[error("collection of {len} elements is larger than the limit of {max} elements")]
     TooManyElements { len: usize, max: usize },
@@ -93,7 +90,7 @@ pub enum Change {
 }
 
 /// What the engine tells of a write that succeeded.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Written {
     /// The version that now stands for the key (for [`Change::Keep`]: the one that was confirmed).
     pub ballot: Ballot,
@@ -126,6 +123,12 @@ pub trait Update: Send {
     /// spares its way from the replicas.
     fn looks_at_bytes(&self) -> bool {
         true
+    }
+
+    /// Whether it carries out what a transaction has decided. Expiry and limits were judged then, so
+    /// it is shown an expired version too, and what it writes is stored as it is.
+    fn is_replay(&self) -> bool {
+        false
     }
 
     /// Called exactly once. After an error other than [`OpError::Uncertain`], nothing was applied.
@@ -252,12 +255,8 @@ pub trait Engine: Send + Sync + 'static {
         let bytes = bytes.slice(range.start.min(bytes.len())..range.end.min(bytes.len()));
         Box::pin(async move { Ok(Some(bytes)) })
     }
-    /// Locks keys, which come in order and each once, for a transaction, and reads their live versions; `whole`: with the bytes of
-    /// large values.
-    fn begin(&self, keys: Vec<Key>, whole: bool) -> BoxFuture<'static, Result<Locked, OpError>> {
-        let _ = (keys, whole);
-        Box::pin(async { Err(OpError::NoTransactions) })
-    }
+    /// Locks keys, each named once, for a transaction, and reads what it needs of them.
+    fn begin(&self, keys: Vec<Key>, need: Need) -> BoxFuture<'static, Result<Locked, OpError>>;
     /// Deletes all keys of database 0. One chosen flush per partition; not atomic across partitions.
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>>;
     /// A page of the keys at or after `from`. Weak: a key that lives through the whole scan is seen at least once.
@@ -300,10 +299,6 @@ pub trait Engine: Send + Sync + 'static {
     fn copied(&self, patience: Option<Duration>) -> BoxFuture<'static, bool> {
         let _ = patience;
         Box::pin(std::future::ready(true))
-    }
-    /// Whether [`Coordinator::begin`] works.
-    fn transacts(&self) -> bool {
-        false
     }
 }
 

@@ -38,6 +38,8 @@ use super::instruments::Instruments;
 use super::repair::{RepairQueue, Standing};
 use super::roster::{Peer, RingState, Roster};
 use super::status::ClusterStatus;
+use super::transaction::{Locked, Need};
+use super::transactor::Transactor;
 use crate::config::Config;
 use crate::healing::shell::Healing;
 use crate::membership::MembershipHandle;
@@ -109,7 +111,7 @@ pub struct Cluster {
     pub(crate) config: Arc<Config>,
     pub(super) membership: Arc<MembershipHandle>,
     formed: OnceLock<Formed>,
-    pub(super) me: Incarnation,
+    pub(crate) me: Incarnation,
     pub(super) origin: Instant,
     in_flight: AtomicUsize,
     expired_keys: AtomicU64,
@@ -121,6 +123,7 @@ pub struct Cluster {
     asks: Asks,
     pub(super) names: super::inspect::KeyNames,
     pub(super) bodies: Bodies,
+    pub(super) transactor: Transactor,
     /// What all members understand: `HeartbeatRequest.features`.
     features: AtomicU32,
     pub(crate) healing: Healing,
@@ -145,6 +148,7 @@ impl Cluster {
             asks: Asks::default(),
             names: super::inspect::KeyNames::default(),
             bodies: Bodies::new(this.clone()),
+            transactor: Transactor::new(),
             features: AtomicU32::new(u32::MAX),
             healing: Healing::new(),
         })
@@ -263,7 +267,7 @@ impl Cluster {
     }
 
     /// The core that serves a partition.
-    fn shard_of(&self, id: PartitionId) -> usize {
+    pub(super) fn shard_of(&self, id: PartitionId) -> usize {
         id.index() % self.cores
     }
 
@@ -272,9 +276,13 @@ impl Cluster {
         PartitionId::all().filter(move |id| self.shard_of(*id) == shard)
     }
 
-    fn shard(&self, shard: usize, ring: &RingState, peers: &[Peer]) -> Shard {
-        let mine = self.partitions_of(shard).map(|id| (id, ring.group(id)));
-        let tuning = Tuning {
+    /// What all members understand: `HeartbeatRequest.features`.
+    pub(super) fn features(&self) -> u32 {
+        self.features.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn tuning(&self) -> Tuning {
+        Tuning {
             hedge_after: self.config.hedge_after,
             replica_timeout: self.config.replica_timeout,
             request_timeout: self.config.request_timeout,
@@ -282,13 +290,17 @@ impl Cluster {
             value_bytes_max: self.config.value_bytes_max,
             collection_len_max: self.config.collection_len_max,
             collection_bytes_max: self.config.collection_bytes_max,
-            grows: self.features.load(Ordering::Relaxed) >= KNOWS_GROWTH,
+            grows: self.features() >= KNOWS_GROWTH,
             inline_bytes_max: INLINE_BYTES_MAX,
             memory_bytes: self.config.recall_bytes / self.cores,
             opened_bytes: self.config.collection_memory_bytes / self.cores,
-        };
+        }
+    }
+
+    fn shard(&self, shard: usize, ring: &RingState, peers: &[Peer]) -> Shard {
+        let mine = self.partitions_of(shard).map(|id| (id, ring.group(id)));
         let names = peers.iter().map(|peer| peer.id.clone()).collect();
-        let core = Core::new(self.me, tuning, names, mine);
+        let core = Core::new(self.me, self.tuning(), names, mine);
         Shard {
             core: Mutex::new(core),
             next_timer: AtomicU64::new(u64::MAX),
@@ -298,10 +310,7 @@ impl Cluster {
 
     /// Does something with the core that serves a partition; `None` before the cluster has formed.
     pub(crate) fn with_partition<T>(&self, id: PartitionId, event: impl FnOnce(&mut Core) -> T) -> Option<T> {
-        let formed = self.formed()?;
-        let mut result = None;
-        self.with_core(formed, self.shard_of(id), |core| result = Some(event(core)));
-        result
+        Some(self.with_core(self.formed()?, self.shard_of(id), event))
     }
 
     /// Does something for each of these partitions, core by core.
@@ -342,27 +351,34 @@ impl Cluster {
 
     /// Puts the highest version of a key again, under a fresh ballot.
     pub(crate) async fn rewrite(&self, key: Key) -> Result<(), OpError> {
+        let formed = self.serving([&key])?;
         let (tx, rx) = oneshot::channel();
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         // The asker may be gone.
         let done = Box::new(move |result| drop(tx.send(result)));
-        if self.with_partition(key.partition(), |core| core.rewrite(key, done)).is_none() {
-            self.in_flight.fetch_sub(1, Ordering::Relaxed);
-            return Err(OpError::Loading);
-        }
+        self.with_core(formed, self.shard_of(key.partition()), |core| core.rewrite(key, done));
         rx.await.unwrap_or(Err(OpError::Uncertain))
+    }
+
+    /// Checks that operations on these keys may start.
+    fn serving<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) -> Result<&Formed, OpError> {
+        let formed = self.formed().filter(|_| self.transactor.is_ready()).ok_or(OpError::Loading)?;
+        if self.features() < KNOWS_DATABASES && keys.into_iter().any(|key| key.database() != Database::ZERO) {
+            return Err(OpError::OldWorkers);
+        }
+        Ok(formed)
     }
 
     /// Starts an operation of a client.
     pub(super) fn start(&self, op: Op) {
-        let Some(formed) = self.formed() else { return refuse(op, OpError::Loading) };
         let key = match &op {
             Op::Read(op) => &op.key,
             Op::Write(op) => &op.key,
         };
-        if key.database() != Database::ZERO && self.features.load(Ordering::Relaxed) < KNOWS_DATABASES {
-            return refuse(op, OpError::OldWorkers);
-        }
+        let formed = match self.serving([key]) {
+            Ok(formed) => formed,
+            Err(error) => return refuse(op, error),
+        };
         let shard = self.shard_of(key.partition());
         if self.in_flight.fetch_add(1, Ordering::Relaxed) >= self.config.operations_max {
             self.in_flight.fetch_sub(1, Ordering::Relaxed);
@@ -429,8 +445,11 @@ impl Cluster {
     /// See [`Engine::copied`].
     async fn copied(&self, patience: Option<Duration>) -> bool {
         let Some(formed) = self.formed() else { return false };
-        let mut behind = formed.behind();
         let copied = async {
+            while self.transactor.applied().await.is_err() {
+                tokio::time::sleep(TICK).await;
+            }
+            let mut behind = formed.behind();
             while !behind.is_empty() {
                 tokio::time::sleep(TICK).await;
                 // Whoever is not behind at one moment has all that was written before.
@@ -507,11 +526,21 @@ impl Cluster {
     }
 
     /// Feeds one core and carries out what it decides.
-    fn with_core(&self, formed: &Formed, shard: usize, event: impl FnOnce(&mut Core)) {
+    pub(super) fn with_core<T>(
+        &self,
+        formed: &Formed,
+        shard: usize,
+        event: impl FnOnce(&mut Core) -> T,
+    ) -> T {
+        let result;
         let (completions, ended, counts, missed) = {
             let mut core = formed.shards[shard].core.lock();
             core.at(self.origin.elapsed(), UnixMillis::now());
-            event(&mut core);
+            result = event(&mut core);
+            if core.out.internal_operations > 0 {
+                self.in_flight
+                    .fetch_add(std::mem::take(&mut core.out.internal_operations), Ordering::Relaxed);
+            }
             send_all(&mut core, formed, shard);
             let next = core.next_timer().map_or(u64::MAX, |at| at.as_micros() as u64);
             let before = formed.shards[shard].next_timer.swap(next, Ordering::Relaxed);
@@ -545,6 +574,7 @@ impl Cluster {
         for completion in completions {
             self.bodies.deliver(completion);
         }
+        result
     }
 
     fn account(&self, formed: &Formed, completions: &[Completion], ended: &[Ended], counts: &Counts) {
@@ -568,6 +598,7 @@ impl Cluster {
     /// One flush per partition, all at once. An error means that some partitions may still hold their keys.
     async fn flush_all(&self) -> Result<(), OpError> {
         let Some(formed) = self.formed() else { return Err(OpError::Loading) };
+        let paused = Arc::new(self.transactor.pause().await?);
         let mut answers = Vec::with_capacity(usize::from(PARTITIONS));
         for shard in 0..formed.shards.len() {
             self.with_core(formed, shard, |core| {
@@ -575,8 +606,9 @@ impl Cluster {
                     let (tx, rx) = oneshot::channel();
                     answers.push(rx);
                     self.in_flight.fetch_add(1, Ordering::Relaxed);
-                    // The asker may be gone.
-                    core.flush(id, Box::new(move |result| drop(tx.send(result))));
+                    // The pause lasts until the last partition is done, even if the asker is gone.
+                    let paused = paused.clone();
+                    core.flush(id, Box::new(move |result| drop((tx.send(result), paused))));
                 }
             });
         }
@@ -716,6 +748,15 @@ impl Engine for ClusterEngine {
         Box::pin(async move { cluster.bytes(&row, range).await })
     }
 
+    fn begin(&self, keys: Vec<Key>, need: Need) -> BoxFuture<'static, Result<Locked, OpError>> {
+        let refusal = match self.0.serving(&keys) {
+            Ok(_) if self.0.load() + keys.len() > self.0.config.operations_max => OpError::Busy,
+            Ok(_) => return self.0.transactor.begin(keys, need),
+            Err(error) => error,
+        };
+        Box::pin(async { Err(refusal) })
+    }
+
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
         let cluster = self.0.clone();
         Box::pin(async move { cluster.flush_all().await })
@@ -723,7 +764,10 @@ impl Engine for ClusterEngine {
 
     fn scan(&self, from: ScanPosition, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move { super::scan::scan(&cluster, from, filter).await })
+        Box::pin(async move {
+            cluster.transactor.applied().await?;
+            super::scan::scan(&cluster, from, filter).await
+        })
     }
 
     fn keys(
@@ -733,12 +777,18 @@ impl Engine for ClusterEngine {
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move { super::listing::list(&cluster, from, limit, &filter).await })
+        Box::pin(async move {
+            cluster.transactor.applied().await?;
+            super::listing::list(&cluster, from, limit, &filter).await
+        })
     }
 
     fn count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move { super::scan::count(&cluster).await })
+        Box::pin(async move {
+            cluster.transactor.applied().await?;
+            super::scan::count(&cluster).await
+        })
     }
 
     fn worker_page(

@@ -44,7 +44,7 @@ fn outcome(error: Option<&OpError>) -> usize {
         Some(OpError::Uncertain) => 2,
         Some(OpError::Busy) => 3,
         Some(OpError::ReadUnavailable | OpError::Loading | OpError::OldWorkers) => 4,
-        Some(OpError::ValueTooLarge { .. } | OpError::TooManyElements { .. } | OpError::NoTransactions) => 5,
+        Some(OpError::ValueTooLarge { .. } | OpError::TooManyElements { .. }) => 5,
     }
 }
 

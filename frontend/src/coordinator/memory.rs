@@ -23,7 +23,7 @@ use super::api::{
     ScanPosition, Update, WorkerReadError, WriteOp, Written,
 };
 use super::status::{ClusterStatus, HealingStatus, NextFailure, PartitionStatus, RingStatus};
-use super::transaction::Locked;
+use super::transaction::{Locked, Need};
 
 /// See the module.
 pub struct MemoryEngine {
@@ -198,9 +198,9 @@ impl Engine for MemoryEngine {
         }
     }
 
-    fn begin(&self, keys: Vec<Key>, _whole: bool) -> BoxFuture<'static, Result<Locked, OpError>> {
+    fn begin(&self, keys: Vec<Key>, need: Need) -> BoxFuture<'static, Result<Locked, OpError>> {
         let this = self.this.upgrade();
-        Box::pin(async move { this.ok_or(OpError::Loading)?.lock(keys).await })
+        Box::pin(async move { this.ok_or(OpError::Loading)?.lock(keys, need).await })
     }
 
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
@@ -277,10 +277,6 @@ impl Engine for MemoryEngine {
 
     fn value_bytes_max(&self) -> usize {
         self.value_bytes_max
-    }
-
-    fn transacts(&self) -> bool {
-        true
     }
 
     fn stores_only_strings(&self) -> bool {

@@ -25,10 +25,11 @@ mod scan;
 pub mod status;
 pub mod sweeper;
 pub mod transaction;
+mod transactor;
 
 pub use api::{
     Answer, Change, Coordinator, DrainError, Engine, Found, KeyCount, KeyCounts, KeyPage, Op, OpError,
     ReadLevel, ReadOp, ScanFilter, ScanPage, ScanPosition, Update, WorkerReadError, WriteLevel, WriteOp,
     Written,
 };
-pub use transaction::{CommitError, Transaction};
+pub use transaction::{CommitError, Need, Transaction};

@@ -5,13 +5,12 @@
 //!     ▲                                                            │ somebody else may have written
 //!     └────────────────────────────── Again ◀─────────────────────┘
 //! ```
-//!
-//! Only the engine of one map (`memory.rs`) can do it so far; the others refuse with [`OpError::NoTransactions`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use hashbrown::HashMap;
 use tercet_common::{Content, Key, Row, UnixMillis};
 
 use super::api::{Change, Coordinator, OpError};
@@ -29,29 +28,46 @@ pub enum CommitError {
     Failed(#[from] OpError),
 }
 
-/// What an engine gives of keys that it has locked.
-pub struct Locked {
-    /// The owner's clock, by which the rows are live.
+/// What a transaction has to know of its keys.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Need {
+    /// It overwrites them all. They are not read, and are shown as absent.
+    Nothing,
+    /// Type, length and expiry. A large value may come without its bytes ([`Content::Large`]); such
+    /// content may be written back to its own key with another expiry, and to no other key.
+    Outline,
+    Whole,
+}
+
+/// The live versions of locked keys.
+pub struct Versions {
+    /// The time by which expiry was judged.
     pub now: UnixMillis,
-    /// In the order of the keys that were asked for.
+    /// In the order in which the keys were asked for.
     pub rows: Vec<Option<Arc<Row>>>,
+}
+
+/// What an engine answers when it has locked keys.
+pub struct Locked {
+    pub versions: Versions,
     pub locks: Box<dyn Locks>,
 }
 
 /// Locks of keys. Dropping them frees the keys.
 pub trait Locks: Send {
+    /// Locks more keys and reads them whole. After an error the transaction cannot be committed.
+    fn extend(&mut self, keys: Vec<Key>) -> BoxFuture<'static, Result<Versions, CommitError>>;
+
     /// Makes all changes or none, each to one of the locked keys and to none twice, then frees them. It begins when this is
     /// called, and goes on if nobody awaits it. Without changes it proves that what was read stood at one moment.
     fn commit(self: Box<Self>, changes: Vec<(Key, Content)>) -> BoxFuture<'static, Result<(), CommitError>>;
 }
 
-/// Keys that are locked for one command, and what stood there. Writes to them wait; reads of a single key still see what
-/// stood there before. Dropped without a commit it changes nothing, and the keys are free.
+/// Keys that are locked for one command, and their versions. Other commands on them wait. Dropping it
+/// without a commit changes nothing and frees the keys.
 pub struct Transaction {
     now: UnixMillis,
-    /// By key, without duplicates.
-    keys: Vec<Key>,
-    rows: Vec<Option<Arc<Row>>>,
+    rows: HashMap<Key, Option<Arc<Row>>>,
     locks: Box<dyn Locks>,
     taken: Option<Taken>,
     ticket: Ticket,
@@ -65,13 +81,26 @@ impl Transaction {
 
     /// Whether the key is one of those that were locked.
     pub fn holds(&self, key: &Key) -> bool {
-        self.keys.binary_search(key).is_ok()
+        self.rows.contains_key(key)
     }
 
     /// The live version of a locked key; `None` for any other one.
     pub fn get(&self, key: &Key) -> Option<&Arc<Row>> {
-        let place = self.keys.binary_search(key).ok()?;
-        self.rows.get(place)?.as_ref()
+        self.rows.get(key)?.as_ref()
+    }
+
+    /// Locks more keys and reads them whole. `false`: waiting for them could deadlock, so the caller
+    /// has to drop this transaction and begin again with all its keys.
+    pub async fn extend(&mut self, mut keys: Vec<Key>) -> Result<bool, OpError> {
+        keys.retain(|key| !self.holds(key));
+        keys.sort_unstable();
+        keys.dedup();
+        match self.locks.extend(keys.clone()).await {
+            Ok(versions) => self.rows.extend(keys.into_iter().zip(versions.rows)),
+            Err(CommitError::Again) => return Ok(false),
+            Err(CommitError::Failed(error)) => return Err(error),
+        }
+        Ok(true)
     }
 
     /// Makes all changes or none. Of several changes to one key the last one counts. Without any it proves that what was read
@@ -103,35 +132,27 @@ impl Transaction {
 }
 
 impl Coordinator {
-    /// Locks these keys for one command and reads their live versions at one moment. Locks are taken in the order of keys, so two
-    /// callers never wait for each other in a circle; whoever holds a transaction must not begin another one.
+    /// Locks these keys for one command and reads their live versions at one moment. A caller that
+    /// holds a transaction must not begin another one: the two could wait for each other.
     pub fn begin(&self, keys: Vec<Key>) -> impl Future<Output = Result<Transaction, OpError>> + Send + use<> {
-        self.lock(keys, true)
+        self.lock(keys, Need::Whole)
     }
 
-    /// As [`Self::begin`], for a command that looks at no bytes (DEL, EXISTS): a large value may come without them
-    /// ([`Content::Large`]). Such a content may be written to its own key again, with another expiry, and to no other one.
-    pub fn begin_outline(
-        &self,
-        keys: Vec<Key>,
-    ) -> impl Future<Output = Result<Transaction, OpError>> + Send + use<> {
-        self.lock(keys, false)
-    }
-
-    fn lock(
+    /// As [`Self::begin`], reading only what is needed.
+    pub fn lock(
         &self,
         mut keys: Vec<Key>,
-        whole: bool,
+        need: Need,
     ) -> impl Future<Output = Result<Transaction, OpError>> + Send + use<> {
         keys.sort_unstable();
         keys.dedup();
         let ticket = self.snapshots().ticket();
-        let whole = whole || keys.iter().any(|key| ticket.needs(key));
-        let locked = self.engine().begin(keys.clone(), whole);
+        let need = if keys.iter().any(|key| ticket.needs(key)) { Need::Whole } else { need };
+        let locked = self.engine().begin(keys.clone(), need);
         let taken = self.taken();
         async move {
-            let Locked { now, rows, locks } = locked.await?;
-            Ok(Transaction { now, keys, rows, locks, taken, ticket })
+            let Locked { versions: Versions { now, rows }, locks } = locked.await?;
+            Ok(Transaction { now, rows: keys.into_iter().zip(rows).collect(), locks, taken, ticket })
         }
     }
 }

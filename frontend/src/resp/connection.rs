@@ -26,7 +26,7 @@ use tokio::time::Sleep;
 
 use super::clients::{Buffers, Registration};
 use super::command::table::Entry;
-use super::command::{Handler, SessionContext, generic};
+use super::command::{Handler, SessionContext};
 use super::encode::encode;
 use super::gateway::{Gateway, unix_seconds};
 use super::monitor;
@@ -470,7 +470,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let args = Args::new(entry.name, words).within(runner::limits(coordinator));
         let args = args.in_database(self.session.database());
         let mut course = Course::Ran;
-        let answer = match generic::handler(coordinator, entry) {
+        let answer = match entry.spec.run {
             Some(Handler::Call(parse)) => parse(args).and_then(|mut call| {
                 keys = call.keys.len();
                 if let Some(wait) = call.wait.take() {

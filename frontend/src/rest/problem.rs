@@ -349,7 +349,6 @@ impl From<OpError> for Problem {
             OpError::ReadUnavailable => Kind::ReadUnavailable,
             OpError::Loading => Kind::Loading,
             OpError::ValueTooLarge { .. } | OpError::TooManyElements { .. } => Kind::ValueTooLarge,
-            OpError::NoTransactions => Kind::BadRequest,
         };
         Self::new(kind, error.to_string())
     }

@@ -14,13 +14,13 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use tercet_commands::{Call, Change, CommandError, KeyUse, Part, Reply};
+use tercet_commands::{Access, Call, Change, CommandError, KeyUse, Part, Reply};
 use tercet_common::{Key, Row, UnixMillis};
 
 use super::draft::Draft;
 use super::look::aside;
 use super::{Failure, OLD_WORKERS, Pending, Rows, check_key_count, is_collection, limits, rows, write};
-use crate::coordinator::{CommitError, Coordinator, OpError, Transaction};
+use crate::coordinator::{CommitError, Coordinator, Need, OpError, Transaction};
 use crate::hub::Announcement;
 use crate::waiters::News;
 
@@ -33,6 +33,8 @@ pub struct Keys {
     pub names: BTreeSet<Key>,
     /// Whether anybody looks at more of a value than its type, length and expiry.
     pub whole: bool,
+    /// Whether all keys are overwritten unseen, so that none has to be read.
+    pub is_blind: bool,
     /// Whether it may compute for long.
     pub is_slow: bool,
 }
@@ -57,7 +59,15 @@ impl Keys {
     /// These are needed as well, and nothing is known of what for.
     fn extend(&mut self, missing: &[Key]) {
         self.names.extend(missing.iter().cloned());
-        self.whole = true;
+        (self.whole, self.is_blind) = (true, false);
+    }
+
+    fn need(&self) -> Need {
+        match (self.is_blind, self.whole) {
+            (true, _) => Need::Nothing,
+            (false, false) => Need::Outline,
+            (false, true) => Need::Whole,
+        }
     }
 }
 
@@ -89,19 +99,15 @@ impl Atomic {
             ));
         }
         let names = self.keys.names.iter().cloned().collect();
-        let transaction = match self.keys.whole {
-            true => self.coordinator.begin(names).await?,
-            false => self.coordinator.begin_outline(names).await?,
-        };
+        let for_events =
+            if self.coordinator.hub().needs_old_version() { Need::Outline } else { Need::Nothing };
+        let need = self.keys.need().max(for_events);
+        let transaction = self.coordinator.lock(names, need).await?;
         let row = |key: &Key| (key.clone(), transaction.get(key).cloned());
         let rows = self.keys.names.iter().map(row).collect();
-        let draft = Draft::new(
-            rows,
-            transaction.now(),
-            self.seed,
-            limits(&self.coordinator),
-            self.coordinator.hub().clone(),
-        );
+        let hub = self.coordinator.hub().clone();
+        let mut draft = Draft::new(rows, transaction.now(), self.seed, limits(&self.coordinator), hub);
+        draft.is_blind = need == Need::Nothing;
         self.transaction = Some(transaction);
         Ok(draft)
     }
@@ -225,9 +231,14 @@ async fn update_one<T: Send + 'static>(
     Ok(write(coordinator, used, decide).await?.1)
 }
 
+/// Whether a call replaces all its keys without looking at them.
+pub(super) fn overwrites(call: &Call) -> bool {
+    call.keys.iter().all(|used| used.access == Access::Overwrite)
+}
+
 /// Runs one call. `more`: keys that it needs and does not name.
 pub(super) async fn call(coordinator: Coordinator, mut call: Call, more: Vec<Key>) -> Result<Reply, Failure> {
-    let mut keys = Keys::of([&call]);
+    let mut keys = Keys { is_blind: overwrites(&call), ..Keys::of([&call]) };
     if !more.is_empty() {
         keys.extend(&more);
     }
@@ -238,7 +249,10 @@ pub(super) async fn call(coordinator: Coordinator, mut call: Call, more: Vec<Key
 pub(super) async fn look(coordinator: Coordinator, keys: Keys, order: Vec<Key>) -> Result<Rows, Failure> {
     let mut atomic = Atomic::new(coordinator, keys)?;
     loop {
-        let draft = atomic.begin().await?;
+        let draft = atomic.begin().await.map_err(|failure| match failure {
+            Failure::Op(OpError::NoQuorum { .. } | OpError::NotTaken) => OpError::ReadUnavailable.into(),
+            failure => failure,
+        })?;
         let rows = order.iter().map(|key| draft.row(key).cloned()).collect();
         if atomic.end(draft).await? {
             return Ok(rows);

@@ -123,6 +123,8 @@ async fn transact(
             Work::Program(program) => std::mem::take(&mut program.keys),
         });
     }
+    keys.is_blind = watched.is_empty()
+        && work.iter().all(|work| matches!(work, Work::Call(call) if atomic::overwrites(call)));
     let run = move |scope: &Arc<Scope>| {
         if !is_unchanged(&scope.draft(), &watched) {
             return Ok(None);

@@ -30,6 +30,8 @@ pub struct Draft {
     missing: Vec<Key>,
     hub: Hub,
     notices: Vec<Notice>,
+    /// The keys were not read, so one that looks absent may exist.
+    pub(super) is_blind: bool,
 }
 
 impl Draft {
@@ -51,6 +53,7 @@ impl Draft {
             missing: Vec::new(),
             hub,
             notices: Vec::new(),
+            is_blind: false,
         }
     }
 
@@ -141,7 +144,7 @@ impl Draft {
     /// What has become of the keys, those that changed.
     pub fn into_changes(mut self) -> Vec<(Key, Change)> {
         let change = |key: Key| {
-            let was_there = self.rows.get(&key).is_some_and(Option::is_some);
+            let was_there = self.is_blind || self.rows.get(&key).is_some_and(Option::is_some);
             match self.entries.remove(&key).flatten() {
                 None => was_there.then_some((key, Change::Delete)),
                 Some(entry) => Some((key, Change::Write(entry))),

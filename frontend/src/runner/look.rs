@@ -4,11 +4,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use tercet_commands::{Call, CommandError, KeyUse, Limits, Reply, Slot, View};
-use tercet_common::{Key, UnixMillis};
+use tercet_commands::{Call, CommandError, Limits, Reply, Slot, View};
+use tercet_common::UnixMillis;
 use tokio::sync::Semaphore;
 
-use super::{Failure, KEYS_MAX, Others, RANDOM, Rows, fetch, rows};
+use super::{Failure, RANDOM, Rows, look_up, rows};
 use crate::coordinator::Coordinator;
 use crate::hub::Hub;
 
@@ -36,13 +36,12 @@ pub(super) struct Look {
     rows: Rows,
     /// What the call needs of the bytes of a large string.
     pub(super) bytes: Option<Bytes>,
-    others: Others,
     limits: Limits,
 }
 
 impl Look {
     pub(super) fn new(call: Call, rows: Rows, limits: Limits) -> Self {
-        Self { call, rows, bytes: None, others: Others::default(), limits }
+        Self { call, rows, bytes: None, limits }
     }
 
     /// Which bytes of a large string are still to be fetched.
@@ -65,7 +64,7 @@ impl Look {
                 return Ok(self);
             }
             // Another version stands by now.
-            self.rows = fetch(coordinator, &self.call.keys).await?;
+            self.rows[0] = look_up(coordinator, &self.call.keys[0]).await?.map(|found| found.row);
             match self.missing_bytes() {
                 Some(other) => range = other,
                 None => return Ok(self),
@@ -79,7 +78,7 @@ impl Look {
         let mut slots = slots.collect::<Result<SmallVec<[Slot; 1]>, _>>()?;
         RANDOM.with_borrow_mut(|random| {
             let view = View::new(&mut slots, UnixMillis::now(), random, self.limits);
-            let mut view = view.with_others(&self.others).with_server(hub);
+            let mut view = view.with_server(hub);
             let reply = self.call.run(&mut view)?;
             hub.send(view.into_notices());
             Ok(reply)
@@ -95,26 +94,5 @@ impl Look {
             (self, reply)
         };
         aside(run).await
-    }
-
-    /// For a call that finds out only while it runs which keys it needs (SORT): reads them too, until it has them all.
-    pub(super) async fn search(
-        mut self,
-        coordinator: Coordinator,
-        mut missing: Vec<Key>,
-    ) -> Result<Reply, Failure> {
-        loop {
-            for keys in missing.chunks(KEYS_MAX) {
-                let uses: Vec<_> = keys.iter().cloned().map(KeyUse::read).collect();
-                let found = fetch(&coordinator, &uses).await?;
-                for (key, row) in keys.iter().zip(found) {
-                    self.others.insert(key.clone(), rows::entry(row.as_deref())?);
-                }
-            }
-            match self.run(coordinator.hub()) {
-                Err(CommandError::Undeclared(more)) => missing = more,
-                reply => return Ok(reply?),
-            }
-        }
     }
 }

@@ -5,17 +5,12 @@
 //! one key that may change    update, with the function inside ─▶ reply, once the change is durable
 //! several keys               a transaction ([`atomic`])
 //! ```
-//!
-//! Where the engine has no transactions, several keys are served one by one if the call allows it, or all are read and one is
-//! changed; what would change several is refused before anything is done.
 
 pub mod atomic;
 pub mod batch;
 pub mod blocking;
 pub mod draft;
-mod joined;
 mod look;
-mod one_of;
 mod pending;
 pub mod program;
 pub(crate) mod rows;
@@ -25,17 +20,15 @@ mod tests;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use futures_util::future::try_join_all;
-use hashbrown::HashMap;
 use smallvec::{SmallVec, smallvec};
 use tercet_commands::{Access, Call, Change, CommandError, Entry, KeyUse, Limits, Part, Random, Reply, View};
-use tercet_common::{DataType, Key, Row, UnixMillis};
+use tercet_common::{DataType, Row, UnixMillis};
 
 use self::look::Look;
 pub(crate) use self::look::aside;
 pub use self::pending::{Failure, Pending};
 use crate::coordinator::announced::Sight;
-use crate::coordinator::{Answer, Coordinator, Found, OpError, ReadLevel, WriteLevel, Written};
+use crate::coordinator::{Answer, Coordinator, Found, ReadLevel, WriteLevel, Written};
 use crate::hub::Announcement;
 use crate::waiters::News;
 
@@ -43,19 +36,12 @@ use crate::waiters::News;
 /// put into the coordinator's queues; the coordinator's own limit lies above it.
 const KEYS_MAX: usize = 65_536;
 
-const SEVERAL_KEYS: CommandError = CommandError::Text(std::borrow::Cow::Borrowed(
-    "ERR this command changes several keys at once, which is not supported yet",
-));
-
 const OLD_WORKERS: CommandError = CommandError::Text(std::borrow::Cow::Borrowed(
     "ERR a worker is from a release that stores only strings; update it first",
 ));
 
 /// What was read of some keys, in their order.
 type Rows = SmallVec<[Option<Arc<Row>>; 1]>;
-
-/// Values of keys that a call does not name.
-type Others = HashMap<Key, Option<Entry>>;
 
 thread_local! {
     /// Seeded once; the commands of a thread go on where the one before has stopped.
@@ -69,14 +55,10 @@ pub fn start(coordinator: &Coordinator, call: Call) -> Result<Pending, CommandEr
     if call.only_reads() {
         return Ok(read(coordinator, call));
     }
-    if call.keys.len() > 1 && coordinator.engine().transacts() {
-        return Ok(atomic::start(atomic::call(coordinator.clone(), call, Vec::new())));
+    if call.keys.len() == 1 {
+        return Ok(change(coordinator, call));
     }
-    match call.join {
-        _ if call.keys.len() == 1 => Ok(change(coordinator, call)),
-        Some(join) => Ok(joined::start(coordinator, call, join)),
-        None => Ok(one_of::start(coordinator, call)),
-    }
+    Ok(atomic::start(atomic::call(coordinator.clone(), call, Vec::new())))
 }
 
 pub fn check_key_count(count: usize) -> Result<(), CommandError> {
@@ -100,13 +82,12 @@ fn read(coordinator: &Coordinator, call: Call) -> Pending {
         let found = look_up(coordinator, used);
         return answer(coordinator, call, async move { Ok(smallvec![found.await?.map(|found| found.row)]) });
     }
-    if coordinator.engine().transacts() {
-        let order = call.keys.iter().map(|used| used.key.clone()).collect();
-        let found = atomic::ahead(atomic::look(coordinator.clone(), atomic::Keys::of([&call]), order));
-        return answer(coordinator, call, found);
+    if call.keys.is_empty() {
+        return answer(coordinator, call, async { Ok(Rows::new()) });
     }
-    let found = fetch(coordinator, &call.keys);
-    answer(coordinator, call, async move { Ok(found.await?) })
+    let order = call.keys.iter().map(|used| used.key.clone()).collect();
+    let found = atomic::ahead(atomic::look(coordinator.clone(), atomic::Keys::of([&call]), order));
+    answer(coordinator, call, found)
 }
 
 /// Where a call does not need the whole of a value, the bytes of a large one stay where they are.
@@ -114,25 +95,6 @@ fn look_up(coordinator: &Coordinator, used: &KeyUse) -> Answer<Option<Found>> {
     match used.part {
         Part::Whole => coordinator.read(used.key.clone(), ReadLevel::Quorum),
         Part::Outline | Part::Slice { .. } => coordinator.outline(used.key.clone()),
-    }
-}
-
-/// Reads keys together, each once however often it is named: it has one value then. Submitted when this is called.
-fn fetch(
-    coordinator: &Coordinator,
-    keys: &[KeyUse],
-) -> impl Future<Output = Result<Rows, OpError>> + Send + use<> {
-    let (mut reads, mut places) = (Vec::new(), HashMap::new());
-    let place_of = |used: &KeyUse| {
-        *places.entry((used.key.clone(), used.part == Part::Whole)).or_insert_with(|| {
-            reads.push(look_up(coordinator, used));
-            reads.len() - 1
-        })
-    };
-    let order: Vec<usize> = keys.iter().map(place_of).collect();
-    async move {
-        let found = try_join_all(reads).await?;
-        Ok(order.into_iter().map(|place| found[place].as_ref().map(|found| found.row.clone())).collect())
     }
 }
 
@@ -156,10 +118,9 @@ fn answer(
             look.run(coordinator.hub())
         };
         match reply {
-            Err(CommandError::Undeclared(missing)) if coordinator.engine().transacts() => {
+            Err(CommandError::Undeclared(missing)) => {
                 Box::pin(atomic::call(coordinator, look.call, missing)).await
             }
-            Err(CommandError::Undeclared(missing)) => Box::pin(look.search(coordinator, missing)).await,
             reply => Ok(reply?),
         }
     })
@@ -230,8 +191,6 @@ fn update(
     let [slot] = slots;
     match reply {
         Ok(reply) => (slot.into_change(now), Ok(reply)),
-        // Others could change before this key does.
-        Err(CommandError::Undeclared(_)) => (Change::Keep, Err(SEVERAL_KEYS)),
         Err(error) => (Change::Keep, Err(error)),
     }
 }

@@ -61,8 +61,7 @@ impl Failure {
             Self::Op(
                 error @ (OpError::ValueTooLarge { .. }
                 | OpError::TooManyElements { .. }
-                | OpError::OldWorkers
-                | OpError::NoTransactions),
+                | OpError::OldWorkers),
             ) => ("ERR", error),
         };
         Cow::Owned(format!("{prefix} {error}"))

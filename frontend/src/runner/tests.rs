@@ -7,6 +7,7 @@ use tercet_common::{Ballot, Body, BodyId, Content, DataType, Incarnation, Vector
 use super::*;
 use crate::coordinator::memory::MemoryEngine;
 use crate::resp::tests::support::engine;
+use tercet_common::Key;
 
 fn key(name: &'static str) -> Key {
     Key::new(name).unwrap()
@@ -92,14 +93,16 @@ fn an_error_changes_nothing() {
 fn an_operation_is_submitted_before_anybody_waits() {
     let (engine, coordinator) = engine();
     engine.hold();
-    let pending =
-        [set("k", "v"), get(&["k"]), get(&["k", "other", "k"])].map(|call| start(&coordinator, call).ok());
-    assert_eq!(engine.submitted(), 4, "a key that is named twice is read once");
+    let pending = [set("k", "v"), get(&["k"])].map(|call| start(&coordinator, call).ok());
+    assert_eq!(engine.submitted(), 2);
     engine.release();
-    let [set, one, several] = pending.map(|pending| pending.unwrap().now_or_never().unwrap().unwrap());
+    let [set, one] = pending.map(|pending| pending.unwrap().now_or_never().unwrap().unwrap());
     let value = Reply::bulk("v");
     assert_eq!([set, one], [Reply::OK, Reply::array([value.clone()])]);
-    assert_eq!(several, Reply::array([value.clone(), Reply::Null, value]));
+    assert_eq!(
+        run(&coordinator, get(&["k", "other", "k"])),
+        Ok(Reply::array([value.clone(), Reply::Null, value]))
+    );
 }
 
 #[test]
@@ -118,29 +121,6 @@ fn keys_that_a_call_finds_while_it_runs_are_read_for_it() {
         Ok(Reply::boolean_integer(view.find(&key("nobody"))?.is_none()))
     });
     assert_eq!(run(&coordinator, follow), Ok(Reply::Integer(1)));
-}
-
-#[test]
-fn several_keys_change_only_where_each_can_change_alone() {
-    let (_, coordinator) = engine();
-    let delete = || {
-        Call::new(["a", "b", "c"].map(|name| KeyUse::update(key(name))), |view| {
-            let present: Vec<_> = view.places().filter(|at| view.exists(*at)).collect();
-            present.iter().for_each(|at| view.delete(*at));
-            Ok(Reply::length(present.len()))
-        })
-    };
-    run(&coordinator, set("a", "1")).unwrap();
-    run(&coordinator, set("c", "3")).unwrap();
-    let refused = run(&coordinator, delete()).unwrap_err();
-    assert!(refused.ends_with("changes several keys at once, which is not supported yet"), "{refused}");
-    let kept = Reply::array(["1", "3"].map(Reply::bulk));
-    assert_eq!(run(&coordinator, get(&["a", "c"])), Ok(kept), "nothing was changed");
-    assert_eq!(
-        run(&coordinator, delete().joined(Reply::Array)),
-        Ok(Reply::array([1, 0, 1].map(Reply::Integer)))
-    );
-    assert_eq!(run(&coordinator, get(&["a", "c"])), Ok(Reply::array([Reply::Null, Reply::Null])));
 }
 
 #[test]

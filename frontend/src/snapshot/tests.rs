@@ -31,7 +31,13 @@ async fn write(coordinator: &Coordinator, random: &mut StdRng, model: &mut BTree
             coordinator.set(key.clone(), content).await.unwrap();
         } else {
             let changes = keys.iter().map(|key| (key.clone(), Change::Write(content.clone()))).collect();
-            coordinator.begin_outline(keys).await.unwrap().commit(changes).await.unwrap();
+            coordinator
+                .lock(keys, crate::coordinator::Need::Outline)
+                .await
+                .unwrap()
+                .commit(changes)
+                .await
+                .unwrap();
         }
     }
 }

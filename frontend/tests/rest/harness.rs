@@ -17,7 +17,7 @@ use tercet_common::{Database, Key, KeyFilter, WorkerId};
 use tercet_frontend::config::Config;
 use tercet_frontend::coordinator::memory::MemoryEngine;
 use tercet_frontend::coordinator::status::{Breaker, ClusterStatus, Health, Role, WorkerStatus};
-use tercet_frontend::coordinator::transaction::Locked;
+use tercet_frontend::coordinator::transaction::{Locked, Need};
 use tercet_frontend::coordinator::{
     Coordinator, DrainError, Engine, KeyCounts, KeyPage, Op, OpError, ScanFilter, ScanPage, ScanPosition,
     WorkerReadError,
@@ -50,8 +50,8 @@ impl Engine for TestEngine {
         }
     }
 
-    fn begin(&self, keys: Vec<Key>, whole: bool) -> BoxFuture<'static, Result<Locked, OpError>> {
-        self.memory.begin(keys, whole)
+    fn begin(&self, keys: Vec<Key>, need: Need) -> BoxFuture<'static, Result<Locked, OpError>> {
+        self.memory.begin(keys, need)
     }
 
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
@@ -96,10 +96,6 @@ impl Engine for TestEngine {
 
     fn status(&self) -> ClusterStatus {
         self.status.lock().clone()
-    }
-
-    fn transacts(&self) -> bool {
-        true
     }
 
     fn value_bytes_max(&self) -> usize {

@@ -178,6 +178,10 @@ impl Core {
             rows.for_each(|row| p.context.join(&row.clock));
         }
         self.check_clocks(base.promise.epoch, &base.answers);
+        // The next transaction need not read it again. Get-for-write has made the holders promise.
+        if let Some(slot) = self.slots.get(id).filter(|slot| chosen && self.pins.contains_key(&slot.key)) {
+            self.memory.keep(&slot.key, base.generation, highest.row.as_ref(), holders);
+        }
         let mut batch = base.batch;
         let sent = || batch.sent.iter().chain(&batch.abandoned);
         if batch.sent.contains(&highest.ballot) {

@@ -82,7 +82,7 @@ impl Core {
         }
         let putting = putting.map(|(row, target, _)| (row, target));
         let chosen =
-            |core: &mut Self| Some((Row::clone(&*core.remembered(key)?), Target::Repair(key.partition())));
+            |core: &mut Self| Some((Row::clone(&*core.cached(key)??), Target::Repair(key.partition())));
         let Some((row, target)) = putting.or_else(|| chosen(self)) else { return false };
         let Some(growth) = self.growths.since(held, &row) else { return false };
         let is_sent = self.call(worker, target, ReplicaRequest::Grow { row, growth: Box::new(growth) });

@@ -205,7 +205,7 @@ impl Memory {
 impl Core {
     /// Takes a read whose answer may be remembered, to be looked up together with others; else gives it back.
     pub(super) fn defer(&mut self, op: ReadOp, deadline: Duration) -> Option<ReadOp> {
-        if op.level != ReadLevel::Quorum || self.slot_of.contains_key(&op.key) {
+        if op.level != ReadLevel::Quorum || self.is_in_use(&op.key) {
             return Some(op);
         }
         self.memory.arrived.push(Arrived { op, since: self.now, deadline });
@@ -227,7 +227,7 @@ impl Core {
     /// Takes a read whose answer is remembered; else gives it back.
     fn recall(&mut self, op: ReadOp, since: Duration, deadline: Duration) -> Option<ReadOp> {
         let partition = op.key.partition();
-        if self.slot_of.contains_key(&op.key) {
+        if self.is_in_use(&op.key) {
             return Some(op);
         }
         let open = self.partition(partition).and_then(|p| Some((p.open_promise()?, p.generation())));
@@ -248,10 +248,10 @@ impl Core {
         None
     }
 
-    /// The last chosen version of a key, if it is remembered.
-    pub(super) fn remembered(&mut self, key: &Key) -> Option<Arc<Row>> {
+    /// The last chosen version of a key, if the owner cache has it. `Some(None)`: there is none.
+    pub(super) fn cached(&mut self, key: &Key) -> Option<Option<Arc<Row>>> {
         let generation = self.partition(key.partition())?.generation();
-        self.memory.get(key, generation)?.row.clone()
+        Some(self.memory.get(key, generation)?.row.clone())
     }
 
     fn is_expired(&self, read: &Recalled) -> bool {

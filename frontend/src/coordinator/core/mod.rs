@@ -42,6 +42,7 @@ mod growths;
 mod memory;
 mod opened;
 mod partition;
+mod pins;
 mod put;
 mod read;
 mod reconfigure;
@@ -51,8 +52,10 @@ mod straggler;
 #[cfg(test)]
 mod tests;
 mod timer;
+pub mod transactions;
 mod transfer;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -178,7 +181,7 @@ pub enum Completion {
         result: Result<(), OpError>,
         since: Duration,
     },
-    /// Of [`Core::rewrite`]: no client waits for it.
+    /// Of [`Core::rewrite`] or a probe, which metrics do not count as operations of clients.
     Rewrite {
         done: FlushDone,
         result: Result<(), OpError>,
@@ -212,6 +215,8 @@ pub struct Outbox {
     pub proof_due: bool,
     pub transfers: Vec<Transfer>,
     pub lacking: Vec<Lacking>,
+    /// Operations that transactions have started. Each ends in a completion.
+    pub internal_operations: usize,
 }
 
 /// A request to a worker.
@@ -374,6 +379,8 @@ pub struct Core {
     partitions: Vec<Option<Partition>>,
     slots: Arena<Slot>,
     slot_of: HashMap<Key, Id>,
+    /// Pinned keys, and the operations that are parked at each.
+    pins: HashMap<Key, VecDeque<Queued>>,
     reads: Arena<Read>,
     memory: Memory,
     opened: Opened,
@@ -424,6 +431,7 @@ impl Core {
             partitions: table,
             slots: Arena::new(CallId::BITS),
             slot_of: HashMap::new(),
+            pins: HashMap::new(),
             reads: Arena::new(CallId::BITS),
             memory,
             opened,
@@ -459,7 +467,7 @@ impl Core {
     }
 
     fn ask_replicas(&mut self, op: ReadOp, since: Duration, deadline: Duration) {
-        if op.level == ReadLevel::Quorum && self.slot_of.contains_key(&op.key) {
+        if op.level == ReadLevel::Quorum && self.is_in_use(&op.key) {
             // The key has a write under way or waiting: the read takes its place behind it.
             self.enqueue(Queued::confirm(op, since, deadline));
         } else {
@@ -788,6 +796,10 @@ impl Core {
     }
 
     fn complete_read(&mut self, op: ReadOp, since: Duration, mut result: Result<Option<Found>, OpError>) {
+        if !op.whole && matches!(result, Ok(None)) && transactions::names::is_probe(&op.key) {
+            let done = Box::new(move |_| (op.done)(Ok(None)));
+            return self.out.completions.push(Completion::Rewrite { done, result: Ok(()) });
+        }
         if let (true, Ok(Some(found))) = (op.whole, &mut result)
             && let Some(open) = self.opened.open(&found.row)
         {

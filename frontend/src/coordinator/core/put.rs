@@ -129,7 +129,9 @@ impl Core {
             op.error = None;
             let before = next.as_ref().or(shown);
             op.version = before.map(|row| (row.ballot, row.clock.clone()));
-            let live = before.filter(|row| row.content.is_live(wall));
+            let is_replay = op.is_replay();
+            let counts = |content: &Content| content.is_live(wall) || is_replay && content.is_expired(wall);
+            let live = before.filter(|row| counts(&row.content));
             match &mut op.item {
                 Item::Confirm { seen, .. } => *seen = live.cloned().map(Box::new),
                 // Also where the quorum has nothing: somebody else holds a left-over, and a tombstone ends it.
@@ -141,8 +143,8 @@ impl Core {
                         Change::Keep => None,
                     };
                     let refused = match &change {
-                        Change::Write(content) => self.tuning.check(content).err(),
-                        Change::Keep => None,
+                        Change::Write(content) if !is_replay => self.tuning.check(content).err(),
+                        _ => None,
                     };
                     match change {
                         Change::Keep => {}
@@ -154,7 +156,7 @@ impl Core {
                                 (log, all)
                             });
                             // Over before it is written: who comes behind it finds nothing, and no other clock may find it.
-                            let over = !content.is_live(wall) && !mutants::on(Mutant::ExpiryWithoutTombstone);
+                            let over = !counts(&content) && !mutants::on(Mutant::ExpiryWithoutTombstone);
                             let content = if over { Content::Tombstone } else { content };
                             // A version for each, although only the last is put: who holds an earlier one as ETag must
                             // find that it no longer stands.

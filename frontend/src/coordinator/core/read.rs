@@ -119,6 +119,11 @@ impl Core {
             if let Some(read) = self.reads.get_mut(id) {
                 read.round += 1;
                 read.asked.clear();
+                // The copy of a ring change may have spread a version that a transaction did not see.
+                if read.op.level == ReadLevel::Quorum && self.pins.contains_key(&read.op.key) {
+                    self.confirm(id);
+                    continue;
+                }
             }
             self.ask_first(id);
         }

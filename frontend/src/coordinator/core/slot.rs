@@ -70,6 +70,10 @@ impl Queued {
         matches!(self.item, Item::Write { blind: true, .. })
     }
 
+    pub(super) fn is_replay(&self) -> bool {
+        matches!(&self.item, Item::Write { update, .. } if update.is_replay())
+    }
+
     pub(super) fn wants_all(&self) -> bool {
         matches!(self.item, Item::Write { level: WriteLevel::All, .. })
     }
@@ -158,6 +162,13 @@ pub(super) enum Origin {
 
 impl Core {
     pub(super) fn enqueue(&mut self, queued: Queued) {
+        match self.pins.get_mut(&queued.key) {
+            Some(parked) => parked.push_back(queued),
+            None => self.enqueue_past_pin(queued),
+        }
+    }
+
+    pub(super) fn enqueue_past_pin(&mut self, queued: Queued) {
         let id = match self.slot_of.get(&queued.key) {
             Some(id) => *id,
             None => {

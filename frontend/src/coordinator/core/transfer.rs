@@ -137,7 +137,8 @@ impl Core {
     /// Fetches the bytes that a batch has to see of its base before it can be applied. Gives back one that needs none.
     pub(super) fn fetch_base(&mut self, id: Id, batch: Batch, base: &Row, origin: Origin) -> Option<Batch> {
         let Some(body) = base.content.body() else { return Some(batch) };
-        if base.content.is_expired(self.wall) || !batch.looks_at_bytes() {
+        let is_gone = base.content.is_expired(self.wall) && !batch.ops.iter().any(|op| op.is_replay());
+        if is_gone || !batch.looks_at_bytes() {
             return Some(batch);
         }
         // Also if it is not kept, because a version that nobody chose has its place.

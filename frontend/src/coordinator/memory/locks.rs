@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::{MemoryEngine, State};
 use crate::coordinator::api::{OpError, WriteOp};
-use crate::coordinator::transaction::{CommitError, Locked, Locks};
+use crate::coordinator::transaction::{CommitError, Locked, Locks, Need, Versions};
 
 /// Who waits for a locked key.
 pub(super) enum Waiting {
@@ -37,6 +37,19 @@ struct Held {
 }
 
 impl Locks for Held {
+    fn extend(&mut self, keys: Vec<Key>) -> BoxFuture<'static, Result<Versions, CommitError>> {
+        let (now, mut state) = (self.engine.now(), self.engine.state.lock());
+        if keys.iter().any(|key| state.locked.contains_key(key)) {
+            return Box::pin(async { Err(CommitError::Again) });
+        }
+        let rows = keys.iter().map(|key| state.live(key, now).cloned().map(Arc::new)).collect();
+        for key in keys {
+            state.locked.insert(key.clone(), VecDeque::new());
+            self.locks.push(KeyLock { engine: self.engine.clone(), key });
+        }
+        Box::pin(async move { Ok(Versions { now, rows }) })
+    }
+
     fn commit(self: Box<Self>, changes: Vec<(Key, Content)>) -> BoxFuture<'static, Result<(), CommitError>> {
         let committed = self.engine.commit(self.flushes, changes);
         drop(self.locks);
@@ -45,7 +58,7 @@ impl Locks for Held {
 }
 
 impl MemoryEngine {
-    pub(super) async fn lock(self: Arc<Self>, keys: Vec<Key>) -> Result<Locked, OpError> {
+    pub(super) async fn lock(self: Arc<Self>, keys: Vec<Key>, need: Need) -> Result<Locked, OpError> {
         let mut locks = Vec::with_capacity(keys.len());
         for key in &keys {
             locks.push(self.clone().lock_key(key.clone()).await?);
@@ -54,10 +67,14 @@ impl MemoryEngine {
             return Err(failure);
         }
         let (now, state) = (self.now(), self.state.lock());
-        let rows = keys.iter().map(|key| state.live(key, now).cloned().map(Arc::new)).collect();
+        let row = |key| state.live(key, now).filter(|_| need != Need::Nothing).cloned().map(Arc::new);
+        let rows = keys.iter().map(row).collect();
         let flushes = state.flushes;
         drop(state);
-        Ok(Locked { now, rows, locks: Box::new(Held { engine: self, locks, flushes }) })
+        Ok(Locked {
+            versions: Versions { now, rows },
+            locks: Box::new(Held { engine: self, locks, flushes }),
+        })
     }
 
     async fn lock_key(self: Arc<Self>, key: Key) -> Result<KeyLock, OpError> {

@@ -53,8 +53,7 @@ pub(crate) async fn run(
     until: &CancellationToken,
 ) {
     let mut ring = membership.ring();
-    let Ok(first) = ring.wait_for(Option::is_some).await.map(|config| config.clone()) else { return };
-    let Some(first) = first else { return };
+    let Some(first) = claim(cluster, membership).await else { return };
     let Some(mut orders) = cluster.healing.queue.lock().take() else { return };
     let mut driver = Driver {
         cluster: cluster.clone(),
@@ -74,6 +73,8 @@ pub(crate) async fn run(
         deciding: None,
     };
     driver.adopt(first);
+    let transacting = cluster.clone();
+    tasks.spawn(until.clone().run_until_cancelled_owned(async move { transacting.run_transactions().await }));
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut starting = tokio::time::interval(STARTING_TICK);
@@ -86,7 +87,10 @@ pub(crate) async fn run(
                     return;
                 }
                 let newest = ring.borrow_and_update().clone();
-                newest.into_iter().for_each(|config| driver.adopt(config));
+                match newest.filter(|config| config.is_active(cluster.me)) {
+                    Some(config) => driver.adopt(config),
+                    None => return tracing::error!("another frontend has taken the cluster over"),
+                }
             }
             Some(order) = orders.recv(), if driver.deciding.is_none() => driver.obey(order),
             finished = driver.healer.finished() => finished.into_iter().for_each(|done| driver.healer.ended(done)),
@@ -95,6 +99,21 @@ pub(crate) async fn run(
             _ = tick.tick() => driver.step(),
         }
         driver.healer.start(|| driver.membership.members_now());
+    }
+}
+
+/// Makes this frontend the active one. `None`: membership has stopped.
+async fn claim(cluster: &Cluster, membership: &MembershipHandle) -> Option<Arc<RingConfig>> {
+    let me = tercet_common::ring_config::Active::new(cluster.me, membership.local_addr().to_string()).ok()?;
+    let mut ring = membership.ring();
+    loop {
+        let config = ring.wait_for(Option::is_some).await.ok()?.clone()?;
+        if config.is_active(cluster.me) {
+            return Some(config);
+        }
+        // Whichever configuration comes next, the watch shows it.
+        let _ = membership.membership().compare_and_swap(config.epoch, config.claimed_by(me.clone())).await;
+        ring.changed().await.ok()?;
     }
 }
 

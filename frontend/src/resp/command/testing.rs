@@ -10,8 +10,8 @@ use tercet_commands::testing::{show, words};
 use tercet_commands::{Args, CommandError, Reply};
 use tercet_common::{Database, UnixMillis};
 
+use super::Handler;
 use super::table::TABLE;
-use super::{Handler, generic};
 use crate::coordinator::memory::MemoryEngine;
 use crate::coordinator::{Coordinator, OpError};
 use crate::runner::{self, Failure, Pending};
@@ -84,7 +84,7 @@ impl Gateway {
         let args =
             Args::new(entry.name, command[entry.words..].to_vec()).within(runner::limits(&self.coordinator));
         let args = args.in_database(self.database);
-        match generic::handler(&self.coordinator, entry) {
+        match entry.spec.run {
             Some(Handler::Call(parse)) => runner::start(&self.coordinator, parse(args)?),
             Some(Handler::Data(handler)) => handler(&self.coordinator, args),
             _ => panic!("{} is no data command", entry.name),

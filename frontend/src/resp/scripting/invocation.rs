@@ -136,7 +136,7 @@ impl Invocation {
             }
             result
         };
-        Ok(Program { keys: Keys { names, whole: true, is_slow }, run: Box::new(run) })
+        Ok(Program { keys: Keys { names, whole: true, is_blind: false, is_slow }, run: Box::new(run) })
     }
 
     fn run(&self, code: &Code, scope: &Arc<Scope>) -> Result<Reply, Halt> {

@@ -25,7 +25,7 @@ async fn blocked(server: &TestServer, line: &str) -> TestClient {
 
 #[tokio::test]
 async fn items_go_to_clients_in_the_order_in_which_they_came() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let mut pusher = server.connect();
     let mut first = blocked(&server, "BLPOP other l 0").await;
     let mut second = blocked(&server, "BRPOP l 0").await;
@@ -40,7 +40,7 @@ async fn items_go_to_clients_in_the_order_in_which_they_came() {
 
 #[tokio::test]
 async fn each_kind_of_value_has_its_own_waiters() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let mut pusher = server.connect();
     let mut list = blocked(&server, "BLPOP k 0").await;
     let mut set = blocked(&server, "BZPOPMIN k 0").await;
@@ -56,7 +56,7 @@ async fn each_kind_of_value_has_its_own_waiters() {
 
 #[tokio::test]
 async fn a_moved_item_is_given_on() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let mut pusher = server.connect();
     let mut last = blocked(&server, "BLPOP c 0").await;
     let mut middle = blocked(&server, "BRPOPLPUSH b c 0").await;
@@ -69,7 +69,7 @@ async fn a_moved_item_is_given_on() {
 
 #[tokio::test]
 async fn consumers_of_a_group_share_entries_out() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let mut adder = server.connect();
     adder.ask("XGROUP CREATE s g $ MKSTREAM", "+OK\r\n").await;
     let mut first = blocked(&server, "XREADGROUP GROUP g ann COUNT 1 BLOCK 0 STREAMS s >").await;
@@ -84,7 +84,7 @@ async fn consumers_of_a_group_share_entries_out() {
 
 #[tokio::test]
 async fn the_wait_ends_in_time_or_by_another_client() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let mut other = server.connect();
     other.ask("BLPOP l 0.01", "*-1\r\n").await;
     other.ask("BLMOVE l m LEFT LEFT 0.01", "*-1\r\n").await;
@@ -105,7 +105,7 @@ async fn the_wait_ends_in_time_or_by_another_client() {
 
 #[tokio::test]
 async fn who_leaves_takes_nothing_along() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let mut pusher = server.connect();
     let gone = blocked(&server, "BLPOP l 0\r\nPING").await;
     let mut there = blocked(&server, "BLPOP l 0").await;
@@ -117,7 +117,7 @@ async fn who_leaves_takes_nothing_along() {
 
 #[tokio::test]
 async fn what_follows_a_waiting_command_waits_too() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let mut pusher = server.connect();
     let mut client = blocked(&server, "BLPOP l 0\r\nGET k\r\nSET k 2").await;
     pusher.ask("SET k 1", "+OK\r\n").await;

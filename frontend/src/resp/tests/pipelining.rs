@@ -20,7 +20,7 @@ async fn single_key_commands_are_started_together() {
     let mut client = server.connect();
     server.engine.hold();
     client.send("SET a 1\r\nGET a\r\nSET b 2\r\nMGET c d\r\n").await;
-    server.engine.until_submitted(5).await;
+    server.engine.until_submitted(3).await;
     server.engine.release_one();
     client.expect("+OK\r\n").await;
     server.engine.release();

@@ -58,7 +58,7 @@ async fn resp3_gets_messages_between_replies_and_while_blocked() {
 
 #[tokio::test]
 async fn a_transaction_publishes_only_if_it_commits() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let (mut reader, mut writer) = (subscriber(&server, "a").await, server.connect());
     const QUEUED: &str = "+OK\r\n+QUEUED\r\n+QUEUED\r\n";
     for command in ["SELECT 0", "SET k 1", "MSET k 1 l 2"] {

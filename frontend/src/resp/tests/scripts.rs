@@ -27,7 +27,7 @@ async fn scripts_read_and_write_any_keys() {
         EVAL "return {redis.call('ping'), #redis.call('time'), redis.call('blpop', 'l', 0)}" 0 => [PONG 2 nil]
         EVAL "return redis.call('info'):sub(1, 8)" 1 a => # Server
     "#;
-    TestServer::transacting().connect().play(dialogue).await;
+    TestServer::new().connect().play(dialogue).await;
 }
 
 #[tokio::test]
@@ -45,7 +45,7 @@ async fn mistakes_get_the_errors_of_redis() {
         EVAL_RO "#!lua\nreturn 1" 0 => -ERR Can not execute a script with write flag using *_ro command.
         SCRIPT KILL => -NOTBUSY No scripts in execution right now.
     "##;
-    TestServer::transacting().connect().play(dialogue).await;
+    TestServer::new().connect().play(dialogue).await;
 }
 
 #[tokio::test]
@@ -59,12 +59,12 @@ async fn listings_and_flushes_see_the_changes_of_their_script() {
         EVAL "redis.call('incr', 'f') redis.call('flushall') return redis.call('incr', 'd')" 0 => 1
         KEYS * => [d]
     "#;
-    TestServer::transacting().connect().play(dialogue).await;
+    TestServer::new().connect().play(dialogue).await;
 }
 
 #[tokio::test]
 async fn scripts_and_functions_outlive_the_gateway_and_flushall() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let before = format!(
         r#"
         SCRIPT LOAD "return 1" => {SHA}
@@ -112,12 +112,12 @@ async fn scripts_are_part_of_a_transaction() {
         EXEC => [lib OK 6 6 {SHA} 1 -ERR Function not found 6]
     "#
     );
-    TestServer::transacting().connect().play(&dialogue).await;
+    TestServer::new().connect().play(&dialogue).await;
 }
 
 #[tokio::test]
 async fn a_script_that_never_ends_is_killed_and_changes_nothing() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     server.gateway.scripting.running.threshold_ms.store(1, Ordering::Relaxed);
     let (mut looping, mut other) = (server.connect(), server.connect());
     looping.send("EVAL \"redis.call('set', KEYS[1], 1) while true do end\" 1 k\r\n").await;
@@ -137,7 +137,7 @@ async fn a_script_that_never_ends_is_killed_and_changes_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scripts_that_find_the_same_keys_in_opposite_order_all_finish() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let transfer =
         "redis.call('decr', KEYS[1]) return redis.call('incr', ARGV[1]) + redis.call('get', KEYS[1])";
     let clients = ["a b", "b a"].repeat(25).into_iter().map(|keys| {

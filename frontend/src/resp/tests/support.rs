@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -16,7 +15,7 @@ use crate::Config;
 use crate::config::Secret;
 use crate::coordinator::memory::MemoryEngine;
 use crate::coordinator::status::ClusterStatus;
-use crate::coordinator::transaction::Locked;
+use crate::coordinator::transaction::{Locked, Need};
 use crate::coordinator::{
     Coordinator, DrainError, Engine, KeyCounts, KeyPage, Op, OpError, ScanFilter, ScanPage, ScanPosition,
     WorkerReadError,
@@ -34,7 +33,6 @@ pub(crate) struct GatedEngine {
     pub(super) inner: Arc<MemoryEngine>,
     held: Mutex<Option<VecDeque<Op>>>,
     submitted: watch::Sender<usize>,
-    transacts: AtomicBool,
 }
 
 impl GatedEngine {
@@ -78,8 +76,8 @@ impl Engine for GatedEngine {
         self.submitted.send_modify(|n| *n += 1);
     }
 
-    fn begin(&self, keys: Vec<Key>, whole: bool) -> BoxFuture<'static, Result<Locked, OpError>> {
-        self.inner.begin(keys, whole)
+    fn begin(&self, keys: Vec<Key>, need: Need) -> BoxFuture<'static, Result<Locked, OpError>> {
+        self.inner.begin(keys, need)
     }
 
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
@@ -124,10 +122,6 @@ impl Engine for GatedEngine {
     fn value_bytes_max(&self) -> usize {
         self.inner.value_bytes_max()
     }
-
-    fn transacts(&self) -> bool {
-        self.transacts.load(Ordering::Relaxed)
-    }
 }
 
 /// A gateway to which clients connect by pipes.
@@ -139,13 +133,6 @@ pub(super) struct TestServer {
 impl TestServer {
     pub(super) fn new() -> Self {
         Self::with(|_| {})
-    }
-
-    /// Commands over several keys are transactions, which cannot be held back.
-    pub(super) fn transacting() -> Self {
-        let server = Self::new();
-        server.engine.transacts.store(true, Ordering::Relaxed);
-        server
     }
 
     pub(super) fn with_password(password: &str) -> Self {
@@ -184,7 +171,6 @@ pub(crate) fn engine() -> (Arc<GatedEngine>, Coordinator) {
         inner: MemoryEngine::new(),
         held: Mutex::default(),
         submitted: watch::Sender::new(0),
-        transacts: AtomicBool::new(false),
     });
     (engine.clone(), Coordinator::new(engine))
 }

@@ -9,7 +9,7 @@ const CHANGED: &str = "*-1\r\n";
 
 #[tokio::test]
 async fn commands_run_when_exec_comes() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let (mut client, mut other) = (server.connect(), server.connect());
     client.ask("MULTI", OK).await;
     client.ask("SET a 1", QUEUED).await;
@@ -26,7 +26,7 @@ async fn commands_run_when_exec_comes() {
 
 #[tokio::test]
 async fn a_transaction_in_one_piece() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let mut client = server.connect();
     client
         .send("SET a 1\r\nMULTI\r\nINCR a\r\nRPUSH l x y\r\nLMOVE l m LEFT LEFT\r\nEXEC\r\nGET a\r\n")
@@ -38,7 +38,7 @@ async fn a_transaction_in_one_piece() {
 
 #[tokio::test]
 async fn what_is_refused_when_it_is_queued_spoils_the_transaction() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let mut client = server.connect();
     for (wrong, refusal) in [
         ("NOPE", "-ERR unknown command 'NOPE', with args beginning with: \r\n"),
@@ -61,7 +61,7 @@ async fn what_is_refused_when_it_is_queued_spoils_the_transaction() {
 
 #[tokio::test]
 async fn an_error_at_run_time_is_the_reply_of_its_command_alone() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let mut client = server.connect();
     client.ask("SET s v", OK).await;
     client.ask("MULTI", OK).await;
@@ -76,7 +76,7 @@ async fn an_error_at_run_time_is_the_reply_of_its_command_alone() {
 
 #[tokio::test]
 async fn nested_and_discarded() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let mut client = server.connect();
     client.ask("MULTI", OK).await;
     client.ask("MULTI", "-ERR MULTI calls can not be nested\r\n").await;
@@ -94,7 +94,7 @@ async fn nested_and_discarded() {
 
 #[tokio::test]
 async fn a_watched_key_that_changes_undoes_the_transaction() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let (mut client, mut other) = (server.connect(), server.connect());
     // What others do between WATCH and EXEC, and whether the transaction goes through.
     for (change, runs) in
@@ -126,7 +126,7 @@ async fn a_watched_key_that_changes_undoes_the_transaction() {
 
 #[tokio::test]
 async fn watching_ends_with_exec_discard_and_unwatch() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let mut client = server.connect();
     for end in ["MULTI\r\nEXEC", "MULTI\r\nDISCARD", "UNWATCH"] {
         client.send(format!("WATCH k\r\n{end}\r\nSET k v\r\nMULTI\r\nEXEC\r\nDEL k\r\n")).await;
@@ -149,7 +149,7 @@ async fn watching_ends_with_exec_discard_and_unwatch() {
 
 #[tokio::test]
 async fn commands_on_no_keys_run_too() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let mut client = server.connect();
     client.ask("MULTI", OK).await;
     for line in
@@ -162,7 +162,7 @@ async fn commands_on_no_keys_run_too() {
 
 #[tokio::test]
 async fn blocking_commands_do_not_wait_in_a_transaction() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let mut client = server.connect();
     client.ask("MULTI", OK).await;
     for line in ["BLPOP l 0", "BRPOPLPUSH a b 0", "BZPOPMIN z 0", "XREAD BLOCK 0 STREAMS s $"] {
@@ -182,7 +182,7 @@ async fn a_listing_sees_exactly_the_commands_before_it() {
         SET b 1 => QUEUED
         EXEC => [OK [a] 1 0 OK]
     ";
-    TestServer::transacting().connect().play(dialogue).await;
+    TestServer::new().connect().play(dialogue).await;
 }
 
 #[tokio::test]
@@ -197,5 +197,5 @@ async fn a_changed_watched_key_also_cancels_select_and_server_commands() {
         GET k => v
         CONFIG GET slowlog-max-len => [slowlog-max-len 128]
     ";
-    TestServer::transacting().connect().play(dialogue).await;
+    TestServer::new().connect().play(dialogue).await;
 }

@@ -1,0 +1,211 @@
+//! Runs the [`Transactions`] of a cluster in one task, and gives futures to those who call them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use futures_util::future::BoxFuture;
+use tercet_common::message::KNOWS_DATABASES;
+use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, UnixMillis};
+use tokio::sync::{Mutex, Notify, mpsc, oneshot};
+
+use super::api::{Coordinator, OpError, ScanPosition};
+use super::cluster::{Cluster, Formed};
+use super::core::transactions::{Cores, Event, Lock, LogLimits, TransactionId, Transactions, names};
+use super::core::{Core, FlushDone};
+use super::transaction::{CommitError, Locked, Locks, Need, Versions};
+
+/// The most events of one turn; other tasks run between turns.
+const TURN_EVENTS_MAX: usize = 4_096;
+/// Attachments listed at once.
+const PAGE_KEYS: usize = 1_000;
+
+/// The way into the task. Every event belongs to a command or an operation that is under way, so
+/// their limits bound the queue.
+#[derive(Clone)]
+struct Events(mpsc::UnboundedSender<Event>);
+
+impl Events {
+    fn send(&self, event: Event) {
+        // If the task has ended, the event's callback is dropped and its caller gets an error.
+        let _ = self.0.send(event);
+    }
+
+    /// Sends an event at once, and awaits what its callback is told; `lost` if the task ends first.
+    fn ask<T: Send + 'static, E: Send + 'static>(
+        &self,
+        lost: E,
+        event: impl FnOnce(Box<dyn FnOnce(Result<T, E>) + Send>) -> Event,
+    ) -> BoxFuture<'static, Result<T, E>> {
+        let (tell, told) = oneshot::channel();
+        self.send(event(Box::new(move |outcome| drop(tell.send(outcome)))));
+        Box::pin(async { told.await.unwrap_or(Err(lost)) })
+    }
+}
+
+pub(super) struct Transactor {
+    events: Events,
+    inbox: Mutex<mpsc::UnboundedReceiver<Event>>,
+    next_id: AtomicU64,
+    is_ready: AtomicBool,
+    became_ready: Notify,
+}
+
+/// No transaction runs while this exists.
+pub(super) struct Paused(Events);
+
+impl Drop for Paused {
+    fn drop(&mut self) {
+        self.0.send(Event::Resume);
+    }
+}
+
+impl Transactor {
+    pub(super) fn new() -> Self {
+        let (events, inbox) = mpsc::unbounded_channel();
+        Self {
+            events: Events(events),
+            inbox: Mutex::new(inbox),
+            next_id: AtomicU64::new(0),
+            is_ready: AtomicBool::new(false),
+            became_ready: Notify::new(),
+        }
+    }
+
+    /// See [`Transactions::is_ready`].
+    pub(super) fn is_ready(&self) -> bool {
+        self.is_ready.load(Ordering::Acquire)
+    }
+
+    pub(super) fn begin(&self, keys: Vec<Key>, need: Need) -> BoxFuture<'static, Result<Locked, OpError>> {
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let locks = Box::new(Held { id, events: self.events.clone(), is_committed: false });
+        let granted = self
+            .events
+            .ask(OpError::Loading.into(), |granted| Event::Begin(Lock { id, keys, need, granted }));
+        Box::pin(async move {
+            match granted.await {
+                Ok(versions) => Ok(Locked { versions, locks }),
+                Err(CommitError::Again) => Err(OpError::Busy),
+                Err(CommitError::Failed(error)) => Err(error),
+            }
+        })
+    }
+
+    async fn barrier(&self, event: fn(FlushDone) -> Event) -> Result<(), OpError> {
+        self.events.ask(OpError::Loading, event).await
+    }
+
+    /// Waits until the workers' own listings show all acknowledged transactions.
+    pub(super) async fn applied(&self) -> Result<(), OpError> {
+        if !self.is_ready() {
+            return Err(OpError::Loading);
+        }
+        self.barrier(Event::AwaitApplied).await
+    }
+
+    /// Holds new transactions back, and waits until all others have left the log.
+    pub(super) async fn pause(&self) -> Result<Paused, OpError> {
+        if !self.is_ready() {
+            return Err(OpError::Loading);
+        }
+        let paused = Paused(self.events.clone());
+        self.barrier(Event::Pause).await.map(|()| paused)
+    }
+}
+
+struct Held {
+    id: TransactionId,
+    events: Events,
+    is_committed: bool,
+}
+
+impl Locks for Held {
+    fn extend(&mut self, keys: Vec<Key>) -> BoxFuture<'static, Result<Versions, CommitError>> {
+        let (id, need) = (self.id, Need::Whole);
+        self.events.ask(OpError::Loading.into(), |granted| Event::Extend(Lock { id, keys, need, granted }))
+    }
+
+    fn commit(
+        mut self: Box<Self>,
+        changes: Vec<(Key, Content)>,
+    ) -> BoxFuture<'static, Result<(), CommitError>> {
+        self.is_committed = true;
+        self.events.ask(OpError::Uncertain.into(), |done| Event::Commit { id: self.id, changes, done })
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        if !self.is_committed {
+            self.events.send(Event::Abort(self.id));
+        }
+    }
+}
+
+struct Shards<'a>(&'a Cluster, &'a Formed);
+
+impl Cores for Shards<'_> {
+    fn with<T>(&mut self, partition: PartitionId, event: impl FnOnce(&mut Core) -> T) -> T {
+        self.0.with_core(self.1, self.0.shard_of(partition), event)
+    }
+}
+
+impl Cluster {
+    /// Recovers the transaction log and runs transactions, for as long as it is polled. The cluster
+    /// must have formed.
+    pub(crate) async fn run_transactions(&self) {
+        let Some(formed) = self.formed() else { return };
+        let mut inbox = self.transactor.inbox.lock().await;
+        let sender = self.transactor.events.clone();
+        let sender = Arc::new(move |event| sender.send(event));
+        let mut transactions = Transactions::new(self.me, &self.tuning(), LogLimits::default(), sender);
+        let mut events = Vec::new();
+        let mut timer = std::pin::pin!(tokio::time::sleep_until(self.origin.into()));
+        self.refresh();
+        loop {
+            if self.features() >= KNOWS_DATABASES {
+                transactions.store_log();
+            }
+            let now = self.origin.elapsed();
+            transactions.turn(&mut Shards(self, formed), now, UnixMillis::now(), events.drain(..));
+            if transactions.is_ready() && !self.transactor.is_ready.swap(true, Ordering::Release) {
+                self.transactor.became_ready.notify_waiters();
+            }
+            let due = transactions.next_timer().map(|at| tokio::time::Instant::from(self.origin + at));
+            if let Some(due) = due.filter(|due| *due != timer.deadline()) {
+                timer.as_mut().reset(due);
+            }
+            tokio::select! {
+                biased;
+                _ = inbox.recv_many(&mut events, TURN_EVENTS_MAX) => {}
+                () = &mut timer, if due.is_some() => {}
+            }
+        }
+    }
+
+    /// Waits until the previous frontend's transactions are taken over and clients can be served.
+    pub(crate) async fn recovered(&self) {
+        let became_ready = self.transactor.became_ready.notified();
+        if !self.transactor.is_ready() {
+            became_ready.await;
+        }
+    }
+
+    /// Deletes the attachments that earlier frontends have left behind. A listing waits until the
+    /// recovered steps are applied, so none of those that it shows is needed any more.
+    pub(crate) async fn delete_old_attachments(&self, coordinator: &Coordinator) -> Result<(), OpError> {
+        self.recovered().await;
+        let filter = KeyFilter { database: Database::ATTACHMENTS, ..KeyFilter::default() };
+        let mut from = Some(ScanPosition::start_of(names::PARTITION));
+        while let Some(at) = from.filter(|at| at.partition == names::PARTITION) {
+            let page = coordinator.keys(at, PAGE_KEYS, filter.clone()).await?;
+            for listed in
+                page.keys.into_iter().filter(|listed| !names::is_attachment_of(&listed.key, self.me))
+            {
+                coordinator.set(listed.key, Content::Tombstone).await?;
+            }
+            from = page.next;
+        }
+        Ok(())
+    }
+}
