@@ -157,6 +157,18 @@ async fn finish(
     if !already_unequal {
         report.equal_after_ms = compare(cluster, progress, report).await.map(millis);
     }
+    let books = finished.books().await?;
+    let (acked, failed) = (books.acked, books.failures.len());
+    progress.say(&format!(
+        "{}: {acked} transfers, audits and queue commands acked, {failed} failed",
+        report.fault
+    ));
+    report.violations.extend(books.violations);
+    if let Some(first) = books.failures.first().filter(|_| !kind.fails_commands) {
+        report
+            .violations
+            .push(Violation::new(Class::Failed, format!("{failed} transactions failed: {first}")));
+    }
     let record = finished.read().await?;
     let Tally { operations, acked, refused, uncertain, longest_stall, longest_command, .. } = record.tally;
     (report.operations, report.acked) = (operations, acked);

@@ -30,6 +30,7 @@ pub(super) struct Shared {
     pub(super) gate: RwLock<()>,
     pub(super) stop: AtomicBool,
     pub(super) acked: AtomicU64,
+    pub(super) books: tokio::sync::Mutex<super::bank::Books>,
 }
 
 /// What one client knows in the end.

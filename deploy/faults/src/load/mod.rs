@@ -3,6 +3,7 @@
 //! What an answer means: with a result, it is so from now on; NOREPLICAS, BUSY, LOADING (and CLUSTERDOWN for a read): it
 //! has not happened and never will; UNCERTAIN, or a lost connection: it may have happened, or may yet.
 
+mod bank;
 mod client;
 mod collections;
 mod keys;
@@ -37,6 +38,7 @@ const BACKOFF: Duration = Duration::from_millis(50);
 pub(crate) struct Load {
     shared: Arc<Shared>,
     clients: JoinSet<Memory>,
+    tellers: JoinSet<()>,
 }
 
 /// Clients wait until this is dropped.
@@ -76,6 +78,7 @@ impl Load {
             gate: RwLock::new(()),
             stop: AtomicBool::new(false),
             acked: AtomicU64::new(0),
+            books: Default::default(),
         });
         let interval = Duration::from_secs(1) * u32::try_from(clients).unwrap_or(u32::MAX) / rate.max(1);
         let mut tasks = JoinSet::new();
@@ -83,7 +86,9 @@ impl Load {
             let rng = seed.rng(&format!("client {id}"));
             tasks.spawn(Client { id, shared: shared.clone(), rng, interval }.run());
         }
-        Self { shared, clients: tasks }
+        let teller = |id| bank::run_teller(shared.clone(), seed.rng(&format!("teller {id}")), interval / 2);
+        let tellers = (0..bank::TELLERS).map(teller).collect();
+        Self { shared, clients: tasks, tellers }
     }
 
     /// Commands acknowledged so far.
@@ -99,6 +104,7 @@ impl Load {
     /// Ends the clients. [`Finished::read`] tells what they left.
     pub(crate) async fn finish(mut self) -> anyhow::Result<Finished> {
         self.shared.stop.store(true, Ordering::Relaxed);
+        self.tellers.join_all().await;
         let mut tally = Tally::default();
         let mut counters = vec![Counter::default(); COUNTERS];
         while let Some(ended) = self.clients.join_next().await {
@@ -120,6 +126,11 @@ pub(crate) struct Finished {
 }
 
 impl Finished {
+    /// Checks what the transactions have left.
+    pub(crate) async fn books(&self) -> anyhow::Result<bank::Books> {
+        bank::close(&self.shared).await
+    }
+
     /// Reads every key once more.
     pub(crate) async fn read(self) -> anyhow::Result<Record> {
         let mut counters = Vec::new();

@@ -87,14 +87,20 @@ pub(crate) fn decode(command: &Command, key: &str, result: Result<Value, RedisEr
 }
 
 fn judge(command: &Command, error: &RedisError) -> Ended {
-    match error.code() {
+    if *command == Command::Incr && error.to_string().contains("value is not an integer") {
+        return Ended::Answered(Answer::NotAnInteger);
+    }
+    judge_error(error, *command == Command::Get)
+}
+
+pub(super) fn judge_error(error: &RedisError, may_only_read: bool) -> Ended {
+    // The error of a pipeline wraps those of its commands.
+    let errors = error.clone().into_server_errors();
+    match errors.as_deref().and_then(<[_]>::first).map(|(_, first)| first.code()) {
         Some("NOREPLICAS" | "BUSY" | "LOADING") => Ended::Refused(error.to_string()),
-        Some("CLUSTERDOWN") if *command == Command::Get => Ended::Refused(error.to_string()),
+        Some("CLUSTERDOWN") if may_only_read => Ended::Refused(error.to_string()),
         Some("UNCERTAIN") => Ended::Uncertain,
         _ if error.is_io_error() || error.is_connection_dropped() || error.is_timeout() => Ended::Lost,
-        _ if *command == Command::Incr && error.to_string().contains("value is not an integer") => {
-            Ended::Answered(Answer::NotAnInteger)
-        }
         _ => Ended::Absurd(error.to_string()),
     }
 }
