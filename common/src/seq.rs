@@ -14,7 +14,7 @@
 use std::cmp::Ordering;
 use std::fmt;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Items of a leaf, and children of an inner node.
 const NODE_LEN_MAX: usize = 64;
@@ -43,13 +43,21 @@ struct Child<T> {
     len: usize,
     /// A copy of the first item below, so that a search looks at one node per level.
     first: T,
+    /// The sum of the weights below, computed on demand: see [`Weighted`].
+    weight: OnceLock<usize>,
     node: Arc<Node<T>>,
 }
 
 impl<T: Clone> Child<T> {
     /// `None` for a node without items.
     fn of(node: Arc<Node<T>>) -> Option<Self> {
-        Some(Self { len: node.items(), first: node.first()?.clone(), node })
+        Some(Self { len: node.items(), first: node.first()?.clone(), weight: OnceLock::new(), node })
+    }
+
+    /// The node, to be changed. It is copied first if a clone shares it.
+    fn node_mut(&mut self) -> &mut Node<T> {
+        self.weight.take();
+        Arc::make_mut(&mut self.node)
     }
 }
 
@@ -91,7 +99,7 @@ impl<T: Clone> Node<T> {
             Self::Inner(children) => {
                 let (nth, at) = child_at(children, at, true);
                 let child = &mut children[nth];
-                let Some(right) = Arc::make_mut(&mut child.node).insert(at, item) else {
+                let Some(right) = child.node_mut().insert(at, item) else {
                     child.len += 1;
                     if at == 0 {
                         refresh_first(child);
@@ -113,7 +121,7 @@ impl<T: Clone> Node<T> {
             Self::Inner(children) => {
                 let (nth, at) = child_at(children, at, false);
                 let child = &mut children[nth];
-                let removed = Arc::make_mut(&mut child.node).remove(at);
+                let removed = child.node_mut().remove(at);
                 if child.len == 1 {
                     children.remove(nth);
                 } else {
@@ -136,7 +144,7 @@ impl<T: Clone> Node<T> {
             Self::Inner(children) => {
                 let (nth, at) = child_at(children, at, false);
                 let child = &mut children[nth];
-                let old = Arc::make_mut(&mut child.node).replace(at, item);
+                let old = child.node_mut().replace(at, item);
                 if at == 0 {
                     refresh_first(child);
                 }
@@ -167,11 +175,13 @@ fn split<I>(items: &mut Vec<I>, inserted_at: usize) -> Option<Vec<I>> {
     if items.len() <= NODE_LEN_MAX {
         return None;
     }
-    Some(items.split_off(match inserted_at {
+    let right = items.split_off(match inserted_at {
         0 => 1,
         at if at == items.len() - 1 => at,
         _ => items.len() / 2,
-    }))
+    });
+    items.shrink_to_fit();
+    Some(right)
 }
 
 /// The child that holds the item at a place, and the place within it. `insert`: the place may be one past its end.
@@ -199,8 +209,8 @@ fn refresh_first<T: Clone>(child: &mut Child<T>) {
 /// Joins two neighbours, or shares their items out evenly where they do not fit into one node.
 fn join<T: Clone>(children: &mut Vec<Child<T>>, left: usize) {
     let mut right = children.remove(left + 1);
-    let node = Arc::make_mut(&mut children[left].node);
-    node.append(Arc::make_mut(&mut right.node));
+    let node = children[left].node_mut();
+    node.append(right.node_mut());
     let rest = (node.width() > NODE_LEN_MAX).then(|| node.split_off(node.width() / 2));
     refresh(&mut children[left]);
     if let Some(right) = rest.and_then(|rest| Child::of(Arc::new(rest))) {
@@ -347,6 +357,68 @@ impl<T: Clone> Seq<T> {
     }
 }
 
+/// An item that stands for several units, such as a block of elements. A sequence of such items
+/// finds a unit by its index in O(log n).
+pub trait Weighted: Clone {
+    fn weight(&self) -> usize;
+}
+
+impl<T: Weighted> Weighted for Child<T> {
+    fn weight(&self) -> usize {
+        *self.weight.get_or_init(|| match &*self.node {
+            Node::Leaf(items) => total(items),
+            Node::Inner(children) => total(children),
+        })
+    }
+}
+
+fn total(items: &[impl Weighted]) -> usize {
+    items.iter().map(Weighted::weight).sum()
+}
+
+/// The index of the item that holds a unit, and the index of the unit within it.
+fn holder(items: &[impl Weighted], mut unit: usize) -> Option<(usize, usize)> {
+    for (nth, item) in items.iter().enumerate() {
+        let Some(rest) = unit.checked_sub(item.weight()) else { return Some((nth, unit)) };
+        unit = rest;
+    }
+    None
+}
+
+impl<T: Weighted> Seq<T> {
+    /// The index of the item that holds a unit, that item, and the index of the unit within it.
+    pub fn locate(&self, mut unit: usize) -> Option<(usize, &T, usize)> {
+        let (mut node, mut before) = (&*self.root, 0);
+        loop {
+            match node {
+                Node::Leaf(items) => {
+                    return holder(items, unit).map(|(nth, within)| (before + nth, &items[nth], within));
+                }
+                Node::Inner(children) => {
+                    let (nth, within) = holder(children, unit)?;
+                    before += children[..nth].iter().map(|child| child.len).sum::<usize>();
+                    (node, unit) = (&children[nth].node, within);
+                }
+            }
+        }
+    }
+
+    /// The weight of the first `count` items, or of all if there are fewer.
+    pub fn weight_before(&self, count: usize) -> usize {
+        let (mut node, mut count, mut weight) = (&*self.root, count.min(self.len), 0);
+        loop {
+            match node {
+                Node::Leaf(items) => return weight + total(&items[..count]),
+                Node::Inner(children) => {
+                    let (nth, within) = child_at(children, count, true);
+                    weight += total(&children[..nth]);
+                    (node, count) = (&children[nth].node, within);
+                }
+            }
+        }
+    }
+}
+
 impl<T: Clone> FromIterator<T> for Seq<T> {
     fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
         let mut items = items.into_iter().peekable();
@@ -354,6 +426,7 @@ impl<T: Clone> FromIterator<T> for Seq<T> {
         while items.peek().is_some() {
             let mut leaf = Vec::with_capacity(NODE_LEN_BUILT);
             leaf.extend(items.by_ref().take(NODE_LEN_BUILT));
+            leaf.shrink_to_fit();
             level.extend(Child::of(Arc::new(Node::Leaf(leaf))));
         }
         let len = level.iter().map(|child| child.len).sum();

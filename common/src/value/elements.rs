@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
+use crate::seq::Seq;
+
 /// The first byte says which form it is.
 const WHOLE: u8 = 1;
 const LOG: u8 = 2;
@@ -67,7 +69,7 @@ pub trait Collection: Clone + Default {
 
     /// The edits since this was called last. Applied to the state of that time, by [`Self::apply`], they make this one.
     fn take_edits(&mut self) -> Vec<Edit> {
-        let mut names = std::mem::take(&mut self.touched().names);
+        let mut names: Vec<_> = std::mem::take(&mut self.touched().names).iter().cloned().collect();
         names.sort_unstable();
         names.dedup();
         let edit = |name: Bytes| Edit { data: self.data(&name), name };
@@ -88,7 +90,8 @@ pub trait Collection: Clone + Default {
 /// The names of elements that changed, and since when. Says nothing about what a collection holds, so all are equal.
 #[derive(Clone, Default, Debug)]
 pub struct Touched {
-    names: Vec<Bytes>,
+    /// Cheap to clone, because each command of a script works on a clone.
+    names: Seq<Bytes>,
     /// `None`: since it was empty.
     since: Option<State>,
 }
@@ -109,6 +112,11 @@ impl Touched {
         self.names.push(name);
     }
 
+    /// How many changes were noted. A name counts each time.
+    pub fn len(&self) -> usize {
+        self.names.len()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
@@ -116,7 +124,7 @@ impl Touched {
     /// From here on only what comes is noted.
     pub(super) fn settle(&mut self) -> State {
         let state = State::new();
-        *self = Self { names: Vec::new(), since: Some(state) };
+        *self = Self { names: Seq::new(), since: Some(state) };
         state
     }
 
@@ -234,13 +242,17 @@ fn small<const ROOM: usize>(bytes: &[u8]) -> Bytes {
     own
 }
 
-/// Seven bits a byte, the lowest first (LEB128).
-pub(super) fn put_length(out: &mut Vec<u8>, mut len: usize) {
-    while len >= 0x80 {
-        out.push(len as u8 | 0x80);
-        len >>= 7;
+/// Appends a number in LEB128: seven bits a byte, the lowest first.
+pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
     }
-    out.push(len as u8);
+    out.push(number as u8);
+}
+
+pub(super) fn put_length(out: &mut Vec<u8>, len: usize) {
+    put_number(out, len as u64);
 }
 
 fn length_len(len: usize) -> usize {
@@ -253,13 +265,17 @@ pub(super) fn take_part<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], Damaged> {
 }
 
 fn take_length(input: &mut &[u8]) -> Result<usize, Damaged> {
-    let (mut len, mut shift) = (0_usize, 0);
+    usize::try_from(take_number(input)?).map_err(|_| Damaged)
+}
+
+pub(super) fn take_number(input: &mut &[u8]) -> Result<u64, Damaged> {
+    let (mut number, mut shift) = (0, 0);
     loop {
         let (byte, rest) = input.split_first().ok_or(Damaged)?;
         *input = rest;
-        len |= usize::from(byte & 0x7f).checked_shl(shift).ok_or(Damaged)?;
+        number |= u64::from(byte & 0x7f).checked_shl(shift).ok_or(Damaged)?;
         if byte & 0x80 == 0 {
-            return Ok(len);
+            return Ok(number);
         }
         shift += 7;
     }

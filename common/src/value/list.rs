@@ -14,9 +14,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::elements::own;
+use super::elements::Logged;
+use super::packed::{Entry, Id, Packed};
 use super::{Collection, Damaged, Element, Touched};
-use crate::seq::Seq;
 
 /// The position of the first item of all.
 const MIDDLE: u64 = 1 << 63;
@@ -27,23 +27,17 @@ const DISTANCE: u64 = 1 << 20;
 /// See the module.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct List {
-    /// Sorted by position.
-    items: Seq<Item>,
+    /// An item's id is its position and 0.
+    items: Packed,
     touched: Touched,
-}
-
-#[derive(Clone, PartialEq, Debug)]
-struct Item {
-    position: u64,
-    value: Bytes,
 }
 
 fn name(position: u64) -> Bytes {
     Bytes::copy_from_slice(&position.to_be_bytes())
 }
 
-fn position(name: &[u8]) -> Option<u64> {
-    name.try_into().ok().map(u64::from_be_bytes)
+fn id(name: &[u8]) -> Result<Id, Damaged> {
+    Ok((u64::from_be_bytes(name.try_into().map_err(|_| Damaged)?), 0))
 }
 
 impl List {
@@ -55,17 +49,17 @@ impl List {
         self.items.is_empty()
     }
 
-    pub fn get(&self, at: usize) -> Option<&Bytes> {
-        self.items.get(at).map(|item| &item.value)
+    pub fn get(&self, at: usize) -> Option<Bytes> {
+        self.items.get(at).map(Entry::bytes)
     }
 
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Bytes> + ExactSizeIterator {
-        self.range(0..self.len())
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &[u8]> + ExactSizeIterator {
+        self.items.iter().map(|item| item.data)
     }
 
-    /// The items of a stretch. What is past the end is left out.
-    pub fn range(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = &Bytes> + ExactSizeIterator {
-        self.items.range(range).map(|item| &item.value)
+    /// The items in a range of indexes. Indexes past the end are ignored.
+    pub fn range(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = Bytes> + ExactSizeIterator {
+        self.items.range(range).map(Entry::bytes)
     }
 
     /// Inserts before the item at `at`, or at the end if there is none.
@@ -73,31 +67,31 @@ impl List {
         let at = at.min(self.len());
         let position = self.gap(at).unwrap_or_else(|| self.spread(at));
         self.touched.note(name(position));
-        self.items.insert(at, Item { position, value: own(&value) });
+        self.items.insert(at, ((position, 0), &value));
     }
 
-    /// Puts another item in the place of one, and gives that one back. `None`: there is no such place.
+    /// Replaces an item and returns the old one. `None` if the index is out of range.
     pub fn replace(&mut self, at: usize, value: Bytes) -> Option<Bytes> {
-        let position = self.items.get(at)?.position;
-        self.touched.note(name(position));
-        self.items.replace(at, Item { position, value: own(&value) }).map(|old| old.value)
+        let (id, old) = self.items.get(at).map(|item| (item.id, item.bytes()))?;
+        self.touched.note(name(id.0));
+        self.items.replace(at, (id, &value));
+        Some(old)
     }
 
-    /// `None`: there is no such place.
+    /// `None` if the index is out of range.
     pub fn remove(&mut self, at: usize) -> Option<Bytes> {
-        let removed = self.items.remove(at)?;
-        self.touched.note(name(removed.position));
-        Some(removed.value)
+        let removed = self.get(at)?;
+        self.remove_range(at..at + 1);
+        Some(removed)
     }
 
-    /// Removes the items of a stretch.
     pub fn remove_range(&mut self, range: Range<usize>) {
-        self.items.range(range.clone()).for_each(|item| self.touched.note(name(item.position)));
+        self.items.range(range.clone()).for_each(|item| self.touched.note(name(item.id.0)));
         self.items.remove_range(range);
     }
 
     fn position_at(&self, at: usize) -> Option<u64> {
-        self.items.get(at).map(|item| item.position)
+        self.items.get(at).map(|item| item.id.0)
     }
 
     /// A free position between the items before and at `at`; `None` where they are next to each other.
@@ -126,8 +120,8 @@ impl List {
         loop {
             let width = u64::MAX >> (u64::BITS - bits);
             let (first, last) = (near & !width, near | width);
-            let start = self.items.partition_point(|item| item.position < first);
-            let end = self.items.partition_point(|item| item.position <= last);
+            let start = self.items.partition_point(|(position, _)| position < first);
+            let end = self.items.partition_point(|(position, _)| position <= last);
             let count = (end - start) as u64 + 1;
             if count < 1 << (bits / 2) || bits == u64::BITS {
                 let distance = width / (count + 1);
@@ -142,40 +136,37 @@ impl List {
 
     /// Gives an item another position, which must not change the order in the end.
     fn shift(&mut self, at: usize, position: u64) {
-        let Some(item) = self.items.get(at).filter(|item| item.position != position) else { return };
-        let (old, value) = (item.position, item.value.clone());
+        let Some(item) = self.items.get(at).filter(|item| item.id.0 != position) else { return };
+        let (old, value) = (item.id.0, item.bytes());
         self.touched.note(name(old));
         self.touched.note(name(position));
-        self.items.replace(at, Item { position, value });
+        self.items.replace(at, ((position, 0), &value));
     }
 }
 
 impl Collection for List {
     fn elements(&self) -> impl Iterator<Item = Element> {
-        self.items.iter().map(|item| Element { name: name(item.position), data: item.value.clone() })
+        self.items.iter().map(|item| Element { name: name(item.id.0), data: item.bytes() })
     }
 
     fn data(&self, name: &[u8]) -> Option<Bytes> {
-        let position = position(name)?;
-        let at = self.items.search(|item| item.position.cmp(&position)).ok()?;
-        self.get(at).cloned()
+        self.items.find(id(name).ok()?).map(Entry::bytes)
     }
 
     fn put(&mut self, name: &[u8], data: &[u8]) -> Result<(), Damaged> {
-        let position = position(name).ok_or(Damaged)?;
-        let item = Item { position, value: own(data) };
-        match self.items.search(|item| item.position.cmp(&position)) {
-            Ok(at) => drop(self.items.replace(at, item)),
-            Err(at) => self.items.insert(at, item),
-        }
+        self.items.put((id(name)?, data));
         Ok(())
     }
 
     fn drop(&mut self, name: &[u8]) {
-        let Some(position) = position(name) else { return };
-        if let Ok(at) = self.items.search(|item| item.position.cmp(&position)) {
-            self.items.remove(at);
+        if let Ok(id) = id(name) {
+            self.items.remove(id);
         }
+    }
+
+    fn replay(edits: &[Logged<'_>]) -> Result<Self, Damaged> {
+        let edits = edits.iter().map(|(name, data)| Ok((id(name)?, *data))).collect::<Result<_, _>>()?;
+        Ok(Self { items: Packed::replay(edits), touched: Touched::default() })
     }
 
     fn touched(&mut self) -> &mut Touched {
@@ -203,7 +194,7 @@ mod tests {
     }
 
     fn check_order(list: &List) {
-        assert!(list.items.iter().zip(list.items.range(1..list.len())).all(|(a, b)| a.position < b.position));
+        assert!(list.items.iter().zip(list.items.range(1..list.len())).all(|(a, b)| a.id < b.id));
     }
 
     fn crowded_position() -> impl Strategy<Value = u64> {
@@ -242,7 +233,7 @@ mod tests {
             split in any::<Index>(),
         ) {
             let mut list = at_positions(&start.into_iter().collect::<Vec<_>>());
-            let mut model: Vec<Bytes> = list.iter().cloned().collect();
+            let mut model: Vec<Bytes> = list.range(0..list.len()).collect();
             let split = split.index(steps.len() + 1);
             let mut before = list.clone();
             for (nth, step) in steps.into_iter().enumerate() {
@@ -316,7 +307,7 @@ mod tests {
             list.insert(list.len(), Bytes::from(n.to_string()));
             list.remove(0);
         }
-        assert!(list.iter().eq(["997", "998", "999"]));
+        assert!(list.range(0..9).eq(["997", "998", "999"]));
     }
 
     #[test]

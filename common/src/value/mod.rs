@@ -15,6 +15,7 @@ mod hash;
 mod list;
 mod members;
 mod open;
+mod packed;
 mod set;
 mod sorted_set;
 mod stream;

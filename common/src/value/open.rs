@@ -141,9 +141,9 @@ fn len_of(collection: &impl Collection) -> usize {
 
 impl Footprint for Open {
     fn footprint(&self) -> usize {
-        /// What an element takes beside its bytes, about: its place in one sequence or two, and the buffers of its name and data.
-        const ELEMENT: usize = 160;
-        self.len + self.count() * ELEMENT
+        // Roughly what an element takes beyond its stored form. Lists and streams are packed.
+        let overhead = if matches!(self.value, Value::List(_) | Value::Stream(_)) { 8 } else { 160 };
+        self.len + self.count() * overhead
     }
 }
 

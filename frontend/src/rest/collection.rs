@@ -41,7 +41,7 @@ impl Serialize for Json<'_> {
             Value::Hash(hash) => {
                 out.collect_map(hash.iter(self.1).map(|(name, field)| (as_text(name), as_text(&field.value))))
             }
-            Value::List(list) => out.collect_seq(list.iter().map(|item| as_text(item))),
+            Value::List(list) => out.collect_seq(list.iter().map(as_text)),
             Value::Set(set) => out.collect_seq(set.iter().map(|member| as_text(member))),
             Value::SortedSet(set) => {
                 let mut map = out.serialize_map(Some(set.len()))?;
@@ -56,7 +56,7 @@ impl Serialize for Json<'_> {
             Value::Stream(stream) => {
                 let mut seq = out.serialize_seq(Some(stream.len()))?;
                 for entry in stream.range(StreamId::MIN..=StreamId::MAX) {
-                    seq.serialize_element(&Entry::new(entry))?;
+                    seq.serialize_element(&Entry::new(&entry))?;
                 }
                 seq.end()
             }

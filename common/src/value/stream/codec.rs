@@ -20,8 +20,10 @@
 
 use bytes::Bytes;
 
+use super::super::elements::Logged;
+use super::super::packed::Packed;
 use super::super::{Collection, Damaged, Element, Touched};
-use super::{Consumer, Group, Pending, Stream, StreamCounters, StreamEntry, StreamId};
+use super::{Consumer, Group, Pending, Stream, StreamCounters, StreamEntry, StreamId, packed, unpacked};
 use crate::UnixMillis;
 
 /// The name of an element.
@@ -154,13 +156,8 @@ impl Stream {
         if number <= self.numbered { Ok(()) } else { Err(Damaged) }
     }
 
-    fn put_entry(&mut self, entry: StreamEntry) -> Result<(), Damaged> {
-        match self.place(entry.id) {
-            _ if entry.id > self.counters.last_id => return Err(Damaged),
-            Ok(at) => drop(self.entries.replace(at, entry)),
-            Err(at) => self.entries.insert(at, entry),
-        }
-        Ok(())
+    fn check_entry(&self, id: StreamId, data: &[u8]) -> Result<(), Damaged> {
+        if id > self.counters.last_id { Err(Damaged) } else { StreamEntry::check(data) }
     }
 }
 
@@ -168,7 +165,8 @@ impl Collection for Stream {
     fn elements(&self) -> impl Iterator<Item = Element> {
         let element = |name: ElementName, data| Element { name: name.encode(), data };
         let counters = std::iter::once_with(move || element(ElementName::Counters, self.encode_counters()));
-        let entries = self.entries.iter().map(move |e| element(ElementName::Entry(e.id), e.encoded.clone()));
+        let entries =
+            self.entries.iter().map(move |e| element(ElementName::Entry(unpacked(e.id)), e.bytes()));
         let groups = self.groups.iter().map(move |g| element(ElementName::Group(g.number), encode_group(g)));
         let consumers =
             self.consumers.iter().map(move |c| element(ElementName::Consumer(c.number), encode_consumer(c)));
@@ -180,7 +178,7 @@ impl Collection for Stream {
     fn data(&self, name: &[u8]) -> Option<Bytes> {
         match ElementName::decode(name).ok()? {
             ElementName::Counters => Some(self.encode_counters()),
-            ElementName::Entry(id) => self.get(id).map(|entry| entry.encoded.clone()),
+            ElementName::Entry(id) => self.get(id).map(|entry| entry.encoded),
             ElementName::Group(number) => self.groups.get(number).map(encode_group),
             ElementName::Consumer(number) => self.consumers.get(number).map(encode_consumer),
             ElementName::Pending(group, id) => self.pending(group, id).map(encode_pending),
@@ -196,7 +194,10 @@ impl Collection for Stream {
                 self.counters = StreamCounters { last_id, max_deleted_id, entries_added: data.number()? };
                 self.numbered = data.number()?;
             }
-            ElementName::Entry(id) => return self.put_entry(StreamEntry::decode(id, data.0)?),
+            ElementName::Entry(id) => {
+                self.check_entry(id, data.0)?;
+                self.entries.put((packed(id), std::mem::take(&mut data.0)));
+            }
             ElementName::Group(number) => {
                 let (last_delivered_id, read) = (data.id()?, data.number()?);
                 let entries_read = (read != UNKNOWN).then_some(read);
@@ -224,17 +225,28 @@ impl Collection for Stream {
 
     fn drop(&mut self, name: &[u8]) {
         match ElementName::decode(name) {
-            Ok(ElementName::Entry(id)) => {
-                if let Ok(at) = self.place(id) {
-                    self.entries.remove(at);
-                }
-            }
+            Ok(ElementName::Entry(id)) => drop(self.entries.remove(packed(id))),
             Ok(ElementName::Group(number)) => drop(self.groups.remove(number)),
             Ok(ElementName::Consumer(number)) => drop(self.consumers.remove(number)),
             Ok(ElementName::Pending(group, id)) => drop(self.drop_pending(group, id)),
             // Every stream has its counters.
             Ok(ElementName::Counters) | Err(Damaged) => {}
         }
+    }
+
+    fn replay(edits: &[Logged<'_>]) -> Result<Self, Damaged> {
+        let (mut stream, mut entries) = (Self::default(), Vec::new());
+        for (name, data) in edits {
+            match (ElementName::decode(name)?, *data) {
+                (ElementName::Entry(id), data) => {
+                    data.map_or(Ok(()), |data| stream.check_entry(id, data))?;
+                    entries.push((packed(id), data));
+                }
+                (_, Some(data)) => stream.put(name, data)?,
+                (_, None) => stream.drop(name),
+            }
+        }
+        Ok(Self { entries: Packed::replay(entries), ..stream })
     }
 
     fn touched(&mut self) -> &mut Touched {

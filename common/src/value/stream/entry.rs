@@ -3,8 +3,9 @@
 use bytes::Bytes;
 
 use super::super::Damaged;
-use super::super::elements::{own, put_length, take_part};
-use super::StreamId;
+use super::super::elements::{put_length, take_part};
+use super::super::packed::Entry;
+use super::{StreamId, unpacked};
 
 /// An id with fields and values.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,11 +23,15 @@ impl StreamEntry {
             put_length(&mut encoded, word.len());
             encoded.extend_from_slice(word);
         }
-        Self { id, encoded: own(&encoded) }
+        Self { id, encoded: encoded.into() }
     }
 
-    /// Copies stored bytes. There is a value for each field, and at least one field.
-    pub(super) fn decode(id: StreamId, encoded: &[u8]) -> Result<Self, Damaged> {
+    pub(super) fn unpack(entry: Entry<'_>) -> Self {
+        Self { id: unpacked(entry.id), encoded: entry.bytes() }
+    }
+
+    /// Checks stored bytes: there is at least one field, and a value for each.
+    pub(super) fn check(encoded: &[u8]) -> Result<(), Damaged> {
         let (mut rest, mut words) = (encoded, 0_usize);
         while !rest.is_empty() {
             take_part(&mut rest)?;
@@ -35,7 +40,7 @@ impl StreamEntry {
         if words == 0 || words % 2 == 1 {
             return Err(Damaged);
         }
-        Ok(Self { id, encoded: own(encoded) })
+        Ok(())
     }
 
     /// Fields and values in turn.

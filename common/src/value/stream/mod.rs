@@ -17,12 +17,13 @@ pub use self::groups::{Consumer, Group, Pending};
 pub use self::id::StreamId;
 use self::roster::Roster;
 use super::Touched;
+use super::packed::{Id, Packed};
 use crate::seq::Seq;
 
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct Stream {
     /// Sorted by id.
-    entries: Seq<StreamEntry>,
+    entries: Packed,
     counters: StreamCounters,
     /// How many groups and consumers were ever made: the number of the latest.
     numbered: u64,
@@ -64,34 +65,30 @@ impl Stream {
         self.touch(ElementName::Counters);
     }
 
-    pub fn first(&self) -> Option<&StreamEntry> {
-        self.entries.first()
+    pub fn first(&self) -> Option<StreamEntry> {
+        self.entries.get(0).map(StreamEntry::unpack)
     }
 
-    pub fn last(&self) -> Option<&StreamEntry> {
-        self.entries.last()
+    pub fn last(&self) -> Option<StreamEntry> {
+        self.entries.get(self.len().checked_sub(1)?).map(StreamEntry::unpack)
     }
 
-    fn place(&self, id: StreamId) -> Result<usize, usize> {
-        self.entries.search(|entry| entry.id.cmp(&id))
-    }
-
-    pub fn get(&self, id: StreamId) -> Option<&StreamEntry> {
-        self.entries.get(self.place(id).ok()?)
+    pub fn get(&self, id: StreamId) -> Option<StreamEntry> {
+        self.entries.find(packed(id)).map(StreamEntry::unpack)
     }
 
     /// How many entries have a lower id.
     pub fn count_before(&self, id: StreamId) -> usize {
-        self.entries.partition_point(|entry| entry.id < id)
+        self.entries.partition_point(|other| other < packed(id))
     }
 
     /// The entries of a range, which may be empty or reversed; from either end.
     pub fn range(
         &self,
         ids: RangeInclusive<StreamId>,
-    ) -> impl DoubleEndedIterator<Item = &StreamEntry> + ExactSizeIterator {
-        let end = self.entries.partition_point(|entry| entry.id <= *ids.end());
-        self.entries.range(self.count_before(*ids.start())..end)
+    ) -> impl DoubleEndedIterator<Item = StreamEntry> + ExactSizeIterator {
+        let end = self.entries.partition_point(|id| id <= packed(*ids.end()));
+        self.entries.range(self.count_before(*ids.start())..end).map(StreamEntry::unpack)
     }
 
     /// Adds an entry at the end. `false`, and nothing changes, if its id is not higher than all before.
@@ -101,15 +98,16 @@ impl Stream {
             self.touch(ElementName::Entry(entry.id));
             let entries_added = self.counters.entries_added.saturating_add(1);
             self.set_counters(StreamCounters { last_id: entry.id, entries_added, ..self.counters });
-            self.entries.push(entry);
+            self.entries.insert(self.len(), (packed(entry.id), &entry.encoded));
         }
         is_next
     }
 
     /// Deletes one entry; it stays pending where it is.
     pub fn remove(&mut self, id: StreamId) -> bool {
-        let Ok(at) = self.place(id) else { return false };
-        self.entries.remove(at);
+        if !self.entries.remove(packed(id)) {
+            return false;
+        }
         self.touch(ElementName::Entry(id));
         let max_deleted_id = self.counters.max_deleted_id.max(id);
         self.set_counters(StreamCounters { max_deleted_id, ..self.counters });
@@ -118,7 +116,7 @@ impl Stream {
 
     /// Deletes the first entries.
     pub fn trim(&mut self, count: usize) {
-        let names = self.entries.range(0..count).map(|entry| ElementName::Entry(entry.id).encode());
+        let names = self.entries.range(0..count).map(|entry| ElementName::Entry(unpacked(entry.id)).encode());
         names.for_each(|name| self.touched.note(name));
         self.entries.remove_range(0..count);
     }
@@ -126,6 +124,14 @@ impl Stream {
     fn touch(&mut self, name: ElementName) {
         self.touched.note(name.encode());
     }
+}
+
+fn packed(id: StreamId) -> Id {
+    (id.ms, id.seq)
+}
+
+fn unpacked((ms, seq): Id) -> StreamId {
+    StreamId { ms, seq }
 }
 
 #[cfg(test)]

@@ -76,7 +76,7 @@ impl End {
     fn pop(self, list: &mut List, count: usize) -> Vec<Bytes> {
         let (len, count) = (list.len(), count.min(list.len()));
         let range = if self == Self::Left { 0..count } else { len - count..len };
-        let mut items: Vec<Bytes> = list.range(range.clone()).cloned().collect();
+        let mut items: Vec<Bytes> = list.range(range.clone()).collect();
         if self == Self::Right {
             items.reverse();
         }

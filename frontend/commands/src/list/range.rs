@@ -60,7 +60,7 @@ fn lindex(mut args: Args) -> Result<Call, CommandError> {
         let Some(list) = view.list(0)? else { return Ok(Reply::Null) };
         // Redis minds the index only if there is a list.
         let index = parse_i64(&index).ok_or(CommandError::NOT_AN_INTEGER)?;
-        Ok(Reply::bulk_or_null(index::one(index, list.len()).and_then(|at| list.get(at)).cloned()))
+        Ok(Reply::bulk_or_null(index::one(index, list.len()).and_then(|at| list.get(at))))
     }))
 }
 
@@ -68,7 +68,7 @@ fn lrange(mut args: Args) -> Result<Call, CommandError> {
     let (key, start, end) = (args.next_key()?, args.next_i64()?, args.next_i64()?);
     Ok(Call::read(key, move |view| {
         let Some(list) = view.list(0)? else { return Ok(Reply::Array(Vec::new())) };
-        Ok(Reply::array(list.range(index::range(start, end, list.len())).cloned().map(Reply::Bulk)))
+        Ok(Reply::array(list.range(index::range(start, end, list.len())).map(Reply::Bulk)))
     }))
 }
 

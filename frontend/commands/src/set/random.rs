@@ -76,8 +76,9 @@ fn srandmember(mut args: Args) -> Result<Call, CommandError> {
     if args.is_empty() {
         return Ok(Call::read(key, |view| one(view).map(Reply::bulk_or_null)));
     }
-    let count = next_count(&mut args)?;
+    let count = next_count(&mut args);
     args.finish()?;
+    let count = count?;
     Ok(Call::read(key, move |view| {
         let Some(set) = view.set_of(0)?.cloned() else { return Ok(Reply::Array(Vec::new())) };
         if usize::try_from(count).is_ok_and(|count| count >= set.len()) {

@@ -28,7 +28,7 @@ const SORT: Command = Command {
     since: "1.0.0",
     complexity: "O(N+M*log(M)) where N is the number of elements in the list or set to sort, and M the \
                  number of returned elements. When the elements are not sorted, complexity is O(N).",
-    notes: "Hexadecimal numbers are refused.",
+    notes: "",
     subcommands: &[],
     run: Some(|args| call(args, true)),
 };
@@ -89,7 +89,8 @@ fn call(mut args: Args, may_store: bool) -> Result<Call, CommandError> {
     let is_stored = destination.is_some();
     let keys = match destination {
         None => vec![KeyUse::read(source)],
-        Some(destination) if destination == source => vec![KeyUse::update(source)],
+        // Patterns read other keys, which takes a transaction: so the call keeps its two keys.
+        Some(destination) if destination == source && !finds_keys => vec![KeyUse::update(source)],
         Some(destination) => vec![KeyUse::read(source), KeyUse { access, ..KeyUse::read(destination) }],
     };
     let order = (by != Pattern::Nothing).then_some(Order { by, alpha });
@@ -140,7 +141,7 @@ impl Options {
         };
         let Some(order) = order else { return self.unsorted(value) };
         let items: Vec<Bytes> = match value {
-            Value::List(list) => list.iter().cloned().collect(),
+            Value::List(list) => list.range(0..list.len()).collect(),
             Value::Set(set) => set.iter().cloned().collect(),
             Value::SortedSet(set) => set.iter().map(|(member, _)| member.clone()).collect(),
             _ => return Err(CommandError::WRONG_TYPE),
@@ -159,7 +160,7 @@ impl Options {
             window => window,
         };
         let mut items: Vec<Bytes> = match value {
-            Value::List(list) => list.range(stretch(list.len())).cloned().collect(),
+            Value::List(list) => list.range(stretch(list.len())).collect(),
             Value::SortedSet(set) => {
                 set.range(stretch(set.len())).map(|(member, _)| member.clone()).collect()
             }

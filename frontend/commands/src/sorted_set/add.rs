@@ -17,7 +17,7 @@ pub(super) const ZADD: Command = Command {
               doesn't exist.",
     since: "1.2.0",
     complexity: "O(log(N)) for each item added, where N is the number of elements in the sorted set.",
-    notes: "Hexadecimal numbers are not read.",
+    notes: "",
     subcommands: &[],
     run: Some(zadd),
 };

@@ -9,6 +9,6 @@ pub(super) fn id(id: StreamId) -> Reply {
 }
 
 /// `[id, [field, value, …]]`
-pub(super) fn entry(entry: &StreamEntry) -> Reply {
+pub(super) fn entry(entry: StreamEntry) -> Reply {
     Reply::array([id(entry.id), Reply::array(entry.words().map(Reply::Bulk))])
 }

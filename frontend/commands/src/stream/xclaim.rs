@@ -102,7 +102,7 @@ impl Claim {
     }
 
     fn take(&self, stream: &mut Stream, consumer: &Consumer, id: StreamId, now: UnixMillis) -> Option<Reply> {
-        let Some(entry) = stream.get(id).cloned() else {
+        let Some(entry) = stream.get(id) else {
             // Nobody can do anything with an entry that is deleted.
             stream.release(consumer.group, id);
             return None;
@@ -119,7 +119,7 @@ impl Claim {
         let deliveries = self.deliveries.unwrap_or(once_more);
         let delivered_at = self.delivered_at(now);
         stream.hold(Pending { consumer: consumer.number, delivered_at, deliveries, ..pending });
-        Some(if self.just_id { reply::id(id) } else { reply::entry(&entry) })
+        Some(if self.just_id { reply::id(id) } else { reply::entry(entry) })
     }
 
     /// A time that makes no sense is taken for now: clients work it out by clocks of their own.

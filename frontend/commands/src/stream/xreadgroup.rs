@@ -78,7 +78,7 @@ fn new_entries(
 ) -> Option<Vec<Reply>> {
     let mut group = stream.group(&member.group)?.clone();
     let ids = group.last_delivered_id.next()?..=StreamId::MAX;
-    let entries: Vec<StreamEntry> = stream.range(ids).take(count).cloned().collect();
+    let entries: Vec<StreamEntry> = stream.range(ids).take(count).collect();
     if entries.is_empty() {
         return None;
     }
@@ -94,7 +94,7 @@ fn new_entries(
     if member.acknowledges {
         stream.update_consumer(Consumer { active_at: Some(now), ..consumer });
     }
-    Some(entries.iter().map(reply::entry).collect())
+    Some(entries.into_iter().map(reply::entry).collect())
 }
 
 #[cfg(test)]

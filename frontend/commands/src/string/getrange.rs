@@ -10,8 +10,8 @@ pub(super) const GETRANGE: Command = Command {
     group: "string",
     summary: "Returns a substring of the string stored at a key.",
     since: "2.4.0",
-    complexity: "O(N) where N is the length of the value.",
-    notes: "The whole value travels from a replica, and then a part of it to the client.",
+    complexity: "O(N) where N is the length of the returned string.",
+    notes: "",
     subcommands: &[],
     run: Some(parse),
 };

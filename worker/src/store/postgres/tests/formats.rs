@@ -69,7 +69,7 @@ async fn data_with_collections_and_bodies_is_opened_whole() {
     assert_eq!(field("born"), Some(("1815".into(), Some(UnixMillis(4_102_444_800_000)))));
     assert_eq!(field("city"), Some(("Paris".into(), None)));
     let Value::List(queue) = value(&store, "queue").await else { panic!("a list") };
-    assert_eq!(queue.iter().collect::<Vec<_>>(), ["a", "b", "c", "d", "e"]);
+    assert_eq!(queue.range(0..queue.len()).collect::<Vec<_>>(), ["a", "b", "c", "d", "e"]);
     let Value::Set(tags) = value(&store, "tags").await else { panic!("a set") };
     assert!(tags.len() == 2 && tags.contains(b"red") && tags.contains(b"green"));
     let Value::SortedSet(scores) = value(&store, "scores").await else { panic!("a sorted set") };
@@ -108,7 +108,7 @@ async fn data_with_databases_is_opened_whole() {
     else {
         panic!("a list")
     };
-    assert_eq!(queue.iter().collect::<Vec<_>>(), ["a", "b", "c"]);
+    assert_eq!(queue.range(0..queue.len()).collect::<Vec<_>>(), ["a", "b", "c"]);
 
     let Value::Hash(wide) = value(&store, "wide").await else { panic!("a hash") };
     let len = |name: &str| wide.get(name.as_bytes(), UnixMillis(0)).map(|field| field.value.len());
