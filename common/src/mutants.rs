@@ -75,6 +75,8 @@ mutants! {
     StaleBaseAfterTransfer => "stale-base-after-transfer",
     /// Edits are appended to whatever collection a replica holds.
     GrowFromAnything => "grow-from-anything",
+    /// Edits are appended to a queued version although a higher one is stored.
+    GrowFromLateCopy => "grow-from-late-copy",
     /// A flush is put while puts are under way, and puts while a flush is.
     FlushWithoutHold => "flush-without-hold",
     /// A flush puts nothing although the owner has written since the last one.

@@ -34,6 +34,7 @@ const DIRECTED: &[Mutant] = &[
     Mutant::FlushSparedUnproven,
     Mutant::StaleBaseAfterTransfer,
     Mutant::GrowFromAnything,
+    Mutant::GrowFromLateCopy,
     Mutant::RetryOverCollected,
     Mutant::BaseWithoutPromise,
     Mutant::RepairWithoutPromise,

@@ -119,13 +119,8 @@ impl Replica {
         if partition.changes > 0 || row.ballot <= partition.floor {
             return Err(Refusal::Unavailable);
         }
-        let held = match (self.writes.newest(&row_id), self.cache.peek(&row_id)) {
-            // That version is not committed yet, so its outcome is unknown.
-            (Some(newest), _) if newest.ballot >= row.ballot => Some(Err(ReplicaReply::Unknown)),
-            (Some(newest), _) => Some(held_body(Some(newest), &row, growth.from)),
-            (None, Some(stored)) => Some(held_body(stored.as_deref(), &row, growth.from)),
-            (None, None) => None,
-        };
+        let stored = self.cache.peek(&row_id).map(Option::as_deref);
+        let held = self.base_of_growth(row_id, &row, growth.from, stored);
         let held = match held.transpose() {
             Ok(held) => held,
             Err(reply) => {
@@ -139,6 +134,28 @@ impl Replica {
             None => self.reads.push(row_id, Asker::GrowthCheck { writer, row, growth }),
         }
         Ok(())
+    }
+
+    /// The body here that `row` may grow from, or else the answer to it. `None`: that depends on
+    /// the `stored` version, which is not known.
+    ///
+    /// Growing discards the rest of the file, so the base must be the highest version here. A
+    /// queued write need not be that: it may be a late copy of an old version.
+    pub(super) fn base_of_growth(
+        &self,
+        row_id: RowId,
+        row: &Row,
+        from: Body,
+        stored: Option<Option<&Row>>,
+    ) -> Option<Result<Body, ReplicaReply>> {
+        let highest = match self.writes.newest(&row_id) {
+            // Whether that write will commit is not known yet.
+            Some(queued) if queued.ballot >= row.ballot => return Some(Err(ReplicaReply::Unknown)),
+            Some(queued) if queued.ballot > self.partition(row_id).highest => Some(queued),
+            Some(queued) if mutants::on(Mutant::GrowFromLateCopy) => Some(queued),
+            queued => queued.into_iter().chain(stored?).max_by_key(|row| row.ballot),
+        };
+        Some(held_body(highest, row, from))
     }
 
     /// `held` is this worker's copy of the body being extended.
@@ -408,7 +425,7 @@ impl Replica {
 }
 
 /// Returns the newest local body if it is the one that `row` extends, or else the reply to send.
-pub(super) fn held_body(newest: Option<&Row>, row: &Row, from: Body) -> Result<Body, ReplicaReply> {
+fn held_body(newest: Option<&Row>, row: &Row, from: Body) -> Result<Body, ReplicaReply> {
     if let Some(newest) = newest.filter(|newest| newest.key == row.key && newest.ballot >= row.ballot) {
         return Err(settled(row.ballot, newest.ballot));
     }

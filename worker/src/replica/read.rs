@@ -6,7 +6,7 @@ use tercet_common::message::Held;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Ballot, Epoch, Key, KeyHash, PartitionId, Refusal, ReplicaReply, Row};
 
-use super::commit::{Floor, held_body};
+use super::commit::Floor;
 use super::reads::{Asker, Began, LookUp};
 use super::{Replica, RowId, Ticket};
 use crate::store::StoreError;
@@ -117,14 +117,9 @@ impl Replica {
                     }
                     Asker::GrowthCheck { writer, row: grown, growth } => {
                         let is_late = self.partition(row_id).commits_ended != began.commits_ended;
-                        let held = match self.writes.newest(&row_id) {
-                            // A commit may have written it, or may do so yet.
-                            Some(newest) if newest.ballot >= grown.ballot => Err(ReplicaReply::Unknown),
-                            None if is_late => Err(ReplicaReply::Unknown),
-                            Some(newest) => held_body(Some(newest), &grown, growth.from),
-                            None => held_body(row.as_ref(), &grown, growth.from),
-                        };
-                        match held {
+                        let stored = (!is_late).then_some(row.as_ref());
+                        let held = self.base_of_growth(row_id, &grown, growth.from, stored);
+                        match held.unwrap_or(Err(ReplicaReply::Unknown)) {
                             Ok(held) => self.queue_growth(row_id, grown, growth, held, writer),
                             Err(reply) => {
                                 self.end_write(writer, reply);

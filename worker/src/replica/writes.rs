@@ -153,7 +153,8 @@ impl WriteQueue {
     /// The newest version of a key that is accepted and not committed.
     pub(super) fn newest(&self, row_id: &RowId) -> Option<&Row> {
         let state = self.keys.get(row_id)?;
-        state.waiting.as_ref().map(|write| &*write.row).or(state.in_flight.as_deref())
+        let waiting = state.waiting.iter().map(|write| &*write.row);
+        waiting.chain(state.in_flight.as_deref()).max_by_key(|row| row.ballot)
     }
 
     pub(super) fn push_flush(&mut self, ballot: Ballot, clock: VectorClock, writer: Writer) {

@@ -510,7 +510,8 @@ pub trait Store: Send + Sync + 'static {
         at: PieceOf,
         range: Range<usize>,
     ) -> BoxFuture<'_, Result<Option<Bytes>, StoreError>>;
-    /// A body as it lies here, if all of it does and nothing is appended to it: a row may name it, and grow from it.
+    /// The body with the file that holds all of it here, whichever of the key's files that is. A row
+    /// may name it and grow from it; growing discards whatever follows it in that file.
     fn find_body(&self, place: Place, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>>;
     /// Deletes the files whose bodies no row names, but for those in `kept`, by their roots, and says how many. The caller sees to it that no row comes
     /// to name one meanwhile that is not in `kept`.

@@ -1153,8 +1153,12 @@ pub(crate) async fn a_body_grows_at_the_end_of_its_file(fixture: &dyn Fixture) {
     for (body, bytes) in [(root, "abc"), (second, "abcdefg"), (third, "abcdefghi")] {
         let at = PieceOf { place, body, nth: 1 };
         assert_eq!(store.read_piece(at, 0..bytes.len()).await.unwrap().unwrap(), bytes);
-        let found = (body == third).then_some(body);
-        assert_eq!(store.find_body(place, body).await, Ok(found), "only what is at the end can grow");
+        assert_eq!(store.find_body(place, body).await, Ok(Some(body)));
+        // Another replica has it in a file of another name.
+        let elsewhere = Body { root: body.id.copy(), ..body };
+        assert_eq!(store.find_body(place, elsewhere).await, Ok(Some(body)));
+        let at = PieceOf { body: elsewhere, ..at };
+        assert_eq!(store.read_piece(at, 0..bytes.len()).await.unwrap().unwrap(), bytes);
     }
     assert_eq!(
         store.read_piece(PieceOf { place, body: third, nth: 1 }, 4..8).await.unwrap().unwrap(),
@@ -1164,6 +1168,13 @@ pub(crate) async fn a_body_grows_at_the_end_of_its_file(fixture: &dyn Fixture) {
     assert_eq!(store.read_piece(PieceOf { place, body: stranger, nth: 1 }, 0..7).await, Ok(None));
     assert_eq!(store.find_body(place, stranger).await, Ok(None));
     assert_eq!(store.drop_bodies(Vec::new()).await, Ok(0));
+    // Neither edit was chosen. The key goes back to the first body, and grows in another way.
+    put(&*store, [large("k", 20, root)]).await;
+    let fork = PieceOf { place, body: grow(21, root, b"UVWXYZ!").await, nth: 1 };
+    assert_eq!(store.read_piece(fork, 0..10).await.unwrap().unwrap(), "abcUVWXYZ!");
+    for abandoned in [second, third] {
+        assert_eq!(store.find_body(place, abandoned).await, Ok(None));
+    }
     // Brought again, for a row that goes back to it.
     let copy = Body { root: second.id.copy(), ..second };
     store
@@ -1172,10 +1183,10 @@ pub(crate) async fn a_body_grows_at_the_end_of_its_file(fixture: &dyn Fixture) {
         .unwrap();
     store.keep_piece(PieceOf { place, body: copy, nth: 1 }, Bytes::from_static(b"abcdefg")).await.unwrap();
     assert_eq!(store.find_body(place, second).await, Ok(Some(copy)));
-    put(&*store, [large("k", 9, copy)]).await;
+    put(&*store, [large("k", 22, copy)]).await;
     assert_eq!(store.drop_bodies(Vec::new()).await, Ok(1));
-    assert_eq!(store.read_piece(PieceOf { place, body: third, nth: 1 }, 0..2).await, Ok(None));
-    let last = grow(10, copy, b"!").await;
+    assert_eq!(store.read_piece(fork, 0..2).await, Ok(None));
+    let last = grow(23, copy, b"!").await;
     assert_eq!(
         store.read_piece(PieceOf { place, body: last, nth: 1 }, 2..8).await.unwrap().unwrap(),
         "cdefg!"

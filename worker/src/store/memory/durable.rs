@@ -71,7 +71,18 @@ impl Durable {
         self.pieces.entry((place, body.root)).or_default().entry(nth).or_insert(data);
     }
 
+    /// The body as each file of its key would hold it, starting with the file that it names.
+    fn in_each_file(&self, place: Place, body: Body) -> impl Iterator<Item = Body> {
+        let files = self.pieces.keys().filter(move |(at, _)| *at == place && body.id.is_log());
+        [body].into_iter().chain(files.map(move |(_, root)| Body { root: *root, ..body }))
+    }
+
     pub(super) fn read_piece(&self, at: PieceOf, range: Range<usize>) -> Option<Bytes> {
+        let mut bodies = self.in_each_file(at.place, at.body);
+        bodies.find_map(|body| self.read_in_file(PieceOf { body, ..at }, range.clone()))
+    }
+
+    fn read_in_file(&self, at: PieceOf, range: Range<usize>) -> Option<Bytes> {
         let PieceOf { place, body, nth } = at;
         let cut = |bytes: &Bytes| bytes.slice(range.start.min(bytes.len())..range.end.min(bytes.len()));
         if body.is_grown() {
@@ -96,29 +107,25 @@ impl Durable {
             return None;
         }
         let pieces = self.pieces.get(&file)?.values().chain(tail.into_iter().map(|(_, bytes)| bytes));
-        let bytes: Vec<u8> = pieces.flatten().copied().collect();
+        let bytes = pieces.cloned().collect::<Vec<_>>().concat();
         (bytes.len() as u64 == body.len).then(|| bytes.into())
     }
 
     pub(super) fn find_body(&self, place: Place, body: Body) -> Option<Body> {
-        let end = |root| self.tails.get(&(place, root))?.last_key_value().map(|(_, (made, _))| *made);
-        if body.is_grown() && end(body.root) == Some(body.id) && self.grown(place, body).is_some() {
-            return Some(body);
-        }
-        let is_whole = |root: &BodyId| {
-            let pieces = self.pieces.get(&(place, *root));
-            let len: u64 =
-                pieces.into_iter().flat_map(BTreeMap::values).map(|piece| piece.len() as u64).sum();
-            pieces.is_some_and(|pieces| pieces.len() == body.pieces() as usize) && len == body.len
-        };
-        let root =
-            [body.id, body.id.copy()].into_iter().find(|root| is_whole(root) && end(*root).is_none())?;
-        Some(Body { root, ..body })
+        self.in_each_file(place, body).find(|body| {
+            let pieces = self.pieces.get(&(place, body.root)).into_iter().flat_map(BTreeMap::values);
+            match body.is_grown() {
+                true => self.grown(place, *body).is_some(),
+                false => pieces.map(|piece| piece.len() as u64).sum::<u64>() == body.len,
+            }
+        })
     }
 
     fn grow(&mut self, place: Place, made: Body, Growth { from, more }: Growth) {
         if !more.is_empty() {
-            self.tails.entry((place, from.root)).or_default().insert(from.len, (made.id, more));
+            let tails = self.tails.entry((place, from.root)).or_default();
+            tails.retain(|start, _| *start < from.len);
+            tails.insert(from.len, (made.id, more));
         }
     }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use std::ops::Range;
 
-use tercet_common::{Body, BodyId, KeyHash};
+use tercet_common::{Body, BodyId, Incarnation, KeyHash};
 use tokio_postgres::types::ToSql;
 
 use super::super::{PieceOf, Place, StoreError};
@@ -38,13 +38,16 @@ pub(super) const READ_GROWN: &str = "SELECT min(b.start), string_agg(b.data, '' 
            (SELECT max(f.start) FROM tercet.tail AS f \
             WHERE f.partition = $1 AND f.key_hash = $2 AND f.root = $3 AND f.start <= $4), 0)) AS b";
 
-/// Of a file: its pieces, their bytes, and the last thing that was appended, with its end.
-pub(super) const FILE: &str = "SELECT count(*), coalesce(sum(octet_length(p.data)), 0)::bigint, \
-       (SELECT t.body FROM tercet.tail AS t WHERE t.partition = $1 AND t.key_hash = $2 AND t.root = $3 \
-          ORDER BY t.start DESC LIMIT 1), \
-       (SELECT t.start + octet_length(t.data) FROM tercet.tail AS t \
-          WHERE t.partition = $1 AND t.key_hash = $2 AND t.root = $3 ORDER BY t.start DESC LIMIT 1) \
-     FROM tercet.piece AS p WHERE p.partition = $1::smallint AND p.key_hash = $2::bytea AND p.body = $3::bytea";
+/// A file of the key that holds a whole body: `$3` its name, `$4` the name of its copy, `$5` its
+/// length. The file that the key's row names comes first, because it is not about to be deleted.
+pub(super) const FILE: &str = "SELECT f.root FROM (SELECT body AS root, sum(octet_length(data)) AS len \
+       FROM tercet.piece WHERE partition = $1::smallint AND key_hash = $2::bytea GROUP BY body) AS f \
+     WHERE f.root IN ($3::bytea, $4::bytea) AND f.len = $5::bigint \
+       OR (SELECT t.body = $3 AND t.start + octet_length(t.data) = $5 FROM tercet.tail AS t \
+           WHERE t.partition = $1 AND t.key_hash = $2 AND t.root = f.root AND t.start < $5 \
+           ORDER BY t.start DESC LIMIT 1) \
+     ORDER BY f.root = (SELECT substr(e.body, 1, 16) FROM tercet.entry AS e \
+       WHERE e.partition = $1 AND e.key_hash = $2) DESC LIMIT 1";
 
 /// Bodies that no row names. The index has all that is needed of a piece.
 pub(super) const LOOSE: &str = "SELECT p.partition, p.key_hash, p.body \
@@ -61,6 +64,11 @@ pub(super) fn id_column(id: BodyId) -> HashColumn {
     HashColumn((u128::from(id.incarnation.0) << 64 | u128::from(id.seq)).to_be_bytes())
 }
 
+fn id_of(column: HashColumn) -> BodyId {
+    let both = u128::from_be_bytes(column.0);
+    BodyId { incarnation: Incarnation((both >> 64) as u64), seq: both as u64 }
+}
+
 pub(super) async fn keep(session: &Session, at: PieceOf, data: &[u8]) -> Result<(), StoreError> {
     let PieceOf { place, body, nth } = at;
     let (partition, hash, body, nth) =
@@ -72,6 +80,20 @@ pub(super) async fn keep(session: &Session, at: PieceOf, data: &[u8]) -> Result<
 }
 
 pub(super) async fn read(
+    session: &Session,
+    at: PieceOf,
+    range: Range<usize>,
+) -> Result<Option<Bytes>, StoreError> {
+    let bytes = read_in_file(session, at, range.clone()).await?;
+    if bytes.is_some() || !at.body.id.is_log() {
+        return Ok(bytes);
+    }
+    // The caller may have learned the file's name from another replica.
+    let Some(body) = find(session, at.place, at.body).await? else { return Ok(None) };
+    read_in_file(session, PieceOf { body, ..at }, range).await
+}
+
+async fn read_in_file(
     session: &Session,
     at: PieceOf,
     range: Range<usize>,
@@ -120,20 +142,9 @@ async fn read_grown(
 
 pub(super) async fn find(session: &Session, place: Place, body: Body) -> Result<Option<Body>, StoreError> {
     let (partition, hash, id) = (smallint(place.0), HashColumn(place.1.0), id_column(body.id));
-    let own = if body.is_grown() { Some(body.root) } else { None };
-    for root in own.into_iter().chain([body.id, body.id.copy()]) {
-        let found = query(session, FILE, &[&partition, &hash, &id_column(root)]).await?;
-        let Some(found) = found.first() else { continue };
-        let (pieces, bytes): (i64, i64) = (found.get(0), found.get(1));
-        let is_here = match found.get::<_, Option<HashColumn>>(2) {
-            Some(last) => last == id && found.get::<_, Option<i64>>(3) == Some(signed(body.len)?),
-            None => pieces == i64::from(body.pieces()) && bytes == signed(body.len)? && own != Some(root),
-        };
-        if is_here {
-            return Ok(Some(Body { root, ..body }));
-        }
-    }
-    Ok(None)
+    let (copy, len) = (id_column(body.id.copy()), signed(body.len)?);
+    let found = query(session, FILE, &[&partition, &hash, &id, &copy, &len]).await?;
+    Ok(found.first().map(|file| Body { root: id_of(file.get(0)), ..body }))
 }
 
 pub(super) async fn drop_loose(session: &Session, kept: &[(Place, BodyId)]) -> Result<u64, StoreError> {

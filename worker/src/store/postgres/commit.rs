@@ -67,6 +67,16 @@ impl Part {
         Self { name: "tails", sql: sql.to_owned(), params: 6 }
     }
 
+    /// Deletes what abandoned versions left beyond the place where a file grows. Takes the first
+    /// four of [`TailColumns::params`].
+    fn truncated() -> Self {
+        let sql = "DELETE FROM tercet.tail WHERE ctid = ANY (ARRAY (SELECT old.ctid \
+             FROM unnest($1::smallint[], $2::bytea[], $3::bytea[], $4::bigint[]) AS g (p, hash, root, start), \
+               LATERAL (SELECT t.ctid FROM tercet.tail AS t WHERE t.partition = g.p AND t.key_hash = g.hash \
+                 AND t.root = g.root AND t.start > g.start OFFSET 0) AS old))";
+        Self { name: "truncated", sql: sql.to_owned(), params: 4 }
+    }
+
     /// [`PartitionColumns::params`].
     pub(super) fn raised() -> Self {
         Self { name: "raised", sql: RAISE_PARTITIONS.to_owned(), params: 9 }
@@ -96,7 +106,13 @@ pub(super) fn together(parts: &[Part]) -> String {
 fn commit_statement(rows: bool, redo: bool, raised: bool, tails: bool) -> &'static str {
     static ALL: LazyLock<[String; 16]> = LazyLock::new(|| {
         std::array::from_fn(|which| {
-            let parts = [(1, Part::rows()), (2, Part::redo()), (4, Part::raised()), (8, Part::tails())];
+            let parts = [
+                (1, Part::rows()),
+                (2, Part::redo()),
+                (4, Part::raised()),
+                (8, Part::tails()),
+                (8, Part::truncated()),
+            ];
             let parts = parts.into_iter().filter(|(bit, _)| which & bit != 0).map(|(_, part)| part);
             together(&std::iter::once(Part::journal()).chain(parts).collect::<Vec<_>>())
         })
@@ -260,6 +276,7 @@ async fn run(session: &Session, batch: &CommitBatch) -> Result<CommitOutcome, St
     }
     if !tails.is_empty() {
         params.extend(tails.params());
+        params.extend(&tails.params()[..4]);
     }
     let landed = |seq| {
         if !routes.replaced.is_empty() {
