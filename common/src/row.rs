@@ -181,6 +181,10 @@ impl Content {
 
     /// Takes stock of a collection that a command has made: see [`Open::settle`]. `before` is what the command was shown.
     pub fn settle(&mut self, before: Option<&Self>) -> Option<Vec<u8>> {
+        if self.body().is_some() && self.body() == before.and_then(Self::body) {
+            // Only the expiry changed, which needs no edit.
+            return Some(Vec::new());
+        }
         let Self::Open { open, .. } = self else { return None };
         Arc::make_mut(open).settle(before.and_then(Self::open).map(|open| &**open))
     }

@@ -57,14 +57,15 @@ impl Growths {
             |recent: &&Recent| recent.key == row.key && recent.ballot > held && recent.ballot <= row.ballot;
         let mut steps = self.recent.iter().filter(is_between);
         let first = steps.next()?;
-        let (mut growth, mut end) = (first.growth.clone(), first);
+        let (mut more, mut end) = (first.growth.more.to_vec(), first);
         for step in steps {
             if !step.growth.from.is_same(end.made) {
                 return None;
             }
-            (growth, end) = (growth.then(&step.growth), step);
+            more.extend_from_slice(&step.growth.more);
+            end = step;
         }
-        (end.ballot == row.ballot).then_some(growth)
+        (end.ballot == row.ballot).then(|| Growth { from: first.growth.from, more: more.into() })
     }
 }
 

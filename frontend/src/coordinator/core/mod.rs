@@ -128,6 +128,10 @@ pub struct Tuning {
 impl Tuning {
     /// Whether a key may hold this.
     fn check(&self, content: &Content) -> Result<(), OpError> {
+        if content.body().is_some() {
+            // It was checked when its bytes were written.
+            return Ok(());
+        }
         let open = content.open().filter(|_| self.grows);
         if let Some(open) = open.filter(|open| open.count() > self.collection_len_max) {
             return Err(OpError::TooManyElements { len: open.count(), max: self.collection_len_max });

@@ -181,7 +181,7 @@ impl Core {
         }
         if let Some(row) = next {
             batch.open = row.content.open().cloned();
-            let edits = edits.filter(|_| batch.open.is_some());
+            let edits = edits.filter(|_| self.tuning.grows && is_collection(&row));
             batch.growth = edits.map(|(from, more)| Growth { from, more: more.into() });
             return self.start_put(id, batch, row);
         }
@@ -473,6 +473,8 @@ impl Core {
                 self.memory.keep(&put.row.key, generation, Some(&put.row), holders.collect());
                 match open {
                     Some(open) if is_collection(&put.row) => drop(self.opened.keep(&put.row, open)),
+                    // Only the expiry changed, so what is decoded still has this body.
+                    None if put.growth.is_some() => {}
                     _ => self.opened.forget(&put.row.key),
                 }
             }
