@@ -11,6 +11,7 @@ use tercet_frontend::coordinator::api::{
 
 use crate::agenda::{MILLISECOND, Time};
 use crate::model::{Answer, Command};
+use crate::values;
 
 /// The true time of day at which schedules begin.
 const BEGAN: i64 = 1_700_000_000_000;
@@ -47,8 +48,9 @@ pub(crate) struct Answers(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     ended: Vec<Ended>,
-    /// The bytes of values that lie apart from their rows, wherever they are.
+    /// The bytes of each body, as its frontend wrote them.
     bodies: BTreeMap<BodyId, Bytes>,
+    collections: bool,
 }
 
 impl Answers {
@@ -64,20 +66,28 @@ impl Answers {
         std::mem::take(&mut self.state().ended)
     }
 
-    /// Brings the bytes of a value, or fetches them.
-    pub(crate) fn move_bytes(&self, body: BodyId, brought: Option<Bytes>) -> Option<Bytes> {
-        let mut state = self.state();
-        if let Some(bytes) = brought {
-            state.bodies.insert(body, bytes);
-        }
-        state.bodies.get(&body).cloned()
+    pub(crate) fn note_body(&self, body: BodyId, bytes: Bytes) {
+        self.state().bodies.entry(body).or_insert(bytes);
+    }
+
+    pub(crate) fn body(&self, body: BodyId) -> Option<Bytes> {
+        self.state().bodies.get(&body).cloned()
+    }
+
+    pub(crate) fn has_bodies(&self) -> bool {
+        !self.state().bodies.is_empty()
+    }
+
+    /// Makes clients write hashes instead of strings.
+    pub(crate) fn use_collections(&self) {
+        self.state().collections = true;
     }
 
     /// The number that a row holds or names.
     fn number(&self, row: &Row) -> Option<u128> {
         match row.content.body() {
-            Some(body) => parse(&self.move_bytes(body.id, None)?),
-            None => parse(row.content.inline_data()),
+            Some(body) => values::number(&row.content.with_bytes(self.body(body.id)?)),
+            None => values::number(&row.content),
         }
     }
 
@@ -131,10 +141,6 @@ impl Level {
     }
 }
 
-fn parse(data: &[u8]) -> Option<u128> {
-    std::str::from_utf8(data).ok()?.parse().ok()
-}
-
 struct Running {
     operation: usize,
     command: Command,
@@ -151,9 +157,17 @@ impl Update for Running {
             Ok(None) => Change::Write(Content::Tombstone),
             Ok(Some(value)) => {
                 let end = self.command.expiry(end).map(wall_of);
-                Change::Write(Content::string(value.to_string(), end))
+                Change::Write(match current.map(|row| &row.content) {
+                    Some(before) if !self.looks_at_bytes() => before.expiring(end),
+                    before if self.answers.state().collections => values::hash(before, value, end),
+                    _ => Content::string(value.to_string(), end),
+                })
             }
         }
+    }
+
+    fn looks_at_bytes(&self) -> bool {
+        !matches!(self.command, Command::Expire { .. })
     }
 
     fn finish(self: Box<Self>, outcome: Result<Written, OpError>) {

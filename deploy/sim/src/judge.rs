@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use tercet_check::{Operation, Outcome, Verdict, check};
-use tercet_common::{Content, Promise};
+use tercet_common::{Content, Promise, Row};
 use tercet_frontend::coordinator::core::WorkerIx;
 use tercet_worker::store::memory::Peeked;
 
@@ -26,9 +26,15 @@ impl World {
             let held: Vec<Peeked> = group.replicas.iter().map(peek).collect();
             // Of a tombstone or a flush, some may have collected it, or never heard of it.
             let live = |held: &Peeked| held.row.clone().filter(|row| row.content != Content::Tombstone);
-            if held.windows(2).any(|pair| live(&pair[0]) != live(&pair[1])) {
+            if held
+                .windows(2)
+                .any(|pair| live(&pair[0]).map(without_file) != live(&pair[1]).map(without_file))
+            {
                 let name = String::from_utf8_lossy(key.key.as_bytes()).into_owned();
                 return self.violate(format!("the replicas of {name} differ: {held:?}"));
+            }
+            for row in held.iter().filter_map(live) {
+                group.replicas.iter().for_each(|worker| self.check_serves(usize::from(*worker), &row));
             }
         }
     }
@@ -105,6 +111,14 @@ impl World {
             ));
         }
     }
+}
+
+/// Replicas may keep the same body in files of different names.
+fn without_file(mut row: Row) -> Row {
+    if let Content::Large { body, .. } = &mut row.content {
+        body.root = body.id;
+    }
+    row
 }
 
 /// The history in the order of calls, with what the search made of it.

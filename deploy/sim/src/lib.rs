@@ -16,6 +16,7 @@
 
 mod acceptor;
 pub mod agenda;
+mod bodies;
 mod calls;
 pub mod campaign;
 mod change;
@@ -40,6 +41,7 @@ pub mod schedule;
 mod tasks;
 pub mod trace;
 mod trouble;
+mod values;
 mod worker;
 mod world;
 

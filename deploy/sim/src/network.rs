@@ -43,6 +43,7 @@ impl World {
     }
 
     pub(crate) fn send(&mut self, frontend: usize, worker: WorkerIx, call: CallId, request: ReplicaRequest) {
+        self.note_growth(&request);
         let worker = usize::from(worker);
         let link = self.frontends[frontend].links[worker];
         let (stream, worker_life) = (self.frontends[frontend].stream(frontend, worker), link.worker_life);
@@ -76,7 +77,7 @@ impl World {
         stream: Stream,
         worker_life: u64,
         call: CallId,
-        request: ReplicaRequest,
+        mut request: ReplicaRequest,
     ) {
         let worker = &mut self.workers[stream.worker];
         if worker.paused_until > self.now {
@@ -88,7 +89,10 @@ impl World {
             self.trace.say(self.now, || {
                 format!("  w{} takes {} of f{}", stream.worker + 1, call.raw(), stream.frontend + 1)
             });
-            worker.submit(Arrival::new(stream.pack(), call.raw(), self.now, request));
+            if let Err(refusal) = self.find_bodies(stream.worker, &mut request) {
+                return self.reply(stream, call, ReplicaReply::Refused(refusal));
+            }
+            self.workers[stream.worker].submit(Arrival::new(stream.pack(), call.raw(), self.now, request));
             self.pump(stream.worker);
         }
     }
@@ -118,6 +122,9 @@ impl World {
         let opens = step == Step::Reopen && worker.is_open();
         self.trace.say(now, || format!("  w{} {step:?}", nth + 1));
         self.pump(nth);
+        if matches!(step, Step::CommitEnds(_)) {
+            self.check_bodies(nth);
+        }
         if opens {
             self.opened(nth);
         }
@@ -142,19 +149,21 @@ impl World {
         }
         for answer in answers {
             let stream = Stream::unpack(answer.ticket.caller, nth);
-            let call = CallId::from_raw(answer.ticket.id);
-            let cut = self.frontends[stream.frontend].links[nth].cut_from > self.now;
-            let lost = cut || !self.calm && self.random.permille(self.plan.lost);
-            self.trace.say(self.now, || {
-                let (frontend, lost) = (stream.frontend + 1, if lost { "  LOST" } else { "" });
-                format!("w{}→f{frontend} {} {}{lost}", nth + 1, call.raw(), show_reply(&answer.reply))
-            });
-            if !lost {
-                let at = self.now + self.delay();
-                self.agenda.plan(at, Event::Reply { stream, call, reply: answer.reply });
-            }
+            self.reply(stream, CallId::from_raw(answer.ticket.id), answer.reply);
         }
         self.send_decided(nth);
+    }
+
+    fn reply(&mut self, stream: Stream, call: CallId, reply: ReplicaReply) {
+        let lost = self.is_lost(self.frontends[stream.frontend].links[stream.worker].cut_from > self.now);
+        self.trace.say(self.now, || {
+            let (frontend, lost) = (stream.frontend + 1, if lost { "  LOST" } else { "" });
+            format!("w{}→f{frontend} {} {}{lost}", stream.worker + 1, call.raw(), show_reply(&reply))
+        });
+        if !lost {
+            let at = self.now + self.delay();
+            self.agenda.plan(at, Event::Reply { stream, call, reply });
+        }
     }
 
     /// A message does not arrive.

@@ -179,7 +179,7 @@ impl Plan {
                 quorum_grace: milliseconds(scale * 5),
                 value_bytes_max: 1_024,
                 collection_len_max: 1_024,
-                collection_bytes_max: 1_024,
+                collection_bytes_max: 64 * 1024,
                 grows: true,
                 inline_bytes_max: 1_024,
                 memory_bytes: 1024 * 1024,

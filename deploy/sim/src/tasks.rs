@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tercet_common::{
-    Epoch, Key, PartitionId, Promise, ReplicaReply, ReplicaRequest, Row, SyncReply, SyncRequest,
+    Epoch, Key, PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest, Row, SyncReply, SyncRequest,
 };
 use tercet_frontend::coordinator::api::OpError;
-use tercet_frontend::coordinator::core::{CallId, WorkerIx};
+use tercet_frontend::coordinator::core::{CallId, Lacking, WorkerIx};
 use tercet_frontend::healing::collect::{Collected, collect};
 use tercet_frontend::healing::compare::{Compared, compare};
 use tercet_frontend::healing::copy::{Copied, CopyJob, copy};
@@ -52,6 +52,7 @@ enum Order {
     Ask(WorkerIx, ReplicaRequest, oneshot::Sender<Answer>),
     Rewrite(Key, oneshot::Sender<Result<(), OpError>>),
     Passed(PartitionId, Promise),
+    Provide(Lacking),
 }
 
 #[derive(Default)]
@@ -71,7 +72,19 @@ impl Desk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Sends a request. A worker that lacks its bodies is given them, and then asked again.
     async fn send(&self, worker: WorkerIx, request: ReplicaRequest) -> Answer {
+        let answer = self.send_once(worker, request.clone()).await;
+        if !matches!(answer, Err(Unanswered::Refused(Refusal::NoBody))) {
+            return answer;
+        }
+        for (key, body) in request.bodies() {
+            self.papers().orders.push(Order::Provide(Lacking { worker, key: key.clone(), body }));
+        }
+        self.send_once(worker, request).await
+    }
+
+    async fn send_once(&self, worker: WorkerIx, request: ReplicaRequest) -> Answer {
         let (sender, answer) = oneshot::channel();
         self.papers().orders.push(Order::Ask(worker, request, sender));
         match answer.await {
@@ -248,6 +261,7 @@ impl World {
                 }
                 self.with_core(nth, |core| core.passed(partition, promise));
             }
+            Order::Provide(lacking) => self.provide(nth, lacking),
             Order::Rewrite(key, done) => {
                 let done = Box::new(move |result| {
                     // The procedure may have been given up.

@@ -177,6 +177,11 @@ impl Worker {
         self.process.as_ref().is_some_and(open)
     }
 
+    /// Its store, while that is open.
+    pub(crate) fn store(&self) -> Option<&MemoryStore> {
+        self.process.as_ref().filter(|_| self.is_open()).map(|process| &*process.store)
+    }
+
     /// Running, open, and with nothing under way.
     pub(crate) fn is_idle(&self) -> bool {
         if self.is_gone || self.life == 0 {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tercet_common::ring_proposer::Voter;
 use tercet_common::{PartitionId, ReplicaReply, ReplicaRequest, RingConfig, WorkerId};
-use tercet_frontend::coordinator::core::{CallId, Cargo, Core, Moved, Outgoing, Transfer, WorkerIx};
+use tercet_frontend::coordinator::core::{CallId, Core, Lacking, Outgoing, Transfer, WorkerIx};
 use tercet_frontend::membership::council::{Errand, Reply};
 
 use crate::agenda::{Agenda, MILLISECOND, SECOND, Time};
@@ -86,6 +86,12 @@ pub(crate) enum Event {
         frontend: usize,
         life: u64,
         transfer: Box<Transfer>,
+    },
+    /// A body arrives at a replica that lacked it.
+    Provide {
+        frontend: usize,
+        life: u64,
+        lacking: Lacking,
     },
     /// Heartbeats of all.
     Pulse {
@@ -197,6 +203,10 @@ impl World {
             plan,
         };
         world.trace.say(0, || format!("{:?}", world.plan));
+        // Every fifth schedule works on collections.
+        if seed % 5 == 1 {
+            world.answers.use_collections();
+        }
         world.begin();
         world
     }
@@ -263,16 +273,12 @@ impl World {
                 }
             }
             Event::Moved { frontend, life, transfer } if self.frontends[frontend].life == life => {
-                let Transfer { id, body, cargo, .. } = *transfer;
-                let out = match cargo {
-                    Cargo::Bytes(bytes) => Some(bytes),
-                    // Clients write strings only.
-                    Cargo::Fetch | Cargo::Log(_) | Cargo::Open(_) => None,
-                };
-                let moved = self.answers.move_bytes(body.id, out).map_or(Moved::Gone, Moved::Done);
-                self.with_core(frontend, |core| core.moved(id, moved));
+                self.transfer(frontend, *transfer);
             }
-            Event::Moved { .. } => {}
+            Event::Provide { frontend, life, lacking } if self.lives(frontend, life) => {
+                self.provide(frontend, lacking);
+            }
+            Event::Moved { .. } | Event::Provide { .. } => {}
             Event::Worker { worker, life, step } => self.worker_step(worker, life, step),
             Event::Repair { frontend, life } if self.frontends[frontend].life == life => {
                 self.repair(frontend);
@@ -422,8 +428,12 @@ impl World {
             let (life, transfer) = (self.frontends[nth].life, Box::new(transfer));
             self.agenda.plan(at, Event::Moved { frontend: nth, life, transfer });
         }
+        for lacking in out.lacking {
+            let at = self.now + self.delay();
+            self.agenda.plan(at, Event::Provide { frontend: nth, life: self.frontends[nth].life, lacking });
+        }
         for completion in out.completions {
-            completion.deliver();
+            self.complete(nth, completion);
         }
         for ended in self.answers.take() {
             self.conclude(ended);
