@@ -22,7 +22,7 @@ impl ListedKey {
     }
 
     pub fn is_live(&self, now: UnixMillis) -> bool {
-        self.expires_at.is_none_or(|at| at > now)
+        self.expires_at.is_none_or(|at| !at.is_over(now))
     }
 
     /// Roughly what it costs in memory and on the wire.
