@@ -106,6 +106,7 @@ impl Frontend {
                             tokio::time::sleep(UPKEEP).await;
                         }
                     },
+                    crate::runner::expiry::reap_hashes(coordinator.clone()),
                     upkeep(&cluster, prometheus),
                 );
             }

@@ -43,6 +43,11 @@ impl Hash {
         self.len(now) == 0
     }
 
+    /// When the last field expires, if every field does.
+    pub fn end(&self) -> Option<UnixMillis> {
+        self.deadlines.last().filter(|_| self.deadlines.len() == self.fields.len()).map(|(at, _)| *at)
+    }
+
     fn expired(&self, now: UnixMillis) -> usize {
         self.deadlines.partition_point(|(at, _)| at.is_over(now))
     }

@@ -18,6 +18,8 @@ pub struct Call {
     pub wait: Option<Wait>,
     /// It may compute for long (LCS): who runs it sees to it that others need not wait.
     pub is_slow: bool,
+    /// It has one key, and neither reads nor changes anything of it but the expiry.
+    pub is_expiry_only: bool,
     lookup: Lookup,
     run: Run,
 }
@@ -80,6 +82,7 @@ impl Call {
             join: None,
             wait: None,
             is_slow: false,
+            is_expiry_only: false,
             lookup: Lookup::Normal,
             run: Box::new(run),
         }
@@ -124,6 +127,11 @@ impl Call {
         Self { is_slow: true, ..self }
     }
 
+    /// See [`Self::is_expiry_only`].
+    pub fn expiry_only(self) -> Self {
+        Self { is_expiry_only: true, ..self }
+    }
+
     /// See [`Self::wait`].
     pub fn waiting(self, wait: Wait) -> Self {
         Self { wait: Some(wait), ..self }
@@ -149,7 +157,11 @@ impl Call {
                 }
             }
         }
-        (self.run)(view)
+        let reply = (self.run)(view);
+        for (at, end) in view.places().filter_map(|at| Some((at, view.hash_end(at)?))) {
+            view.server.hash_ends(view.key(at), end);
+        }
+        reply
     }
 }
 

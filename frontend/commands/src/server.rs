@@ -29,6 +29,16 @@ pub trait Server {
     }
 
     fn set_usage(&self, _key: &Key, _usage: Usage, _now: UnixMillis) {}
+
+    /// Whether the key's string was last edited in place, which Redis calls the `raw` encoding.
+    fn is_raw(&self, _key: &Key) -> bool {
+        false
+    }
+
+    fn set_raw(&self, _key: &Key, _is_raw: bool) {}
+
+    /// Records that the key holds a hash which will have no fields left after `end`.
+    fn hash_ends(&self, _key: &Key, _end: UnixMillis) {}
 }
 
 /// The server of a view that was given none.

@@ -112,6 +112,12 @@ impl View<'_> {
     }
 }
 
+/// Parses a command line that is known to be right.
+pub fn call(line: &str) -> super::Call {
+    let (command, args) = resolve(&words(line)).expect("the arity is right");
+    command.run.expect("it can be run")(Args::new(command.name, args)).expect("the arguments are right")
+}
+
 fn resolve(words: &[Bytes]) -> Result<(&'static Command, Vec<Bytes>), CommandError> {
     let find = |mut rows: Box<dyn Iterator<Item = &'static Command>>, word: &Bytes| {
         let name = String::from_utf8_lossy(word).to_ascii_lowercase();

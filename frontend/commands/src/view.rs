@@ -27,7 +27,7 @@ impl Entry {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Outline {
     pub data_type: DataType,
-    /// Bytes of a string, or of a collection's stored form.
+    /// Bytes of a string. For a collection see [`View::stored_len`].
     pub len: usize,
     pub expires_at: Option<UnixMillis>,
 }
@@ -52,6 +52,8 @@ pub struct Slot {
     /// Replaced, deleted or given another expiry; collections say for themselves that they changed.
     is_written: bool,
     is_new: bool,
+    /// The edits that earlier commands of the same transaction have made to the collection.
+    edits_before: usize,
     /// Whether the command has recorded a keyspace event for it.
     has_event: bool,
 }
@@ -65,21 +67,22 @@ enum Shown {
 
 impl Slot {
     /// The live value of a key; `None` where there is none, or where the command overwrites it without a look.
-    pub fn whole(key: Key, entry: Option<Entry>) -> Self {
+    pub fn whole(key: Key, mut entry: Option<Entry>) -> Self {
+        let edits_before = entry.as_mut().map_or(0, |entry| edit_count(&mut entry.value));
         let is_new = entry.is_none();
-        Self { key, entry, part: None, is_written: false, is_new, has_event: false }
+        Self { key, entry, part: None, is_written: false, is_new, edits_before, has_event: false }
     }
 
     /// For a command that asked for no more.
     pub fn outline(key: Key, outline: Outline) -> Self {
         let part = Some((outline, Shown::Nothing));
-        Self { key, entry: None, part, is_written: false, is_new: false, has_event: false }
+        Self { key, entry: None, part, is_written: false, is_new: false, edits_before: 0, has_event: false }
     }
 
     /// The bytes of a string from `offset` on, as many as the command asked for.
     pub fn slice(key: Key, outline: Outline, offset: usize, bytes: Bytes) -> Self {
         let part = Some((outline, Shown::Slice(offset, bytes)));
-        Self { key, entry: None, part, is_written: false, is_new: false, has_event: false }
+        Self { key, entry: None, part, is_written: false, is_new: false, edits_before: 0, has_event: false }
     }
 
     /// What the command made of the key. Empty collections and values whose time has passed are deleted.
@@ -87,7 +90,7 @@ impl Slot {
         let Some(mut entry) = self.entry else {
             return if self.is_written { Change::Delete } else { Change::Keep };
         };
-        let is_changed = self.is_written || is_touched(&mut entry.value);
+        let is_changed = self.is_written || edit_count(&mut entry.value) != self.edits_before;
         let is_over = entry.value.is_gone(now) || entry.expires_at.is_some_and(|at| at.is_over(now));
         match (is_changed, is_over) {
             (false, _) => Change::Keep,
@@ -98,14 +101,14 @@ impl Slot {
     }
 }
 
-fn is_touched(value: &mut Value) -> bool {
+fn edit_count(value: &mut Value) -> usize {
     match value {
-        Value::String(_) => false,
-        Value::Hash(hash) => !hash.touched().is_empty(),
-        Value::List(list) => !list.touched().is_empty(),
-        Value::Set(set) => !set.touched().is_empty(),
-        Value::SortedSet(set) => !set.touched().is_empty(),
-        Value::Stream(stream) => !stream.touched().is_empty(),
+        Value::String(_) => 0,
+        Value::Hash(hash) => hash.touched().len(),
+        Value::List(list) => list.touched().len(),
+        Value::Set(set) => set.touched().len(),
+        Value::SortedSet(set) => set.touched().len(),
+        Value::Stream(stream) => stream.touched().len(),
     }
 }
 
@@ -214,11 +217,22 @@ impl<'a> View<'a> {
         let whole = |entry: &Entry| {
             let len = match &entry.value {
                 Value::String(bytes) => bytes.len(),
-                value => value.encode().len(),
+                _ => 0,
             };
             Outline { data_type: entry.value.data_type(), len, expires_at: entry.expires_at }
         };
         slot.part.as_ref().map(|(outline, _)| *outline).or_else(|| self.entry(at).map(whole))
+    }
+
+    /// How many bytes the value is stored in. This encodes a collection that is shown whole.
+    pub fn stored_len(&self, at: usize) -> Option<usize> {
+        self.entry(at).map(|entry| entry.value.encode().len()).or_else(|| Some(self.outline(at)?.len))
+    }
+
+    /// If the key holds a hash whose fields all expire: when the last one does, or did.
+    pub fn hash_end(&self, at: usize) -> Option<UnixMillis> {
+        let Value::Hash(hash) = &self.slot(at).entry.as_ref()?.value else { return None };
+        hash.end()
     }
 
     /// What a key holds, of whatever type.
@@ -274,6 +288,7 @@ impl<'a> View<'a> {
 
     /// Replaces what a key holds, expiry and all.
     pub fn set(&mut self, at: usize, entry: Entry) {
+        self.server.set_raw(self.key(at), false);
         let slot = self.slot_mut(at);
         (slot.entry, slot.part, slot.is_written) = (Some(entry), None, true);
     }
@@ -282,6 +297,12 @@ impl<'a> View<'a> {
     pub fn set_value(&mut self, at: usize, value: Value) {
         let expires_at = self.entry(at).and_then(|entry| entry.expires_at);
         self.set(at, Entry { value, expires_at });
+    }
+
+    /// As [`Self::set_value`], for a command that edits a string in place.
+    pub fn edit_string(&mut self, at: usize, bytes: Bytes) {
+        self.set_value(at, Value::String(bytes));
+        self.server.set_raw(self.key(at), true);
     }
 
     /// Gives an existing key another expiry; one that is not in the future deletes it.
@@ -318,12 +339,13 @@ macro_rules! collections {
             pub fn $get_mut(&mut self, at: usize) -> Result<&mut $kind, CommandError> {
                 let now = self.now;
                 let empty = || Entry { value: Value::$kind($kind::default()), expires_at: None };
-                let entry = self.slot_mut(at).entry.get_or_insert_with(empty);
+                let slot = self.slot_mut(at);
+                let entry = slot.entry.get_or_insert_with(empty);
                 // Neither the type nor the expiry of what is gone says anything about what comes.
                 if entry.value.is_gone(now) {
                     entry.expires_at = None;
                     if !matches!(entry.value, Value::$kind(_)) {
-                        entry.value = empty().value;
+                        (entry.value, slot.edits_before) = (empty().value, 0);
                     }
                 }
                 match &mut entry.value {
@@ -407,6 +429,17 @@ mod tests {
         assert_eq!(run(Some(string.clone()), |view| view.set_expiry(0, Some(UnixMillis(1)))), Change::Delete);
         assert_eq!(run(Some(string), |view| assert!(view.hash_mut(0).is_err())), Change::Keep);
     }
+
+    /// Else the source of `SUNIONSTORE k k other` would be written back over the result.
+    #[test]
+    fn the_edits_of_earlier_commands_are_no_change() {
+        let mut set = Set::default();
+        set.insert("m".into());
+        let slot =
+            Slot::whole(Key::new("k").unwrap(), Some(Entry { value: Value::Set(set), expires_at: None }));
+        assert_eq!(slot.into_change(UnixMillis(1)), Change::Keep);
+    }
+
     /// What comes after it has neither its type nor its expiry.
     #[test]
     fn a_hash_whose_fields_have_expired_is_gone() {

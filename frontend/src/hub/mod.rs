@@ -12,8 +12,10 @@
 
 mod announcement;
 pub mod channels;
+pub mod ending;
 pub mod inbox;
 pub mod monitors;
+mod raw;
 pub mod tracking;
 pub mod usage;
 
@@ -27,8 +29,10 @@ use tercet_common::{Key, UnixMillis};
 
 pub use self::announcement::Announcement;
 use self::channels::Channels;
+use self::ending::EndingHashes;
 use self::inbox::{Inbox, InboxLimits};
 use self::monitors::Monitors;
+use self::raw::RawStrings;
 use self::tracking::Tracking;
 use self::usage::UsageTable;
 
@@ -45,6 +49,8 @@ struct Shared {
     tracking: Tracking,
     monitors: Monitors,
     usage: UsageTable,
+    raw_strings: RawStrings,
+    ending_hashes: EndingHashes,
     inbox_limits: Arc<InboxLimits>,
     event_classes: AtomicU16,
     encoding_limits: Mutex<EncodingLimits>,
@@ -80,6 +86,10 @@ impl Hub {
 
     pub fn usage_table(&self) -> &UsageTable {
         &self.shared.usage
+    }
+
+    pub fn ending_hashes(&self) -> &EndingHashes {
+        &self.shared.ending_hashes
     }
 
     pub fn inbox_limits(&self) -> &Arc<InboxLimits> {
@@ -172,5 +182,17 @@ impl Server for Hub {
 
     fn set_usage(&self, key: &Key, usage: Usage, now: UnixMillis) {
         self.shared.usage.set(key, usage, now);
+    }
+
+    fn is_raw(&self, key: &Key) -> bool {
+        self.shared.raw_strings.contains(key)
+    }
+
+    fn set_raw(&self, key: &Key, is_raw: bool) {
+        self.shared.raw_strings.set(key, is_raw);
+    }
+
+    fn hash_ends(&self, key: &Key, end: UnixMillis) {
+        self.shared.ending_hashes.note(key, end);
     }
 }

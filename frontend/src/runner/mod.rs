@@ -10,6 +10,7 @@ pub mod atomic;
 pub mod batch;
 pub mod blocking;
 pub mod draft;
+pub mod expiry;
 mod look;
 mod pending;
 pub mod program;
@@ -127,6 +128,9 @@ fn answer(
 }
 
 fn change(coordinator: &Coordinator, mut call: Call) -> Pending {
+    if call.is_expiry_only {
+        return expiry::change(coordinator, call);
+    }
     let (used, limits) = (call.keys[0].clone(), limits(coordinator));
     Pending::Written(write(coordinator, used, move |row, now, announcement| {
         update(&mut call, 0, row, now, limits, announcement)

@@ -25,6 +25,14 @@ pub(super) fn slot(used: &KeyUse, row: Option<&Row>, bytes: Option<&Bytes>) -> R
     if is_here && (used.part == Part::Whole || outline.data_type == DataType::String) {
         return Ok(Slot::whole(key, entry(Some(row))?));
     }
+    // Only its fields tell whether a hash still exists.
+    if is_here
+        && outline.data_type == DataType::Hash
+        && let Ok(Some(entry)) = entry(Some(row))
+        && matches!(&entry.value, Value::Hash(hash) if hash.end().is_some())
+    {
+        return Ok(Slot::whole(key, Some(entry)));
+    }
     Ok(match (bytes, slice(used, row)) {
         (Some(bytes), Some(range)) => Slot::slice(key, outline, range.start, bytes.clone()),
         _ => Slot::outline(key, outline),

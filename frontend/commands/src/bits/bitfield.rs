@@ -1,7 +1,7 @@
 //! `BITFIELD key [GET type offset | [OVERFLOW WRAP | SAT | FAIL] (SET type offset value | INCRBY type offset increment) …]`
 //! and `BITFIELD_RO key [GET type offset …]`
 
-use tercet_common::{Key, Value};
+use tercet_common::Key;
 
 use super::field::{FieldType, Overflow};
 use super::{BIT_OFFSET, BITS_PER_BYTE, bit_offset, grown};
@@ -137,7 +137,7 @@ fn bitfield(mut args: Args) -> Result<Call, CommandError> {
         let mut data = grown(&old, bits.div_ceil(BITS_PER_BYTE));
         let replies = operations.iter().map(|operation| operation.apply(&mut data)).collect();
         if data != old {
-            view.set_value(0, Value::String(data.freeze()));
+            view.edit_string(0, data.freeze());
             view.notify(0, Event::string("setbit"));
         }
         Ok(Reply::Array(replies))

@@ -1,7 +1,5 @@
 //! `SETBIT key offset value`, `GETBIT key offset`
 
-use tercet_common::Value;
-
 use super::{BITS_PER_BYTE, grown, parse_bit_offset};
 use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Part, Reply};
 
@@ -55,7 +53,7 @@ fn setbit(mut args: Args) -> Result<Call, CommandError> {
             } else {
                 data[offset / BITS_PER_BYTE] &= !mask;
             }
-            view.set_value(0, Value::String(data.freeze()));
+            view.edit_string(0, data.freeze());
             view.notify(0, Event::string("setbit"));
         }
         Ok(Reply::boolean_integer(before))

@@ -107,7 +107,7 @@ fn parse(mut args: Args, unit: Unit, base: Base, name: &str) -> Result<Call, Com
     let condition = Condition::parse(&mut args)?;
     let number = parse_i64(&number).ok_or(CommandError::NOT_AN_INTEGER)?;
     let deadline = Deadline::new(number, unit, base, name)?;
-    Ok(Call::update(key, move |view| {
+    let call = Call::update(key, move |view| {
         let at = deadline.at(view.now());
         let allowed = view.entry(0).is_some_and(|entry| condition.allows(entry.expires_at, at));
         if allowed {
@@ -115,20 +115,22 @@ fn parse(mut args: Args, unit: Unit, base: Base, name: &str) -> Result<Call, Com
             view.notify_stored(0, Event::EXPIRE);
         }
         Ok(Reply::boolean_integer(allowed))
-    }))
+    });
+    Ok(call.expiry_only())
 }
 
 fn persist(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     args.finish()?;
-    Ok(Call::update(key, |view| {
+    let call = Call::update(key, |view| {
         let expires = view.entry(0).is_some_and(|entry| entry.expires_at.is_some());
         if expires {
             view.set_expiry(0, None);
             view.notify(0, Event::PERSIST);
         }
         Ok(Reply::boolean_integer(expires))
-    }))
+    });
+    Ok(call.expiry_only())
 }
 
 #[cfg(test)]

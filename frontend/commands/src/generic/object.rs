@@ -31,7 +31,10 @@ const ENCODING: Command = Command {
     notes: "What Redis would use for a value of this content, by the limits of CONFIG SET. Tercet stores them all the same way.",
     subcommands: &[],
     run: Some(|args| {
-        inspect(args, |view, value| Ok(Reply::bulk(view.server.encoding_limits().encoding_of(value))))
+        inspect(args, |view, value| match value {
+            Value::String(_) if view.server.is_raw(view.key(0)) => Ok(Reply::bulk("raw")),
+            _ => Ok(Reply::bulk(view.server.encoding_limits().encoding_of(value))),
+        })
     }),
 };
 

@@ -41,7 +41,11 @@ fn append(mut args: Args) -> Result<Call, CommandError> {
     Ok(Call::update(key, move |view| {
         let data = joined(view.string(0)?.map_or(&[], |head| head), &tail, view.limits.value_bytes_max)?;
         let reply = Reply::length(data.len());
-        view.set_value(0, Value::String(data));
+        if view.exists(0) {
+            view.edit_string(0, data);
+        } else {
+            view.set_value(0, Value::String(data));
+        }
         view.notify(0, Event::string("append"));
         Ok(reply)
     }))

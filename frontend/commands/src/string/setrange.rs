@@ -1,7 +1,6 @@
 //! `SETRANGE key offset value`
 
 use bytes::{Bytes, BytesMut};
-use tercet_common::Value;
 
 use super::check_length;
 use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
@@ -33,7 +32,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         }
         let data = overwritten(&old, offset, &part, view.limits.value_bytes_max)?;
         let reply = Reply::length(data.len());
-        view.set_value(0, Value::String(data));
+        view.edit_string(0, data);
         view.notify(0, Event::string("setrange"));
         Ok(reply)
     }))

@@ -14,3 +14,4 @@ mod sessions;
 pub(crate) mod support;
 mod tls;
 mod transactions;
+mod values;
