@@ -45,6 +45,9 @@ pub(crate) struct Args {
     /// Keys that are stored in the row `many`; ten million take some 6 GB of disk
     #[arg(long, value_name = "N", default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) many_keys: u64,
+    /// Elements of a large collection
+    #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(100..))]
+    pub(crate) elements: u64,
     /// Commands per second that the open loop offers in each round [default: half of the peak]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rate: Option<u32>,
@@ -84,6 +87,7 @@ impl Args {
             span: Span { warm_up, lasting },
             keys: self.keys,
             many_keys: self.many_keys,
+            elements: self.elements,
             rate: self.rate.map(f64::from),
         }
     }

@@ -27,8 +27,8 @@ pub(crate) enum Command {
     Incr,
     /// SET and GET, as often the one as the other.
     Mixed,
-    /// Of a collection, with as many elements as there are keys.
-    Touch(Touch),
+    /// On so many collections, which together have as many elements as there are keys.
+    Touch(Touch, u64),
 }
 
 impl Command {
@@ -38,12 +38,12 @@ impl Command {
             Self::Get => "GET",
             Self::Incr => "INCR",
             Self::Mixed => "SET and GET",
-            Self::Touch(touch) => touch.name(),
+            Self::Touch(touch, _) => touch.name(),
         }
     }
 }
 
-/// A command on one element of a collection that all clients share.
+/// A command on one element of a collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Touch {
@@ -77,22 +77,38 @@ impl Touch {
         }
     }
 
-    /// Appends the command for the element of a number.
-    fn encode(self, out: &mut Vec<u8>, element: &[u8], value: &[u8], rng: &mut SmallRng) {
+    /// The type that it works on. A key is this and a number.
+    pub(crate) fn collection(self) -> &'static str {
+        match self {
+            Self::Hset | Self::Hget => "hash",
+            Self::Zadd | Self::Zscore | Self::Zrank => "zset",
+            Self::Lpush | Self::Lindex => "list",
+            Self::Sadd | Self::Sismember => "set",
+            Self::Xadd => "stream",
+        }
+    }
+
+    /// Appends the command for an element.
+    fn encode(self, out: &mut Vec<u8>, key: &[u8], element: &[u8], value: &[u8], rng: &mut SmallRng) {
         let name = self.name().as_bytes();
         match self {
-            Self::Hset => encode(out, &[name, b"c:hash", element, value]),
-            Self::Hget => encode(out, &[name, b"c:hash", element]),
-            Self::Zadd => encode(out, &[name, b"c:zset", element, element]),
-            Self::Zscore | Self::Zrank => encode(out, &[name, b"c:zset", element]),
-            Self::Lpush => encode(out, &[name, b"c:list", value]),
+            Self::Hset => encode(out, &[name, key, element, value]),
+            Self::Hget => encode(out, &[name, key, element]),
+            Self::Zadd => {
+                // A new score each time, or nothing would be written.
+                let mut score = Vec::new();
+                decimal(&mut score, rng.next_u32().into());
+                encode(out, &[name, key, &score, element]);
+            }
+            Self::Zscore | Self::Zrank => encode(out, &[name, key, element]),
+            Self::Lpush => encode(out, &[name, key, value]),
             Self::Lindex => {
                 let mut near = Vec::new();
                 decimal(&mut near, rng.random_range(0..100));
-                encode(out, &[name, b"c:list", &near]);
+                encode(out, &[name, key, &near]);
             }
-            Self::Sadd | Self::Sismember => encode(out, &[name, b"c:set", element]),
-            Self::Xadd => encode(out, &[name, b"c:stream", b"*", b"f", value]),
+            Self::Sadd | Self::Sismember => encode(out, &[name, key, element]),
+            Self::Xadd => encode(out, &[name, key, b"*", b"f", value]),
         }
     }
 }
@@ -155,7 +171,7 @@ impl Source {
         let number = match &self.fill {
             None => rng.random_range(0..self.work.keys),
             Some(next) => {
-                command = if let Command::Touch(_) = command { command } else { Command::Set };
+                command = if let Command::Touch(..) = command { command } else { Command::Set };
                 next.fetch_add(1, Ordering::Relaxed)
             }
         };
@@ -169,14 +185,17 @@ impl Source {
         key.extend_from_slice(&self.prefix);
         decimal(key, number);
         match command {
-            Command::Touch(touch) => {
+            Command::Touch(touch, collections) => {
                 let mut element = key.split_off(self.prefix.len());
                 if touch == Touch::Sadd && self.fill.is_none() {
                     element.clear();
                     decimal(&mut element, rng.next_u64());
                 }
                 let from = rng.random_range(0..SLACK_BYTES);
-                touch.encode(out, &element, &self.text[from..from + self.work.value_bytes], rng);
+                key.clear();
+                key.extend_from_slice(touch.collection().as_bytes());
+                decimal(key, number % collections);
+                touch.encode(out, key, &element, &self.text[from..from + self.work.value_bytes], rng);
             }
             Command::Get => encode(out, &[b"GET", key]),
             Command::Incr => encode(out, &[b"INCR", HOT_KEY.as_bytes()]),

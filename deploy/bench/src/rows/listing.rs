@@ -22,11 +22,14 @@ pub(crate) enum Listing {
     Whole,
     /// The same after ten of eleven keys were deleted.
     Deleted,
-    /// Milliseconds of FLUSHALL with a few keys stored, to those of SET.
+    /// Milliseconds of FLUSHALL and FLUSHDB with a few keys stored, to those of SET.
     Flush,
 }
 
 const WHOLE_KEYS_PER_SECOND: f64 = 100_000.0;
+/// The name of the figure, the command, and the database that it is sent to.
+const FLUSHES: [(&str, &str, u8); 3] =
+    [("FLUSHDB of database 1", "FLUSHDB", 1), ("FLUSHDB", "FLUSHDB", 0), ("FLUSHALL", "FLUSHALL", 0)];
 /// Keys that are written between two flushes.
 const FEW: usize = 10;
 /// Deleted in one pipeline.
@@ -46,8 +49,7 @@ impl Bench<'_> {
             self.progress.say(&format!("{}: storing {keys} keys", report.row));
             load::fill(tercet.resp(), Work::new(Command::Set, CLIENTS, 1, VALUE_BYTES).among(keys)).await?;
         }
-        let client = redis::Client::open(format!("redis://{}", tercet.resp()))?;
-        let mut client = client.get_multiplexed_async_connection().await?;
+        let mut client = tercet.client().await?;
         if listing == Listing::Deleted {
             keys = delete_most(&mut client, keys).await?;
         }
@@ -57,8 +59,9 @@ impl Bench<'_> {
             let span = self.settings.span;
             match listing {
                 Listing::Pages => {
-                    let get = async |client: &mut MultiplexedConnection, n| {
-                        let found: Option<Vec<u8>> = cmd("GET").arg(key(n)).query_async(client).await?;
+                    let get = async |client: &mut MultiplexedConnection, n: usize| {
+                        let found: Option<Vec<u8>> =
+                            cmd("GET").arg(key(n % keys as usize)).query_async(client).await?;
                         Ok(usize::from(found.is_some()))
                     };
                     report.sample("GET", sample(&mut client, span, get).await?);
@@ -84,7 +87,10 @@ impl Bench<'_> {
                         Ok(1)
                     };
                     report.sample("SET", sample(&mut client, span, set).await?);
-                    report.sample("FLUSHALL", flushes(&mut client, span, key).await?);
+                    for (name, flush, database) in FLUSHES {
+                        cmd("SELECT").arg(database).exec_async(&mut client).await?;
+                        report.sample(name, flushes(&mut client, flush, span, key).await?);
+                    }
                 }
             }
             self.progress.say(&format!("{} {n}", report.row));
@@ -99,8 +105,10 @@ impl Bench<'_> {
             }
             Listing::Flush => {
                 // A quotient of times, from figures of how many fit a second.
-                let (of, to) = (figure("SET"), figure("FLUSHALL"));
-                report.ratio(&of, &to, Some(target));
+                let of = figure("SET");
+                for to in FLUSHES.map(|(name, ..)| figure(name)) {
+                    report.ratio(&of, &to, Some(target));
+                }
             }
             Listing::Whole | Listing::Deleted => {
                 for name in ["keys of KEYS", "keys of SCAN COUNT 1000"] {
@@ -173,18 +181,19 @@ impl Scan {
 /// Flushes again and again, with a few keys written before each; only flushing counts.
 async fn flushes(
     client: &mut MultiplexedConnection,
+    flush: &str,
     span: Span,
     key: impl Fn(usize) -> String,
 ) -> anyhow::Result<Sample> {
     let (mut took, mut done) = (Duration::ZERO, 0);
     // The first one after a start flushes all partitions.
-    cmd("FLUSHALL").exec_async(client).await?;
+    cmd(flush).exec_async(client).await?;
     while took < span.lasting {
         for n in 0..FEW {
             cmd("SET").arg(key(n)).arg("v").exec_async(client).await?;
         }
         let began = Instant::now();
-        cmd("FLUSHALL").exec_async(client).await?;
+        cmd(flush).exec_async(client).await?;
         took += began.elapsed();
         done += 1;
     }

@@ -20,6 +20,7 @@ use anyhow::{Context, bail};
 use serde::Serialize;
 use tercet_harness::progress::Progress;
 
+use self::collections::Collections;
 use self::growth::Axis;
 use self::listing::Listing;
 use self::moving::Change;
@@ -56,8 +57,8 @@ pub(crate) enum Does {
     Listing(Listing, Target),
     /// What a command costs.
     Growth(Axis),
-    /// Commands that change a large collection to SET, and those that look at one to GET.
-    Collections([Target; 2]),
+    /// Speed and cost of collections.
+    Collections(Collections),
     /// SET against the same batches in bare databases.
     Ceiling,
     /// What is done of far too much, to the peak.
@@ -116,7 +117,7 @@ pub(crate) const ROWS: &[Row] = &[
     Row { name: "scan", says: "keys of SCAN with the default COUNT, 1 client, to GET", does: Does::Listing(Listing::Pages, AtLeast(10.0)) },
     Row { name: "keys", says: "keys of KEYS and of SCAN COUNT 1000, 1 client, to 100,000 a second", does: Does::Listing(Listing::Whole, AtLeast(1.0)) },
     Row { name: "keys-deleted", says: "the same with ten deleted keys for each live one", does: Does::Listing(Listing::Deleted, AtLeast(1.0)) },
-    Row { name: "flush", says: "time of FLUSHALL with few keys, 1 client, to SET", does: Does::Listing(Listing::Flush, AtMost(20.0)) },
+    Row { name: "flush", says: "time of FLUSHALL and FLUSHDB with few keys, 1 client, to SET", does: Does::Listing(Listing::Flush, AtMost(20.0)) },
     growth("growth-workers", "SET and GET, 50 clients, pipeline 16, with more and more workers", Axis::Workers),
     growth("growth-keys", "SET and GET, 50 clients, pipeline 16, with more and more keys", Axis::Keys),
     growth("growth-values", "SET and GET, 50 clients, with larger and larger values", Axis::Values),
@@ -130,7 +131,10 @@ pub(crate) const ROWS: &[Row] = &[
     compare("1k", "SET of 1 KiB, 50 clients", Work::new(Set, CLIENTS, 1, KIB), BytesPerSecond, &[rival(Kind::Trio, AtLeast(1.0))]),
     compare("64k", "SET of 64 KiB, 50 clients", Work::new(Set, CLIENTS, 1, 64 * KIB), BytesPerSecond, &[rival(Kind::Trio, AtLeast(1.0))]),
     compare("1m", "SET of 1 MiB, 50 clients", Work::new(Set, CLIENTS, 1, 1024 * KIB), BytesPerSecond, &[rival(Kind::Trio, AtLeast(1.0))]),
-    Row { name: "collections", says: "commands on collections of a million elements, 50 clients", does: Does::Collections([AtLeast(0.5), AtLeast(0.8)]) },
+    Row { name: "collections", says: "commands on collections of a million elements, 50 clients", does: Does::Collections(Collections::Large) },
+    Row { name: "collections-small", says: "writes to many small collections, 50 clients", does: Does::Collections(Collections::Small) },
+    Row { name: "collections-loading", says: "memory of large collections, and their first use after a start", does: Does::Collections(Collections::Loading) },
+    Row { name: "collections-disk", says: "bytes that a replica writes per HSET of a large hash", does: Does::Collections(Collections::Disk) },
     Row { name: "ceiling", says: "SET, 50 clients, pipeline 16", does: Does::Ceiling },
     Row { name: "half-peak", says: "SET at half of the peak, open loop", does: Does::HalfPeak(AtMost(5.0)) },
     Row { name: "overload", says: "SET at a multiple of the peak, open loop", does: Does::Overload(AtLeast(0.8)) },
@@ -165,6 +169,8 @@ pub(crate) struct Settings {
     pub(crate) keys: u64,
     /// Stored where many are.
     pub(crate) many_keys: u64,
+    /// Elements of a large collection.
+    pub(crate) elements: u64,
     /// Offered by the open loop, instead of half of the peak.
     pub(crate) rate: Option<f64>,
 }
@@ -208,7 +214,7 @@ impl Row {
             Does::Listing(..) => (2, 2 * settings.rounds),
             Does::Growth(axis) => (axis.clusters(settings), axis.measurements(settings) * settings.rounds),
             Does::Ceiling => (2, 3 * settings.rounds),
-            Does::Collections(_) => (12, 18 * settings.rounds),
+            Does::Collections(row) => row.effort(settings.rounds),
             // A peak, and for each flood what is before it, and itself.
             Does::Overload(_) => (1, (1 + 2 * overload::FLOODS.len()) * settings.rounds),
         };
@@ -301,7 +307,7 @@ impl Bench<'_> {
             Does::Listing(listing, target) => self.listing(*listing, *target, &mut report).await,
             Does::Growth(axis) => self.growth(*axis, &mut report).await,
             Does::Ceiling => self.ceiling(&mut report).await,
-            Does::Collections(targets) => self.collections(*targets, &mut report).await,
+            Does::Collections(row) => self.collections(*row, &mut report).await,
             Does::Overload(target) => self.overload(*target, &mut report).await,
         };
         if let Err(error) = outcome {

@@ -12,7 +12,7 @@ mod durable;
 mod etcd;
 mod pgbench;
 mod postgres;
-mod redis;
+pub(crate) mod redis;
 pub(crate) mod status;
 pub(crate) mod tercet;
 pub(crate) mod usage;

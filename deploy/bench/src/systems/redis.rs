@@ -32,7 +32,7 @@ pub(crate) struct Redis {
 
 impl Redis {
     /// `None`: it is not installed.
-    pub(super) async fn start(place: &Place) -> anyhow::Result<Option<Self>> {
+    pub(crate) async fn start(place: &Place) -> anyhow::Result<Option<Self>> {
         let dir = tempfile::Builder::new().prefix("tercet-bench-redis-").tempdir_in(&place.dir)?;
         let at = free_port()?;
         let mut redis = command(PROGRAM);
@@ -55,7 +55,12 @@ impl Redis {
         Ok(Some(Self { at, filled: Vec::new(), child, _dir: dir }))
     }
 
-    pub(super) fn resp(&self) -> SocketAddr {
+    /// Resident bytes.
+    pub(crate) fn memory(&self) -> anyhow::Result<u64> {
+        super::usage::resident(self.child.id().context("Redis has ended")?.try_into()?)
+    }
+
+    pub(crate) fn resp(&self) -> SocketAddr {
         self.at
     }
 

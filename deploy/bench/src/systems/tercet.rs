@@ -50,6 +50,20 @@ impl Tercet {
         self.up.resp()
     }
 
+    /// A connection that waits for replies however long they take.
+    pub(crate) async fn client(&self) -> anyhow::Result<redis::aio::MultiplexedConnection> {
+        let config = redis::AsyncConnectionConfig::new().set_response_timeout(None);
+        let client = redis::Client::open(format!("redis://{}", self.resp()))?;
+        Ok(client.get_multiplexed_async_connection_with_config(&config).await?)
+    }
+
+    /// Replaces the frontend with one that has nothing in memory.
+    pub(crate) async fn restart_frontend(&self) -> anyhow::Result<()> {
+        self.tercet(&["node", "stop", "frontend"]).await?;
+        self.tercet(&["node", "start", "frontend"]).await?;
+        self.wait(WHOLE_DEADLINE, "it is whole", Status::is_whole).await
+    }
+
     /// `tercet` with these arguments, about this cluster.
     pub(crate) async fn tercet(&self, args: &[&str]) -> anyhow::Result<String> {
         self.up.tercet(args).await
