@@ -24,18 +24,72 @@ impl Exchange<'_> {
     }
 
     pub fn is_equal(&self) -> bool {
+        use Reply::{Array, Bulk, Map, Set};
         match (self.name().as_str(), self.redis, self.tercet) {
-            ("keys" | "sdiff" | "sinter" | "smembers" | "sunion", Reply::Array(a), Reply::Array(b)) => {
+            ("spop", Set(a), Set(b)) => a.len() == b.len(),
+            (_, Set(a), Set(b))
+            | ("keys" | "hkeys" | "hvals" | "sdiff" | "sinter" | "smembers" | "sunion", Array(a), Array(b)) => {
                 same_members(a, b)
             }
-            ("ttl" | "expiretime", Reply::Integer(a), Reply::Integer(b)) => {
-                near(*a, *b, MILLIS_APART_MAX / 1_000)
+            ("hgetall", Array(a), Array(b)) => same_members(a.chunks(2), b.chunks(2)),
+            ("hgetall", Map(a), Map(b)) => same_members(a, b),
+            ("ttl" | "expiretime" | "httl" | "hexpiretime", a, b) => {
+                same_times(a, b, MILLIS_APART_MAX / 1_000)
             }
-            ("pttl" | "pexpiretime", Reply::Integer(a), Reply::Integer(b)) => near(*a, *b, MILLIS_APART_MAX),
-            // Which key is chance; what a payload looks like is tried by restoring it.
-            ("randomkey" | "dump", Reply::Bulk(_), Reply::Bulk(_)) => true,
+            ("pttl" | "pexpiretime" | "hpttl" | "hpexpiretime", a, b) => same_times(a, b, MILLIS_APART_MAX),
+            ("xinfo" | "xpending", a, b) => timeless(a, &[]) == timeless(b, &[]),
+            // These choose at random. A payload is checked by restoring it.
+            (
+                "randomkey" | "dump" | "hrandfield" | "spop" | "srandmember" | "zrandmember",
+                Bulk(_),
+                Bulk(_),
+            ) => true,
+            ("hrandfield" | "spop" | "srandmember" | "zrandmember", Array(a), Array(b)) => a.len() == b.len(),
             (_, redis, tercet) => redis == tercet,
         }
+    }
+}
+
+pub fn number(bytes: &[u8]) -> Option<f64> {
+    str::from_utf8(bytes).ok()?.parse().ok()
+}
+
+/// A reply of XINFO or XPENDING without its clock readings, and without the fields in `ignored`.
+pub fn timeless(reply: &Reply, ignored: &[&str]) -> Reply {
+    const TIMES: &[&str] = &["idle", "inactive", "seen-time", "active-time"];
+    let is_among = |name: &Reply, names: &[&str]| names.iter().any(|n| *name == Reply::Bulk((*n).into()));
+    let field = |name: &Reply, value: &Reply| match value {
+        _ if is_among(name, ignored) => None,
+        Reply::Integer(0..) if is_among(name, TIMES) => Some((name.clone(), Reply::Integer(0))),
+        _ => Some((timeless(name, ignored), timeless(value, ignored))),
+    };
+    match reply {
+        Reply::Map(fields) => {
+            Reply::Map(fields.iter().filter_map(|(name, value)| field(name, value)).collect())
+        }
+        Reply::Array(items) => Reply::Array(match &items[..] {
+            // A pending entry ends with a time and a count of deliveries.
+            [entry @ .., Reply::Integer(_), count @ Reply::Integer(_)] => {
+                entry.iter().chain([count]).cloned().collect()
+            }
+            _ if items.len() % 2 == 0 => items
+                .chunks(2)
+                .filter_map(|pair| field(&pair[0], &pair[1]))
+                .flat_map(<[Reply; 2]>::from)
+                .collect(),
+            _ => items.iter().map(|item| timeless(item, ignored)).collect(),
+        }),
+        _ => reply.clone(),
+    }
+}
+
+fn same_times(a: &Reply, b: &Reply, apart_max: i64) -> bool {
+    match (a, b) {
+        (Reply::Integer(a), Reply::Integer(b)) => near(*a, *b, apart_max),
+        (Reply::Array(a), Reply::Array(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same_times(a, b, apart_max))
+        }
+        _ => a == b,
     }
 }
 
@@ -45,9 +99,9 @@ fn near(a: i64, b: i64, apart_max: i64) -> bool {
 }
 
 /// In any order; a member may come several times.
-pub fn same_members(a: &[Reply], b: &[Reply]) -> bool {
-    let sorted = |replies: &[Reply]| {
-        let mut sorted = replies.to_vec();
+pub fn same_members<I: IntoIterator<Item: Ord>>(a: I, b: I) -> bool {
+    let sorted = |members: I| {
+        let mut sorted = Vec::from_iter(members);
         sorted.sort();
         sorted
     };

@@ -1,6 +1,6 @@
 //! Where Tercet departs from Redis on purpose. Nothing else may differ.
 
-use crate::comparison::Exchange;
+use crate::comparison::{Exchange, number, timeless};
 use crate::peer::Reply;
 
 pub struct Difference {
@@ -43,7 +43,7 @@ pub const DELIBERATE: &[Difference] = &[
         },
     },
     Difference {
-        about: "OBJECT ENCODING: int, embstr or raw",
+        about: "OBJECT ENCODING",
         reason: "told from the value; Redis's depends on how the value came about",
         explains: |e| e.name() == "object" && e.word(1) == "encoding" && both_bulk(e),
     },
@@ -55,27 +55,82 @@ pub const DELIBERATE: &[Difference] = &[
         },
     },
     Difference {
-        about: "MSETNX over several keys",
-        reason: "is an error, because writes that are atomic across partitions do not exist yet",
+        about: "RESTORE: a time to live beyond the end of time",
+        reason: "is an error, as it is for all other commands; Redis's sum wraps round to the past",
         explains: |e| {
-            e.name() == "msetnx" && has_error(e.tercet, "ERR MSETNX over several keys is not supported")
+            e.name() == "restore" && has_error(e.tercet, "ERR invalid expire time in 'restore' command")
         },
     },
     Difference {
-        about: "LMOVE, RPOPLPUSH and SMOVE over two keys",
-        reason: "are an error, for the same reason",
-        explains: |e| {
-            matches!(&*e.name(), "lmove" | "rpoplpush" | "smove")
-                && has_error(e.tercet, "ERR this command changes several keys")
+        about: "INCRBYFLOAT and HINCRBYFLOAT: the last digits",
+        reason: "adds exactly in decimal; Redis's binary sums show their rounding",
+        explains: |e| e.name().ends_with("incrbyfloat") && both_bulk(e) && nearly_same_number(e),
+    },
+    Difference {
+        about: "The bytes of a HyperLogLog: the cached count",
+        reason: "is not kept, so that PFCOUNT is a read",
+        explains: |e| match (e.redis, e.tercet) {
+            (Reply::Bulk(a), Reply::Bulk(b)) => {
+                a.starts_with(b"HYLL") && a.get(..8) == b.get(..8) && a.get(16..) == b.get(16..)
+            }
+            _ => false,
         },
     },
     Difference {
-        about: "ZRANK and ZREVRANK with one argument too many",
+        about: "XADD with an automatic id",
+        reason: "each server reads its own clock",
+        explains: |e| e.name() == "xadd" && e.command.iter().any(|word| word == b"*") && both_bulk(e),
+    },
+    Difference {
+        about: "XINFO STREAM: the size of the radix tree",
+        reason: "is an estimate, because there is no such tree",
+        explains: |e| same_info_without(e, &RADIX_TREE),
+    },
+    Difference {
+        about: "A subcommand that an error quotes",
+        reason: "is in capitals, not as the client wrote it",
+        explains: |e| {
+            has_error(e.redis, "ERR unknown subcommand or")
+                && e.redis.to_string().eq_ignore_ascii_case(&e.tercet.to_string())
+        },
+    },
+    Difference {
+        about: "LSET at the lowest or highest 64-bit index",
+        reason: "is out of range; Redis 7.2 cuts the index to 32 bits",
+        explains: |e| {
+            e.name() == "lset" && e.word(2).parse::<i32>().is_err() && has_error(e.tercet, "ERR index out")
+        },
+    },
+    Difference {
+        about: "A score of -0",
+        reason: "is 0; in Redis that depends on the size of the set",
+        explains: |e| {
+            e.redis.to_string().replace("-0", "0") == e.tercet.to_string().replace("-0", "0")
+                && nearly_same_scores(e.redis, e.tercet)
+        },
+    },
+    Difference {
+        about: "XREAD and XREADGROUP with the id +",
+        reason: "know it as the last entry, as in Redis 7.4",
+        explains: |e| {
+            e.name().starts_with("xread")
+                && e.command.iter().any(|word| word == b"+")
+                && has_error(e.redis, "ERR Invalid stream ID")
+        },
+    },
+];
+
+const RADIX_TREE: [&str; 2] = ["radix-tree-keys", "radix-tree-nodes"];
+
+/// Where Tercet follows Redis 7.2. These may differ only from Redis 7.0.
+pub const SINCE_7_2: &[Difference] = &[
+    Difference {
+        about: "ZRANK and ZREVRANK with a third argument",
         reason: "have the option WITHSCORE since Redis 7.2",
         explains: |e| {
             matches!(&*e.name(), "zrank" | "zrevrank")
-                && has_error(e.redis, "ERR wrong number")
-                && has_error(e.tercet, "ERR syntax error")
+                && e.redis.to_string().to_lowercase().contains("wrong number of arg")
+                && e.command.len() > 3
         },
     },
     Difference {
@@ -86,25 +141,49 @@ pub const DELIBERATE: &[Difference] = &[
         },
     },
     Difference {
-        about: "Scores of 2^62 and more: how they are written",
-        reason: "as by Redis 7.2, which writes fewer of them with an exponent",
-        explains: |e| e.name().starts_with('z') && nearly_same_scores(e.redis, e.tercet),
-    },
-    Difference {
-        about: "RESTORE: a time to live beyond the end of time",
-        reason: "is an error, as it is for all other commands; Redis's sum wraps round to the past",
+        about: "Scores: how they are written",
+        reason: "as by Redis 7.2, with the fewest digits that give the same number",
         explains: |e| {
-            e.name() == "restore" && has_error(e.tercet, "ERR invalid expire time in 'restore' command")
+            e.name().trim_start_matches('b').starts_with('z') && nearly_same_scores(e.redis, e.tercet)
         },
     },
     Difference {
-        about: "INCRBYFLOAT: the last digits",
-        reason: "adds exactly in decimal; Redis's binary sums show their rounding",
-        explains: |e| e.name() == "incrbyfloat" && both_bulk(e) && nearly_same_number(e),
+        about: "XINFO: when a consumer was last active",
+        reason: "is shown since Redis 7.2",
+        explains: |e| same_info_without(e, &[RADIX_TREE, ["inactive", "active-time"]].concat()),
+    },
+    Difference {
+        about: "XINFO and XGROUP: which consumers exist, and how many entries a group has read",
+        reason: "since Redis 7.2 a read that finds nothing creates its consumer, and the count is corrected",
+        explains: |e| {
+            same_info_without(e, &[&RADIX_TREE[..], &["consumers", "entries-read", "lag"]].concat())
+                || e.word(1) == "consumers"
+                    && matches!((e.redis, e.tercet), (Reply::Array(a), Reply::Array(b)) if a.len() < b.len())
+                || e.word(1) == "createconsumer"
+                    && (e.redis, e.tercet) == (&Reply::Integer(1), &Reply::Integer(0))
+        },
+    },
+    Difference {
+        about: "XSETID below the highest deleted id",
+        reason: "is refused since Redis 7.2",
+        explains: |e| has_error(e.tercet, "ERR The ID specified in XSETID is smaller than current max"),
+    },
+    Difference {
+        about: "Blocking pops in scripts",
+        reason: "are allowed since Redis 7.2",
+        explains: |e| {
+            e.name().starts_with('b') && has_error(e.redis, "ERR This Redis command is not allowed")
+        },
     },
 ];
 
+/// Why Tercet may differ from Redis 7.0.
 pub fn explanation(exchange: &Exchange<'_>) -> Option<&'static Difference> {
+    deliberate(exchange).or_else(|| SINCE_7_2.iter().find(|difference| (difference.explains)(exchange)))
+}
+
+/// Why Tercet may differ from Redis 7.2.
+pub fn deliberate(exchange: &Exchange<'_>) -> Option<&'static Difference> {
     DELIBERATE.iter().find(|difference| (difference.explains)(exchange))
 }
 
@@ -120,8 +199,8 @@ fn has_error(reply: &Reply, start: &str) -> bool {
     matches!(reply, Reply::Error(text) if text.starts_with(start))
 }
 
-fn number(bytes: &[u8]) -> Option<f64> {
-    std::str::from_utf8(bytes).ok()?.parse().ok()
+fn same_info_without(e: &Exchange<'_>, fields: &[&str]) -> bool {
+    e.name() == "xinfo" && timeless(e.redis, fields) == timeless(e.tercet, fields)
 }
 
 /// The same double in every place, however it is written.
@@ -131,6 +210,7 @@ fn nearly_same_scores(redis: &Reply, tercet: &Reply) -> bool {
             a.len() == b.len() && a.iter().zip(b).all(|(a, b)| nearly_same_scores(a, b))
         }
         (Reply::Bulk(a), Reply::Bulk(b)) => a == b || number(a).is_some_and(|score| number(b) == Some(score)),
+        (Reply::Double(a), Reply::Double(b)) => number(a.as_bytes()) == number(b.as_bytes()),
         (a, b) => a == b,
     }
 }

@@ -12,6 +12,18 @@ pub type Command = Vec<Vec<u8>>;
 pub const KEYS: &[&[u8]] =
     &[b"a", b"b", b"c", b"{t}d", b"{t}e", b"", b"\x00\xff\r\n", b"long-key-of-some-length"];
 
+/// The keys that commands on collections mostly use. Each starts with the name of its slot.
+pub const COLLECTIONS: &[&str] =
+    &["hash:1", "hash:2", "list:1", "list:2", "set:1", "set:2", "zset:1", "zset:2", "stream:1", "stream:2"];
+/// These meet no commands of other types, because Redis leaves the results undefined: a position
+/// whose score is no geohash, a range of names among different scores, the bytes of a sketch.
+pub const SECLUDED: &[&str] = &["geo:1", "geo:2", "names:1", "sketch:1", "sketch:2"];
+
+const MEMBERS: &[&str] = &["a", "a", "b", "b", "c", "ab", "1", "2", "10", "-3", "1.5", "", "é\r\n"];
+const FEW: &[&str] = &["0", "1", "1", "2", "2", "3", "7", "200", "-1", "-2", "-5"];
+const SCORES: &[&str] = &["0", "1", "1", "2", "3", "-1", "2.5", "-0.25", "1e3", "inf", "-inf"];
+const NAME_BOUNDS: &[&str] = &["-", "-", "+", "+", "[a", "(a", "[b", "(c", "[1", "[", "(", "a"];
+const ODD_IDS: &[&str] = &["0", "0-0", "0-1", "-", "+", "$", "1-", "1-x", "18446744073709551616"];
 const INTEGERS: &[&str] = &[
     "0",
     "1",
@@ -156,24 +168,35 @@ const MISTAKE_ONE_IN: u32 = 12;
 
 pub struct Generator {
     rng: StdRng,
-    lines: Vec<Vec<Item>>,
+    groups: Vec<Vec<Vec<Item>>>,
+    /// The group that most commands of this round come from, so that its values get a history.
+    focus: usize,
+    /// The first part of the last stream id that was handed out.
+    last_ms: u64,
     value_bytes_max: usize,
 }
 
 impl Generator {
     /// `value_bytes_max`: the limit that both stores have.
     pub fn new(seed: u64, value_bytes_max: usize) -> Self {
-        let lines = grammar::COMMANDS.iter().map(|line| grammar::parse(line)).collect();
-        Self { rng: StdRng::seed_from_u64(seed), lines, value_bytes_max }
+        let parse = |lines: &&[&'static str]| lines.iter().map(|line| grammar::parse(line)).collect();
+        let groups = grammar::GROUPS.iter().map(parse).collect();
+        Self { rng: StdRng::seed_from_u64(seed), groups, focus: 0, last_ms: 0, value_bytes_max }
+    }
+
+    /// Turns to the next group of commands.
+    pub fn next_round(&mut self) {
+        self.focus = (self.focus + 1) % self.groups.len();
     }
 
     pub fn command(&mut self) -> Command {
         let mut command = Vec::new();
         // Taken out and put back, because filling it in needs the rest of `self`.
-        let lines = std::mem::take(&mut self.lines);
-        let line = lines.choose(&mut self.rng).map_or(&[][..], Vec::as_slice);
+        let groups = std::mem::take(&mut self.groups);
+        let group = if self.one_in(4) { self.rng.random_range(0..groups.len()) } else { self.focus };
+        let line = groups[group].choose(&mut self.rng).map_or(&[][..], Vec::as_slice);
         self.fill(line, &mut command);
-        self.lines = lines;
+        self.groups = groups;
         if self.one_in(MISTAKE_ONE_IN) {
             self.mistake(&mut command);
         }
@@ -185,7 +208,28 @@ impl Generator {
     }
 
     pub fn key(&mut self) -> Vec<u8> {
-        self.pick(KEYS).to_vec()
+        if self.one_in(4) { self.pick(COLLECTIONS).into() } else { self.pick(KEYS).to_vec() }
+    }
+
+    fn key_for(&mut self, slot: &str) -> Vec<u8> {
+        let keys: Vec<_> = COLLECTIONS.iter().chain(SECLUDED).filter(|key| key.starts_with(slot)).collect();
+        self.pick(&keys).as_bytes().to_vec()
+    }
+
+    /// A stream id near the latest ones.
+    fn id(&mut self) -> Vec<u8> {
+        let ms = (self.last_ms + 1).saturating_sub(self.rng.random_range(0..8));
+        match self.rng.random_range(0..20) {
+            0 => self.pick(ODD_IDS).into(),
+            1 => format!("({ms}").into(),
+            _ => format!("{ms}{}", self.pick(&["", "-0", "-0", "-1"])).into(),
+        }
+    }
+
+    /// Mostly close together; sometimes anywhere up to a little beyond `limit`.
+    fn degrees(&mut self, limit: f64) -> Vec<u8> {
+        let range = if self.one_in(5) { -limit * 1.05..limit * 1.05 } else { 40.0..43.0 };
+        format!("{:.5}", self.rng.random_range(range)).into()
     }
 
     fn pick<T: Copy>(&mut self, from: &[T]) -> T {
@@ -196,6 +240,11 @@ impl Generator {
         for item in items {
             match item {
                 Item::Word(word) => out.push(self.in_some_case(word)),
+                Item::Slot("many") => {
+                    // Pairs of numbers, at times more than Redis keeps in its compact encodings.
+                    let pairs = self.pick(&[2, 2, 3, 5, 5, 10, 40, 150]);
+                    out.extend((0..2 * pairs).map(|_| self.rng.random_range(0..999).to_string().into()));
+                }
                 Item::Slot(name) => {
                     let argument = self.argument(name);
                     out.push(argument);
@@ -210,8 +259,12 @@ impl Generator {
                     let which = self.rng.random_range(0..alternatives.len());
                     self.fill(&alternatives[which], out);
                 }
-                Item::Repeated(items) => {
-                    for _ in 0..self.rng.random_range(1..=4) {
+                Item::Repeated(items) | Item::Counted(items) => {
+                    let times = self.rng.random_range(1..=4_u8);
+                    if let Item::Counted(_) = item {
+                        out.push(times.to_string().into());
+                    }
+                    for _ in 0..times {
                         self.fill(items, out);
                     }
                 }
@@ -233,6 +286,27 @@ impl Generator {
     fn argument(&mut self, slot: &str) -> Vec<u8> {
         match slot {
             "key" => self.key(),
+            "hash" | "list" | "set" | "zset" | "stream" if self.one_in(15) => self.key(),
+            "hash" | "list" | "set" | "zset" | "stream" | "geo" | "names" | "sketch" => self.key_for(slot),
+            "member" => self.pick(MEMBERS).into(),
+            "few" => self.pick(FEW).into(),
+            "score" if self.one_in(15) => self.argument("float"),
+            "score" => self.pick(SCORES).into(),
+            "bound" => [self.pick(&["", "", "("]).into(), self.argument("score")].concat(),
+            "name-bound" => self.pick(NAME_BOUNDS).into(),
+            "timeout" => self.pick(&["0", "1", "0.5", "-1", "x"]).into(),
+            "id" => self.id(),
+            "next-id" => {
+                self.last_ms += self.pick(&[0, 1, 1]);
+                format!("{}-*", self.last_ms).into()
+            }
+            "group" => self.pick(&["readers", "readers", "readers", "others"]).into(),
+            "consumer" => self.pick(&["c1", "c2", "c3"]).into(),
+            "idle" => self.pick(&["0", "0", "0", "-1", "100000000"]).into(),
+            "longitude" => self.degrees(180.0),
+            "latitude" => self.degrees(85.0),
+            "length" => self.pick(&["0", "50", "120.5", "300", "9000", "200000", "-1"]).into(),
+            "unit" => self.pick(&["km", "km", "KM", "m", "mi", "ft", "yd"]).into(),
             "value" => self.value(),
             "integer" => self.integer(),
             "index" => self.pick(INDEXES).into(),

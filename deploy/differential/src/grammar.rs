@@ -7,10 +7,15 @@
 //! [a|b c]      none of them or one
 //! (a|b)        one of them
 //! {a b}        one to four times
+//! #{a b}       the same, after the number of times
 //! ```
 
-/// Every command on strings and on keys whatever they hold. A line more than once is drawn more often.
-pub const COMMANDS: &[&str] = &[
+/// All commands on keys, by type. A line or a group that is listed twice is drawn twice as often.
+pub const GROUPS: &[&[&str]] =
+    &[STRINGS, STRINGS, HASHES, LISTS, SETS, SORTED_SETS, SORTED_SETS, STREAMS, STREAMS, GEO, SKETCHES];
+
+/// Commands on strings, and on keys of any type.
+const STRINGS: &[&str] = &[
     "APPEND <key> <value>",
     "BITCOUNT <key>",
     "BITCOUNT <key> <index> <index> [BYTE|BIT]",
@@ -59,7 +64,7 @@ pub const COMMANDS: &[&str] = &[
     "RENAME <key> <key>",
     "RENAMENX <key> <key>",
     "RESTORE <key> <millis> <payload> [REPLACE] [ABSTTL] [IDLETIME <index>|FREQ <index>]",
-    "SCAN 0 [MATCH <pattern>] [COUNT <count>] [TYPE string|TYPE hash]",
+    "SCAN 0 [MATCH <pattern>] [COUNT <count>] [TYPE (string|hash|list|set|zset|stream)]",
     "SET <key> <value>",
     "SET <key> <value>",
     "SET <key> <value> [NX|XX] [GET] [EX <seconds>|PX <millis>|EXAT <second>|PXAT <milli>|KEEPTTL] [GET]",
@@ -67,7 +72,7 @@ pub const COMMANDS: &[&str] = &[
     "SETEX <key> <seconds> <value>",
     "SETNX <key> <value>",
     "SETRANGE <key> <offset> <value>",
-    "SORT <key> [ALPHA|DESC|BY nothing]",
+    "SORT <key> [ALPHA|DESC]",
     "SORT_RO <key> [ALPHA|DESC|LIMIT <index> <index>]",
     "STRLEN <key>",
     "SUBSTR <key> <index> <index>",
@@ -78,6 +83,134 @@ pub const COMMANDS: &[&str] = &[
     "UNLINK {<key>}",
 ];
 
+const HASHES: &[&str] = &[
+    "HDEL <hash> {<member>}",
+    "(HEXISTS|HGET|HSTRLEN) <hash> <member>",
+    "(HGETALL|HKEYS|HLEN|HVALS) <hash>",
+    "HINCRBY <hash> <member> <integer>",
+    "HINCRBYFLOAT <hash> <member> <float>",
+    "HMGET <hash> {<member>}",
+    "HMSET <hash> {<member> <value>}",
+    "HRANDFIELD <hash> [<few>|<few> WITHVALUES]",
+    "HSCAN <hash> 0 [MATCH <pattern>] [COUNT <count>]",
+    "HSET <hash> {<member> <value>}",
+    "HSET <hash> <many>",
+    "HSETNX <hash> <member> <value>",
+    "(HEXPIRE <hash> <seconds>|HPEXPIRE <hash> <millis>) [NX|XX|GT|LT] FIELDS #{<member>}",
+    "(HEXPIREAT <hash> <second>|HPEXPIREAT <hash> <milli>) [NX|XX|GT|LT] FIELDS #{<member>}",
+    "(HTTL|HPTTL|HEXPIRETIME|HPEXPIRETIME|HPERSIST|HGETDEL) <hash> FIELDS #{<member>}",
+    "HGETEX <hash> [EX <seconds>|PXAT <milli>|PERSIST] FIELDS #{<member>}",
+    "HSETEX <hash> [FNX|FXX] [PX <millis>|EXAT <second>|KEEPTTL] FIELDS #{<member> <value>}",
+];
+
+const LISTS: &[&str] = &[
+    "(BLPOP|BRPOP) {<list>} <timeout>",
+    "(BLMOVE <list> <list> (LEFT|RIGHT) (LEFT|RIGHT)|BRPOPLPUSH <list> <list>) <timeout>",
+    "LINDEX <list> <index>",
+    "LINSERT <list> (BEFORE|AFTER) <member> <member>",
+    "LLEN <list>",
+    "LMOVE <list> <list> (LEFT|RIGHT) (LEFT|RIGHT)",
+    "(LMPOP|BLMPOP <timeout>) #{<list>} (LEFT|RIGHT) [COUNT <count>]",
+    "(LPOP|RPOP) <list> [<few>]",
+    "LPOS <list> <member> [RANK <few>] [COUNT <count>] [MAXLEN <count>]",
+    "(LPUSH|RPUSH) <list> {<member>}",
+    "(LPUSH|RPUSH) <list> <many>",
+    "(LPUSHX|RPUSHX) <list> {<value>}",
+    "LRANGE <list> <index> <index>",
+    "LREM <list> <few> <member>",
+    "LSET <list> <index> <value>",
+    "LTRIM <list> <index> <index>",
+    "RPOPLPUSH <list> <list>",
+    "SORT <list> [BY nosort|BY hash:*->a] [LIMIT <few> <few>] [GET #] [GET *] [DESC] [STORE <list>]",
+    "SORT_RO (<list>|<set>|<zset>) [LIMIT <few> <few>] [GET hash:*->b] [ASC|DESC] [ALPHA]",
+];
+
+const SETS: &[&str] = &[
+    "SADD <set> {<member>}",
+    "SADD <set> ({<member>}|<many>)",
+    "(SCARD|SMEMBERS) <set>",
+    "(SDIFF|SINTER|SUNION) {<set>}",
+    "(SDIFFSTORE|SINTERSTORE|SUNIONSTORE) <set> {<set>}",
+    "SINTERCARD #{<set>} [LIMIT <count>]",
+    "SISMEMBER <set> <member>",
+    "(SMISMEMBER|SREM) <set> {<member>}",
+    "SMOVE <set> <set> <member>",
+    "(SPOP|SRANDMEMBER) <set> [<few>]",
+    "SSCAN <set> 0 [MATCH <pattern>] [COUNT <count>]",
+];
+
+const SORTED_SETS: &[&str] = &[
+    "(BZPOPMAX|BZPOPMIN) {<zset>} <timeout>",
+    "ZADD <zset> {<score> <member>}",
+    "ZADD <zset> ({<score> <member>}|<many>)",
+    "ZADD <zset> [NX|XX] [GT|LT] [CH] ({<score> <member>}|INCR <score> <member>)",
+    "ZCARD <zset>",
+    "(ZCOUNT|ZREMRANGEBYSCORE) <zset> <bound> <bound>",
+    "(ZDIFF #{<zset>} [WITHSCORES]|ZDIFFSTORE <zset> #{<zset>})",
+    "ZINCRBY <zset> <score> <member>",
+    "(ZINTER|ZUNION) #{(<zset>|<zset>|<set>)} [AGGREGATE (SUM|MIN|MAX)] [WITHSCORES]",
+    "(ZINTERSTORE|ZUNIONSTORE) <zset> 2 <zset> <zset> [WEIGHTS <score> <score>] [AGGREGATE (MIN|MAX)]",
+    "ZINTERCARD #{<zset>} [LIMIT <count>]",
+    "(ZMPOP|BZMPOP <timeout>) #{<zset>} (MIN|MAX) [COUNT <count>]",
+    "(ZMSCORE|ZREM) <zset> {<member>}",
+    "(ZPOPMAX|ZPOPMIN) <zset> [<few>]",
+    "ZRANDMEMBER <zset> [<few>|<few> WITHSCORES]",
+    "ZRANGE <zset> (<index> <index>|<bound> <bound> BYSCORE [LIMIT <few> <few>]) [REV] [WITHSCORES]",
+    "(ZRANGEBYSCORE|ZREVRANGEBYSCORE) <zset> <bound> <bound> [WITHSCORES] [LIMIT <few> <few>]",
+    "ZRANGESTORE <zset> <zset> (<index> <index>|<bound> <bound> BYSCORE) [REV] [LIMIT <few> <few>]",
+    "(ZRANK|ZREVRANK) <zset> <member> [WITHSCORE]",
+    "ZREMRANGEBYRANK <zset> <index> <index>",
+    "ZREVRANGE <zset> <index> <index> [WITHSCORES]",
+    "ZSCAN <zset> 0 [MATCH <pattern>] [COUNT <count>]",
+    "ZSCORE <zset> <member>",
+    // Ranges of names are defined only where all scores are equal.
+    "ZADD <names> {0 <member>}",
+    "(ZLEXCOUNT|ZREMRANGEBYLEX) <names> <name-bound> <name-bound>",
+    "ZRANGE <names> <name-bound> <name-bound> BYLEX [REV] [LIMIT <few> <few>]",
+    "(ZRANGEBYLEX|ZREVRANGEBYLEX) <names> <name-bound> <name-bound> [LIMIT <few> <few>]",
+];
+
+const STREAMS: &[&str] = &[
+    "XACK <stream> <group> {<id>}",
+    "XADD <stream> <next-id> {<member> <value>}",
+    "XADD <stream> <next-id> <member> <member>",
+    "XADD <stream> [NOMKSTREAM] [MAXLEN [=] <count>|MINID <id>] (<next-id>|<id>) <member> <member>",
+    "XAUTOCLAIM <stream> <group> <consumer> <idle> <id> [COUNT <count>] [JUSTID]",
+    "XCLAIM <stream> <group> <consumer> <idle> {<id>} [RETRYCOUNT <few>] [FORCE] [JUSTID] [LASTID <id>]",
+    "XDEL <stream> {<id>}",
+    "XGROUP CREATE <stream> <group> (0|$|<id>) [MKSTREAM] [ENTRIESREAD <few>]",
+    "XGROUP (CREATECONSUMER|DELCONSUMER) <stream> <group> <consumer>",
+    "XGROUP (CREATE <stream> <group> 0|DESTROY <stream> <group>|SETID <stream> <group> ($|<id>))",
+    "XINFO (CONSUMERS <stream> <group>|GROUPS <stream>|STREAM <stream> [FULL|FULL COUNT <few>])",
+    "XLEN <stream>",
+    "XPENDING <stream> <group> [[IDLE <idle>] (-|<id>) (+|<id>) <count> [<consumer>]]",
+    "(XRANGE <stream> (-|<id>) (+|<id>)|XREVRANGE <stream> (+|<id>) (-|<id>)) [COUNT <count>]",
+    "XREAD [COUNT <count>] STREAMS (<stream> <id>|<stream> <stream> ($|<id>) <id>)",
+    "XREADGROUP GROUP <group> <consumer> [COUNT <count>] STREAMS <stream> (>|>|<id>)",
+    "XREADGROUP GROUP <group> <consumer> [NOACK] STREAMS <stream> <stream> > (>|<id>)",
+    "XSETID <stream> <id> [ENTRIESADDED <few>] [MAXDELETEDID <id>]",
+    "XTRIM <stream> (MAXLEN [=] <count>|MINID [=] <id>|MAXLEN ~ 1000 LIMIT <count>)",
+];
+
+const GEO: &[&str] = &[
+    "GEOADD <geo> {<longitude> <latitude> <member>}",
+    "GEOADD <geo> [NX|XX] [CH] {<longitude> <latitude> <member>}",
+    "GEODIST <geo> <member> <member> [<unit>]",
+    "(GEOHASH|GEOPOS) <geo> {<member>}",
+    "(GEORADIUS|GEORADIUS_RO) <geo> <longitude> <latitude> <length> <unit> [WITHDIST] [ASC|DESC]",
+    "(GEORADIUSBYMEMBER|GEORADIUSBYMEMBER_RO) <geo> <member> <length> <unit> [WITHHASH|STORE <geo>]",
+    "GEOSEARCH <geo> FROMMEMBER <member> BYRADIUS <length> <unit> [DESC] [COUNT <count> [ANY]]",
+    "GEOSEARCH <geo> FROMLONLAT <longitude> <latitude> BYBOX <length> <length> <unit> [WITHCOORD]",
+    "GEOSEARCHSTORE <geo> <geo> FROMMEMBER <member> BYBOX <length> <length> <unit> [COUNT <count>]",
+];
+
+const SKETCHES: &[&str] = &[
+    "PFADD <sketch> [{<value>}|<many>]",
+    "PFCOUNT {<sketch>}",
+    "PFDEBUG (ENCODING|DECODE) <sketch>",
+    "PFMERGE <sketch> [{<sketch>}]",
+];
+
 #[derive(Debug, PartialEq, Eq)]
 pub enum Item {
     Word(&'static str),
@@ -85,9 +218,10 @@ pub enum Item {
     Optional(Vec<Vec<Item>>),
     Choice(Vec<Vec<Item>>),
     Repeated(Vec<Item>),
+    Counted(Vec<Item>),
 }
 
-/// A line of [`COMMANDS`], understood.
+/// A line of [`GROUPS`], parsed.
 ///
 /// # Panics
 ///
@@ -119,6 +253,11 @@ fn alternatives(mut rest: &'static str) -> (Vec<Vec<Item>>, &'static str) {
                     '(' => Item::Choice(inner),
                     _ => Item::Repeated(inner.remove(0)),
                 }
+            }
+            '#' if rest.starts_with("#{") => {
+                let (mut inner, tail) = self::alternatives(&rest[2..]);
+                rest = &tail[1..];
+                Item::Counted(inner.remove(0))
             }
             '<' => {
                 let (name, tail) = rest[1..].split_once('>').expect("a slot is closed");
@@ -152,15 +291,17 @@ mod tests {
     #[test]
     fn every_data_command_is_there() {
         use tercet_frontend::resp::command::table::TABLE;
-        for line in COMMANDS {
-            parse(line);
-        }
-        let there =
-            |name: &str| COMMANDS.iter().any(|line| line.split(' ').next() == Some(&name.to_uppercase()));
-        let drawn = |group| matches!(group, "string" | "bitmap" | "generic" | "server");
-        for entry in TABLE.commands().filter(|entry| entry.is_data() && drawn(entry.spec.group)) {
-            // The runs themselves begin with FLUSHALL.
-            assert!(there(entry.name) || entry.name.starts_with("flush"), "{} is never drawn", entry.name);
-        }
+        let lines = GROUPS.concat();
+        lines.iter().for_each(|line| drop(parse(line)));
+        let words: Vec<_> = lines.iter().flat_map(|line| line.split([' ', '(', '|', ')'])).collect();
+        // A run sends transactions, scripts and flushes itself. PFSELFTEST takes seconds.
+        let drawn = TABLE.commands().filter(|entry| {
+            entry.is_data()
+                && !matches!(entry.spec.group, "transactions" | "scripting" | "pubsub")
+                && !matches!(entry.name, "flushall" | "flushdb" | "pfselftest")
+        });
+        let names = drawn.map(|entry| entry.name.to_uppercase());
+        let missing: Vec<_> = names.filter(|name| !words.contains(&name.as_str())).collect();
+        assert!(missing.is_empty(), "never drawn: {missing:?}");
     }
 }

@@ -10,7 +10,11 @@
 //! that commands meet each other's values; numbers at the ends of their ranges; options that exclude one another. Where
 //! Tercet departs on purpose, [`differences`] says so and why; nothing else may differ. From time to time everything
 //! that both hold is compared, and both begin again empty.
+//!
+//! Commands are sent alone, in pipelines, between MULTI and EXEC, and from scripts, over RESP2 and
+//! RESP3. [`cases`] checks recorded replies instead, and needs no Redis.
 
+pub mod cases;
 pub mod comparison;
 pub mod differences;
 pub mod examples;

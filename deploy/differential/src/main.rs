@@ -1,10 +1,14 @@
 //! Compares Tercet with the Redis that is installed: see the library.
 
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use anyhow::Context;
 use clap::Parser;
-use tercet_differential::{Options, run};
+use tercet_differential::run::VALUE_BYTES_MAX;
+use tercet_differential::tercet::Tercet;
+use tercet_differential::{Options, cases, run};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -21,14 +25,30 @@ struct Arguments {
     /// A running Tercet, without keys and without a password, instead of one over an engine in memory
     #[arg(long, value_name = "IP:PORT")]
     tercet: Option<SocketAddr>,
+    /// Run the recorded cases in this file instead, and print the share that passes per Redis version
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["commands", "seed"])]
+    cases: Option<PathBuf>,
 }
 
 fn main() -> anyhow::Result<ExitCode> {
-    let Arguments { commands, seed, tercet } = Arguments::parse();
+    let Arguments { commands, seed, tercet, cases } = Arguments::parse();
+    if let Some(file) = cases {
+        return run_cases(&file, tercet);
+    }
     let seed = seed.unwrap_or_else(rand::random);
     println!("seed                 {seed}");
     let report = run(&Options { commands, seed, tercet })?;
     let report = report.ok_or_else(|| anyhow::anyhow!("redis-server is not installed"))?;
     print!("{report}");
     Ok(if report.differences.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn run_cases(file: &Path, tercet: Option<SocketAddr>) -> anyhow::Result<ExitCode> {
+    let json = std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()))?;
+    let shares = match tercet {
+        Some(address) => cases::run(&json, address)?,
+        None => cases::run(&json, Tercet::start(VALUE_BYTES_MAX)?.address)?,
+    };
+    print!("{shares}");
+    Ok(if shares.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

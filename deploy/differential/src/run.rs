@@ -1,31 +1,37 @@
 //! A run: draws commands, asks both, compares.
 
+mod batch;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
+use tercet_commands::Flag;
+use tercet_frontend::resp::command::table::TABLE;
 
 use crate::comparison::Exchange;
 use crate::differences;
-use crate::generator::{Command, Generator, KEYS};
+use crate::generator::{COLLECTIONS, Command, Generator, KEYS, SECLUDED};
 use crate::peer::{Peer, Reply, shown};
 use crate::redis::Redis;
-use crate::tercet::Tercet;
+use crate::tercet::{Tercet, connect_to_empty};
 
 /// Values of an own Tercet and its Redis. The least that Redis takes for a limit.
-const VALUE_BYTES_MAX: usize = 1024 * 1024;
+pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
 /// Commands between two comparisons of everything; the stores are emptied then.
 const ROUND: u64 = 300;
 /// After so many unexplained differences a run ends.
-const DIFFERENCES_MAX: usize = 20;
+const DIFFERENCES_MAX: usize = 50;
 /// Commands shown before one that went wrong.
 const HISTORY_SHOWN: usize = 15;
 /// One command in so many lets a key expire.
 const EXPIRY_ONE_IN: u32 = 400;
 /// A pipeline ends after a command with this chance.
 const PIPELINE_ENDS_ONE_IN: u32 = 4;
+/// One pipeline in so many is a transaction instead, and about as many are scripts.
+const BATCH_ONE_IN: u32 = 8;
 /// One round in so many ends with FLUSHALL or FLUSHDB.
 const FLUSH_ONE_IN: u32 = 10;
 /// Beyond the longest time to live that [`Run::expire`] sets.
@@ -72,8 +78,8 @@ impl fmt::Display for Report {
         writeln!(f, "answered by an error {errors}")?;
         writeln!(f, "different            {}", differences.len())?;
         writeln!(f, "different on purpose {}", deliberate.values().sum::<u64>())?;
-        for difference in differences::DELIBERATE {
-            let count = deliberate.get(difference.about).unwrap_or(&0);
+        for difference in differences::DELIBERATE.iter().chain(differences::SINCE_7_2) {
+            let Some(count) = deliberate.get(difference.about) else { continue };
             writeln!(f, "  {count:8}  {}: {}", difference.about, difference.reason)?;
         }
         Ok(())
@@ -87,16 +93,17 @@ pub fn run(options: &Options) -> anyhow::Result<Option<Report>> {
         Some(_) => None,
     };
     let address = options.tercet.or(own.as_ref().map(|own| own.address)).context("one of them is there")?;
-    let mut tercet = Peer::tcp(address).with_context(|| format!("connecting to {address}"))?;
-    ensure!(
-        tercet.call(&["DBSIZE"])? == Reply::Integer(0),
-        "the Tercet at {address} holds keys, and this test deletes everything: give it an empty one"
-    );
+    let mut tercet = connect_to_empty(address)?;
     let value_bytes_max = limit(&mut tercet)?;
     let Some(server) = Redis::start(value_bytes_max)? else { return Ok(None) };
+    let mut redis = server.connect()?;
+    let Reply::Array(known) = redis.call(&["COMMAND", "LIST"])? else {
+        anyhow::bail!("the comparison needs Redis 7.0 or newer")
+    };
     let mut run = Run {
+        known: known.into_iter().collect(),
         generator: Generator::new(options.seed, value_bytes_max),
-        redis: server.connect()?,
+        redis,
         tercet,
         counts_max: if own.is_some() { 1 } else { COUNTS_MAX },
         history: Vec::new(),
@@ -122,6 +129,8 @@ fn limit(tercet: &mut Peer) -> anyhow::Result<usize> {
 
 struct Run {
     generator: Generator,
+    /// The names of the commands that this Redis has.
+    known: BTreeSet<Reply>,
     redis: Peer,
     tercet: Peer,
     /// How often DBSIZE may be asked until it is right.
@@ -135,6 +144,9 @@ impl Run {
     /// Some commands on stores that begin empty and are compared as a whole at the end.
     fn round(&mut self, commands_max: u64) -> anyhow::Result<()> {
         let until = commands_max.min(self.report.commands + ROUND);
+        self.generator.next_round();
+        let hello = words(&["HELLO", if self.generator.one_in(3) { "3" } else { "2" }]);
+        self.ask(&hello, &hello)?;
         while self.report.commands < until {
             if !self.some()? {
                 return self.empty();
@@ -155,11 +167,17 @@ impl Run {
         if self.generator.one_in(EXPIRY_ONE_IN) {
             return self.expire();
         }
+        if self.generator.one_in(BATCH_ONE_IN) {
+            return self.transaction();
+        }
+        if self.generator.one_in(BATCH_ONE_IN) {
+            return self.script();
+        }
         let mut pipelined = Vec::new();
         loop {
-            let command = self.generator.command();
+            let command = self.draw(|name| !blocks(name));
             let name = command[0].to_ascii_lowercase();
-            if !matches!(&*name, b"scan" | b"dump" | b"dbsize") {
+            if !takes_steps(&name) {
                 pipelined.push(command);
                 if self.generator.one_in(PIPELINE_ENDS_ONE_IN) {
                     return self.pipelined(pipelined);
@@ -170,10 +188,24 @@ impl Run {
                 return Ok(false);
             }
             return match &*name {
-                b"scan" => self.scan(command),
+                b"scan" => self.scan(command, 1, 1),
+                b"sscan" => self.scan(command, 2, 1),
+                b"hscan" | b"zscan" => self.scan(command, 2, 2),
+                b"spop" => self.pop(command),
                 b"dump" => self.dump(command),
                 _ => self.count(command),
             };
+        }
+    }
+
+    /// A random command that this Redis knows. `is_wanted` gets its name in lower case.
+    fn draw(&mut self, is_wanted: impl Fn(&[u8]) -> bool) -> Command {
+        loop {
+            let command = self.generator.command();
+            let name = command[0].to_ascii_lowercase();
+            if is_wanted(&name) && self.known.contains(&Reply::Bulk(name)) {
+                return command;
+            }
         }
     }
 
@@ -214,12 +246,15 @@ impl Run {
         self.report.commands += 1;
         *self.report.by_name.entry(exchange.name()).or_default() += 1;
         self.report.errors += u64::from(matches!(redis, Reply::Error(_)));
+        let is_7_2 = self.known.contains(&Reply::Bulk(b"waitaof".into()));
+        let explain = if is_7_2 { differences::deliberate } else { differences::explanation };
         let sound = exchange.is_equal()
-            || match differences::explanation(&exchange) {
+            || match explain(&exchange) {
                 Some(difference) => {
                     *self.report.deliberate.entry(difference.about).or_default() += 1;
                     // A command that only reads leaves the stores equal.
-                    matches!(&*exchange.name(), "object" | "memory" | "scan" | "bitcount" | "bitpos")
+                    TABLE.find(&command[0]).is_some_and(|entry| entry.has(Flag::ReadOnly))
+                        || matches!(&*exchange.name(), "object" | "memory" | "xinfo")
                 }
                 None => {
                     self.differ(&command, &format!("Redis:  {redis}\n  Tercet: {tercet}"));
@@ -233,7 +268,7 @@ impl Run {
     fn differ(&mut self, command: &[Vec<u8>], what: &str) {
         // What was said about the same keys.
         let keys: BTreeSet<&[u8]> =
-            command.iter().map(Vec::as_slice).filter(|word| KEYS.contains(word)).collect();
+            command.iter().map(Vec::as_slice).filter(|word| all_keys().any(|key| key == *word)).collect();
         let related =
             self.history.iter().rev().filter(|earlier| earlier.iter().any(|w| keys.contains(w.as_slice())));
         let mut before: Vec<String> = related.take(HISTORY_SHOWN).map(|earlier| line(earlier)).collect();
@@ -268,17 +303,32 @@ impl Run {
         self.compare(command, &counts)
     }
 
-    /// Whole scans must see the same keys, in whatever order and pages.
-    fn scan(&mut self, command: Command) -> anyhow::Result<bool> {
+    /// Whole scans must see the same, in whatever order and pages. The cursor is argument
+    /// `cursor_at`, and an element takes `width` items of a page.
+    fn scan(&mut self, command: Command, cursor_at: usize, width: usize) -> anyhow::Result<bool> {
         let first = self.ask(&command, &command)?;
         let (Reply::Array(_), Reply::Array(_)) = &first else { return self.compare(command, &first) };
-        if command[1] != b"0" {
+        if command[cursor_at] != b"0" {
             // Cursors mean nothing to the other store.
             return Ok(true);
         }
-        let whole =
-            (scan_on(&mut self.redis, &command, first.0)?, scan_on(&mut self.tercet, &command, first.1)?);
+        let whole = (
+            scan_on(&mut self.redis, &command, cursor_at, width, first.0)?,
+            scan_on(&mut self.tercet, &command, cursor_at, width, first.1)?,
+        );
         self.compare(command, &whole)
+    }
+
+    /// SPOP chooses at random. Afterwards each store must be able to remove what only the other
+    /// has popped, which makes them equal again.
+    fn pop(&mut self, command: Command) -> anyhow::Result<bool> {
+        let popped = self.ask(&command, &command)?;
+        let sound = self.compare(command.clone(), &popped)?;
+        let members = [bulks(popped.0), bulks(popped.1)].concat();
+        if !sound || members.is_empty() {
+            return Ok(sound);
+        }
+        self.same([vec![b"SREM".to_vec(), command[1].clone()], members].concat())
     }
 
     /// Each store takes the other's payload, to the same effect.
@@ -291,17 +341,31 @@ impl Run {
             |payload| vec![b"RESTORE".to_vec(), key.clone(), b"0".to_vec(), payload, b"REPLACE".to_vec()];
         let (to_redis, to_tercet) = (restore(from_tercet), restore(from_redis));
         let replies = self.ask(&to_redis, &to_tercet)?;
-        Ok(sound && self.compare(to_redis, &replies)? && self.same(vec![b"GET".to_vec(), key])?)
+        Ok(sound && self.compare(to_redis, &replies)? && self.compare_key(&key)?)
     }
 
     fn compare_everything(&mut self) -> anyhow::Result<bool> {
         let mut sound = self.same(words(&["KEYS", "*"]))?;
-        for key in KEYS {
-            for command in ["GET", "PEXPIRETIME"] {
-                sound &= self.same(vec![command.into(), key.to_vec()])?;
-            }
+        for key in bulks(self.redis.call(&["KEYS", "*"])?) {
+            sound &= self.compare_key(&key)?;
         }
         Ok(sound)
+    }
+
+    /// Compares the whole value of a key, and its expiry.
+    fn compare_key(&mut self, key: &[u8]) -> anyhow::Result<bool> {
+        let read = match &*self.redis.call(&[b"TYPE", key])?.to_string() {
+            "hash" => "HGETALL ?",
+            "list" => "LRANGE ? 0 -1",
+            "set" => "SMEMBERS ?",
+            "zset" => "ZRANGE ? 0 -1 WITHSCORES",
+            "stream" => "XINFO STREAM ? FULL COUNT 0",
+            _ => "GET ?",
+        };
+        let filled = |line: &str| {
+            line.split(' ').map(|word| if word == "?" { key.into() } else { word.into() }).collect()
+        };
+        Ok(self.same(filled(read))? && self.same(filled("PEXPIRETIME ?"))?)
     }
 
     fn empty(&mut self) -> anyhow::Result<()> {
@@ -327,22 +391,50 @@ impl Run {
 }
 
 /// The members that a scan finds from its first page on, each once, in order.
-fn scan_on(peer: &mut Peer, command: &[Vec<u8>], first: Reply) -> anyhow::Result<Reply> {
+fn scan_on(
+    peer: &mut Peer,
+    command: &[Vec<u8>],
+    cursor_at: usize,
+    width: usize,
+    first: Reply,
+) -> anyhow::Result<Reply> {
     let (mut members, mut page) = (BTreeSet::new(), first);
     for _ in 0..SCAN_CALLS_MAX {
         let Reply::Array(parts) = page else { anyhow::bail!("a scan went wrong half way: {page}") };
         let [Reply::Bulk(cursor), Reply::Array(keys)] = parts.as_slice() else {
             anyhow::bail!("no page of a scan")
         };
-        members.extend(keys.iter().cloned());
+        members.extend(keys.chunks(width).map(|element| Reply::Array(element.to_vec())));
         if cursor == b"0" {
             return Ok(Reply::Array(members.into_iter().collect()));
         }
         let mut next = command.to_vec();
-        next[1].clone_from(cursor);
+        next[cursor_at].clone_from(cursor);
         page = peer.call(&next)?;
     }
     anyhow::bail!("a scan does not end")
+}
+
+/// Checking these takes further commands, so they are not sent together with others.
+fn takes_steps(name: &[u8]) -> bool {
+    name.ends_with(b"scan") || matches!(name, b"dump" | b"dbsize" | b"spop")
+}
+
+/// These are sent only in transactions and scripts, where they do not wait.
+fn blocks(name: &[u8]) -> bool {
+    matches!(name, [b'b', b'l' | b'r' | b'z', ..])
+}
+
+fn all_keys() -> impl Iterator<Item = &'static [u8]> {
+    KEYS.iter().copied().chain(COLLECTIONS.iter().chain(SECLUDED).map(|key| key.as_bytes()))
+}
+
+fn bulks(reply: Reply) -> Vec<Vec<u8>> {
+    match reply {
+        Reply::Bulk(bytes) => vec![bytes],
+        Reply::Array(items) | Reply::Set(items) => items.into_iter().flat_map(bulks).collect(),
+        _ => Vec::new(),
+    }
 }
 
 fn words(words: &[&str]) -> Command {

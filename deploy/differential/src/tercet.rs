@@ -3,12 +3,15 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use anyhow::{Context, ensure};
 use tercet_frontend::coordinator::Coordinator;
 use tercet_frontend::coordinator::memory::MemoryEngine;
 use tercet_frontend::{Config, resp};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::peer::{Peer, Reply};
 
 pub struct Tercet {
     pub address: SocketAddr,
@@ -28,4 +31,21 @@ impl Tercet {
         runtime.spawn(resp::serve(listener, Arc::new(config), coordinator, shutdown.clone()));
         Ok(Self { address, _shutdown: shutdown.drop_guard(), _runtime: runtime })
     }
+}
+
+/// Connects to a Tercet that is about to be flushed. Refuses one that has keys in any database.
+pub fn connect_to_empty(address: SocketAddr) -> anyhow::Result<Peer> {
+    let mut peer = Peer::tcp(address).with_context(|| format!("connecting to {address}"))?;
+    for next in 1_u32.. {
+        let size = peer.call(&["DBSIZE"])?;
+        ensure!(
+            size == Reply::Integer(0),
+            "this test deletes everything and needs an empty Tercet, but DBSIZE at {address} is {size}"
+        );
+        if let Reply::Error(_) = peer.call(&["SELECT", &next.to_string()])? {
+            break;
+        }
+    }
+    peer.call(&["SELECT", "0"])?;
+    Ok(peer)
 }
