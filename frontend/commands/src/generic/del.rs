@@ -13,8 +13,7 @@ pub(super) const DEL: Command = Command {
     summary: "Deletes one or more keys.",
     since: "1.0.0",
     complexity: "O(N) where N is the number of keys that will be removed.",
-    notes: "Over several keys not atomic: each is deleted on its own. If only some could be deleted the answer is an \
-            UNCERTAIN error that says how many.",
+    notes: "",
     subcommands: &[],
     run: Some(parse),
 };

@@ -11,7 +11,7 @@ pub(super) const EXISTS: Command = Command {
     summary: "Determines whether one or more keys exist.",
     since: "1.0.0",
     complexity: "O(N) where N is the number of keys to check.",
-    notes: "Each key is looked at on its own, not all as of one moment.",
+    notes: "",
     subcommands: &[],
     run: Some(|args| parse(args, Lookup::Peek)),
 };

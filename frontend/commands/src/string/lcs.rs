@@ -14,8 +14,7 @@ pub(super) const LCS: Command = Command {
     summary: "Finds the longest common substring.",
     since: "7.0.0",
     complexity: "O(N*M) where N and M are the lengths of s1 and s2, respectively",
-    notes: "The two keys are read one by one, not as of one moment. The table of 4-byte cells may be as large as the \
-            largest value.",
+    notes: "The table of 4-byte cells may be as large as the largest value.",
     subcommands: &[],
     run: Some(parse),
 };

@@ -11,8 +11,7 @@ pub(super) const MGET: Command = Command {
     summary: "Returns the string values of one or more keys.",
     since: "1.0.0",
     complexity: "O(N) where N is the number of keys to retrieve.",
-    notes: "Each key is read on its own: linearizable per key, but no snapshot of all of them. If one key cannot be \
-            read, the whole command answers that error.",
+    notes: "",
     subcommands: &[],
     run: Some(parse),
 };

@@ -13,8 +13,7 @@ pub(super) const MSET: Command = Command {
     summary: "Creates or modifies the string values of one or more keys.",
     since: "1.0.1",
     complexity: "O(N) where N is the number of keys to set.",
-    notes: "Independent SETs, not atomic: others may see some of the keys set and others not yet. If only some could \
-            be written the answer is an UNCERTAIN error that says how many.",
+    notes: "",
     subcommands: &[],
     run: Some(parse),
 };
