@@ -92,7 +92,14 @@ impl World {
             match self.fetch(frontend, &found.row.key, body) {
                 Moved::Done(bytes) => {
                     let row = Arc::make_mut(&mut found.row);
-                    row.content = row.content.with_bytes(bytes);
+                    let open =
+                        row.content.data_type().and_then(|data_type| Open::decode(data_type, &bytes).ok());
+                    row.content = match open {
+                        Some(open) => {
+                            Content::Open { open: Arc::new(open), expires_at: row.content.expires_at() }
+                        }
+                        None => row.content.with_bytes(bytes),
+                    };
                 }
                 _ => *result = Err(OpError::ReadUnavailable),
             }

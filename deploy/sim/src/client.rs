@@ -112,8 +112,12 @@ impl Answers {
             });
             return Op::Read(ReadOp { key, level: level.read(), whole: true, done });
         }
+        Op::Write(self.write(operation, key, command, level))
+    }
+
+    pub(crate) fn write(&self, operation: usize, key: Key, command: Command, level: Level) -> WriteOp {
         let update = Box::new(Running { operation, command, saw: None, answers: self.clone() });
-        Op::Write(WriteOp { key, level: level.write(), blind: command.is_blind(), update })
+        WriteOp { key, level: level.write(), blind: command.is_blind(), update }
     }
 }
 

@@ -21,8 +21,14 @@ impl World {
         }
         // Most clients are at the first frontend.
         let others = self.plan.clients.saturating_sub(self.plan.frontends);
-        let frontend = client.saturating_sub(others) % self.plan.frontends;
-        if self.frontends[frontend].core.is_none() {
+        let mut frontend = client.saturating_sub(others) % self.plan.frontends;
+        if self.plan.transactions {
+            // Any that takes itself for the active one.
+            let first = self.random.index(self.plan.frontends);
+            let mut all = (first..self.plan.frontends).chain(0..first);
+            frontend = all.find(|nth| self.frontends[*nth].serves()).unwrap_or(first);
+        }
+        if !self.frontends[frontend].serves() {
             self.agenda.plan(self.now + 20 * MILLISECOND, Event::Client(client));
             return;
         }
@@ -31,9 +37,14 @@ impl World {
         let key = self.random.index(self.keys.len());
         let drawn = self.draw_command(key, nth as u64);
         // Each open outcome doubles what the search for an order may have to look at.
-        let uncertain = self.record.uncertain(|o| o.key == key || o.command == Command::Flush);
+        let uncertain =
+            self.record.uncertain(|o| o.key == key || o.command == Command::Flush || self.plan.transactions);
+        if self.plan.transactions && self.random.percent(55) {
+            return self.issue_transaction(frontend, client, key, uncertain >= 2 * UNCERTAIN_MAX);
+        }
         let command = if uncertain < UNCERTAIN_MAX { drawn } else { Command::Get };
         let level = match self.random.below(100) {
+            _ if self.plan.transactions => Level::Quorum,
             0..8 if command == Command::Get => Level::One,
             8..14 => Level::All,
             _ => Level::Quorum,
@@ -41,7 +52,7 @@ impl World {
         self.issue(frontend, Purpose::Client(client), key, command, level);
     }
 
-    fn draw_command(&mut self, key: usize, nth: u64) -> Command {
+    pub(crate) fn draw_command(&mut self, key: usize, nth: u64) -> Command {
         let counter = self.is_counter(key);
         let random = &mut self.random;
         if counter {
@@ -91,7 +102,9 @@ impl World {
             let name = String::from_utf8_lossy(self.keys[key].key.as_bytes()).into_owned();
             format!("#{operation} {purpose:?} asks f{}: {command:?} {name} {level:?}", nth + 1)
         });
-        if command == Command::Flush {
+        if command == Command::Flush && self.plan.transactions {
+            self.flush_after_pause(nth, operation);
+        } else if command == Command::Flush {
             let (partition, done) = (self.keys[key].partition, self.answers.flushed(operation));
             self.with_core(nth, |core| core.flush(partition, done));
         } else {
@@ -132,6 +145,8 @@ impl World {
         let weak = level == Level::One && command == Command::Get;
         if let Ok(Told { version: Some((ballot, clock)), answer }) = result
             && !weak
+// What went through the transaction log has no ballot of its own yet.
+&& ballot.epoch > tercet_common::Epoch(0)
         {
             self.check_durable(operation, key, ballot, answer);
             // Where a flush stands for the answer there is no version of the key.

@@ -93,7 +93,7 @@ impl World {
 
     /// A configuration is in force: the core takes it, the first one or a later one.
     fn adopt(&mut self, nth: usize, ring: &Arc<RingConfig>) {
-        if self.frontends[nth].number() >= ring.epoch.0 {
+        if self.frontends[nth].number() >= ring.epoch.0 || !self.may_adopt(nth, ring) {
             return;
         }
         self.trace.say(self.now, || format!("f{} has {} in force", nth + 1, show(ring)));
@@ -109,6 +109,9 @@ impl World {
         } else {
             let (tuning, names) = (self.plan.tuning.clone(), self.names.clone());
             self.frontends[nth].form(tuning, names, groups);
+            if self.plan.transactions {
+                self.begin_tenure(nth);
+            }
         }
         let at = self.now + if self.calm { 1 } else { self.random.spread(50, 20 * MILLISECOND) };
         self.plan_drive(nth, at);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_common::{Ballot, Incarnation, Key, PartitionId, RingConfig, VectorClock, WorkerId};
+use tercet_common::{Ballot, Epoch, Incarnation, Key, PartitionId, RingConfig, VectorClock, WorkerId};
 use tercet_frontend::coordinator::core::{Core, Group, Missed, Tuning, WorkerIx};
 
 use crate::agenda::Time;
@@ -15,6 +15,7 @@ use crate::driver::Driver;
 use crate::network::Stream;
 use crate::ring::Configuration;
 use crate::tasks::Tasks;
+use crate::tenure::Tenure;
 
 /// The stream between a frontend and a worker, as the frontend sees it.
 #[derive(Clone, Copy, Default, Debug)]
@@ -40,7 +41,10 @@ pub(crate) struct Frontend {
     pub council: Option<Council>,
     /// There is one once the cluster has formed, as far as the frontend knows.
     pub core: Option<Core>,
-    incarnation: Incarnation,
+    pub tenure: Option<Tenure>,
+    /// The configuration whose successor it has claimed last.
+    pub claimed: Option<Epoch>,
+    pub incarnation: Incarnation,
     /// When this life began.
     pub began: Time,
     /// Counts the incarnations of this frontend.
@@ -66,6 +70,8 @@ impl Frontend {
         Self {
             council: None,
             core: None,
+            tenure: None,
+            claimed: None,
             incarnation: Incarnation(0),
             began: 0,
             life: 0,
@@ -111,6 +117,10 @@ impl Frontend {
         self.core = Some(Core::new(self.incarnation, tuning, names, groups));
     }
 
+    pub(crate) fn serves(&self) -> bool {
+        self.core.is_some() && self.tenure.as_ref().is_none_or(|tenure| tenure.transactions.is_ready())
+    }
+
     pub(crate) fn is_running(&self) -> bool {
         self.council.is_some()
     }
@@ -122,7 +132,7 @@ impl Frontend {
 
     pub(crate) fn kill(&mut self) {
         self.council = None;
-        self.core = None;
+        (self.core, self.tenure, self.claimed) = (None, None, None);
         self.driver = Driver::default();
         self.missed_keys.clear();
         self.missed_flushes.clear();
@@ -144,6 +154,7 @@ impl Frontend {
             && self.missed_flushes.is_empty()
             && self.tasks.is_idle()
             && self.driver.rests
+            && self.tenure.as_ref().is_none_or(Tenure::is_idle)
             && self.council.as_ref().is_some_and(Council::is_at_rest)
             && self.core.as_ref().is_some_and(|core| core.in_flight() == (0, 0, 0) && core.waiting() == 0)
     }

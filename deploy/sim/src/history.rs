@@ -14,6 +14,8 @@ use crate::model::{Answer, Command};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
     Client(usize),
+    /// Belongs to the transaction of the operation before it.
+    Part,
     /// The repair queue reads a key that this worker missed.
     Repair(WorkerIx),
     /// After all trouble has ended, everything must be answered.
@@ -38,7 +40,7 @@ pub(crate) struct Issued {
 
 impl Issued {
     /// Whether its answer must be explained. Repair reads are too many, and level ONE promises nothing.
-    fn counts(&self) -> bool {
+    pub(crate) fn counts(&self) -> bool {
         let weak = self.level == Level::One && self.command == Command::Get;
         !weak && !matches!(self.purpose, Purpose::Repair(_))
     }

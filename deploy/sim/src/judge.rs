@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 
 use tercet_check::{Operation, Outcome, Verdict, check};
 use tercet_common::{Content, Promise, Row};
@@ -13,7 +14,7 @@ use crate::model::{Answer, Command, Register};
 use crate::world::World;
 
 /// Configurations that the search for an order may visit. Schedules are small enough that it never comes near.
-const BUDGET: usize = 2_000_000;
+pub(crate) const BUDGET: usize = 2_000_000;
 
 impl World {
     /// Each key's replicas show the same: the same version, or all nothing.
@@ -122,8 +123,12 @@ fn without_file(mut row: Row) -> Row {
 }
 
 /// The history in the order of calls, with what the search made of it.
-fn show(history: &[Operation<Command, Answer>], order: &[usize], next: &[usize]) -> String {
-    let line = |(nth, operation): (usize, &Operation<Command, Answer>)| {
+pub(crate) fn show<C: Debug, A: Debug>(
+    history: &[Operation<C, A>],
+    order: &[usize],
+    next: &[usize],
+) -> String {
+    let line = |(nth, operation): (usize, &Operation<C, A>)| {
         let place = order.iter().position(|at| *at == nth).map(|place| format!("{:>3}.", place + 1));
         let place = place.unwrap_or_else(|| if next.contains(&nth) { "  ??".into() } else { "    ".into() });
         format!("{place} {:>9} {:?} {:?}", operation.called, operation.command, operation.outcome)

@@ -39,12 +39,15 @@ mod repair;
 mod ring;
 pub mod schedule;
 mod tasks;
+mod tenure;
 pub mod trace;
+mod transaction;
 mod trouble;
 mod values;
 mod worker;
 mod world;
 
 pub use campaign::{Campaign, Totals};
+pub use plan::TRANSACTION_SEEDS;
 pub use schedule::{Report, run, run_traced};
 pub use trace::Trace;

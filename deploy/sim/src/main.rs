@@ -21,7 +21,7 @@ struct Arguments {
     /// How many schedules
     #[arg(long, default_value_t = 100_000)]
     seeds: u64,
-    /// The first seed
+    /// The first seed; from 1000000000 on, schedules have transactions
     #[arg(long, default_value_t = 0)]
     from: u64,
     /// End after this many seconds

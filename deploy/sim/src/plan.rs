@@ -10,6 +10,10 @@ use tercet_frontend::coordinator::core::Tuning;
 use crate::agenda::{MILLISECOND, SECOND, Time};
 use crate::random::Random;
 
+/// Schedules from this seed on have transactions and one active frontend at a time. Below it, all
+/// frontends write single keys at once.
+pub const TRANSACTION_SEEDS: u64 = 1_000_000_000;
+
 /// A kind of trouble, which comes at random moments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trouble {
@@ -35,6 +39,8 @@ pub(crate) enum Trouble {
     LostDisk,
     /// A worker's disk is copied away, for a later [`Self::LostDisk`].
     Backup,
+    /// Another frontend claims the cluster, although the active one may be well.
+    Claim,
 }
 
 impl Trouble {
@@ -90,6 +96,8 @@ pub(crate) struct Plan {
     /// The first key is a counter that sees only INCR and GET.
     pub counter: bool,
     pub flushes: bool,
+    /// See [`TRANSACTION_SEEDS`].
+    pub transactions: bool,
     /// Replicas are compared, tombstones collected and journals read all the time.
     pub chores: bool,
     /// Of 100 commands, those that delete.
@@ -138,6 +146,18 @@ impl Plan {
         self.trouble_every = random.spread(3 * MILLISECOND, 40 * MILLISECOND);
         self.trouble_lasts = self.trouble_lasts.min(100 * MILLISECOND);
         (self.planned, self.rivals) = (random.percent(10), 100);
+    }
+
+    /// Clients use several keys at once, while frontends take the cluster from each other.
+    pub(crate) fn transact(&mut self, random: &mut Random) {
+        (self.transactions, self.counter, self.spares) = (true, false, 0);
+        // Whether a lost disk is recognised depends on frontends that keep running.
+        self.troubles.retain(|trouble| !matches!(trouble, Trouble::LostDisk | Trouble::Backup));
+        self.troubles.extend(vec![Trouble::Claim; random.between(1, 3) as usize]);
+        (self.frontends, self.partitions, self.keys) = (3, 2, random.between(2, 3) as usize);
+        self.operations = random.between(24, 48) as usize;
+        // Long enough for most claims to succeed.
+        self.trouble_every = self.trouble_every.max(10 * (self.commit_time + self.delay.0));
     }
 
     pub(crate) fn draw(random: &mut Random) -> Self {
@@ -189,6 +209,7 @@ impl Plan {
             flushes: random.percent(40),
             chores: random.percent(40),
             deletes: 9,
+            transactions: false,
             expiry: random.percent(50),
             planned: changes && random.percent(20),
             rivals: *random.pick(&[0, 50, 100]),

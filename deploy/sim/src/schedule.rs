@@ -51,13 +51,17 @@ impl World {
     fn live(&mut self) {
         self.run(RUSH_MAX, |world| world.to_issue == 0 && world.record.unanswered() == 0);
         self.calm_down();
+        if self.plan.transactions {
+            // A claim of a frontend that has stopped may still be decided.
+            self.run(self.quiet_at + self.plan.trouble_lasts + 16 * self.plan.pulse, |_| false);
+        }
         self.settle("after trouble");
         if self.violation.is_none() {
             self.make_equal();
         }
         // What was said not to have happened must not turn up now, nor once tombstones are gone.
         for level in [Level::All, Level::Quorum] {
-            for frontend in 0..self.frontends.len() {
+            for frontend in 0..self.lasting_frontends() {
                 for key in 0..self.keys.len() {
                     if self.violation.is_none() {
                         self.issue(frontend, Purpose::Final, key, Command::Get, level);
@@ -83,6 +87,9 @@ impl World {
         }
         if self.violation.is_none() {
             self.check_histories();
+        }
+        if self.violation.is_none() && self.plan.transactions {
+            self.check_serializable();
         }
     }
 

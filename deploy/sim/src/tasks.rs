@@ -262,6 +262,7 @@ impl World {
                 self.with_core(nth, |core| core.passed(partition, promise));
             }
             Order::Provide(lacking) => self.provide(nth, lacking),
+            Order::Rewrite(..) if !self.frontends[nth].serves() => {}
             Order::Rewrite(key, done) => {
                 let done = Box::new(move |result| {
                     // The procedure may have been given up.

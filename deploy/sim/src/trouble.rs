@@ -28,6 +28,7 @@ impl World {
         match trouble {
             Trouble::WorkerCrash => self.crash_worker(worker, until),
             Trouble::FrontendCrash => self.crash_frontend(frontend, until),
+            Trouble::Claim => self.start_frontend(frontend),
             Trouble::LinkReset => self.break_link(frontend, worker, until),
             Trouble::OneWayCut => {
                 let to = self.random.percent(50);
@@ -88,6 +89,11 @@ impl World {
         if !self.frontends[frontend].is_running() || !self.can_spare(frontend) {
             return;
         }
+        self.stop_frontend(frontend);
+        self.agenda.plan(until, Event::StartFrontend(frontend));
+    }
+
+    pub(crate) fn stop_frontend(&mut self, frontend: usize) {
         let life = self.frontends[frontend].life;
         self.frontends[frontend].kill();
         // Its clients see a broken connection: what they asked may have happened, or may yet.
@@ -100,7 +106,6 @@ impl World {
                 self.let_think(client);
             }
         }
-        self.agenda.plan(until, Event::StartFrontend(frontend));
     }
 
     fn break_link(&mut self, frontend: usize, worker: usize, until: Time) {

@@ -71,6 +71,11 @@ pub(crate) enum Event {
         worker: usize,
         worker_life: u64,
     },
+    /// A frontend's transactions handle their events.
+    Turn {
+        frontend: usize,
+        life: u64,
+    },
     StartWorker(usize),
     StartFrontend(usize),
     EndFull(usize),
@@ -163,7 +168,10 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(seed: u64, trace: Trace) -> Self {
         let mut random = Random::new(seed);
-        let plan = Plan::draw(&mut random);
+        let mut plan = Plan::draw(&mut random);
+        if seed >= crate::TRANSACTION_SEEDS {
+            plan.transact(&mut random);
+        }
         let names: Vec<WorkerId> =
             (1..=plan.workers + plan.spares).filter_map(|n| WorkerId::new(&format!("w{n}")).ok()).collect();
         let voter = |id: &WorkerId| Voter { id: id.clone(), uuid: id.to_string() };
@@ -215,7 +223,7 @@ impl World {
         for worker in 0..self.plan.workers {
             self.start_worker(worker);
         }
-        for frontend in 0..self.frontends.len() {
+        for frontend in 0..self.lasting_frontends() {
             self.start_frontend(frontend);
         }
         if self.plan.chores {
@@ -318,6 +326,8 @@ impl World {
                 self.ask_timeout(frontend, ask);
             }
             Event::AskTimeout { .. } => {}
+            Event::Turn { frontend, life } if self.lives(frontend, life) => self.turn(frontend),
+            Event::Turn { .. } => {}
             Event::Chore => self.chore(),
             Event::Trouble => self.trouble(),
         }
@@ -355,8 +365,13 @@ impl World {
         }
     }
 
+    /// How many frontends run before and after all trouble.
+    pub(crate) fn lasting_frontends(&self) -> usize {
+        if self.plan.transactions { 1 } else { self.frontends.len() }
+    }
+
     pub(crate) fn start_frontend(&mut self, nth: usize) {
-        if self.frontends[nth].is_running() {
+        if self.frontends[nth].is_running() || self.calm && nth >= self.lasting_frontends() {
             return;
         }
         let grace = Duration::from_micros(self.plan.grace);
@@ -439,6 +454,7 @@ impl World {
             self.conclude(ended);
         }
         self.poll_tasks(nth);
+        self.plan_turn(nth);
     }
 
     fn plan_tick(&mut self, nth: usize, next: Option<Time>) {
@@ -469,7 +485,8 @@ impl World {
                 self.start_worker(worker);
             }
         }
-        for nth in 0..self.frontends.len() {
+        (self.lasting_frontends()..self.frontends.len()).for_each(|nth| self.stop_frontend(nth));
+        for nth in 0..self.lasting_frontends() {
             for link in &mut self.frontends[nth].links {
                 (link.cut_to, link.cut_from, link.suspected_until) = (now, now, now);
             }
@@ -486,9 +503,9 @@ impl World {
         let newest = self.ledger.newest().map_or(0, |ring| ring.epoch.0);
         self.record.unanswered() == 0
             && (self.now > self.steady_at || !self.plan.planned)
-            && self.frontends.iter().all(|f| f.is_idle() && f.number() == newest)
+            && self.frontends[..self.lasting_frontends()].iter().all(|f| f.is_idle() && f.number() == newest)
             && self.workers.iter().all(Worker::is_idle)
-            && self.frontends.iter().all(|frontend| self.uses_all(frontend))
+            && self.frontends[..self.lasting_frontends()].iter().all(|frontend| self.uses_all(frontend))
     }
 
     /// The frontend may ask every member for data.

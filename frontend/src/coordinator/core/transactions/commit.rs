@@ -102,9 +102,7 @@ impl Transactions {
         let edits = edits.or_else(|| content.body().map(|_| Vec::new()));
         let (partition, expires_at) = (key.partition(), content.expires_at());
         let (row, promise) = cores.with(partition, |core| {
-            if content.body().is_none() {
-                core.tuning.check(&content)?;
-            }
+            core.tuning.check(&content)?;
             Ok::<_, OpError>((core.provisional_row(key, content), core.promise_of(partition)))
         })?;
         if let Some(edits) = edits {
