@@ -1,12 +1,12 @@
 //! Keys that were read ahead of scans.
 //!
-//! Workers give a thousand keys for little more than the price of ten. So a scan reads more than a client asks for at
-//! once, and answers its next calls from that. Nothing depends on it: the client's cursor says where its scan goes on,
-//! and whoever finds nothing here reads afresh.
+//! Listing a thousand keys costs little more than listing ten. So a scan reads more than the client
+//! asked for, and answers its next calls from the rest. This is only a cache: the cursor says where
+//! the scan continues, and a miss reads afresh.
 //!
-//! A key that lives through a whole scan must be seen by it. So a scan is only answered what was read since it began:
-//! it has a number, which its cursor holds, and what was read for it stands in the slot of that number. Numbers come
-//! round again; then what was read before the new scan began counts no more.
+//! A scan must see every key that exists throughout it, so it may only use pages read after it
+//! began. Each scan has a number in its cursor, and pages are kept by that number. When a number is
+//! reused, older pages under it become void.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,12 +16,12 @@ use tercet_common::{KeyFilter, ListedKey, UnixMillis};
 
 use super::api::{KeyPage, ScanPosition};
 
-/// What is older is not shown: others have changed keys since.
+/// Older pages are too stale to use.
 pub const AGE_MAX: Duration = Duration::from_secs(2);
-/// Of all that is kept.
+/// The limit for all pages together.
 const BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Keys that are read for a new scan at least, and at most for any, unless the client asks for more at once.
+/// Bounds on the keys read per page, unless the client asks for more.
 const KEYS_MIN: usize = 200;
 const KEYS_MAX: usize = 10_000;
 /// How many times more may be read than the last time.
@@ -36,7 +36,7 @@ const NUMBERS: ScanNumber = 1 << NUMBER_BITS;
 #[derive(Debug, Clone)]
 pub struct Ahead {
     keys: std::vec::IntoIter<ListedKey>,
-    /// Where the page behind this one begins; `None`: nothing is behind it.
+    /// Where the next page begins; `None` at the end.
     pub next: Option<ScanPosition>,
     filter: KeyFilter,
     /// When reading began, by both clocks.
@@ -44,7 +44,7 @@ pub struct Ahead {
     at: UnixMillis,
     /// How many keys it had.
     len: usize,
-    /// Of the whole page: what is left shares its buffer.
+    /// The size of the whole page, whose buffer the remaining keys share.
     bytes: usize,
 }
 
@@ -67,15 +67,15 @@ impl Ahead {
         Some((key, live))
     }
 
-    /// Where it goes on.
+    /// Where the scan continues.
     fn begins_at(&self) -> Option<ScanPosition> {
         let place = self.peek().map(|key| ScanPosition { partition: key.place.0, hash: key.place.1 });
         place.or(self.next)
     }
 }
 
-/// How many keys to read for a client that wants `count` now and has finished the page `last`: as many as it takes, at
-/// its pace, in half of the time for which they count.
+/// How many keys to read next: as many as the client will consume in half of a page's lifetime, at
+/// the pace of its `last` page.
 pub fn keys_to_read(count: usize, last: Option<&Ahead>, now: Instant) -> usize {
     let ahead = last.map_or(KEYS_MIN, |last| {
         let took = now.saturating_duration_since(last.since).as_millis().max(1) as usize;
@@ -85,7 +85,7 @@ pub fn keys_to_read(count: usize, last: Option<&Ahead>, now: Instant) -> usize {
     ahead.max(count)
 }
 
-/// See the module.
+/// The pages read ahead for all scans.
 #[derive(Clone, Default)]
 pub struct ReadAhead(Arc<Mutex<Shelf>>);
 
@@ -100,7 +100,7 @@ impl ReadAhead {
         self.0.lock().keep(number, page);
     }
 
-    /// What was read for a scan that goes on at a place where `is_here` holds.
+    /// Takes a scan's page, if it has this filter and starts at a position accepted by `is_here`.
     pub fn take(
         &self,
         number: ScanNumber,
@@ -114,7 +114,7 @@ impl ReadAhead {
         Some(page).filter(|_| is_fresh && fits)
     }
 
-    /// Nothing that was read before now is shown any more.
+    /// Voids all pages read so far.
     pub fn forget(&self, now: Instant) {
         self.0.lock().forget(now);
     }
@@ -126,15 +126,15 @@ struct Shelf {
     slots: Vec<Slot>,
     last: ScanNumber,
     bytes: usize,
-    /// The slot that gives up its page next, if there is too much.
+    /// The next page to evict.
     hand: usize,
-    /// What was read before is void for all.
+    /// Pages read before this are void for every scan.
     flushed: Option<Instant>,
 }
 
 #[derive(Default)]
 struct Slot {
-    /// What was read before is of no use. `None`: all pages will do, as the scan began before this process.
+    /// Pages read before this are void. `None` if the scan began before this process did.
     since: Option<Instant>,
     page: Option<Ahead>,
 }

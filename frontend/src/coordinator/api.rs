@@ -35,7 +35,8 @@ pub enum OpError {
     /// A write reached no quorum, and no put of it is left: it was not applied and never will be.
     #[error("{available} of {needed} replicas needed for the write can be reached; it was not applied")]
     NoQuorum { needed: usize, available: usize },
-    /// The same although enough replicas are there: for as long as the write may take they refused it, or were changing hands.
+    /// Like `NoQuorum`, but enough replicas were reachable. They refused the write, or were in a
+    /// ring change, until its deadline.
     #[error("too few replicas took the write in time, although enough can be reached; it was not applied")]
     NotTaken,
     /// The outcome of a write is unknown: it may have been applied, or may apply later.
@@ -61,15 +62,15 @@ pub enum OpError {
     TooManyElements { len: usize, max: usize },
 }
 
-/// How many replicas answer a read: speed against safety. See `docs/protocol.md#guarantees`.
+/// How many replicas must answer a read. Both levels are linearizable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ReadLevel {
     /// One replica: may be stale, may even show a value that is never committed.
     One,
-    /// Linearizable.
+    /// What clients get.
     #[default]
     Quorum,
-    /// Linearizable, and all replicas answered.
+    /// Every replica answers, so that read repair reaches all of them.
     All,
 }
 
@@ -89,7 +90,7 @@ pub enum Change {
     Write(Content),
 }
 
-/// What the engine tells of a write that succeeded.
+/// The result of a successful write.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Written {
     /// The version that now stands for the key (for [`Change::Keep`]: the one that was confirmed).
@@ -104,7 +105,7 @@ pub struct Written {
 /// A successful read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// Shared with the owner's memory.
+    /// Shared with the owner cache.
     pub row: Arc<Row>,
     /// The replica whose copy this is.
     pub source: WorkerId,
@@ -119,8 +120,8 @@ pub trait Update: Send {
     /// not block, and its cost should be linear in the value.
     fn apply(&mut self, current: Option<&Row>, now: UnixMillis) -> Change;
 
-    /// Whether the value's bytes matter to it. Where they do not, a large value may come without ([`Content::Large`]), which
-    /// spares its way from the replicas.
+    /// Whether it needs the value's bytes. If not, a large value may be passed as
+    /// [`Content::Large`] without being fetched.
     fn looks_at_bytes(&self) -> bool {
         true
     }
@@ -139,7 +140,7 @@ pub trait Update: Send {
 pub struct ReadOp {
     pub key: Key,
     pub level: ReadLevel,
-    /// Else a large value may come without its bytes ([`Content::Large`]).
+    /// If false, a large value may be returned without its bytes ([`Content::Large`]).
     pub whole: bool,
     pub done: Box<dyn FnOnce(Result<Option<Found>, OpError>) + Send>,
 }
@@ -209,7 +210,7 @@ pub struct KeyPage {
     pub at: UnixMillis,
 }
 
-/// Of the databases of clients that have keys. Weak, like all scans.
+/// Key counts for each client database that has keys. Approximate while clients write.
 pub type KeyCounts = BTreeMap<Database, KeyCount>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -227,7 +228,7 @@ pub enum WorkerReadError {
     Failed(String, String),
 }
 
-/// Why a worker is not told to leave, or to stay.
+/// Why a drain could not be started or cancelled.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DrainError {
     #[error("there is no worker `{0}` in the ring")]
@@ -237,15 +238,16 @@ pub enum DrainError {
     Undecided(String),
 }
 
-/// What stands under a [`Coordinator`].
+/// The implementation behind a [`Coordinator`].
 pub trait Engine: Send + Sync + 'static {
-    /// Starts an operation. Operations on one key that are submitted one after the other, each before the earlier
-    /// one's answer, take effect in that order as far as one frontend goes: this is what pipelining rests on. With one
-    /// exception: a read may see a write that is submitted before the read is answered. Who minds waits for the read.
+    /// Starts an operation. Within one frontend, operations on a key take effect in the order of
+    /// submission, which pipelining relies on. The exception: a read may see a later write that is
+    /// submitted before the read is answered. To rule that out, wait for the read first.
     fn submit(&self, op: Op);
-    /// These bytes of a value that was read without them ([`ReadOp::whole`]). `None`: another version stands by now.
+    /// Fetches part of a value that was read without its bytes ([`ReadOp::whole`]). `None` if it
+    /// has been replaced since.
     ///
-    /// An engine that always gives whole rows need not know more.
+    /// The default suits engines that always return whole rows.
     fn bytes(
         &self,
         row: Arc<Row>,
@@ -278,8 +280,8 @@ pub trait Engine: Send + Sync + 'static {
         limit: usize,
         database: Database,
     ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>>;
-    /// Has a worker hand over all that it holds (`leaving`), or stay after all. Returns once that is decided, not once
-    /// it is done: see [`ClusterStatus`].
+    /// Starts (`leaving`) or cancels draining a worker. Returns once that is decided;
+    /// [`ClusterStatus`] shows the progress.
     fn drain(&self, worker: &str, leaving: bool) -> BoxFuture<'static, Result<(), DrainError>>;
     fn status(&self) -> ClusterStatus;
     /// Read-only access to single workers. `None` if the engine has no workers.
@@ -295,7 +297,8 @@ pub trait Engine: Send + Sync + 'static {
     fn stores_only_strings(&self) -> bool {
         false
     }
-    /// Whether every replica has all writes that were acknowledged before. Waits for it so long; `None`: for ever.
+    /// Waits until every replica has all writes acknowledged so far. Returns `false` if `patience`
+    /// runs out first.
     fn copied(&self, patience: Option<Duration>) -> BoxFuture<'static, bool> {
         let _ = patience;
         Box::pin(std::future::ready(true))
@@ -311,7 +314,7 @@ pub struct Coordinator {
     ahead: ReadAhead,
     waiters: Waiters,
     hub: Hub,
-    /// What all writes through this handle hold until they have ended.
+    /// The room that this handle's writes hold until they end.
     taken: Option<Taken>,
 }
 
@@ -378,7 +381,7 @@ impl Coordinator {
     fn submit_read(&self, key: Key, level: ReadLevel, whole: bool) -> Answer<Option<Found>> {
         let (tx, rx) = oneshot::channel();
         let done = Box::new(move |result| {
-            // The asker may be gone.
+            // The caller may have stopped waiting.
             let _ = tx.send(result);
         });
         self.engine.submit(Op::Read(ReadOp { key, level, whole, done }));
@@ -504,7 +507,7 @@ impl Coordinator {
     }
 }
 
-/// What an operation yields, once it is there. It goes on whether or not anybody waits.
+/// The future result of an operation. The operation continues if this is dropped.
 pub struct Answer<T> {
     pub(super) rx: oneshot::Receiver<Result<T, OpError>>,
     /// The answer if the engine ends without one.

@@ -1,4 +1,4 @@
-//! Requests that no core makes: those of healing, each with somebody who awaits the reply.
+//! Matches replies to the requests that healing sends outside any core.
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::core::{CallId, WorkerIx};
 
-/// The top byte of their ids on a link; cores have those from 0.
+/// The top byte of their ids on a link. Cores use the values from 0.
 const MARK: u64 = 0xfe << CallId::BITS;
 
 struct Ask {
@@ -15,12 +15,14 @@ struct Ask {
     reply: oneshot::Sender<ReplicaReply>,
 }
 
-/// Who awaits what. An ask ends with its reply, with the link that it went to, or when nobody awaits it any more.
+/// The pending requests. One ends with its reply, when its link breaks, or when its caller gives
+/// up.
 #[derive(Default)]
 pub(super) struct Asks(Mutex<(u64, HashMap<u64, Ask>)>);
 
 impl Asks {
-    /// An id for a request to this worker, and where its reply will come. Without one: it is lost.
+    /// Allocates a request id and a receiver for the reply. The receiver fails if the request is
+    /// lost.
     pub(super) fn register(&self, worker: WorkerIx) -> (u64, oneshot::Receiver<ReplicaReply>) {
         let (reply, receiver) = oneshot::channel();
         let (last, asks) = &mut *self.0.lock();
@@ -37,7 +39,7 @@ impl Asks {
 
     pub(super) fn reply(&self, id: u64, reply: ReplicaReply) {
         if let Some(ask) = self.forget(id) {
-            // Whoever asked may have given up.
+            // The caller may have stopped waiting.
             let _ = ask.reply.send(reply);
         }
     }
@@ -46,12 +48,12 @@ impl Asks {
         self.0.lock().1.remove(&id)
     }
 
-    /// Nobody awaits it any more.
+    /// Forgets a request whose caller has stopped waiting.
     pub(super) fn give_up(&self, id: u64) {
         drop(self.forget(id));
     }
 
-    /// The link to a worker broke.
+    /// Fails all requests to a worker whose link broke.
     pub(super) fn lost(&self, worker: WorkerIx) {
         self.0.lock().1.retain(|_, ask| ask.worker != worker);
     }

@@ -1,8 +1,8 @@
 //! Moves the bytes of large values between this frontend and the workers, piece by piece (`tercet_common::body`).
 //!
-//! Each piece is a call of its own with a short time limit, so a transfer is judged by its progress and not by its length, small
-//! requests pass between the pieces, and whoever is given up on stops working within one piece. Bytes that are brought go to all
-//! replicas side by side; bytes that are fetched come from whichever replica answers.
+//! Each piece is a separate call with a short deadline. So a transfer times out only if it stalls,
+//! small requests pass between pieces, and an abandoned transfer stops within one piece. Uploads go
+//! to all replicas in parallel; downloads come from whichever replica answers.
 
 use std::ops::Range;
 use std::sync::{Arc, Weak};
@@ -25,12 +25,12 @@ use super::core::{Cargo, Completion, Group, Lacking, Moved, ReadDone, Replicas, 
 
 /// Pieces of one transfer on their way to or from one worker.
 const PIECES_AHEAD: usize = 3;
-/// One piece takes no longer, or is tried again.
+/// The deadline for one piece, after which it is retried.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before another try; doubles up to the limit.
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_millis(500);
-/// What all fetched values together may take, in units of 1 KiB: for as long as anybody holds them.
+/// The memory for all fetched values that are still in use, in KiB.
 const FETCHED_KIB_MAX: usize = 256 * 1024;
 /// Large values of one page of a listing; one alone may be larger.
 const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -39,9 +39,10 @@ const REREADS_MAX: usize = 16;
 
 pub(super) struct Bodies {
     room: Arc<Semaphore>,
-    /// Which bodies are being given to workers that lack them; of a collection, which grows meanwhile, one at a time.
+    /// Bodies being copied to workers that lack them. A growing collection gets one copy at a time.
     providing: Mutex<HashSet<(WorkerIx, Key, Option<BodyId>)>>,
-    /// Collections that are being fetched and decoded. Who wants the same waits for it.
+    /// Collections being fetched and decoded, so that concurrent readers wait instead of repeating
+    /// it.
     opening: Mutex<HashMap<Key, Arc<tokio::sync::Mutex<()>>>>,
     cluster: Weak<Cluster>,
 }
@@ -65,7 +66,7 @@ impl Bodies {
         }
     }
 
-    /// Tells a client's operation how it ended. A value whose bytes belong to the answer and are not here is fetched first.
+    /// Delivers a completion, first fetching the value's bytes if the read needs them.
     pub(super) fn deliver(&self, completion: Completion) {
         match (completion, self.cluster.upgrade()) {
             (Completion::Read { done, result: Ok(Some(found)), whole: true, .. }, Some(cluster))
@@ -78,7 +79,7 @@ impl Bodies {
     }
 }
 
-/// Bytes that count against the room until the last holder has let go.
+/// Fetched bytes, which count against the memory limit until they are dropped.
 struct Held {
     bytes: Vec<u8>,
     _room: OwnedSemaphorePermit,
@@ -90,17 +91,17 @@ impl AsRef<[u8]> for Held {
     }
 }
 
-/// Why bytes could not be had.
+/// Why a fetch failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Missing {
-    /// All replicas that answered have them no more.
+    /// No replica that answered has the body any more.
     Gone,
     Stalled,
     /// There was no room for them in time.
     Full,
 }
 
-/// Waits between tries, and ends when nothing has got on for as long as an operation may take.
+/// Retries with backoff, until there has been no progress for the request timeout.
 struct Tries {
     until: Instant,
     pause: Duration,
@@ -111,7 +112,7 @@ impl Tries {
         Self { until: Instant::now() + patience, pause: RETRY_MIN }
     }
 
-    /// `false`: it is time to give up.
+    /// Waits before the next try. Returns `false` if it is time to give up.
     async fn again(&mut self) -> bool {
         tokio::time::sleep(self.pause).await;
         self.pause = (self.pause * 2).min(RETRY_MAX);
@@ -154,7 +155,8 @@ impl Cluster {
         self.with_partition(key.partition(), |core| core.moved(id, moved));
     }
 
-    /// `true` once a quorum has all of the bytes; those who are slower go on.
+    /// Uploads a body. Returns `true` once a quorum has it; slower uploads continue in the
+    /// background.
     async fn bring(self: Arc<Self>, key: &Key, body: Body, data: Bytes, group: &Group) -> bool {
         let workers = group.everyone();
         let (tell, mut told) = mpsc::channel(workers.len());
@@ -162,7 +164,7 @@ impl Cluster {
             let (cluster, key, data, tell) = (self.clone(), key.clone(), data.clone(), tell.clone());
             tokio::spawn(async move {
                 if cluster.give(worker, &key, body, Some(data)).await {
-                    // Nobody may be waiting any more.
+                    // The quorum may already be complete.
                     let _ = tell.send(worker).await;
                 }
             });
@@ -178,8 +180,8 @@ impl Cluster {
         false
     }
 
-    /// Gives a worker all pieces, in any order: of these bytes, or from the other replicas. `false`: it did not take them, or
-    /// nobody had them.
+    /// Sends a worker all pieces of a body, from `data` or else from other replicas. Returns
+    /// whether that succeeded.
     async fn give(&self, worker: WorkerIx, key: &Key, body: Body, data: Option<Bytes>) -> bool {
         let piece = |nth| self.give_piece(worker, key, body, nth, data.as_ref());
         let mut pieces = stream::iter(0..body.pieces()).map(piece).buffer_unordered(PIECES_AHEAD);
@@ -200,7 +202,7 @@ impl Cluster {
         data: Option<&Bytes>,
     ) -> bool {
         let range = piece_bytes(body, nth);
-        // What others appended to its own file may be in the way there.
+        // Use a new file, since the original one there may have other bytes appended.
         let root = if data.is_none() && body.id.is_log() { body.id.copy() } else { body.root };
         let data = match data {
             Some(data) => data.slice(range),
@@ -229,7 +231,7 @@ impl Cluster {
         }
     }
 
-    /// Some bytes of a value, from its replicas. They count against the room for as long as they are held.
+    /// Downloads part of a body. The bytes count against the memory limit until they are dropped.
     async fn fetch(&self, key: &Key, body: Body, range: Range<usize>) -> Result<Bytes, Missing> {
         let units = u32::try_from(range.len().div_ceil(1024)).unwrap_or(u32::MAX).min(FETCHED_KIB_MAX as u32);
         let room = self.bodies.room.clone().acquire_many_owned(units);
@@ -290,7 +292,7 @@ impl Cluster {
         }
     }
 
-    /// Gives a worker the bytes that a row names and that it lacks, from the other replicas. Whoever sent the row sends it again.
+    /// Copies a missing body to a worker from other replicas. The row must be resent afterwards.
     pub(crate) async fn provide(&self, worker: WorkerIx, key: &Key, body: Body) -> bool {
         let name = (worker, key.clone(), (!body.id.is_log()).then_some(body.id));
         if !self.bodies.providing.lock().insert(name.clone()) {
@@ -301,7 +303,8 @@ impl Cluster {
         given
     }
 
-    /// Answers a read with the value's bytes. Where they are gone, another version stands, and the read begins again.
+    /// Fetches the value's bytes and answers the read. Reads again if the value was replaced
+    /// meanwhile.
     async fn answer_whole(self: Arc<Self>, mut found: Found, done: ReadDone) {
         for _ in 0..REREADS_MAX {
             if found.row.content.body().is_none() {
@@ -321,7 +324,7 @@ impl Cluster {
         done(Err(OpError::ReadUnavailable));
     }
 
-    /// The row with its value, which may lie apart; a collection is decoded, and kept open.
+    /// The row with its bytes fetched. A collection is decoded and kept open.
     async fn whole(&self, row: &Arc<Row>) -> Result<Arc<Row>, Missing> {
         let Some(body) = row.content.body() else { return Ok(row.clone()) };
         let fetch = || self.fetch(&row.key, body, 0..body.len as usize);
@@ -336,13 +339,13 @@ impl Cluster {
             return Ok(open);
         }
         let data = fetch().await;
-        // Who comes from here on finds it open, or has to fetch another one.
+        // Later readers find it open, or need another version.
         self.bodies.opening.lock().remove(&row.key);
         let data = data?;
         let decoded = data.clone();
         let open = match aside(move || Open::decode(data_type, &decoded)).await {
             Some(Ok(open)) => Arc::new(open),
-            // Whoever looks at the bytes says what is wrong with them.
+            // The command that uses the bytes reports the damage.
             _ => return Ok(Arc::new(with_bytes(row, data))),
         };
         self.with_partition(partition, |core| core.keep_open(row, open)).ok_or(Missing::Stalled)
@@ -360,7 +363,7 @@ impl Cluster {
         told.await.unwrap_or(Err(OpError::ReadUnavailable))
     }
 
-    /// Fetches the bytes that rows of a page only name. The page ends before they become too many.
+    /// Fetches the bodies of a page's rows, and shortens the page if they are too large.
     pub(super) async fn fill(&self, mut page: ScanPage) -> Result<ScanPage, OpError> {
         let (mut filled, mut bytes) = (Vec::with_capacity(page.rows.len()), 0);
         for row in page.rows {
@@ -385,7 +388,7 @@ impl Cluster {
         Ok(page)
     }
 
-    /// Some bytes of a value that was read without them. `None`: another version stands by now.
+    /// Fetches part of a value. `None` if it has been replaced.
     pub(super) async fn bytes(&self, row: &Row, range: Range<usize>) -> Result<Option<Bytes>, OpError> {
         let Some(body) = row.content.body() else {
             return Ok(Some(Bytes::copy_from_slice(
@@ -401,7 +404,7 @@ impl Cluster {
     }
 }
 
-/// Runs what takes long on a thread where nobody waits for it. `None`: it did not end.
+/// Runs slow work on a blocking thread. `None` if it panicked or was cancelled.
 async fn aside<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     tokio::task::spawn_blocking(run).await.ok()
 }

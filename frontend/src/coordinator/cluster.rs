@@ -1,10 +1,10 @@
 //! The real engine: cores behind locks, links to the workers, timers.
 //!
-//! Partitions are dealt out to a few cores, each behind a lock of its own. Whoever has an event (a client's task with an
-//! operation, a link's task with a batch of replies, the ticker) takes the lock, feeds the core, moves what is to be sent
-//! into the links' queues, and delivers completions after it has let go.
+//! Partitions are spread over a few cores, each behind its own lock. A task with an event (an
+//! operation, a batch of replies, a tick) takes the lock, feeds the core, and queues its requests
+//! on the links. It delivers completions after unlocking.
 //!
-//! A new configuration reaches the cores through [`Cluster::apply`]; who decides on one is in `healing`.
+//! `healing` plans new configurations and hands them to [`Cluster::apply`].
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -45,14 +45,13 @@ use crate::healing::shell::Healing;
 use crate::membership::MembershipHandle;
 use crate::replica::link::{Events, Link};
 
-/// The most cores that there are: one for each thread of the runtime. More would gain nothing, and each begins rounds of
-/// proofs of its own.
+/// There is one core per runtime thread, up to this many. More would only add rounds of proofs.
 const CORES_MAX: usize = 4;
 /// Timers are looked at this often while any is set.
 const TICK: Duration = Duration::from_millis(5);
 
-/// How long an operation waits where fewer than a quorum are in reach. Longer than a worker takes that is not gone but slow: on
-/// a machine with too much to do a breaker opens for some tenths of a second, while another worker is dead.
+/// How long an operation waits without a reachable quorum. It outlasts the brief breaker openings
+/// of an overloaded worker while another one is dead.
 const QUORUM_GRACE: Duration = Duration::from_secs(2);
 
 /// A tick that is later than this says that the process was held up.
@@ -91,10 +90,10 @@ impl Formed {
         })
     }
 
-    /// Of which partitions workers have not answered all writes, or missed some.
+    /// The (partition, worker) pairs with unanswered or missed writes.
     pub(super) fn behind(&self) -> HashSet<(PartitionId, WorkerIx)> {
         let unanswered = |shard: &Shard| shard.core.lock().being_written().collect::<Vec<_>>();
-        // In this order: what is given up goes from the one to the other.
+        // Read the cores first, because a failed write moves from them to the repair queue.
         let mut behind: HashSet<_> = self.shards.iter().flat_map(unanswered).collect();
         behind.extend(self.repairs.missed());
         behind
@@ -106,7 +105,7 @@ impl Formed {
     }
 }
 
-/// See the module.
+/// The cores of one frontend, and their links to the workers.
 pub struct Cluster {
     pub(crate) config: Arc<Config>,
     pub(super) membership: Arc<MembershipHandle>,
@@ -169,7 +168,7 @@ impl Cluster {
         (ring.config.epoch == config.epoch).then(|| ring.workers.get(usize::from(member)).copied())?
     }
 
-    /// The number of a worker over certain data, if it is or was a member.
+    /// The index of the worker with this id and uuid, if it is or was a member.
     pub(crate) fn find_worker(&self, id: &WorkerId, uuid: &str) -> Option<WorkerIx> {
         self.formed()?.roster.find(id, uuid)
     }
@@ -193,8 +192,8 @@ impl Cluster {
         standing
     }
 
-    /// Whether all partitions are owned now. Then whatever an owner before has put, or had under way, is chosen only if a
-    /// replica had committed it before it promised this one.
+    /// Whether all partitions are owned. If so, earlier owners can no longer commit anything that
+    /// becomes chosen.
     pub(crate) fn owns_all(&self) -> bool {
         self.formed().is_some_and(|formed| formed.owned() == usize::from(PARTITIONS))
     }
@@ -205,8 +204,8 @@ impl Cluster {
         peer.is_some_and(|peer| peer.link.is_available())
     }
 
-    /// Brings a decided configuration to the cores, the first one or a later one, and makes links to members that are
-    /// new. Returns their peers: the links do not run yet. What is not newer changes nothing.
+    /// Applies a decided configuration to the cores, unless it is outdated. Returns the new
+    /// members, whose links the caller must start.
     pub(crate) fn apply(&self, config: &Arc<RingConfig>) -> Vec<Peer> {
         let mut new = Vec::new();
         let formed = match self.formed() {
@@ -240,7 +239,7 @@ impl Cluster {
         new
     }
 
-    /// Gives every member its number; those that had none are told in `new`.
+    /// Gives every member its index, and adds those that had none to `new`.
     fn number(
         &self,
         roster: &Roster,
@@ -308,12 +307,12 @@ impl Cluster {
         }
     }
 
-    /// Does something with the core that serves a partition; `None` before the cluster has formed.
+    /// Runs `event` on a partition's core; `None` before the cluster has formed.
     pub(crate) fn with_partition<T>(&self, id: PartitionId, event: impl FnOnce(&mut Core) -> T) -> Option<T> {
         Some(self.with_core(self.formed()?, self.shard_of(id), event))
     }
 
-    /// Does something for each of these partitions, core by core.
+    /// Runs `event` for each of these partitions, locking each core once.
     pub(crate) fn with_partitions(
         &self,
         partitions: &[PartitionId],
@@ -328,8 +327,8 @@ impl Cluster {
         }
     }
 
-    /// Sends one request that no core makes, and awaits its reply, for at most `patience`. `None`: it was not sent, or no
-    /// reply came; it may have had its effect.
+    /// Sends one request outside any core and waits up to `patience`. On `None` there was no reply,
+    /// but the request may have taken effect.
     pub(crate) async fn ask(
         &self,
         worker: WorkerIx,
@@ -354,7 +353,7 @@ impl Cluster {
         let formed = self.serving([&key])?;
         let (tx, rx) = oneshot::channel();
         self.in_flight.fetch_add(1, Ordering::Relaxed);
-        // The asker may be gone.
+        // The caller may have stopped waiting.
         let done = Box::new(move |result| drop(tx.send(result)));
         self.with_core(formed, self.shard_of(key.partition()), |core| core.rewrite(key, done));
         rx.await.unwrap_or(Err(OpError::Uncertain))
@@ -438,7 +437,7 @@ impl Cluster {
                 tokio::time::sleep(TICK).await;
             }
         };
-        // Who is late lacks a copy that two others hold: a comparison finds that out.
+        // A later comparison repairs any copy that is still missing.
         let _ = tokio::time::timeout(patience, answered).await;
     }
 
@@ -452,7 +451,7 @@ impl Cluster {
             let mut behind = formed.behind();
             while !behind.is_empty() {
                 tokio::time::sleep(TICK).await;
-                // Whoever is not behind at one moment has all that was written before.
+                // A replica that has caught up once has all the earlier writes.
                 let still = formed.behind();
                 behind.retain(|replica| still.contains(replica));
             }
@@ -502,7 +501,8 @@ impl Cluster {
     pub async fn run_proofs(&self) {
         loop {
             self.proofs_due.notified().await;
-            // Whoever read first woke this task. Everybody else who is ready has their turn before, and their reads go along.
+            // The first read woke this task. Yield, so that other ready tasks can add their reads
+            // to the round.
             tokio::task::yield_now().await;
             let Some(formed) = self.formed() else { continue };
             for (nth, shard) in formed.shards.iter().enumerate() {
@@ -567,7 +567,8 @@ impl Cluster {
         self.account(formed, &completions, &ended, &counts);
         if !missed.is_empty() {
             let workers: SmallVec<[WorkerIx; 4]> = missed.iter().map(|(worker, _)| *worker).collect();
-            // In this order: who hears that something was missed finds it in the queue, or repaired.
+            // Queue it first, so that healing never hears of a miss that the queue does not have
+            // yet.
             formed.repairs.add(missed);
             self.healing.missed(workers);
         }
@@ -628,7 +629,7 @@ impl Cluster {
         self.expired_keys.load(Ordering::Relaxed)
     }
 
-    /// Tells links what heartbeats say of the workers' databases, and metrics what the cluster looks like.
+    /// Applies the latest heartbeats to links and cores, and updates the partition gauges.
     pub fn refresh(&self) {
         let Some(formed) = self.formed() else { return };
         let members = self.membership.members_now();
@@ -648,7 +649,7 @@ impl Cluster {
             self.each_core(|core| core.keep_logs(features >= KNOWS_GROWTH));
         }
         if (before >= KNOWS_COLLECTIONS) != knows_bodies {
-            // Who knows of no bodies has to be told whole values.
+            // Workers without bodies must be sent whole values.
             let inline_bytes_max = if knows_bodies { INLINE_BYTES_MAX } else { usize::MAX };
             self.each_core(|core| core.keep_inline(inline_bytes_max));
         }
@@ -656,7 +657,7 @@ impl Cluster {
     }
 }
 
-/// Forgets an ask that nobody awaits any more, however that came about.
+/// Forgets a pending request when its caller stops waiting.
 struct GiveUp<'a> {
     asks: &'a Asks,
     id: u64,

@@ -53,7 +53,7 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
     }
 }
 
-/// What of the partitions is in reach.
+/// How many partitions are reachable, now and after one more failure.
 #[derive(Default)]
 pub(super) struct Survey {
     pub(super) partitions: PartitionStatus,
@@ -97,7 +97,7 @@ impl Survey {
     }
 }
 
-/// What membership knows of a worker; placement and breaker are filled in by those who know them.
+/// A worker's status from membership. The caller adds placement and breaker state.
 fn worker(worker: WorkerView) -> WorkerStatus {
     let seen = worker.seen.as_ref();
     WorkerStatus {

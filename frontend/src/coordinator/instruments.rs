@@ -71,7 +71,7 @@ impl Instruments {
         }
     }
 
-    /// Workers come in the order of their numbers.
+    /// Workers must be added in index order.
     pub(super) fn add_worker(&self, id: &WorkerId) {
         self.workers.write().push(WorkerHandles {
             calls: CallKind::NAMES

@@ -1,9 +1,9 @@
 //! Listing live keys.
 //!
-//! Workers list what is live on them and say nothing of what is deleted. As few are asked as have a quorum of each
-//! partition's replicas among them; a key that was acknowledged is then on one page at least. What a quorum shows is
-//! live: another one that had acknowledged its deletion would have one of them among it. Any other key is **in doubt**:
-//! a replica may show what it has missed the deletion of, or may not have it yet. Such keys are few, and are read.
+//! Workers list only their live keys. Enough of them are asked to cover a quorum of every
+//! partition, so each acknowledged key appears on at least one page. A key that a quorum lists is
+//! live, because a deletion would have reached one of them. Any other key is **in doubt**, since a
+//! replica may have missed its write or its deletion. There are few of these, and each is read.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,17 +25,17 @@ use crate::replica::link::Link;
 
 /// The most keys asked of a worker at once.
 const PAGE_KEYS_MAX: usize = 10_000;
-/// Above so many keys in doubt, other replicas are asked for the page before any key is read: one of the first has
-/// missed much.
+/// With more keys in doubt than this, one worker is far behind, so more replicas are asked before
+/// any key is read.
 const IN_DOUBT_MAX: usize = 64;
 /// Reads of keys in doubt at once.
 const READS_AT_ONCE: usize = 64;
 
-/// Pages that are read at once; others wait for their turn. Workers refuse what is too much.
+/// Concurrent page reads, kept below the limit at which workers refuse them.
 const PAGES_AT_ONCE: usize = 16;
 
 static PLACES: Semaphore = Semaphore::const_new(PAGES_AT_ONCE);
-/// Whom a listing spares changes from page to page.
+/// Rotates which workers are asked.
 static TURN: AtomicUsize = AtomicUsize::new(0);
 
 pub(super) async fn list(
@@ -64,7 +64,7 @@ pub(super) async fn list(
     if merged.in_doubt.len() > IN_DOUBT_MAX {
         let answered: Vec<usize> = pages.iter().map(|(ix, _)| *ix).collect();
         let others = available.into_iter().filter(|ix| !answered.contains(ix));
-        // Whoever does not answer leaves the doubts as they are.
+        // If they do not answer, the keys stay in doubt.
         let others = others.map(|ix| {
             let page = page(view.links[ix].clone());
             async move { Some((ix, page.await.ok()?)) }
@@ -81,7 +81,7 @@ pub(super) async fn list(
             async move {
                 match found.await {
                     Ok(found) => listed_as(found.as_ref().map(|found| &*found.row), &listed),
-                    // Nothing that was acknowledged may be missing.
+                    // List it anyway, so that no acknowledged key is missed.
                     Err(_) => Some(listed),
                 }
             }
@@ -119,7 +119,7 @@ fn worker_page(reply: v1::ScanReply, filter: &KeyFilter, now: UnixMillis) -> Res
     Ok(WorkerPage { keys, next: reply.next.map(pages::position).transpose()? })
 }
 
-/// Pages of the same range as one.
+/// The merged pages of one range.
 struct Merged {
     keys: Vec<ListedKey>,
     in_doubt: Vec<ListedKey>,
@@ -135,7 +135,7 @@ fn merge<'a>(pages: Vec<(usize, WorkerPage)>, assignment: impl Fn(PartitionId) -
         let here = page.keys.into_iter().take_while(|key| end.is_none_or(|end| key.place < end));
         all.extend(here.map(|key| (worker, key)));
     }
-    // Stable, and quick with what is sorted in pieces.
+    // The stable sort is fast on presorted runs.
     all.sort_by_key(|(_, key)| key.place);
     let mut merged = Merged { keys: Vec::with_capacity(all.len() / 2), in_doubt: Vec::new(), next };
     let mut all = all.into_iter().peekable();
@@ -145,7 +145,7 @@ fn merge<'a>(pages: Vec<(usize, WorkerPage)>, assignment: impl Fn(PartitionId) -
         while let Some((worker, other)) = all.next_if(|(_, other)| other.place == key.place) {
             shown_by.push(worker);
             agree &= other.data_type == key.data_type;
-            // Who is listed for too long is looked at again; who is not would be missed.
+            // Keep the later expiry: listing a key too long is allowed, missing it is not.
             key.expires_at = key.expires_at.zip(other.expires_at).map(|(one, other)| one.max(other));
         }
         let row = assignment(key.place.0);

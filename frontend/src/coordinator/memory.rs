@@ -25,7 +25,7 @@ use super::api::{
 use super::status::{ClusterStatus, HealingStatus, NextFailure, PartitionStatus, RingStatus};
 use super::transaction::{Locked, Need};
 
-/// See the module.
+/// An engine that keeps all keys in one map.
 pub struct MemoryEngine {
     this: Weak<Self>,
     state: Mutex<State>,
@@ -39,7 +39,7 @@ pub struct MemoryEngine {
 #[derive(Default)]
 struct State {
     rows: BTreeMap<(PartitionId, KeyHash), Row>,
-    /// Of the last version.
+    /// The seq of the latest version.
     seq: u64,
     flushes: u64,
     /// Keys of transactions, and who waits for each.
@@ -77,7 +77,7 @@ impl MemoryEngine {
         })
     }
 
-    /// From here on a worker of the ring knows no collections.
+    /// Simulates a worker that does not support collections.
     pub fn store_only_strings(&self) {
         self.only_strings.store(true, Ordering::SeqCst);
     }
@@ -87,7 +87,7 @@ impl MemoryEngine {
         self.frozen_now.store(now.0, Ordering::SeqCst);
     }
 
-    /// Every later operation fails so; `None` ends that.
+    /// Makes all later operations fail with this error, or with `None` succeed again.
     pub fn fail_with(&self, failure: Option<OpError>) {
         *self.failure.lock() = failure;
     }
@@ -123,7 +123,7 @@ impl MemoryEngine {
         update.finish(outcome);
     }
 
-    /// Whoever is to be told is told once the state is free.
+    /// Applies a write. The caller finishes the update after unlocking the state.
     fn apply(&self, state: &mut State, mut op: WriteOp) -> (Box<dyn Update>, Result<Written, OpError>) {
         if let Some(failure) = self.failure.lock().clone() {
             return (op.update, Err(failure));

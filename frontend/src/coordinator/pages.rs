@@ -1,7 +1,7 @@
-//! Pages of what workers hold: who is asked for them, and how many are enough.
+//! Chooses which workers to ask for a page, and decides when enough have answered.
 //!
-//! The pages of workers among whom each partition has a quorum of its replicas show every key that a quorum has
-//! acknowledged at least once, whoever else is out of reach.
+//! If the answering workers include a quorum of every partition, their pages show every
+//! acknowledged key at least once.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use super::cluster::Formed;
 use super::roster::RingState;
 use crate::replica::link::Link;
 
-/// A page of a worker takes no longer.
+/// The deadline for one worker's page.
 pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The members of the ring with their links, at one moment.
@@ -26,13 +26,13 @@ pub(super) struct View {
     pub(super) links: Vec<Arc<Link>>,
 }
 
-/// Who is asked, and who is waited for.
+/// Which workers to ask, and how long to wait.
 pub(super) struct Plan {
-    /// Where the pages begin: partitions before it are nobody's business.
+    /// The first partition to cover.
     pub(super) from: PartitionId,
     pub(super) asked: Vec<usize>,
-    /// When all others that can be asked by then are asked as well, as long as these do not suffice. One that fails is
-    /// not waited for.
+    /// After this long without enough answers, or after a failure, all other available workers are
+    /// asked too.
     pub(super) hedge_after: Duration,
     /// How long the rest may take once enough have answered.
     pub(super) grace: Duration,
@@ -49,7 +49,7 @@ impl View {
         self.links.iter().map(|link| link.is_available()).collect()
     }
 
-    /// All who can be asked; an error when some partition has too few of them.
+    /// The available workers, or an error if some partition lacks a quorum.
     pub(super) fn available(&self, from: PartitionId) -> Result<Vec<usize>, OpError> {
         let up = self.up();
         if !covers(&self.ring, from, &up) {
@@ -58,7 +58,7 @@ impl View {
         Ok((0..up.len()).filter(|ix| up[*ix]).collect())
     }
 
-    /// The pages of those who answer, once they cover every partition.
+    /// Collects pages until they cover every partition.
     pub(super) async fn gather<T, Page>(
         &self,
         plan: Plan,
@@ -118,7 +118,8 @@ fn covers(ring: &RingState, from: PartitionId, workers: &[bool]) -> bool {
     })
 }
 
-/// As few of these workers as cover every partition from `from` on; `turn` changes who is spared.
+/// A minimal subset of `workers` that covers every partition from `from` on. `turn` rotates the
+/// choice.
 pub(super) fn few(ring: &RingState, from: PartitionId, mut workers: Vec<usize>, turn: usize) -> Vec<usize> {
     let among = |workers: &[usize]| {
         let mut flags = vec![false; ring.workers.len()];

@@ -29,24 +29,24 @@ const AT_ONCE: usize = 16;
 
 #[derive(Default)]
 struct Backlog {
-    /// Its worker has left the ring: nothing waits for it any longer.
+    /// Its worker has left the ring, so nothing is queued for it.
     is_closed: bool,
     keys: HashSet<Key>,
     key_bytes: usize,
     flushes: BTreeMap<PartitionId, (Ballot, VectorClock)>,
     /// Keys were taken, and are being repaired.
     is_under_way: bool,
-    /// How often something was missed that had no place here, and how often something that is repaired elsewhere.
+    /// Misses that need a comparison, and misses that need a delta sync.
     forgotten: u64,
     unrepaired: u64,
 }
 
-/// How the repair of one worker stands.
+/// The state of one worker's repairs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Standing {
-    /// Nothing that it is known to have missed waits, nor is being repaired.
+    /// No known miss is queued or being repaired.
     pub is_done: bool,
-    /// How much it missed that only a comparison finds, ever; and how much that the journals of others tell.
+    /// Running totals of misses that need a comparison, and of those that need a delta sync.
     pub forgotten: u64,
     pub unrepaired: u64,
 }
@@ -56,7 +56,7 @@ impl Backlog {
         self.keys.len() + self.flushes.len()
     }
 
-    /// `false`: there was no room.
+    /// Queues a miss. Returns `false` if the queue is full.
     fn add(&mut self, missed: Missed) -> bool {
         if self.is_closed {
             return true;
@@ -72,7 +72,7 @@ impl Backlog {
                     return false;
                 }
                 self.key_bytes += bytes;
-                // It may wait for hours: not along with the buffer that it came in.
+                // Copy the key, so that it does not keep its message buffer alive for hours.
                 self.keys.insert(key.detached());
             }
             Missed::Flush { partition, ballot, clock } => {
@@ -109,7 +109,7 @@ struct Queue {
 pub struct RepairQueue(RwLock<Vec<Queue>>);
 
 impl RepairQueue {
-    /// Workers come in the order of their numbers.
+    /// Workers must be added in index order.
     pub fn add_worker(&self, id: &WorkerId) {
         self.0.write().push(Queue {
             backlog: Mutex::default(),
@@ -138,7 +138,7 @@ impl RepairQueue {
         for (worker, queue) in self.0.read().iter().enumerate() {
             let mut backlog = queue.backlog.lock();
             if is_member(worker as WorkerIx) {
-                // It may have left before, and come back as itself.
+                // It may have left and rejoined with the same data.
                 backlog.is_closed = false;
             } else {
                 *backlog = Backlog { is_closed: true, ..Backlog::default() };
@@ -147,7 +147,7 @@ impl RepairQueue {
         }
     }
 
-    /// What waits for all workers.
+    /// The number of queued repairs for all workers.
     pub fn len(&self) -> usize {
         self.0.read().iter().map(|queue| queue.backlog.lock().len()).sum()
     }
@@ -156,12 +156,12 @@ impl RepairQueue {
         self.len() == 0
     }
 
-    /// What waits for a worker.
+    /// The number of queued repairs for one worker.
     pub fn depth(&self, worker: usize) -> usize {
         self.0.read().get(worker).map_or(0, |queue| queue.backlog.lock().len())
     }
 
-    /// Of which partitions workers missed something.
+    /// The (partition, worker) pairs with queued repairs.
     pub fn missed(&self) -> Vec<(PartitionId, WorkerIx)> {
         let queues = self.0.read();
         let of = |(worker, queue): (usize, &Queue)| {
@@ -192,7 +192,7 @@ impl RepairQueue {
         taken
     }
 
-    /// What was taken is repaired, but for these.
+    /// Ends a round and queues its failures again.
     fn repaired(&self, worker: usize, failed: Vec<(WorkerIx, Missed)>) {
         self.add(failed);
         if let Some(queue) = self.0.read().get(worker) {

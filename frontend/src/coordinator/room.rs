@@ -1,12 +1,13 @@
 //! Room for large values on their way to replicas, shared by all gateways.
 //!
-//! A replica commits some tens of megabytes a second, and every value goes to three of them. Were all that clients send at once
-//! passed on at once, it would wait in the lines of workers until calls are given up, and a healthy worker would seem dead.
-//! So a command with a large value is not begun before there is room for it: its client waits, first come, first served, and TCP
-//! slows what it sends. A gateway bounds the wait and answers BUSY then, as nothing was begun. Room is given back when the
-//! last operation of the command has ended.
+//! A replica commits some tens of megabytes per second, and each value goes to three of them.
+//! Without a limit, large values would queue at the workers until calls time out and healthy
+//! workers look dead. So a command with a large value waits for room, first come, first served, and
+//! TCP slows its client. If the wait is too long, the gateway answers BUSY. The room is released
+//! when the command's last operation ends.
 //!
-//! What counts is what a command brings. One that writes a large value without bringing it (APPEND, RENAME) takes no room.
+//! Only the bytes in the command count. APPEND and RENAME can write a large value without taking
+//! room.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -16,11 +17,11 @@ use tokio_util::sync::PollSemaphore;
 
 /// Large values under way. At 10 MB/s they are written within the time that an operation has.
 const ROOM_BYTES: usize = 32 * 1024 * 1024;
-/// A command that brings less than this needs no room: there cannot be as many of them as would matter.
+/// Smaller commands need no room.
 const LARGE_BYTES: usize = 64 * 1024;
 const UNIT_BYTES: usize = 1024;
 
-/// See the module.
+/// The budget for large values in flight.
 #[derive(Clone)]
 pub struct Room(Arc<Semaphore>);
 
@@ -34,29 +35,29 @@ impl Default for Room {
 }
 
 impl Room {
-    /// Waits for room for a command that brings so many bytes; however many, it takes half of all room at most. `None`: none
-    /// is needed. Cancel-safe: who gives up leaves the line.
+    /// Waits for room for a command of this size, which takes at most half of the total. `None` if
+    /// it needs none. Cancel-safe.
     pub async fn enter(&self, bytes: usize) -> Option<Taken> {
         let units = units(bytes)?;
         // Never closed.
         self.0.clone().acquire_many_owned(units).await.ok().map(Arc::new)
     }
 
-    /// A place in the line, for who polls.
+    /// A place in the queue, for callers that poll.
     pub fn line(&self) -> Line {
         Line { room: self.0.clone(), place: None }
     }
 }
 
-/// One that waits for room, for one command at a time.
+/// One connection's place in the queue for room.
 pub struct Line {
     room: Arc<Semaphore>,
     place: Option<PollSemaphore>,
 }
 
 impl Line {
-    /// As [`Room::enter`]. Who has to wait holds a place, and is given room there, taken or not: whoever does not come back for it
-    /// at once has to [`Self::leave`].
+    /// Like [`Room::enter`]. After `Pending`, room is reserved for the caller as it frees up, so a
+    /// caller that stops polling must call [`Self::leave`].
     pub fn poll_enter(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<Option<Taken>> {
         let Some(units) = units(bytes) else { return Poll::Ready(None) };
         let place = self.place.get_or_insert_with(|| PollSemaphore::new(self.room.clone()));
@@ -75,7 +76,7 @@ impl Line {
     }
 }
 
-/// None has more than half of the room, so that others are never kept out by one alone.
+/// Capped at half of the room, so that one command never blocks all others.
 fn units(bytes: usize) -> Option<u32> {
     let units = bytes.min(ROOM_BYTES / 2) / UNIT_BYTES;
     (bytes >= LARGE_BYTES).then_some(units as u32)

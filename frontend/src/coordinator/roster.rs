@@ -1,7 +1,7 @@
-//! The workers that this frontend has to do with, by number, and the configuration in terms of these numbers.
+//! The workers known to this frontend, by index, and the configuration in terms of those indexes.
 //!
-//! A worker gets its number, and its link, when it first appears in a configuration, and keeps both for as long as the
-//! frontend lives: what cores, links and repair queues say of a number never means somebody else.
+//! A worker gets its index and link when it first appears in a configuration, and keeps both for
+//! the life of the frontend. So an index never refers to another worker.
 
 use std::sync::{Arc, OnceLock};
 
@@ -11,12 +11,12 @@ use tercet_common::{PartitionId, RingConfig, WorkerId};
 use super::core::{Group, Replicas, WorkerIx};
 use crate::replica::link::Link;
 
-/// A worker over certain data: see `tercet_common::Member`.
+/// A member's index, identity and link.
 #[derive(Clone)]
 pub(crate) struct Peer {
     pub(crate) ix: WorkerIx,
     pub(crate) id: WorkerId,
-    /// Whose data it is; empty until the configuration names it.
+    /// Unset until the configuration has it.
     uuid: Arc<OnceLock<String>>,
     pub(crate) link: Arc<Link>,
 }
@@ -28,15 +28,15 @@ impl Peer {
         peer
     }
 
-    /// A member whose data was not known gets it named, once and for all.
+    /// Sets the uuid if it is not known yet.
     fn name(&self, uuid: &str) {
         if !uuid.is_empty() {
-            // It has a name already, and is found by it.
+            // If it is already set, it is the same.
             let _ = self.uuid.set(uuid.to_owned());
         }
     }
 
-    /// Whether this data is meant: any, as long as it is not known.
+    /// Whether the peer has this uuid. A peer without one matches any.
     pub(crate) fn is_over(&self, uuid: &str) -> bool {
         self.uuid.get().is_none_or(|own| own == uuid)
     }
@@ -50,15 +50,15 @@ impl Roster {
         self.0.read().get(usize::from(worker)).cloned()
     }
 
-    /// The number of a worker over this data, if it has one.
+    /// The index of the worker with this id and uuid.
     pub(super) fn find(&self, id: &WorkerId, uuid: &str) -> Option<WorkerIx> {
         let peers = self.0.read();
         let is_it = |p: &&Peer| p.id == *id && p.uuid.get().is_some_and(|own| own == uuid);
         peers.iter().find(is_it).map(|peer| peer.ix)
     }
 
-    /// The number of a member of a configuration. One that had none by its data takes the place of the one under its name
-    /// whose data was not known, and makes it known: two identities never share a number.
+    /// A member's index. A new uuid takes over the peer with its id only if that has no uuid yet,
+    /// so two identities never share an index.
     pub(super) fn find_member(&self, id: &WorkerId, uuid: &str) -> Option<WorkerIx> {
         if let Some(known) = self.find(id, uuid) {
             return Some(known);
@@ -80,7 +80,7 @@ impl Roster {
         self.0.read().clone()
     }
 
-    /// Does something with the link of each worker, under the lock: no more than a look or a push.
+    /// Runs `f` with all peers, under the lock. It must be brief.
     pub(super) fn with_links<T>(&self, f: impl FnOnce(&[Peer]) -> T) -> T {
         f(&self.0.read())
     }

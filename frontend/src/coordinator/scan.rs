@@ -20,7 +20,7 @@ use super::pages::{self, PAGE_TIMEOUT, Plan, View};
 use super::roster::RingState;
 use crate::replica::link::Link;
 
-/// The most rows asked of a worker at once.
+/// The most rows requested from a worker at once.
 const PAGE_ROWS_MAX: usize = 10_000;
 
 pub(super) async fn scan(
@@ -42,7 +42,7 @@ pub(super) async fn scan(
         from: from.partition,
         asked: view.available(from.partition)?,
         hedge_after: cluster.config.replica_timeout,
-        // A hung worker costs no error, and no more than that.
+        // A worker that hangs delays the scan by at most this.
         grace: cluster.config.replica_timeout,
     };
     let pages = view.gather(plan, |link| page(link, request.clone())).await?;
@@ -80,9 +80,9 @@ async fn page(link: Arc<Link>, request: v1::ScanRequest) -> Result<ScanPage, Str
     Ok(ScanPage { rows, next: reply.next.map(pages::position).transpose()? })
 }
 
-/// Each partition is counted by its first replica in reach that answers, one that has all writes if there is: what
-/// a client wrote before is counted, as long as nobody fails or writes meanwhile. A worker that hangs is first given up soon, for
-/// the next replica; only when a partition has no other left is everybody given the time that a large table may need.
+/// Counts each partition on one reachable replica, preferring one that has all writes. Without
+/// concurrent writes or failures the count is exact. A slow worker is soon skipped for the next
+/// replica; the full timeout applies only when a partition has no other.
 pub(super) async fn count(cluster: &Cluster) -> Result<KeyCounts, OpError> {
     let formed = cluster.formed().ok_or(OpError::Loading)?;
     let view = View::of(formed);
@@ -117,8 +117,8 @@ pub(super) async fn count(cluster: &Cluster) -> Result<KeyCounts, OpError> {
     Err(OpError::ReadUnavailable)
 }
 
-/// Who counts which partitions; `None` when one of them has no replica that is up. `behind`: who has not answered all
-/// writes, or missed some.
+/// Assigns each partition to a worker, avoiding those in `behind`. `None` if a partition has no
+/// replica that is up.
 fn share_out(
     ring: &RingState,
     partitions: &[PartitionId],
@@ -157,7 +157,7 @@ pub(super) async fn worker_page(
     database: Database,
 ) -> Result<ScanPage, WorkerReadError> {
     let peers = cluster.formed().map(|formed| formed.roster.all()).unwrap_or_default();
-    // The newest under this name that is connected.
+    // The newest connected peer with this id.
     let link = peers.into_iter().rev().map(|peer| peer.link);
     let Some(link) = link.filter(|link| link.id().as_str() == worker).find(|link| link.client().is_some())
     else {

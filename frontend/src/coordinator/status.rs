@@ -34,7 +34,7 @@ pub struct ClusterStatus {
 pub struct RingStatus {
     /// The change under way.
     pub change: Option<ChangeStatus>,
-    /// Why something that is to be done does not begin.
+    /// Why a needed change has not begun.
     pub waiting: Option<String>,
 }
 
@@ -43,7 +43,7 @@ pub struct RingStatus {
 pub struct ChangeStatus {
     /// `w4 goes out`
     pub what: String,
-    /// Copies of partitions to be made in all, and made.
+    /// Partition copies: the total, and those finished.
     pub copies: usize,
     pub copied: usize,
     /// Sent for them so far.
@@ -52,7 +52,7 @@ pub struct ChangeStatus {
     pub since_seconds: u64,
 }
 
-/// What is known to be unequal, or not yet known to be equal.
+/// Pending repairs and comparisons.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct HealingStatus {
     /// Keys that a worker missed and that wait to be sent.
@@ -67,7 +67,7 @@ pub struct HealingStatus {
 /// What it would cost if one more worker died now: the worst case.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct NextFailure {
-    /// The worker whose loss would cost most; `None`: nobody's would cost anything.
+    /// The worker whose loss would cost most; `None` if any one can be lost.
     pub worker: Option<WorkerId>,
     /// Partitions that would have no quorum then and have one now.
     pub partitions: usize,
@@ -93,7 +93,6 @@ pub struct WorkerStatus {
     pub disk_free_bytes: Option<u64>,
     pub keys: Option<u64>,
     pub version: Option<String>,
-    /// What it is to the ring.
     #[serde(default)]
     pub role: Role,
     /// Partitions of which it is a replica, and of those the ones where it comes first.
@@ -101,20 +100,20 @@ pub struct WorkerStatus {
     pub primary_partitions: usize,
 }
 
-/// What a worker is to the ring.
+/// A worker's role in the ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
     /// It holds partitions and votes.
     #[default]
     Member,
-    /// A member whose word does not count yet: it has not shown that its data is whole, or lacks the configuration.
+    /// A member that may not vote yet: its data is not verified, or it lacks the configuration.
     Joining,
-    /// It is handing over, or has.
+    /// It is being drained, or has been.
     Leaving,
     /// In no configuration: it waits for a ring change.
     Spare,
-    /// Its data is not what the ring knows it by, or has lost something: it must not vote.
+    /// It has different data than the ring expects, or has lost some, and must not vote.
     Replaced,
 }
 
@@ -138,7 +137,7 @@ pub struct PartitionStatus {
     pub owned: usize,
     /// Partitions with at least one unreachable replica.
     pub under_replicated: usize,
-    /// Partitions that are changing hands.
+    /// Partitions in a ring change.
     #[serde(default)]
     pub moving: usize,
     /// Partitions without a reachable quorum: their keys cannot be read or written now.

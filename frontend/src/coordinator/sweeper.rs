@@ -30,13 +30,13 @@ pub async fn run(coordinator: Coordinator, interval: Duration) {
     }
 }
 
-/// One round: looks at the keys that have expired by now, and reads them. `from`: where the round before this one ended,
-/// and what is returned: where this one did; `None`: at the end. So rows that stay listed, as a replica that missed
-/// their deletion does not know better, never keep the rounds from those behind them.
+/// Runs one round: lists expired keys from `from` on and reads them. Returns where the next round
+/// continues, or `None` at the end. Continuing ensures that rows which a stale replica keeps
+/// listing cannot starve later ones.
 pub async fn sweep(coordinator: &Coordinator, from: Option<ScanPosition>) -> Option<ScanPosition> {
     let expired_by = Some(UnixMillis::latest_over(UnixMillis::now()));
     let filter = ScanFilter { limit: PAGE, with_data: false, expired_by, databases: Databases::ALL };
-    // All replicas, where all can be reached: one that missed the deletion, and so lists the row, is repaired by it.
+    // Read from all replicas if possible, which repairs one that missed the deletion.
     let whole = coordinator.status().partitions.under_replicated == 0;
     let level = if whole { ReadLevel::All } else { ReadLevel::Quorum };
     let mut from = from.or_else(|| PartitionId::new(0).map(ScanPosition::start_of));

@@ -29,8 +29,8 @@ const WORD: usize = u64::BITS as usize;
 pub(super) struct Arena<T> {
     entries: Vec<Entry<T>>,
     free: Vec<u32>,
-    /// A bit for each entry that holds an item. After a flood there are many that do not, and to look at each of them would
-    /// take long.
+    /// One bit per occupied entry, so that iterating stays fast when a burst has left many free
+    /// ones.
     taken: Vec<u64>,
     /// Generations stay below this, so that ids leave their top bits to the caller.
     generation_mask: u64,

@@ -12,8 +12,8 @@ use super::{Answer, Core, Replicas, Target, WorkerIx};
 
 pub(super) struct Base {
     pub(super) batch: Batch,
-    /// The term in which all answers are asked for, and the partition's generation then. Once either is over the
-    /// answers are no base: somebody else, or a flush, may have come in between.
+    /// The promise and generation under which the replicas were asked. If either changes, the
+    /// answers are void: another owner or a flush may have intervened.
     pub(super) promise: Promise,
     pub(super) generation: u64,
     pub(super) asked: SmallVec<[(WorkerIx, Asked); 3]>,
@@ -43,8 +43,8 @@ impl Core {
         self.set_slot_timer(id, self.tuning.hedge_after);
     }
 
-    /// Asks a replica more, in a joint epoch all that are left: which of them would complete the quorum depends on who
-    /// answers.
+    /// Asks one more replica. In a joint epoch it asks all the rest, since any of them may be
+    /// needed.
     fn ask_base_more(&mut self, id: Id) {
         let Some((partition, open)) = self.base_open(id, |state| state.is_none()) else { return };
         let joint = self.partition(partition).is_some_and(|p| p.group.is_joint());
@@ -52,7 +52,7 @@ impl Core {
         self.send_base(id, if joint { &open } else { open.get(..1).unwrap_or_default() });
     }
 
-    /// The base's partition, and its replicas in such a state; `None`: not asked yet.
+    /// The base's partition, and those replicas whose state matches. `None` means not asked yet.
     fn base_open(&self, id: Id, is: impl Fn(Option<Asked>) -> bool) -> Option<(PartitionId, Replicas)> {
         let slot = self.slots.get(id)?;
         let Phase::Base(base) = &slot.phase else { return None };
@@ -81,8 +81,8 @@ impl Core {
         let Phase::Base(base) = &mut slot.phase else { return };
         let Some((_, state)) = base.asked.iter_mut().find(|(asked, _)| *asked == worker) else { return };
         match answer {
-            // Repaired with what a quorum had chosen in a higher term, of which its promise tells nothing. A put of this
-            // term would only be left over there, and claim by its clock to have seen what outranks it.
+            // Repair gave this replica a version from a higher term that it never promised. This
+            // owner is deposed, and its put's clock would wrongly cover that version.
             Answer::Reply(ReplicaReply::Version(held)) if held.ballot.promise() > base.promise => {
                 self.deposed_in_base(id, held.ballot.promise());
             }
@@ -100,7 +100,7 @@ impl Core {
             Answer::Reply(_) | Answer::Lost => {
                 *state = Asked::Failed;
                 self.out.counts.hedged_failed += 1;
-                // Another replica at once; the failed one again by the timer.
+                // Ask another replica now. The timer retries the failed one.
                 self.ask_base_more(id);
             }
         }
@@ -116,7 +116,7 @@ impl Core {
         self.resume(id, base.batch);
     }
 
-    /// Whether the partition is still, or again, in a state in which the base's answers count.
+    /// Whether the base's promise and generation still hold.
     fn is_current(&self, partition: PartitionId, base: &Base) -> bool {
         let now = self.partition(partition).map(|p| (p.open_promise(), p.generation()));
         now == Some((Some(base.promise), base.generation))
@@ -172,7 +172,7 @@ impl Core {
         let holders = base.answers.iter().filter(|(_, held)| held.ballot == highest.ballot);
         let holders: Replicas = holders.map(|(worker, _)| *worker).collect();
         let chosen = self.is_quorum(partition, |w| holders.contains(&w));
-        // What is chosen was seen at the take-over. Of a left-over the replicas that were asked then may not have known.
+        // The take-over saw all chosen versions, but may have missed this minority version.
         if let Some(p) = self.partition_mut(partition).filter(|_| !chosen) {
             let rows = base.answers.iter().filter_map(|(_, held)| held.row.as_ref());
             rows.for_each(|row| p.context.join(&row.clock));
@@ -192,7 +192,7 @@ impl Core {
             };
             return self.put_again(id, batch, row);
         }
-        // Where nothing is held any more, the put may have been there, been written over, and be collected.
+        // If no row is found, the put may have been applied, deleted and collected.
         let collected = base.answers.iter().map(|(_, held)| held.floor).max().unwrap_or_default();
         let again = mutants::on(Mutant::RetryOverCollected);
         if !again && sent().any(|ballot| collected >= *ballot) {
@@ -208,9 +208,8 @@ impl Core {
         self.apply(id, batch, highest.row, Origin::Replicas { chosen, ballot: highest.ballot, holder });
     }
 
-    /// Nobody can tell what became of the batch's puts. Operations whose changes these carried are uncertain. The others,
-    /// reads and what found nothing to change, have left nothing anywhere: a put that only made a version of somebody
-    /// else's chosen is that other one's, and whoever meets it may. They begin again, as if they had just come.
+    /// Handles a batch whose puts have an unknown outcome. Operations whose changes were sent fail
+    /// as uncertain. Reads and no-ops start over, since an identity put has no effect of its own.
     fn judge_uncertain(&mut self, id: Id, mut batch: Batch) {
         let uncertain = batch.ops.extract_if(.., |op| op.sent).collect();
         let fresh = std::mem::replace(&mut batch.ops, uncertain);

@@ -1,4 +1,4 @@
-//! Who holds a partition, and who of them makes a quorum. All counting of replicas in the core goes through here.
+//! A partition's replicas and quorums. The core counts replicas only through this module.
 
 use smallvec::SmallVec;
 use tercet_common::mutants::{self, Mutant};
@@ -44,8 +44,8 @@ impl Group {
         self.next.as_ref().unwrap_or(&self.replicas).contains(&worker)
     }
 
-    /// All replicas, each once, in the order in which they are best asked: members of both sets, then those that leave,
-    /// and last the newcomers, who may have little to say while they copy.
+    /// All replicas, in the best order to ask them: those in both sets, those that leave, then the
+    /// newcomers, which may still be copying.
     pub fn everyone(&self) -> Replicas {
         let Some(next) = &self.next else { return self.replicas.clone() };
         let both = next.iter().filter(|w| self.replicas.contains(w));
@@ -58,7 +58,7 @@ impl Group {
         self.sets().all(|set| set.iter().filter(|w| of(**w)).count() >= majority(set.len()))
     }
 
-    /// As few replicas as make a quorum, of those that can be asked; all of these if there is none.
+    /// A minimal quorum among the replicas that can be asked, or all of them if they form none.
     pub fn smallest_quorum(&self, can_be_asked: impl Fn(WorkerIx) -> bool) -> Replicas {
         let mut picked = Replicas::new();
         for worker in self.everyone().into_iter().filter(|w| can_be_asked(*w)) {
@@ -88,12 +88,12 @@ impl Core {
         self.partition(id).map(|p| p.group.everyone()).unwrap_or_default()
     }
 
-    /// As few replicas as make a quorum, of those in reach.
+    /// A minimal quorum among the reachable replicas.
     pub(super) fn quorum_in_reach(&self, id: PartitionId) -> Replicas {
         self.quorum_without(id, None)
     }
 
-    /// The same, without the one whose copies of earlier puts gather: it would have to catch up first.
+    /// The same, avoiding the replica that gets patient puts, which may be behind.
     pub(super) fn quorum_up_to_date(&self, id: PartitionId) -> Replicas {
         self.quorum_without(id, self.spare(id))
     }
@@ -103,7 +103,7 @@ impl Core {
         self.partition(id).map(|p| pick(&p.group)).unwrap_or_default()
     }
 
-    /// The replica that a put can do without, as long as the others answer: the straggler, or else always the same.
+    /// The replica that gets patient puts: the straggler if possible, or else a fixed one.
     pub(super) fn spare(&self, id: PartitionId) -> Option<WorkerIx> {
         let group = &self.partition(id)?.group;
         let workers = self.names.len() as WorkerIx;
@@ -117,7 +117,7 @@ impl Core {
         self.is_quorum(id, |w| self.is_available(w))
     }
 
-    /// Whether a quorum is in reach, or was a moment ago, so that it is worth waiting for.
+    /// Whether a quorum is reachable, or was within the grace period.
     pub(super) fn is_at_hand(&self, id: PartitionId) -> bool {
         let grace = self.tuning.quorum_grace;
         let just_left = |w: WorkerIx| {

@@ -1,8 +1,8 @@
-//! By what large collections have grown lately, for replicas that fell behind.
+//! Recent growths of large collections, kept for replicas that fall behind.
 //!
-//! A replica that missed one put cannot take those that follow: they grow from what it does not have. While a collection is written
-//! without a break, the whole of it would always come too late, too. So the owner remembers the latest growths, and a replica that says
-//! where it stands is sent all that came since, at once:
+//! A replica that misses one growth cannot accept the following ones. Under constant writes, a full
+//! copy would always be out of date on arrival too. So the owner keeps the latest growths, and
+//! sends a lagging replica all that it missed in one request:
 //!
 //! ```text
 //! puts       a ─▶ b ─▶ c ─▶ d          the third replica missed b
@@ -19,7 +19,7 @@ use super::put::Delivery;
 use super::slot::Phase;
 use super::{Core, Target, WorkerIx};
 
-/// Of all collections together.
+/// The limit for all collections together.
 const BYTES_MAX: usize = 8 * 1024 * 1024;
 /// What each growth costs beside its bytes.
 const GROWTH_BYTES: usize = 200;
@@ -51,7 +51,7 @@ impl Growths {
         }
     }
 
-    /// All that leads from the version of a ballot to this row, if nothing else came in between and nothing is forgotten.
+    /// The combined growth from version `held` to this row, if the chain is complete.
     fn since(&self, held: Ballot, row: &Row) -> Option<Growth> {
         let is_between =
             |recent: &&Recent| recent.key == row.key && recent.ballot > held && recent.ballot <= row.ballot;
@@ -70,8 +70,8 @@ impl Growths {
 }
 
 impl Core {
-    /// Sends a replica that stands at an earlier version the one that is being put, or else the last one that is known to be chosen.
-    /// `false`: what lies between is not known.
+    /// Brings a replica from version `held` to the one being put, or else to the last chosen one.
+    /// Returns `false` if the growths in between are not known.
     pub(super) fn catch_up(&mut self, worker: WorkerIx, key: &Key, held: Ballot) -> bool {
         let putting = self.slot_of.get(key).and_then(|id| {
             let slot = self.slots.get(*id)?;

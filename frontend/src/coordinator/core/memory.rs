@@ -1,15 +1,14 @@
-//! The owner's memory of keys, and reads from it.
+//! The owner cache, and reads from it.
 //!
 //! ```text
 //! read ─▶ remembered? ─▶ wait for the next round ─▶ promises of all workers ─▶ a quorum has none above ours ─▶ answer
 //!             └── no, or not proven ─▶ ask the replicas (`read`)
 //! ```
 //!
-//! An owner knows the last chosen version of a key that it has put or read itself in its term, as long as
-//! nothing else of the key was under way. Another frontend may have taken the partition over since, and have
-//! written. So before it answers it needs a proof: a quorum of the replicas held no promise above its own at
-//! some moment after the read came. What may be remembered, when it is void, and why a proof is enough:
-//! `docs/protocol.md#from-the-owners-cache`.
+//! An owner knows the last chosen version of each key that it has put or read in its term. But
+//! another frontend may have taken over and written since. So a cached answer needs a proof
+//! (`proof`) that the partition was still owned after the read arrived.
+//! `docs/protocol.md#from-the-owners-cache` says what may be cached and when it becomes void.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,11 +37,11 @@ pub(super) struct Memory {
     /// Flushes for the next round.
     spared: Vec<Spared>,
     rounds: Arena<Round>,
-    /// How many rounds there were.
+    /// The number of rounds so far, used to rotate the workers asked.
     turn: usize,
 }
 
-/// The version of a key that is chosen last, as long as the partition's generation lasts.
+/// A key's last chosen version. Valid while the partition's generation is unchanged.
 #[derive(Clone)]
 struct Remembered {
     generation: u64,
@@ -59,7 +58,7 @@ impl Footprint for Remembered {
     }
 }
 
-/// What a worker has said of its promises.
+/// The promises that a worker has reported.
 #[derive(Default)]
 struct Standing {
     upto: u64,
@@ -68,7 +67,7 @@ struct Standing {
 }
 
 impl Standing {
-    /// `false`: what is new is not known in full.
+    /// Applies a report. Returns `false` if it does not continue the previous one.
     fn update(&mut self, told: Promises) -> bool {
         if told.since > self.upto || told.upto < self.upto {
             return false;
@@ -88,8 +87,8 @@ impl Standing {
     }
 }
 
-/// A read whose key has not been looked up. Reads are looked up together: each entry has to come from memory, and they
-/// come at the same time then.
+/// A read that has not been looked up yet. Lookups are batched so that their CPU cache misses
+/// overlap.
 struct Arrived {
     op: ReadOp,
     since: Duration,
@@ -106,7 +105,7 @@ struct Recalled {
     remembered: Remembered,
 }
 
-/// One question to all workers.
+/// One round of asking workers for their promises.
 struct Round {
     /// Those that are not proven yet.
     reads: Vec<Recalled>,
@@ -114,7 +113,7 @@ struct Round {
     answered: Replicas,
     asked: usize,
     ended: usize,
-    /// Somebody takes long.
+    /// Some worker is slow to answer.
     late: bool,
 }
 
@@ -154,7 +153,7 @@ impl Memory {
         if !self.keys.keeps(footprint) {
             return self.forget(key);
         }
-        // In a buffer of its own: it may stay long, and what it came in may be large.
+        // Copy it, so that the cache does not keep a large message buffer alive.
         let row = row.map(|row| Arc::new(row.detached()));
         let key = row.as_ref().map_or_else(|| key.detached(), |row| row.key.clone());
         self.keys.insert(key, Remembered { generation, row, holders, footprint });
@@ -164,7 +163,7 @@ impl Memory {
         self.keys.remove(key);
     }
 
-    /// Takes a flush along in the next round.
+    /// Adds a flush to the next round.
     pub(super) fn spare(&mut self, flush: Spared) {
         self.spared.push(flush);
     }
@@ -181,8 +180,7 @@ impl Memory {
         &mut self.standings[at]
     }
 
-    /// What a worker says from now on is of another stream, and perhaps of another life. What it said counts no longer:
-    /// it is not known any more.
+    /// Forgets a worker's reports and answers. The next stream may reach a restarted worker.
     pub(super) fn link_lost(&mut self, worker: WorkerIx) {
         *self.standing(worker) = Standing::default();
         for round in self.rounds.iter_mut() {
@@ -196,14 +194,14 @@ impl Memory {
         standing.is_none_or(|standing| standing.promise(id) <= promise)
     }
 
-    /// Whether so many have promised a higher term, as far as is known, that nothing can be proven any more.
+    /// Whether so many replicas have reported a higher promise that no proof is possible.
     pub(super) fn is_outranked(&self, id: PartitionId, promise: Promise, group: &Group) -> bool {
         !group.is_quorum(|w| self.stands(w, id, promise))
     }
 }
 
 impl Core {
-    /// Takes a read whose answer may be remembered, to be looked up together with others; else gives it back.
+    /// Queues a read for the next batch of cache lookups, or returns it if it cannot use the cache.
     pub(super) fn defer(&mut self, op: ReadOp, deadline: Duration) -> Option<ReadOp> {
         if op.level != ReadLevel::Quorum || self.is_in_use(&op.key) {
             return Some(op);
@@ -213,7 +211,7 @@ impl Core {
         None
     }
 
-    /// Looks up the reads that have arrived. What is not remembered asks the replicas.
+    /// Looks up the queued reads. Misses go to the replicas.
     fn look_up(&mut self) {
         let arrived = std::mem::take(&mut self.memory.arrived);
         self.memory.warm(arrived.iter().map(|read| &read.op.key));
@@ -224,7 +222,7 @@ impl Core {
         }
     }
 
-    /// Takes a read whose answer is remembered; else gives it back.
+    /// Queues a cache hit for the next proof, or returns the read on a miss.
     fn recall(&mut self, op: ReadOp, since: Duration, deadline: Duration) -> Option<ReadOp> {
         let partition = op.key.partition();
         if self.is_in_use(&op.key) {
@@ -236,7 +234,7 @@ impl Core {
         let remembered = held.clone();
         let read = Recalled { op, partition, since, deadline, promise, remembered };
         if self.is_expired(&read) {
-            // Its tombstone comes first.
+            // An expired key needs its tombstone first.
             return Some(read.op);
         }
         if mutants::on(Mutant::GetFromOwnerMemory) {
@@ -266,8 +264,9 @@ impl Core {
         self.complete_read(read.op, read.since, Ok(found));
     }
 
-    /// Looks up what has arrived, and begins a round for the reads that wait, unless one is under way that is not late, and of which
-    /// most workers have not answered yet. To be called soon after [`super::Outbox::proof_due`] was set; reads that come until then go along.
+    /// Looks up new reads and starts a round of proofs, unless a round that is not late still lacks
+    /// most of its answers. Call it soon after [`super::Outbox::proof_due`] is set; reads that
+    /// arrive until then join the round.
     pub fn prove(&mut self) {
         self.look_up();
         let is_open = |round: &Round| !round.late && round.ended * 2 < round.asked;
@@ -297,15 +296,15 @@ impl Core {
         self.judge_round(id);
     }
 
-    /// Workers whose answers can prove all of these that can be proven: of those in reach, as few as leave each its quorum.
-    /// Whom it spares changes from round to round.
+    /// A minimal set of reachable workers that gives each provable partition a quorum. The choice
+    /// rotates between rounds.
     fn witnesses(&mut self, reads: &[Recalled], flushes: &[Spared]) -> Replicas {
         let mut workers: Replicas =
             (0..self.names.len() as WorkerIx).filter(|w| self.is_available(*w)).collect();
         self.memory.turn = self.memory.turn.wrapping_add(1);
         let first = self.memory.turn % workers.len().max(1);
         workers.rotate_left(first);
-        // Many reads are of few partitions.
+        // Consider each partition once.
         let mut seen = [false; PARTITIONS as usize];
         let first = |(id, _): &(PartitionId, Promise)| !std::mem::replace(&mut seen[id.index()], true);
         let group_of = |(id, promise)| Some((&self.partition(id)?.group, id, promise));
@@ -316,7 +315,7 @@ impl Core {
         while at < workers.len() {
             let spared = workers[at];
             let others = |w: WorkerIx| w != spared && workers.contains(&w);
-            // One without a quorum loses nothing.
+            // A partition that has no quorum anyway does not need this worker.
             let lost = |(group, id, promise): &(&Group, PartitionId, Promise)| {
                 let stands = |w: WorkerIx| self.memory.stands(w, *id, *promise);
                 group.is_quorum(|w| workers.contains(&w) && stands(w))
@@ -346,12 +345,12 @@ impl Core {
         self.out.proof_due |= self.memory.has_waiting();
     }
 
-    /// Answers what is proven. What cannot be any more asks the replicas.
+    /// Answers the proven reads. Those that can no longer be proven go to the replicas.
     fn judge_round(&mut self, id: Id) {
         let Some(round) = self.memory.rounds.get_mut(id) else { return };
         let over = round.ended == round.asked;
-        // As few are asked as can prove all. Some reads could be answered before the last of them has said its word, but at
-        // the price of a second look at the others, and of more answers that travel alone.
+        // Wait for all answers unless the round is late. Answering some reads early would cost a
+        // second pass and smaller reply batches.
         if !over && !round.late {
             return;
         }
@@ -401,12 +400,12 @@ impl Core {
         Some(self.name(*source))
     }
 
-    /// After this part of the time after which reads ask others, a round answers what it can.
+    /// When a round counts as late and answers what it can: a fraction of the hedge delay.
     fn late_after(&self) -> Duration {
         self.tuning.hedge_after / 4
     }
 
-    /// The round takes long, or too long.
+    /// Marks a round as late, or ends it if it already was.
     pub(super) fn proof_timer(&mut self, id: Id) {
         let late_after = self.late_after();
         let Some(round) = self.memory.rounds.get_mut(id) else { return };
@@ -432,7 +431,7 @@ impl Core {
     }
 }
 
-/// Reads something of all that an answer is made of, also of the counts of its users.
+/// Touches the memory that an answer will need, including reference counts, to prefetch it.
 fn look(key: &Key, held: &Remembered) -> usize {
     let first = |bytes: &[u8]| bytes.first().map_or(0, |byte| usize::from(*byte));
     let row = held.row.as_ref().map_or(0, |row| match &row.content {

@@ -1,8 +1,8 @@
 //! The coordinator's rules, without sockets, tasks or a clock of their own.
 //!
-//! Events go in ([`Core::submit`], [`Core::reply`], [`Core::peer`], [`Core::tick`]), each after [`Core::at`] has said what
-//! time it is; what is to be sent and who is to be answered comes out of [`Core::out`]. A core serves some of the
-//! partitions and never talks to another one.
+//! Events go in ([`Core::submit`], [`Core::reply`], [`Core::peer`], [`Core::tick`]), each after
+//! [`Core::at`] has set the time. Requests and completions come out through [`Core::out`]. A core
+//! serves a subset of the partitions and never talks to other cores.
 //!
 //! # What happens to a write
 //!
@@ -13,17 +13,18 @@
 //!                                       get-for-write ──────────────▶ put
 //! ```
 //!
-//! One put per key is under way at a time; what arrives meanwhile waits and is then combined into one put, whose outcome it
-//! shares. Reads of a key whose slot is busy join it. Of all other reads those of a key that is remembered wait for a
-//! proof that the partition is still owned (`memory`); the rest ask two replicas and need no ownership.
+//! Each key has at most one put in flight. Operations that arrive meanwhile wait in its key queue,
+//! then share the next put and its outcome. Reads of a busy key join that queue. Other reads are
+//! answered from the owner cache after a proof (`cache`, `proof`), or ask two replicas, which needs
+//! no ownership.
 //!
 //! # Being deposed
 //!
-//! A replica that has promised a higher term refuses. The slot then keeps its operations, the partition is
-//! taken over under a higher term, and get-for-write tells what became of the put. If its ballot is the
-//! highest, it is put again and acknowledged. If the highest is below all that was sent, it never happened
-//! and never will: the operations are applied again. In any other case the answer is UNCERTAIN. See
-//! `docs/protocol.md#bases`.
+//! A replica that has promised a higher term refuses a put. The operations then wait while the
+//! partition is taken over again, and get-for-write reveals the put's fate. If its ballot is the
+//! highest, it is put again and acknowledged. If the highest is below all that were sent, it never
+//! happened and never will, so the operations are applied again. Otherwise the answer is UNCERTAIN.
+//! See `docs/protocol.md#bases`.
 //!
 //! # Ring changes
 //!
@@ -31,9 +32,8 @@
 //!
 //! # Forgetting
 //!
-//! The owner's memory of a key as the base of writes (its last issued state) lives only while a put is under way or has
-//! just been acknowledged with more operations waiting. After an uncertain put the partition gets a new term instead: the fence makes the
-//! next base read safe.
+//! A key's last put serves as the base of writes only while more operations wait behind it. After
+//! an uncertain put the partition gets a new term, which makes the next base read safe.
 
 mod arena;
 mod base;
@@ -104,29 +104,29 @@ impl CallId {
 pub struct Tuning {
     /// A read or base read asks the next replica after this long.
     pub hedge_after: Duration,
-    /// A call counts as lost when for this long (plus a second for each 16 MiB that this core has sent the worker, and has no
-    /// answer to; four at most) neither it nor any other of the worker's was answered.
+    /// A call is lost if its worker answers nothing for this long, plus a second per 16 MiB of
+    /// unanswered requests (four seconds at most).
     pub replica_timeout: Duration,
     /// An operation without an outcome for this long ends with an error.
     pub request_timeout: Duration,
     /// With less than a quorum in reach, operations wait this long for a replica to come back.
     pub quorum_grace: Duration,
     pub value_bytes_max: usize,
-    /// A collection's elements, and the bytes of all of them.
+    /// Limits on a collection's elements and bytes.
     pub collection_len_max: usize,
     pub collection_bytes_max: usize,
     /// Workers keep large collections as logs.
     pub grows: bool,
-    /// Longer values go apart from their rows.
+    /// Longer values are stored as bodies.
     pub inline_bytes_max: usize,
-    /// For what is remembered of keys.
+    /// The size of the owner cache.
     pub memory_bytes: usize,
-    /// For collections that are in use.
+    /// Memory for open collections.
     pub opened_bytes: usize,
 }
 
 impl Tuning {
-    /// Whether a key may hold this.
+    /// Checks a value against the size limits.
     fn check(&self, content: &Content) -> Result<(), OpError> {
         if content.body().is_some() {
             // It was checked when its bytes were written.
@@ -148,29 +148,30 @@ const RESEND_AFTER: Duration = Duration::from_millis(20);
 const COMBINE_LEN_MAX: usize = 1_024;
 /// Bytes of values that combined operations may produce on the way; bounds the work of APPEND storms.
 const COMBINE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// What a worker is expected to store per second, at least: what it has in its hands prolongs the timeout.
+/// The slowest expected storage rate. A worker's unanswered bytes extend its timeout accordingly.
 const STORED_BYTES_PER_SECOND: usize = 16 * 1024 * 1024;
-/// But not by more than this: the hands of a worker that hangs fill, too.
+/// The cap on that extension, since unanswered bytes also pile up at a worker that hangs.
 const AT_WORK_MAX: Duration = Duration::from_secs(4);
 
-/// How many replica timeouts a call may wait in the line of a worker that answers others.
+/// How many replica timeouts a call may wait while its worker answers other calls.
 const CALL_PATIENCE: u32 = 4;
 
-/// The longest from when a put begins until each replica has committed it, or is told to have missed it.
+/// The longest time from the start of a put until each replica has committed it or is known to have
+/// missed it.
 pub fn put_life(replica_timeout: Duration, request_timeout: Duration) -> Duration {
     let call = (replica_timeout + AT_WORK_MAX) * CALL_PATIENCE;
-    // A worker may commit what was given up.
+    // A worker may still commit a call that timed out.
     call.max(request_timeout) + replica_timeout * CALL_PATIENCE
 }
 
-/// Something that is finished: the shell delivers it outside its lock.
+/// A finished operation, which the shell delivers outside its lock.
 ///
 /// `since` is when the operation was submitted.
 pub enum Completion {
     Read {
         done: ReadDone,
         result: Result<Option<Found>, OpError>,
-        /// The value's bytes belong to the answer, wherever they are.
+        /// The caller needs the value's bytes, even if they must be fetched.
         whole: bool,
         since: Duration,
     },
@@ -210,10 +211,10 @@ pub type FlushDone = Box<dyn FnOnce(Result<(), OpError>) + Send>;
 pub struct Outbox {
     pub sends: Vec<Outgoing>,
     pub completions: Vec<Completion>,
-    /// Calls that ended: food for metrics and circuit breakers.
+    /// Calls that ended, for metrics and circuit breakers.
     pub ended: Vec<Ended>,
     pub counts: Counts,
-    /// What a replica lacks or may lack: food for the repair queue, and a reason to compare.
+    /// What replicas may have missed, for the repair queue and healing.
     pub missed: Vec<(WorkerIx, Missed)>,
     /// Reads wait for [`Core::prove`].
     pub proof_due: bool,
@@ -228,7 +229,7 @@ pub struct Outgoing {
     pub worker: WorkerIx,
     pub call: CallId,
     pub request: ReplicaRequest,
-    /// Nobody waits for this one while the others answer: it may gather with more of its kind for a moment.
+    /// The quorum does not need this reply, so the link may delay the request to batch it.
     pub patient: bool,
 }
 
@@ -236,15 +237,15 @@ pub struct Outgoing {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Missed {
     Key(Key),
-    /// A quorum holds it.
+    /// A chosen flush.
     Flush {
         partition: PartitionId,
         ballot: Ballot,
         clock: VectorClock,
     },
-    /// Whether a flush has come to be is not known, so that it is nobody's to send again. Comparing the replicas finds out.
+    /// A flush with an unknown outcome, which must not be resent. A comparison resolves it.
     UncertainFlush(PartitionId),
-    /// Something that no read repairs: the journals of the others tell what.
+    /// A write that a read cannot repair. A delta sync finds it.
     Unrepaired(PartitionId),
 }
 
@@ -261,7 +262,7 @@ pub struct Counts {
     pub takeovers_failed: u64,
     pub clock_conflicts: u64,
     pub expired: u64,
-    /// Reads that were answered from memory, and those that might have been but for the lack of a proof.
+    /// Reads answered from the owner cache, and hits that failed to get a proof.
     pub remembered: u64,
     pub unproven: u64,
 }
@@ -323,15 +324,15 @@ impl CallOutcome {
 /// What a call was for.
 #[derive(Clone, Copy, Debug)]
 enum Target {
-    /// Read and round, in the same sense.
+    /// A read and its round. Answers to earlier rounds are stale.
     Read(Id, u32),
-    /// Slot and round: an answer to an earlier round of the slot is stale.
+    /// A key queue and its round.
     Slot(Id, u32),
     Prepare(PartitionId, u32),
     Flush(PartitionId, u32),
-    /// Whether this owner has not been deposed.
+    /// A round of proofs.
     Proof(Id),
-    /// Nobody waits: read repair, or that of a flush.
+    /// A repair of a row or a flush. No client waits for it.
     Repair(PartitionId),
 }
 
@@ -340,16 +341,16 @@ struct Call {
     target: Target,
     kind: CallKind,
     sent: Duration,
-    /// Of the request.
+    /// The request's weight.
     weight: usize,
-    /// What a put or a repair brings; the call may outlive its slot's interest in it.
+    /// The version that a put or repair carries. The call may outlive its key queue.
     row: Option<(Key, Ballot)>,
-    /// The bytes that it names.
+    /// The body that the row refers to.
     body: Option<(Key, Body)>,
 }
 
 impl Call {
-    /// What the owner puts.
+    /// The version, if this call is a put.
     fn put(&self) -> Option<&(Key, Ballot)> {
         self.row.as_ref().filter(|_| self.kind == CallKind::Put)
     }
@@ -362,7 +363,7 @@ enum Answer {
     Lost,
 }
 
-/// See the module.
+/// The coordinator's state for a subset of the partitions.
 pub struct Core {
     me: Incarnation,
     tuning: Tuning,
@@ -372,13 +373,13 @@ pub struct Core {
     wall: UnixMillis,
     names: Vec<WorkerId>,
     available: Vec<bool>,
-    /// When each worker that may not be asked could be asked last.
+    /// When each unavailable worker was last available.
     left_at: Vec<Option<Duration>>,
     /// When each worker last answered anything.
     last_reply: Vec<Duration>,
     /// The weight of what each worker has been sent and not answered.
     in_hand: Vec<usize>,
-    /// How many repairs of each are under way.
+    /// Repairs in flight, by worker.
     repairs: Vec<usize>,
     partitions: Vec<Option<Partition>>,
     slots: Arena<Slot>,
@@ -407,7 +408,7 @@ impl Core {
     ) -> Self {
         let mut table: Vec<Option<Partition>> = Vec::new();
         for (id, group) in partitions {
-            // As long as it must be: a simulation makes thousands of cores in a second.
+            // No longer than needed, because the simulation creates thousands of cores per second.
             if table.len() <= id.index() {
                 table.resize_with(id.index() + 1, || None);
             }
@@ -418,7 +419,7 @@ impl Core {
         let left_at = vec![None; names.len()];
         let memory = Memory::new(tuning.memory_bytes);
         let opened = Opened::new(tuning.opened_bytes);
-        // Until somebody turns out to be slow.
+        // An arbitrary choice, until some worker turns out to be slow.
         let straggler = Straggler::new(names.len().saturating_sub(1) as WorkerIx);
         Self {
             me,
@@ -486,7 +487,7 @@ impl Core {
         }
     }
 
-    /// Answers to these calls follow, many of them: has memory bring what they will need.
+    /// Prefetches the state that the replies to these calls will need.
     pub fn expect(&self, calls: impl Iterator<Item = CallId>) {
         let calls = calls.filter_map(|call| self.calls.get(Id::from_raw(call.0)));
         let slots = calls.filter_map(|call| match call.target {
@@ -496,7 +497,7 @@ impl Core {
         self.memory.warm(slots.map(|slot| &slot.key));
     }
 
-    /// A replica answered.
+    /// Handles a replica's reply.
     pub fn reply(&mut self, call: CallId, reply: ReplicaReply) {
         if let Some(call) = self.calls.remove(Id::from_raw(call.0)) {
             self.last_reply[usize::from(call.worker)] = self.now;
@@ -513,7 +514,7 @@ impl Core {
         }
     }
 
-    /// A worker may be asked (`available`), or must not be: its link is down or its circuit breaker open.
+    /// Sets whether a worker may be asked: its link is up and its breaker closed.
     pub fn peer(&mut self, worker: WorkerIx, available: bool) {
         let Some(flag) = self.available.get_mut(usize::from(worker)) else { return };
         let came_back = available && !*flag;
@@ -526,7 +527,7 @@ impl Core {
         }
     }
 
-    /// The link to a worker broke: what it was asked will not be answered.
+    /// Ends all calls to a worker whose link broke.
     pub fn link_lost(&mut self, worker: WorkerIx) {
         self.memory.link_lost(worker);
         let lost: Vec<Id> =
@@ -536,7 +537,7 @@ impl Core {
         }
     }
 
-    /// A request could not even be queued for its link: it has had no effect.
+    /// Ends a call that did not fit its link's queue, and so had no effect.
     pub fn not_sent(&mut self, call: CallId) {
         if let Some(call) = self.calls.remove(Id::from_raw(call.0)) {
             self.answer(call, Answer::Reply(ReplicaReply::Refused(Refusal::Busy)), CallOutcome::Refused);
@@ -580,7 +581,7 @@ impl Core {
         (self.slots.len(), self.reads.len() + self.memory.reads(), self.calls.len())
     }
 
-    /// Of which partitions there are writes that a replica has not answered.
+    /// The (partition, worker) pairs with unanswered writes.
     pub fn being_written(&self) -> impl Iterator<Item = (PartitionId, WorkerIx)> {
         let partition = |call: &Call| match (call.put(), call.target) {
             (Some((key, _)), _) => Some(key.partition()),
@@ -590,8 +591,8 @@ impl Core {
         self.calls.iter().filter_map(move |(_, call)| Some((partition(call)?, call.worker)))
     }
 
-    /// A worker that answers others has this call in its line, behind large rows for example. To give it up and ask again
-    /// would make the line longer, until no answer comes in time and a healthy worker's circuit breaker opens.
+    /// Times a call out, unless its worker is answering others. Then the call is just queued there,
+    /// and resending it would lengthen that queue until a healthy worker's breaker opens.
     fn call_timer(&mut self, id: Id) {
         let Some(call) = self.calls.get(id) else { return };
         let worker = usize::from(call.worker);
@@ -637,8 +638,8 @@ impl Core {
         }
     }
 
-    /// An answer to a put that nobody waits for: a quorum has acknowledged it, or its epoch is over. What did not arrive
-    /// was missed, unless the replica has something newer or has left.
+    /// Handles the reply to a put that has already ended. A failure counts as missed, unless the
+    /// replica has a newer version or has left.
     fn late_put(&mut self, call: Call, answer: &Answer) {
         let missed = match answer {
             Answer::Lost | Answer::Reply(ReplicaReply::Unknown) => true,
@@ -650,7 +651,7 @@ impl Core {
                 | Refusal::Epoch { .. }
                 | Refusal::NotMember
                 | Refusal::NoBody => true,
-                // Whoever is behind is sent what it lacks, if that is still known.
+                // Send a lagging replica the missing growths, if they are still known.
                 Refusal::Behind { ballot } => match &call.row {
                     Some((key, _)) => !self.catch_up(call.worker, key, *ballot),
                     None => false,
@@ -669,16 +670,16 @@ impl Core {
         self.repairs.get(usize::from(worker)).is_some_and(|repairs| *repairs > 0)
     }
 
-    /// An answer to a repair. One that did not arrive is tried again; one that is refused for good would be refused again.
+    /// Handles the reply to a repair. Temporary failures are retried; permanent refusals are not.
     fn repair_answer(&mut self, partition: PartitionId, call: Call, answer: &Answer) {
         self.repairs[usize::from(call.worker)] -= 1;
         let is_replica = self.partition(partition).is_some_and(|p| p.group.replicas.contains(&call.worker));
         let again = match answer {
             Answer::Lost | Answer::Reply(ReplicaReply::Unknown) => true,
             Answer::Reply(ReplicaReply::Refused(refusal)) => match refusal {
-                // Its bytes are brought meanwhile.
+                // A missing body is being sent meanwhile.
                 Refusal::Busy | Refusal::NoBody | Refusal::Behind { .. } => true,
-                // The copy of a newcomer has not come to the key yet, and brings it.
+                // A newcomer gets the key through its copy.
                 _ if !is_replica => return,
                 Refusal::Unavailable
                 | Refusal::Promise { .. }
@@ -698,7 +699,7 @@ impl Core {
         }
     }
 
-    /// A replica may lack a version of the key that others have. It is told once for each time that it may.
+    /// Reports that a replica may have missed a version of this key.
     fn missed(&mut self, worker: WorkerIx, key: &Key) {
         self.lacks(worker, key.partition(), || Missed::Key(key.clone()));
     }
@@ -709,7 +710,7 @@ impl Core {
         }
     }
 
-    /// Re-sends a flush that a quorum holds to a replica that missed it. Nobody waits for the answer; a failure is told as missed.
+    /// Resends a chosen flush to a replica that missed it. A failure is reported as missed again.
     pub fn repair_flush(
         &mut self,
         worker: WorkerIx,

@@ -1,8 +1,8 @@
 //! Collections that are in use, decoded.
 //!
-//! To decode a collection takes as long as it is large. So the owner keeps those that commands have looked at, beside the rows, which stay
-//! as workers have them. What is here belongs to one ballot, or to the body that the row of that ballot names; both name one content for
-//! good. So nothing here is ever void, and whether it is the last version is for others to say.
+//! Decoding takes time proportional to a collection's size, so the owner caches the decoded form
+//! beside the stored rows. An entry belongs to one ballot or body, whose content never changes, so
+//! it never becomes invalid. Callers must establish which version is current.
 
 use std::sync::Arc;
 
@@ -10,17 +10,18 @@ use tercet_common::cache::{Cache, Footprint};
 use tercet_common::value::Open;
 use tercet_common::{BodyId, Content, DataType, Key, Row};
 
-/// See the module.
+/// The cache of open collections.
 pub(super) struct Opened {
     keys: Cache<Key, Kept>,
-    /// One that is larger than all the room: who uses it shall not have to fetch it for each command.
+    /// One collection larger than the whole cache, kept so that it is not fetched for every
+    /// command.
     huge: Option<Kept>,
 }
 
 struct Kept {
     /// With the collection as its content.
     row: Arc<Row>,
-    /// Where its stored form is, if that is apart.
+    /// The body that stores it, if any.
     body: Option<BodyId>,
     footprint: usize,
 }
@@ -32,7 +33,7 @@ impl Footprint for Kept {
 }
 
 impl Kept {
-    /// Whether it is what this row holds.
+    /// Whether this is the content of `row`.
     fn is_of(&self, row: &Row) -> bool {
         let body = row.content.body().map(|body| body.id);
         self.row.ballot == row.ballot || body.is_some() && body == self.body
@@ -44,8 +45,8 @@ impl Opened {
         Self { keys: Cache::unshared(bytes_max), huge: None }
     }
 
-    /// The row with its collection decoded, if that is known or takes no longer than a command may. `None` also for what is no
-    /// collection.
+    /// The row with its collection decoded, if that is cached or quick to decode. `None` otherwise,
+    /// and for other types.
     pub(super) fn open(&mut self, row: &Row) -> Option<Arc<Row>> {
         if !is_collection(row) {
             return None;
@@ -64,7 +65,7 @@ impl Opened {
         Some(self.keep(row, Arc::new(open)))
     }
 
-    /// Keeps what a row holds, unless a newer version is here, and gives it back as that row's content.
+    /// Caches a row's collection, unless a newer version is cached, and returns the row with it.
     pub(super) fn keep(&mut self, row: &Row, open: Arc<Open>) -> Arc<Row> {
         let footprint = size_of::<Kept>() + size_of::<Row>() + open.footprint();
         let content = Content::Open { open, expires_at: row.content.expires_at() };

@@ -1,5 +1,4 @@
-//! Owning partitions: take-over, and the flush of all a partition's keys. The rules:
-//! `docs/protocol.md#take-over` and `#flushes`.
+//! Owning partitions: take-over and its retries. The rules: `docs/protocol.md#take-over`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,14 +16,15 @@ use super::spared::Emptied;
 use super::timer::Timer;
 use super::{Answer, Completion, Core, FlushDone, Missed, Replicas, Target, WorkerIx};
 
-/// The most entries of the clock of a put: each row carries one. More only come together where many lives of frontends
-/// follow each other before the replicas have been compared once.
+/// The most entries in a put's clock, which every row stores. More arise only if frontends restart
+/// many times between two comparisons.
 pub(super) const PUT_CLOCK_ENTRIES_MAX: usize = 32;
 
 /// A partition as its would-be owner sees it.
 pub(super) struct Partition {
     pub(super) group: Group,
-    /// What the owner has seen: the vectors of the replicas that it took over from, and left-overs that it met since.
+    /// The versions that the owner has seen: the replicas' vectors at the take-over, and minority
+    /// versions met since.
     pub(super) context: VectorClock,
     /// The highest term seen in any epoch; the next one goes above it. (Within an epoch it must, or a rival would refuse it.)
     seen: Term,
@@ -33,10 +33,9 @@ pub(super) struct Partition {
     waiting: BTreeSet<Id>,
     /// Puts under way; a flush waits until there are none.
     pub(super) puts: usize,
-    /// How many there ever were.
+    /// The total number of puts started.
     pub(super) puts_begun: u64,
-    /// Who has answered a prepare of the present term: the promise is durable there, and all that was accepted before it has
-    /// ended.
+    /// The replicas that have answered the current term's prepare.
     promised: Replicas,
     flush: Option<Flush>,
     /// No new put begins before then, unless the hold is released.
@@ -47,16 +46,16 @@ pub(super) struct Partition {
     flush_round: u32,
     /// Failed take-overs in a row.
     attempts: u32,
-    /// Nothing is tried again before then; a timer that comes at another time is of a pause that was called off.
+    /// No retry before this time. A timer for any other time belongs to a cancelled pause.
     paused_until: Option<Duration>,
-    /// Changes with every take-over, flush and epoch: what the owner remembers of keys is void then.
+    /// Incremented by every take-over, flush and new epoch, which voids cached versions.
     generation: u64,
     pub(super) emptied: Option<Emptied>,
 }
 
 enum Ownership {
     None,
-    /// `rival`: somebody has refused it for a higher term.
+    /// `rival` is set once a replica refuses because of a higher term.
     Preparing {
         promise: Promise,
         tracker: QuorumTracker,
@@ -69,7 +68,8 @@ enum Ownership {
 
 struct Flush {
     waiters: Vec<FlushDone>,
-    /// Those who came when it had been sent. Theirs follows: what another frontend wrote in between must go too.
+    /// Requests that arrived after it was sent. They get their own flush, which also covers writes
+    /// made in between.
     late: Vec<FlushDone>,
     since: Duration,
     deadline: Duration,
@@ -82,7 +82,7 @@ struct FlushSent {
     ballot: Ballot,
     clock: VectorClock,
     tracker: QuorumTracker,
-    /// To be sent the same ballot again.
+    /// Replicas that must be sent the same ballot again.
     retry: Vec<WorkerIx>,
     /// Calls under way.
     pending: usize,
@@ -132,8 +132,8 @@ impl Partition {
         self.flush_ballot().is_some()
     }
 
-    /// The replicas changed: terms and what is remembered of keys are void, and a hold has had its purpose. `true` if the
-    /// partition was owned, or was about to be.
+    /// Enters a new epoch, which voids the term and cached versions and ends any hold. Returns
+    /// whether the partition was owned or being taken over.
     pub(super) fn enter(&mut self, group: Group) -> bool {
         self.group = group;
         self.generation += 1;
@@ -162,7 +162,7 @@ impl Partition {
         self.waiting.len()
     }
 
-    /// Operations wait for ownership.
+    /// Whether any operation waits for ownership.
     fn is_wanted(&self) -> bool {
         self.flush.is_some() || !self.waiting.is_empty()
     }
@@ -194,9 +194,9 @@ impl Core {
         }
     }
 
-    /// Gives up the term `over` and takes a higher one: after a refusal, and to fence an uncertain put. A higher term
-    /// that is held already will do, unless somebody has been seen above that too: late refusals of an old term must
-    /// not cost one take-over each.
+    /// Replaces the term `over` with a higher one, after a refusal or to fence an uncertain put. A
+    /// higher term already held is enough, unless it has been overtaken too, so that late refusals
+    /// do not each cost a take-over.
     pub(super) fn retake(&mut self, id: PartitionId, over: Promise) {
         let Some(partition) = self.partition_mut(id) else { return };
         if let Ownership::Owned { promise } = partition.ownership
@@ -214,15 +214,15 @@ impl Core {
         }
     }
 
-    /// The replicas were found equal, in a comparison that began and ended under this promise. So they all have passed what
-    /// others than this owner ever wrote: nothing is left to be told apart by it, and it goes from the clocks to come.
+    /// Prunes earlier owners from future clocks. Call it when a comparison that ran entirely under
+    /// `promise` has found the replicas equal.
     pub fn passed(&mut self, id: PartitionId, promise: Promise) {
         if let Some(partition) = self.partition_mut(id).filter(|p| p.promise() == Some(promise)) {
             partition.context = VectorClock::new();
         }
     }
 
-    /// Lets those go on who wait for the partition.
+    /// Resumes the flush and the key queues that wait for the partition.
     pub(super) fn go_on(&mut self, id: PartitionId) {
         self.drive_flush(id);
         self.wake_waiting(id);
@@ -242,7 +242,8 @@ impl Core {
         partition.seen = term;
         partition.round += 1;
         partition.promised.clear();
-        // What others have pruned meanwhile must not come back. A quorum knows of all that is chosen.
+        // Start from an empty context, so that pruned entries stay pruned. The quorum reports all
+        // that is chosen.
         partition.context = VectorClock::new();
         let round = partition.round;
         let mut tracker = partition.group.tracker();
@@ -288,8 +289,8 @@ impl Core {
         match answer {
             Answer::Reply(ReplicaReply::Prepared { vector, .. }) if !outranked => {
                 tracker.ack(worker);
-                // Not of a late answer: it may tell of puts of a higher term, which a put of this one must not claim to
-                // have seen.
+                // Late answers are not joined: they may cover puts of a higher term, which this one
+                // must not claim to have seen.
                 partition.context.join(&vector);
             }
             Answer::Reply(_) | Answer::Lost => tracker.fail(worker),
@@ -306,18 +307,17 @@ impl Core {
             let (attempts, wanted) = (partition.attempts, partition.is_wanted());
             self.out.counts.takeovers_failed += 1;
             match rival {
-                // It did not know of that term. Who has just begun knows of none.
+                // The first attempt simply did not know the current term. Retry at once.
                 true if attempts == 1 => self.prepare(id),
-                // Somebody has a use for the partition, and here nobody has: to take it away from them time and again
-                // would only make those wait who wait there.
+                // Another frontend is using the partition and this one is not, so leave it there.
                 true if !wanted => self.leave_unwanted(id),
                 _ => self.retry_partition(id),
             }
         }
     }
 
-    /// Gives up to take the partition over where nobody waits for it any more. Who comes next begins afresh: to sit out a
-    /// pause that others earned could take all the time it has.
+    /// Abandons a take-over that nothing waits for, and resets its backoff, which could otherwise
+    /// use up the next operation's deadline.
     pub(super) fn leave_unwanted(&mut self, id: PartitionId) {
         let idle = |p: &&mut Partition| matches!(p.ownership, Ownership::None) && !p.is_wanted();
         if let Some(partition) = self.partition_mut(id).filter(idle) {
@@ -360,7 +360,7 @@ impl Core {
         }
     }
 
-    /// A worker can be asked again: what waited for a quorum may go on.
+    /// Resumes the partitions of a worker that is available again.
     pub(super) fn wake_partitions_of(&mut self, worker: WorkerIx) {
         for id in PartitionId::all().take(self.partitions.len()) {
             if self.partition(id).is_some_and(|p| !p.waiting.is_empty() && p.group.contains(worker)) {
@@ -515,7 +515,7 @@ impl Core {
             if sent.pending > 0 {
                 return;
             }
-            // Deposed, and nobody has it: the same wish under a new ballot of a higher term.
+            // Deposed, and no replica has the flush, so it is safe to retry under a higher term.
             flush.sent = None;
             self.retake(id, over);
         } else {
@@ -523,8 +523,8 @@ impl Core {
         }
     }
 
-    /// The epoch is over in which the flush was sent. Where somebody may hold it, a second ballot could delete what was
-    /// written since.
+    /// Handles a flush whose epoch has ended. It is uncertain if any replica may hold it, because a
+    /// second ballot could delete later writes.
     pub(super) fn cut_off_flush(&mut self, id: PartitionId) {
         let Some(flush) = self.partition_mut(id).and_then(|p| p.flush.as_mut()) else { return };
         let Some(sent) = flush.sent.take() else { return };
@@ -546,13 +546,13 @@ impl Core {
         match (&result, &flush.sent) {
             (Ok(()), Some(sent)) => {
                 partition.flushed(sent.ballot.promise());
-                // Also those that may still answer: to store a flush twice is to store it.
+                // Include replicas that may still answer. Storing a flush twice is harmless.
                 let (ballot, clock) = (sent.ballot, &sent.clock);
                 let missed = || Missed::Flush { partition: id, ballot, clock: clock.clone() };
                 let lacking = everyone.filter(|worker| !sent.tracker.has_acked(*worker));
                 self.out.missed.extend(lacking.map(|worker| (worker, missed())));
             }
-            // Some may hold it, and nobody knows who.
+            // Any replica may or may not hold it.
             (Err(OpError::Uncertain), _) => {
                 self.out.missed.extend(everyone.map(|worker| (worker, Missed::UncertainFlush(id))));
             }

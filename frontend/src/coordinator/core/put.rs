@@ -22,18 +22,19 @@ pub(super) struct Put {
     pub(super) tracker: QuorumTracker,
     /// Some replica may hold the row although it has not said so.
     pub(super) touched: bool,
-    /// Whether all refusals so far were for lack of room; `None`: there was none.
+    /// Whether all refusals so far were `Busy`; `None` before the first.
     pub(super) only_busy: Option<bool>,
     pub(super) attempts: u32,
     pub(super) timer_set: bool,
     pub(super) began: Duration,
-    /// Who was sent it at leisure.
+    /// The replica whose copy was sent as patient.
     patient: Option<WorkerIx>,
-    /// How the row's body is made of the one before.
+    /// How the row's body extends the previous one.
     growth: Option<Growth>,
-    /// Who was sent all that lies between. Once: where it stands, somebody else may have put something, too.
+    /// Replicas that were sent their missing growths. That is tried only once, since they may hold
+    /// another owner's version.
     pub(super) caught_up: Replicas,
-    /// Who does not have that one: they are brought the whole, and then sent the row that names it.
+    /// Replicas without the previous body. They get the whole body, then the row.
     lacking: Replicas,
 }
 
@@ -58,8 +59,8 @@ impl Put {
 
     /// Some replica holds this put or an earlier one of its batch, or may do so yet.
     pub(super) fn may_be_stored(&self) -> bool {
-        // A refusal for a higher promise speaks of the copy that it answers: an earlier copy of the same put, on a network
-        // that doubles messages, may have come before that promise.
+        // A refusal covers only one copy of the message. A duplicate may have arrived before the
+        // higher promise.
         let stored = |d: Delivery| matches!(d, Delivery::Stored | Delivery::Pending | Delivery::Deposed);
         if mutants::on(Mutant::UnansweredAsRefused) {
             return false;
@@ -82,7 +83,7 @@ impl Core {
         let Some((ballot, clock)) = self.next_version(id) else {
             return self.wait(id, Some(batch));
         };
-        // Also what an attempt in between was to be, which nobody holds.
+        // This includes the ballots of attempts that no replica holds.
         let sent = batch.sent.clone();
         batch.restamp(ballot, &clock, |version| sent.contains(&version));
         self.start_put(id, batch, Row { ballot, clock, ..row });
@@ -134,7 +135,7 @@ impl Core {
             let live = before.filter(|row| counts(&row.content));
             match &mut op.item {
                 Item::Confirm { seen, .. } => *seen = live.cloned().map(Box::new),
-                // Also where the quorum has nothing: somebody else holds a left-over, and a tombstone ends it.
+                // Put even if the quorum has no row: a tombstone supersedes the minority's version.
                 Item::Rewrite(_) => must_put = true,
                 Item::Write { update, blind, .. } => {
                     let mut change = update.apply(if *blind { None } else { live }, wall);
@@ -155,11 +156,12 @@ impl Core {
                                 all.extend(made);
                                 (log, all)
                             });
-                            // Over before it is written: who comes behind it finds nothing, and no other clock may find it.
+                            // Store an already expired value as a tombstone, so that no slower
+                            // clock can see it.
                             let over = !counts(&content) && !mutants::on(Mutant::ExpiryWithoutTombstone);
                             let content = if over { Content::Tombstone } else { content };
-                            // A version for each, although only the last is put: who holds an earlier one as ETag must
-                            // find that it no longer stands.
+                            // Each write gets its own version although only the last is put, so
+                            // that earlier ETags no longer match.
                             let Some((ballot, clock)) = self.next_version(id) else { break };
                             op.version = Some((ballot, clock.clone()));
                             next = Some(Row { key: key.clone(), ballot, clock, content });
@@ -169,12 +171,12 @@ impl Core {
                 }
             }
             if origin == Origin::Blind && next.is_none() {
-                // The blind write did not come about, and those behind it must not take the key for absent.
+                // The blind write failed, so the operations after it need the real base.
                 return self.start_base(id, batch);
             }
         }
         if let Some(slot) = self.slots.get_mut(id) {
-            // What would make too much work at once takes its place at the head of the queue again.
+            // Operations beyond the work limit go back to the front of the queue.
             for op in batch.ops.drain(applied..).rev() {
                 slot.queue.push_front(op);
             }
@@ -199,7 +201,8 @@ impl Core {
                 self.finish_ok(batch, written);
                 self.advance(id);
             }
-            // Nothing changed, and the base is only the owner's memory of it: a deposed owner must not answer from that.
+            // Nothing changed, but the base is only this owner's last put, and the owner may have
+            // been deposed.
             Origin::Memory if mutants::on(Mutant::GetFromOwnerMemory) => {
                 let (ballot, clock) = base.map(|row| (row.ballot, row.clock)).unwrap_or_default();
                 let synchronous = vec![self.name(0)];
@@ -268,7 +271,7 @@ impl Core {
         let Phase::Put(put) = &mut slot.phase else { return };
         let Some((_, delivery)) = put.replicas.iter_mut().find(|(w, _)| *w == worker) else { return };
         if *delivery == Delivery::Stored {
-            // Sent twice, as it was behind at first.
+            // A second reply, from a replica that had to catch up.
             return;
         }
         let (mut saw, mut behind) = (None, None);
@@ -317,7 +320,7 @@ impl Core {
         self.judge_put(id);
     }
 
-    /// Looks at where a put stands, and ends it or sees to its next step.
+    /// Ends the put if its outcome is known, or schedules its next step.
     pub(super) fn judge_put(&mut self, id: Id) {
         let Some(slot) = self.slots.get_mut(id) else { return };
         let partition = slot.partition;
@@ -349,7 +352,7 @@ impl Core {
         }
     }
 
-    /// Sends the same ballot again to whom it has not reached.
+    /// Resends the put, under the same ballot, to replicas that lack it.
     pub(super) fn put_timer(&mut self, id: Id) {
         let (now, grace) = (self.now, self.tuning.quorum_grace);
         let Some(slot) = self.slots.get_mut(id) else { return };
@@ -361,8 +364,8 @@ impl Core {
         let (busy, began, deadline) = (put.only_busy == Some(true), put.began, put.batch.deadline());
         let hopeless = !self.is_at_hand(partition);
         if untouched && now >= began + grace && (busy || hopeless) {
-            // Nobody has it, and nobody is likely to take it: it was not applied and never will be. (Any other refusal than for
-            // lack of room may be over in a moment, such as that of a worker which has yet to hear of a ring change.)
+            // No replica has the put or is likely to take it, so it certainly failed. Refusals
+            // other than `Busy` are retried, since they may be brief, as during a ring change.
             let error = if hopeless { self.no_quorum(partition) } else { OpError::Busy };
             return self.fail_put(id, error);
         }
@@ -385,7 +388,7 @@ impl Core {
                 *delivery = Delivery::Pending;
             }
         }
-        // Also when all are pending: the deadline must be looked at.
+        // Set the timer even if all calls are pending, to enforce the deadline.
         put.timer_set = true;
         let attempts = put.attempts;
         self.set_slot_timer(id, self.resend_delay(attempts));
@@ -403,8 +406,8 @@ impl Core {
         }
     }
 
-    /// Takes a put out of its slot that no quorum has acknowledged. What was remembered of the key may no longer be so; until now
-    /// nobody has asked, for the slot was busy.
+    /// Removes an unacknowledged put from its key queue and drops the key from the owner cache. No
+    /// read used that entry meanwhile, because the key was busy.
     pub(super) fn abandon_put(&mut self, id: Id) -> Option<Put> {
         let put = self.take_put(id)?;
         self.memory.forget(&put.row.key);
@@ -425,8 +428,8 @@ impl Core {
         self.advance(id);
     }
 
-    /// What a put came to, for its operations. In a joint epoch those replicas come first that stay; the others are named
-    /// where that makes no more names than there are copies.
+    /// The result to report for a put. In a joint epoch it lists the staying replicas first, and no
+    /// more workers than there are copies.
     fn written(&self, partition: PartitionId, put: &Put) -> Written {
         let group = self.partition(partition).map(|p| &p.group);
         let stays = |w: WorkerIx| group.is_some_and(|g| g.stays(w));
@@ -445,7 +448,7 @@ impl Core {
         }
     }
 
-    /// A quorum has the put. `partial`: but not all, as was asked for.
+    /// Acknowledges a put that a quorum has stored.
     pub(super) fn end_put(&mut self, id: Id, partial: Option<OpError>) {
         let Some(put) = self.take_put(id) else { return };
         let Some(partition) = self.slots.get(id).map(|slot| slot.partition) else { return };

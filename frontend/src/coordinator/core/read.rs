@@ -20,11 +20,11 @@ pub(super) struct Read {
     partition: PartitionId,
     since: Duration,
     deadline: Duration,
-    /// Names the epoch's part of the read: answers to earlier ones are ignored.
+    /// Incremented when the read restarts in a new epoch, so that earlier answers are ignored.
     round: u32,
     asked: SmallVec<[Asked; 3]>,
     attempts: u32,
-    /// What may be remembered of its answer.
+    /// Set if the answer may be cached.
     owned: Option<Owned>,
 }
 
@@ -38,7 +38,7 @@ struct Owned {
 struct Asked {
     worker: WorkerIx,
     digest: bool,
-    /// It had answered the owner's prepare before.
+    /// The replica had answered this owner's prepare before it was asked.
     promised: bool,
     state: State,
 }
@@ -99,8 +99,8 @@ impl Core {
         }
     }
 
-    /// As few replicas as make a quorum, of those in reach: if they suffice, of those that have answered this owner's prepare,
-    /// so that what they say may be remembered.
+    /// A minimal reachable quorum. Prefers replicas that have answered this owner's prepare, so
+    /// that the result may be cached.
     fn quorum_to_read(&self, id: PartitionId) -> Replicas {
         let Some(partition) = self.partition(id) else { return Replicas::new() };
         let group = &partition.group;
@@ -111,7 +111,7 @@ impl Core {
         }
     }
 
-    /// The partition's epoch is over: answers of its replicas count no longer, and its reads begin again.
+    /// Restarts a partition's reads after its epoch has changed.
     pub(super) fn restart_reads(&mut self, partition: PartitionId) {
         let of_partition = self.reads.iter().filter(|(_, read)| read.partition == partition);
         let reads: Vec<Id> = of_partition.map(|(id, _)| id).collect();
@@ -148,8 +148,7 @@ impl Core {
         open.into_iter().any(|worker| self.ask_worker(id, worker, digest))
     }
 
-    /// Asks a replica more, in a joint epoch all that are left: which of them would complete the quorum depends on who
-    /// answers. `false`: none was left.
+    /// Asks one more replica, or in a joint epoch all the rest. Returns `false` if none was left.
     fn ask_more(&mut self, id: Id) -> bool {
         let mut asked = self.ask(id, false, false);
         let partition = self.reads.get(id).and_then(|read| self.partition(read.partition));
@@ -216,7 +215,7 @@ impl Core {
         }
     }
 
-    /// What must never be done.
+    /// The broken repair of the mutant `repair-without-promise`.
     fn repair_unchosen(&mut self, id: Id) {
         let Some(read) = self.reads.get(id) else { return };
         let held = read.asked.iter().filter_map(|a| match &a.state {
@@ -252,7 +251,7 @@ impl Core {
         self.complete_read(read.op, read.since, Ok(found));
     }
 
-    /// The key's part in the present ownership of its partition; `None`: it is not owned, or something of the key is under way.
+    /// The current ownership of the key's partition; `None` if it is not owned or the key is busy.
     fn ownership_for(&self, key: &Key) -> Option<Owned> {
         let partition = self.partition(key.partition())?;
         let promise = partition.open_promise().filter(|_| !self.slot_of.contains_key(key))?;
@@ -262,9 +261,8 @@ impl Core {
         Some(Owned { generation: partition.generation(), puts_begun: partition.puts_begun })
     }
 
-    /// Remembers an answer, if nobody but this owner can have put anything since the replicas were asked, or can do so
-    /// later: they had answered its prepare before. Without that a put of an earlier owner may still come in at one of
-    /// them, which has missed the take-over, or end there that was accepted before it, and be chosen by that.
+    /// Caches an answer if the replicas that gave it had already answered this owner's prepare. At
+    /// any other replica an earlier owner's put might still land and become chosen.
     fn remember_read(&mut self, read: &Read, row: Option<&Row>) {
         let Some(owned) = read.owned.filter(|owned| self.ownership_for(&read.op.key) == Some(*owned)) else {
             return;

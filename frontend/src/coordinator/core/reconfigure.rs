@@ -4,14 +4,14 @@
 //! hold ─▶ is_drained ─▶ reconfigure(joint) ─▶ promise_of ─▶ … newcomers copy … ─▶ hold ─▶ reconfigure(new)
 //! ```
 //!
-//! Holding and draining only spare work: [`Core::reconfigure`] is safe at any moment. A new epoch voids the terms and what
-//! the owner remembers of keys, and answers of one epoch never count in another. So
+//! Holding and draining are only optimisations: [`Core::reconfigure`] is safe at any moment. A new
+//! epoch voids terms and cached versions, and answers never count across epochs. So
 //!
 //! - a put that is caught under way is as good as deposed: get-for-write in the new epoch tells what became of it;
 //! - bases and reads under way begin again;
 //! - a flush that may have reached somebody is uncertain; one that has not goes under a ballot of the new epoch;
 //! - queues wait, each operation until its deadline;
-//! - calls of the old epoch are left to end: what they say is counted by nobody, but a put that did not arrive is still
+//! - calls of the old epoch run to their end and count for no quorum, but a failed put is still
 //!   reported as missed.
 //!
 //! A worker that learns of the epoch first refuses with `Epoch`. Such refusals end puts and take-overs as a higher promise
@@ -31,7 +31,7 @@ use super::{Core, FlushDone, WorkerIx};
 const HOLD_MAX: Duration = Duration::from_secs(1);
 
 impl Core {
-    /// Makes a worker known, not available yet. Its place is never given to another one, also once it is gone.
+    /// Adds a worker, initially unavailable. Its index is never reused.
     pub fn add_worker(&mut self, name: WorkerId) -> WorkerIx {
         self.names.push(name);
         self.available.push(false);
@@ -42,8 +42,8 @@ impl Core {
         (self.names.len() - 1) as WorkerIx
     }
 
-    /// Lets no new put of the partition begin, until [`Self::release`] or [`Self::reconfigure`], for a second at most.
-    /// Operations wait meanwhile.
+    /// Blocks new puts to the partition until [`Self::release`] or [`Self::reconfigure`], for a
+    /// second at most.
     pub fn hold(&mut self, id: PartitionId) {
         let until = self.now + HOLD_MAX;
         let Some(partition) = self.partition_mut(id) else { return };
@@ -76,8 +76,8 @@ impl Core {
         self.partition(id).and_then(|p| p.promise())
     }
 
-    /// The lowest ballot that a replica may yet come to see from this core for the first time, or of which a waiting
-    /// operation is still to learn what became of it: tombstones may be collected below it. `None`: there is none.
+    /// The lowest ballot that may still reach a replica, or whose outcome an operation still has to
+    /// learn. Tombstones may be collected only below it.
     pub fn lowest_in_flight(&self, id: PartitionId) -> Option<Ballot> {
         let of_batch = |batch: &Batch| batch.sent.iter().chain(&batch.abandoned).copied().min();
         let of_slot = |phase: &Phase| match phase {
@@ -129,7 +129,8 @@ impl Core {
         self.restart_reads(id);
     }
 
-    /// Ends what a slot has under way in an epoch that is over; its operations wait for the new one.
+    /// Interrupts a key queue's work in an epoch that has ended. Its operations wait for the new
+    /// one.
     fn cut_off(&mut self, id: Id) {
         let Some(slot) = self.slots.get(id) else { return };
         let partition = slot.partition;

@@ -1,4 +1,5 @@
-//! A key's slot: the queue of its operations, and what it does now: wait, read the base (`base`), or put (`put`).
+//! A key queue: the waiting operations on one key, and its current step: waiting, reading the base
+//! (`base`) or putting (`put`).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,11 +26,12 @@ pub(super) struct Queued {
     pub(super) item: Item,
     pub(super) since: Duration,
     pub(super) deadline: Duration,
-    /// A put that carries a change of its own was sent: only then does it matter what became of that put.
+    /// Its change has been sent in a put, so that put's outcome matters to it.
     pub(super) sent: bool,
     /// Why this one fails although the put it shares succeeds.
     pub(super) error: Option<OpError>,
-    /// The version that it made or found, which is not the put's where a later operation of the batch wrote again.
+    /// The version that it wrote or saw. That differs from the put's if a later operation in the
+    /// batch wrote again.
     pub(super) version: Option<(Ballot, VectorClock)>,
 }
 
@@ -44,7 +46,7 @@ pub(super) enum Item {
         op: ReadOp,
         seen: Option<Box<Row>>,
     },
-    /// The version that stands is to be put again.
+    /// Puts the current version again.
     Rewrite(FlushDone),
 }
 
@@ -79,13 +81,13 @@ impl Queued {
     }
 }
 
-/// See the module. Exists only while something is queued or under way.
+/// The state of one key. Exists only while something is queued or in flight.
 pub(super) struct Slot {
     pub(super) key: Key,
     pub(super) partition: PartitionId,
     pub(super) queue: VecDeque<Queued>,
     pub(super) phase: Phase,
-    /// What this owner itself last issued, and a quorum acknowledged; void when the partition's generation changed.
+    /// This owner's last acknowledged put. Void once the partition's generation changes.
     pub(super) known: Option<Known>,
     /// Names the current phase: answers and timers of earlier ones are ignored.
     pub(super) round: u32,
@@ -99,7 +101,7 @@ pub(super) struct Known {
 #[expect(clippy::large_enum_variant, reason = "a box would cost an allocation per write")]
 pub(super) enum Phase {
     Idle,
-    /// For ownership, or for a quorum of replicas to be in reach. The batch is one whose put was refused.
+    /// Waiting for ownership or a reachable quorum. `batch` holds operations whose put was refused.
     Waiting {
         batch: Option<Batch>,
     },
@@ -116,21 +118,21 @@ pub(super) struct Batch {
     pub(super) sent: SmallVec<[Ballot; 1]>,
     /// Ballots of earlier applications, which were found not to have happened.
     pub(super) abandoned: SmallVec<[Ballot; 1]>,
-    /// A minority may hold one of these puts, and whoever meets it there makes it happen: until a put above them is
-    /// acknowledged nobody can say that the operations were not applied.
+    /// A minority may hold one of these puts, and a read could make it chosen. So the operations
+    /// cannot be reported as unapplied until a higher put is acknowledged.
     pub(super) touched: bool,
-    /// The bytes that were moved for it last, and what names them.
+    /// The bytes last transferred for this batch, and their body.
     pub(super) moved: Option<(Bytes, Body)>,
     /// The base with its collection decoded, if that had to be fetched.
     pub(super) opened: Option<Arc<Row>>,
-    /// The collection that its put brings.
+    /// The collection being put.
     pub(super) open: Option<Arc<Open>>,
-    /// How that is made of the one before, if both are stored as logs.
+    /// How its log extends the previous version's.
     pub(super) growth: Option<Growth>,
 }
 
 impl Batch {
-    /// A version is put again under a fresh ballot: operations that answer it answer the fresh one.
+    /// Updates the operations' versions when their content is put again under a fresh ballot.
     pub(super) fn restamp(&mut self, ballot: Ballot, clock: &VectorClock, old: impl Fn(Ballot) -> bool) {
         for op in &mut self.ops {
             if op.version.as_ref().is_none_or(|(version, _)| old(*version)) {
@@ -173,7 +175,7 @@ impl Core {
             Some(id) => *id,
             None => {
                 let key = queued.key.clone();
-                // Few keys ever have a second one.
+                // Most keys never have a second operation waiting.
                 let (partition, queue) = (key.partition(), VecDeque::with_capacity(1));
                 let slot =
                     Slot { key: key.clone(), partition, queue, phase: Phase::Idle, known: None, round: 0 };
@@ -189,7 +191,7 @@ impl Core {
         }
     }
 
-    /// Starts the next thing that a slot has to do, if it does nothing yet.
+    /// Starts a key queue's next step, unless one is running.
     pub(super) fn advance(&mut self, id: Id) {
         let Some(slot) = self.slots.get_mut(id) else { return };
         let mut batch = match std::mem::replace(&mut slot.phase, Phase::Idle) {
@@ -236,7 +238,7 @@ impl Core {
         }
     }
 
-    /// Fails what has waited too long: its deadline passed, or there has been no quorum in reach for the grace.
+    /// Fails operations that are past their deadline, or have had no quorum for the grace period.
     pub(super) fn expire_queue(&mut self, id: Id) {
         let (now, grace) = (self.now, self.tuning.quorum_grace);
         let Some(partition) = self.slots.get(id).map(|slot| slot.partition) else { return };
@@ -257,7 +259,7 @@ impl Core {
         }
     }
 
-    /// Goes on with a batch from its base, at once if the partition is ready for it.
+    /// Restarts a batch from its base read, as soon as the partition is ready.
     pub(super) fn resume(&mut self, id: Id, batch: Batch) {
         let Some(slot) = self.slots.get_mut(id) else { return };
         slot.phase = Phase::Waiting { batch: Some(batch) };
@@ -290,7 +292,7 @@ impl Core {
         }
     }
 
-    /// Whether the slot still does what it did in this round.
+    /// Whether the key queue is still in this round.
     pub(super) fn awaits(&self, id: Id, round: u32) -> bool {
         self.slots.get(id).is_some_and(|slot| slot.round == round && !matches!(slot.phase, Phase::Idle))
     }
@@ -317,8 +319,8 @@ impl Core {
         }
     }
 
-    /// As [`Self::finish_err`]. Where the outcome is uncertain some replica may hold what others lack, and nobody else would
-    /// look at the key. It may be stored after that look, too.
+    /// Like [`Self::finish_err`]. After an uncertain outcome it also reports the key for repair,
+    /// since the replicas may differ now or later.
     pub(super) fn fail_batch(&mut self, id: Id, batch: Batch, error: OpError) {
         if error == OpError::Uncertain
             && let Some(slot) = self.slots.get(id)
@@ -357,19 +359,19 @@ impl Core {
     }
 }
 
-/// What a read that went along with a put answers.
+/// The answer for a read that shared a put.
 fn found(seen: Option<Box<Row>>, written: &Written) -> Option<Found> {
     let row = Row { ballot: written.ballot, clock: written.clock.clone(), ..*seen? };
     let source = written.synchronous.first()?.clone();
     Some(Found { row: Arc::new(row), source })
 }
 
-/// Takes what may share one put: all that waits, up to the bounds. An operation that wants all replicas goes alone.
+/// Takes the waiting operations that share the next put, up to the limit.
 fn form_batch(queue: &mut VecDeque<Queued>) -> Batch {
     let alone = queue.front().is_some_and(Queued::wants_all);
     let together = queue.iter().take(COMBINE_LEN_MAX).take_while(|op| !op.wants_all()).count();
     let going = if alone { 1 } else { together };
-    // Mostly all of them go, and stay where they are.
+    // Usually all of them go, and the buffer is reused.
     let all = going == queue.len();
     let ops = if all { Vec::from(std::mem::take(queue)) } else { queue.drain(..going).collect() };
     Batch {

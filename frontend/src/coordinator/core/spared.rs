@@ -9,7 +9,8 @@ use tercet_common::{PartitionId, Promise};
 use super::partition::Partition;
 use super::{Completion, Core, FlushDone, WorkerIx};
 
-/// When a partition was empty: a flush had been chosen under this promise, and so many puts had begun.
+/// Records when a partition was empty: the promise of its last chosen flush, and the count of puts
+/// then.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Emptied {
     promise: Promise,
@@ -26,14 +27,15 @@ pub(super) struct Spared {
 }
 
 impl Partition {
-    /// The flush that was put under this promise is chosen.
+    /// Records that the flush sent under this promise is chosen.
     pub(super) fn flushed(&mut self, under: Promise) {
-        // Not if the partition was taken over meanwhile: others may have written behind the flush.
+        // If the partition was taken over meanwhile, another owner may have written after the
+        // flush.
         let is_owned = self.promise() == Some(under);
         self.emptied = is_owned.then_some(Emptied { promise: under, puts_begun: self.puts_begun });
     }
 
-    /// The owner's promise, if nobody has written since the last flush but those who have deposed it.
+    /// The owner's promise, if this owner has written nothing since its last flush.
     fn empty_under(&self) -> Option<Promise> {
         let promise = self.open_promise()?;
         let emptied = self.emptied.filter(|emptied| emptied.promise == promise)?;
@@ -43,7 +45,8 @@ impl Partition {
 }
 
 impl Core {
-    /// Takes a flush that seems to have nothing to delete, until that is proven; else gives it back.
+    /// Queues the flush of an empty partition for a proof, or returns it if the partition may hold
+    /// keys.
     pub(super) fn spare_flush(&mut self, id: PartitionId, done: FlushDone) -> Option<FlushDone> {
         let Some(partition) = self.partition(id) else { return Some(done) };
         let Some(promise) = partition.empty_under() else { return Some(done) };
@@ -73,7 +76,7 @@ impl Core {
         self.out.completions.push(Completion::Flush { done, result: Ok(()), since });
     }
 
-    /// Flushes after all.
+    /// Runs real flushes for those that got no proof.
     pub(super) fn spare_no_more(&mut self, flushes: Vec<Spared>) {
         flushes.into_iter().for_each(|flush| self.start_flush(flush.partition, flush.done));
     }

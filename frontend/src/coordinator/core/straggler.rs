@@ -1,17 +1,17 @@
-//! Whom puts leave time.
+//! Chooses the worker that gets patient puts.
 //!
-//! Two answers are enough for a put, so one replica may take its copy later, in a larger commit with more of them. It is
-//! the same worker for all partitions that it holds: were it now this one and now that one, all would get small commits.
-//! It should be the slowest one, whom nobody would have waited for anyway.
+//! A put needs two replies, so one replica can take its copy later, in a larger commit. It is the
+//! same worker for all its partitions, because alternating would give every worker small commits.
+//! The slowest worker is the best choice, since it would not be part of the quorum anyway.
 
 use std::time::Duration;
 
 use super::WorkerIx;
 
-/// Whoever is late is so for a whole batch of puts, which counts once.
+/// A late worker is late for a whole batch, so reports within this time count once.
 const BATCH: Duration = Duration::from_millis(5);
-/// By so many batches a worker must have been late more often than all others together to take the place. Enough that chance
-/// does not bring it there, and few enough that a slow worker is not waited for any longer than a moment.
+/// The lead, in late batches, that makes a worker the new straggler. Large enough to rule out
+/// chance, small enough to react quickly.
 const LEAD_TO_REPLACE: u32 = 64;
 
 /// Finds the worker that is late more often than all others together, if there is one (Boyer and Moore, "MJRTY: A Fast
@@ -21,7 +21,7 @@ pub(super) struct Straggler {
     worker: WorkerIx,
     next: WorkerIx,
     lead: u32,
-    /// Until then nothing counts.
+    /// Reports before this time are ignored.
     heard_until: Duration,
 }
 
@@ -34,7 +34,7 @@ impl Straggler {
         self.worker
     }
 
-    /// A put that waited for this worker was done without it.
+    /// Records that a put reached its quorum before this worker answered.
     pub(super) fn late(&mut self, worker: WorkerIx, now: Duration) {
         if now < self.heard_until {
             return;

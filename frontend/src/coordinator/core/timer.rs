@@ -10,19 +10,19 @@ use super::arena::Id;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Timer {
-    /// The call has no answer yet.
+    /// A call times out.
     Call(Id),
-    /// A read is to ask again or give up.
+    /// A read retries or gives up.
     Read(Id),
-    /// A slot is to do so, in this round.
+    /// A key queue retries or gives up, if it is still in this round.
     Slot(Id, u32),
-    /// A take-over or flush is to do so.
+    /// A take-over or flush retries.
     Partition(PartitionId),
-    /// A flush is to give up.
+    /// A flush gives up.
     Flush(PartitionId),
-    /// A round of proofs is to end.
+    /// A round of proofs is late, or ends.
     Proof(Id),
-    /// A hold is to end.
+    /// A hold expires.
     Hold(PartitionId),
 }
 
@@ -33,7 +33,7 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// For the first time: not before that of any earlier call.
+    /// Sets a call's first deadline, which must not precede that of any earlier call.
     pub(super) fn set_call(&mut self, at: Duration, id: Id) {
         debug_assert!(self.calls.back().is_none_or(|(last, _)| *last <= at));
         self.calls.push_back((at, id));

@@ -1,14 +1,14 @@
-//! Large values on their way: their bytes move before the put that names them, and before the command that looks at them
-//! (`tercet_common::body`).
+//! Transfers of large values (`tercet_common::body`): uploads before the put that refers to them,
+//! and downloads before a command that needs the bytes.
 //!
 //! ```text
 //! base is large, somebody looks at its bytes ─▶ fetch them ─▶ apply
 //! put of a large value ─▶ bring its bytes to a quorum ─▶ put a row that names them
 //! ```
 //!
-//! The shell moves the bytes and says how it went. Meanwhile the slot is busy and its queue waits. Nothing of the operation is
-//! anywhere until its put, so a partition that changed hands in the meantime only means that the batch begins again from a new
-//! base: what was computed from the old one may have been overtaken. Bytes that were moved already are not moved again.
+//! The shell moves the bytes and reports back, while the key queue waits. The operation has no
+//! effect until its put. So if the partition was taken over meanwhile, the batch simply restarts
+//! from a new base. Bytes already transferred are not transferred again.
 
 use std::sync::Arc;
 
@@ -23,11 +23,11 @@ use super::opened::is_collection;
 use super::slot::{Batch, Item, Origin, Phase};
 use super::{Core, Group, Tuning, WorkerIx};
 
-/// Collections up to this are stored within their rows, whole. To change one costs less than to keep a log for it.
+/// Collections up to this size are stored whole in their row, which is cheaper than keeping a log.
 const COLLECTION_INLINE_BYTES_MAX: usize = 8 * 1024;
-/// The edits of one put. More are as well brought whole.
+/// The most bytes of edits in one put. Beyond it the whole collection is sent.
 const GROWTH_BYTES_MAX: usize = 1024 * 1024;
-/// A log may be so much longer than twice the collection, before it is written anew.
+/// A log is rewritten once it exceeds twice the collection's size by this much.
 const OUTDATED_BYTES_MAX: u64 = 64 * 1024;
 
 impl Tuning {
@@ -46,7 +46,7 @@ pub struct TransferId {
     round: u32,
 }
 
-/// Bytes that the shell is to move. It ends in [`Core::moved`], once.
+/// A transfer for the shell, which must call [`Core::moved`] exactly once.
 pub struct Transfer {
     pub id: TransferId,
     pub key: Key,
@@ -57,13 +57,13 @@ pub struct Transfer {
 
 /// What is to be moved.
 pub enum Cargo {
-    /// To be brought to the group's replicas. It is done when a quorum has all of them; the others get them, too.
+    /// Upload these bytes to all replicas. Done once a quorum has them.
     Bytes(Bytes),
-    /// The same of the log of a collection.
+    /// Upload this collection as a log.
     Log(Arc<Open>),
-    /// To be fetched from a replica.
+    /// Download the body from a replica.
     Fetch,
-    /// The same of a collection, which is to be decoded, too.
+    /// Download a collection and decode it.
     Open(DataType),
 }
 
@@ -73,13 +73,13 @@ pub enum Moved {
     /// With the bytes, if they were to be fetched.
     Done(Bytes),
     Opened(Arc<Open>),
-    /// No replica has them any more: another version stands by now.
+    /// No replica has the body any more, because the value was replaced.
     Gone,
     /// No progress for as long as an operation may take.
     Stalled,
 }
 
-/// A replica was sent a row that names bytes which it has not.
+/// A replica refused a row because it lacks the body.
 pub struct Lacking {
     pub worker: WorkerIx,
     pub key: Key,
@@ -90,9 +90,9 @@ pub(super) struct Moving {
     pub(super) batch: Batch,
     row: Row,
     body: Body,
-    /// What follows: the batch is applied to the row, or the row is put.
+    /// The next step: apply the batch to the row if set, or else put the row.
     apply: Option<Origin>,
-    /// What held when it began. Once it no longer does, the row is no base.
+    /// The promise and generation at the start. If either changes, the base is void.
     promise: Promise,
     generation: u64,
 }
@@ -115,12 +115,13 @@ impl Batch {
 }
 
 impl Core {
-    /// Whether values above this length go apart from their rows; where they do not, workers are told whole values.
+    /// Sets the size above which values are stored as bodies.
     pub fn keep_inline(&mut self, bytes_max: usize) {
         self.tuning.inline_bytes_max = bytes_max;
     }
 
-    /// The log that a base is stored as, if a put may append to it. Of one that a quorum holds, so that somebody has what it grows from.
+    /// The base's log, if a put may append to it. The base must be chosen, so that a quorum has
+    /// that log.
     pub(super) fn log_of(&self, base: &Row, origin: Origin) -> Option<Body> {
         let is_chosen = match origin {
             Origin::Memory | Origin::Replicas { chosen: true, .. } => true,
@@ -129,19 +130,19 @@ impl Core {
         base.content.body().filter(|body| is_chosen && body.id.is_log())
     }
 
-    /// Workers know of logs that grow; where they do not, collections are put whole.
+    /// Sets whether all workers support growing logs. If not, collections are put whole.
     pub fn keep_logs(&mut self, grows: bool) {
         self.tuning.grows = grows;
     }
 
-    /// Fetches the bytes that a batch has to see of its base before it can be applied. Gives back one that needs none.
+    /// Starts fetching the base's bytes if the batch needs them. Otherwise returns the batch.
     pub(super) fn fetch_base(&mut self, id: Id, batch: Batch, base: &Row, origin: Origin) -> Option<Batch> {
         let Some(body) = base.content.body() else { return Some(batch) };
         let is_gone = base.content.is_expired(self.wall) && !batch.ops.iter().any(|op| op.is_replay());
         if is_gone || !batch.looks_at_bytes() {
             return Some(batch);
         }
-        // Also if it is not kept, because a version that nobody chose has its place.
+        // The batch keeps its own copy, since the cache may hold a newer, unchosen version.
         let is_opened = batch.opened.as_ref().is_some_and(|opened| opened.ballot == base.ballot);
         if is_opened || self.opened.open(base).is_some() {
             return Some(batch);
@@ -154,8 +155,8 @@ impl Core {
         None
     }
 
-    /// Sees to it that a row which is about to be put is in the form in which workers take it. `Err`: its bytes are on their way,
-    /// and it is put after that.
+    /// Converts a row to the form that workers store. `Err` means that a transfer has started, and
+    /// the put follows it.
     pub(super) fn apart(&mut self, id: Id, mut batch: Batch, mut row: Row) -> Result<(Batch, Row), ()> {
         if let Content::Open { open, expires_at } = row.content.clone() {
             let data_type = open.value().data_type();
@@ -169,7 +170,7 @@ impl Core {
                 return Ok((batch, row));
             }
             if self.tuning.grows && open.stored_len() > COLLECTION_INLINE_BYTES_MAX {
-                // Its first byte says what it is.
+                // One more byte for the format.
                 let len = open.stored_len() as u64 + 1;
                 let body = Body::new(BodyId::of_log(self.me, self.next_seq()), len);
                 self.move_bytes(id, batch, row, body, None, Cargo::Log(open));
@@ -187,7 +188,8 @@ impl Core {
                 };
                 row.content = Content::Large { data_type: *data_type, body, expires_at: *expires_at };
             }
-            // Not all workers know of bodies; or the bytes lie within the rows that stand, and the new one needs its own.
+            // Either some worker does not support bodies, or the bytes are inline in the old row
+            // and cannot be shared.
             Content::Large { body, .. }
                 if self.tuning.inline_bytes_max == usize::MAX || body.id.is_in_row() =>
             {
@@ -221,7 +223,7 @@ impl Core {
         self.out.transfers.push(Transfer { id: transfer, key, body, group, cargo });
     }
 
-    /// A transfer has ended.
+    /// Continues after a transfer has ended.
     pub fn moved(&mut self, TransferId { slot: id, round }: TransferId, moved: Moved) {
         let now = self.now;
         let patience = self.tuning.request_timeout;
@@ -248,7 +250,7 @@ impl Core {
                 return self.advance(id);
             }
         };
-        // Nobody gave up on it, however long it took: its time begins when the bytes are there.
+        // Time spent on a transfer that made progress does not count against the deadlines.
         for op in batch.ops.iter_mut().chain(&mut slot.queue) {
             op.deadline = op.deadline.max(now + patience);
         }

@@ -11,7 +11,7 @@ use super::{MemoryEngine, State};
 use crate::coordinator::api::{OpError, WriteOp};
 use crate::coordinator::transaction::{CommitError, Locked, Locks, Need, Versions};
 
-/// Who waits for a locked key.
+/// An operation waiting for a locked key.
 pub(super) enum Waiting {
     Write(WriteOp),
     Lock(oneshot::Sender<KeyLock>),
@@ -98,7 +98,7 @@ impl MemoryEngine {
         }
     }
 
-    /// Lets those go on who wait for the key, up to the next one who locks it.
+    /// Runs the operations waiting for the key, up to the next one that locks it.
     fn unlock(self: &Arc<Self>, key: &Key) {
         loop {
             let mut state = self.state.lock();
