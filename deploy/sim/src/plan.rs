@@ -202,7 +202,7 @@ impl Plan {
                 collection_bytes_max: 64 * 1024,
                 grows: true,
                 inline_bytes_max: 1_024,
-                memory_bytes: 1024 * 1024,
+                cache_bytes: 1024 * 1024,
                 opened_bytes: 1024 * 1024,
             },
             counter: random.percent(25),

@@ -123,7 +123,7 @@ impl ReadAhead {
 #[derive(Default)]
 struct Shelf {
     /// By number.
-    slots: Vec<Slot>,
+    scans: Vec<Scan>,
     last: ScanNumber,
     bytes: usize,
     /// The next page to evict.
@@ -133,7 +133,7 @@ struct Shelf {
 }
 
 #[derive(Default)]
-struct Slot {
+struct Scan {
     /// Pages read before this are void. `None` if the scan began before this process did.
     since: Option<Instant>,
     page: Option<Ahead>,
@@ -143,41 +143,41 @@ impl Shelf {
     fn begin(&mut self, began: Instant) -> ScanNumber {
         self.last = self.last % (NUMBERS - 1) + 1;
         self.take(self.last);
-        self.slot(self.last).since = Some(began);
+        self.scan(self.last).since = Some(began);
         self.last
     }
 
-    fn slot(&mut self, number: ScanNumber) -> &mut Slot {
+    fn scan(&mut self, number: ScanNumber) -> &mut Scan {
         let at = usize::from(number % NUMBERS);
-        if self.slots.len() <= at {
-            self.slots.resize_with(at + 1, Slot::default);
+        if self.scans.len() <= at {
+            self.scans.resize_with(at + 1, Scan::default);
         }
-        &mut self.slots[at]
+        &mut self.scans[at]
     }
 
     fn keep(&mut self, number: ScanNumber, page: Ahead) {
-        let since = self.slot(number).since.max(self.flushed);
+        let since = self.scan(number).since.max(self.flushed);
         if since.is_some_and(|since| page.since < since) {
             return;
         }
         self.take(number);
         self.bytes += page.bytes;
-        self.slot(number).page = Some(page);
+        self.scan(number).page = Some(page);
         while self.bytes > BYTES_MAX {
-            self.hand = (self.hand + 1) % self.slots.len();
+            self.hand = (self.hand + 1) % self.scans.len();
             self.take(self.hand as ScanNumber);
         }
     }
 
     fn take(&mut self, number: ScanNumber) -> Option<Ahead> {
-        let page = self.slot(number).page.take()?;
+        let page = self.scan(number).page.take()?;
         self.bytes -= page.bytes;
         Some(page)
     }
 
     fn forget(&mut self, now: Instant) {
         self.flushed = Some(now);
-        self.slots.iter_mut().for_each(|slot| slot.page = None);
+        self.scans.iter_mut().for_each(|scan| scan.page = None);
         self.bytes = 0;
     }
 }
@@ -266,7 +266,7 @@ mod tests {
             shelf.keep(shelf.begin(now), page_of(&[&long], now));
         }
         let shelf = shelf.0.lock();
-        let kept: usize = shelf.slots.iter().filter_map(|slot| Some(slot.page.as_ref()?.bytes)).sum();
+        let kept: usize = shelf.scans.iter().filter_map(|scan| Some(scan.page.as_ref()?.bytes)).sum();
         assert_eq!(shelf.bytes, kept);
         assert!((BYTES_MAX / 2..=BYTES_MAX).contains(&kept));
     }

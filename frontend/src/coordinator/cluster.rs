@@ -291,7 +291,7 @@ impl Cluster {
             collection_bytes_max: self.config.collection_bytes_max,
             grows: self.features() >= KNOWS_GROWTH,
             inline_bytes_max: INLINE_BYTES_MAX,
-            memory_bytes: self.config.recall_bytes / self.cores,
+            cache_bytes: self.config.recall_bytes / self.cores,
             opened_bytes: self.config.collection_memory_bytes / self.cores,
         }
     }

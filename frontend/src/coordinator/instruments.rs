@@ -127,7 +127,7 @@ impl Instruments {
         self.hedged[0].increment(counts.hedged_unequal);
         self.hedged[1].increment(counts.hedged_slow);
         self.hedged[2].increment(counts.hedged_failed);
-        self.remembered[0].increment(counts.remembered);
+        self.remembered[0].increment(counts.cached);
         self.remembered[1].increment(counts.unproven);
         self.takeovers[0].increment(counts.takeovers);
         self.takeovers[1].increment(counts.takeovers_failed);

@@ -7,7 +7,7 @@ use tercet_common::{PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest}
 
 use super::super::api::OpError;
 use super::arena::Id;
-use super::slot::{Batch, Origin, Phase};
+use super::key_queue::{Batch, Origin, Phase};
 use super::{Answer, Core, Replicas, Target, WorkerIx};
 
 pub(super) struct Base {
@@ -31,16 +31,16 @@ pub(super) enum Asked {
 impl Core {
     /// Asks as few replicas as make a quorum; more when one is slow or fails.
     pub(super) fn start_base(&mut self, id: Id, batch: Batch) {
-        let Some(partition) = self.slots.get(id).map(|slot| slot.partition) else { return };
+        let Some(partition) = self.queues.get(id).map(|queue| queue.partition) else { return };
         let open = self.partition(partition).and_then(|p| Some((p.open_promise()?, p.generation())));
         let Some((promise, generation)) = open else { return self.wait(id, Some(batch)) };
-        let Some(slot) = self.slots.get_mut(id) else { return };
-        slot.round += 1;
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        queue.round += 1;
         let (asked, answers) = (SmallVec::new(), SmallVec::new());
-        slot.phase = Phase::Base(Base { batch, promise, generation, asked, answers, attempts: 0 });
+        queue.phase = Phase::Base(Base { batch, promise, generation, asked, answers, attempts: 0 });
         let quorum = self.quorum_up_to_date(partition);
         self.send_base(id, &quorum);
-        self.set_slot_timer(id, self.tuning.hedge_after);
+        self.set_queue_timer(id, self.tuning.hedge_after);
     }
 
     /// Asks one more replica. In a joint epoch it asks all the rest, since any of them may be
@@ -54,20 +54,20 @@ impl Core {
 
     /// The base's partition, and those replicas whose state matches. `None` means not asked yet.
     fn base_open(&self, id: Id, is: impl Fn(Option<Asked>) -> bool) -> Option<(PartitionId, Replicas)> {
-        let slot = self.slots.get(id)?;
-        let Phase::Base(base) = &slot.phase else { return None };
+        let queue = self.queues.get(id)?;
+        let Phase::Base(base) = &queue.phase else { return None };
         let state = |w: WorkerIx| base.asked.iter().find(|(asked, _)| *asked == w).map(|(_, state)| *state);
-        let open = self.replicas(slot.partition).into_iter().filter(|w| is(state(*w))).collect();
-        Some((slot.partition, open))
+        let open = self.replicas(queue.partition).into_iter().filter(|w| is(state(*w))).collect();
+        Some((queue.partition, open))
     }
 
     fn send_base(&mut self, id: Id, workers: &[WorkerIx]) {
         for worker in workers {
-            let Some(slot) = self.slots.get(id) else { return };
-            let Phase::Base(base) = &slot.phase else { return };
-            let request = ReplicaRequest::GetForWrite { promise: base.promise, key: slot.key.clone() };
-            if self.call(*worker, Target::Slot(id, slot.round), request)
-                && let Some(Phase::Base(base)) = self.slots.get_mut(id).map(|slot| &mut slot.phase)
+            let Some(queue) = self.queues.get(id) else { return };
+            let Phase::Base(base) = &queue.phase else { return };
+            let request = ReplicaRequest::GetForWrite { promise: base.promise, key: queue.key.clone() };
+            if self.call(*worker, Target::KeyQueue(id, queue.round), request)
+                && let Some(Phase::Base(base)) = self.queues.get_mut(id).map(|queue| &mut queue.phase)
             {
                 base.asked.retain(|(asked, _)| asked != worker);
                 base.asked.push((*worker, Asked::Pending));
@@ -76,9 +76,9 @@ impl Core {
     }
 
     pub(super) fn base_answer(&mut self, id: Id, worker: WorkerIx, answer: Answer) {
-        let Some(slot) = self.slots.get_mut(id) else { return };
-        let partition = slot.partition;
-        let Phase::Base(base) = &mut slot.phase else { return };
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        let partition = queue.partition;
+        let Phase::Base(base) = &mut queue.phase else { return };
         let Some((_, state)) = base.asked.iter_mut().find(|(asked, _)| *asked == worker) else { return };
         match answer {
             // Repair gave this replica a version from a higher term that it never promised. This
@@ -108,7 +108,7 @@ impl Core {
 
     pub(super) fn deposed_in_base(&mut self, id: Id, promised: Promise) {
         let Some(base) = self.take_base(id) else { return };
-        let Some(partition) = self.slots.get(id).map(|slot| slot.partition) else { return };
+        let Some(partition) = self.queues.get(id).map(|queue| queue.partition) else { return };
         if let Some(p) = self.partition_mut(partition) {
             p.saw(promised);
         }
@@ -123,24 +123,24 @@ impl Core {
     }
 
     pub(super) fn take_base(&mut self, id: Id) -> Option<Base> {
-        let slot = self.slots.get_mut(id)?;
-        match std::mem::replace(&mut slot.phase, Phase::Idle) {
+        let queue = self.queues.get_mut(id)?;
+        match std::mem::replace(&mut queue.phase, Phase::Idle) {
             Phase::Base(base) => Some(base),
             other => {
-                slot.phase = other;
+                queue.phase = other;
                 None
             }
         }
     }
 
     pub(super) fn base_timer(&mut self, id: Id) {
-        let Some(slot) = self.slots.get_mut(id) else { return };
-        let partition = slot.partition;
-        let Phase::Base(base) = &mut slot.phase else { return };
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        let partition = queue.partition;
+        let Phase::Base(base) = &mut queue.phase else { return };
         let attempts = base.attempts;
         base.attempts += 1;
         let over = self.now >= base.batch.deadline();
-        let Some(Phase::Base(base)) = self.slots.get(id).map(|slot| &slot.phase) else { return };
+        let Some(Phase::Base(base)) = self.queues.get(id).map(|queue| &queue.phase) else { return };
         let cut_off = !self.is_current(partition, base);
         if over {
             let Some(base) = self.take_base(id) else { return };
@@ -157,13 +157,13 @@ impl Core {
             }
             let open = self.base_open(id, |state| state.is_none_or(|state| state == Asked::Failed));
             self.send_base(id, &open.map(|(_, open)| open).unwrap_or_default());
-            self.set_slot_timer(id, self.resend_delay(attempts + 1));
+            self.set_queue_timer(id, self.resend_delay(attempts + 1));
         }
     }
 
     pub(super) fn base_done(&mut self, id: Id) {
         let Some(mut base) = self.take_base(id) else { return };
-        let Some(partition) = self.slots.get(id).map(|slot| slot.partition) else { return };
+        let Some(partition) = self.queues.get(id).map(|queue| queue.partition) else { return };
         if !self.is_current(partition, &base) {
             return self.resume(id, base.batch);
         }
@@ -179,8 +179,9 @@ impl Core {
         }
         self.check_clocks(base.promise.epoch, &base.answers);
         // The next transaction need not read it again. Get-for-write has made the holders promise.
-        if let Some(slot) = self.slots.get(id).filter(|slot| chosen && self.pins.contains_key(&slot.key)) {
-            self.memory.keep(&slot.key, base.generation, highest.row.as_ref(), holders);
+        if let Some(queue) = self.queues.get(id).filter(|queue| chosen && self.pins.contains_key(&queue.key))
+        {
+            self.cache.keep(&queue.key, base.generation, highest.row.as_ref(), holders);
         }
         let mut batch = base.batch;
         let sent = || batch.sent.iter().chain(&batch.abandoned);
@@ -216,8 +217,8 @@ impl Core {
         if !batch.ops.is_empty() {
             self.fail_batch(id, batch, OpError::Uncertain);
         }
-        if let Some(slot) = self.slots.get_mut(id) {
-            fresh.into_iter().rev().for_each(|op| slot.queue.push_front(op));
+        if let Some(queue) = self.queues.get_mut(id) {
+            fresh.into_iter().rev().for_each(|op| queue.waiting.push_front(op));
         }
         self.advance(id);
     }

@@ -15,8 +15,8 @@ use std::collections::VecDeque;
 use tercet_common::body::Growth;
 use tercet_common::{Ballot, Body, Key, ReplicaRequest, Row};
 
+use super::key_queue::Phase;
 use super::put::Delivery;
-use super::slot::Phase;
 use super::{Core, Target, WorkerIx};
 
 /// The limit for all collections together.
@@ -73,10 +73,10 @@ impl Core {
     /// Brings a replica from version `held` to the one being put, or else to the last chosen one.
     /// Returns `false` if the growths in between are not known.
     pub(super) fn catch_up(&mut self, worker: WorkerIx, key: &Key, held: Ballot) -> bool {
-        let putting = self.slot_of.get(key).and_then(|id| {
-            let slot = self.slots.get(*id)?;
-            let Phase::Put(put) = &slot.phase else { return None };
-            Some((put.row.clone(), Target::Slot(*id, slot.round), put.caught_up.contains(&worker)))
+        let putting = self.queue_of.get(key).and_then(|id| {
+            let queue = self.queues.get(*id)?;
+            let Phase::Put(put) = &queue.phase else { return None };
+            Some((put.row.clone(), Target::KeyQueue(*id, queue.round), put.caught_up.contains(&worker)))
         });
         if let Some((.., true)) = putting {
             return false;
@@ -87,8 +87,8 @@ impl Core {
         let Some((row, target)) = putting.or_else(|| chosen(self)) else { return false };
         let Some(growth) = self.growths.since(held, &row) else { return false };
         let is_sent = self.call(worker, target, ReplicaRequest::Grow { row, growth: Box::new(growth) });
-        if let (true, Target::Slot(id, _)) = (is_sent, target)
-            && let Some(Phase::Put(put)) = self.slots.get_mut(id).map(|slot| &mut slot.phase)
+        if let (true, Target::KeyQueue(id, _)) = (is_sent, target)
+            && let Some(Phase::Put(put)) = self.queues.get_mut(id).map(|queue| &mut queue.phase)
         {
             // Two copies of it may be on their way, of which one may be refused and the other stored.
             put.touched = true;

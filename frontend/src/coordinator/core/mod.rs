@@ -7,7 +7,7 @@
 //! # What happens to a write
 //!
 //! ```text
-//! submit ─▶ the key's slot ─▶ queue ─┬─ blind ───────────────────────▶ put ─▶ two of three stored ─▶ answer
+//! submit ─▶ the key's queue ─────── ─┬─ blind ───────────────────────▶ put ─▶ two of three stored ─▶ answer
 //!                                    ├─ base known from the last put ▶ put     (the third goes on)
 //!                                    └─ else: base from a quorum of
 //!                                       get-for-write ──────────────▶ put
@@ -37,16 +37,16 @@
 
 mod arena;
 mod base;
+mod cache;
 mod group;
 mod growths;
-mod memory;
+mod key_queue;
 mod opened;
 mod partition;
 mod pins;
 mod put;
 mod read;
 mod reconfigure;
-mod slot;
 mod spared;
 mod straggler;
 #[cfg(test)]
@@ -68,13 +68,13 @@ use tercet_common::{
 };
 
 use self::arena::{Arena, Id};
+use self::cache::OwnerCache;
 pub use self::group::{Group, Replicas};
 use self::growths::Growths;
-use self::memory::Memory;
+use self::key_queue::{KeyQueue, Queued};
 use self::opened::Opened;
 use self::partition::Partition;
 use self::read::Read;
-use self::slot::{Queued, Slot};
 use self::straggler::Straggler;
 use self::timer::{Timer, Timers};
 pub use self::transfer::{Cargo, Lacking, Moved, Transfer, TransferId};
@@ -120,7 +120,7 @@ pub struct Tuning {
     /// Longer values are stored as bodies.
     pub inline_bytes_max: usize,
     /// The size of the owner cache.
-    pub memory_bytes: usize,
+    pub cache_bytes: usize,
     /// Memory for open collections.
     pub opened_bytes: usize,
 }
@@ -263,7 +263,7 @@ pub struct Counts {
     pub clock_conflicts: u64,
     pub expired: u64,
     /// Reads answered from the owner cache, and hits that failed to get a proof.
-    pub remembered: u64,
+    pub cached: u64,
     pub unproven: u64,
 }
 
@@ -327,7 +327,7 @@ enum Target {
     /// A read and its round. Answers to earlier rounds are stale.
     Read(Id, u32),
     /// A key queue and its round.
-    Slot(Id, u32),
+    KeyQueue(Id, u32),
     Prepare(PartitionId, u32),
     Flush(PartitionId, u32),
     /// A round of proofs.
@@ -382,12 +382,12 @@ pub struct Core {
     /// Repairs in flight, by worker.
     repairs: Vec<usize>,
     partitions: Vec<Option<Partition>>,
-    slots: Arena<Slot>,
-    slot_of: HashMap<Key, Id>,
+    queues: Arena<KeyQueue>,
+    queue_of: HashMap<Key, Id>,
     /// Pinned keys, and the operations that are parked at each.
     pins: HashMap<Key, VecDeque<Queued>>,
     reads: Arena<Read>,
-    memory: Memory,
+    cache: OwnerCache,
     opened: Opened,
     growths: Growths,
     straggler: Straggler,
@@ -417,7 +417,7 @@ impl Core {
         let (available, last_reply) = (vec![false; names.len()], vec![Duration::ZERO; names.len()]);
         let (in_hand, repairs) = (vec![0; names.len()], vec![0; names.len()]);
         let left_at = vec![None; names.len()];
-        let memory = Memory::new(tuning.memory_bytes);
+        let cache = OwnerCache::new(tuning.cache_bytes);
         let opened = Opened::new(tuning.opened_bytes);
         // An arbitrary choice, until some worker turns out to be slow.
         let straggler = Straggler::new(names.len().saturating_sub(1) as WorkerIx);
@@ -434,11 +434,11 @@ impl Core {
             in_hand,
             repairs,
             partitions: table,
-            slots: Arena::new(CallId::BITS),
-            slot_of: HashMap::new(),
+            queues: Arena::new(CallId::BITS),
+            queue_of: HashMap::new(),
             pins: HashMap::new(),
             reads: Arena::new(CallId::BITS),
-            memory,
+            cache,
             opened,
             growths: Growths::default(),
             straggler,
@@ -490,11 +490,11 @@ impl Core {
     /// Prefetches the state that the replies to these calls will need.
     pub fn expect(&self, calls: impl Iterator<Item = CallId>) {
         let calls = calls.filter_map(|call| self.calls.get(Id::from_raw(call.0)));
-        let slots = calls.filter_map(|call| match call.target {
-            Target::Slot(id, _) => self.slots.get(id),
+        let queues = calls.filter_map(|call| match call.target {
+            Target::KeyQueue(id, _) => self.queues.get(id),
             _ => None,
         });
-        self.memory.warm(slots.map(|slot| &slot.key));
+        self.cache.warm(queues.map(|queue| &queue.key));
     }
 
     /// Handles a replica's reply.
@@ -529,7 +529,7 @@ impl Core {
 
     /// Ends all calls to a worker whose link broke.
     pub fn link_lost(&mut self, worker: WorkerIx) {
-        self.memory.link_lost(worker);
+        self.cache.link_lost(worker);
         let lost: Vec<Id> =
             self.calls.iter().filter(|(_, call)| call.worker == worker).map(|(id, _)| id).collect();
         for id in lost {
@@ -557,7 +557,7 @@ impl Core {
             match timer {
                 Timer::Call(id) => self.call_timer(id),
                 Timer::Read(id) => self.read_timer(id),
-                Timer::Slot(id, round) => self.slot_timer(id, round),
+                Timer::KeyQueue(id, round) => self.queue_timer(id, round),
                 Timer::Partition(id) => self.partition_timer(id),
                 Timer::Flush(id) => self.flush_timer(id),
                 Timer::Proof(id) => self.proof_timer(id),
@@ -578,7 +578,7 @@ impl Core {
 
     /// Operations and replica calls under way, for tests and status.
     pub fn in_flight(&self) -> (usize, usize, usize) {
-        (self.slots.len(), self.reads.len() + self.memory.reads(), self.calls.len())
+        (self.queues.len(), self.reads.len() + self.cache.reads(), self.calls.len())
     }
 
     /// The (partition, worker) pairs with unanswered writes.
@@ -607,7 +607,7 @@ impl Core {
         }
     }
 
-    /// Slots that wait for their partition.
+    /// Key queues that wait for their partition.
     pub fn waiting(&self) -> usize {
         self.partitions.iter().flatten().map(Partition::waiting).sum()
     }
@@ -629,8 +629,10 @@ impl Core {
         self.out.ended.push(Ended { worker: call.worker, kind: call.kind, outcome, took });
         match call.target {
             Target::Read(id, round) => self.read_answer(id, round, call.worker, answer),
-            Target::Slot(id, round) if self.awaits(id, round) => self.slot_answer(id, call.worker, answer),
-            Target::Slot(..) => self.late_put(call, &answer),
+            Target::KeyQueue(id, round) if self.awaits(id, round) => {
+                self.queue_answer(id, call.worker, answer)
+            }
+            Target::KeyQueue(..) => self.late_put(call, &answer),
             Target::Prepare(id, round) => self.prepare_answer(id, round, call.worker, answer),
             Target::Flush(id, round) => self.flush_answer(id, round, call.worker, answer),
             Target::Proof(id) => self.proof_answer(id, call.worker, answer),

@@ -29,7 +29,7 @@ pub(super) struct Partition {
     /// The highest term seen in any epoch; the next one goes above it. (Within an epoch it must, or a rival would refuse it.)
     seen: Term,
     ownership: Ownership,
-    /// Slots that wait for ownership or for the end of a flush.
+    /// Key queues that wait for ownership or for the end of a flush.
     waiting: BTreeSet<Id>,
     /// Puts under way; a flush waits until there are none.
     pub(super) puts: usize,
@@ -173,17 +173,17 @@ impl Partition {
 }
 
 impl Core {
-    /// Puts a slot to sleep until the partition is owned and not being flushed.
-    pub(super) fn wait_for_partition(&mut self, id: PartitionId, slot: Id) {
+    /// Puts a key queue to sleep until the partition is owned and not being flushed.
+    pub(super) fn wait_for_partition(&mut self, id: PartitionId, queue: Id) {
         if let Some(partition) = self.partition_mut(id) {
-            partition.waiting.insert(slot);
+            partition.waiting.insert(queue);
         }
         self.ensure_owned(id);
     }
 
-    pub(super) fn stop_waiting(&mut self, id: PartitionId, slot: Id) {
+    pub(super) fn stop_waiting(&mut self, id: PartitionId, queue: Id) {
         if let Some(partition) = self.partition_mut(id) {
-            partition.waiting.remove(&slot);
+            partition.waiting.remove(&queue);
         }
     }
 
@@ -374,8 +374,8 @@ impl Core {
 
     fn wake_waiting(&mut self, id: PartitionId) {
         let Some(partition) = self.partition_mut(id) else { return };
-        for slot in std::mem::take(&mut partition.waiting) {
-            self.advance(slot);
+        for queue in std::mem::take(&mut partition.waiting) {
+            self.advance(queue);
         }
     }
 

@@ -11,7 +11,7 @@ use tercet_common::{Ballot, Content, Key, Row};
 
 use super::super::api::{Op, OpError};
 use super::Core;
-use super::slot::Queued;
+use super::key_queue::Queued;
 
 impl Core {
     pub(super) fn pin(&mut self, key: Key) {
@@ -29,7 +29,7 @@ impl Core {
 
     /// Whether a read has to queue behind a write or a transaction.
     pub(super) fn is_in_use(&self, key: &Key) -> bool {
-        self.slot_of.contains_key(key) || self.pins.contains_key(key) && !mutants::on(Mutant::ReadPastPin)
+        self.queue_of.contains_key(key) || self.pins.contains_key(key) && !mutants::on(Mutant::ReadPastPin)
     }
 
     pub(super) fn take_parked(&mut self, key: &Key) -> VecDeque<Queued> {
@@ -61,7 +61,7 @@ impl Core {
         let id = key.partition();
         self.partition(id).is_some_and(|partition| partition.open_promise().is_some())
             && self.is_reachable(id)
-            && !self.slot_of.contains_key(key)
+            && !self.queue_of.contains_key(key)
     }
 
     /// The live version of a settled key from the owner cache, without a proof. `None` if it has to

@@ -10,9 +10,9 @@ use tercet_common::{Ballot, Content, PartitionId, Refusal, ReplicaReply, Replica
 
 use super::super::api::{Change, OpError, Written};
 use super::arena::Id;
+use super::key_queue::{Batch, Item, LastPut, Origin, Phase, Queued};
 use super::opened::is_collection;
 use super::partition::Partition;
-use super::slot::{Batch, Item, Known, Origin, Phase, Queued};
 use super::{Answer, COMBINE_BYTES_MAX, Core, Replicas, Target, WorkerIx};
 
 pub(super) struct Put {
@@ -89,9 +89,9 @@ impl Core {
         self.start_put(id, batch, Row { ballot, clock, ..row });
     }
 
-    /// The ballot and clock of the slot's next put; `None` while the partition is not owned.
+    /// The ballot and clock of the key queue's next put; `None` while the partition is not owned.
     pub(super) fn next_version(&mut self, id: Id) -> Option<(Ballot, VectorClock)> {
-        let partition = self.slots.get(id)?.partition;
+        let partition = self.queues.get(id)?.partition;
         let promise = self.partition(partition)?.promise()?;
         let seq = self.next_seq();
         let clock = self.partition(partition)?.put_clock(self.me, seq);
@@ -105,8 +105,8 @@ impl Core {
             None => Some(batch),
         };
         let Some(mut batch) = ready else { return };
-        let Some(slot) = self.slots.get(id) else { return };
-        let (key, partition) = (slot.key.clone(), slot.partition);
+        let Some(queue) = self.queues.get(id) else { return };
+        let (key, partition) = (queue.key.clone(), queue.partition);
         if self.partition(partition).is_none_or(|p| p.promise().is_none()) {
             return self.wait(id, Some(batch));
         }
@@ -175,10 +175,10 @@ impl Core {
                 return self.start_base(id, batch);
             }
         }
-        if let Some(slot) = self.slots.get_mut(id) {
+        if let Some(queue) = self.queues.get_mut(id) {
             // Operations beyond the work limit go back to the front of the queue.
             for op in batch.ops.drain(applied..).rev() {
-                slot.queue.push_front(op);
+                queue.waiting.push_front(op);
             }
         }
         if let Some(row) = next {
@@ -203,13 +203,13 @@ impl Core {
             }
             // Nothing changed, but the base is only this owner's last put, and the owner may have
             // been deposed.
-            Origin::Memory if mutants::on(Mutant::GetFromOwnerMemory) => {
+            Origin::LastPut if mutants::on(Mutant::GetFromOwnerMemory) => {
                 let (ballot, clock) = base.map(|row| (row.ballot, row.clock)).unwrap_or_default();
                 let synchronous = vec![self.name(0)];
                 self.finish_ok(batch, Written { ballot, clock, synchronous, asynchronous: None });
                 self.advance(id);
             }
-            Origin::Memory | Origin::Blind => self.start_base(id, batch),
+            Origin::LastPut | Origin::Blind => self.start_base(id, batch),
             Origin::Replicas { .. } => {
                 self.out.counts.expired += u64::from(expired);
                 self.out.counts.repairs_rewritten += u64::from(!expired);
@@ -225,9 +225,9 @@ impl Core {
 
     pub(super) fn start_put(&mut self, id: Id, batch: Batch, row: Row) {
         let Ok((mut batch, row)) = self.apart(id, batch, row) else { return };
-        let Some(slot) = self.slots.get_mut(id) else { return };
-        slot.round += 1;
-        let (round, partition) = (slot.round, slot.partition);
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        queue.round += 1;
+        let (round, partition) = (queue.round, queue.partition);
         batch.sent.push(row.ballot);
         let Some(tracker) = self.partition(partition).map(|p| p.group.tracker()) else { return };
         let hurried = batch.ops.iter().any(Queued::wants_all);
@@ -240,7 +240,7 @@ impl Core {
         for worker in self.replicas(partition) {
             let request = request(&row, growth.as_ref());
             let sent =
-                self.call_at_leisure(worker, Target::Slot(id, round), request, patient == Some(worker));
+                self.call_at_leisure(worker, Target::KeyQueue(id, round), request, patient == Some(worker));
             deliveries.push((worker, if sent { Delivery::Pending } else { Delivery::Again }));
         }
         let put = Put {
@@ -259,16 +259,16 @@ impl Core {
             lacking: Replicas::new(),
         };
         self.put_began(partition);
-        if let Some(slot) = self.slots.get_mut(id) {
-            slot.phase = Phase::Put(put);
+        if let Some(queue) = self.queues.get_mut(id) {
+            queue.phase = Phase::Put(put);
         }
         self.judge_put(id);
     }
 
     pub(super) fn put_answer(&mut self, id: Id, worker: WorkerIx, answer: Answer) {
-        let Some(slot) = self.slots.get_mut(id) else { return };
-        let partition = slot.partition;
-        let Phase::Put(put) = &mut slot.phase else { return };
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        let partition = queue.partition;
+        let Phase::Put(put) = &mut queue.phase else { return };
         let Some((_, delivery)) = put.replicas.iter_mut().find(|(w, _)| *w == worker) else { return };
         if *delivery == Delivery::Stored {
             // A second reply, from a replica that had to catch up.
@@ -313,7 +313,7 @@ impl Core {
         }
         if let Some((key, ballot)) = behind
             && !self.catch_up(worker, &key, ballot)
-            && let Some(Phase::Put(put)) = self.slots.get_mut(id).map(|slot| &mut slot.phase)
+            && let Some(Phase::Put(put)) = self.queues.get_mut(id).map(|queue| &mut queue.phase)
         {
             put.lacking.push(worker);
         }
@@ -322,9 +322,9 @@ impl Core {
 
     /// Ends the put if its outcome is known, or schedules its next step.
     pub(super) fn judge_put(&mut self, id: Id) {
-        let Some(slot) = self.slots.get_mut(id) else { return };
-        let partition = slot.partition;
-        let Phase::Put(put) = &mut slot.phase else { return };
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        let partition = queue.partition;
+        let Phase::Put(put) = &mut queue.phase else { return };
         let has = |wanted: Delivery| put.replicas.iter().any(|(_, d)| *d == wanted);
         let all = put.batch.ops.iter().any(Queued::wants_all);
         if put.tracker.reached() {
@@ -348,16 +348,16 @@ impl Core {
         } else if has(Delivery::Again) && !put.timer_set {
             put.timer_set = true;
             let attempts = put.attempts;
-            self.set_slot_timer(id, self.resend_delay(attempts));
+            self.set_queue_timer(id, self.resend_delay(attempts));
         }
     }
 
     /// Resends the put, under the same ballot, to replicas that lack it.
     pub(super) fn put_timer(&mut self, id: Id) {
         let (now, grace) = (self.now, self.tuning.quorum_grace);
-        let Some(slot) = self.slots.get_mut(id) else { return };
-        let (partition, round) = (slot.partition, slot.round);
-        let Phase::Put(put) = &mut slot.phase else { return };
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        let (partition, round) = (queue.partition, queue.round);
+        let Phase::Put(put) = &mut queue.phase else { return };
         put.timer_set = false;
         put.attempts += 1;
         let untouched = !put.may_be_stored();
@@ -373,16 +373,16 @@ impl Core {
             let error = if untouched { self.no_quorum(partition) } else { OpError::Uncertain };
             return self.fail_put(id, error);
         }
-        let Some(Phase::Put(put)) = self.slots.get_mut(id).map(|slot| &mut slot.phase) else { return };
+        let Some(Phase::Put(put)) = self.queues.get_mut(id).map(|queue| &mut queue.phase) else { return };
         let again = put.replicas.iter().filter(|(_, d)| *d == Delivery::Again);
         let again: SmallVec<[_; 3]> = again.map(|(w, _)| (*w, put.request(*w))).collect();
         let mut sent = SmallVec::<[WorkerIx; 3]>::new();
         for (worker, request) in again {
-            if self.call(worker, Target::Slot(id, round), request) {
+            if self.call(worker, Target::KeyQueue(id, round), request) {
                 sent.push(worker);
             }
         }
-        let Some(Phase::Put(put)) = self.slots.get_mut(id).map(|slot| &mut slot.phase) else { return };
+        let Some(Phase::Put(put)) = self.queues.get_mut(id).map(|queue| &mut queue.phase) else { return };
         for (worker, delivery) in &mut put.replicas {
             if sent.contains(worker) {
                 *delivery = Delivery::Pending;
@@ -391,16 +391,16 @@ impl Core {
         // Set the timer even if all calls are pending, to enforce the deadline.
         put.timer_set = true;
         let attempts = put.attempts;
-        self.set_slot_timer(id, self.resend_delay(attempts));
+        self.set_queue_timer(id, self.resend_delay(attempts));
         self.expire_queue(id);
     }
 
     fn take_put(&mut self, id: Id) -> Option<Put> {
-        let slot = self.slots.get_mut(id)?;
-        match std::mem::replace(&mut slot.phase, Phase::Idle) {
+        let queue = self.queues.get_mut(id)?;
+        match std::mem::replace(&mut queue.phase, Phase::Idle) {
             Phase::Put(put) => Some(put),
             other => {
-                slot.phase = other;
+                queue.phase = other;
                 None
             }
         }
@@ -410,16 +410,16 @@ impl Core {
     /// read used that entry meanwhile, because the key was busy.
     pub(super) fn abandon_put(&mut self, id: Id) -> Option<Put> {
         let put = self.take_put(id)?;
-        self.memory.forget(&put.row.key);
+        self.cache.forget(&put.row.key);
         Some(put)
     }
 
     /// The put failed. If it may still land, the partition gets a new term before anything else is read or written.
     pub(super) fn fail_put(&mut self, id: Id, error: OpError) {
         let Some(put) = self.abandon_put(id) else { return };
-        let Some(slot) = self.slots.get_mut(id) else { return };
-        slot.known = None;
-        let partition = slot.partition;
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        queue.last_put = None;
+        let partition = queue.partition;
         if error == OpError::Uncertain {
             self.retake(partition, put.row.ballot.promise());
         }
@@ -451,7 +451,7 @@ impl Core {
     /// Acknowledges a put that a quorum has stored.
     pub(super) fn end_put(&mut self, id: Id, partial: Option<OpError>) {
         let Some(put) = self.take_put(id) else { return };
-        let Some(partition) = self.slots.get(id).map(|slot| slot.partition) else { return };
+        let Some(partition) = self.queues.get(id).map(|queue| queue.partition) else { return };
         for (worker, _) in
             put.replicas.iter().filter(|(_, d)| matches!(d, Delivery::Again | Delivery::Deposed))
         {
@@ -473,7 +473,7 @@ impl Core {
         match generation {
             Some(generation) => {
                 let holders = put.replicas.iter().filter(|(_, d)| *d == Delivery::Stored).map(|(w, _)| *w);
-                self.memory.keep(&put.row.key, generation, Some(&put.row), holders.collect());
+                self.cache.keep(&put.row.key, generation, Some(&put.row), holders.collect());
                 match open {
                     Some(open) if is_collection(&put.row) => drop(self.opened.keep(&put.row, open)),
                     // Only the expiry changed, so what is decoded still has this body.
@@ -481,10 +481,10 @@ impl Core {
                     _ => self.opened.forget(&put.row.key),
                 }
             }
-            None => self.memory.forget(&put.row.key),
+            None => self.cache.forget(&put.row.key),
         }
-        if let (Some(slot), Some(generation)) = (self.slots.get_mut(id), generation) {
-            slot.known = Some(Known { generation, row: Some(put.row) });
+        if let (Some(queue), Some(generation)) = (self.queues.get_mut(id), generation) {
+            queue.last_put = Some(LastPut { generation, row: Some(put.row) });
         }
         self.put_ended(partition);
         self.advance(id);

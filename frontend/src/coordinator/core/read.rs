@@ -10,7 +10,7 @@ use tercet_common::{Ballot, Key, PartitionId, ReplicaReply, ReplicaRequest, Row}
 
 use super::super::api::{Found, OpError, ReadLevel, ReadOp};
 use super::arena::Id;
-use super::slot::Queued;
+use super::key_queue::Queued;
 use super::timer::Timer;
 use super::{Answer, Core, Group, Replicas, Target, WorkerIx};
 
@@ -201,7 +201,7 @@ impl Core {
                 }
             }
             Verdict::Unequal => {
-                let busy = self.slot_of.contains_key(&read.op.key);
+                let busy = self.queue_of.contains_key(&read.op.key);
                 if mutants::on(Mutant::RepairWithoutPromise) {
                     self.repair_unchosen(id);
                 }
@@ -241,7 +241,7 @@ impl Core {
             return self.confirm(id);
         }
         let Some(read) = self.reads.remove(id) else { return };
-        self.remember_read(&read, row.as_ref());
+        self.cache_read(&read, row.as_ref());
         if let Some(row) = &row {
             self.repair(read.partition, row, stale);
         }
@@ -254,8 +254,8 @@ impl Core {
     /// The current ownership of the key's partition; `None` if it is not owned or the key is busy.
     fn ownership_for(&self, key: &Key) -> Option<Owned> {
         let partition = self.partition(key.partition())?;
-        let promise = partition.open_promise().filter(|_| !self.slot_of.contains_key(key))?;
-        if self.memory.is_outranked(key.partition(), promise, &partition.group) {
+        let promise = partition.open_promise().filter(|_| !self.queue_of.contains_key(key))?;
+        if self.cache.is_outranked(key.partition(), promise, &partition.group) {
             return None;
         }
         Some(Owned { generation: partition.generation(), puts_begun: partition.puts_begun })
@@ -263,7 +263,7 @@ impl Core {
 
     /// Caches an answer if the replicas that gave it had already answered this owner's prepare. At
     /// any other replica an earlier owner's put might still land and become chosen.
-    fn remember_read(&mut self, read: &Read, row: Option<&Row>) {
+    fn cache_read(&mut self, read: &Read, row: Option<&Row>) {
         let Some(owned) = read.owned.filter(|owned| self.ownership_for(&read.op.key) == Some(*owned)) else {
             return;
         };
@@ -278,7 +278,7 @@ impl Core {
         let holders = answered().filter(|(a, ballot)| Some(*ballot) == highest && (a.promised || unpromised));
         let holders: Replicas = holders.map(|(a, _)| a.worker).collect();
         if self.is_quorum(read.partition, |w| holders.contains(&w)) {
-            self.memory.keep(&read.op.key, owned.generation, row, holders);
+            self.cache.keep(&read.op.key, owned.generation, row, holders);
         }
     }
 
@@ -295,7 +295,7 @@ impl Core {
         }
     }
 
-    /// Hands the read to the key's slot, which makes the highest version chosen before it answers.
+    /// Hands the read to the key's queue, which makes the highest version chosen before it answers.
     fn confirm(&mut self, id: Id) {
         let Some(read) = self.reads.remove(id) else { return };
         self.enqueue(Queued::confirm(read.op, read.since, read.deadline));

@@ -23,7 +23,7 @@ use tercet_common::{Ballot, Key, KeyHash, PartitionId, Promise, WorkerId};
 
 use super::arena::Id;
 use super::group::Group;
-use super::slot::{Batch, Phase, Queued, Slot};
+use super::key_queue::{Batch, KeyQueue, Phase, Queued};
 use super::timer::Timer;
 use super::{Core, FlushDone, WorkerIx};
 
@@ -80,15 +80,15 @@ impl Core {
     /// learn. Tombstones may be collected only below it.
     pub fn lowest_in_flight(&self, id: PartitionId) -> Option<Ballot> {
         let of_batch = |batch: &Batch| batch.sent.iter().chain(&batch.abandoned).copied().min();
-        let of_slot = |phase: &Phase| match phase {
+        let of_queue = |phase: &Phase| match phase {
             Phase::Put(put) => Some(put.row.ballot).into_iter().chain(of_batch(&put.batch)).min(),
             Phase::Waiting { batch } => batch.as_ref().and_then(of_batch),
             Phase::Base(base) => of_batch(&base.batch),
             Phase::Moving(moving) => of_batch(&moving.batch),
             Phase::Idle => None,
         };
-        let slots = self.slots.iter().filter(|(_, slot)| slot.partition == id);
-        let puts = slots.filter_map(|(_, slot)| of_slot(&slot.phase));
+        let queues = self.queues.iter().filter(|(_, queue)| queue.partition == id);
+        let puts = queues.filter_map(|(_, queue)| of_queue(&queue.phase));
         let calls = self.calls.iter().filter_map(|(_, call)| call.put());
         let calls = calls.filter(|(key, _)| key.partition() == id).map(|(_, ballot)| *ballot);
         let flush = self.partition(id).and_then(|p| p.flush_ballot());
@@ -97,9 +97,10 @@ impl Core {
 
     /// Keys of the partition whose base is being read.
     pub fn reading(&self, id: PartitionId) -> Vec<KeyHash> {
-        let reads =
-            |slot: &&Slot| slot.partition == id && matches!(slot.phase, Phase::Base(_) | Phase::Moving(_));
-        self.slots.iter().map(|(_, slot)| slot).filter(reads).map(|slot| slot.key.hash()).collect()
+        let reads = |queue: &&KeyQueue| {
+            queue.partition == id && matches!(queue.phase, Phase::Base(_) | Phase::Moving(_))
+        };
+        self.queues.iter().map(|(_, queue)| queue).filter(reads).map(|queue| queue.key.hash()).collect()
     }
 
     /// Puts the highest version of a key, also a tombstone, again under a fresh ballot: for rows that a replica refuses for
@@ -118,12 +119,12 @@ impl Core {
         }
         let wanted = partition.enter(group);
         self.cut_off_flush(id);
-        let slots = self.slots.iter().filter(|(_, slot)| slot.partition == id);
-        let slots: Vec<Id> = slots.map(|(slot, _)| slot).collect();
-        for slot in &slots {
-            self.cut_off(*slot);
+        let queues = self.queues.iter().filter(|(_, queue)| queue.partition == id);
+        let queues: Vec<Id> = queues.map(|(queue, _)| queue).collect();
+        for queue in &queues {
+            self.cut_off(*queue);
         }
-        if wanted || !slots.is_empty() {
+        if wanted || !queues.is_empty() {
             self.take_over(id);
         }
         self.restart_reads(id);
@@ -132,9 +133,9 @@ impl Core {
     /// Interrupts a key queue's work in an epoch that has ended. Its operations wait for the new
     /// one.
     fn cut_off(&mut self, id: Id) {
-        let Some(slot) = self.slots.get(id) else { return };
-        let partition = slot.partition;
-        match &slot.phase {
+        let Some(queue) = self.queues.get(id) else { return };
+        let partition = queue.partition;
+        match &queue.phase {
             Phase::Put(_) => {
                 let Some(mut put) = self.abandon_put(id) else { return };
                 put.batch.touched |= put.may_be_stored();

@@ -15,7 +15,7 @@ pub(super) enum Timer {
     /// A read retries or gives up.
     Read(Id),
     /// A key queue retries or gives up, if it is still in this round.
-    Slot(Id, u32),
+    KeyQueue(Id, u32),
     /// A take-over or flush retries.
     Partition(PartitionId),
     /// A flush gives up.

@@ -19,8 +19,8 @@ use tercet_common::value::Open;
 use tercet_common::{Body, BodyId, Content, DataType, Key, Promise, Row};
 
 use super::arena::Id;
+use super::key_queue::{Batch, Item, Origin, Phase};
 use super::opened::is_collection;
-use super::slot::{Batch, Item, Origin, Phase};
 use super::{Core, Group, Tuning, WorkerIx};
 
 /// Collections up to this size are stored whole in their row, which is cheaper than keeping a log.
@@ -42,7 +42,7 @@ impl Tuning {
 /// Names a transfer to the shell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TransferId {
-    slot: Id,
+    queue: Id,
     round: u32,
 }
 
@@ -124,7 +124,7 @@ impl Core {
     /// that log.
     pub(super) fn log_of(&self, base: &Row, origin: Origin) -> Option<Body> {
         let is_chosen = match origin {
-            Origin::Memory | Origin::Replicas { chosen: true, .. } => true,
+            Origin::LastPut | Origin::Replicas { chosen: true, .. } => true,
             Origin::Blind | Origin::Replicas { chosen: false, .. } => false,
         };
         base.content.body().filter(|body| is_chosen && body.id.is_log())
@@ -211,28 +211,28 @@ impl Core {
         apply: Option<Origin>,
         cargo: Cargo,
     ) {
-        let Some(slot) = self.slots.get(id) else { return };
-        let (key, partition) = (slot.key.clone(), slot.partition);
+        let Some(queue) = self.queues.get(id) else { return };
+        let (key, partition) = (queue.key.clone(), queue.partition);
         let owned =
             self.partition(partition).and_then(|p| Some((p.promise()?, p.generation(), p.group.clone())));
         let Some((promise, generation, group)) = owned else { return self.wait(id, Some(batch)) };
-        let Some(slot) = self.slots.get_mut(id) else { return };
-        slot.round += 1;
-        let transfer = TransferId { slot: id, round: slot.round };
-        slot.phase = Phase::Moving(Box::new(Moving { batch, row, body, apply, promise, generation }));
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        queue.round += 1;
+        let transfer = TransferId { queue: id, round: queue.round };
+        queue.phase = Phase::Moving(Box::new(Moving { batch, row, body, apply, promise, generation }));
         self.out.transfers.push(Transfer { id: transfer, key, body, group, cargo });
     }
 
     /// Continues after a transfer has ended.
-    pub fn moved(&mut self, TransferId { slot: id, round }: TransferId, moved: Moved) {
+    pub fn moved(&mut self, TransferId { queue: id, round }: TransferId, moved: Moved) {
         let now = self.now;
         let patience = self.tuning.request_timeout;
-        let Some(slot) = self.slots.get_mut(id).filter(|slot| slot.round == round) else { return };
-        let partition = slot.partition;
-        let moving = match std::mem::replace(&mut slot.phase, Phase::Idle) {
+        let Some(queue) = self.queues.get_mut(id).filter(|queue| queue.round == round) else { return };
+        let partition = queue.partition;
+        let moving = match std::mem::replace(&mut queue.phase, Phase::Idle) {
             Phase::Moving(moving) => *moving,
             other => {
-                slot.phase = other;
+                queue.phase = other;
                 return;
             }
         };
@@ -251,7 +251,7 @@ impl Core {
             }
         };
         // Time spent on a transfer that made progress does not count against the deadlines.
-        for op in batch.ops.iter_mut().chain(&mut slot.queue) {
+        for op in batch.ops.iter_mut().chain(&mut queue.waiting) {
             op.deadline = op.deadline.max(now + patience);
         }
         match &row.content {

@@ -236,7 +236,7 @@ fn an_operation_that_changes_nothing_after_all_buries_its_first_attempt() {
 }
 
 #[test]
-fn partitions_do_not_remember_slots_that_are_gone() {
+fn partitions_do_not_remember_queues_that_are_gone() {
     let mut world = World::new(1);
     world.with(0, |core| [1, 2].into_iter().for_each(|w| core.peer(w, false)));
     for n in 0..100 {

@@ -164,7 +164,7 @@ pub(super) fn a_replica_that_missed_a_change_is_sent_the_whole() {
 /// The whole would come too late each time.
 #[test]
 fn a_replica_that_missed_a_change_catches_up_while_more_follow() {
-    let mut world = World::remembering(1);
+    let mut world = World::caching(1);
     for name in 0..5 {
         add(&mut world, 0, name);
         settle(&mut world);

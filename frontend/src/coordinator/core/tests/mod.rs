@@ -1,5 +1,6 @@
 //! The core against modelled replicas: directed cases, and random schedules whose histories are checked.
 
+mod cached;
 mod contended;
 mod directed;
 mod large;
@@ -9,7 +10,6 @@ mod logs;
 mod mutants;
 mod overtaken;
 mod random;
-mod recalled;
 mod reconfigured;
 mod replica;
 mod ring;

@@ -23,7 +23,7 @@ pub(super) const TUNING: Tuning = Tuning {
     collection_bytes_max: 1024 * 1024,
     grows: true,
     inline_bytes_max: 1024 * 1024,
-    memory_bytes: 0,
+    cache_bytes: 0,
     opened_bytes: 1024 * 1024,
 };
 
@@ -51,13 +51,13 @@ impl World {
     }
 
     /// The same with memory.
-    pub(super) fn remembering(frontends: usize) -> Self {
+    pub(super) fn caching(frontends: usize) -> Self {
         Self::with_workers(frontends, 3, 1024 * 1024)
     }
 
     /// The same; workers beyond those three hold nothing yet.
-    pub(super) fn with_workers(frontends: usize, workers: WorkerIx, memory_bytes: usize) -> Self {
-        let tuning = Tuning { memory_bytes, ..TUNING };
+    pub(super) fn with_workers(frontends: usize, workers: WorkerIx, cache_bytes: usize) -> Self {
+        let tuning = Tuning { cache_bytes, ..TUNING };
         let names: Vec<WorkerId> = (1..=workers).map(|n| WorkerId::new(&format!("w{n}")).unwrap()).collect();
         let core = |n: usize| {
             let partitions = PartitionId::all().map(|id| (id, Group::stable(Epoch(1), 0..3)));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tercet_common::{Key, Row};
 
-use super::super::slot::{Item, Queued};
+use super::super::key_queue::{Item, Queued};
 use super::operations::ReadFor;
 use super::{Caller, Cores, Entry, Lock, Phase, Transaction, TransactionId, Transactions};
 use crate::coordinator::api::{Change, OpError};

@@ -36,7 +36,7 @@ use self::operations::Outcome;
 use self::record::Step;
 use super::super::api::OpError;
 use super::super::transaction::{CommitError, Need, Versions};
-use super::slot::Queued;
+use super::key_queue::Queued;
 use super::{Core, FlushDone, Tuning};
 
 /// How often deadlines are checked and failed puts repeated, while anything is under way.

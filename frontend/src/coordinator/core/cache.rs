@@ -26,14 +26,14 @@ use super::spared::Spared;
 use super::timer::Timer;
 use super::{Answer, CallId, Core, Group, Replicas, Target, WorkerIx};
 
-pub(super) struct Memory {
-    keys: Cache<Key, Remembered>,
+pub(super) struct OwnerCache {
+    keys: Cache<Key, Cached>,
     /// By worker.
     standings: Vec<Standing>,
     /// Reads whose keys have not been looked up yet.
     arrived: Vec<Arrived>,
     /// Reads for the next round.
-    waiting: Vec<Recalled>,
+    waiting: Vec<CachedRead>,
     /// Flushes for the next round.
     spared: Vec<Spared>,
     rounds: Arena<Round>,
@@ -43,7 +43,7 @@ pub(super) struct Memory {
 
 /// A key's last chosen version. Valid while the partition's generation is unchanged.
 #[derive(Clone)]
-struct Remembered {
+struct Cached {
     generation: u64,
     /// `None`: there is none, or it is below a flush.
     row: Option<Arc<Row>>,
@@ -52,7 +52,7 @@ struct Remembered {
     footprint: usize,
 }
 
-impl Footprint for Remembered {
+impl Footprint for Cached {
     fn footprint(&self) -> usize {
         self.footprint
     }
@@ -96,19 +96,19 @@ struct Arrived {
 }
 
 /// A read whose answer is known and has to be proven.
-struct Recalled {
+struct CachedRead {
     op: ReadOp,
     partition: PartitionId,
     since: Duration,
     deadline: Duration,
     promise: Promise,
-    remembered: Remembered,
+    cached: Cached,
 }
 
 /// One round of asking workers for their promises.
 struct Round {
     /// Those that are not proven yet.
-    reads: Vec<Recalled>,
+    reads: Vec<CachedRead>,
     flushes: Vec<Spared>,
     answered: Replicas,
     asked: usize,
@@ -117,7 +117,7 @@ struct Round {
     late: bool,
 }
 
-impl Memory {
+impl OwnerCache {
     pub(super) fn new(bytes_max: usize) -> Self {
         Self {
             keys: Cache::new(bytes_max),
@@ -142,21 +142,21 @@ impl Memory {
         self.keys.warm(keys, look);
     }
 
-    fn get(&mut self, key: &Key, generation: u64) -> Option<&Remembered> {
-        let current = |held: &&Remembered| held.generation == generation;
+    fn get(&mut self, key: &Key, generation: u64) -> Option<&Cached> {
+        let current = |held: &&Cached| held.generation == generation;
         self.keys.get(key).filter(|held| current(held) || mutants::on(Mutant::MemoryOverGenerations))
     }
 
     pub(super) fn keep(&mut self, key: &Key, generation: u64, row: Option<&Row>, holders: Replicas) {
         // A row shares its bytes with the key.
-        let footprint = size_of::<Remembered>() + row.map_or(key.as_bytes().len(), Footprint::footprint);
+        let footprint = size_of::<Cached>() + row.map_or(key.as_bytes().len(), Footprint::footprint);
         if !self.keys.keeps(footprint) {
             return self.forget(key);
         }
         // Copy it, so that the cache does not keep a large message buffer alive.
         let row = row.map(|row| Arc::new(row.detached()));
         let key = row.as_ref().map_or_else(|| key.detached(), |row| row.key.clone());
-        self.keys.insert(key, Remembered { generation, row, holders, footprint });
+        self.keys.insert(key, Cached { generation, row, holders, footprint });
     }
 
     pub(super) fn forget(&mut self, key: &Key) {
@@ -206,60 +206,60 @@ impl Core {
         if op.level != ReadLevel::Quorum || self.is_in_use(&op.key) {
             return Some(op);
         }
-        self.memory.arrived.push(Arrived { op, since: self.now, deadline });
+        self.cache.arrived.push(Arrived { op, since: self.now, deadline });
         self.out.proof_due = true;
         None
     }
 
     /// Looks up the queued reads. Misses go to the replicas.
     fn look_up(&mut self) {
-        let arrived = std::mem::take(&mut self.memory.arrived);
-        self.memory.warm(arrived.iter().map(|read| &read.op.key));
+        let arrived = std::mem::take(&mut self.cache.arrived);
+        self.cache.warm(arrived.iter().map(|read| &read.op.key));
         for Arrived { op, since, deadline } in arrived {
-            if let Some(op) = self.recall(op, since, deadline) {
+            if let Some(op) = self.try_cache(op, since, deadline) {
                 self.ask_replicas(op, since, deadline);
             }
         }
     }
 
     /// Queues a cache hit for the next proof, or returns the read on a miss.
-    fn recall(&mut self, op: ReadOp, since: Duration, deadline: Duration) -> Option<ReadOp> {
+    fn try_cache(&mut self, op: ReadOp, since: Duration, deadline: Duration) -> Option<ReadOp> {
         let partition = op.key.partition();
         if self.is_in_use(&op.key) {
             return Some(op);
         }
         let open = self.partition(partition).and_then(|p| Some((p.open_promise()?, p.generation())));
         let Some((promise, generation)) = open else { return Some(op) };
-        let Some(held) = self.memory.get(&op.key, generation) else { return Some(op) };
-        let remembered = held.clone();
-        let read = Recalled { op, partition, since, deadline, promise, remembered };
+        let Some(held) = self.cache.get(&op.key, generation) else { return Some(op) };
+        let cached = held.clone();
+        let read = CachedRead { op, partition, since, deadline, promise, cached };
         if self.is_expired(&read) {
             // An expired key needs its tombstone first.
             return Some(read.op);
         }
         if mutants::on(Mutant::GetFromOwnerMemory) {
             let source = self.name(0);
-            self.answer_recalled(read, source);
+            self.answer_cached(read, source);
             return None;
         }
-        self.memory.waiting.push(read);
+        self.cache.waiting.push(read);
         None
     }
 
     /// The last chosen version of a key, if the owner cache has it. `Some(None)`: there is none.
     pub(super) fn cached(&mut self, key: &Key) -> Option<Option<Arc<Row>>> {
         let generation = self.partition(key.partition())?.generation();
-        Some(self.memory.get(key, generation)?.row.clone())
+        Some(self.cache.get(key, generation)?.row.clone())
     }
 
-    fn is_expired(&self, read: &Recalled) -> bool {
-        read.remembered.row.as_deref().is_some_and(|row| row.content.is_expired(self.wall))
+    fn is_expired(&self, read: &CachedRead) -> bool {
+        read.cached.row.as_deref().is_some_and(|row| row.content.is_expired(self.wall))
     }
 
-    fn answer_recalled(&mut self, read: Recalled, source: WorkerId) {
-        self.out.counts.remembered += 1;
+    fn answer_cached(&mut self, read: CachedRead, source: WorkerId) {
+        self.out.counts.cached += 1;
         let wall = self.wall;
-        let live = read.remembered.row.filter(|row| row.content.is_live(wall));
+        let live = read.cached.row.filter(|row| row.content.is_live(wall));
         let found = live.map(|row| Found { row, source });
         self.complete_read(read.op, read.since, Ok(found));
     }
@@ -270,13 +270,13 @@ impl Core {
     pub fn prove(&mut self) {
         self.look_up();
         let is_open = |round: &Round| !round.late && round.ended * 2 < round.asked;
-        if !self.memory.has_waiting() || self.memory.rounds.iter().any(|(_, round)| is_open(round)) {
+        if !self.cache.has_waiting() || self.cache.rounds.iter().any(|(_, round)| is_open(round)) {
             return;
         }
-        let reads = std::mem::take(&mut self.memory.waiting);
-        let flushes = std::mem::take(&mut self.memory.spared);
-        let workers = self.witnesses(&reads, &flushes);
-        let id = self.memory.rounds.insert(Round {
+        let reads = std::mem::take(&mut self.cache.waiting);
+        let flushes = std::mem::take(&mut self.cache.spared);
+        let workers = self.provers(&reads, &flushes);
+        let id = self.cache.rounds.insert(Round {
             reads,
             flushes,
             answered: Replicas::new(),
@@ -286,10 +286,10 @@ impl Core {
         });
         let mut asked = 0;
         for worker in workers {
-            let since = self.memory.standing(worker).upto;
+            let since = self.cache.standing(worker).upto;
             asked += usize::from(self.call(worker, Target::Proof(id), ReplicaRequest::Promises { since }));
         }
-        if let Some(round) = self.memory.rounds.get_mut(id) {
+        if let Some(round) = self.cache.rounds.get_mut(id) {
             round.asked = asked;
         }
         self.timers.set(self.now + self.late_after(), Timer::Proof(id));
@@ -298,11 +298,11 @@ impl Core {
 
     /// A minimal set of reachable workers that gives each provable partition a quorum. The choice
     /// rotates between rounds.
-    fn witnesses(&mut self, reads: &[Recalled], flushes: &[Spared]) -> Replicas {
+    fn provers(&mut self, reads: &[CachedRead], flushes: &[Spared]) -> Replicas {
         let mut workers: Replicas =
             (0..self.names.len() as WorkerIx).filter(|w| self.is_available(*w)).collect();
-        self.memory.turn = self.memory.turn.wrapping_add(1);
-        let first = self.memory.turn % workers.len().max(1);
+        self.cache.turn = self.cache.turn.wrapping_add(1);
+        let first = self.cache.turn % workers.len().max(1);
         workers.rotate_left(first);
         // Consider each partition once.
         let mut seen = [false; PARTITIONS as usize];
@@ -317,7 +317,7 @@ impl Core {
             let others = |w: WorkerIx| w != spared && workers.contains(&w);
             // A partition that has no quorum anyway does not need this worker.
             let lost = |(group, id, promise): &(&Group, PartitionId, Promise)| {
-                let stands = |w: WorkerIx| self.memory.stands(w, *id, *promise);
+                let stands = |w: WorkerIx| self.cache.stands(w, *id, *promise);
                 group.is_quorum(|w| workers.contains(&w) && stands(w))
                     && !group.is_quorum(|w| others(w) && stands(w))
             };
@@ -332,22 +332,22 @@ impl Core {
 
     pub(super) fn proof_answer(&mut self, id: Id, worker: WorkerIx, answer: Answer) {
         let told = match answer {
-            Answer::Reply(ReplicaReply::Promises(told)) => self.memory.standing(worker).update(told),
+            Answer::Reply(ReplicaReply::Promises(told)) => self.cache.standing(worker).update(told),
             Answer::Reply(_) | Answer::Lost => false,
         };
-        if let Some(round) = self.memory.rounds.get_mut(id) {
+        if let Some(round) = self.cache.rounds.get_mut(id) {
             round.ended += 1;
             if told {
                 round.answered.push(worker);
             }
             self.judge_round(id);
         }
-        self.out.proof_due |= self.memory.has_waiting();
+        self.out.proof_due |= self.cache.has_waiting();
     }
 
     /// Answers the proven reads. Those that can no longer be proven go to the replicas.
     fn judge_round(&mut self, id: Id) {
-        let Some(round) = self.memory.rounds.get_mut(id) else { return };
+        let Some(round) = self.cache.rounds.get_mut(id) else { return };
         let over = round.ended == round.asked;
         // Wait for all answers unless the round is late. Answering some reads early would cost a
         // second pass and smaller reply batches.
@@ -360,16 +360,16 @@ impl Core {
         self.out.completions.reserve(reads.len());
         for read in reads {
             match self.proof(&read, &answered) {
-                Some(source) => self.answer_recalled(read, source),
+                Some(source) => self.answer_cached(read, source),
                 None => left.push(read),
             }
         }
         let flushes = self.judge_spared(flushes, &answered);
         if over || left.is_empty() && flushes.is_empty() {
-            self.memory.rounds.remove(id);
+            self.cache.rounds.remove(id);
             self.reread(left);
             self.spare_no_more(flushes);
-        } else if let Some(round) = self.memory.rounds.get_mut(id) {
+        } else if let Some(round) = self.cache.rounds.get_mut(id) {
             (round.reads, round.flushes) = (left, flushes);
         }
     }
@@ -377,7 +377,7 @@ impl Core {
     /// Whether these workers prove that nothing was chosen above a promise when their round began.
     pub(super) fn is_proven(&self, id: PartitionId, promise: Promise, answered: &[WorkerIx]) -> bool {
         let Some(partition) = self.partition(id) else { return false };
-        let stands = |w: WorkerIx| answered.contains(&w) && self.memory.stands(w, id, promise);
+        let stands = |w: WorkerIx| answered.contains(&w) && self.cache.stands(w, id, promise);
         match mutants::on(Mutant::ProofOfOne) {
             true => partition.group.everyone().into_iter().any(stands),
             false => partition.group.is_quorum(stands),
@@ -385,18 +385,18 @@ impl Core {
     }
 
     /// A replica that holds the version and has helped to prove that it was the last when the read came.
-    fn proof(&self, read: &Recalled, answered: &[WorkerIx]) -> Option<WorkerId> {
+    fn proof(&self, read: &CachedRead, answered: &[WorkerIx]) -> Option<WorkerId> {
         let partition = self.partition(read.partition)?;
-        if partition.generation() != read.remembered.generation
+        if partition.generation() != read.cached.generation
             || self.is_expired(read)
             || !self.is_proven(read.partition, read.promise, answered)
         {
             return None;
         }
         let stands =
-            |w: WorkerIx| answered.contains(&w) && self.memory.stands(w, read.partition, read.promise);
+            |w: WorkerIx| answered.contains(&w) && self.cache.stands(w, read.partition, read.promise);
         let replicas = &partition.group.replicas;
-        let source = replicas.iter().find(|w| read.remembered.holders.contains(w) && stands(**w))?;
+        let source = replicas.iter().find(|w| read.cached.holders.contains(w) && stands(**w))?;
         Some(self.name(*source))
     }
 
@@ -408,23 +408,23 @@ impl Core {
     /// Marks a round as late, or ends it if it already was.
     pub(super) fn proof_timer(&mut self, id: Id) {
         let late_after = self.late_after();
-        let Some(round) = self.memory.rounds.get_mut(id) else { return };
+        let Some(round) = self.cache.rounds.get_mut(id) else { return };
         if !std::mem::replace(&mut round.late, true) {
             self.timers.set(self.now + self.tuning.hedge_after - late_after, Timer::Proof(id));
             self.judge_round(id);
-        } else if let Some(round) = self.memory.rounds.remove(id) {
+        } else if let Some(round) = self.cache.rounds.remove(id) {
             self.reread(round.reads);
             self.spare_no_more(round.flushes);
         }
-        self.out.proof_due |= self.memory.has_waiting();
+        self.out.proof_due |= self.cache.has_waiting();
     }
 
-    fn reread(&mut self, reads: Vec<Recalled>) {
-        for Recalled { op, partition, promise, since, deadline, .. } in reads {
+    fn reread(&mut self, reads: Vec<CachedRead>) {
+        for CachedRead { op, partition, promise, since, deadline, .. } in reads {
             self.out.counts.unproven += 1;
             let group = self.partition(partition).map(|p| &p.group);
-            if group.is_some_and(|group| self.memory.is_outranked(partition, promise, group)) {
-                self.memory.forget(&op.key);
+            if group.is_some_and(|group| self.cache.is_outranked(partition, promise, group)) {
+                self.cache.forget(&op.key);
             }
             self.ask_replicas(op, since, deadline);
         }
@@ -432,7 +432,7 @@ impl Core {
 }
 
 /// Touches the memory that an answer will need, including reference counts, to prefetch it.
-fn look(key: &Key, held: &Remembered) -> usize {
+fn look(key: &Key, held: &Cached) -> usize {
     let first = |bytes: &[u8]| bytes.first().map_or(0, |byte| usize::from(*byte));
     let row = held.row.as_ref().map_or(0, |row| match &row.content {
         Content::Tombstone | Content::Large { .. } | Content::Open { .. } => 0,
@@ -449,17 +449,17 @@ mod tests {
 
     #[test]
     fn that_there_is_nothing_weighs_as_much_as_the_key() {
-        let mut memory = Memory::new(100_000);
+        let mut cache = OwnerCache::new(100_000);
         for n in 0..1_000 {
             let key = Key::new(format!("{n:01000}")).unwrap();
-            memory.keep(&key, 1, None, Replicas::new());
+            cache.keep(&key, 1, None, Replicas::new());
         }
-        assert!((10..100).contains(&memory.keys.len()), "{}", memory.keys.len());
+        assert!((10..100).contains(&cache.keys.len()), "{}", cache.keys.len());
     }
 
     #[test]
     fn what_is_too_large_takes_the_place_of_what_was_remembered() {
-        let mut memory = Memory::new(100_000);
+        let mut cache = OwnerCache::new(100_000);
         let key = Key::new("k").unwrap();
         let row = |len: usize| Row {
             key: key.clone(),
@@ -467,9 +467,9 @@ mod tests {
             clock: VectorClock::new(),
             content: Content::string(vec![b'v'; len], None),
         };
-        memory.keep(&key, 1, Some(&row(100)), Replicas::new());
-        assert!(memory.get(&key, 1).is_some() && memory.get(&key, 2).is_none());
-        memory.keep(&key, 1, Some(&row(90_000)), Replicas::new());
-        assert!(memory.get(&key, 1).is_none());
+        cache.keep(&key, 1, Some(&row(100)), Replicas::new());
+        assert!(cache.get(&key, 1).is_some() && cache.get(&key, 2).is_none());
+        cache.keep(&key, 1, Some(&row(90_000)), Replicas::new());
+        assert!(cache.get(&key, 1).is_none());
     }
 }

@@ -32,7 +32,7 @@ fn promises_reply(packet: &Packet) -> bool {
 
 #[test]
 fn what_was_written_is_answered_once_two_have_promised_nothing_higher() {
-    let mut world = World::remembering(1);
+    let mut world = World::caching(1);
     world.set(0, KEY, "v");
     world.run_all();
     let get = world.get(0, KEY);
@@ -52,7 +52,7 @@ fn what_was_written_is_answered_once_two_have_promised_nothing_higher() {
 
 #[test]
 fn what_was_read_is_remembered_too_also_that_there_is_nothing() {
-    let mut world = World::remembering(2);
+    let mut world = World::caching(2);
     world.set(0, KEY, "v");
     world.run_all();
     // The other frontend owns the partition from now on, and knows nothing of the key.
@@ -71,7 +71,7 @@ fn what_was_read_is_remembered_too_also_that_there_is_nothing() {
 
 #[test]
 fn reads_that_come_together_share_a_round() {
-    let mut world = World::remembering(1);
+    let mut world = World::caching(1);
     let names: Vec<String> = (0..40).map(|n| format!("k{n}")).collect();
     for name in &names {
         world.set(0, name, name);
@@ -85,13 +85,13 @@ fn reads_that_come_together_share_a_round() {
     for (name, get) in names.iter().zip(&gets) {
         assert_eq!(seen(get).as_ref(), Some(name));
     }
-    assert_eq!((world.cores[0].out.counts.remembered, world.cores[0].out.counts.unproven), (40, 0));
+    assert_eq!((world.cores[0].out.counts.cached, world.cores[0].out.counts.unproven), (40, 0));
 }
 
 /// The first replica does not hear of the take-over.
 #[test]
 pub(super) fn a_deposed_owner_does_not_answer_what_it_remembers() {
-    let mut world = World::remembering(2);
+    let mut world = World::caching(2);
     world.set(0, KEY, "old");
     world.run_all();
     world.get(0, KEY);
@@ -108,7 +108,7 @@ pub(super) fn a_deposed_owner_does_not_answer_what_it_remembers() {
 /// A put of the earlier owner comes in at a replica that missed the take-over, after it was read there.
 #[test]
 pub(super) fn what_those_said_who_did_not_promise_is_not_remembered() {
-    let mut world = World::remembering(2);
+    let mut world = World::caching(2);
     world.set(1, KEY, "old");
     world.run_all();
     let put = world.set(1, KEY, "new");
@@ -137,7 +137,7 @@ pub(super) fn what_those_said_who_did_not_promise_is_not_remembered() {
 fn what_a_worker_said_before_its_link_broke_proves_nothing() {
     let mut tried = 0;
     for missing in 0..3 {
-        let mut world = World::remembering(2);
+        let mut world = World::caching(2);
         world.set(0, KEY, "old");
         world.run_all();
         let newer = world.set(1, KEY, "new");
@@ -166,7 +166,7 @@ fn what_a_worker_said_before_its_link_broke_proves_nothing() {
 /// earlier owner, and be chosen only then.
 #[test]
 fn who_acknowledged_a_put_has_not_thereby_ended_older_ones() {
-    let mut world = World::remembering(2);
+    let mut world = World::caching(2);
     world.set(0, KEY, "old");
     world.run_all();
     // The second accepts it and takes its time, the third stores it, and on the way to the first it is lost.
@@ -203,7 +203,7 @@ fn who_acknowledged_a_put_has_not_thereby_ended_older_ones() {
 /// It was not there when the partition was taken over.
 #[test]
 fn those_are_read_who_answered_the_prepare() {
-    let mut world = World::remembering(1);
+    let mut world = World::caching(1);
     world.with(0, |core| core.peer(0, false));
     world.with(0, |core| core.take_over(key(KEY).partition()));
     world.run_all();
@@ -212,14 +212,14 @@ fn those_are_read_who_answered_the_prepare() {
     assert!(!world.wire.iter().any(to(0)));
     world.run_all();
     world.get(0, KEY);
-    assert_eq!(asked(&world), ["promises"; 2], "remembered");
+    assert_eq!(asked(&world), ["promises"; 2], "cached");
     world.run_all();
 }
 
 /// A rival's prepare reached one replica only, and the rival is gone.
 #[test]
 fn one_replica_with_a_higher_promise_is_left_out_of_proofs() {
-    let mut world = World::remembering(2);
+    let mut world = World::caching(2);
     world.set(0, KEY, "v");
     world.run_all();
     world.with(1, |core| core.take_over(key(KEY).partition()));
@@ -231,12 +231,12 @@ fn one_replica_with_a_higher_promise_is_left_out_of_proofs() {
         assert_eq!(seen(&get).as_deref(), Some("v"));
     }
     let counts = world.cores[0].out.counts;
-    assert!(counts.unproven <= 1 && counts.remembered >= 5, "{counts:?}");
+    assert!(counts.unproven <= 1 && counts.cached >= 5, "{counts:?}");
 }
 
 #[test]
 fn a_read_goes_behind_a_write_that_is_under_way() {
-    let mut world = World::remembering(1);
+    let mut world = World::caching(1);
     world.set(0, KEY, "old");
     world.run_all();
     world.set(0, KEY, "new");
@@ -249,7 +249,7 @@ fn a_read_goes_behind_a_write_that_is_under_way() {
 /// Keys are looked up a moment after their reads have come.
 #[test]
 fn a_read_goes_behind_what_came_before_it_was_looked_up() {
-    let mut world = World::remembering(1);
+    let mut world = World::caching(1);
     world.set(0, KEY, "v");
     world.run_all();
     let get = Answer::default();
@@ -271,7 +271,7 @@ fn a_read_goes_behind_what_came_before_it_was_looked_up() {
 
 #[test]
 fn what_is_remembered_is_void_after_a_flush_and_a_ring_change() {
-    let mut world = World::remembering(1);
+    let mut world = World::caching(1);
     let id = key(KEY).partition();
     world.set(0, KEY, "v");
     world.run_all();
@@ -298,7 +298,7 @@ fn what_is_remembered_is_void_after_a_flush_and_a_ring_change() {
 
 #[test]
 fn a_put_without_an_outcome_leaves_nothing_remembered() {
-    let mut world = World::remembering(1);
+    let mut world = World::caching(1);
     world.set(0, KEY, "old");
     world.run_all();
     let set = world.set(0, KEY, "new");
@@ -316,7 +316,7 @@ fn a_put_without_an_outcome_leaves_nothing_remembered() {
 
 #[test]
 fn what_cannot_be_proven_in_time_is_read() {
-    let mut world = World::remembering(1);
+    let mut world = World::caching(1);
     world.set(0, KEY, "v");
     world.run_all();
     let get = world.get(0, KEY);
@@ -350,7 +350,7 @@ fn who_hangs_does_not_hold_up_what_others_can_prove() {
 /// Counted from the beginning again: its process may be another one.
 #[test]
 fn a_worker_that_comes_back_is_asked_for_everything() {
-    let mut world = World::remembering(1);
+    let mut world = World::caching(1);
     world.set(0, KEY, "v");
     world.run_all();
     // Each is spared in turn.
@@ -376,7 +376,7 @@ fn a_worker_that_comes_back_is_asked_for_everything() {
 
 #[test]
 fn an_expired_version_is_not_answered_from_memory() {
-    let mut world = World::remembering(1);
+    let mut world = World::caching(1);
     let content = Content::string("v", Some(UnixMillis(world.wall.0 + 1_000)));
     world.write(0, KEY, true, move |_, _| Change::Write(content.clone()));
     world.run_all();
@@ -391,7 +391,7 @@ fn an_expired_version_is_not_answered_from_memory() {
 
 #[test]
 fn other_levels_ask_the_replicas() {
-    let mut world = World::remembering(1);
+    let mut world = World::caching(1);
     world.set(0, KEY, "v");
     world.run_all();
     world.read(0, KEY, ReadLevel::One);

@@ -20,7 +20,7 @@ use super::timer::Timer;
 use super::transfer::Moving;
 use super::{Answer, COMBINE_LEN_MAX, Completion, Core, FlushDone, Missed, WorkerIx};
 
-/// An operation that waits in a slot or travels with a put.
+/// An operation that waits in a key queue or travels with a put.
 pub(super) struct Queued {
     pub(super) key: Key,
     pub(super) item: Item,
@@ -82,18 +82,18 @@ impl Queued {
 }
 
 /// The state of one key. Exists only while something is queued or in flight.
-pub(super) struct Slot {
+pub(super) struct KeyQueue {
     pub(super) key: Key,
     pub(super) partition: PartitionId,
-    pub(super) queue: VecDeque<Queued>,
+    pub(super) waiting: VecDeque<Queued>,
     pub(super) phase: Phase,
     /// This owner's last acknowledged put. Void once the partition's generation changes.
-    pub(super) known: Option<Known>,
+    pub(super) last_put: Option<LastPut>,
     /// Names the current phase: answers and timers of earlier ones are ignored.
     pub(super) round: u32,
 }
 
-pub(super) struct Known {
+pub(super) struct LastPut {
     pub(super) generation: u64,
     pub(super) row: Option<Row>,
 }
@@ -157,7 +157,7 @@ pub(super) enum Origin {
     /// The first operation does not look at it.
     Blind,
     /// The owner's own last put, acknowledged.
-    Memory,
+    LastPut,
     /// A quorum of get-for-write; `chosen`: a majority holds that very version.
     Replicas { chosen: bool, ballot: Ballot, holder: WorkerIx },
 }
@@ -171,48 +171,54 @@ impl Core {
     }
 
     pub(super) fn enqueue_past_pin(&mut self, queued: Queued) {
-        let id = match self.slot_of.get(&queued.key) {
+        let id = match self.queue_of.get(&queued.key) {
             Some(id) => *id,
             None => {
                 let key = queued.key.clone();
                 // Most keys never have a second operation waiting.
-                let (partition, queue) = (key.partition(), VecDeque::with_capacity(1));
-                let slot =
-                    Slot { key: key.clone(), partition, queue, phase: Phase::Idle, known: None, round: 0 };
-                let id = self.slots.insert(slot);
-                self.slot_of.insert(key, id);
+                let (partition, waiting) = (key.partition(), VecDeque::with_capacity(1));
+                let queue = KeyQueue {
+                    key: key.clone(),
+                    partition,
+                    waiting,
+                    phase: Phase::Idle,
+                    last_put: None,
+                    round: 0,
+                };
+                let id = self.queues.insert(queue);
+                self.queue_of.insert(key, id);
                 id
             }
         };
-        let Some(slot) = self.slots.get_mut(id) else { return };
-        slot.queue.push_back(queued);
-        if matches!(slot.phase, Phase::Idle) {
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        queue.waiting.push_back(queued);
+        if matches!(queue.phase, Phase::Idle) {
             self.advance(id);
         }
     }
 
     /// Starts a key queue's next step, unless one is running.
     pub(super) fn advance(&mut self, id: Id) {
-        let Some(slot) = self.slots.get_mut(id) else { return };
-        let mut batch = match std::mem::replace(&mut slot.phase, Phase::Idle) {
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        let mut batch = match std::mem::replace(&mut queue.phase, Phase::Idle) {
             Phase::Idle => None,
             Phase::Waiting { batch } => batch,
             busy => {
-                slot.phase = busy;
+                queue.phase = busy;
                 return;
             }
         };
-        let partition = slot.partition;
+        let partition = queue.partition;
         self.stop_waiting(partition, id);
         if let Some(waited) = batch.take_if(|b| self.now >= b.deadline()) {
             let error = waited.failure(self.no_quorum(partition));
             self.fail_batch(id, waited, error);
         }
         self.expire_queue(id);
-        let Some(slot) = self.slots.get_mut(id) else { return };
-        if batch.is_none() && slot.queue.is_empty() {
-            self.slot_of.remove(&slot.key);
-            self.slots.remove(id);
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        if batch.is_none() && queue.waiting.is_empty() {
+            self.queue_of.remove(&queue.key);
+            self.queues.remove(id);
             return self.leave_unwanted(partition);
         }
         let open = self.partition(partition).and_then(|p| p.open_promise().map(|_| p.generation()));
@@ -222,17 +228,17 @@ impl Core {
         if let Some(batch) = batch {
             return self.start_base(id, batch);
         }
-        let Some(slot) = self.slots.get_mut(id) else { return };
-        let known = slot
-            .known
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        let known = queue
+            .last_put
             .take()
             .filter(|k| k.generation == generation || mutants::on(Mutant::MemoryOverGenerations));
-        let batch = form_batch(&mut slot.queue);
+        let batch = form_batch(&mut queue.waiting);
         if batch.ops.len() > 1 {
             self.out.counts.combined += batch.ops.len() as u64 - 1;
         }
         match (known, batch.ops.first().is_some_and(Queued::is_blind)) {
-            (Some(known), _) => self.apply(id, batch, known.row, Origin::Memory),
+            (Some(known), _) => self.apply(id, batch, known.row, Origin::LastPut),
             (None, true) => self.apply(id, batch, None, Origin::Blind),
             (None, false) => self.start_base(id, batch),
         }
@@ -241,14 +247,14 @@ impl Core {
     /// Fails operations that are past their deadline, or have had no quorum for the grace period.
     pub(super) fn expire_queue(&mut self, id: Id) {
         let (now, grace) = (self.now, self.tuning.quorum_grace);
-        let Some(partition) = self.slots.get(id).map(|slot| slot.partition) else { return };
+        let Some(partition) = self.queues.get(id).map(|queue| queue.partition) else { return };
         let hopeless = !self.is_at_hand(partition);
-        let Some(slot) = self.slots.get_mut(id) else { return };
+        let Some(queue) = self.queues.get_mut(id) else { return };
         let late = |op: &Queued| now >= op.deadline || (hopeless && now >= op.since + grace);
         let mut expired = Vec::new();
         // In order of arrival, so the late ones come first.
-        while slot.queue.front().is_some_and(late) {
-            expired.extend(slot.queue.pop_front());
+        while queue.waiting.front().is_some_and(late) {
+            expired.extend(queue.waiting.pop_front());
         }
         if expired.is_empty() {
             return;
@@ -261,30 +267,30 @@ impl Core {
 
     /// Restarts a batch from its base read, as soon as the partition is ready.
     pub(super) fn resume(&mut self, id: Id, batch: Batch) {
-        let Some(slot) = self.slots.get_mut(id) else { return };
-        slot.phase = Phase::Waiting { batch: Some(batch) };
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        queue.phase = Phase::Waiting { batch: Some(batch) };
         self.advance(id);
     }
 
     pub(super) fn wait(&mut self, id: Id, batch: Option<Batch>) {
-        let Some(slot) = self.slots.get_mut(id) else { return };
-        slot.phase = Phase::Waiting { batch };
-        slot.round += 1;
-        let (round, partition) = (slot.round, slot.partition);
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        queue.phase = Phase::Waiting { batch };
+        queue.round += 1;
+        let (round, partition) = (queue.round, queue.partition);
         let delay = self.tuning.quorum_grace.min(self.tuning.replica_timeout);
-        self.timers.set(self.now + delay, Timer::Slot(id, round));
+        self.timers.set(self.now + delay, Timer::KeyQueue(id, round));
         self.wait_for_partition(partition, id);
     }
 
-    pub(super) fn set_slot_timer(&mut self, id: Id, delay: Duration) {
-        if let Some(slot) = self.slots.get(id) {
-            self.timers.set(self.now + delay, Timer::Slot(id, slot.round));
+    pub(super) fn set_queue_timer(&mut self, id: Id, delay: Duration) {
+        if let Some(queue) = self.queues.get(id) {
+            self.timers.set(self.now + delay, Timer::KeyQueue(id, queue.round));
         }
     }
 
-    pub(super) fn slot_timer(&mut self, id: Id, round: u32) {
-        let Some(slot) = self.slots.get(id).filter(|slot| slot.round == round) else { return };
-        match &slot.phase {
+    pub(super) fn queue_timer(&mut self, id: Id, round: u32) {
+        let Some(queue) = self.queues.get(id).filter(|queue| queue.round == round) else { return };
+        match &queue.phase {
             Phase::Idle | Phase::Moving(_) => {}
             Phase::Waiting { .. } => self.advance(id),
             Phase::Base(_) => self.base_timer(id),
@@ -294,12 +300,12 @@ impl Core {
 
     /// Whether the key queue is still in this round.
     pub(super) fn awaits(&self, id: Id, round: u32) -> bool {
-        self.slots.get(id).is_some_and(|slot| slot.round == round && !matches!(slot.phase, Phase::Idle))
+        self.queues.get(id).is_some_and(|queue| queue.round == round && !matches!(queue.phase, Phase::Idle))
     }
 
-    pub(super) fn slot_answer(&mut self, id: Id, worker: WorkerIx, answer: Answer) {
-        let Some(slot) = self.slots.get(id) else { return };
-        match &slot.phase {
+    pub(super) fn queue_answer(&mut self, id: Id, worker: WorkerIx, answer: Answer) {
+        let Some(queue) = self.queues.get(id) else { return };
+        match &queue.phase {
             Phase::Base(_) => self.base_answer(id, worker, answer),
             Phase::Put(_) => self.put_answer(id, worker, answer),
             Phase::Idle | Phase::Waiting { .. } | Phase::Moving(_) => {}
@@ -323,10 +329,10 @@ impl Core {
     /// since the replicas may differ now or later.
     pub(super) fn fail_batch(&mut self, id: Id, batch: Batch, error: OpError) {
         if error == OpError::Uncertain
-            && let Some(slot) = self.slots.get(id)
+            && let Some(queue) = self.queues.get(id)
         {
-            let key = slot.key.clone();
-            for worker in self.replicas(slot.partition) {
+            let key = queue.key.clone();
+            for worker in self.replicas(queue.partition) {
                 self.missed(worker, &key);
                 self.lacks(worker, key.partition(), || Missed::Unrepaired(key.partition()));
             }
