@@ -1,4 +1,4 @@
-//! The real engine: cores behind locks, links to the workers, timers.
+//! Drives the cores: their locks, the links to the workers, and timers.
 //!
 //! Partitions are spread over a few cores, each behind its own lock. A task with an event (an
 //! operation, a batch of replies, a tick) takes the lock, feeds the core, and queues its requests
@@ -6,30 +6,28 @@
 //!
 //! `healing` plans new configurations and hands them to [`Cluster::apply`].
 
+mod engine;
+
 use std::collections::HashSet;
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 use tercet_common::body::INLINE_BYTES_MAX;
 use tercet_common::message::{KNOWS_COLLECTIONS, KNOWS_DATABASES, KNOWS_GROWTH};
 use tercet_common::sync::JournalMark;
 use tercet_common::{
-    Ballot, Database, Incarnation, Key, KeyFilter, Member, PARTITIONS, PartitionId, ReplicaReply,
-    ReplicaRequest, RingConfig, Row, UnixMillis, VectorClock, WorkerId,
+    Ballot, Database, Incarnation, Key, Member, PARTITIONS, PartitionId, ReplicaReply, ReplicaRequest,
+    RingConfig, UnixMillis, VectorClock, WorkerId,
 };
 use tercet_proto::v1::replica_client::ReplicaClient;
 use tokio::sync::{Notify, oneshot};
 use tonic::transport::Channel;
 
-use super::api::{
-    DrainError, Engine, KeyCounts, KeyPage, Op, OpError, ScanFilter, ScanPage, ScanPosition, WorkerReadError,
-};
+pub use self::engine::ClusterEngine;
+use super::api::{Op, OpError};
 use super::asks::Asks;
 use super::bodies::Bodies;
 use super::core::{CallId, Completion, Core, Counts, Ended, Group, Outgoing, Tuning, WorkerIx};
@@ -38,7 +36,6 @@ use super::instruments::Instruments;
 use super::repair::{RepairQueue, Standing};
 use super::roster::{Peer, RingState, Roster};
 use super::status::ClusterStatus;
-use super::transaction::{Locked, Need};
 use super::transactor::Transactor;
 use crate::config::Config;
 use crate::healing::shell::Healing;
@@ -441,30 +438,6 @@ impl Cluster {
         let _ = tokio::time::timeout(patience, answered).await;
     }
 
-    /// See [`Engine::copied`].
-    async fn copied(&self, patience: Option<Duration>) -> bool {
-        let Some(formed) = self.formed() else { return false };
-        let copied = async {
-            while self.transactor.applied().await.is_err() {
-                tokio::time::sleep(TICK).await;
-            }
-            let mut behind = formed.behind();
-            while !behind.is_empty() {
-                tokio::time::sleep(TICK).await;
-                // A replica that has caught up once has all the earlier writes.
-                let still = formed.behind();
-                behind.retain(|replica| still.contains(replica));
-            }
-        };
-        match patience {
-            Some(patience) => tokio::time::timeout(patience, copied).await.is_ok(),
-            None => {
-                copied.await;
-                true
-            }
-        }
-    }
-
     /// Runs the cores' timers, for as long as it is polled.
     ///
     /// Timers that are late because this process was held up wait until the replies that came meanwhile have had their
@@ -596,31 +569,6 @@ impl Cluster {
         }
     }
 
-    /// One flush per partition, all at once. An error means that some partitions may still hold their keys.
-    async fn flush_all(&self) -> Result<(), OpError> {
-        let Some(formed) = self.formed() else { return Err(OpError::Loading) };
-        let paused = Arc::new(self.transactor.pause().await?);
-        let mut answers = Vec::with_capacity(usize::from(PARTITIONS));
-        for shard in 0..formed.shards.len() {
-            self.with_core(formed, shard, |core| {
-                for id in self.partitions_of(shard) {
-                    let (tx, rx) = oneshot::channel();
-                    answers.push(rx);
-                    self.in_flight.fetch_add(1, Ordering::Relaxed);
-                    // The pause lasts until the last partition is done, even if the asker is gone.
-                    let paused = paused.clone();
-                    core.flush(id, Box::new(move |result| drop((tx.send(result), paused))));
-                }
-            });
-        }
-        let mut outcome = Ok(());
-        for answer in answers {
-            let result = answer.await.unwrap_or(Err(OpError::Uncertain));
-            outcome = outcome.and(result);
-        }
-        outcome
-    }
-
     pub fn status(&self) -> ClusterStatus {
         gather::status(self)
     }
@@ -734,108 +682,6 @@ impl Events for Cluster {
         self.membership.answered(last);
     }
 }
-
-impl Engine for ClusterEngine {
-    fn submit(&self, op: Op) {
-        self.0.start(op);
-    }
-
-    fn bytes(
-        &self,
-        row: Arc<Row>,
-        range: Range<usize>,
-    ) -> BoxFuture<'static, Result<Option<Bytes>, OpError>> {
-        let cluster = self.0.clone();
-        Box::pin(async move { cluster.bytes(&row, range).await })
-    }
-
-    fn begin(&self, keys: Vec<Key>, need: Need) -> BoxFuture<'static, Result<Locked, OpError>> {
-        let refusal = match self.0.serving(&keys) {
-            Ok(_) if self.0.load() + keys.len() > self.0.config.operations_max => OpError::Busy,
-            Ok(_) => return self.0.transactor.begin(keys, need),
-            Err(error) => error,
-        };
-        Box::pin(async { Err(refusal) })
-    }
-
-    fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
-        let cluster = self.0.clone();
-        Box::pin(async move { cluster.flush_all().await })
-    }
-
-    fn scan(&self, from: ScanPosition, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
-        let cluster = self.0.clone();
-        Box::pin(async move {
-            cluster.transactor.applied().await?;
-            super::scan::scan(&cluster, from, filter).await
-        })
-    }
-
-    fn keys(
-        &self,
-        from: ScanPosition,
-        limit: usize,
-        filter: KeyFilter,
-    ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
-        let cluster = self.0.clone();
-        Box::pin(async move {
-            cluster.transactor.applied().await?;
-            super::listing::list(&cluster, from, limit, &filter).await
-        })
-    }
-
-    fn count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
-        let cluster = self.0.clone();
-        Box::pin(async move {
-            cluster.transactor.applied().await?;
-            super::scan::count(&cluster).await
-        })
-    }
-
-    fn worker_page(
-        &self,
-        worker: &str,
-        from: ScanPosition,
-        limit: usize,
-        database: Database,
-    ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>> {
-        let (cluster, worker) = (self.0.clone(), worker.to_owned());
-        Box::pin(async move { super::scan::worker_page(&cluster, worker, from, limit, database).await })
-    }
-
-    fn drain(&self, worker: &str, leaving: bool) -> BoxFuture<'static, Result<(), DrainError>> {
-        let (cluster, worker) = (self.0.clone(), worker.to_owned());
-        Box::pin(async move { cluster.healing.drain(worker, leaving).await })
-    }
-
-    fn status(&self) -> ClusterStatus {
-        self.0.status()
-    }
-
-    fn inspect(&self) -> Option<Arc<dyn super::inspect::Inspect>> {
-        Some(self.0.clone())
-    }
-
-    fn value_bytes_max(&self) -> usize {
-        self.0.config.value_bytes_max
-    }
-
-    fn copied(&self, patience: Option<Duration>) -> BoxFuture<'static, bool> {
-        let cluster = self.0.clone();
-        Box::pin(async move { cluster.copied(patience).await })
-    }
-
-    fn databases(&self) -> u16 {
-        self.0.config.databases
-    }
-
-    fn stores_only_strings(&self) -> bool {
-        self.0.features.load(Ordering::Relaxed) < KNOWS_COLLECTIONS
-    }
-}
-
-/// The [`Engine`] over a [`Cluster`].
-pub struct ClusterEngine(pub Arc<Cluster>);
 
 fn refuse(op: Op, error: OpError) {
     match op {

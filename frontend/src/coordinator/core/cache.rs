@@ -14,31 +14,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_common::cache::{Cache, Footprint};
-use tercet_common::message::Promises;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{
-    Content, Key, PARTITIONS, PartitionId, Promise, ReplicaReply, ReplicaRequest, Row, WorkerId,
-};
+use tercet_common::{Content, Key, PartitionId, Promise, Row, WorkerId};
 
 use super::super::api::{Found, ReadLevel, ReadOp};
-use super::arena::{Arena, Id};
-use super::spared::Spared;
-use super::timer::Timer;
-use super::{Answer, CallId, Core, Group, Replicas, Target, WorkerIx};
+use super::{Core, Replicas, WorkerIx};
 
 pub(super) struct OwnerCache {
     keys: Cache<Key, Cached>,
-    /// By worker.
-    standings: Vec<Standing>,
     /// Reads whose keys have not been looked up yet.
     arrived: Vec<Arrived>,
-    /// Reads for the next round.
-    waiting: Vec<CachedRead>,
-    /// Flushes for the next round.
-    spared: Vec<Spared>,
-    rounds: Arena<Round>,
-    /// The number of rounds so far, used to rotate the workers asked.
-    turn: usize,
 }
 
 /// A key's last chosen version. Valid while the partition's generation is unchanged.
@@ -58,35 +43,6 @@ impl Footprint for Cached {
     }
 }
 
-/// The promises that a worker has reported.
-#[derive(Default)]
-struct Standing {
-    upto: u64,
-    /// By partition, as far as any is known. Others are zero.
-    promises: Vec<Promise>,
-}
-
-impl Standing {
-    /// Applies a report. Returns `false` if it does not continue the previous one.
-    fn update(&mut self, told: Promises) -> bool {
-        if told.since > self.upto || told.upto < self.upto {
-            return false;
-        }
-        self.upto = told.upto;
-        for (id, promise) in told.raised {
-            if self.promises.len() <= id.index() {
-                self.promises.resize(id.index() + 1, Promise::ZERO);
-            }
-            self.promises[id.index()] = promise;
-        }
-        true
-    }
-
-    fn promise(&self, id: PartitionId) -> Promise {
-        self.promises.get(id.index()).copied().unwrap_or(Promise::ZERO)
-    }
-}
-
 /// A read that has not been looked up yet. Lookups are batched so that their CPU cache misses
 /// overlap.
 struct Arrived {
@@ -96,45 +52,23 @@ struct Arrived {
 }
 
 /// A read whose answer is known and has to be proven.
-struct CachedRead {
+pub(super) struct CachedRead {
     op: ReadOp,
-    partition: PartitionId,
+    pub(super) partition: PartitionId,
     since: Duration,
     deadline: Duration,
-    promise: Promise,
+    pub(super) promise: Promise,
     cached: Cached,
-}
-
-/// One round of asking workers for their promises.
-struct Round {
-    /// Those that are not proven yet.
-    reads: Vec<CachedRead>,
-    flushes: Vec<Spared>,
-    answered: Replicas,
-    asked: usize,
-    ended: usize,
-    /// Some worker is slow to answer.
-    late: bool,
 }
 
 impl OwnerCache {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self {
-            keys: Cache::new(bytes_max),
-            standings: Vec::new(),
-            arrived: Vec::new(),
-            waiting: Vec::new(),
-            spared: Vec::new(),
-            rounds: Arena::new(CallId::BITS),
-            turn: 0,
-        }
+        Self { keys: Cache::new(bytes_max), arrived: Vec::new() }
     }
 
-    /// Reads under way.
+    /// Reads that wait for their lookup.
     pub(super) fn reads(&self) -> usize {
         self.arrived.len()
-            + self.waiting.len()
-            + self.rounds.iter().map(|(_, round)| round.reads.len()).sum::<usize>()
     }
 
     /// See [`Cache::warm`].
@@ -162,42 +96,6 @@ impl OwnerCache {
     pub(super) fn forget(&mut self, key: &Key) {
         self.keys.remove(key);
     }
-
-    /// Adds a flush to the next round.
-    pub(super) fn spare(&mut self, flush: Spared) {
-        self.spared.push(flush);
-    }
-
-    fn has_waiting(&self) -> bool {
-        !(self.waiting.is_empty() && self.spared.is_empty())
-    }
-
-    fn standing(&mut self, worker: WorkerIx) -> &mut Standing {
-        let at = usize::from(worker);
-        if self.standings.len() <= at {
-            self.standings.resize_with(at + 1, Standing::default);
-        }
-        &mut self.standings[at]
-    }
-
-    /// Forgets a worker's reports and answers. The next stream may reach a restarted worker.
-    pub(super) fn link_lost(&mut self, worker: WorkerIx) {
-        *self.standing(worker) = Standing::default();
-        for round in self.rounds.iter_mut() {
-            round.answered.retain(|answered| *answered != worker);
-        }
-    }
-
-    /// Whether a worker, as far as is known, has promised nothing higher.
-    fn stands(&self, worker: WorkerIx, id: PartitionId, promise: Promise) -> bool {
-        let standing = self.standings.get(usize::from(worker));
-        standing.is_none_or(|standing| standing.promise(id) <= promise)
-    }
-
-    /// Whether so many replicas have reported a higher promise that no proof is possible.
-    pub(super) fn is_outranked(&self, id: PartitionId, promise: Promise, group: &Group) -> bool {
-        !group.is_quorum(|w| self.stands(w, id, promise))
-    }
 }
 
 impl Core {
@@ -212,7 +110,7 @@ impl Core {
     }
 
     /// Looks up the queued reads. Misses go to the replicas.
-    fn look_up(&mut self) {
+    pub(super) fn look_up(&mut self) {
         let arrived = std::mem::take(&mut self.cache.arrived);
         self.cache.warm(arrived.iter().map(|read| &read.op.key));
         for Arrived { op, since, deadline } in arrived {
@@ -242,7 +140,7 @@ impl Core {
             self.answer_cached(read, source);
             return None;
         }
-        self.cache.waiting.push(read);
+        self.proofs.add_read(read);
         None
     }
 
@@ -256,7 +154,7 @@ impl Core {
         read.cached.row.as_deref().is_some_and(|row| row.content.is_expired(self.wall))
     }
 
-    fn answer_cached(&mut self, read: CachedRead, source: WorkerId) {
+    pub(super) fn answer_cached(&mut self, read: CachedRead, source: WorkerId) {
         self.out.counts.cached += 1;
         let wall = self.wall;
         let live = read.cached.row.filter(|row| row.content.is_live(wall));
@@ -264,128 +162,8 @@ impl Core {
         self.complete_read(read.op, read.since, Ok(found));
     }
 
-    /// Looks up new reads and starts a round of proofs, unless a round that is not late still lacks
-    /// most of its answers. Call it soon after [`super::Outbox::proof_due`] is set; reads that
-    /// arrive until then join the round.
-    pub fn prove(&mut self) {
-        self.look_up();
-        let is_open = |round: &Round| !round.late && round.ended * 2 < round.asked;
-        if !self.cache.has_waiting() || self.cache.rounds.iter().any(|(_, round)| is_open(round)) {
-            return;
-        }
-        let reads = std::mem::take(&mut self.cache.waiting);
-        let flushes = std::mem::take(&mut self.cache.spared);
-        let workers = self.provers(&reads, &flushes);
-        let id = self.cache.rounds.insert(Round {
-            reads,
-            flushes,
-            answered: Replicas::new(),
-            asked: 0,
-            ended: 0,
-            late: false,
-        });
-        let mut asked = 0;
-        for worker in workers {
-            let since = self.cache.standing(worker).upto;
-            asked += usize::from(self.call(worker, Target::Proof(id), ReplicaRequest::Promises { since }));
-        }
-        if let Some(round) = self.cache.rounds.get_mut(id) {
-            round.asked = asked;
-        }
-        self.timers.set(self.now + self.late_after(), Timer::Proof(id));
-        self.judge_round(id);
-    }
-
-    /// A minimal set of reachable workers that gives each provable partition a quorum. The choice
-    /// rotates between rounds.
-    fn provers(&mut self, reads: &[CachedRead], flushes: &[Spared]) -> Replicas {
-        let mut workers: Replicas =
-            (0..self.names.len() as WorkerIx).filter(|w| self.is_available(*w)).collect();
-        self.cache.turn = self.cache.turn.wrapping_add(1);
-        let first = self.cache.turn % workers.len().max(1);
-        workers.rotate_left(first);
-        // Consider each partition once.
-        let mut seen = [false; PARTITIONS as usize];
-        let first = |(id, _): &(PartitionId, Promise)| !std::mem::replace(&mut seen[id.index()], true);
-        let group_of = |(id, promise)| Some((&self.partition(id)?.group, id, promise));
-        let reads = reads.iter().map(|read| (read.partition, read.promise));
-        let flushes = flushes.iter().map(|flush| (flush.partition, flush.promise));
-        let groups: Vec<_> = reads.chain(flushes).filter(first).filter_map(group_of).collect();
-        let mut at = 0;
-        while at < workers.len() {
-            let spared = workers[at];
-            let others = |w: WorkerIx| w != spared && workers.contains(&w);
-            // A partition that has no quorum anyway does not need this worker.
-            let lost = |(group, id, promise): &(&Group, PartitionId, Promise)| {
-                let stands = |w: WorkerIx| self.cache.stands(w, *id, *promise);
-                group.is_quorum(|w| workers.contains(&w) && stands(w))
-                    && !group.is_quorum(|w| others(w) && stands(w))
-            };
-            if groups.iter().any(lost) {
-                at += 1;
-            } else {
-                workers.remove(at);
-            }
-        }
-        workers
-    }
-
-    pub(super) fn proof_answer(&mut self, id: Id, worker: WorkerIx, answer: Answer) {
-        let told = match answer {
-            Answer::Reply(ReplicaReply::Promises(told)) => self.cache.standing(worker).update(told),
-            Answer::Reply(_) | Answer::Lost => false,
-        };
-        if let Some(round) = self.cache.rounds.get_mut(id) {
-            round.ended += 1;
-            if told {
-                round.answered.push(worker);
-            }
-            self.judge_round(id);
-        }
-        self.out.proof_due |= self.cache.has_waiting();
-    }
-
-    /// Answers the proven reads. Those that can no longer be proven go to the replicas.
-    fn judge_round(&mut self, id: Id) {
-        let Some(round) = self.cache.rounds.get_mut(id) else { return };
-        let over = round.ended == round.asked;
-        // Wait for all answers unless the round is late. Answering some reads early would cost a
-        // second pass and smaller reply batches.
-        if !over && !round.late {
-            return;
-        }
-        let (reads, answered) = (std::mem::take(&mut round.reads), round.answered.clone());
-        let flushes = std::mem::take(&mut round.flushes);
-        let mut left = Vec::new();
-        self.out.completions.reserve(reads.len());
-        for read in reads {
-            match self.proof(&read, &answered) {
-                Some(source) => self.answer_cached(read, source),
-                None => left.push(read),
-            }
-        }
-        let flushes = self.judge_spared(flushes, &answered);
-        if over || left.is_empty() && flushes.is_empty() {
-            self.cache.rounds.remove(id);
-            self.reread(left);
-            self.spare_no_more(flushes);
-        } else if let Some(round) = self.cache.rounds.get_mut(id) {
-            (round.reads, round.flushes) = (left, flushes);
-        }
-    }
-
-    /// Whether these workers prove that nothing was chosen above a promise when their round began.
-    pub(super) fn is_proven(&self, id: PartitionId, promise: Promise, answered: &[WorkerIx]) -> bool {
-        let Some(partition) = self.partition(id) else { return false };
-        let stands = |w: WorkerIx| answered.contains(&w) && self.cache.stands(w, id, promise);
-        match mutants::on(Mutant::ProofOfOne) {
-            true => partition.group.everyone().into_iter().any(stands),
-            false => partition.group.is_quorum(stands),
-        }
-    }
-
     /// A replica that holds the version and has helped to prove that it was the last when the read came.
-    fn proof(&self, read: &CachedRead, answered: &[WorkerIx]) -> Option<WorkerId> {
+    pub(super) fn proof(&self, read: &CachedRead, answered: &[WorkerIx]) -> Option<WorkerId> {
         let partition = self.partition(read.partition)?;
         if partition.generation() != read.cached.generation
             || self.is_expired(read)
@@ -394,36 +172,17 @@ impl Core {
             return None;
         }
         let stands =
-            |w: WorkerIx| answered.contains(&w) && self.cache.stands(w, read.partition, read.promise);
+            |w: WorkerIx| answered.contains(&w) && self.proofs.stands(w, read.partition, read.promise);
         let replicas = &partition.group.replicas;
         let source = replicas.iter().find(|w| read.cached.holders.contains(w) && stands(**w))?;
         Some(self.name(*source))
     }
 
-    /// When a round counts as late and answers what it can: a fraction of the hedge delay.
-    fn late_after(&self) -> Duration {
-        self.tuning.hedge_after / 4
-    }
-
-    /// Marks a round as late, or ends it if it already was.
-    pub(super) fn proof_timer(&mut self, id: Id) {
-        let late_after = self.late_after();
-        let Some(round) = self.cache.rounds.get_mut(id) else { return };
-        if !std::mem::replace(&mut round.late, true) {
-            self.timers.set(self.now + self.tuning.hedge_after - late_after, Timer::Proof(id));
-            self.judge_round(id);
-        } else if let Some(round) = self.cache.rounds.remove(id) {
-            self.reread(round.reads);
-            self.spare_no_more(round.flushes);
-        }
-        self.out.proof_due |= self.cache.has_waiting();
-    }
-
-    fn reread(&mut self, reads: Vec<CachedRead>) {
+    pub(super) fn reread(&mut self, reads: Vec<CachedRead>) {
         for CachedRead { op, partition, promise, since, deadline, .. } in reads {
             self.out.counts.unproven += 1;
             let group = self.partition(partition).map(|p| &p.group);
-            if group.is_some_and(|group| self.cache.is_outranked(partition, promise, group)) {
+            if group.is_some_and(|group| self.proofs.is_outranked(partition, promise, group)) {
                 self.cache.forget(&op.key);
             }
             self.ask_replicas(op, since, deadline);

@@ -44,6 +44,7 @@ mod key_queue;
 mod opened;
 mod partition;
 mod pins;
+mod proof;
 mod put;
 mod read;
 mod reconfigure;
@@ -74,6 +75,7 @@ use self::growths::Growths;
 use self::key_queue::{KeyQueue, Queued};
 use self::opened::Opened;
 use self::partition::Partition;
+use self::proof::Proofs;
 use self::read::Read;
 use self::straggler::Straggler;
 use self::timer::{Timer, Timers};
@@ -388,6 +390,7 @@ pub struct Core {
     pins: HashMap<Key, VecDeque<Queued>>,
     reads: Arena<Read>,
     cache: OwnerCache,
+    proofs: Proofs,
     opened: Opened,
     growths: Growths,
     straggler: Straggler,
@@ -439,6 +442,7 @@ impl Core {
             pins: HashMap::new(),
             reads: Arena::new(CallId::BITS),
             cache,
+            proofs: Proofs::new(),
             opened,
             growths: Growths::default(),
             straggler,
@@ -529,7 +533,7 @@ impl Core {
 
     /// Ends all calls to a worker whose link broke.
     pub fn link_lost(&mut self, worker: WorkerIx) {
-        self.cache.link_lost(worker);
+        self.proofs.link_lost(worker);
         let lost: Vec<Id> =
             self.calls.iter().filter(|(_, call)| call.worker == worker).map(|(id, _)| id).collect();
         for id in lost {
@@ -578,7 +582,7 @@ impl Core {
 
     /// Operations and replica calls under way, for tests and status.
     pub fn in_flight(&self) -> (usize, usize, usize) {
-        (self.queues.len(), self.reads.len() + self.cache.reads(), self.calls.len())
+        (self.queues.len(), self.reads.len() + self.cache.reads() + self.proofs.reads(), self.calls.len())
     }
 
     /// The (partition, worker) pairs with unanswered writes.

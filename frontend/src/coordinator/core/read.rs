@@ -255,7 +255,7 @@ impl Core {
     fn ownership_for(&self, key: &Key) -> Option<Owned> {
         let partition = self.partition(key.partition())?;
         let promise = partition.open_promise().filter(|_| !self.queue_of.contains_key(key))?;
-        if self.cache.is_outranked(key.partition(), promise, &partition.group) {
+        if self.proofs.is_outranked(key.partition(), promise, &partition.group) {
             return None;
         }
         Some(Owned { generation: partition.generation(), puts_begun: partition.puts_begun })

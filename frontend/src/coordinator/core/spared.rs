@@ -55,7 +55,7 @@ impl Core {
         if mutants::on(Mutant::FlushSparedUnproven) {
             self.answer_spared(spared);
         } else {
-            self.cache.spare(spared);
+            self.proofs.spare(spared);
             self.out.proof_due = true;
         }
         None

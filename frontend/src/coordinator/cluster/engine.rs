@@ -1,0 +1,174 @@
+//! The operations that gateways call, on a real cluster.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tercet_common::message::KNOWS_COLLECTIONS;
+use tercet_common::{Database, Key, KeyFilter, PARTITIONS, Row};
+use tokio::sync::oneshot;
+
+use super::{Cluster, TICK};
+use crate::coordinator::api::{
+    DrainError, Engine, KeyCounts, KeyPage, Op, OpError, ScanFilter, ScanPage, ScanPosition, WorkerReadError,
+};
+use crate::coordinator::status::ClusterStatus;
+use crate::coordinator::transaction::{Locked, Need};
+
+/// The [`Engine`] over a [`Cluster`].
+pub struct ClusterEngine(pub Arc<Cluster>);
+
+impl Engine for ClusterEngine {
+    fn submit(&self, op: Op) {
+        self.0.start(op);
+    }
+
+    fn bytes(
+        &self,
+        row: Arc<Row>,
+        range: Range<usize>,
+    ) -> BoxFuture<'static, Result<Option<Bytes>, OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move { cluster.bytes(&row, range).await })
+    }
+
+    fn begin(&self, keys: Vec<Key>, need: Need) -> BoxFuture<'static, Result<Locked, OpError>> {
+        let refusal = match self.0.serving(&keys) {
+            Ok(_) if self.0.load() + keys.len() > self.0.config.operations_max => OpError::Busy,
+            Ok(_) => return self.0.transactor.begin(keys, need),
+            Err(error) => error,
+        };
+        Box::pin(async { Err(refusal) })
+    }
+
+    fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move { cluster.flush_all().await })
+    }
+
+    fn scan(&self, from: ScanPosition, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move {
+            cluster.transactor.applied().await?;
+            crate::coordinator::scan::scan(&cluster, from, filter).await
+        })
+    }
+
+    fn keys(
+        &self,
+        from: ScanPosition,
+        limit: usize,
+        filter: KeyFilter,
+    ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move {
+            cluster.transactor.applied().await?;
+            crate::coordinator::listing::list(&cluster, from, limit, &filter).await
+        })
+    }
+
+    fn count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move {
+            cluster.transactor.applied().await?;
+            crate::coordinator::scan::count(&cluster).await
+        })
+    }
+
+    fn worker_page(
+        &self,
+        worker: &str,
+        from: ScanPosition,
+        limit: usize,
+        database: Database,
+    ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>> {
+        let (cluster, worker) = (self.0.clone(), worker.to_owned());
+        Box::pin(async move {
+            crate::coordinator::scan::worker_page(&cluster, worker, from, limit, database).await
+        })
+    }
+
+    fn drain(&self, worker: &str, leaving: bool) -> BoxFuture<'static, Result<(), DrainError>> {
+        let (cluster, worker) = (self.0.clone(), worker.to_owned());
+        Box::pin(async move { cluster.healing.drain(worker, leaving).await })
+    }
+
+    fn status(&self) -> ClusterStatus {
+        self.0.status()
+    }
+
+    fn inspect(&self) -> Option<Arc<dyn crate::coordinator::inspect::Inspect>> {
+        Some(self.0.clone())
+    }
+
+    fn value_bytes_max(&self) -> usize {
+        self.0.config.value_bytes_max
+    }
+
+    fn copied(&self, patience: Option<Duration>) -> BoxFuture<'static, bool> {
+        let cluster = self.0.clone();
+        Box::pin(async move { cluster.copied(patience).await })
+    }
+
+    fn databases(&self) -> u16 {
+        self.0.config.databases
+    }
+
+    fn stores_only_strings(&self) -> bool {
+        self.0.features.load(Ordering::Relaxed) < KNOWS_COLLECTIONS
+    }
+}
+
+impl Cluster {
+    /// See [`Engine::copied`].
+    async fn copied(&self, patience: Option<Duration>) -> bool {
+        let Some(formed) = self.formed() else { return false };
+        let copied = async {
+            while self.transactor.applied().await.is_err() {
+                tokio::time::sleep(TICK).await;
+            }
+            let mut behind = formed.behind();
+            while !behind.is_empty() {
+                tokio::time::sleep(TICK).await;
+                // A replica that has caught up once has all the earlier writes.
+                let still = formed.behind();
+                behind.retain(|replica| still.contains(replica));
+            }
+        };
+        match patience {
+            Some(patience) => tokio::time::timeout(patience, copied).await.is_ok(),
+            None => {
+                copied.await;
+                true
+            }
+        }
+    }
+
+    /// One flush per partition, all at once. An error means that some partitions may still hold their keys.
+    async fn flush_all(&self) -> Result<(), OpError> {
+        let Some(formed) = self.formed() else { return Err(OpError::Loading) };
+        let paused = Arc::new(self.transactor.pause().await?);
+        let mut answers = Vec::with_capacity(usize::from(PARTITIONS));
+        for shard in 0..formed.shards.len() {
+            self.with_core(formed, shard, |core| {
+                for id in self.partitions_of(shard) {
+                    let (tx, rx) = oneshot::channel();
+                    answers.push(rx);
+                    self.in_flight.fetch_add(1, Ordering::Relaxed);
+                    // The pause lasts until the last partition is done, even if the asker is gone.
+                    let paused = paused.clone();
+                    core.flush(id, Box::new(move |result| drop((tx.send(result), paused))));
+                }
+            });
+        }
+        let mut outcome = Ok(());
+        for answer in answers {
+            let result = answer.await.unwrap_or(Err(OpError::Uncertain));
+            outcome = outcome.and(result);
+        }
+        outcome
+    }
+}

@@ -1,0 +1,269 @@
+//! Proofs that this frontend still owns its partitions.
+//!
+//! One round asks a few workers for their promises, on behalf of all waiting cached reads and
+//! flushes of empty partitions. A partition is proven if a quorum has promised nothing above the
+//! owner's term. See `docs/protocol.md#from-the-owners-cache`.
+
+use std::time::Duration;
+
+use tercet_common::message::Promises;
+use tercet_common::mutants::{self, Mutant};
+use tercet_common::{PARTITIONS, PartitionId, Promise, ReplicaReply, ReplicaRequest};
+
+use super::arena::{Arena, Id};
+use super::cache::CachedRead;
+use super::spared::Spared;
+use super::timer::Timer;
+use super::{Answer, CallId, Core, Group, Replicas, Target, WorkerIx};
+
+pub(super) struct Proofs {
+    /// By worker.
+    reports: Vec<Reported>,
+    /// Reads for the next round.
+    waiting: Vec<CachedRead>,
+    /// Flushes for the next round.
+    spared: Vec<Spared>,
+    rounds: Arena<Round>,
+    /// The number of rounds so far, used to rotate the workers asked.
+    turn: usize,
+}
+
+/// The promises that a worker has reported.
+#[derive(Default)]
+struct Reported {
+    upto: u64,
+    /// By partition, as far as any is known. Others are zero.
+    promises: Vec<Promise>,
+}
+
+impl Reported {
+    /// Applies a report. Returns `false` if it does not continue the previous one.
+    fn update(&mut self, told: Promises) -> bool {
+        if told.since > self.upto || told.upto < self.upto {
+            return false;
+        }
+        self.upto = told.upto;
+        for (id, promise) in told.raised {
+            if self.promises.len() <= id.index() {
+                self.promises.resize(id.index() + 1, Promise::ZERO);
+            }
+            self.promises[id.index()] = promise;
+        }
+        true
+    }
+
+    fn promise(&self, id: PartitionId) -> Promise {
+        self.promises.get(id.index()).copied().unwrap_or(Promise::ZERO)
+    }
+}
+
+/// One round of asking workers for their promises.
+struct Round {
+    /// Those that are not proven yet.
+    reads: Vec<CachedRead>,
+    flushes: Vec<Spared>,
+    answered: Replicas,
+    asked: usize,
+    ended: usize,
+    /// Some worker is slow to answer.
+    late: bool,
+}
+
+impl Proofs {
+    pub(super) fn new() -> Self {
+        Self {
+            reports: Vec::new(),
+            waiting: Vec::new(),
+            spared: Vec::new(),
+            rounds: Arena::new(CallId::BITS),
+            turn: 0,
+        }
+    }
+
+    /// Reads that wait for a proof.
+    pub(super) fn reads(&self) -> usize {
+        self.waiting.len() + self.rounds.iter().map(|(_, round)| round.reads.len()).sum::<usize>()
+    }
+
+    /// Adds a read to the next round.
+    pub(super) fn add_read(&mut self, read: CachedRead) {
+        self.waiting.push(read);
+    }
+
+    /// Adds a flush to the next round.
+    pub(super) fn spare(&mut self, flush: Spared) {
+        self.spared.push(flush);
+    }
+
+    fn has_waiting(&self) -> bool {
+        !(self.waiting.is_empty() && self.spared.is_empty())
+    }
+
+    fn reported(&mut self, worker: WorkerIx) -> &mut Reported {
+        let at = usize::from(worker);
+        if self.reports.len() <= at {
+            self.reports.resize_with(at + 1, Reported::default);
+        }
+        &mut self.reports[at]
+    }
+
+    /// Forgets a worker's reports and answers. The next stream may reach a restarted worker.
+    pub(super) fn link_lost(&mut self, worker: WorkerIx) {
+        *self.reported(worker) = Reported::default();
+        for round in self.rounds.iter_mut() {
+            round.answered.retain(|answered| *answered != worker);
+        }
+    }
+
+    /// Whether a worker, as far as is known, has promised nothing higher.
+    pub(super) fn stands(&self, worker: WorkerIx, id: PartitionId, promise: Promise) -> bool {
+        let reported = self.reports.get(usize::from(worker));
+        reported.is_none_or(|reported| reported.promise(id) <= promise)
+    }
+
+    /// Whether so many replicas have reported a higher promise that no proof is possible.
+    pub(super) fn is_outranked(&self, id: PartitionId, promise: Promise, group: &Group) -> bool {
+        !group.is_quorum(|w| self.stands(w, id, promise))
+    }
+}
+
+impl Core {
+    /// Looks up new reads and starts a round of proofs, unless a round that is not late still lacks
+    /// most of its answers. Call it soon after [`super::Outbox::proof_due`] is set; reads that
+    /// arrive until then join the round.
+    pub fn prove(&mut self) {
+        self.look_up();
+        let is_open = |round: &Round| !round.late && round.ended * 2 < round.asked;
+        if !self.proofs.has_waiting() || self.proofs.rounds.iter().any(|(_, round)| is_open(round)) {
+            return;
+        }
+        let reads = std::mem::take(&mut self.proofs.waiting);
+        let flushes = std::mem::take(&mut self.proofs.spared);
+        let workers = self.provers(&reads, &flushes);
+        let id = self.proofs.rounds.insert(Round {
+            reads,
+            flushes,
+            answered: Replicas::new(),
+            asked: 0,
+            ended: 0,
+            late: false,
+        });
+        let mut asked = 0;
+        for worker in workers {
+            let since = self.proofs.reported(worker).upto;
+            asked += usize::from(self.call(worker, Target::Proof(id), ReplicaRequest::Promises { since }));
+        }
+        if let Some(round) = self.proofs.rounds.get_mut(id) {
+            round.asked = asked;
+        }
+        self.timers.set(self.now + self.late_after(), Timer::Proof(id));
+        self.judge_round(id);
+    }
+
+    /// A minimal set of reachable workers that gives each provable partition a quorum. The choice
+    /// rotates between rounds.
+    fn provers(&mut self, reads: &[CachedRead], flushes: &[Spared]) -> Replicas {
+        let mut workers: Replicas =
+            (0..self.names.len() as WorkerIx).filter(|w| self.is_available(*w)).collect();
+        self.proofs.turn = self.proofs.turn.wrapping_add(1);
+        let first = self.proofs.turn % workers.len().max(1);
+        workers.rotate_left(first);
+        // Consider each partition once.
+        let mut seen = [false; PARTITIONS as usize];
+        let first = |(id, _): &(PartitionId, Promise)| !std::mem::replace(&mut seen[id.index()], true);
+        let group_of = |(id, promise)| Some((&self.partition(id)?.group, id, promise));
+        let reads = reads.iter().map(|read| (read.partition, read.promise));
+        let flushes = flushes.iter().map(|flush| (flush.partition, flush.promise));
+        let groups: Vec<_> = reads.chain(flushes).filter(first).filter_map(group_of).collect();
+        let mut at = 0;
+        while at < workers.len() {
+            let spared = workers[at];
+            let others = |w: WorkerIx| w != spared && workers.contains(&w);
+            // A partition that has no quorum anyway does not need this worker.
+            let lost = |(group, id, promise): &(&Group, PartitionId, Promise)| {
+                let stands = |w: WorkerIx| self.proofs.stands(w, *id, *promise);
+                group.is_quorum(|w| workers.contains(&w) && stands(w))
+                    && !group.is_quorum(|w| others(w) && stands(w))
+            };
+            if groups.iter().any(lost) {
+                at += 1;
+            } else {
+                workers.remove(at);
+            }
+        }
+        workers
+    }
+
+    pub(super) fn proof_answer(&mut self, id: Id, worker: WorkerIx, answer: Answer) {
+        let told = match answer {
+            Answer::Reply(ReplicaReply::Promises(told)) => self.proofs.reported(worker).update(told),
+            Answer::Reply(_) | Answer::Lost => false,
+        };
+        if let Some(round) = self.proofs.rounds.get_mut(id) {
+            round.ended += 1;
+            if told {
+                round.answered.push(worker);
+            }
+            self.judge_round(id);
+        }
+        self.out.proof_due |= self.proofs.has_waiting();
+    }
+
+    /// Answers the proven reads. Those that can no longer be proven go to the replicas.
+    fn judge_round(&mut self, id: Id) {
+        let Some(round) = self.proofs.rounds.get_mut(id) else { return };
+        let over = round.ended == round.asked;
+        // Wait for all answers unless the round is late. Answering some reads early would cost a
+        // second pass and smaller reply batches.
+        if !over && !round.late {
+            return;
+        }
+        let (reads, answered) = (std::mem::take(&mut round.reads), round.answered.clone());
+        let flushes = std::mem::take(&mut round.flushes);
+        let mut left = Vec::new();
+        self.out.completions.reserve(reads.len());
+        for read in reads {
+            match self.proof(&read, &answered) {
+                Some(source) => self.answer_cached(read, source),
+                None => left.push(read),
+            }
+        }
+        let flushes = self.judge_spared(flushes, &answered);
+        if over || left.is_empty() && flushes.is_empty() {
+            self.proofs.rounds.remove(id);
+            self.reread(left);
+            self.spare_no_more(flushes);
+        } else if let Some(round) = self.proofs.rounds.get_mut(id) {
+            (round.reads, round.flushes) = (left, flushes);
+        }
+    }
+
+    /// Whether these workers prove that nothing was chosen above a promise when their round began.
+    pub(super) fn is_proven(&self, id: PartitionId, promise: Promise, answered: &[WorkerIx]) -> bool {
+        let Some(partition) = self.partition(id) else { return false };
+        let stands = |w: WorkerIx| answered.contains(&w) && self.proofs.stands(w, id, promise);
+        match mutants::on(Mutant::ProofOfOne) {
+            true => partition.group.everyone().into_iter().any(stands),
+            false => partition.group.is_quorum(stands),
+        }
+    }
+
+    /// When a round counts as late and answers what it can: a fraction of the hedge delay.
+    fn late_after(&self) -> Duration {
+        self.tuning.hedge_after / 4
+    }
+
+    /// Marks a round as late, or ends it if it already was.
+    pub(super) fn proof_timer(&mut self, id: Id) {
+        let late_after = self.late_after();
+        let Some(round) = self.proofs.rounds.get_mut(id) else { return };
+        if !std::mem::replace(&mut round.late, true) {
+            self.timers.set(self.now + self.tuning.hedge_after - late_after, Timer::Proof(id));
+            self.judge_round(id);
+        } else if let Some(round) = self.proofs.rounds.remove(id) {
+            self.reread(round.reads);
+            self.spare_no_more(round.flushes);
+        }
+        self.out.proof_due |= self.proofs.has_waiting();
+    }
+}
