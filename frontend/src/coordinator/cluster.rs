@@ -32,13 +32,13 @@ use super::asks::Asks;
 use super::bodies::Bodies;
 use super::core::{CallId, Completion, Core, Counts, Ended, Group, Outgoing, Tuning, WorkerIx};
 use super::gather::{self, Survey};
+use super::healing::Healing;
 use super::instruments::Instruments;
 use super::repair::{RepairQueue, Standing};
 use super::roster::{Peer, RingState, Roster};
 use super::status::ClusterStatus;
 use super::transactor::Transactor;
 use crate::config::Config;
-use crate::healing::shell::Healing;
 use crate::membership::MembershipHandle;
 use crate::replica::link::{Events, Link};
 

@@ -12,6 +12,7 @@ pub mod core;
 pub mod feed;
 mod flush;
 mod gather;
+pub(crate) mod healing;
 pub mod inspect;
 mod instruments;
 mod listing;

@@ -32,6 +32,7 @@ use tercet_common::{Ballot, Epoch, KeyHash, PartitionId, Row, SyncRequest};
 use super::stretch::{START, Stretch};
 use super::{HealError, Peers, Scope, fetch, look, order};
 use crate::coordinator::core::WorkerIx;
+pub use crate::coordinator::healing::progress::Copied;
 
 /// Limits of one message to the newcomer. A single row may exceed the byte limit.
 pub const INSTALL_ROWS_MAX: usize = 1_024;
@@ -49,19 +50,6 @@ pub struct CopyJob {
     pub newcomer: WorkerIx,
     /// A random id that tells this copy from others of the same partition, across frontends.
     pub name: u64,
-}
-
-/// What a copy has done so far.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Copied {
-    /// Rows sent to the newcomer, and their bytes.
-    pub rows: u64,
-    pub bytes: u64,
-    /// Rows that it had already.
-    pub kept: u64,
-    /// Stale rows that it had to delete.
-    pub evicted: u64,
-    pub stretches: u64,
 }
 
 /// Runs the copy. `done` records progress even after an error, and `progress` is called whenever it

@@ -20,10 +20,10 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::Order;
 use super::tasks::Tasks;
 use crate::coordinator::DrainError;
 use crate::coordinator::cluster::Cluster;
+use crate::coordinator::healing::Order;
 use crate::coordinator::roster::Peer;
 use crate::healing::copy::Copied;
 use crate::membership::sightings::Sightings;

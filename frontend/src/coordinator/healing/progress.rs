@@ -5,7 +5,19 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::coordinator::status::{ChangeStatus, HealingStatus, RingStatus};
-use crate::healing::copy::Copied;
+
+/// What a copy has done so far.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Copied {
+    /// Rows sent to the newcomer, and their bytes.
+    pub rows: u64,
+    pub bytes: u64,
+    /// Rows that it had already.
+    pub kept: u64,
+    /// Stale rows that it had to delete.
+    pub evicted: u64,
+    pub stretches: u64,
+}
 
 /// Counters and descriptions that the healing tasks update.
 pub(crate) struct Progress(Mutex<State>);
@@ -26,11 +38,11 @@ struct Change {
 }
 
 impl Progress {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(Mutex::default())
     }
 
-    pub(super) fn status(&self) -> (RingStatus, HealingStatus) {
+    pub(crate) fn status(&self) -> (RingStatus, HealingStatus) {
         let state = self.0.lock();
         let change = state.change.as_ref().map(|change| ChangeStatus {
             what: change.what.clone(),
@@ -44,24 +56,24 @@ impl Progress {
     }
 
     /// Records that a ring change has begun, or was found in progress.
-    pub(super) fn began(&self, what: String, copies: usize) {
+    pub(crate) fn began(&self, what: String, copies: usize) {
         let change = Change { what, since: Instant::now(), copies, copied: 0, sent: Copied::default() };
         self.0.lock().change = Some(change);
     }
 
-    pub(super) fn is_changing(&self) -> bool {
+    pub(crate) fn is_changing(&self) -> bool {
         self.0.lock().change.is_some()
     }
 
     /// Counts a finished copy.
-    pub(super) fn copied(&self) {
+    pub(crate) fn copied(&self) {
         if let Some(change) = &mut self.0.lock().change {
             change.copied += 1;
         }
     }
 
     /// Counts what a copy has sent between `before` and `now`.
-    pub(super) fn sent(&self, before: &Copied, now: &Copied) {
+    pub(crate) fn sent(&self, before: &Copied, now: &Copied) {
         if let Some(change) = &mut self.0.lock().change {
             let sent = &mut change.sent;
             sent.rows += now.rows - before.rows;
@@ -72,17 +84,17 @@ impl Progress {
     }
 
     /// Ends the change. Returns its description, duration, number of copies and totals.
-    pub(super) fn ended(&self) -> Option<(String, Duration, usize, Copied)> {
+    pub(crate) fn ended(&self) -> Option<(String, Duration, usize, Copied)> {
         let change = self.0.lock().change.take()?;
         Some((change.what, change.since.elapsed(), change.copied, change.sent))
     }
 
     /// Records why a needed change cannot begin.
-    pub(super) fn waits(&self, why: Option<String>) {
+    pub(crate) fn waits(&self, why: Option<String>) {
         self.0.lock().waiting = why;
     }
 
-    pub(super) fn heals(&self, status: HealingStatus) {
+    pub(crate) fn heals(&self, status: HealingStatus) {
         self.0.lock().healing = status;
     }
 }
