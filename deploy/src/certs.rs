@@ -29,9 +29,6 @@ pub(crate) struct CertsArgs {
     #[arg(long, value_name = "N", default_value_t = DAYS_DEFAULT)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(AUTHORITY_DAYS)))]
     days: u16,
-    /// Print the paths as JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub(crate) fn run(mut args: CertsArgs) -> anyhow::Result<ExitCode> {
@@ -49,7 +46,7 @@ pub(crate) fn run(mut args: CertsArgs) -> anyhow::Result<ExitCode> {
         clients.extend(authority.issue_client(client, args.days)?.identity);
     }
     let (ca, client_ca) = (authority.ca(), authority.client_ca());
-    if args.json {
+    if crate::output::is_json() {
         ensure!(args.dir.to_str().is_some(), "JSON cannot hold a path that is not UTF-8");
         println!(
             "{}",

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use clap::builder::Resettable;
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::address;
 use crate::certs::{CertsArgs, ClientTlsArgs};
 use crate::settings::Flags;
 use crate::settings::frontend::FrontendRole;
 use crate::settings::worker::WorkerRole;
 use crate::up::tls::TlsArgs;
+use crate::{address, doctor, manual, top, transfer};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -38,6 +38,9 @@ Examples:
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
+    /// Print JSON, for scripts
+    #[arg(long, global = true, display_order = 900)]
+    pub(crate) json: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -95,6 +98,12 @@ Examples:
   tercet drain w3 --cancel       it may stay, and gets its share again"
     )]
     Drain(DrainArgs),
+    Doctor(doctor::DoctorArgs),
+    Top(top::TopArgs),
+    Backup(transfer::backup::BackupArgs),
+    Restore(transfer::restore::RestoreArgs),
+    Import(transfer::import::ImportArgs),
+    Export(transfer::export::ExportArgs),
     /// Run a frontend: RESP and REST over the ring
     #[command(
         long_about = "Runs a frontend (the controller): it speaks RESP and REST to clients, gRPC to workers, and keeps \
@@ -145,7 +154,10 @@ Examples:
 Examples:
   tercet completions bash > /etc/bash_completion.d/tercet
   tercet completions zsh > ~/.zfunc/_tercet")]
-    Completions { shell: clap_complete::Shell },
+    Completions {
+        shell: clap_complete::Shell,
+    },
+    Man(manual::ManArgs),
 }
 
 #[derive(Args, Debug, Clone)]
@@ -173,6 +185,12 @@ pub(crate) struct UpArgs {
     /// Directory with PostgreSQL's programs (initdb, postgres), instead of looking for it
     #[arg(long, value_name = "DIR", env = "TERCET_POSTGRES_BIN")]
     pub(crate) postgres_bin: Option<PathBuf>,
+    /// First move the data to the newest PostgreSQL on this machine, or to that of --postgres-bin
+    #[arg(long)]
+    pub(crate) upgrade_postgres: bool,
+    /// Directory with the programs of the PostgreSQL to upgrade from, instead of looking for it
+    #[arg(long, value_name = "DIR", requires = "upgrade_postgres")]
+    pub(crate) old_postgres_bin: Option<PathBuf>,
 }
 
 /// Which local cluster is meant.
@@ -206,9 +224,6 @@ pub(crate) enum NodeAction {
     List {
         #[command(flatten)]
         place: PlaceArgs,
-        /// For scripts
-        #[arg(long)]
-        json: bool,
     },
     /// End a part in order (SIGTERM; PostgreSQL: a fast shutdown)
     Stop(NodeTarget),
@@ -244,6 +259,9 @@ pub(crate) struct FrontendAt {
     /// The frontend's REST address [default: that of the local cluster, else http://127.0.0.1:8080]
     #[arg(long, value_name = "URL", env = "TERCET_REST")]
     pub(crate) rest: Option<String>,
+    /// The user to log in as [default: default]
+    #[arg(long, value_name = "NAME", env = "TERCET_USER")]
+    pub(crate) user: Option<String>,
     #[command(flatten)]
     pub(crate) place: PlaceArgs,
     #[command(flatten)]
@@ -270,9 +288,6 @@ pub(crate) struct DrainArgs {
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     pub(crate) frontend: FrontendAt,
-    /// For scripts: what the frontend answered
-    #[arg(long)]
-    pub(crate) json: bool,
 }
 
 #[derive(Args, Debug)]

@@ -26,7 +26,7 @@ pub(crate) fn run(args: &DrainArgs) -> anyhow::Result<ExitCode> {
     match runtime.block_on(drain(args, &frontend)) {
         Ok(Ok(text)) => {
             tell_supervisor(&args.frontend);
-            println!("{text}");
+            crate::output::message(&text);
             Ok(ExitCode::SUCCESS)
         }
         Ok(Err(refused)) => {

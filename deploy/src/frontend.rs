@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tercet_frontend::coordinator::status::ClusterStatus;
 use tercet_tls::Tls;
 
@@ -17,6 +18,7 @@ const SHOWN_BYTES: usize = 512;
 
 pub(crate) struct Frontend {
     base: String,
+    user: Option<String>,
     password: Option<String>,
     tls: Option<Tls>,
 }
@@ -42,14 +44,24 @@ impl Frontend {
             Some(password) => Some(password),
             None => local.and_then(|dir| dir.password()),
         };
-        Ok(Self { base, password, tls })
+        Ok(Self { base, user: at.user.clone(), password, tls })
     }
 
     /// Any answer; an error: there was none.
     pub(crate) async fn send(&self, method: reqwest::Method, path: &str) -> anyhow::Result<(u16, Vec<u8>)> {
         let url = format!("{}{path}", self.base);
         let client = http::Client::with_tls(&url, self.tls.clone())?;
-        let answer = client.send(method, &url, self.password.as_deref(), TIMEOUT).await;
+        let answer = match (&self.user, self.password.as_deref()) {
+            (None, password) => client.send(method, &url, password, TIMEOUT).await,
+            // The client turns a login in the URL into Basic authentication.
+            (Some(user), password) => {
+                let [user, password] = [user, password.unwrap_or_default()]
+                    .map(|text| utf8_percent_encode(text, NON_ALPHANUMERIC));
+                client
+                    .send(method, &url.replacen("://", &format!("://{user}:{password}@"), 1), None, TIMEOUT)
+                    .await
+            }
+        };
         answer.with_context(|| format!("no frontend answers at {url}"))
     }
 

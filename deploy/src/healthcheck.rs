@@ -13,6 +13,9 @@ pub(crate) fn run(args: &HealthcheckArgs) -> anyhow::Result<ExitCode> {
     let (status, body) = runtime
         .block_on(client.get(&args.url, None, args.timeout))
         .with_context(|| format!("asking {}", args.url))?;
+    if crate::output::is_json() {
+        crate::output::print(&serde_json::json!({ "ready": status == 200, "status": status }));
+    }
     if status == 200 {
         return Ok(ExitCode::SUCCESS);
     }

@@ -1,7 +1,5 @@
 //! Logs go to standard error: coloured text on a terminal, plain text in a file, JSON for collectors.
 
-use std::io::IsTerminal;
-
 use tracing_subscriber::EnvFilter;
 
 use crate::settings::process::{LogFormat, Process};
@@ -12,7 +10,7 @@ pub(crate) fn install(process: &Process) -> anyhow::Result<()> {
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     let installed = match process.log_format {
         LogFormat::Json => builder.json().flatten_event(true).try_init(),
-        LogFormat::Text => builder.with_ansi(std::io::stderr().is_terminal()).try_init(),
+        LogFormat::Text => builder.with_ansi(crate::output::has_color(&std::io::stderr())).try_init(),
     };
     installed.map_err(|error| anyhow::anyhow!("installing the logger: {error}"))
 }

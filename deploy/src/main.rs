@@ -8,7 +8,9 @@
 //! | `tercet frontend`, `tercet worker` | the two roles, for real deployments |
 //! | `tercet certs DIR` | a private authority and certificates for TLS |
 //! | `tercet healthcheck` | asks `/readyz`, for containers |
-//! | `tercet completions SHELL` | completions |
+//! | `tercet backup`, `restore`, `import`, `export` | move data in and out |
+//! | `tercet doctor`, `tercet top` | checks with advice; a live view |
+//! | `tercet completions SHELL`, `tercet man DIR` | completions, man pages |
 //!
 //! # What scripts may rely on
 //!
@@ -26,23 +28,30 @@
 //!   `running`, `stopping`, `stopped`, `killed` and `exited` (by itself; `retry_at`: when it is started
 //!   again).
 //! - `tercet status --json` prints the frontend's `/admin/status` as it is. Exit code 0: ready; 1: not; 2: not reached.
+//! - With `--json` standard output holds only JSON. Errors stay text, on standard error.
 //! - Logs are in `DATA/logs/ID.log`.
 //! - Exit codes: 0 done, 1 failed or not ready, 2 wrong usage, settings, or nobody there.
 
 mod address;
 mod certs;
 mod cli;
+mod client;
+mod doctor;
 mod drain;
 mod frontend;
 mod healthcheck;
 mod http;
 mod logging;
+mod manual;
 mod node;
+mod output;
 mod progress;
 mod role;
 mod settings;
 mod signals;
 mod status;
+mod top;
+mod transfer;
 mod units;
 mod up;
 
@@ -62,12 +71,25 @@ const FAILED: u8 = 1;
 /// Wrong usage or settings (as clap has it), or nobody answers.
 const UNUSABLE: u8 = 2;
 
+/// The context of errors that end in [`UNUSABLE`].
+#[derive(Debug, thiserror::Error)]
+#[error("cannot use the cluster")]
+struct Unreached;
+
 fn main() -> ExitCode {
-    let result = match cli::parse().command.unwrap_or_else(|| Command::Up(Box::new(cli::default_up()))) {
+    let cli = cli::parse();
+    output::set_json(cli.json);
+    let result = match cli.command.unwrap_or_else(|| Command::Up(Box::new(cli::default_up()))) {
         Command::Up(args) => up::run(*args),
         Command::Node(args) => node::run(args),
         Command::Status(args) => status::run(args),
         Command::Drain(args) => drain::run(&args),
+        Command::Doctor(args) => doctor::run(args),
+        Command::Top(args) => top::run(&args).map(done),
+        Command::Backup(args) => transfer::backup::run(&args).map(output::report),
+        Command::Restore(args) => transfer::restore::run(&args),
+        Command::Import(args) => transfer::import::run(args),
+        Command::Export(args) => transfer::export::run(&args),
         Command::Frontend(args) => {
             role::frontend(args.flags, &ProcessEnvironment, args.exit_with_parent).map(done)
         }
@@ -76,14 +98,17 @@ fn main() -> ExitCode {
         }
         Command::Certs(args) => certs::run(args),
         Command::Healthcheck(args) => healthcheck::run(&args),
+        Command::Man(args) => manual::run(&args).map(done),
         Command::Completions { shell } => {
-            clap_complete::generate(shell, &mut Cli::command(), "tercet", &mut std::io::stdout());
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "tercet", &mut script);
+            output::message(String::from_utf8_lossy(&script).trim_end());
             Ok(ExitCode::SUCCESS)
         }
     };
     result.unwrap_or_else(|error| {
         eprintln!("tercet: {error:#}");
-        ExitCode::from(if error.is::<Problems>() { UNUSABLE } else { FAILED })
+        ExitCode::from(if error.is::<Problems>() || error.is::<Unreached>() { UNUSABLE } else { FAILED })
     })
 }
 

@@ -5,18 +5,19 @@ use std::process::ExitCode;
 use comfy_table::{Table, presets};
 
 use crate::cli::{NodeAction, NodeArgs, NodeTarget};
+use crate::output;
 use crate::up::control::{Answer, Request, ask};
 use crate::up::datadir::DataDir;
 use crate::up::part::{Action, PartStatus};
 
 pub(crate) fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
-    let (place, request, json) = match args.action {
-        NodeAction::List { place, json } => (place, Request::List, json),
+    let (place, request) = match args.action {
+        NodeAction::List { place } => (place, Request::List),
         NodeAction::Stop(target) => act(target, Action::Stop),
         NodeAction::Kill(target) => act(target, Action::Kill),
         NodeAction::Start(target) => act(target, Action::Start),
-        NodeAction::Add { place } => (place, Request::Add, false),
-        NodeAction::Replace(target) => (target.place, Request::Replace { id: target.id }, false),
+        NodeAction::Add { place } => (place, Request::Add),
+        NodeAction::Replace(target) => (target.place, Request::Replace { id: target.id }),
     };
     let dir = DataDir::locate(place.data_dir.as_deref())?;
     let Some(running) = dir.running() else {
@@ -28,15 +29,15 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
     };
     match ask(&running.control, &request)? {
         Answer::Failed { error } => anyhow::bail!(error),
-        Answer::Done { message } => println!("{message}"),
-        Answer::Parts { parts } if json => println!("{}", serde_json::to_string_pretty(&parts)?),
+        Answer::Done { message } => output::message(&message),
+        Answer::Parts { parts } if output::is_json() => println!("{}", serde_json::to_string_pretty(&parts)?),
         Answer::Parts { parts } => println!("{}", table(&parts)),
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn act(target: NodeTarget, action: Action) -> (crate::cli::PlaceArgs, Request, bool) {
-    (target.place, Request::Act { action, id: target.id }, false)
+fn act(target: NodeTarget, action: Action) -> (crate::cli::PlaceArgs, Request) {
+    (target.place, Request::Act { action, id: target.id })
 }
 
 fn table(parts: &[PartStatus]) -> Table {

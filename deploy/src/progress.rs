@@ -3,12 +3,14 @@
 //! A reader that goes away (`tercet up | head`) does not take the cluster with it, so failed writes are ignored.
 
 use std::cell::RefCell;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::rc::Rc;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tercet_frontend::coordinator::status::ChangeStatus;
+
+use crate::output;
 
 const STEP: &str = "{spinner} {msg} ({elapsed})";
 const CHANGE: &str = "{msg} {wide_bar} {percent} %";
@@ -23,7 +25,7 @@ pub(crate) struct Progress {
 
 impl Progress {
     pub(crate) fn new() -> Self {
-        let spinner = std::io::stdout().is_terminal().then(|| {
+        let spinner = (std::io::stdout().is_terminal() && !output::is_json()).then(|| {
             let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stdout());
             shape(&bar, STEP);
             bar.enable_steady_tick(Duration::from_millis(100));
@@ -36,7 +38,7 @@ impl Progress {
     pub(crate) fn step(&self, text: &str) {
         match self.bar(STEP) {
             Some(bar) => bar.set_message(text.to_owned()),
-            None => line(text),
+            None => output::message(text),
         }
     }
 
@@ -79,8 +81,8 @@ impl Progress {
     /// Something that is to stay on the screen.
     pub(crate) fn say(&self, text: &str) {
         match &self.spinner {
-            Some(bar) => bar.suspend(|| line(text)),
-            None => line(text),
+            Some(bar) => bar.suspend(|| output::message(text)),
+            None => output::message(text),
         }
     }
 
@@ -97,10 +99,4 @@ fn shape(bar: &ProgressBar, template: &str) {
     if let Ok(style) = ProgressStyle::with_template(template) {
         bar.set_style(style);
     }
-}
-
-fn line(text: &str) {
-    let mut out = std::io::stdout().lock();
-    let _ = writeln!(out, "{text}");
-    let _ = out.flush();
 }

@@ -15,7 +15,8 @@ use crate::up::part::{Kind, PartStatus};
 pub(crate) fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
     match ask(&args) {
         Ok((status, raw)) => {
-            let text = if args.json { raw } else { render(&status) + &missing(&args.frontend) };
+            let text =
+                if crate::output::is_json() { raw } else { render(&status) + &missing(&args.frontend) };
             // A reader that went away (`| head`) is no failure.
             let _ = std::io::Write::write_all(&mut std::io::stdout(), text.trim_end().as_bytes());
             let _ = std::io::Write::write_all(&mut std::io::stdout(), b"\n");
@@ -57,7 +58,7 @@ fn ask(args: &StatusArgs) -> anyhow::Result<(ClusterStatus, String)> {
     runtime.block_on(frontend.cluster_status())?
 }
 
-fn render(status: &ClusterStatus) -> String {
+pub(crate) fn render(status: &ClusterStatus) -> String {
     let p = &status.partitions;
     let mut out = String::new();
     let head = [

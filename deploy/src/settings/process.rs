@@ -47,6 +47,9 @@ impl Process {
             "json" => Ok(LogFormat::Json),
             _ => Err("text or json".to_owned()),
         });
+        if crate::output::is_json() {
+            process.log_format = LogFormat::Json;
+        }
         process
     }
 }

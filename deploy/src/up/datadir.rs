@@ -218,7 +218,7 @@ impl DataDir {
     }
 
     /// Refuses a directory that somebody else uses for something.
-    fn check_that_it_is_ours(&self) -> anyhow::Result<()> {
+    pub(super) fn check_that_it_is_ours(&self) -> anyhow::Result<()> {
         // The lock is made last of what a first run makes before it begins.
         let was_in_use = self.root.join("lock").is_file() && self.databases().is_dir();
         if was_in_use || !self.root.exists() {

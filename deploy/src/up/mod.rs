@@ -21,6 +21,7 @@ mod logs;
 pub(crate) mod part;
 mod ports;
 mod postgres;
+pub(crate) mod preflight;
 pub(crate) mod tls;
 mod welcome;
 
@@ -46,7 +47,7 @@ use self::part::{Failure, Kind, News};
 use self::ports::Ports;
 use self::postgres::find::{self, Installation, NotFound};
 use self::postgres::server::Server;
-use self::postgres::{create, fetch};
+use self::postgres::{create, fetch, upgrade};
 use self::tls::LocalTls;
 use self::welcome::Call;
 use crate::cli::{PasswordArgs, UpArgs};
@@ -183,7 +184,7 @@ async fn up(args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
     };
     if started.is_ok() && !interrupt.stop.is_cancelled() {
         progress.finish();
-        progress.say(&welcome::ready_line(begun.elapsed(), resp, rest, dir.root()));
+        welcome::print_ready(begun.elapsed(), resp, rest, dir.root());
         let psql = cluster.psql();
         let tls = tls.as_ref().map(LocalTls::client_options);
         progress.say(&welcome::welcome(resp, rest, &call, &psql, password.is_some(), tls.as_deref()));
@@ -217,10 +218,13 @@ async fn prepare(
     args: &UpArgs,
     dir: &DataDir,
     account: &Account,
-    manifest: Option<Manifest>,
+    mut manifest: Option<Manifest>,
     workers: &[String],
     progress: &Progress,
 ) -> anyhow::Result<(Installation, Manifest)> {
+    if let Some(manifest) = &mut manifest {
+        upgrade::at_start(args, dir, account, manifest, progress).await?;
+    }
     let mut missing = create::missing(dir, workers)?;
     let existing = workers.iter().filter(|id| !missing.contains(id));
     // One that cannot be read is damaged, and there are others.

@@ -16,7 +16,12 @@ pub(super) struct Call {
 }
 
 /// The line that scripts wait for; see the contract in `main.rs`.
-pub(super) fn ready_line(took: Duration, resp: SocketAddr, rest: SocketAddr, data_dir: &Path) -> String {
+pub(super) fn print_ready(took: Duration, resp: SocketAddr, rest: SocketAddr, data_dir: &Path) {
+    let json = serde_json::json!({ "ready": true, "resp": resp, "rest": rest, "data_dir": data_dir });
+    crate::output::either(ready_line(took, resp, rest, data_dir), &json);
+}
+
+fn ready_line(took: Duration, resp: SocketAddr, rest: SocketAddr, data_dir: &Path) -> String {
     format!("ready in={:.1}s resp={resp} rest={rest} data-dir={}", took.as_secs_f64(), data_dir.display())
 }
 

@@ -14,6 +14,7 @@ mod large;
 mod lifecycle;
 mod listing;
 mod metrics;
+mod operating;
 mod rest;
 mod starting;
 mod support;

@@ -18,6 +18,7 @@ mod suite;
 
 pub use memory::{MemoryDisk, MemoryStore, Snapshot};
 pub use postgres::PostgresStore;
+pub use postgres::inspect::{Inspection, inspect};
 
 use std::collections::BTreeMap;
 use std::ops::Range;

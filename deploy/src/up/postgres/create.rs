@@ -93,13 +93,13 @@ pub(in crate::up) async fn create(
 }
 
 /// A program of PostgreSQL, as the account that runs it.
-fn program(installation: &Installation, account: &Account, name: &str) -> Command {
+pub(super) fn program(installation: &Installation, account: &Account, name: &str) -> Command {
     let mut command = Command::new(installation.program(name));
     prepare(&mut command, account);
     command
 }
 
-fn prepare(command: &mut Command, account: &Account) {
+pub(super) fn prepare(command: &mut Command, account: &Account) {
     // PGDATA and its like would lead it astray, and messages are to be in one language.
     scrub(command);
     account.run(command);
@@ -126,7 +126,7 @@ pub(super) fn scrub(command: &mut Command) {
     command.env("LC_ALL", "C");
 }
 
-async fn run(mut command: Command, what: &str) -> anyhow::Result<()> {
+pub(super) async fn run(mut command: Command, what: &str) -> anyhow::Result<()> {
     let output = command.output().await.with_context(|| format!("running {what}"))?;
     if output.status.success() {
         return Ok(());

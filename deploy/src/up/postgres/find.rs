@@ -57,7 +57,8 @@ pub(in crate::up) enum NotFound {
     #[error("PostgreSQL {0} is too old: {MAJOR_MIN} is the oldest that will do")]
     TooOld(Version),
     #[error(
-        "the data was made by PostgreSQL {wanted}, which no other major version can read, and this machine has {found}"
+        "the data was made by PostgreSQL {wanted}, and this machine has {found}{}",
+        if found.major > *wanted { " (`tercet up --upgrade-postgres` moves the data to it)" } else { "" }
     )]
     OtherMajor { wanted: u32, found: Version },
     #[error("{0} has no programs of PostgreSQL (initdb, postgres)")]

@@ -5,3 +5,4 @@ pub(super) mod fetch;
 pub(super) mod find;
 pub(super) mod postmaster;
 pub(super) mod server;
+pub(super) mod upgrade;

@@ -91,7 +91,8 @@ impl Server {
             format!("local all {SUPERUSER} peer map=tercet\n").as_bytes(),
             0o644,
         )?;
-        let ident = format!("tercet \"{}\" {SUPERUSER}\n", account.own_name);
+        // Root, too, so that `sudo tercet doctor` can look into a cluster that runs as a service.
+        let ident = format!("tercet \"{}\" {SUPERUSER}\ntercet root {SUPERUSER}\n", account.own_name);
         dir.write(&relative(&self.ident), ident.as_bytes(), 0o644)
     }
 

@@ -23,6 +23,7 @@ mod digest;
 mod disk;
 mod error;
 mod flight;
+pub(super) mod inspect;
 mod journal;
 mod leftovers;
 mod list;

@@ -1,0 +1,95 @@
+//! Checks of a running cluster, as its frontend sees it.
+
+use std::collections::BTreeSet;
+
+use tercet_common::UnixMillis;
+use tercet_frontend::coordinator::status::{Breaker, ClusterStatus, Health, Role, WorkerStatus};
+
+use super::{Report, machine, postgres};
+use crate::cli::FrontendAt;
+use crate::frontend::Frontend;
+use crate::up::datadir::DataDir;
+use crate::up::preflight;
+
+const SLOW_COMMIT_MICROS: u64 = 100_000;
+
+pub(super) async fn check(report: &mut Report, at: &FrontendAt) {
+    let local = DataDir::locate(at.place.data_dir.as_deref()).ok();
+    let local = local.filter(|dir| at.rest.is_none() && dir.running().is_some());
+    let asked = UnixMillis::now().0;
+    match async { Frontend::find(at)?.cluster_status().await? }.await {
+        Ok((status, _)) => {
+            judge(report, &status);
+            // The time of a heartbeat plus its age is the frontend's present.
+            let clock = |w: &WorkerStatus| w.last_heartbeat_ms?.checked_add_unsigned(w.heartbeat_age_ms?);
+            if let Some(clock) = status.workers.iter().find_map(clock) {
+                machine::clock(
+                    report,
+                    "frontend",
+                    clock.saturating_sub(clock.max(asked).min(UnixMillis::now().0)),
+                );
+            }
+            // The disks of a local cluster are checked with its databases.
+            for worker in status.workers.iter().filter(|_| local.is_none()) {
+                worker
+                    .disk_free_bytes
+                    .into_iter()
+                    .for_each(|free| machine::disk(report, worker.id.as_str(), free));
+            }
+        }
+        Err(error) => {
+            let advice = "name it with --rest; if it does not start, try `tercet doctor up` or `tercet doctor frontend`";
+            report.problem("frontend", error, advice);
+        }
+    }
+    if let Some(dir) = local {
+        for worker in preflight::workers(&dir) {
+            postgres::check(report, &worker).await;
+        }
+        preflight::certificates(&dir).iter().for_each(|path| machine::certificate_file(report, path));
+    }
+}
+
+fn judge(report: &mut Report, status: &ClusterStatus) {
+    let advice = "bring back the workers named below; `tercet status` shows the progress of repairs";
+    match status.partitions.under_replicated {
+        _ if !status.ready => report.problem("cluster", "some keys cannot be read or written", advice),
+        0 => report.ok("cluster", format!("every key has {} replicas", status.replicas)),
+        count => report.warning("cluster", format!("{count} partitions lack a replica"), advice),
+    }
+    if status.workers.len() == status.replicas {
+        report.warning("cluster", "no spare worker can take over from one that fails", "add a worker");
+    }
+    let alive = status.workers.iter().filter(|worker| worker.health == Health::Alive);
+    let versions =
+        Vec::from_iter(alive.filter_map(|worker| worker.version.as_deref()).collect::<BTreeSet<_>>());
+    if versions.len() > 1 {
+        report.warning(
+            "cluster",
+            format!("workers run versions {}", versions.join(", ")),
+            "finish the upgrade",
+        );
+    }
+    status.workers.iter().for_each(|worker| judge_worker(report, worker));
+}
+
+fn judge_worker(report: &mut Report, worker: &WorkerStatus) {
+    let (id, address) = (worker.id.as_str(), worker.address.as_deref().unwrap_or("its address"));
+    let examine = "read its log, and run `tercet doctor worker` with its settings";
+    if worker.role == Role::Leaving && worker.partitions == 0 {
+        report.ok(id, "drained");
+    } else if worker.database_commits == Some(false) {
+        report.problem(id, "its PostgreSQL does not commit", examine);
+    } else if worker.health != Health::Alive && worker.partitions == 0 {
+        report.warning(id, "it is gone, and the others hold its share", "start it, unless it was retired");
+    } else if worker.health != Health::Alive {
+        report.problem(id, "its heartbeats do not arrive", examine);
+    } else if worker.breaker != Breaker::Closed && worker.partitions > 0 {
+        let advice = "open that port, or correct the worker's setting `advertise`";
+        report.problem(id, format!("the frontend gets no answers from {address}"), advice);
+    } else if let Some(micros) = worker.commit_micros.filter(|micros| *micros > SLOW_COMMIT_MICROS) {
+        report.warning(id, format!("a commit took {} ms", micros / 1000), "check the load on its disk");
+    } else {
+        report.ok(id, format!("alive at {address}"));
+    }
+}

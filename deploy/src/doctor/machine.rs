@@ -1,0 +1,119 @@
+//! Checks of ports, disks, clocks and certificates.
+
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+
+use indicatif::HumanBytes;
+use tercet_common::UnixMillis;
+use tercet_tls::Files;
+use x509_parser::pem::Pem;
+
+use super::report::{Level, Report};
+
+/// PostgreSQL's write-ahead log alone may grow by this much.
+const FREE_BYTES_MIN: u64 = 1 << 30;
+const FREE_BYTES_LOW: u64 = 5 << 30;
+const CLOCK_SKEW_MAX_MS: u64 = 1_000;
+const RENEW_DAYS: i64 = 30;
+const DAY_SECONDS: i64 = 86_400;
+
+pub(super) fn port(report: &mut Report, setting: &str, address: SocketAddr) {
+    let advice = format!("change the setting `{setting}`");
+    match TcpListener::bind(address) {
+        Ok(_) => report.ok("port", format!("{address} is free")),
+        Err(error) if error.kind() == ErrorKind::AddrInUse => {
+            report.warning(
+                "port",
+                format!("{address} is in use"),
+                &format!("unless this part is running, {advice}"),
+            );
+        }
+        Err(error) => report.problem("port", format!("cannot listen on {address}: {error}"), &advice),
+    }
+}
+
+pub(crate) fn disk(report: &mut Report, subject: &str, free_bytes: u64) {
+    let level = match free_bytes {
+        ..FREE_BYTES_MIN => Level::Problem,
+        FREE_BYTES_MIN..FREE_BYTES_LOW => Level::Warning,
+        _ => Level::Ok,
+    };
+    let advice = "grow the disk or add a worker: PostgreSQL stops when its disk is full";
+    report.add(level, subject, format!("{} of disk are free", HumanBytes(free_bytes)), advice);
+}
+
+pub(super) fn clock(report: &mut Report, subject: &str, ahead_ms: i64) {
+    if ahead_ms.unsigned_abs() <= CLOCK_SKEW_MAX_MS {
+        return report.ok(subject, "its clock agrees with this machine's");
+    }
+    let finding = format!("its clock differs from this machine's by {:+.1} s", ahead_ms as f64 / 1e3);
+    report.warning(subject, finding, "run NTP on every machine: keys and certificates expire by the clock");
+}
+
+pub(super) fn certificates(report: &mut Report, files: &Files) {
+    for path in files.identity.iter().map(|identity| &identity.cert).chain(&files.ca) {
+        certificate_file(report, path);
+    }
+}
+
+pub(super) fn certificate_file(report: &mut Report, path: &Path) {
+    let first = || anyhow::Ok(Pem::read(std::io::Cursor::new(std::fs::read(path)?))?.0);
+    match first() {
+        Ok(pem) => certificate(report, &path.display().to_string(), &pem.contents, UnixMillis::now()),
+        Err(error) => {
+            report.problem("certificate", format!("{}: {error}", path.display()), "give a PEM file")
+        }
+    }
+}
+
+fn certificate(report: &mut Report, name: &str, der: &[u8], now: UnixMillis) {
+    let Ok((_, certificate)) = x509_parser::parse_x509_certificate(der) else {
+        return report.warning("certificate", format!("{name} starts with no certificate"), "put it first");
+    };
+    let (validity, now) = (certificate.validity(), now.0 / 1000);
+    if now < validity.not_before.timestamp() {
+        return report.problem(
+            "certificate",
+            format!("{name} is not valid yet"),
+            "check this machine's clock",
+        );
+    }
+    let days = (validity.not_after.timestamp() - now).div_euclid(DAY_SECONDS);
+    let (level, finding) = match days {
+        ..0 => (Level::Problem, format!("{name} has expired")),
+        0..RENEW_DAYS => (Level::Warning, format!("{name} expires in {days} days")),
+        _ => (Level::Ok, format!("{name} is valid for {days} more days")),
+    };
+    report.add(
+        level,
+        "certificate",
+        finding,
+        "renew it, for example with `tercet certs`; no restart is needed",
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_tls::authority::Authority;
+
+    use super::*;
+
+    #[test]
+    fn a_certificate_is_judged_by_the_time_it_has_left() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = Authority::open(dir.path()).unwrap().issue_host("kv", &[], 100).unwrap();
+        let text = std::fs::read(files.identity.unwrap().cert).unwrap();
+        let (pem, _) = Pem::read(std::io::Cursor::new(text)).unwrap();
+        let mut report = Report::default();
+        for days in [-5, 0, 90, 101] {
+            certificate(
+                &mut report,
+                "kv",
+                &pem.contents,
+                UnixMillis(UnixMillis::now().0 + days * DAY_SECONDS * 1000),
+            );
+        }
+        assert_eq!(report.levels(), [Level::Problem, Level::Ok, Level::Warning, Level::Problem]);
+    }
+}

@@ -1,0 +1,48 @@
+//! `tercet doctor`: looks for trouble and says what to do about it. It changes nothing.
+
+mod cluster;
+pub(crate) mod machine;
+mod postgres;
+mod report;
+mod roles;
+
+use std::process::ExitCode;
+
+pub(crate) use self::report::Report;
+use crate::cli::{FrontendArgs, FrontendAt, UpArgs, WorkerArgs};
+use crate::{output, up};
+
+/// Check ports, clocks, disks, PostgreSQL and certificates, and say what to do
+///
+/// By itself it checks a running cluster. Put `doctor` in front of `up`, `frontend` or `worker` to
+/// check that command's settings on this machine. Exits with 1 if it finds a problem.
+#[derive(clap::Args, Debug)]
+pub(crate) struct DoctorArgs {
+    #[command(subcommand)]
+    part: Option<Part>,
+    #[command(flatten)]
+    frontend: FrontendAt,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Part {
+    /// Check whether `tercet up` can start with these options
+    Up(Box<UpArgs>),
+    /// Check a frontend's settings, ports and certificates
+    Frontend(FrontendArgs),
+    /// Check a worker's settings, ports, certificates and PostgreSQL
+    Worker(WorkerArgs),
+}
+
+#[tokio::main(flavor = "current_thread")]
+pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
+    let mut report = Report::default();
+    match args.part {
+        None => cluster::check(&mut report, &args.frontend).await,
+        Some(Part::Up(args)) => up::preflight::check(&mut report, &args)?,
+        Some(Part::Frontend(args)) => roles::frontend(&mut report, args),
+        Some(Part::Worker(args)) => roles::worker(&mut report, args).await,
+    }
+    output::print(&report);
+    Ok(ExitCode::from(if report.has_problem() { crate::FAILED } else { 0 }))
+}

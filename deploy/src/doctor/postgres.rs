@@ -1,0 +1,101 @@
+//! Checks of a worker's PostgreSQL.
+
+use tercet_worker::Config;
+use tercet_worker::store::{Inspection, inspect};
+
+use super::{Report, machine};
+
+/// The oldest major version that the README promises.
+const MAJOR_SUPPORTED: usize = 15;
+/// Beside readers and writers: the worker's control connection, and one for a person.
+const OTHER_CONNECTIONS: usize = 2;
+
+pub(super) async fn check(report: &mut Report, worker: &Config) {
+    let subject = format!("{}-db", worker.id);
+    match Box::pin(inspect(worker)).await {
+        Ok(found) => judge(report, &subject, &found, worker.readers + worker.writers + OTHER_CONNECTIONS),
+        Err(error) => report.problem(&subject, error, "start PostgreSQL, or correct the setting `postgres`"),
+    }
+}
+
+fn judge(report: &mut Report, subject: &str, found: &Inspection, connections: usize) {
+    let setting = |name: &str| found.settings.get(name).map_or("", String::as_str);
+    let number = |name: &str| setting(name).parse::<usize>().unwrap_or_default();
+    let major = number("server_version_num") / 10_000;
+    match &found.refusal {
+        Some(reason) => {
+            report.problem(subject, reason, "correct that in PostgreSQL: the worker refuses to start")
+        }
+        None => report.ok(subject, format!("PostgreSQL {major} commits durably")),
+    }
+    if major < MAJOR_SUPPORTED {
+        report.warning(
+            subject,
+            format!("PostgreSQL {major} is out of support"),
+            "upgrade one worker at a time",
+        );
+    }
+    let needed = connections + number("superuser_reserved_connections");
+    if number("max_connections") < needed {
+        let advice = format!("ALTER SYSTEM SET max_connections = {needed}, and restart PostgreSQL");
+        report.problem(subject, "max_connections is too low for `readers` and `writers`", &advice);
+    }
+    if setting("autovacuum") == "off" {
+        report.problem(
+            subject,
+            "autovacuum is off, so tables grow without end",
+            "ALTER SYSTEM SET autovacuum = on",
+        );
+    }
+    if setting("data_checksums") == "off" {
+        let advice = "stop PostgreSQL and run `pg_checksums --enable`";
+        report.warning(subject, "without data checksums a damaged page goes unnoticed", advice);
+    }
+    machine::clock(report, subject, found.clock_ahead_ms);
+    match &found.disk {
+        Some(disk) => machine::disk(report, subject, disk.free_bytes),
+        None => report.warning(
+            subject,
+            "the worker cannot see its disk",
+            "set `postgres-data`, or watch it otherwise",
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_worker::store::Disk;
+
+    use super::*;
+
+    #[test]
+    fn every_fault_of_a_server_is_named() {
+        let settings = [
+            ("server_version_num", "130004"),
+            ("max_connections", "5"),
+            ("autovacuum", "off"),
+            ("data_checksums", "off"),
+        ];
+        let found = Inspection {
+            refusal: Some("fsync is off".to_owned()),
+            settings: settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+            clock_ahead_ms: -2_500,
+            disk: Some(Disk { free_bytes: 1 << 20, total_bytes: 1 << 40 }),
+        };
+        let mut report = Report::default();
+        judge(&mut report, "w1-db", &found, 8);
+        let text = report.to_string();
+        for part in [
+            "fsync",
+            "13 is out of",
+            "max_connections = 8",
+            "autovacuum",
+            "pg_checksums",
+            "-2.5 s",
+            "1.00 MiB",
+        ] {
+            assert!(text.contains(part), "{part} is not in:\n{text}");
+        }
+        assert!(text.ends_with("problems: 4, warnings: 3"), "{text}");
+    }
+}

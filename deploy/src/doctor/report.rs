@@ -1,0 +1,77 @@
+//! What the doctor has found.
+
+use std::fmt::{self, Display};
+
+use clap::builder::styling::{AnsiColor, Style};
+use serde::Serialize;
+
+use crate::output;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Level {
+    Ok,
+    Warning,
+    Problem,
+}
+
+#[derive(Debug, Serialize)]
+struct Finding {
+    level: Level,
+    subject: String,
+    finding: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    advice: String,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Report(Vec<Finding>);
+
+impl Report {
+    pub(crate) fn ok(&mut self, subject: &str, finding: impl Display) {
+        self.add(Level::Ok, subject, finding, "");
+    }
+
+    pub(crate) fn warning(&mut self, subject: &str, finding: impl Display, advice: &str) {
+        self.add(Level::Warning, subject, finding, advice);
+    }
+
+    /// The advice may be empty if the finding says what to do.
+    pub(crate) fn problem(&mut self, subject: &str, finding: impl Display, advice: &str) {
+        self.add(Level::Problem, subject, finding, advice);
+    }
+
+    pub(super) fn add(&mut self, level: Level, subject: &str, finding: impl Display, advice: &str) {
+        let advice = if level == Level::Ok { String::new() } else { advice.to_owned() };
+        self.0.push(Finding { level, subject: subject.to_owned(), finding: format!("{finding:#}"), advice });
+    }
+
+    pub(super) fn has_problem(&self) -> bool {
+        self.levels().contains(&Level::Problem)
+    }
+
+    pub(super) fn levels(&self) -> Vec<Level> {
+        self.0.iter().map(|finding| finding.level).collect()
+    }
+}
+
+impl Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let width = self.0.iter().map(|finding| finding.subject.len()).max().unwrap_or_default();
+        let has_color = output::has_color(&std::io::stdout());
+        for Finding { level, subject, finding, advice } in &self.0 {
+            let (word, color) = match level {
+                Level::Ok => ("ok", AnsiColor::Green),
+                Level::Warning => ("warning", AnsiColor::Yellow),
+                Level::Problem => ("PROBLEM", AnsiColor::Red),
+            };
+            let style = if has_color { color.on_default() } else { Style::new() };
+            writeln!(f, "{style}{word:7}{style:#}  {subject:width$}  {finding}")?;
+            if !advice.is_empty() {
+                writeln!(f, "{:7}  {:width$}  → {advice}", "", "")?;
+            }
+        }
+        let count = |level| self.0.iter().filter(|finding| finding.level == level).count();
+        write!(f, "problems: {}, warnings: {}", count(Level::Problem), count(Level::Warning))
+    }
+}

@@ -1,0 +1,61 @@
+//! Checks of a frontend or a worker, on its own machine and with its own settings.
+
+use nix::sys::resource::{Resource, getrlimit};
+
+use super::{Report, machine, postgres};
+use crate::cli::{FrontendArgs, WorkerArgs};
+use crate::client::dial;
+use crate::settings::{self, ProcessEnvironment};
+
+pub(super) fn frontend(report: &mut Report, args: FrontendArgs) {
+    let config = match settings::frontend::read(args.flags, &ProcessEnvironment) {
+        Ok((config, _)) => config,
+        Err(problems) => return report.problem("settings", problems, ""),
+    };
+    report.ok("settings", "valid");
+    for (setting, address) in
+        [("resp", config.resp_listen), ("rest", config.rest_listen), ("listen", config.grpc_listen)]
+    {
+        machine::port(report, setting, address);
+    }
+    let is_exposed = !config.resp_listen.ip().is_loopback() || !config.rest_listen.ip().is_loopback();
+    if is_exposed && config.password.is_none() {
+        let advice = "set `password-file`, unless ACL SETUSER has locked the user `default`";
+        report.warning("access", "other machines can connect, and no password is set", advice);
+    }
+    if is_exposed && config.tls.is_none() {
+        report.warning("access", "clients' traffic is not encrypted", "set `tls-cert` and `tls-key`");
+    }
+    for tls in config.tls.iter().chain(&config.cluster_tls) {
+        machine::certificates(report, tls.files());
+    }
+    if let Ok((_, files)) = getrlimit(Resource::RLIMIT_NOFILE)
+        && files <= config.clients_max as u64
+    {
+        let finding = format!("{files} open files are too few for {} clients", config.clients_max);
+        report.warning("limits", finding, "raise `ulimit -Hn`, or lower `clients-max`");
+    }
+}
+
+pub(super) async fn worker(report: &mut Report, args: WorkerArgs) {
+    let config = match settings::worker::read(args.flags, &ProcessEnvironment) {
+        Ok((config, _)) => config,
+        Err(problems) => return report.problem("settings", problems, ""),
+    };
+    report.ok("settings", "valid");
+    machine::port(report, "listen", config.grpc_listen);
+    if let Some(address) = config.metrics_listen {
+        machine::port(report, "metrics-listen", address);
+    }
+    for frontend in &config.frontends {
+        let advice = "start it, open the port, or correct the setting `frontends`";
+        match dial(frontend) {
+            Ok(_) => report.ok("frontend", format!("{frontend} accepts connections")),
+            Err(error) => report.problem("frontend", format!("{frontend}: {error}"), advice),
+        }
+    }
+    if let Some(tls) = &config.cluster_tls {
+        machine::certificates(report, tls.files());
+    }
+    postgres::check(report, &config).await;
+}

@@ -1,0 +1,101 @@
+//! Collects the keys that change on a server, from its keyspace notifications.
+
+use std::collections::BTreeSet;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use anyhow::Context;
+use redis::{FromRedisValue, cmd};
+
+use crate::client::{Client, Connection, Refusal};
+
+const SETTING: &str = "notify-keyspace-events";
+/// Events of all kinds, with the key as the message.
+const FLAGS: &str = "AE";
+const CHANNEL_PREFIX: &str = "__keyevent@";
+/// Redis disconnects a subscriber that falls behind, so a thread reads this often.
+const READ_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Databases and names.
+type Keys = BTreeSet<(u64, Vec<u8>)>;
+
+pub(super) struct Changes {
+    ask: mpsc::Sender<()>,
+    answers: mpsc::Receiver<anyhow::Result<Keys>>,
+    source: Client,
+    /// The value to put the setting back to, if it was changed.
+    original: Option<String>,
+}
+
+impl Changes {
+    pub(super) fn watch(source: &mut Client, database: Option<u64>) -> anyhow::Result<Self> {
+        let mut subscriber = source.dial()?;
+        let database = database.map_or("*".to_owned(), |number| number.to_string());
+        let pattern = format!("{CHANNEL_PREFIX}{database}__:*");
+        subscriber.call::<()>(cmd("PSUBSCRIBE").arg(pattern)).context("subscribing to notifications")?;
+        // Hosted servers often refuse CONFIG, and have the setting somewhere else.
+        let original = turn_on(source).or_else(|error| {
+            let refusal = error.downcast::<Refusal>()?;
+            eprintln!("changes are missed unless the source has {SETTING} set to {FLAGS}: {refusal}");
+            anyhow::Ok(None)
+        })?;
+        let ((ask, asked), (answer, answers)) = (mpsc::channel(), mpsc::channel());
+        std::thread::spawn(move || {
+            let mut keys = Keys::new();
+            loop {
+                let request = asked.recv_timeout(READ_INTERVAL);
+                match (request, read_pending(&mut subscriber, &mut keys)) {
+                    (Err(RecvTimeoutError::Disconnected), _) => return,
+                    (_, Err(error)) => return drop(answer.send(Err(error))),
+                    (Ok(()), _) => drop(answer.send(Ok(std::mem::take(&mut keys)))),
+                    (Err(RecvTimeoutError::Timeout), _) => {}
+                }
+            }
+        });
+        Ok(Self { ask, answers, source: source.another(), original })
+    }
+
+    /// The keys that changed between the last call and this one.
+    pub(super) fn take(&self) -> anyhow::Result<Keys> {
+        // If the thread has ended, its error is waiting.
+        let _ = self.ask.send(());
+        self.answers.recv()?.context("the source's notifications were cut off, so changes were missed")
+    }
+}
+
+impl Drop for Changes {
+    fn drop(&mut self) {
+        if let Some(original) = &self.original
+            && let Err(error) = set(&mut self.source, original)
+        {
+            eprintln!("the source's {SETTING} could not be set back to {original:?}: {error:#}");
+        }
+    }
+}
+
+fn turn_on(source: &mut Client) -> anyhow::Result<Option<String>> {
+    let original: String = source.setting(SETTING)?;
+    if FLAGS.chars().all(|flag| original.contains(flag)) {
+        return Ok(None);
+    }
+    set(source, &format!("{original}{FLAGS}"))?;
+    Ok(Some(original))
+}
+
+fn set(source: &mut Client, flags: &str) -> anyhow::Result<()> {
+    source.call(cmd("CONFIG").arg("SET").arg(SETTING).arg(flags))
+}
+
+/// Reads all notifications that were sent so far: they arrive before the reply to a PING.
+fn read_pending(subscriber: &mut Connection, keys: &mut Keys) -> anyhow::Result<()> {
+    subscriber.send([cmd("PING").get_packed_command()])?;
+    loop {
+        let words = Vec::<Vec<u8>>::from_redis_value(subscriber.reply()??)?;
+        let Ok([_, _, channel, key]) = <[_; 4]>::try_from(words) else { return Ok(()) };
+        keys.extend(database_of(&channel).map(|database| (database, key)));
+    }
+}
+
+fn database_of(channel: &[u8]) -> Option<u64> {
+    str::from_utf8(channel).ok()?.strip_prefix(CHANNEL_PREFIX)?.split_once("__")?.0.parse().ok()
+}

@@ -1,0 +1,103 @@
+//! The commands that store a record. Each sequence replaces the key, so it is safe to repeat from
+//! its start.
+
+use bytes::Bytes;
+use redis::{Cmd, cmd};
+use tercet_commands::{double, rdb};
+use tercet_common::value::{Stream, StreamCounters, StreamId};
+use tercet_common::{UnixMillis, Value};
+
+use super::Record;
+
+/// RESTORE's limit applies to the unpacked value, which is at most this many times the payload.
+const UNPACKED_RATIO: usize = 16;
+/// A command that adds to a large collection takes no more elements once it has this many bytes.
+const PIECE_BYTES: usize = 256 * 1024;
+/// What RESP adds to a word, roughly.
+const WORD_BYTES: usize = 16;
+
+pub(super) type Commands<'a> = Box<dyn Iterator<Item = Cmd> + 'a>;
+
+/// One command for the whole record; `None` for a collection that is too large for that.
+pub(super) fn whole(record: &Record, value_bytes_max: usize) -> Option<Cmd> {
+    let expires_at = record.expires_at.map(|at| at.0);
+    if let Value::String(bytes) = &record.value {
+        return Some(on("SET", &record.key, (&bytes[..], expires_at.map(|at| ("PXAT", at)))));
+    }
+    let payload = rdb::dump(&record.value);
+    let fits = payload.len() <= value_bytes_max / UNPACKED_RATIO;
+    fits.then(|| on("RESTORE", &record.key, (expires_at.unwrap_or(0), &payload[..], "REPLACE", "ABSTTL")))
+}
+
+/// Builds the value up piece by piece. The expiry comes last: were it to pass half way, the
+/// remaining pieces would make a key that never expires.
+pub(super) fn in_pieces(record: &Record, now: UnixMillis) -> Commands<'_> {
+    let key = &record.key[..];
+    let pieces: Commands<'_> = match &record.value {
+        Value::String(bytes) => batched("SET", key, std::iter::once([bytes.clone()])),
+        Value::List(list) => batched("RPUSH", key, list.iter().map(|item| [Bytes::copy_from_slice(item)])),
+        Value::Set(set) => batched("SADD", key, set.iter().map(|member| [member.clone()])),
+        Value::SortedSet(set) => {
+            let members =
+                set.iter().map(|(member, score)| [double::format(score.get()).into(), member.clone()]);
+            batched("ZADD", key, members)
+        }
+        Value::Hash(hash) => {
+            let fields = hash.iter(now).map(|(name, field)| [name.clone(), field.value.clone()]);
+            let expiries = hash.iter(now).filter_map(|(name, field)| {
+                Some(on("HPEXPIREAT", key, (field.expires_at?.0, "FIELDS", 1, &name[..])))
+            });
+            Box::new(batched("HSET", key, fields).chain(expiries))
+        }
+        Value::Stream(stream) => stream_pieces(key, stream),
+    };
+    let expiry = record.expires_at.map(|at| on("PEXPIREAT", key, at.0));
+    Box::new(std::iter::once(delete(key)).chain(pieces).chain(expiry))
+}
+
+pub(super) fn delete(key: &[u8]) -> Cmd {
+    on("DEL", key, None::<&str>)
+}
+
+/// Groups, consumers and pending entries go first, as a stream without entries: only RESTORE can
+/// recreate them exactly.
+fn stream_pieces<'a>(key: &'a [u8], stream: &'a Stream) -> Commands<'a> {
+    let mut groups = stream.clone();
+    groups.trim(groups.len());
+    groups.set_counters(Stream::default().counters());
+    let groups = on("RESTORE", key, (0, &rdb::dump(&Value::Stream(groups))[..]));
+    let entries = stream.range(StreamId::MIN..=StreamId::MAX).map(|entry| {
+        on("XADD", key, (entry.id.to_string(), entry.words().map(Vec::from).collect::<Vec<_>>()))
+    });
+    let StreamCounters { last_id, max_deleted_id, entries_added } = stream.counters();
+    let counters =
+        (last_id.to_string(), "ENTRIESADDED", entries_added, "MAXDELETEDID", max_deleted_id.to_string());
+    Box::new(std::iter::once(groups).chain(entries).chain([on("XSETID", key, counters)]))
+}
+
+fn batched<'a, const N: usize>(
+    name: &'static str,
+    key: &'a [u8],
+    elements: impl Iterator<Item = [Bytes; N]> + 'a,
+) -> Commands<'a> {
+    let mut elements = elements.fuse();
+    Box::new(std::iter::from_fn(move || {
+        let (mut command, mut bytes) = (cmd(name), 0);
+        command.arg(key);
+        while bytes < PIECE_BYTES
+            && let Some(words) = elements.next()
+        {
+            for word in words {
+                command.arg(&word[..]);
+                bytes += word.len() + WORD_BYTES;
+            }
+        }
+        (bytes > 0).then_some(command)
+    }))
+}
+
+fn on(name: &str, key: &[u8], args: impl redis::ToRedisArgs) -> Cmd {
+    let mut command = cmd(name);
+    command.arg(key).arg(args);
+    command
+}

@@ -1,0 +1,81 @@
+//! `tercet export`: writes a snapshot in a format that other programs read.
+
+use std::fmt;
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::bail;
+use serde::Serialize;
+
+use super::rdb_writer::Writer;
+use super::snapshot::Snapshot;
+use super::{Record, json, keys_bar, write_whole};
+use crate::client::{Client, ClusterAt};
+use crate::output;
+
+/// Write all keys as of one moment to an RDB file for Redis, or as JSON lines
+#[derive(clap::Args, Debug)]
+pub(crate) struct ExportArgs {
+    /// FILE.rdb, FILE.jsonl, or - for JSON lines on standard output
+    file: PathBuf,
+    #[command(flatten)]
+    cluster: ClusterAt,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Exported {
+    keys: u64,
+    moment: String,
+}
+
+impl fmt::Display for Exported {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "exported {} keys as of {}", self.keys, self.moment)
+    }
+}
+
+pub(crate) fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
+    let mut client = args.cluster.connect()?;
+    if args.file != Path::new("-") {
+        return export(&mut client, &args.file).map(output::report);
+    }
+    eprintln!("{}", json_lines(&mut client, io::stdout().lock())?);
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) fn export(client: &mut Client, path: &Path) -> anyhow::Result<Exported> {
+    match path.extension().and_then(|extension| extension.to_str()) {
+        Some("rdb") => write_whole(path, |file| {
+            let mut writer = Writer::new(file)?;
+            client.libraries()?.iter().try_for_each(|text| writer.library(text))?;
+            let exported = for_each_key(client, |record| writer.record(record))?;
+            writer.finish()?;
+            Ok(exported)
+        }),
+        Some("jsonl" | "ndjson" | "json") => write_whole(path, |file| json_lines(client, file)),
+        _ => bail!("the file's name must end in .rdb or .jsonl, which chooses the format"),
+    }
+}
+
+fn json_lines(client: &mut Client, out: impl Write) -> anyhow::Result<Exported> {
+    let mut out = BufWriter::new(out);
+    let exported = for_each_key(client, |record| json::write_line(&mut out, record))?;
+    out.flush()?;
+    Ok(exported)
+}
+
+fn for_each_key(
+    client: &mut Client,
+    mut take: impl FnMut(&Record) -> io::Result<()>,
+) -> anyhow::Result<Exported> {
+    let bar = keys_bar(client.key_estimate());
+    let mut snapshot = Snapshot::begin(client)?;
+    let mut result = Ok(());
+    while result.is_ok() && !snapshot.is_done() {
+        result = snapshot.read_page(client, &mut take);
+        bar.set_position(snapshot.keys_read);
+    }
+    snapshot.end(client);
+    result.map(|()| Exported { keys: snapshot.keys_read, moment: snapshot.moment })
+}

@@ -1,0 +1,74 @@
+//! Keys as JSON lines. The format is described in `docs/backup.md`.
+
+use std::io::{self, Write};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde::{Serialize, Serializer};
+use serde_json::json;
+use tercet_commands::double;
+use tercet_common::value::StreamId;
+use tercet_common::{UnixMillis, Value};
+
+use super::Record;
+
+#[derive(Serialize)]
+struct Line<'a> {
+    db: u64,
+    key: Text<'a>,
+    r#type: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at: Option<i64>,
+    value: Contents<'a>,
+}
+
+pub(super) fn write_line(out: &mut impl Write, record: &Record) -> io::Result<()> {
+    let line = Line {
+        db: record.database,
+        key: Text(&record.key),
+        r#type: record.value.data_type().name(),
+        expires_at: record.expires_at.map(|at| at.0),
+        value: Contents(&record.value),
+    };
+    serde_json::to_writer(&mut *out, &line)?;
+    out.write_all(b"\n")
+}
+
+/// A string if the bytes are UTF-8, else `{"base64":"…"}`.
+struct Text<'a>(&'a [u8]);
+
+impl Serialize for Text<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        match str::from_utf8(self.0) {
+            Ok(text) => out.serialize_str(text),
+            Err(_) => out.collect_map([("base64", BASE64_STANDARD.encode(self.0))]),
+        }
+    }
+}
+
+struct Contents<'a>(&'a Value);
+
+impl Serialize for Contents<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        match self.0 {
+            Value::String(bytes) => Text(bytes).serialize(out),
+            Value::List(list) => out.collect_seq(list.iter().map(Text)),
+            Value::Set(set) => out.collect_seq(set.iter().map(|member| Text(member))),
+            Value::Hash(hash) => {
+                out.collect_seq(hash.iter(UnixMillis::now()).map(|(name, field)| match field.expires_at {
+                    Some(at) => json!([Text(name), Text(&field.value), at.0]),
+                    None => json!([Text(name), Text(&field.value)]),
+                }))
+            }
+            Value::SortedSet(set) => out.collect_seq(set.iter().map(|(member, score)| match score.get() {
+                score if score.is_finite() => json!([Text(member), score]),
+                score => json!([Text(member), double::format(score)]),
+            })),
+            Value::Stream(stream) => {
+                out.collect_seq(stream.range(StreamId::MIN..=StreamId::MAX).map(|entry| {
+                    let words: Vec<_> = entry.words().map(|word| json!(Text(&word))).collect();
+                    json!([entry.id.to_string(), Vec::from_iter(words.chunks(2))])
+                }))
+            }
+        }
+    }
+}

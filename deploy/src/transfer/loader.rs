@@ -1,0 +1,273 @@
+//! Stores records, function libraries and users in a cluster.
+//!
+//! Keys are collected into batches, which go out over several pipelined connections. What the
+//! cluster refuses for good is named and counted, and the rest is still loaded.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::process::ExitCode;
+
+use anyhow::Context;
+use bytes::Bytes;
+use redis::{Cmd, cmd};
+use serde::Serialize;
+use tercet_common::key::KEY_BYTES_MAX;
+use tercet_common::{UnixMillis, Value};
+
+use super::rdb_reader::Entry;
+use super::{Record, commands};
+use crate::client::{Client, Connection, Refusal};
+use crate::output;
+
+const CONNECTIONS: usize = 4;
+const BATCH_KEYS: usize = 32 * 1024;
+const BATCH_BYTES: usize = 16 * 1024 * 1024;
+/// What one connection sends before it reads the replies.
+const WINDOW_COMMANDS: usize = 1024;
+const WINDOW_BYTES: usize = 1024 * 1024;
+/// Further refusals are only counted.
+const REFUSALS_SHOWN: u64 = 100;
+const KEY_BYTES_SHOWN: usize = 200;
+
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Loaded {
+    /// Keys that were written or deleted. One that changes during a live import counts again.
+    pub(super) keys: u64,
+    pub(super) expired: u64,
+    pub(super) libraries: u64,
+    pub(super) users: u64,
+    pub(super) refused: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) moment: Option<String>,
+}
+
+impl Loaded {
+    pub(super) fn report(self) -> ExitCode {
+        output::print(&self);
+        ExitCode::from(if self.refused == 0 { 0 } else { crate::FAILED })
+    }
+}
+
+impl fmt::Display for Loaded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "loaded {} keys", self.keys)?;
+        if let Some(moment) = &self.moment {
+            write!(f, " as of {moment}")?;
+        }
+        let others = [
+            ("function libraries", self.libraries),
+            ("users", self.users),
+            ("already expired", self.expired),
+            ("NOT LOADED", self.refused),
+        ];
+        others
+            .iter()
+            .filter(|(_, count)| *count > 0)
+            .try_for_each(|(name, count)| write!(f, "; {name}: {count}"))
+    }
+}
+
+pub(super) struct Loader {
+    clients: [Client; CONNECTIONS],
+    value_bytes_max: usize,
+    /// Encoded commands by database and key. With one per key, their order does not matter.
+    batch: BTreeMap<u64, HashMap<Bytes, Vec<u8>>>,
+    batch_keys: usize,
+    batch_bytes: usize,
+    loaded: Loaded,
+}
+
+impl Loader {
+    pub(super) fn new(client: &mut Client) -> Self {
+        let limit = client.setting("proto-max-bulk-len").ok();
+        Self {
+            clients: std::array::from_fn(|_| client.another()),
+            value_bytes_max: limit
+                .unwrap_or_else(|| tercet_frontend::Config::new(Vec::new()).value_bytes_max),
+            batch: BTreeMap::new(),
+            batch_keys: 0,
+            batch_bytes: 0,
+            loaded: Loaded::default(),
+        }
+    }
+
+    pub(super) fn entry(&mut self, entry: Entry) -> anyhow::Result<()> {
+        match entry {
+            Entry::Record(record) => self.record(&record).map(drop),
+            Entry::Library(text) => self.library(&text),
+            Entry::ModuleKey { database, key } => {
+                self.refuse_key(database, &key, "its type belongs to a Redis module");
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns false if the record has expired. Then the cluster's key is left as it is.
+    pub(super) fn record(&mut self, record: &Record) -> anyhow::Result<bool> {
+        let (now, Record { database, key, value, expires_at }) = (UnixMillis::now(), record);
+        if expires_at.is_some_and(|at| at.has_come(now)) || value.is_gone(now) {
+            self.loaded.expired += 1;
+            self.batch_keys += 1;
+            return Ok(false);
+        }
+        // The frontend would close the connection at a word this long.
+        if key.len() > KEY_BYTES_MAX
+            || matches!(value, Value::String(bytes) if bytes.len() > self.value_bytes_max)
+        {
+            self.refuse_key(*database, key, "its name is over 64 KiB, or its value over value-bytes-max");
+        } else if let Some(command) = commands::whole(record, self.value_bytes_max) {
+            self.queue(*database, key.clone(), &command)?;
+        } else {
+            self.flush()?;
+            self.large(record, now)?;
+        }
+        Ok(true)
+    }
+
+    pub(super) fn delete(&mut self, database: u64, key: Bytes) -> anyhow::Result<()> {
+        let command = commands::delete(&key);
+        self.queue(database, key, &command)
+    }
+
+    fn queue(&mut self, database: u64, key: Bytes, command: &Cmd) -> anyhow::Result<()> {
+        let command = command.get_packed_command();
+        self.batch_keys += 1;
+        self.batch_bytes += command.len();
+        self.batch.entry(database).or_default().insert(key, command);
+        if self.batch_keys >= BATCH_KEYS || self.batch_bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    /// Whether a batch has just ended, and everything so far is in the cluster.
+    pub(super) fn has_stored_all(&self) -> bool {
+        self.batch_keys == 0 && self.loaded.refused == 0
+    }
+
+    pub(super) fn flush(&mut self) -> anyhow::Result<()> {
+        (self.batch_keys, self.batch_bytes) = (0, 0);
+        for (database, commands) in std::mem::take(&mut self.batch) {
+            let commands = Vec::from_iter(commands);
+            let shares = commands.chunks(commands.len().div_ceil(CONNECTIONS));
+            let refused = std::thread::scope(|scope| {
+                let spawn = |(client, share)| scope.spawn(move || store(client, database, share));
+                let threads: Vec<_> = self.clients.iter_mut().zip(shares).map(spawn).collect();
+                let results =
+                    threads.into_iter().map(|thread| thread.join().ok().context("a thread panicked")?);
+                results.collect::<anyhow::Result<Vec<_>>>()
+            })?;
+            self.loaded.keys += commands.len() as u64;
+            for (key, refusal) in refused.into_iter().flatten() {
+                self.loaded.keys -= 1;
+                self.refuse_key(database, &key, refusal);
+            }
+        }
+        Ok(())
+    }
+
+    fn large(&mut self, record: &Record, now: UnixMillis) -> anyhow::Result<()> {
+        let client = &mut self.clients[0];
+        let stored = client.retry(|connection| {
+            connection.select(record.database)?;
+            send_in_order(connection, commands::in_pieces(record, now))
+        });
+        match stored {
+            Ok(()) => self.loaded.keys += 1,
+            Err(error) => {
+                // Half a collection must not pass for the whole.
+                client.call_in::<()>(record.database, &commands::delete(&record.key))?;
+                self.refuse_key(record.database, &record.key, format!("{error:#}"));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn library(&mut self, text: &[u8]) -> anyhow::Result<()> {
+        match self.clients[0].call(cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(text)) {
+            Ok(()) => self.loaded.libraries += 1,
+            Err(error) => self.refuse("a function library", error.downcast::<Refusal>()?),
+        }
+        Ok(())
+    }
+
+    /// Takes lines of ACL LIST. `default` and the user who is loading stay as they are, so that
+    /// loading neither opens a cluster nor locks its operator out.
+    pub(super) fn users<'a>(&mut self, lines: impl Iterator<Item = &'a [u8]>) -> anyhow::Result<()> {
+        let own: Vec<u8> = self.clients[0].call(cmd("ACL").arg("WHOAMI"))?;
+        for line in lines {
+            let words: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
+            let [b"user", name, rules @ ..] = &words[..] else { continue };
+            if *name == b"default" || *name == own {
+                continue;
+            }
+            match self.clients[0].call(cmd("ACL").arg("SETUSER").arg(name).arg("reset").arg(rules)) {
+                Ok(()) => self.loaded.users += 1,
+                Err(error) => {
+                    self.refuse(&format!("user {}", name.escape_ascii()), error.downcast::<Refusal>()?)
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn refuse_key(&mut self, database: u64, key: &[u8], reason: impl fmt::Display) {
+        let key = key[..key.len().min(KEY_BYTES_SHOWN)].escape_ascii();
+        self.refuse(&format!("key \"{key}\" of database {database}"), reason);
+    }
+
+    fn refuse(&mut self, what: &str, reason: impl fmt::Display) {
+        self.loaded.refused += 1;
+        if self.loaded.refused <= REFUSALS_SHOWN {
+            eprintln!("{what} is not loaded: {reason}");
+        }
+    }
+
+    pub(super) fn finish(mut self) -> anyhow::Result<Loaded> {
+        self.flush()?;
+        Ok(self.loaded)
+    }
+}
+
+/// Runs independent commands, repeating those that fail for a passing reason. Returns the keys
+/// that were refused for good.
+fn store(
+    client: &mut Client,
+    database: u64,
+    commands: &[(Bytes, Vec<u8>)],
+) -> anyhow::Result<Vec<(Bytes, Refusal)>> {
+    let mut refused = Vec::new();
+    for window in commands.chunks(WINDOW_COMMANDS) {
+        let mut left = Vec::from_iter(window);
+        client.retry(|connection| {
+            connection.select(database)?;
+            let replies = connection.pipeline(left.iter().map(|(_, command)| command))?;
+            let mut result = Ok(());
+            for (sent, reply) in std::mem::take(&mut left).into_iter().zip(replies) {
+                match reply {
+                    Ok(_) => {}
+                    Err(refusal) if refusal.is_transient() => {
+                        left.push(sent);
+                        result = Err(refusal);
+                    }
+                    Err(refusal) => refused.push((sent.0.clone(), refusal)),
+                }
+            }
+            Ok(result?)
+        })?;
+    }
+    Ok(refused)
+}
+
+/// Stops after the first window in which a command fails.
+fn send_in_order(connection: &mut Connection, commands: commands::Commands<'_>) -> anyhow::Result<()> {
+    let mut commands = commands.map(|command| command.get_packed_command()).peekable();
+    while commands.peek().is_some() {
+        let mut bytes = 0;
+        let window = std::iter::from_fn(|| {
+            commands.next_if(|_| bytes < WINDOW_BYTES).inspect(|command| bytes += command.len())
+        });
+        connection
+            .pipeline(window.take(WINDOW_COMMANDS))?
+            .into_iter()
+            .try_for_each(|reply| reply.map(drop))?;
+    }
+    Ok(())
+}

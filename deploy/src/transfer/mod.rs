@@ -1,0 +1,73 @@
+//! Moves data in and out of a cluster: `tercet backup`, `restore`, `import` and `export`.
+//!
+//! ```text
+//! cluster ── snapshot ──▶ records ──▶ RDB file, JSON lines
+//! RDB file, live Redis ─▶ records ──▶ loader ──▶ cluster
+//! ```
+//!
+//! All of it runs over RESP, so it needs no access to workers and does not depend on the ring.
+
+pub(crate) mod backup;
+mod changes;
+mod commands;
+pub(crate) mod export;
+pub(crate) mod import;
+mod json;
+mod live;
+mod loader;
+mod manifest;
+mod rdb_reader;
+mod rdb_writer;
+pub(crate) mod restore;
+mod snapshot;
+#[cfg(test)]
+mod tests;
+
+use std::fs::File;
+use std::path::Path;
+
+use anyhow::Context;
+use bytes::Bytes;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use tempfile::NamedTempFile;
+use tercet_common::{UnixMillis, Value};
+
+/// The most that one value may take while it is unpacked: twice a cluster's default limit.
+const VALUE_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
+
+/// A key and what it holds.
+#[derive(Clone, Debug)]
+struct Record {
+    database: u64,
+    key: Bytes,
+    value: Value,
+    expires_at: Option<UnixMillis>,
+}
+
+/// A progress bar on standard error, shown only if that is a terminal.
+fn bar(len: u64, template: &str) -> ProgressBar {
+    let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
+    ProgressBar::new(len).with_style(style).with_finish(ProgressFinish::AndClear)
+}
+
+fn keys_bar(expected: u64) -> ProgressBar {
+    bar(expected, "{wide_bar} {human_pos} of about {human_len} keys, {eta} left")
+}
+
+fn bytes_bar(len: u64) -> ProgressBar {
+    bar(len, "{wide_bar} {bytes} of {total_bytes}, {eta} left")
+}
+
+/// Creates or replaces a file durably, whole or not at all. Only its owner may read it.
+fn write_whole<T>(path: &Path, write: impl FnOnce(File) -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let is_special = path.metadata().is_ok_and(|meta| !meta.is_file());
+    anyhow::ensure!(!is_special, "{} is not a regular file", path.display());
+    let path = std::path::absolute(path)?;
+    let dir = path.parent().unwrap_or(&path);
+    let file = NamedTempFile::new_in(dir).with_context(|| format!("creating {}", path.display()))?;
+    let result = write(file.reopen()?)?;
+    file.as_file().sync_all()?;
+    file.persist(&path)?;
+    File::open(dir)?.sync_all()?;
+    Ok(result)
+}

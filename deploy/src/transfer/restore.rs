@@ -1,0 +1,91 @@
+//! `tercet restore`: loads a backup into a cluster.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::ensure;
+use redis::cmd;
+
+use super::bytes_bar;
+use super::loader::{Loaded, Loader};
+use super::manifest::{DATA, Manifest, USERS};
+use super::rdb_reader::Reader;
+use crate::client::{Client, ClusterAt};
+use crate::output;
+
+/// Load a backup into a cluster of any size
+///
+/// The checksums are verified before anything is written. Run it again to resume a restore that
+/// was interrupted.
+#[derive(clap::Args, Debug)]
+pub(crate) struct RestoreArgs {
+    /// What `tercet backup` wrote
+    dir: PathBuf,
+    /// Accept a cluster that is not empty: keys of the backup are replaced, others stay
+    #[arg(long)]
+    merge: bool,
+    /// Only verify the checksums; needs no cluster
+    #[arg(long, conflicts_with = "merge")]
+    check: bool,
+    #[command(flatten)]
+    cluster: ClusterAt,
+}
+
+pub(crate) fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
+    if args.check {
+        return Manifest::verify(&args.dir).map(output::report);
+    }
+    restore(&mut args.cluster.connect()?, &args.dir, args.merge).map(Loaded::report)
+}
+
+/// The key in database 0 that holds how many bytes of the backup are restored. It is kept in the
+/// cluster because it must vanish with the data, and because a backup may be read-only.
+pub(super) fn progress_key(manifest: &Manifest) -> String {
+    format!("tercet:restore:{}", manifest.sha256[DATA])
+}
+
+pub(super) fn restore(client: &mut Client, dir: &Path, merge: bool) -> anyhow::Result<Loaded> {
+    let manifest = Manifest::verify(dir)?;
+    let mut reader = Reader::open(&dir.join(DATA))?;
+    let progress = progress_key(&manifest);
+    let restored: Option<u64> = client.call(cmd("GET").arg(&progress))?;
+    match restored {
+        Some(bytes) => eprintln!("resuming after {bytes} of {} bytes", reader.len),
+        None => {
+            ensure!(merge || is_empty(client)?, "the cluster is not empty: flush it first, or use --merge");
+            client.call::<()>(cmd("SET").arg(&progress).arg(0))?;
+        }
+    }
+    let (mut loader, bar) = (Loader::new(client), bytes_bar(reader.len));
+    while let Some(entry) = reader.entry()? {
+        bar.set_position(reader.position);
+        if reader.position > restored.unwrap_or_default() {
+            loader.entry(entry)?;
+            if loader.has_stored_all() {
+                client.call::<()>(cmd("SET").arg(&progress).arg(reader.position))?;
+            }
+        }
+    }
+    loader.users(std::fs::read(dir.join(USERS))?.split(|byte| *byte == b'\n'))?;
+    let loaded = Loaded { moment: Some(manifest.moment), ..loader.finish()? };
+    // After a refusal the key stays, so that the restore can be resumed once the cause is fixed.
+    if loaded.refused == 0 {
+        client.call::<()>(cmd("DEL").arg(&progress))?;
+    }
+    Ok(loaded)
+}
+
+fn is_empty(client: &mut Client) -> anyhow::Result<bool> {
+    for database in client.databases()? {
+        let mut cursor = 0;
+        loop {
+            let (next, keys) = client.scan(database, cursor)?;
+            match next {
+                _ if !keys.is_empty() => return Ok(false),
+                0 => break,
+                next => cursor = next,
+            }
+        }
+    }
+    Ok(true)
+}

@@ -1,0 +1,66 @@
+//! The client side of `SNAPSHOT`.
+
+use anyhow::Context;
+use redis::cmd;
+use serde::{Deserialize, Serialize};
+use tercet_commands::rdb::file::read_dump;
+use tercet_common::UnixMillis;
+
+use super::{Record, VALUE_BYTES_MAX};
+use crate::client::{Client, Refusal};
+use crate::output::timestamp;
+
+/// Database, key, expiry and DUMP payload.
+type Dumped = (u64, Vec<u8>, Option<i64>, Vec<u8>);
+
+/// A snapshot that is open on a frontend, and how far it has been read.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Snapshot {
+    id: String,
+    /// RFC 3339, by the frontend's clock.
+    pub(super) moment: String,
+    pub(super) keys_read: u64,
+    /// `None` after the last one.
+    next_page: Option<u64>,
+}
+
+impl Snapshot {
+    pub(super) fn begin(client: &mut Client) -> anyhow::Result<Self> {
+        let (id, moment) = client.call(cmd("SNAPSHOT").arg("BEGIN")).context("opening a snapshot")?;
+        Ok(Self { id, moment: timestamp(UnixMillis(moment)), keys_read: 0, next_page: Some(0) })
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.next_page.is_none()
+    }
+
+    /// Gives each key of the next page to `take`.
+    pub(super) fn read_page(
+        &mut self,
+        client: &mut Client,
+        mut take: impl FnMut(&Record) -> std::io::Result<()>,
+    ) -> anyhow::Result<()> {
+        let Some(page) = self.next_page else { return Ok(()) };
+        let (is_last, keys): (bool, Vec<Dumped>) =
+            client.call(cmd("SNAPSHOT").arg("READ").arg(&self.id).arg(page))?;
+        for (database, key, expires_at, payload) in keys {
+            let value = read_dump(&payload, VALUE_BYTES_MAX)?;
+            take(&Record { database, key: key.into(), value, expires_at: expires_at.map(UnixMillis) })?;
+            self.keys_read += 1;
+        }
+        self.next_page = (!is_last).then_some(page + 1);
+        Ok(())
+    }
+
+    pub(super) fn end(&self, client: &mut Client) {
+        // The frontend closes an idle snapshot by itself.
+        let _ = client
+            .connection()
+            .and_then(|connection| connection.call::<()>(cmd("SNAPSHOT").arg("END").arg(&self.id)));
+    }
+}
+
+/// Whether only a new snapshot can help.
+pub(super) fn is_gone(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.code == "NOSNAPSHOT")
+}

@@ -1,0 +1,108 @@
+//! Servers for the tests.
+
+use std::any::Any;
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+
+use redis::{Cmd, Value, cmd};
+use tercet_commands::testing::words;
+use tercet_frontend::coordinator::Coordinator;
+use tercet_frontend::coordinator::memory::MemoryEngine;
+use tercet_frontend::{Config, resp};
+
+use crate::client::{Client, Server};
+use crate::transfer::export::export;
+
+pub(super) fn testdata(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(name)
+}
+
+/// A server that ends when this is dropped, and a client of it.
+pub(super) struct Node {
+    pub(super) client: Client,
+    pub(super) engine: Option<Arc<MemoryEngine>>,
+    _server: Box<dyn Any>,
+}
+
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+impl Node {
+    pub(super) fn tercet() -> Self {
+        Self::tercet_with_limit(Config::new(Vec::new()).value_bytes_max)
+    }
+
+    pub(super) fn tercet_with_limit(value_bytes_max: usize) -> Self {
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+        let server = Server::parse(&listener.local_addr().unwrap().to_string(), None).unwrap();
+        let (config, engine) = (Config { value_bytes_max, ..Config::new(Vec::new()) }, MemoryEngine::new());
+        runtime.spawn(resp::serve(
+            listener,
+            Arc::new(config),
+            Coordinator::new(engine.clone()),
+            Default::default(),
+        ));
+        Self { client: Client::connect(server).unwrap(), engine: Some(engine), _server: Box::new(runtime) }
+    }
+
+    /// A Redis that has loaded `dump.rdb` in `dir`; `None` if it is not installed.
+    pub(super) fn redis(dir: &Path) -> Option<Self> {
+        let address = tercet_harness::ports::free_port().unwrap();
+        let mut command = Command::new("redis-server");
+        command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string(), "--requirepass", "p@ss"]);
+        let started = command.current_dir(dir).stdout(Stdio::piped()).spawn().map(Process);
+        let mut process = started.inspect_err(|error| eprintln!("skipped: redis-server: {error}")).ok()?;
+        let mut log = BufReader::new(process.0.stdout.as_mut().unwrap()).lines();
+        assert!(log.any(|line| line.unwrap().contains("Ready to accept")), "redis-server did not start");
+        let server = Server::parse(&format!("redis://default:p%40ss@{address}"), None).unwrap();
+        Some(Self { client: Client::connect(server).unwrap(), engine: None, _server: Box::new(process) })
+    }
+
+    /// Runs the first paragraphs of `commands.txt`.
+    pub(super) fn filled(mut self, paragraphs: usize) -> Self {
+        let commands = std::fs::read_to_string(testdata("commands.txt")).unwrap();
+        for line in commands.split("\n\n").take(paragraphs).flat_map(str::lines) {
+            self.run(line);
+        }
+        self
+    }
+
+    pub(super) fn run(&mut self, line: &str) -> Value {
+        let words = Vec::from_iter(words(line).into_iter().map(Vec::from));
+        self.client.call(Cmd::new().arg(words)).unwrap_or_else(|error| panic!("{line}: {error}"))
+    }
+
+    /// A line for each key and library, and one for what is pending in the stream.
+    pub(super) fn contents(&mut self) -> BTreeSet<String> {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("keys.jsonl");
+        export(&mut self.client, &path).unwrap();
+        let mut lines: BTreeSet<String> =
+            std::fs::read_to_string(path).unwrap().lines().map(sorted).collect();
+        lines.extend(self.client.libraries().unwrap().into_iter().flat_map(String::from_utf8));
+        let pending = self.client.call::<Value>(cmd("XPENDING").arg("stream").arg("group"));
+        lines.extend(pending.map(|pending| format!("{pending:?}")));
+        lines
+    }
+}
+
+/// Hashes and sets have no order.
+fn sorted(line: &str) -> String {
+    let mut key: serde_json::Value = serde_json::from_str(line).unwrap();
+    if key["type"] != "hash" && key["type"] != "set" {
+        return line.to_owned();
+    }
+    key["value"].as_array_mut().unwrap().sort_by_cached_key(ToString::to_string);
+    key.to_string()
+}

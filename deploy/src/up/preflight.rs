@@ -1,0 +1,77 @@
+//! What `tercet doctor` needs to know about a local cluster.
+
+use std::path::PathBuf;
+
+use nix::sys::statvfs::statvfs;
+use tercet_common::WorkerId;
+use tercet_worker::Config;
+
+use super::account::Account;
+use super::datadir::DataDir;
+use super::ports::Ports;
+use super::postgres::server::Server;
+use super::postgres::{find, upgrade};
+use crate::cli::UpArgs;
+use crate::doctor::{Report, machine};
+
+/// Checks whether `tercet up` could start, without creating anything.
+pub(crate) fn check(report: &mut Report, args: &UpArgs) -> anyhow::Result<()> {
+    for (flag, address) in [("--resp", args.resp), ("--rest", args.rest)] {
+        match Ports::default().for_clients(address, flag) {
+            Ok(address) => report.ok("port", format!("{address} is free")),
+            Err(error) => report.problem("port", error, ""),
+        }
+    }
+    let dir = DataDir::locate(args.place.data_dir.as_deref())?;
+    let existing = dir.root().ancestors().find(|path| path.exists()).unwrap_or(dir.root());
+    let usable = || {
+        anyhow::ensure!(dir.running().is_none(), "a cluster runs there already");
+        dir.check_that_it_is_ours()?;
+        nix::unistd::access(existing, nix::unistd::AccessFlags::W_OK)?;
+        // `tercet up` sets the mode of the data directory itself.
+        let passage = existing.parent().filter(|_| existing == dir.root()).unwrap_or(existing);
+        Account::choose(&dir.databases())?.check_passage(passage)?;
+        dir.manifest()
+    };
+    let manifest = usable();
+    match &manifest {
+        Ok(_) => report.ok("data", format!("{} can be used", dir.root().display())),
+        Err(error) => {
+            report.problem("data", format!("{}: {error:#}", dir.root().display()), "use another --data-dir")
+        }
+    }
+    let disk = statvfs(existing)?;
+    let free = u128::from(disk.blocks_available()) * u128::from(disk.fragment_size());
+    machine::disk(report, "data", free.try_into().unwrap_or(u64::MAX));
+    let major = manifest.ok().flatten().map(|manifest| manifest.postgres_major);
+    match find::find(args.postgres_bin.as_deref(), &dir.programs(), major) {
+        Ok(found) => {
+            report.ok("PostgreSQL", format!("{} in {}", found.version, found.bin.display()));
+            if let Some(offer) = major.and_then(|major| upgrade::offer(&dir, major)) {
+                report.warning("PostgreSQL", offer, "");
+            }
+        }
+        Err(error) if args.postgres_bin.is_some() => {
+            report.problem("PostgreSQL", error, "check --postgres-bin")
+        }
+        Err(error) => report.warning("PostgreSQL", error, "install it, or let `tercet up` download it"),
+    }
+    Ok(())
+}
+
+/// How the workers of a running local cluster reach their databases.
+pub(crate) fn workers(dir: &DataDir) -> Vec<Config> {
+    let (Some(running), Ok(Some(manifest))) = (dir.running(), dir.manifest()) else { return Vec::new() };
+    let config = |id: &String| {
+        Some(Config::new(WorkerId::new(id).ok()?, Server::new(dir, &running.run_dir, id).connection()))
+    };
+    manifest.workers.iter().filter_map(config).collect()
+}
+
+/// The certificates of a running local cluster.
+pub(crate) fn certificates(dir: &DataDir) -> Vec<PathBuf> {
+    let Some(files) = dir.running().and_then(|running| running.tls) else { return Vec::new() };
+    let issued = dir.tls().read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    let issued = issued.filter(|path| path.extension().is_some_and(|extension| extension == "crt"));
+    Vec::from_iter(issued.chain(files.ca).collect::<std::collections::BTreeSet<_>>())
+}

@@ -1,0 +1,119 @@
+//! The commands of somebody who looks after a cluster, as the manual shows them.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::support::cluster::directory;
+use crate::support::resp::Reply;
+use crate::support::{Cluster, alone, shared, tercet};
+
+/// Runs a command against the cluster with `--json`; it must succeed.
+async fn json(cluster: &Cluster, args: &[&str]) -> Value {
+    let dir = format!("--data-dir={}", cluster.data_dir().display());
+    let output = tercet(&[args, &["--json", &dir]].concat()).await;
+    assert!(output.status.success(), "{args:?}: {output:?}");
+    serde_json::from_slice(&output.stdout).expect("it prints JSON")
+}
+
+#[tokio::test]
+async fn a_backup_under_load_stands_for_one_moment() {
+    const KEYS: u64 = 20;
+    /// So many counters have a twin, which the same transaction writes.
+    const TWINS: u64 = 10;
+    let (cluster, dir) = (alone().await, directory());
+    let [backup, rdb, lines] =
+        ["backup", "a.rdb", "a.jsonl"].map(|name| format!("{}/{name}", dir.path().display()));
+    let (mut client, mut writer) = (cluster.client().await, cluster.client().await);
+    let large = "x".repeat(1_100_000);
+    assert_eq!(client.command("FLUSHALL").await, Reply::ok());
+    assert_eq!(client.call(&["SET", "large", &large]).await, Reply::ok());
+
+    // At every moment the counters, spread over all databases, hold consecutive numbers.
+    let mut write = async |n: u64| {
+        let (key, database) = (n % KEYS, n % KEYS % 16);
+        assert_eq!(writer.command(&format!("SELECT {database}")).await, Reply::ok());
+        let set = if key < TWINS { format!("MSET twin:{key} {n}") } else { "SET".to_owned() };
+        assert_eq!(writer.command(&format!("{set} counter:{key} {n}")).await, Reply::ok());
+    };
+    for n in 0..KEYS {
+        write(n).await;
+    }
+    let done = std::cell::OnceCell::new();
+    tokio::join!(async { done.set(json(&cluster, &["backup", &backup]).await).unwrap() }, async {
+        for n in (KEYS..u64::MAX).take_while(|_| done.get().is_none()) {
+            write(n).await;
+        }
+    });
+
+    assert_eq!(client.command("FLUSHALL").await, Reply::ok());
+    assert_eq!(json(&cluster, &["restore", &backup]).await["moment"], done.get().unwrap()["moment"]);
+    json(&cluster, &["export", &rdb]).await;
+    assert_eq!(client.command("FLUSHALL").await, Reply::ok());
+    assert_eq!(json(&cluster, &["import", &rdb]).await["keys"], KEYS + TWINS + 1);
+    json(&cluster, &["export", &lines]).await;
+    assert_eq!(client.command("FLUSHALL").await, Reply::ok());
+
+    let entry = |line| {
+        let line: Value = serde_json::from_str(line).unwrap();
+        ["key", "value"].map(|field| line[field].as_str().unwrap().to_owned()).into()
+    };
+    let lines = std::fs::read_to_string(lines).unwrap();
+    let mut values: BTreeMap<String, String> = lines.lines().map(entry).collect();
+    assert!(values.remove("large") == Some(large));
+    for key in 0..TWINS {
+        assert_eq!(values.remove(&format!("twin:{key}")).as_ref(), values.get(&format!("counter:{key}")));
+    }
+    let mut numbers: Vec<u64> = values.values().map(|value| value.parse().unwrap()).collect();
+    numbers.sort_unstable();
+    assert_eq!(numbers, Vec::from_iter(numbers[0]..numbers[0] + KEYS));
+}
+
+#[tokio::test]
+async fn doctor_and_top_show_a_running_cluster() {
+    let cluster = shared().await;
+    let frame = json(&cluster, &["top", "--count=1", "--interval=10ms"]).await;
+    assert_eq!(frame["status"]["ready"], true);
+    assert!(frame["commands"][0]["per_second"].as_f64().unwrap() > 0.0, "{frame}");
+
+    // Its exit code depends on this machine's disk.
+    let output = tercet(&["doctor", &format!("--data-dir={}", cluster.data_dir().display())]).await;
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(text.matches("commits durably").count(), 4, "{text}");
+    assert!(text.contains("clock agrees") && !text.contains('\x1b'), "{text}");
+}
+
+#[tokio::test]
+async fn doctor_names_what_would_stop_a_start() {
+    let (dir, listener) = (directory(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let (dir, taken) = (dir.path().display(), listener.local_addr().unwrap());
+    for (args, expected) in [
+        (format!("up --data-dir={dir} --resp={taken} --rest=127.0.0.1:0"), "is taken by another program"),
+        ("frontend --workers=w1".to_owned(), "workers"),
+        (
+            format!(
+                "worker --id=w1 --postgres=host={dir} --frontends={taken} --listen={taken} --metrics-listen=off"
+            ),
+            "start PostgreSQL",
+        ),
+    ] {
+        let output = tercet(&Vec::from_iter(["doctor", "--json"].into_iter().chain(args.split(' ')))).await;
+        let findings: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
+        let is_it = |finding: &Value| finding["level"] == "problem" && finding.to_string().contains(expected);
+        assert!(findings.iter().any(is_it) && output.status.code() == Some(1), "{args}: {output:?}");
+    }
+}
+
+#[tokio::test]
+async fn man_pages_and_completions_cover_the_commands() {
+    let dir = directory();
+    assert!(tercet(&["man", dir.path().to_str().unwrap()]).await.status.success());
+    for (page, word) in
+        [("tercet.1", "backup"), ("tercet-restore.1", "merge"), ("tercet-node-kill.1", "SIGKILL")]
+    {
+        assert!(std::fs::read_to_string(dir.path().join(page)).unwrap().contains(word), "{page}");
+    }
+    for shell in ["bash", "zsh", "fish"] {
+        assert!(String::from_utf8_lossy(&tercet(&["completions", shell]).await.stdout).contains("follow"));
+    }
+}
