@@ -12,6 +12,7 @@ mod many;
 mod memory;
 mod moving;
 mod overload;
+mod transfer;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -45,6 +46,8 @@ pub(crate) enum Does {
     Compare { work: Work, measure: Measure, of: &'static [Kind], to: &'static [Rival] },
     /// SET before and after a worker dies.
     OneDead(Target),
+    /// Keys a second of export and import.
+    Transfer(Target),
     /// SET with many keys stored, and with few.
     ManyKeys(Target),
     /// SET and GET before and while replicas are given what they lack.
@@ -110,6 +113,7 @@ pub(crate) const ROWS: &[Row] = &[
     moving("replace", "SET and GET while a dead worker's share is copied anew", Change::Kill),
     moving("return", "SET and GET while a worker that was away is given what it missed", Change::Return),
     Row { name: "dead", says: "SET after one of four workers has died", does: Does::OneDead(AtLeast(0.8)) },
+    Row { name: "import", says: "keys of `tercet import FILE.rdb`, to 50,000 a second", does: Does::Transfer(AtLeast(1.0)) },
     Row { name: "many", says: "SET with many keys stored", does: Does::ManyKeys(AtLeast(0.7)) },
     Row { name: "beside", says: "GET and SET while 60 MiB are written and read without a break", does: Does::BesideLarge(AtMost(3.0)) },
     Row { name: "idle", says: "memory for idle connections", does: Does::Idle },
@@ -186,6 +190,7 @@ impl Row {
             Does::Ceiling => vec![Kind::Tercet3],
             Does::OneDead(_)
             | Does::BesideLarge(_)
+            | Does::Transfer(_)
             | Does::ManyKeys(_)
             | Does::Moving(..)
             | Does::Idle
@@ -204,6 +209,7 @@ impl Row {
         let (starts, measurements) = match &self.does {
             Does::Compare { .. } => (1, self.systems().len() * settings.rounds),
             Does::OneDead(_) | Does::BesideLarge(_) => (settings.rounds, 2 * settings.rounds),
+            Does::Transfer(_) => (1 + settings.rounds, 0),
             Does::ManyKeys(_) => {
                 let storing = usize::try_from(settings.many_keys / STORED_PER_START).unwrap_or(usize::MAX);
                 (storing.saturating_add(2), 2 * settings.rounds)
@@ -298,6 +304,7 @@ impl Bench<'_> {
                 self.compare(*work, *measure, of, to, &mut report).await
             }
             Does::ManyKeys(target) => self.many_keys(*target, &mut report).await,
+            Does::Transfer(target) => self.transfer(*target, &mut report).await,
             Does::OneDead(target) => self.one_dead(*target, &mut report).await,
             Does::BesideLarge(target) => self.beside_large(*target, &mut report).await,
             Does::Moving(change, target) => self.moving(*change, *target, &mut report).await,
