@@ -121,12 +121,12 @@ impl Transaction {
                 Change::Write(content) => drop(last.insert(key, content)),
             }
         }
-        self.ticket.save(last.keys().map(|key| (key, self.get(key).map(Arc::as_ref))));
+        let inclusion = self.ticket.save(last.keys().map(|key| (key, self.get(key).map(Arc::as_ref))));
         let committed = self.locks.commit(last.into_iter().collect());
         let held = (self.taken, self.ticket);
         async move {
             let _held = held;
-            committed.await
+            committed.await.inspect_err(|_| inclusion.write_failed())
         }
     }
 }

@@ -53,6 +53,8 @@ pub enum SnapshotError {
 
 struct Snapshot {
     id: String,
+    /// If the frontend has another one later, it has missed writes in between.
+    incarnation: String,
     ledger: Mutex<Ledger>,
     /// The page that was read last, kept in case its reply is lost.
     last: tokio::sync::Mutex<Option<(u64, Arc<Page>)>>,
@@ -69,10 +71,10 @@ impl Snapshots {
         self.0.read().clone()
     }
 
-    /// Opens a snapshot. Returns its id and its moment.
-    pub async fn begin(&self) -> Result<(String, UnixMillis), SnapshotError> {
+    async fn begin(&self, incarnation: String) -> Result<(String, UnixMillis), SnapshotError> {
         let snapshot = Arc::new(Snapshot {
             id: format!("{:032x}", rand::random::<u128>()),
+            incarnation,
             ledger: Mutex::default(),
             last: tokio::sync::Mutex::default(),
             activity: Notify::new(),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tercet_common::{Database, KeyFilter, Row};
+use tercet_common::{Database, KeyFilter, Row, UnixMillis};
 
 use super::ledger::{Place, place_of, start_of};
 use super::{Page, SnapshotError};
@@ -16,6 +16,11 @@ const PAGE_BYTES: usize = 32 * 1024 * 1024;
 const READS_AT_ONCE: usize = 128;
 
 impl Coordinator {
+    /// Opens a snapshot. Returns its id and its moment.
+    pub async fn begin_snapshot(&self) -> Result<(String, UnixMillis), SnapshotError> {
+        self.snapshots().begin(self.status().incarnation).await
+    }
+
     /// The page with this number, counted from 0: either the next one, or the last one again.
     /// Cancel-safe.
     pub async fn snapshot_page(&self, id: &str, number: u64) -> Result<Arc<Page>, SnapshotError> {
@@ -36,6 +41,9 @@ impl Coordinator {
             Some(from) => live_rows(self, from).await?,
             None => (Vec::new(), None),
         };
+        if self.status().incarnation != snapshot.incarnation {
+            snapshot.ledger.lock().abort("another frontend was active meanwhile");
+        }
         let page = Arc::new(snapshot.ledger.lock().page(rows, next)?);
         *last = Some((number, page.clone()));
         Ok(page)

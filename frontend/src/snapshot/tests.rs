@@ -49,7 +49,7 @@ async fn overlapping_snapshots_each_show_their_own_moment() {
         let (mut random, mut model, mut open) = (StdRng::seed_from_u64(seed), BTreeMap::new(), Vec::new());
         for _ in 0..2 {
             write(&coordinator, &mut random, &mut model).await;
-            open.push((coordinator.snapshots().begin().await.unwrap().0, model.clone()));
+            open.push((coordinator.begin_snapshot().await.unwrap().0, model.clone()));
         }
         for (id, expected) in open {
             let mut seen = Vec::new();
@@ -71,10 +71,10 @@ async fn overlapping_snapshots_each_show_their_own_moment() {
 #[tokio::test]
 async fn a_snapshot_waits_for_writes_in_flight_before_and_after_its_cut() {
     let snapshots = Snapshots::default();
-    let (other, _) = snapshots.begin().await.unwrap();
+    let (other, _) = snapshots.begin(String::new()).await.unwrap();
     let first = snapshots.ticket();
     snapshots.end(&other);
-    let mut begin = pin!(snapshots.begin());
+    let mut begin = pin!(snapshots.begin(String::new()));
     assert!(poll!(&mut begin).is_pending());
     let second = snapshots.ticket();
     assert!(!second.snapshots()[0].ledger.lock().is_cut());
@@ -89,14 +89,31 @@ async fn a_snapshot_waits_for_writes_in_flight_before_and_after_its_cut() {
 async fn what_cannot_be_served_is_refused() {
     let coordinator = Coordinator::new(MemoryEngine::new());
     let snapshots = coordinator.snapshots();
-    let (id, _) = snapshots.begin().await.unwrap();
+    let (id, _) = coordinator.begin_snapshot().await.unwrap();
     assert_eq!(coordinator.snapshot_page(&id, 1).await.unwrap_err(), SnapshotError::WrongPage { next: 0 });
     coordinator.flush(Databases::CLIENTS).await.unwrap();
     assert!(matches!(coordinator.snapshot_page(&id, 0).await, Err(SnapshotError::Gone(_))));
     for _ in 1..SNAPSHOTS_MAX {
-        snapshots.begin().await.unwrap();
+        coordinator.begin_snapshot().await.unwrap();
     }
-    assert_eq!(snapshots.begin().await, Err(SnapshotError::TooMany));
+    assert_eq!(coordinator.begin_snapshot().await, Err(SnapshotError::TooMany));
     tokio::time::sleep(2 * IDLE_MAX).await;
     assert!(snapshots.ticket().snapshots().is_empty());
+}
+
+#[tokio::test]
+async fn a_failed_transaction_before_the_cut_or_a_takeover_aborts_the_snapshot() {
+    let engine = MemoryEngine::new();
+    let coordinator = Coordinator::new(engine.clone());
+    let older_write = coordinator.snapshots().ticket();
+    let mut begin = pin!(coordinator.begin_snapshot());
+    assert!(poll!(&mut begin).is_pending());
+    let transaction = coordinator.begin(vec![key(1)]).await.unwrap();
+    engine.fail_with(Some(OpError::Uncertain));
+    transaction.commit(vec![(key(1), Change::Write(Content::Tombstone))]).await.unwrap_err();
+    engine.fail_with(None);
+    drop(older_write);
+    for begun in [begin.await, coordinator.snapshots().begin("earlier".to_owned()).await] {
+        assert!(matches!(coordinator.snapshot_page(&begun.unwrap().0, 0).await, Err(SnapshotError::Gone(_))));
+    }
 }

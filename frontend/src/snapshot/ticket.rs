@@ -53,11 +53,16 @@ impl Ticket {
 
     /// Reports what a write replaces, before anybody can see the write. All keys of one call fall
     /// on the same side of a cut.
-    pub fn save<'a>(&self, replaced: impl Iterator<Item = (&'a Key, Option<&'a Row>)> + Clone) {
+    pub fn save<'a>(&self, replaced: impl Iterator<Item = (&'a Key, Option<&'a Row>)> + Clone) -> Inclusion {
+        let mut inclusion = Inclusion::default();
         for snapshot in self.snapshots() {
             let mut ledger = snapshot.ledger.lock();
             replaced.clone().for_each(|(key, row)| ledger.save(key, row));
+            if !ledger.is_cut() {
+                inclusion.0.push(snapshot.clone());
+            }
         }
+        inclusion
     }
 
     /// For a change that cannot report what it replaces. Readers are given the reason.
@@ -68,8 +73,20 @@ impl Ticket {
     /// Makes a single-key write report what it replaces.
     pub fn saving(self, op: WriteOp) -> WriteOp {
         let WriteOp { key, level, blind, update } = op;
-        let saving = Saving { ticket: self, key: key.clone(), blind, update, included_in: Vec::new() };
+        let saving =
+            Saving { ticket: self, key: key.clone(), blind, update, inclusion: Inclusion::default() };
         WriteOp { key, level, blind: false, update: Box::new(saving) }
+    }
+}
+
+/// The snapshots before whose cut a write was decided, and which therefore count on it.
+#[derive(Default)]
+pub struct Inclusion(Vec<Arc<Snapshot>>);
+
+impl Inclusion {
+    /// The next write to a key may have saved the failed one's result as the old value.
+    pub fn write_failed(&self) {
+        self.0.iter().for_each(|snapshot| snapshot.ledger.lock().abort("a write failed while it began"));
     }
 }
 
@@ -78,31 +95,21 @@ struct Saving {
     key: Key,
     blind: bool,
     update: Box<dyn Update>,
-    /// The snapshots before whose cut the write was decided.
-    included_in: Vec<Arc<Snapshot>>,
+    inclusion: Inclusion,
 }
 
 impl Update for Saving {
     fn apply(&mut self, current: Option<&Row>, now: UnixMillis) -> Change {
         let change = self.update.apply(current.filter(|_| !self.blind), now);
         if matches!(change, Change::Write(_)) {
-            for snapshot in self.ticket.snapshots() {
-                let mut ledger = snapshot.ledger.lock();
-                ledger.save(&self.key, current);
-                if !ledger.is_cut() {
-                    self.included_in.push(snapshot.clone());
-                }
-            }
+            self.inclusion.0.extend(self.ticket.save(std::iter::once((&self.key, current))).0);
         }
         change
     }
 
     fn finish(self: Box<Self>, outcome: Result<Written, OpError>) {
         if outcome.is_err() {
-            // The next write to the key may have saved this one's result as the old value.
-            for snapshot in &self.included_in {
-                snapshot.ledger.lock().abort("a write failed while it began");
-            }
+            self.inclusion.write_failed();
         }
         self.update.finish(outcome);
     }

@@ -48,9 +48,9 @@ pub(super) const SNAPSHOT: Spec = Spec {
 };
 
 fn begin(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let snapshots = context.coordinator.snapshots().clone();
+    let coordinator = context.coordinator.clone();
     Ok(Pending::later(async move {
-        let (id, moment) = snapshots.begin().await.map_err(failure)?;
+        let (id, moment) = coordinator.begin_snapshot().await.map_err(failure)?;
         Ok(Reply::Array(vec![Reply::bulk(id), Reply::Integer(moment.0)]))
     }))
 }
