@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tercet_commands::EventClasses;
 use tercet_common::{Database, WorkerId};
 use tercet_tls::Tls;
 
@@ -55,6 +56,31 @@ pub struct Config {
     pub heartbeat_timeout: Duration,
     /// How often the sweeper looks for expired keys.
     pub sweep_interval: Duration,
+    /// `notify-keyspace-events`, until CONFIG SET changes it.
+    pub keyspace_events: EventClasses,
+    pub debug_commands: DebugCommands,
+}
+
+/// Which subcommands of DEBUG clients may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DebugCommands {
+    None,
+    /// Only SLEEP, which affects nobody but the caller.
+    Sleep,
+    All,
+}
+
+impl std::str::FromStr for DebugCommands {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match &*text.to_ascii_lowercase() {
+            "none" => Ok(Self::None),
+            "sleep" => Ok(Self::Sleep),
+            "all" => Ok(Self::All),
+            _ => Err("expected `none`, `sleep` or `all`".to_owned()),
+        }
+    }
 }
 
 /// A worker of the ring.
@@ -102,6 +128,8 @@ impl Config {
             operation_bytes_max: 1024 * 1024 * 1024,
             heartbeat_timeout: Duration::from_secs(6),
             sweep_interval: Duration::from_secs(1),
+            keyspace_events: EventClasses::default(),
+            debug_commands: DebugCommands::Sleep,
         }
     }
 }

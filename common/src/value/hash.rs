@@ -93,7 +93,12 @@ impl Hash {
         self.take(name)
     }
 
-    fn remove_expired(&mut self, now: UnixMillis) {
+    /// The earliest expiry of a field. It may have passed.
+    pub fn next_expiry(&self) -> Option<UnixMillis> {
+        self.deadlines.get(0).map(|(at, _)| *at)
+    }
+
+    pub fn remove_expired(&mut self, now: UnixMillis) {
         let expired = 0..self.expired(now);
         for (_, name) in self.deadlines.range(expired.clone()) {
             self.fields.remove(name);

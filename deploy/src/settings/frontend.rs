@@ -90,6 +90,18 @@ impl Role for FrontendRole {
         ),
         Setting::new("heartbeat-timeout", "DURATION", "6s", "Silence after which a worker counts as dead"),
         Setting::new("sweep-interval", "DURATION", "1s", "How often expired keys are looked for"),
+        Setting::new(
+            "notify-keyspace-events",
+            "CLASSES",
+            "",
+            "The keyspace events to publish, in Redis's letters, e.g. `Ex`",
+        ),
+        Setting::new(
+            "debug-commands",
+            "NONE|SLEEP|ALL",
+            "sleep",
+            "Which subcommands of DEBUG clients may use",
+        ),
     ];
 }
 
@@ -126,6 +138,8 @@ pub(crate) fn read(
     r.apply("operation-bytes-max", &mut c.operation_bytes_max, size);
     r.apply("heartbeat-timeout", &mut c.heartbeat_timeout, timeout);
     r.apply("sweep-interval", &mut c.sweep_interval, timeout);
+    r.apply("notify-keyspace-events", &mut c.keyspace_events, |text| text.parse().map_err(str::to_owned));
+    r.apply("debug-commands", &mut c.debug_commands, str::parse);
     let process = Process::read(&mut r);
     relations(&mut r, &c);
     r.finish((!missing).then_some((c, process)))

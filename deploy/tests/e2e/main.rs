@@ -13,6 +13,7 @@ mod hostile;
 mod large;
 mod lifecycle;
 mod listing;
+mod messaging;
 mod metrics;
 mod operating;
 mod rest;

@@ -158,9 +158,7 @@ impl Call {
             }
         }
         let reply = (self.run)(view);
-        for (at, end) in view.places().filter_map(|at| Some((at, view.hash_end(at)?))) {
-            view.server.hash_ends(view.key(at), end);
-        }
+        view.report_field_expiries();
         reply
     }
 }

@@ -14,6 +14,7 @@ impl Event {
     pub const DEL: Self = Self::generic("del");
     pub const EXPIRE: Self = Self::generic("expire");
     pub const EXPIRED: Self = Self::of(b'x', "expired");
+    pub const FIELDS_EXPIRED: Self = Self::hash("hexpired");
     pub const MISS: Self = Self::of(b'm', "keymiss");
     pub const NEW: Self = Self::of(b'n', "new");
     pub const PERSIST: Self = Self::generic("persist");

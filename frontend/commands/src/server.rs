@@ -24,6 +24,10 @@ pub trait Server {
     /// Records that a command has looked the key up.
     fn touch(&self, _key: &Key, _lookup: Lookup, _now: UnixMillis) {}
 
+    /// Reports when the next field expires in a hash that a command has used, and when the last
+    /// one does if all of them expire.
+    fn fields_expire(&self, _key: &Key, _next: UnixMillis, _last: Option<UnixMillis>) {}
+
     fn usage(&self, _key: &Key, _now: UnixMillis) -> Usage {
         Usage::IdleSeconds(0)
     }
@@ -36,9 +40,6 @@ pub trait Server {
     }
 
     fn set_raw(&self, _key: &Key, _is_raw: bool) {}
-
-    /// Records that the key holds a hash which will have no fields left after `end`.
-    fn hash_ends(&self, _key: &Key, _end: UnixMillis) {}
 }
 
 /// The server of a view that was given none.

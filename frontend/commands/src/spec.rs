@@ -66,6 +66,7 @@ pub enum Flag {
     AllowBusy,
     MovableKeys,
     Blocking,
+    NoAsyncLoading,
     NoMulti,
     SkipSlowlog,
     SkipMonitor,

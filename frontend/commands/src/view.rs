@@ -229,12 +229,6 @@ impl<'a> View<'a> {
         self.entry(at).map(|entry| entry.value.encode().len()).or_else(|| Some(self.outline(at)?.len))
     }
 
-    /// If the key holds a hash whose fields all expire: when the last one does, or did.
-    pub fn hash_end(&self, at: usize) -> Option<UnixMillis> {
-        let Value::Hash(hash) = &self.slot(at).entry.as_ref()?.value else { return None };
-        hash.end()
-    }
-
     /// What a key holds, of whatever type.
     pub fn entry(&self, at: usize) -> Option<&Entry> {
         self.slot(at).entry.as_ref().filter(|entry| !entry.value.is_gone(self.now))

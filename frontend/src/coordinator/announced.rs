@@ -88,10 +88,7 @@ where
     fn finish(self: Box<Self>, outcome: Result<Written, OpError>) {
         let Self { announcement, out, tx, .. } = *self;
         let answer = outcome.and_then(|written| Ok((written, out.ok_or(OpError::Uncertain)?)));
-        match answer {
-            Ok(_) => announcement.committed(),
-            Err(_) => drop(announcement),
-        }
+        announcement.end(answer.is_ok());
         // The caller may be gone.
         let _ = tx.send(answer);
     }

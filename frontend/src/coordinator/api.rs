@@ -284,6 +284,10 @@ pub trait Engine: Send + Sync + 'static {
     /// [`ClusterStatus`] shows the progress.
     fn drain(&self, worker: &str, leaving: bool) -> BoxFuture<'static, Result<(), DrainError>>;
     fn status(&self) -> ClusterStatus;
+    /// Where the engine reports changes that no command has made, such as expiry.
+    fn hub(&self) -> Hub {
+        Hub::default()
+    }
     /// Read-only access to single workers. `None` if the engine has no workers.
     fn inspect(&self) -> Option<Arc<dyn super::inspect::Inspect>> {
         None
@@ -321,12 +325,12 @@ pub struct Coordinator {
 impl Coordinator {
     pub fn new(engine: Arc<dyn Engine>) -> Self {
         Self {
+            hub: engine.hub(),
             engine,
             room: Room::default(),
             snapshots: Snapshots::default(),
             ahead: ReadAhead::default(),
             waiters: Waiters::default(),
-            hub: Hub::default(),
             taken: None,
         }
     }

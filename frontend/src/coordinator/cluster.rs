@@ -30,7 +30,7 @@ pub use self::engine::ClusterEngine;
 use super::api::{Op, OpError};
 use super::asks::Asks;
 use super::bodies::Bodies;
-use super::core::{CallId, Completion, Core, Counts, Ended, Group, Outgoing, Tuning, WorkerIx};
+use super::core::{CallId, Completion, Core, Counts, Ended, Group, Outgoing, SideEffects, Tuning, WorkerIx};
 use super::gather::{self, Survey};
 use super::healing::Healing;
 use super::instruments::Instruments;
@@ -39,6 +39,7 @@ use super::roster::{Peer, RingState, Roster};
 use super::status::ClusterStatus;
 use super::transactor::Transactor;
 use crate::config::Config;
+use crate::hub::Hub;
 use crate::membership::MembershipHandle;
 use crate::replica::link::{Events, Link};
 
@@ -111,6 +112,7 @@ pub struct Cluster {
     pub(super) origin: Instant,
     in_flight: AtomicUsize,
     expired_keys: AtomicU64,
+    hub: Hub,
     /// How many cores.
     cores: usize,
     timers_set: Notify,
@@ -137,6 +139,7 @@ impl Cluster {
             origin: Instant::now(),
             in_flight: AtomicUsize::new(0),
             expired_keys: AtomicU64::new(0),
+            hub: Hub::default(),
             cores: threads.clamp(1, CORES_MAX),
             timers_set: Notify::new(),
             proofs_due: Notify::new(),
@@ -506,7 +509,7 @@ impl Cluster {
         event: impl FnOnce(&mut Core) -> T,
     ) -> T {
         let result;
-        let (completions, ended, counts, missed) = {
+        let (completions, ended, counts, missed, side_effects) = {
             let mut core = formed.shards[shard].core.lock();
             core.at(self.origin.elapsed(), UnixMillis::now());
             result = event(&mut core);
@@ -535,6 +538,7 @@ impl Cluster {
                 std::mem::take(&mut out.ended),
                 std::mem::take(&mut out.counts),
                 std::mem::take(&mut out.missed),
+                std::mem::take(&mut out.side_effects),
             )
         };
         self.account(formed, &completions, &ended, &counts);
@@ -545,10 +549,20 @@ impl Cluster {
             formed.repairs.add(missed);
             self.healing.missed(workers);
         }
+        // First, so that `expired` precedes the events of the write that has replaced the key.
+        self.announce(side_effects);
         for completion in completions {
             self.bodies.deliver(completion);
         }
         result
+    }
+
+    fn announce(&self, SideEffects { expired, doubtful, had_rival }: SideEffects) {
+        if had_rival {
+            self.hub.tracking().invalidate_all();
+        }
+        self.hub.tracking().invalidate(&doubtful, None);
+        self.hub.expired(&expired);
     }
 
     fn account(&self, formed: &Formed, completions: &[Completion], ended: &[Ended], counts: &Counts) {

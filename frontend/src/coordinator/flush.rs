@@ -33,6 +33,9 @@ impl Coordinator {
         let others = self.delete_all(Databases { first, ..databases });
         let (zero, others) = future::join(zero, others).await;
         self.ahead().forget(Instant::now());
+        if !databases.first.is_hidden() {
+            self.hub().tracking().invalidate_all();
+        }
         zero.and(others)
     }
 

@@ -11,10 +11,12 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use hashbrown::HashMap;
+use tercet_commands::Notice;
 use tercet_common::{Content, Key, Row, UnixMillis};
 
 use super::api::{Change, Coordinator, OpError};
 use super::room::Taken;
+use crate::hub::Announcement;
 use crate::snapshot::Ticket;
 
 /// Why a transaction was not committed.
@@ -60,7 +62,13 @@ pub trait Locks: Send {
 
     /// Makes all changes or none, each to one of the locked keys and to none twice, then frees them. It begins when this is
     /// called, and goes on if nobody awaits it. Without changes it proves that what was read stood at one moment.
-    fn commit(self: Box<Self>, changes: Vec<(Key, Content)>) -> BoxFuture<'static, Result<(), CommitError>>;
+    ///
+    /// The engine ends the announcement, because only it knows the order of commits.
+    fn commit(
+        self: Box<Self>,
+        changes: Vec<(Key, Content)>,
+        announcement: Announcement,
+    ) -> BoxFuture<'static, Result<(), CommitError>>;
 }
 
 /// Keys that are locked for one command, and their versions. Other commands on them wait. Dropping it
@@ -71,6 +79,7 @@ pub struct Transaction {
     locks: Box<dyn Locks>,
     taken: Option<Taken>,
     ticket: Ticket,
+    announcement: Announcement,
 }
 
 impl Transaction {
@@ -103,6 +112,12 @@ impl Transaction {
         Ok(true)
     }
 
+    /// Has these sent if the commit succeeds.
+    pub fn with_notices(mut self, notices: Vec<Notice>) -> Self {
+        self.announcement.notices = notices;
+        self
+    }
+
     /// Makes all changes or none. Of several changes to one key the last one counts. Without any it proves that what was read
     /// stood at one moment; only then may it be answered. Begins when this is called, and goes on if the future is dropped.
     ///
@@ -110,7 +125,7 @@ impl Transaction {
     ///
     /// If a key is to be changed that is not locked: whoever finds out late which keys it needs has to begin again.
     pub fn commit(
-        self,
+        mut self,
         changes: Vec<(Key, Change)>,
     ) -> impl Future<Output = Result<(), CommitError>> + Send + use<> {
         let mut last = BTreeMap::new();
@@ -122,7 +137,8 @@ impl Transaction {
             }
         }
         let inclusion = self.ticket.save(last.keys().map(|key| (key, self.get(key).map(Arc::as_ref))));
-        let committed = self.locks.commit(last.into_iter().collect());
+        self.announcement.changed = last.keys().cloned().collect();
+        let committed = self.locks.commit(last.into_iter().collect(), self.announcement);
         let held = (self.taken, self.ticket);
         async move {
             let _held = held;
@@ -150,9 +166,17 @@ impl Coordinator {
         let need = if keys.iter().any(|key| ticket.needs(key)) { Need::Whole } else { need };
         let locked = self.engine().begin(keys.clone(), need);
         let taken = self.taken();
+        let announcement = Announcement::new(self.hub().clone());
         async move {
             let Locked { versions: Versions { now, rows }, locks } = locked.await?;
-            Ok(Transaction { now, rows: keys.into_iter().zip(rows).collect(), locks, taken, ticket })
+            Ok(Transaction {
+                now,
+                rows: keys.into_iter().zip(rows).collect(),
+                locks,
+                taken,
+                ticket,
+                announcement,
+            })
         }
     }
 }

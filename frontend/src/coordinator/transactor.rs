@@ -13,6 +13,7 @@ use super::cluster::{Cluster, Formed};
 use super::core::transactions::{Cores, Event, Lock, LogLimits, TransactionId, Transactions, names};
 use super::core::{Core, FlushDone};
 use super::transaction::{CommitError, Locked, Locks, Need, Versions};
+use crate::hub::Announcement;
 
 /// The most events of one turn; other tasks run between turns.
 const TURN_EVENTS_MAX: usize = 4_096;
@@ -128,9 +129,16 @@ impl Locks for Held {
     fn commit(
         mut self: Box<Self>,
         changes: Vec<(Key, Content)>,
+        announcement: Announcement,
     ) -> BoxFuture<'static, Result<(), CommitError>> {
         self.is_committed = true;
-        self.events.ask(OpError::Uncertain.into(), |done| Event::Commit { id: self.id, changes, done })
+        self.events.ask(OpError::Uncertain.into(), |done| {
+            let done = Box::new(move |outcome: Result<(), CommitError>| {
+                announcement.end(outcome.is_ok());
+                done(outcome);
+            });
+            Event::Commit { id: self.id, changes, done }
+        })
     }
 }
 

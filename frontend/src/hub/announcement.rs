@@ -8,7 +8,7 @@ use super::Hub;
 
 /// Collects what a write has to tell while it is under way.
 ///
-/// Notices are sent by [`Self::committed`] only. Keys are invalidated however the write ends,
+/// Notices are sent only after a commit. Keys are invalidated however the write ends,
 /// because a write whose outcome is unknown may have changed them.
 pub struct Announcement {
     hub: Hub,
@@ -38,8 +38,11 @@ impl Announcement {
         self.notices.extend(events.map(|(event, _)| Notice::Event(key.clone(), event)));
     }
 
-    /// Call it before the writer gets its reply.
-    pub fn committed(mut self) {
+    /// Call it before the writer gets its reply, and for each key in the order of its writes.
+    pub fn end(mut self, is_committed: bool) {
+        if !is_committed {
+            return;
+        }
         // A subscriber that reacts to an event must not find the old value in its cache.
         self.hub.tracking().invalidate(&self.changed, self.hub.caller.tracker);
         self.changed.clear();

@@ -1,7 +1,8 @@
-//! Hashes in which every field has an expiry, by the time at which the last one ends.
+//! Hashes by the time at which their expired fields are to be removed.
 //!
 //! Workers do not look into values, so the sweeper cannot find these keys. Every command that meets
-//! such a hash reports it here, and [`crate::runner::expiry`] deletes it when its time is over.
+//! such a hash reports it here, for [`crate::runner::expiry`]. A hash is due when its last field
+//! expires, or with each field while clients may be waiting for an event or an invalidation.
 
 use std::collections::BTreeSet;
 
@@ -28,17 +29,19 @@ fn weight(key: &Key) -> usize {
 
 impl EndingHashes {
     /// The earliest time for a key counts, because the write that set a later one may yet fail.
-    pub fn note(&self, key: &Key, end: UnixMillis) {
+    /// Returns `false` if there is no room.
+    pub fn note(&self, key: &Key, end: UnixMillis) -> bool {
         let mut schedule = self.0.lock();
         match schedule.by_key.get(key).copied() {
-            Some(noted) if noted <= end => return,
+            Some(noted) if noted <= end => return true,
             Some(noted) => drop(schedule.by_time.remove(&(noted, key.clone()))),
-            None if schedule.bytes >= BYTES_MAX => return,
+            None if schedule.bytes >= BYTES_MAX => return false,
             None => schedule.bytes += weight(key),
         }
         let key = key.detached();
         schedule.by_key.insert(key.clone(), end);
         schedule.by_time.insert((end, key));
+        true
     }
 
     /// Takes out a key whose time is over.

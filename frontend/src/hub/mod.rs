@@ -131,6 +131,12 @@ impl Hub {
         }
     }
 
+    /// Reports keys whose expiry a quorum has committed.
+    pub fn expired(&self, keys: &[Key]) {
+        self.tracking().invalidate(keys, None);
+        keys.iter().for_each(|key| self.notify(key, Event::EXPIRED));
+    }
+
     fn notify(&self, key: &Key, event: Event) {
         let (classes, database) = (self.event_classes(), key.database());
         if !classes.selects(event) || database.is_hidden() {
@@ -176,6 +182,15 @@ impl Server for Hub {
         }
     }
 
+    fn fields_expire(&self, key: &Key, next: UnixMillis, last: Option<UnixMillis>) {
+        let is_awaited = self.tracking().is_active() || self.event_classes().selects(Event::FIELDS_EXPIRED);
+        let due = if is_awaited { Some(next) } else { last };
+        if due.is_some_and(|due| !self.ending_hashes().note(key, due)) {
+            // The expiry will go unnoticed, so nobody may cache the hash.
+            self.tracking().invalidate(std::slice::from_ref(key), None);
+        }
+    }
+
     fn usage(&self, key: &Key, now: UnixMillis) -> Usage {
         self.shared.usage.get(key, now)
     }
@@ -190,9 +205,5 @@ impl Server for Hub {
 
     fn set_raw(&self, key: &Key, is_raw: bool) {
         self.shared.raw_strings.set(key, is_raw);
-    }
-
-    fn hash_ends(&self, key: &Key, end: UnixMillis) {
-        self.shared.ending_hashes.note(key, end);
     }
 }

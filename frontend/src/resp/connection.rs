@@ -47,8 +47,8 @@ use crate::runner::{self, Failure, Pending};
 const READ_BYTES: usize = 32 * 1024;
 /// Output from this size on is sent though more replies are ready.
 const FLUSH_BYTES: usize = 64 * 1024;
-/// Commands of all clients together that are not complete, or wait for room. Above it, a client that has sent
-/// [`PARTIAL_BYTES_FREE`] of an incomplete one loses its connection, and who would have to wait for room is refused.
+/// Limits the commands of all clients that are incomplete or wait for room. Above it, clients with
+/// more than [`PARTIAL_BYTES_FREE`] of them are disconnected, and no command may wait for room.
 pub const PARTIAL_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// An incomplete command up to this size is always taken.
 pub const PARTIAL_BYTES_FREE: usize = 1024 * 1024;
@@ -91,15 +91,15 @@ enum Input {
 #[derive(Default)]
 struct Held {
     words: Vec<Bytes>,
-    /// Once it was looked at.
+    /// Set once it has been computed.
     footprint: Option<Footprint>,
     /// Until when it is paused, or waits for room for its value; otherwise it waits for the pipeline.
     until: Option<Instant>,
-    /// Of a command that waits for room: its bytes.
+    /// Its size, if it waits for room.
     large: usize,
 }
 
-/// What a command that may start takes of the bounds.
+/// The resources that were granted to a command.
 struct Admitted {
     footprint: Footprint,
     weight: usize,
@@ -180,7 +180,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 return self.poll_linger(cx);
             }
             let mut progress = false;
-            // Ends with the input at hand, of which there is little more than one read.
+            // This loop ends when the buffered input does, which is little more than one read.
             while self.take_replies(cx) | self.start_commands(cx) {
                 progress = true;
             }
@@ -221,10 +221,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     fn is_done(&self) -> bool {
-        // Who has gone does not wait any more.
+        // A blocked command ends with its client.
         let is_answered = || self.pipeline.is_empty() || self.session.client.is_blocked();
         let is_idle = || self.output.is_empty() && self.held.is_none() && is_answered();
-        self.input_state != Input::Open && is_idle()
+        self.input_state != Input::Open && is_idle() && self.session.download.is_none()
     }
 
     fn close_input(&mut self, state: Input) {
@@ -240,6 +240,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         while !self.output.is_full() {
             let Poll::Ready(Some((call, answer))) = self.pipeline.poll_front(cx) else { break };
             self.finish(&call, answer);
+            progress = true;
+        }
+        while let Some(download) = &mut self.session.download
+            && !self.output.is_full()
+            && let Poll::Ready(chunk) = download.poll_recv(cx)
+        {
+            match chunk {
+                Some(chunk) => self.output.buf.extend_from_slice(&chunk),
+                None => self.session.download = None,
+            }
+            self.session.client.was_active(Instant::now());
             progress = true;
         }
         progress
@@ -366,7 +377,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Starts a command, or gives it back if it must wait.
     fn start(&mut self, held: Held, cx: &mut Context<'_>) -> Option<Held> {
-        // If it has waited for room before, it does so until then.
+        // A command that is already waiting for room keeps its deadline.
         let room_until = held.until.filter(|_| held.large > 0);
         let Held { words, footprint, .. } = held;
         if !self.pipeline.has_room() {
@@ -515,7 +526,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.answer(entry, now, Course::Rejected, Err(error.into()));
     }
 
-    /// Answers in turn what has nothing to do.
+    /// Queues the reply of a command that does not run.
     fn answer(
         &mut self,
         entry: Option<&'static Entry>,
@@ -533,7 +544,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     // Bytes.
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
-        // While a command waits for others, reading tells whether the client is still there.
+        // While a command is blocked, reading tells whether the client is still there.
         let has_time = || self.input.len() < READ_BYTES && self.session.client.is_blocked();
         let wanted = self.input_state == Input::Open && !self.output.is_full();
         if !wanted || self.held.is_some() && !has_time() {
@@ -650,7 +661,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Whether this client has its share in an excess of incomplete commands.
+    /// Whether incomplete commands take too much memory, and this client holds a large one.
     fn sends_too_much(&self) -> bool {
         let queued = self.session.multi.as_ref().map_or(0, Queue::bytes);
         self.input.len() + self.scanner.held_bytes() + queued > PARTIAL_BYTES_FREE
@@ -670,7 +681,7 @@ fn speaks_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
 }
 
-/// Where Redis would let a pause of everything hold up its own end as well.
+/// Unlike in Redis, CLIENT UNPAUSE is not held up by the pause that it is meant to end.
 fn lifts_pause(entry: &Entry) -> bool {
     entry.name == "client|unpause"
 }

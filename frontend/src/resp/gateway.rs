@@ -66,6 +66,7 @@ impl Gateway {
         table: &'static CommandTable,
         port: u16,
     ) -> Self {
+        coordinator.hub().set_event_classes(config.keyspace_events);
         Self {
             scripting: Scripting::new(&coordinator),
             clients: Arc::new(Clients::new(coordinator.hub().clone())),

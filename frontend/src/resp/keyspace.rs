@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tercet_commands::glob::glob_match;
-use tercet_commands::{Args, CommandError, Reply};
+use tercet_commands::{Args, Call, CommandError, KeyUse, Reply, key};
 use tercet_common::{Database, Key};
 
 use super::command::Handler;
@@ -65,10 +65,15 @@ impl Keyspace<'_> {
             databases.extend(self.scope.draft().changed().map(|(key, _)| key.database()));
         }
         for keyspace in databases.into_iter().map(|database| Self { database, ..self }) {
-            let keys = keyspace.all()?;
-            if !keys.is_empty() {
-                keyspace.run("del", keys)?;
-            }
+            let keys = keyspace
+                .all()?
+                .into_iter()
+                .map(|name| Ok(KeyUse::overwrite(key(name)?.within(keyspace.database))));
+            // Unlike DEL, this causes no keyspace events.
+            self.scope.call(&mut Call::new(keys.collect::<Result<Vec<_>, CommandError>>()?, |view| {
+                view.places().for_each(|at| view.delete(at));
+                Ok(Reply::OK)
+            }))?;
         }
         Ok(Reply::OK)
     }

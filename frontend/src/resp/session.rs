@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use tercet_commands::CommandError;
 use tercet_common::Database;
+use tokio::sync::mpsc;
 
 use super::clients::{Client, Labels};
 use super::command::table::Entry;
@@ -41,6 +42,15 @@ impl ReplyMode {
     }
 }
 
+/// What the client has said with REPLCONF.
+#[derive(Clone, Copy, Default)]
+pub struct SyncOptions {
+    /// It can read a file that ends with a mark instead of starting with its length.
+    pub accepts_mark: bool,
+    pub file_only: bool,
+    pub functions_only: bool,
+}
+
 pub struct Session {
     pub client: Arc<Client>,
     pub authenticated: bool,
@@ -52,12 +62,15 @@ pub struct Session {
     pub watching: Watching,
     /// Whether it has any subscription.
     pub is_subscribed: bool,
-    /// The running command has answered through the inbox, so its reply is not sent.
+    /// The running command answers through the inbox or a download, so its reply is not sent.
     pub has_pushed_reply: bool,
     /// CLIENT TRACKING.
     pub tracking: Option<Mode>,
     /// CLIENT CACHING has made the next command, or transaction, the exception from the mode.
     pub caching: bool,
+    pub sync: SyncOptions,
+    /// The bytes of SYNC, which are sent as they are.
+    pub download: Option<mpsc::Receiver<Vec<u8>>>,
     version: Version,
 }
 
@@ -74,6 +87,8 @@ impl Session {
             has_pushed_reply: false,
             tracking: None,
             caching: false,
+            sync: SyncOptions::default(),
+            download: None,
             version: Version::default(),
         }
     }
@@ -143,7 +158,7 @@ impl Session {
         self.multi.is_some() && !AT_ONCE.contains(&entry.name)
     }
 
-    /// What a command runs beside itself: EXEC's queue.
+    /// The queued commands, if `entry` is the EXEC that runs them.
     pub(super) fn queue_of(&self, entry: &Entry) -> Option<&Queue> {
         self.multi.as_ref().filter(|_| entry.name == "exec")
     }
@@ -164,7 +179,8 @@ impl Session {
         }
     }
 
-    /// The error for a command that is not run, as nobody could say what it is.
+    /// The error for a command that is refused before it starts. A refused EXEC ends its
+    /// transaction.
     pub fn refuse(&mut self, name: &[u8], error: CommandError) -> CommandError {
         if !name.eq_ignore_ascii_case(b"exec") {
             return error;

@@ -133,19 +133,16 @@ impl Atomic {
             check_key_count(self.keys.names.len())?;
             return Ok(false);
         }
-        let mut announcement = Announcement::new(self.coordinator.hub().clone());
-        announcement.notices = draft.take_notices();
+        let notices = draft.take_notices();
         let Some(transaction) = transaction else {
             let is_keyless = self.keys.names.is_empty();
             if is_keyless {
-                announcement.committed();
+                self.coordinator.hub().send(notices);
             }
             return Ok(is_keyless);
         };
         let changes = draft.into_changes();
         check_workers(&self.coordinator, &changes)?;
-        announcement.changed = changes.iter().map(|(key, _)| key.clone()).collect();
-        announcement.changed.sort_unstable();
         let tell = |(key, change): &(Key, Change)| {
             let mut news = News::new(self.coordinator.waiters().clone(), key.clone());
             news.note(change);
@@ -154,11 +151,8 @@ impl Atomic {
         // Told once the commit has ended.
         let _news: Vec<News> = changes.iter().map(tell).collect();
         let changes = changes.into_iter().map(|(key, change)| (key, rows::change(change))).collect();
-        match transaction.commit(changes).await {
-            Ok(()) => {
-                announcement.committed();
-                Ok(true)
-            }
+        match transaction.with_notices(notices).commit(changes).await {
+            Ok(()) => Ok(true),
             Err(CommitError::Again) if self.rounds < ROUNDS_MAX => {
                 self.rounds += 1;
                 Ok(false)

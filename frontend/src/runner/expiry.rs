@@ -1,9 +1,9 @@
-//! Changes expiries without fetching large values, and deletes hashes whose fields have expired.
+//! Changes expiries without fetching large values, and removes expired hash fields.
 
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use tercet_commands::{Call, Change, Event, Lookup, Reply};
+use tercet_commands::{Call, Change, hash};
 use tercet_common::{Content, Row, UnixMillis};
 
 use super::{Pending, limits, rows, update};
@@ -35,7 +35,7 @@ pub(super) fn change(coordinator: &Coordinator, mut call: Call) -> Pending {
     Pending::Written(coordinator.write_announced(key, WriteLevel::Quorum, Sight::Outline, decide))
 }
 
-/// Deletes hashes whose last field has expired, for as long as it is polled.
+/// Removes the expired fields of the hashes that are due, for as long as it is polled.
 pub async fn reap_hashes(coordinator: Coordinator) {
     loop {
         tokio::time::sleep(REAP_INTERVAL).await;
@@ -43,20 +43,14 @@ pub async fn reap_hashes(coordinator: Coordinator) {
     }
 }
 
-async fn reap(coordinator: &Coordinator, now: UnixMillis) {
+pub(crate) async fn reap(coordinator: &Coordinator, now: UnixMillis) {
     let ending = coordinator.hub().ending_hashes();
     let due = stream::iter(std::iter::from_fn(|| ending.pop_due(now)));
     let deletions = due.for_each_concurrent(REAPED_AT_ONCE, |key| async move {
         // If the hash lives on, this call reports its new end, as every call does.
-        let call = Call::update(key.clone(), |view| {
-            if view.hash_end(0).is_some_and(|end| end.is_over(view.now())) {
-                view.delete(0);
-                view.notify_only(0, Event::DEL);
-            }
-            Ok(Reply::OK)
-        });
-        if super::change(coordinator, call.with_lookup(Lookup::Silent)).await.is_err() {
+        if super::change(coordinator, hash::remove_expired_fields(key.clone())).await.is_err() {
             ending.note(&key, UnixMillis(now.0 + RETRY_MILLIS));
+            coordinator.hub().tracking().invalidate(&[key], None);
         }
     });
     deletions.await;
@@ -64,6 +58,7 @@ async fn reap(coordinator: &Coordinator, now: UnixMillis) {
 
 #[cfg(test)]
 mod tests {
+    use tercet_commands::Reply;
     use tercet_common::{Body, BodyId, DataType, Incarnation, Key};
 
     use super::*;

@@ -41,7 +41,7 @@ impl Default for EncodingLimits {
 
 impl EncodingLimits {
     /// As OBJECT ENCODING names it. Looks at no more of a collection than the limits allow.
-    pub(super) fn encoding_of(&self, value: &Value) -> &'static str {
+    pub fn encoding_of(&self, value: &Value) -> &'static str {
         match value {
             Value::String(text) if parse_i64(text).is_some() => "int",
             Value::String(text) if text.len() <= EMBSTR_BYTES_MAX => "embstr",

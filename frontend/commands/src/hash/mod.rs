@@ -11,9 +11,9 @@ mod scan;
 mod setex;
 mod ttl;
 
-use tercet_common::UnixMillis;
+use tercet_common::{Key, UnixMillis};
 
-use super::{Command, Event};
+use super::{Call, Command, Event, Lookup, Reply};
 
 /// The rows of this group.
 pub const COMMANDS: &[Command] = &[
@@ -46,6 +46,19 @@ pub const COMMANDS: &[Command] = &[
     ttl::HTTL,
     read::HVALS,
 ];
+
+/// A call that removes the expired fields of a hash, and leaves any other key alone.
+pub fn remove_expired_fields(key: Key) -> Call {
+    let remove = Call::update(key, |view| {
+        if view.has_expired_fields(0) {
+            let now = view.now();
+            view.hash_mut(0)?.remove_expired(now);
+            view.notify(0, Event::FIELDS_EXPIRED);
+        }
+        Ok(Reply::OK)
+    });
+    remove.with_lookup(Lookup::Silent)
+}
 
 /// The event for fields that were given this expiry.
 fn expiry_event(expires_at: Option<UnixMillis>, now: UnixMillis) -> Event {

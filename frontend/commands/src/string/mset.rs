@@ -30,8 +30,8 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     let set = Call::new(keys, move |view| {
         for at in view.places() {
             view.set(at, Entry::string(values[at].clone(), None));
-            view.notify(at, Event::SET);
         }
+        view.notify_all(Event::SET);
         Ok(Reply::OK)
     });
     Ok(set.joined(|_| Reply::OK))

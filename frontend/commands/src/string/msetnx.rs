@@ -33,8 +33,8 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         }
         for at in view.places() {
             view.set(at, Entry::string(values[at].clone(), None));
-            view.notify(at, Event::SET);
         }
+        view.notify_all(Event::SET);
         Ok(Reply::Integer(1))
     });
     Ok(set.seeing(Part::Outline))

@@ -1,7 +1,10 @@
 //! How a command records keyspace events and messages. Whoever runs it sends them after the commit.
 
+use hashbrown::HashSet;
+use tercet_common::Value;
+
 use super::View;
-use crate::{Event, Message, Notice, Server};
+use crate::{Entry, Event, Message, Notice, Server};
 
 impl<'a> View<'a> {
     pub fn with_server(self, server: &'a dyn Server) -> Self {
@@ -18,6 +21,18 @@ impl<'a> View<'a> {
         self.notify_only(at, event);
         if !exists {
             self.notify_only(at, Event::DEL);
+        }
+    }
+
+    /// Records the event for all keys. One that is named twice is `new` only once.
+    pub fn notify_all(&mut self, event: Event) {
+        let mut seen = HashSet::new();
+        for at in self.places() {
+            if self.event_classes.selects(Event::NEW) && seen.insert(self.key(at).clone()) {
+                self.notify(at, event);
+            } else {
+                self.notify_only(at, event);
+            }
         }
     }
 
@@ -56,6 +71,22 @@ impl<'a> View<'a> {
         let receivers = self.server.receivers(&message);
         self.notices.push(Notice::Message(message));
         receivers
+    }
+
+    pub(crate) fn report_field_expiries(&self) {
+        for slot in &*self.slots {
+            if let Some(Entry { value: Value::Hash(hash), .. }) = &slot.entry
+                && let Some(at) = hash.next_expiry()
+            {
+                self.server.fields_expire(&slot.key, at, hash.end());
+            }
+        }
+    }
+
+    /// Whether the key holds a hash with fields that have expired but are still stored.
+    pub(crate) fn has_expired_fields(&self, at: usize) -> bool {
+        let Some(Entry { value: Value::Hash(hash), .. }) = &self.slot(at).entry else { return false };
+        hash.next_expiry().is_some_and(|at| at.is_over(self.now))
     }
 
     /// What the command has recorded, in order.

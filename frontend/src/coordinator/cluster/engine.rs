@@ -17,6 +17,7 @@ use crate::coordinator::api::{
 };
 use crate::coordinator::status::ClusterStatus;
 use crate::coordinator::transaction::{Locked, Need};
+use crate::hub::Hub;
 
 /// The [`Engine`] over a [`Cluster`].
 pub struct ClusterEngine(pub Arc<Cluster>);
@@ -94,6 +95,10 @@ impl Engine for ClusterEngine {
     fn drain(&self, worker: &str, leaving: bool) -> BoxFuture<'static, Result<(), DrainError>> {
         let (cluster, worker) = (self.0.clone(), worker.to_owned());
         Box::pin(async move { cluster.healing.drain(worker, leaving).await })
+    }
+
+    fn hub(&self) -> Hub {
+        self.0.hub.clone()
     }
 
     fn status(&self) -> ClusterStatus {

@@ -121,6 +121,10 @@ pub(super) struct Batch {
     /// A minority may hold one of these puts, and a read could make it chosen. So the operations
     /// cannot be reported as unapplied until a higher put is acknowledged.
     pub(super) touched: bool,
+    /// Its put replaces an expired version.
+    pub(super) expires: bool,
+    /// Its put repeats a version from an earlier term.
+    pub(super) adopts: bool,
     /// The bytes last transferred for this batch, and their body.
     pub(super) moved: Option<(Bytes, Body)>,
     /// The base with its collection decoded, if that had to be fetched.
@@ -385,6 +389,8 @@ fn form_batch(queue: &mut VecDeque<Queued>) -> Batch {
         sent: SmallVec::new(),
         abandoned: SmallVec::new(),
         touched: false,
+        expires: false,
+        adopts: false,
         moved: None,
         opened: None,
         open: None,

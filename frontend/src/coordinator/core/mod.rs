@@ -222,8 +222,20 @@ pub struct Outbox {
     pub proof_due: bool,
     pub transfers: Vec<Transfer>,
     pub lacking: Vec<Lacking>,
+    pub side_effects: SideEffects,
     /// Operations that transactions have started. Each ends in a completion.
     pub internal_operations: usize,
+}
+
+/// Changes of keys that no running command has asked for, so that none will announce them.
+#[derive(Default, Debug, PartialEq, Eq)]
+pub struct SideEffects {
+    pub expired: Vec<Key>,
+    /// Keys that may have changed: a version from an earlier term, perhaps that of an uncertain
+    /// write, was made to stand, or the put that ends an expired version is uncertain.
+    pub doubtful: Vec<Key>,
+    /// A partition was taken over from another frontend, which may have changed any of its keys.
+    pub had_rival: bool,
 }
 
 /// A request to a worker.

@@ -30,6 +30,10 @@ pub(super) struct Partition {
     pub(super) context: VectorClock,
     /// The highest term seen in any epoch; the next one goes above it. (Within an epoch it must, or a rival would refuse it.)
     seen: Term,
+    /// The last term in which this frontend owned the partition.
+    owned_in: Term,
+    /// Whether a later term of another frontend has been seen.
+    had_rival: bool,
     ownership: Ownership,
     /// Key queues that wait for ownership or for the end of a flush.
     waiting: BTreeSet<Id>,
@@ -74,6 +78,8 @@ impl Partition {
             group,
             context: VectorClock::new(),
             seen: Term::default(),
+            owned_in: Term::default(),
+            had_rival: false,
             ownership: Ownership::None,
             waiting: BTreeSet::new(),
             puts: 0,
@@ -141,6 +147,8 @@ impl Partition {
 
     pub(super) fn saw(&mut self, promise: Promise) {
         self.seen = self.seen.max(promise.term);
+        self.had_rival |=
+            promise.term > self.owned_in && promise.term.incarnation != self.owned_in.incarnation;
     }
 }
 
@@ -271,6 +279,9 @@ impl Core {
             partition.ownership = Ownership::Owned { promise };
             partition.generation += 1;
             partition.attempts = 0;
+            partition.owned_in = promise.term;
+            let had_rival = std::mem::take(&mut partition.had_rival);
+            self.out.side_effects.had_rival |= had_rival;
             self.out.counts.takeovers += 1;
             self.go_on(id);
         } else if tracker.unreachable() {

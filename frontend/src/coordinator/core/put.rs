@@ -112,6 +112,8 @@ impl Core {
         }
         let wall = self.wall;
         let expired = base.as_ref().is_some_and(|row| row.content.is_expired(wall));
+        // A transaction has judged expiry when it read the key.
+        batch.expires |= expired && !batch.ops.first().is_some_and(Queued::is_replay);
         let opened = batch.opened.take();
         let open = base.as_ref().filter(|_| batch.looks_at_bytes()).and_then(|row| {
             opened.filter(|opened| opened.ballot == row.ballot).or_else(|| self.opened.open(row))
@@ -213,6 +215,8 @@ impl Core {
             Origin::Replicas { .. } => {
                 self.out.counts.expired += u64::from(expired);
                 self.out.counts.repairs_rewritten += u64::from(!expired);
+                let promise = self.partition(partition).and_then(Partition::promise);
+                batch.adopts |= base.as_ref().is_some_and(|row| Some(row.ballot.promise()) != promise);
                 let content = base.filter(|_| !expired).map_or(Content::Tombstone, |row| row.content);
                 let Some((ballot, clock)) = self.next_version(id) else {
                     return self.wait(id, Some(batch));
@@ -422,6 +426,9 @@ impl Core {
         let partition = queue.partition;
         if error == OpError::Uncertain {
             self.retake(partition, put.row.ballot.promise());
+            if put.batch.expires || put.batch.adopts {
+                self.out.side_effects.doubtful.push(put.row.key.clone());
+            }
         }
         self.fail_batch(id, put.batch, error);
         self.put_ended(partition);
@@ -466,6 +473,11 @@ impl Core {
         let generation = self.partition(partition).filter(|p| p.promise() == Some(put.row.ballot.promise()));
         let generation = generation.map(Partition::generation);
         let open = put.batch.open.clone();
+        if put.batch.expires {
+            self.out.side_effects.expired.push(put.row.key.clone());
+        } else if put.batch.adopts {
+            self.out.side_effects.doubtful.push(put.row.key.clone());
+        }
         match partial {
             None => self.finish_ok(put.batch, written),
             Some(error) => self.finish_err(put.batch, error),

@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use super::{MemoryEngine, State};
 use crate::coordinator::api::{OpError, WriteOp};
 use crate::coordinator::transaction::{CommitError, Locked, Locks, Need, Versions};
+use crate::hub::Announcement;
 
 /// An operation waiting for a locked key.
 pub(super) enum Waiting {
@@ -50,8 +51,13 @@ impl Locks for Held {
         Box::pin(async move { Ok(Versions { now, rows }) })
     }
 
-    fn commit(self: Box<Self>, changes: Vec<(Key, Content)>) -> BoxFuture<'static, Result<(), CommitError>> {
+    fn commit(
+        self: Box<Self>,
+        changes: Vec<(Key, Content)>,
+        announcement: Announcement,
+    ) -> BoxFuture<'static, Result<(), CommitError>> {
         let committed = self.engine.commit(self.flushes, changes);
+        announcement.end(committed.is_ok());
         drop(self.locks);
         Box::pin(async { committed })
     }

@@ -236,7 +236,7 @@ async fn what_is_not_there_is_refused_clearly() {
     client.ask("WAIT 5 -1", "-ERR timeout is negative\r\n").await;
     client.ask("DEBUG SEGFAULT", "-ERR unknown subcommand 'SEGFAULT'. Try DEBUG HELP.\r\n").await;
     client.ask("DEBUG SLEEP 1e9", "-ERR DEBUG SLEEP is limited to 60 seconds\r\n").await;
-    for command in ["PSYNC", "REPLCONF"] {
+    for command in ["PSYNC", "SENTINEL"] {
         client
             .ask(
                 &format!("{command} a"),

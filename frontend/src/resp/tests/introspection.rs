@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::support::{TestServer, frame};
+use crate::config::DebugCommands;
 
 #[tokio::test]
 async fn a_monitor_sees_commands_but_no_secrets() {
@@ -98,4 +99,37 @@ async fn the_idle_timeout_spares_clients_that_wait() {
     server.gateway.clients.kill_idle(Duration::ZERO);
     let killed: Vec<bool> = server.gateway.clients.all().iter().map(|client| client.is_killed()).collect();
     assert_eq!(killed, [true, false, false, false]);
+}
+
+#[tokio::test]
+async fn debug_commands_work_only_where_enabled() {
+    for (level, allowed) in [(DebugCommands::None, 0), (DebugCommands::Sleep, 1), (DebugCommands::All, 3)] {
+        let mut client = TestServer::with(|config| config.debug_commands = level).connect();
+        client.ok("SET k 12").await;
+        let commands = [
+            ("SLEEP 0", "+OK"),
+            ("OBJECT k", "+Value refcount:1 encoding:int serializedlength:2"),
+            ("JMAP", "$"),
+        ];
+        for (n, (command, reply)) in commands.into_iter().enumerate() {
+            client.send(format!("DEBUG {command}\r\n")).await;
+            let line = client.line().await;
+            assert!(
+                line.starts_with(if n < allowed { reply } else { "-ERR DEBUG command not allowed" }),
+                "{line}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn sync_sends_a_file_between_two_marks_but_feeds_no_replica() {
+    let mut client = TestServer::new().connect();
+    client.ok("SET key value\r\nSYNC").await;
+    assert!(client.line().await.starts_with("-ERR Tercet cannot feed a replica"));
+    client.ok("REPLCONF capa eof rdb-only 1\r\nSYNC").await;
+    client.expect("$EOF:").await;
+    let mark = client.line().await;
+    client.expect(b"REDIS0010\xfe\0\0\x03key\x05value\xff").await;
+    assert!(client.closed().await.0.ends_with(&mark));
 }

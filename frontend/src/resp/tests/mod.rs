@@ -13,5 +13,6 @@ mod server;
 mod sessions;
 pub(crate) mod support;
 mod tls;
+mod tracking;
 mod transactions;
 mod values;

@@ -199,3 +199,16 @@ async fn a_changed_watched_key_also_cancels_select_and_server_commands() {
     ";
     TestServer::new().connect().play(dialogue).await;
 }
+
+#[tokio::test]
+async fn a_key_that_a_command_names_twice_keeps_its_change() {
+    for commands in [
+        "SADD k a b\r\nSDIFFSTORE k k k",
+        "RPUSH k a\r\nLMPOP 2 k k LEFT",
+        "ZADD k 1 a\r\nZRANGESTORE k k 1 0",
+    ] {
+        let mut client = TestServer::new().connect();
+        client.ok(&format!("CLIENT REPLY OFF\r\nMULTI\r\n{commands}\r\nEXEC\r\nCLIENT REPLY ON")).await;
+        client.ask("EXISTS k", ":0\r\n").await;
+    }
+}

@@ -322,7 +322,9 @@ pub(super) fn an_expired_value_is_absent_once_its_tombstone_is_acknowledged() {
     let get = world.get(0, "k");
     world.run(|packet| matches!(packet, Packet::Request { request: ReplicaRequest::Put { .. }, .. }));
     assert!(!get.is_given(), "not before the tombstone is durable");
+    assert!(world.cores[0].out.side_effects.expired.is_empty());
     world.pass(Duration::from_secs(1), |_| false);
+    assert_eq!(world.cores[0].out.side_effects.expired, [key("k")]);
     assert_eq!(get.take().unwrap().unwrap(), None);
     // An owner whose clock is behind does not bring it back.
     world.wall = UnixMillis(at.0 - 500);

@@ -188,3 +188,30 @@ fn who_did_not_know_of_a_term_takes_a_higher_one_at_once() {
     world.run_all();
     assert!(set.take().unwrap().is_ok());
 }
+
+#[test]
+fn an_owner_reports_when_a_rival_may_have_written() {
+    let mut world = World::new(2);
+    for (frontend, had_rival) in [(0, false), (0, false), (1, true), (0, true), (0, false)] {
+        let set = world.set(frontend, "k", "v");
+        world.run_all();
+        world.pass(Duration::from_secs(1), |_| false);
+        assert!(set.is_given());
+        assert_eq!(std::mem::take(&mut world.cores[frontend].out.side_effects).had_rival, had_rival);
+    }
+}
+
+#[test]
+fn an_uncertain_write_is_reported_when_it_surfaces() {
+    let mut world = World::new(1);
+    let set = world.set(0, "k", "v");
+    world.pass(Duration::from_secs(10), |packet| {
+        matches!(packet, Packet::Request { worker: 1 | 2, request: ReplicaRequest::Put { .. }, .. })
+    });
+    assert!(set.take().unwrap().is_err());
+    world.with(0, |core| core.peer(2, false));
+    let get = world.get(0, "k");
+    world.pass(Duration::from_secs(1), |_| false);
+    assert!(get.take().unwrap().unwrap().is_some());
+    assert_eq!(world.cores[0].out.side_effects.doubtful, [key("k")]);
+}

@@ -36,7 +36,7 @@ impl Transactions {
         if !transaction.expired.is_empty() && !mutants::on(Mutant::ExpiryWithoutTombstone) {
             // Without a tombstone, a frontend whose clock is behind would show the value again.
             let changed: HashSet<Key> = changes.iter().map(|(key, _)| key.clone()).collect();
-            let expired = transaction.expired.drain(..).filter(|key| !changed.contains(key));
+            let expired = transaction.expired.iter().filter(|key| !changed.contains(*key)).cloned();
             changes.extend(expired.map(|key| (key, Content::Tombstone)));
         }
         if changes.is_empty() {
@@ -234,8 +234,14 @@ impl Transactions {
         id: TransactionId,
         outcome: Result<(), CommitError>,
     ) {
-        let Some(Transaction { keys, caller, phase, .. }) = self.open.remove(&id) else { return };
+        let Some(Transaction { keys, caller, phase, expired, .. }) = self.open.remove(&id) else { return };
         self.unlock(id, keys);
+        for key in expired.into_iter().filter(|_| matches!(phase, Phase::Ending { wrote: true, .. })) {
+            cores.with(key.partition(), |core| match outcome {
+                Ok(()) => core.out.side_effects.expired.push(key),
+                Err(_) => core.out.side_effects.doubtful.push(key),
+            });
+        }
         match (caller, outcome) {
             (Caller::Commit(done), outcome) => done(outcome),
             (Caller::Lock(granted), Err(error)) => granted(Err(error)),

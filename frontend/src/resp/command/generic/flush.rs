@@ -5,7 +5,7 @@ use tercet_common::Databases;
 
 use crate::coordinator::Coordinator;
 use crate::resp::command::{Handler, Spec};
-use crate::runner::Pending;
+use crate::runner::{Pending, atomic};
 
 pub(super) const FLUSHALL: Spec = Spec {
     name: "flushall",
@@ -38,7 +38,8 @@ fn flush(coordinator: &Coordinator, mut args: Args, databases: Databases) -> Res
     }
     args.finish()?;
     let coordinator = coordinator.clone();
-    Ok(Pending::later(async move {
+    // It goes on if the client leaves, so that client-side caches are invalidated at its end.
+    Ok(atomic::start(async move {
         coordinator.flush(databases).await?;
         Ok(Reply::OK)
     }))

@@ -13,6 +13,7 @@ mod refused;
 mod role;
 mod slowlog;
 mod snapshot;
+mod sync;
 mod time;
 mod wait;
 
@@ -32,10 +33,12 @@ pub const COMMANDS: &[Spec] = &[
     memory::MEMORY,
     acl::MODULE,
     monitor::MONITOR,
+    sync::REPLCONF,
     role::ROLE,
     refused::SHUTDOWN,
     slowlog::SLOWLOG,
     snapshot::SNAPSHOT,
+    sync::SYNC,
     time::TIME,
     wait::WAIT,
     wait::WAITAOF,

@@ -86,7 +86,7 @@ fn encode(page: &Page) -> Result<Reply, CommandError> {
     Ok(Reply::Array(vec![Reply::boolean_integer(page.is_last), Reply::Array(keys)]))
 }
 
-fn failure(error: SnapshotError) -> Failure {
+pub(super) fn failure(error: SnapshotError) -> Failure {
     match error {
         SnapshotError::Op(error) => error.into(),
         SnapshotError::TooMany => CommandError::text(format!("ERR {error}")).into(),

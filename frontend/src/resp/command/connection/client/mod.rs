@@ -5,6 +5,7 @@ pub(super) mod labels;
 mod list;
 mod modes;
 mod pause;
+mod tracking;
 mod unblock;
 
 use tercet_commands::{Args, CommandError, Flag};
@@ -22,7 +23,9 @@ pub(super) const CLIENT: Spec = Spec {
     since: "2.4.0",
     complexity: "Depends on subcommand.",
     subcommands: &[
+        tracking::CACHING,
         labels::GETNAME,
+        tracking::GETREDIR,
         Spec {
             name: "help",
             arity: 2,
@@ -42,6 +45,8 @@ pub(super) const CLIENT: Spec = Spec {
         modes::REPLY,
         labels::SETINFO,
         labels::SETNAME,
+        tracking::TRACKING,
+        tracking::TRACKINGINFO,
         unblock::UNBLOCK,
         pause::UNPAUSE,
     ],

@@ -70,6 +70,7 @@ fn flag_name(flag: Flag) -> &'static str {
         Flag::AllowBusy => "allow_busy",
         Flag::MovableKeys => "movablekeys",
         Flag::Blocking => "blocking",
+        Flag::NoAsyncLoading => "no_async_loading",
         Flag::NoMulti => "no_multi",
         Flag::SkipSlowlog => "skip_slowlog",
         Flag::SkipMonitor => "skip_monitor",

@@ -1,0 +1,53 @@
+//! What Pub/Sub, keyspace events and tracking need of the real engine: commit order and expiry.
+
+use tokio::task::JoinSet;
+
+use crate::support::{alone, shared};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scripts_on_one_key_publish_in_the_order_of_their_commits() {
+    const SCRIPT: &str = "redis.call('PUBLISH', 'order', redis.call('INCR', KEYS[1]))";
+    let cluster = shared().await;
+    let mut subscriber = cluster.client().await;
+    subscriber.command("SUBSCRIBE order").await;
+    let mut writers = JoinSet::new();
+    // With two keys it is a transaction, with one an ordinary update.
+    for keys in ["1", "2", "2", "2", "2"] {
+        let mut client = cluster.client().await;
+        writers.spawn(async move {
+            for _ in 0..20 {
+                assert_eq!(
+                    client.call(&["EVAL", SCRIPT, keys, "order:a", "order:b"]).await.to_string(),
+                    "nil"
+                );
+            }
+        });
+    }
+    writers.join_all().await;
+    for n in 1..=100 {
+        assert_eq!(subscriber.reply().await.to_string(), format!(r#"["message", "order", "{n}"]"#));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expiry_is_announced_once_whoever_finds_it() {
+    let cluster = alone().await;
+    let (mut listener, mut client) = (cluster.client().await, cluster.client().await);
+    for command in ["HELLO 3", "CLIENT TRACKING ON BCAST PREFIX brief", "SUBSCRIBE __keyspace@0__:brief"] {
+        listener.command(command).await;
+    }
+    client.command("CONFIG SET notify-keyspace-events Kx$").await;
+    // After PING it is left to the sweeper.
+    for finder in ["PING", "GET brief", "MGET brief lasting", "SET brief v", "MSET brief v lasting v"] {
+        for command in ["SET brief v PX 20", "DEBUG SLEEP 0.03", finder] {
+            client.command(command).await;
+        }
+        for event in ["set", "expired"].into_iter().chain(finder.contains("SET").then_some("set")) {
+            assert_eq!(listener.reply().await.to_string(), r#"push["invalidate", ["brief"]]"#, "{finder}");
+            let message = format!(r#"push["message", "__keyspace@0__:brief", "{event}"]"#);
+            assert_eq!(listener.reply().await.to_string(), message, "{finder}");
+        }
+        assert_eq!(listener.command("PING").await.to_string(), "PONG", "{finder}");
+    }
+    client.call(&["CONFIG", "SET", "notify-keyspace-events", ""]).await;
+}
