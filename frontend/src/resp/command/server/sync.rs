@@ -101,7 +101,7 @@ impl Transfer {
     async fn run(&mut self, functions_only: bool) -> Result<(), Failure> {
         let coordinator = &self.gateway.coordinator;
         if !functions_only {
-            self.snapshot = Some(coordinator.snapshots().begin().await.map_err(failure)?.0);
+            self.snapshot = Some(coordinator.begin_snapshot().await.map_err(failure)?.0);
         }
         let mut head = file::header(RDB_VERSION).into_bytes();
         for library in self.gateway.scripting.functions.catalog().await?.libraries.iter() {
