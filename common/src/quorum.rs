@@ -126,11 +126,6 @@ impl QuorumTracker {
         self.sets().any(|set| set.available() < set.needed())
     }
 
-    /// Every replica (of both sets) has acknowledged: the write level ALL.
-    pub fn all_acked(&self) -> bool {
-        self.sets().all(|set| set.got() == set.members.len())
-    }
-
     /// No answer is outstanding.
     pub fn all_answered(&self) -> bool {
         self.sets().all(|set| (set.acked | set.failed).count_ones() as usize == set.members.len())
@@ -272,7 +267,7 @@ mod tests {
         assert_eq!(tracker.acked().collect::<Vec<_>>(), [1]);
         play(&mut tracker, &[-2, -2, -2]);
         assert!(!tracker.unreachable());
-        assert!(!QuorumTracker::new(&[4, 4, 4]).all_acked());
+        assert!(!QuorumTracker::new(&[4, 4, 4]).reached());
     }
 
     #[test]
@@ -283,7 +278,7 @@ mod tests {
         play(&mut tracker, &[1, 2]);
         assert!(tracker.reached() && !tracker.unreachable());
         play(&mut tracker, &[-1, -2, -3]);
-        assert!(tracker.reached() && tracker.all_answered() && !tracker.all_acked());
+        assert!(tracker.reached() && tracker.all_answered());
     }
 
     proptest! {

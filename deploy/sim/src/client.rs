@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use tercet_common::{Ballot, BodyId, Content, Key, Row, UnixMillis, VectorClock};
 use tercet_frontend::coordinator::api::{
-    Change, Found, Op, OpError, ReadLevel, ReadOp, Update, WriteLevel, WriteOp, Written,
+    Change, Found, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written,
 };
 
 use crate::agenda::{MILLISECOND, Time};
@@ -100,7 +100,7 @@ impl Answers {
     }
 
     /// What the coordinator is asked for a command that is no flush.
-    pub(crate) fn operation(&self, operation: usize, key: Key, command: Command, level: Level) -> Op {
+    pub(crate) fn operation(&self, operation: usize, key: Key, command: Command, level: ReadLevel) -> Op {
         if command == Command::Get {
             let answers = self.clone();
             let done = Box::new(move |result: Result<Option<Found>, OpError>| {
@@ -110,38 +110,14 @@ impl Answers {
                 });
                 answers.give(operation, told);
             });
-            return Op::Read(ReadOp { key, level: level.read(), whole: true, done });
+            return Op::Read(ReadOp { key, level, whole: true, done });
         }
-        Op::Write(self.write(operation, key, command, level))
+        Op::Write(self.write(operation, key, command))
     }
 
-    pub(crate) fn write(&self, operation: usize, key: Key, command: Command, level: Level) -> WriteOp {
+    pub(crate) fn write(&self, operation: usize, key: Key, command: Command) -> WriteOp {
         let update = Box::new(Running { operation, command, saw: None, answers: self.clone() });
-        WriteOp { key, level: level.write(), blind: command.is_blind(), update }
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Level {
-    One,
-    Quorum,
-    All,
-}
-
-impl Level {
-    fn read(self) -> ReadLevel {
-        match self {
-            Self::One => ReadLevel::One,
-            Self::Quorum => ReadLevel::Quorum,
-            Self::All => ReadLevel::All,
-        }
-    }
-
-    fn write(self) -> WriteLevel {
-        match self {
-            Self::One | Self::Quorum => WriteLevel::Quorum,
-            Self::All => WriteLevel::All,
-        }
+        WriteOp { key, blind: command.is_blind(), update }
     }
 }
 

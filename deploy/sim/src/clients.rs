@@ -1,11 +1,12 @@
 //! What clients ask, and what they are told.
 
 use tercet_check::Outcome;
+use tercet_frontend::coordinator::ReadLevel;
 use tercet_frontend::coordinator::api::OpError;
 use tercet_frontend::coordinator::core::{Missed, WorkerIx};
 
 use crate::agenda::MILLISECOND;
-use crate::client::{Ended, Level, Told};
+use crate::client::{Ended, Told};
 use crate::history::{Issued, Purpose, Version};
 use crate::model::{Answer, Command};
 use crate::world::{Event, World};
@@ -44,10 +45,9 @@ impl World {
         }
         let command = if uncertain < UNCERTAIN_MAX { drawn } else { Command::Get };
         let level = match self.random.below(100) {
-            _ if self.plan.transactions => Level::Quorum,
-            0..8 if command == Command::Get => Level::One,
-            8..14 => Level::All,
-            _ => Level::Quorum,
+            _ if self.plan.transactions => ReadLevel::Quorum,
+            8..14 => ReadLevel::All,
+            _ => ReadLevel::Quorum,
         };
         self.issue(frontend, Purpose::Client(client), key, command, level);
     }
@@ -80,7 +80,14 @@ impl World {
         key == 0 && self.plan.counter
     }
 
-    pub(crate) fn issue(&mut self, nth: usize, purpose: Purpose, key: usize, command: Command, level: Level) {
+    pub(crate) fn issue(
+        &mut self,
+        nth: usize,
+        purpose: Purpose,
+        key: usize,
+        command: Command,
+        level: ReadLevel,
+    ) {
         let frontend = &self.frontends[nth];
         // The frontend's own clock says when a time to live ends.
         let skew = frontend.skew * MILLISECOND.cast_signed();
@@ -95,8 +102,7 @@ impl World {
         let counter = self.plan.counter && self.keys[key].partition == self.keys[0].partition;
         let command = if command == Command::Flush && counter { Command::Get } else { command };
         let life = frontend.life;
-        let issued =
-            Issued { purpose, frontend: nth, life, key, command, level, called: self.now, outcome: None };
+        let issued = Issued { purpose, frontend: nth, life, key, command, called: self.now, outcome: None };
         let operation = self.record.begin(issued);
         self.trace.say(self.now, || {
             let name = String::from_utf8_lossy(self.keys[key].key.as_bytes()).into_owned();
@@ -115,7 +121,7 @@ impl World {
 
     /// A frontend has answered.
     pub(crate) fn conclude(&mut self, Ended { operation, result }: Ended) {
-        let Issued { command, key, purpose, level, .. } = self.record.issued[operation].clone();
+        let Issued { command, key, purpose, .. } = self.record.issued[operation].clone();
         self.trace.say(self.now, || {
             let told =
                 result.as_ref().map(|told| (told.answer, told.version.as_ref().map(|v| v.0.to_string())));
@@ -142,9 +148,7 @@ impl World {
             (_, Purpose::Client(client)) => self.let_think(client),
             _ => {}
         }
-        let weak = level == Level::One && command == Command::Get;
         if let Ok(Told { version: Some((ballot, clock)), answer }) = result
-            && !weak
 // What went through the transaction log has no ballot of its own yet.
 && ballot.epoch > tercet_common::Epoch(0)
         {

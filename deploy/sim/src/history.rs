@@ -7,7 +7,6 @@ use tercet_common::{Ballot, PartitionId, Promise, VectorClock};
 use tercet_frontend::coordinator::core::WorkerIx;
 
 use crate::agenda::Time;
-use crate::client::Level;
 use crate::model::{Answer, Command};
 
 /// Who wants to know.
@@ -32,17 +31,15 @@ pub(crate) struct Issued {
     /// For a flush, any key of its partition.
     pub key: usize,
     pub command: Command,
-    pub level: Level,
     pub called: Time,
     /// `None` while it is under way.
     pub outcome: Option<Outcome<Answer>>,
 }
 
 impl Issued {
-    /// Whether its answer must be explained. Repair reads are too many, and level ONE promises nothing.
+    /// Whether its answer must be explained. Repair reads are too many to check.
     pub(crate) fn counts(&self) -> bool {
-        let weak = self.level == Level::One && self.command == Command::Get;
-        !weak && !matches!(self.purpose, Purpose::Repair(_))
+        !matches!(self.purpose, Purpose::Repair(_))
     }
 }
 

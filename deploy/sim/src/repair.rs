@@ -1,9 +1,9 @@
 //! A frontend's queue of what replicas missed.
 
+use tercet_frontend::coordinator::ReadLevel;
 use tercet_frontend::coordinator::core::WorkerIx;
 
 use crate::agenda::{MILLISECOND, Time};
-use crate::client::Level;
 use crate::history::Purpose;
 use crate::model::Command;
 use crate::world::{Event, World};
@@ -46,7 +46,7 @@ impl World {
         }
         for (worker, key) in keys {
             if let Some(key) = self.keys.iter().position(|known| known.key == key) {
-                self.issue(nth, Purpose::Repair(worker), key, Command::Get, Level::All);
+                self.issue(nth, Purpose::Repair(worker), key, Command::Get, ReadLevel::All);
             }
         }
         let frontend = &self.frontends[nth];

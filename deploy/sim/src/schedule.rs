@@ -1,7 +1,8 @@
 //! One schedule from its seed to its verdict.
 
+use tercet_frontend::coordinator::ReadLevel;
+
 use crate::agenda::SECOND;
-use crate::client::Level;
 use crate::history::Purpose;
 use crate::model::Command;
 use crate::trace::Trace;
@@ -60,7 +61,7 @@ impl World {
             self.make_equal();
         }
         // What was said not to have happened must not turn up now, nor once tombstones are gone.
-        for level in [Level::All, Level::Quorum] {
+        for level in [ReadLevel::All, ReadLevel::Quorum] {
             for frontend in 0..self.lasting_frontends() {
                 for key in 0..self.keys.len() {
                     if self.violation.is_none() {
@@ -69,7 +70,7 @@ impl World {
                 }
                 self.settle("while reading");
             }
-            if level == Level::All && self.violation.is_none() {
+            if level == ReadLevel::All && self.violation.is_none() {
                 self.collect_all();
             }
         }

@@ -11,7 +11,6 @@ use tercet_frontend::coordinator::transaction::Versions;
 use tercet_frontend::coordinator::{Change, CommitError, Need, OpError, WriteOp, Written};
 
 use crate::agenda::MILLISECOND;
-use crate::client::Level;
 use crate::history::{Issued, Purpose};
 use crate::judge::{BUDGET, show};
 use crate::model::{Answer, Command, Register, State};
@@ -128,11 +127,11 @@ impl World {
             let drawn = self.draw_command(key, (self.plan.operations + id + place) as u64);
             let command = if only_reads || drawn == Command::Flush { Command::Get } else { drawn };
             let purpose = if place == 0 { Purpose::Client(client) } else { Purpose::Part };
-            let (level, called) = (Level::Quorum, self.now);
-            let issued = Issued { purpose, frontend: nth, life, key, command, level, called, outcome: None };
+            let called = self.now;
+            let issued = Issued { purpose, frontend: nth, life, key, command, called, outcome: None };
             let operation = self.record.begin(issued);
             self.trace.say(called, || format!("#{operation} of #{id} asks f{}: {command:?} {key}", nth + 1));
-            parts.push(self.answers.write(operation, self.keys[key].key.clone(), command, level));
+            parts.push(self.answers.write(operation, self.keys[key].key.clone(), command));
         }
         // Some find out their keys one by one, as scripts do.
         let declared = if self.random.percent(25) { 1 } else { parts.len() };

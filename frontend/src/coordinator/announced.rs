@@ -3,7 +3,7 @@
 use tercet_common::{Key, Row, UnixMillis};
 use tokio::sync::oneshot;
 
-use super::api::{Answer, Change, Coordinator, Op, OpError, Update, WriteLevel, WriteOp, Written};
+use super::api::{Answer, Change, Coordinator, Op, OpError, Update, WriteOp, Written};
 use super::room::Taken;
 use crate::hub::Announcement;
 use crate::snapshot::Ticket;
@@ -21,13 +21,7 @@ pub enum Sight {
 impl Coordinator {
     /// Like [`Self::write`], but `decide` chooses the notices. Those of its last run are sent when
     /// the write is acknowledged, whether or not anybody waits for the answer.
-    pub fn write_announced<T, F>(
-        &self,
-        key: Key,
-        level: WriteLevel,
-        sight: Sight,
-        decide: F,
-    ) -> Answer<(Written, T)>
+    pub fn write_announced<T, F>(&self, key: Key, sight: Sight, decide: F) -> Answer<(Written, T)>
     where
         T: Send + 'static,
         F: FnMut(Option<&Row>, UnixMillis, &mut Announcement) -> (Change, T) + Send + 'static,
@@ -46,7 +40,7 @@ impl Coordinator {
             tx,
             _held: (self.taken(), ticket),
         });
-        let mut op = WriteOp { key, level, blind: sight == Sight::Blind, update };
+        let mut op = WriteOp { key, blind: sight == Sight::Blind, update };
         if let Some(ticket) = saving {
             op = ticket.saving(op);
         }

@@ -65,20 +65,10 @@ pub enum OpError {
 /// How many replicas must answer a read. Both levels are linearizable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ReadLevel {
-    /// One replica: may be stale, may even show a value that is never committed.
-    One,
     /// What clients get.
     #[default]
     Quorum,
     /// Every replica answers, so that read repair reaches all of them.
-    All,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum WriteLevel {
-    #[default]
-    Quorum,
-    /// All replicas; a write that reached only a quorum is [`OpError::Uncertain`].
     All,
 }
 
@@ -147,7 +137,6 @@ pub struct ReadOp {
 
 pub struct WriteOp {
     pub key: Key,
-    pub level: WriteLevel,
     /// The update ignores `current` (a plain SET): it is called with `None` and costs no read.
     pub blind: bool,
     pub update: Box<dyn Update>,
@@ -409,7 +398,7 @@ impl Coordinator {
         T: Send + 'static,
         F: FnMut(Option<&Row>, UnixMillis) -> (Change, T) + Send + 'static,
     {
-        self.submit_write(key, WriteLevel::Quorum, Sight::Outline, f)
+        self.submit_write(key, Sight::Outline, f)
     }
 
     /// The live value of a key at the default level.
@@ -424,8 +413,7 @@ impl Coordinator {
         key: Key,
         content: Content,
     ) -> impl Future<Output = Result<Written, OpError>> + Send + use<> {
-        let answer =
-            self.write(key, WriteLevel::Quorum, true, move |_, _| (Change::Write(content.clone()), ()));
+        let answer = self.write(key, true, move |_, _| (Change::Write(content.clone()), ()));
         async move { answer.await.map(|(written, ())| written) }
     }
 
@@ -435,25 +423,25 @@ impl Coordinator {
         T: Send + 'static,
         F: FnMut(Option<&Row>, UnixMillis) -> (Change, T) + Send + 'static,
     {
-        let answer = self.write(key, WriteLevel::Quorum, false, f);
+        let answer = self.write(key, false, f);
         async move { answer.await.map(|(_, out)| out) }
     }
 
     /// The general form of [`Self::set`] and [`Self::update`].
-    pub fn write<T, F>(&self, key: Key, level: WriteLevel, blind: bool, f: F) -> Answer<(Written, T)>
+    pub fn write<T, F>(&self, key: Key, blind: bool, f: F) -> Answer<(Written, T)>
     where
         T: Send + 'static,
         F: FnMut(Option<&Row>, UnixMillis) -> (Change, T) + Send + 'static,
     {
-        self.submit_write(key, level, if blind { Sight::Blind } else { Sight::Whole }, f)
+        self.submit_write(key, if blind { Sight::Blind } else { Sight::Whole }, f)
     }
 
-    fn submit_write<T, F>(&self, key: Key, level: WriteLevel, sight: Sight, mut f: F) -> Answer<(Written, T)>
+    fn submit_write<T, F>(&self, key: Key, sight: Sight, mut f: F) -> Answer<(Written, T)>
     where
         T: Send + 'static,
         F: FnMut(Option<&Row>, UnixMillis) -> (Change, T) + Send + 'static,
     {
-        self.write_announced(key.clone(), level, sight, move |current, now, announcement| {
+        self.write_announced(key.clone(), sight, move |current, now, announcement| {
             let (change, out) = f(current.filter(|_| sight != Sight::Blind), now);
             if let Change::Write(content) = &change {
                 announcement.replaced(&key, current.is_some(), content);

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, TryStreamExt, future, stream};
 use tercet_common::{Content, Database, Databases, PartitionId};
 
 use super::announced::Sight;
-use super::api::{Change, Coordinator, OpError, ScanFilter, ScanPosition, WriteLevel};
+use super::api::{Change, Coordinator, OpError, ScanFilter, ScanPosition};
 
 const PAGE_KEYS: usize = 10_000;
 /// Deletions under way at once.
@@ -49,9 +49,7 @@ impl Coordinator {
             let page = self.scan(at, filter).await?;
             let delete = |row: tercet_common::Row| {
                 // A flush causes no keyspace events.
-                self.write_announced(row.key, WriteLevel::Quorum, Sight::Blind, |_, _, _| {
-                    (Change::Write(Content::Tombstone), ())
-                })
+                self.write_announced(row.key, Sight::Blind, |_, _, _| (Change::Write(Content::Tombstone), ()))
             };
             let deleted = stream::iter(page.rows).map(delete).buffer_unordered(AT_ONCE);
             deleted.try_for_each(|_| future::ok(())).await?;

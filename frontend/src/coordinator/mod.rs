@@ -30,7 +30,6 @@ mod transactor;
 
 pub use api::{
     Answer, Change, Coordinator, DrainError, Engine, Found, KeyCount, KeyCounts, KeyPage, Op, OpError,
-    ReadLevel, ReadOp, ScanFilter, ScanPage, ScanPosition, Update, WorkerReadError, WriteLevel, WriteOp,
-    Written,
+    ReadLevel, ReadOp, ScanFilter, ScanPage, ScanPosition, Update, WorkerReadError, WriteOp, Written,
 };
 pub use transaction::{CommitError, Need, Transaction};

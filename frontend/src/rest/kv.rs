@@ -14,7 +14,7 @@ use super::condition::{Conditions, Verdict, describe};
 use super::headers::{describe_expiry, refuse_encoded};
 use super::path::{KV, Selection, WriteQuery};
 use super::problem::Problem;
-use crate::coordinator::{Change, OpError, ReadLevel, WriteLevel, Written};
+use crate::coordinator::{Change, OpError, ReadLevel, Written};
 
 pub(super) const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 
@@ -36,7 +36,7 @@ pub(super) async fn write(caller: Caller, request: Request) -> Result<Response, 
 
     let blind = conditions.is_empty();
     let coordinator = app.with_room(value.len()).await?;
-    let written = coordinator.write(key, WriteLevel::Quorum, blind, move |current, now| {
+    let written = coordinator.write(key, blind, move |current, now| {
         match conditions.judge(current.map(|row| row.ballot)) {
             Verdict::Proceed => {
                 let expires_at = ttl.map(|seconds| UnixMillis(now.0.saturating_add(seconds * 1_000)));
@@ -96,7 +96,7 @@ pub(super) async fn delete(caller: Caller, target: Uri, headers: HeaderMap) -> R
     let key = app.key(KV, &target)?;
     caller.permit("del", Some(&key))?;
     let conditions = Conditions::of(&headers)?;
-    let written = app.coordinator.write(key, WriteLevel::Quorum, false, move |current, _| {
+    let written = app.coordinator.write(key, false, move |current, _| {
         match (conditions.judge(current.map(|row| row.ballot)), current) {
             (Verdict::Proceed, Some(_)) => (Change::Write(Content::Tombstone), Ok(())),
             (_, None) => (Change::Keep, Err(Problem::key_not_found())),

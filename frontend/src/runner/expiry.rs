@@ -8,7 +8,7 @@ use tercet_common::{Content, Row, UnixMillis};
 
 use super::{Pending, limits, rows, update};
 use crate::coordinator::announced::Sight;
-use crate::coordinator::{self, Coordinator, WriteLevel};
+use crate::coordinator::{self, Coordinator};
 use crate::hub::Announcement;
 use crate::waiters::News;
 
@@ -32,7 +32,7 @@ pub(super) fn change(coordinator: &Coordinator, mut call: Call) -> Pending {
         news.note(&change);
         (rows::change(change), reply)
     };
-    Pending::Written(coordinator.write_announced(key, WriteLevel::Quorum, Sight::Outline, decide))
+    Pending::Written(coordinator.write_announced(key, Sight::Outline, decide))
 }
 
 /// Removes the expired fields of the hashes that are due, for as long as it is polled.

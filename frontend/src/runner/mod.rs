@@ -29,7 +29,7 @@ use self::look::Look;
 pub(crate) use self::look::aside;
 pub use self::pending::{Failure, Pending};
 use crate::coordinator::announced::Sight;
-use crate::coordinator::{Answer, Coordinator, Found, ReadLevel, WriteLevel, Written};
+use crate::coordinator::{Answer, Coordinator, Found, ReadLevel, Written};
 use crate::hub::Announcement;
 use crate::waiters::News;
 
@@ -165,7 +165,7 @@ fn write<T: Send + 'static>(
         (_, Part::Outline) => Sight::Outline,
         _ => Sight::Whole,
     };
-    coordinator.write_announced(used.key, WriteLevel::Quorum, sight, decide)
+    coordinator.write_announced(used.key, sight, decide)
 }
 
 fn is_collection(entry: &Entry) -> bool {

@@ -72,10 +72,10 @@ impl Ticket {
 
     /// Makes a single-key write report what it replaces.
     pub fn saving(self, op: WriteOp) -> WriteOp {
-        let WriteOp { key, level, blind, update } = op;
+        let WriteOp { key, blind, update } = op;
         let saving =
             Saving { ticket: self, key: key.clone(), blind, update, inclusion: Inclusion::default() };
-        WriteOp { key, level, blind: false, update: Box::new(saving) }
+        WriteOp { key, blind: false, update: Box::new(saving) }
     }
 }
 

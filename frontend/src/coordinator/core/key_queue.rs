@@ -12,7 +12,7 @@ use tercet_common::mutants::{self, Mutant};
 use tercet_common::value::Open;
 use tercet_common::{Ballot, Body, Key, PartitionId, Row, VectorClock};
 
-use super::super::api::{Found, OpError, ReadOp, Update, WriteLevel, WriteOp, Written};
+use super::super::api::{Found, OpError, ReadOp, Update, WriteOp, Written};
 use super::arena::Id;
 use super::base::Base;
 use super::put::Put;
@@ -39,7 +39,6 @@ pub(super) enum Item {
     Write {
         update: Box<dyn Update>,
         blind: bool,
-        level: WriteLevel,
     },
     /// A read that needs the key's state confirmed by a put or by agreeing replicas.
     Confirm {
@@ -52,7 +51,7 @@ pub(super) enum Item {
 
 impl Queued {
     pub(super) fn write(op: WriteOp, since: Duration, deadline: Duration) -> Self {
-        let item = Item::Write { update: op.update, blind: op.blind, level: op.level };
+        let item = Item::Write { update: op.update, blind: op.blind };
         Self::new(op.key, item, since, deadline)
     }
 
@@ -74,10 +73,6 @@ impl Queued {
 
     pub(super) fn is_replay(&self) -> bool {
         matches!(&self.item, Item::Write { update, .. } if update.is_replay())
-    }
-
-    pub(super) fn wants_all(&self) -> bool {
-        matches!(self.item, Item::Write { level: WriteLevel::All, .. })
     }
 }
 
@@ -378,9 +373,7 @@ fn found(seen: Option<Box<Row>>, written: &Written) -> Option<Found> {
 
 /// Takes the waiting operations that share the next put, up to the limit.
 fn form_batch(queue: &mut VecDeque<Queued>) -> Batch {
-    let alone = queue.front().is_some_and(Queued::wants_all);
-    let together = queue.iter().take(COMBINE_LEN_MAX).take_while(|op| !op.wants_all()).count();
-    let going = if alone { 1 } else { together };
+    let going = queue.len().min(COMBINE_LEN_MAX);
     // Usually all of them go, and the buffer is reused.
     let all = going == queue.len();
     let ops = if all { Vec::from(std::mem::take(queue)) } else { queue.drain(..going).collect() };

@@ -10,7 +10,7 @@ use tercet_common::{Ballot, Content, PartitionId, Refusal, ReplicaReply, Replica
 
 use super::super::api::{Change, OpError, Written};
 use super::arena::Id;
-use super::key_queue::{Batch, Item, LastPut, Origin, Phase, Queued};
+use super::key_queue::{Batch, Item, LastPut, Origin, Phase};
 use super::opened::is_collection;
 use super::partition::Partition;
 use super::{Answer, COMBINE_BYTES_MAX, Core, Replicas, Target, WorkerIx};
@@ -234,8 +234,7 @@ impl Core {
         let (round, partition) = (queue.round, queue.partition);
         batch.sent.push(row.ballot);
         let Some(tracker) = self.partition(partition).map(|p| p.group.tracker()) else { return };
-        let hurried = batch.ops.iter().any(Queued::wants_all);
-        let patient = if hurried { None } else { self.spare(partition) };
+        let patient = self.spare(partition);
         let mut deliveries = SmallVec::new();
         let growth = batch.growth.take();
         if let Some(growth) = &growth {
@@ -330,15 +329,8 @@ impl Core {
         let partition = queue.partition;
         let Phase::Put(put) = &mut queue.phase else { return };
         let has = |wanted: Delivery| put.replicas.iter().any(|(_, d)| *d == wanted);
-        let all = put.batch.ops.iter().any(Queued::wants_all);
         if put.tracker.reached() {
-            let missing = has(Delivery::Again) || has(Delivery::Deposed) || has(Delivery::Never);
-            if all && missing {
-                return self.end_put(id, Some(OpError::Uncertain));
-            }
-            if !all || !has(Delivery::Pending) {
-                self.end_put(id, None)
-            }
+            self.end_put(id)
         } else if put.tracker.unreachable() {
             if has(Delivery::Deposed) {
                 let Some(mut put) = self.abandon_put(id) else { return };
@@ -456,7 +448,7 @@ impl Core {
     }
 
     /// Acknowledges a put that a quorum has stored.
-    pub(super) fn end_put(&mut self, id: Id, partial: Option<OpError>) {
+    pub(super) fn end_put(&mut self, id: Id) {
         let Some(put) = self.take_put(id) else { return };
         let Some(partition) = self.queues.get(id).map(|queue| queue.partition) else { return };
         for (worker, _) in
@@ -478,10 +470,7 @@ impl Core {
         } else if put.batch.adopts {
             self.out.side_effects.doubtful.push(put.row.key.clone());
         }
-        match partial {
-            None => self.finish_ok(put.batch, written),
-            Some(error) => self.finish_err(put.batch, error),
-        }
+        self.finish_ok(put.batch, written);
         match generation {
             Some(generation) => {
                 let holders = put.replicas.iter().filter(|(_, d)| *d == Delivery::Stored).map(|(w, _)| *w);

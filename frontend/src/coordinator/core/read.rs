@@ -86,7 +86,6 @@ impl Core {
         let Some(group) = self.partition(read.partition).map(|p| &p.group) else { return };
         let up = |w: WorkerIx| self.is_available(w);
         let first: Replicas = match read.op.level {
-            ReadLevel::One => group.replicas.iter().copied().find(|w| up(*w)).into_iter().collect(),
             ReadLevel::Quorum => self.quorum_to_read(read.partition),
             ReadLevel::All => group.everyone().into_iter().filter(|w| up(*w)).collect(),
         };
@@ -138,13 +137,8 @@ impl Core {
         let Some(read) = self.reads.get(id) else { return false };
         let state_of = |w: WorkerIx| read.asked.iter().find(|a| a.worker == w).map(|a| &a.state);
         let Some(group) = self.partition(read.partition).map(|p| &p.group) else { return false };
-        let candidates = match read.op.level {
-            // Newcomers would show keys as absent that they have not copied yet.
-            ReadLevel::One => group.replicas.clone(),
-            ReadLevel::Quorum | ReadLevel::All => group.everyone(),
-        };
         let open = |w: WorkerIx| state_of(w).is_none_or(|state| again && matches!(state, State::Failed));
-        let open: Replicas = candidates.into_iter().filter(|w| open(*w)).collect();
+        let open: Replicas = group.everyone().into_iter().filter(|w| open(*w)).collect();
         open.into_iter().any(|worker| self.ask_worker(id, worker, digest))
     }
 
@@ -328,7 +322,6 @@ fn verdict(read: &Read, group: &Group) -> Verdict {
     let answers: SmallVec<[(WorkerIx, bool, &Held); 3]> = answers.collect();
     let has_answered = |w: WorkerIx| answers.iter().any(|(worker, ..)| *worker == w);
     let enough = match read.op.level {
-        ReadLevel::One => !answers.is_empty(),
         ReadLevel::Quorum => group.is_quorum(has_answered),
         ReadLevel::All => group.everyone().into_iter().all(has_answered),
     };
@@ -339,7 +332,7 @@ fn verdict(read: &Read, group: &Group) -> Verdict {
     let holders = || answers.iter().filter(|(_, _, held)| held.ballot == highest);
     let is_holder = |w: WorkerIx| holders().any(|(worker, ..)| *worker == w);
     let minority_will_do = mutants::on(Mutant::GetUnrewritten);
-    if read.op.level != ReadLevel::One && !minority_will_do && !group.is_quorum(is_holder) {
+    if !minority_will_do && !group.is_quorum(is_holder) {
         return Verdict::Unequal;
     }
     let stale = answers.iter().filter(|(_, _, held)| held.ballot < highest);

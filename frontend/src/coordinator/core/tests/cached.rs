@@ -390,12 +390,9 @@ fn an_expired_version_is_not_answered_from_memory() {
 }
 
 #[test]
-fn other_levels_ask_the_replicas() {
+fn a_read_of_all_replicas_bypasses_the_cache() {
     let mut world = World::caching(1);
     world.set(0, KEY, "v");
-    world.run_all();
-    world.read(0, KEY, ReadLevel::One);
-    assert_eq!(asked(&world), ["get"; 1]);
     world.run_all();
     world.read(0, KEY, ReadLevel::All);
     assert_eq!(asked(&world), ["get"; 3]);

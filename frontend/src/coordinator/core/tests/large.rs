@@ -7,7 +7,7 @@ use tercet_common::{BodyId, Content, ReplicaRequest, Row, UnixMillis};
 
 use super::super::{Cargo, Moved, Transfer};
 use super::world::{Answer, Packet, World, key, to};
-use crate::coordinator::api::{Change, Found, Op, OpError, Update, WriteLevel, WriteOp, Written};
+use crate::coordinator::api::{Change, Found, Op, OpError, Update, WriteOp, Written};
 
 /// A world in which every value goes apart, and the bytes that were moved there.
 struct Apart {
@@ -114,12 +114,7 @@ fn a_change_of_the_bytes_fetches_them_and_one_of_the_expiry_moves_nothing() {
     assert!(appended.take().unwrap().is_ok());
     assert_eq!(apart.value(0, "k").unwrap(), "ab");
     let expired = Answer::default();
-    let op = WriteOp {
-        key: key("k"),
-        level: WriteLevel::Quorum,
-        blind: false,
-        update: Box::new(Expire(expired.clone())),
-    };
+    let op = WriteOp { key: key("k"), blind: false, update: Box::new(Expire(expired.clone())) };
     apart.world.with(0, |core| core.submit(Op::Write(op)));
     apart.world.run_all();
     assert!(apart.transfers(0).is_empty() && expired.take().unwrap().is_ok());

@@ -240,17 +240,6 @@ fn what_a_newcomer_has_not_copied_is_rewritten_before_it_is_answered() {
 }
 
 #[test]
-fn a_read_of_one_replica_does_not_ask_newcomers() {
-    let mut world = world(1);
-    change(&mut world, &joint(2));
-    world.with(0, |core| [0, 1, 2].into_iter().for_each(|w| core.peer(w, false)));
-    let get = world.read(0, K, ReadLevel::One);
-    assert!(asked(&world).is_empty());
-    world.pass(Duration::from_secs(6), |_| false);
-    assert_eq!(get.take().unwrap(), Err(OpError::ReadUnavailable));
-}
-
-#[test]
 fn a_read_begins_again_in_the_new_epoch() {
     let mut world = world(1);
     let get = world.get(0, K);

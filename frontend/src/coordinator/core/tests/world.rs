@@ -7,9 +7,7 @@ use tercet_common::{
     Content, Epoch, Incarnation, Key, PartitionId, ReplicaReply, ReplicaRequest, Row, UnixMillis, WorkerId,
 };
 
-use super::super::super::api::{
-    Change, Found, Op, OpError, ReadLevel, ReadOp, Update, WriteLevel, WriteOp, Written,
-};
+use super::super::super::api::{Change, Found, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written};
 use super::super::{CallId, Core, Group, Outgoing, Tuning, WorkerIx};
 use super::replica::Replica;
 
@@ -149,7 +147,7 @@ impl World {
     ) -> Answer<Written> {
         let answer = Answer::default();
         let update = Box::new(Recorded { f, answer: answer.clone() });
-        let op = WriteOp { key: self::key(key), level: WriteLevel::Quorum, blind, update };
+        let op = WriteOp { key: self::key(key), blind, update };
         self.with(frontend, |core| core.submit(Op::Write(op)));
         answer
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tercet_common::{Ballot, Content, Key, PartitionId, Row, UnixMillis};
 
 use super::{CommitSeq, Cores, Event, Inbox, TransactionId, Transactions, names};
-use crate::coordinator::api::{Change, Op, OpError, ReadLevel, ReadOp, Update, WriteLevel, WriteOp, Written};
+use crate::coordinator::api::{Change, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written};
 use crate::coordinator::transaction::CommitError;
 
 /// How a register operation has ended.
@@ -102,7 +102,7 @@ impl Transactions {
     pub(super) fn write(&self, cores: &mut impl Cores, key: Key, write: Write, purpose: WriteFor) {
         let (partition, blind) = (key.partition(), matches!(write, Write::Put(_)));
         let update = Box::new(Replay { write, is_refused: false, purpose, inbox: self.inbox.clone() });
-        let op = Op::Write(WriteOp { key, level: WriteLevel::Quorum, blind, update });
+        let op = Op::Write(WriteOp { key, blind, update });
         cores.with(partition, |core| core.submit_past_pin(op));
     }
 
