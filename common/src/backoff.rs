@@ -21,8 +21,8 @@ pub enum BackoffError {
 }
 
 impl BackoffPolicy {
-    /// Waits start at `min` and double up to `max`. `jitter` is the share of a wait that is left to chance, so that
-    /// many who failed together do not try again together: a wait of `d` lasts from `d * (1 - jitter)` to `d`.
+    /// Waits start at `min` and double up to `max`. A wait of `d` lasts a random time from
+    /// `d * (1 - jitter)` to `d`, so that callers that failed together do not retry together.
     pub fn new(min: Duration, max: Duration, jitter: f64) -> Result<Self, BackoffError> {
         if min.is_zero() {
             return Err(BackoffError::Zero);
@@ -59,7 +59,7 @@ impl Backoff {
         wait.mul_f64(1.0 - self.policy.jitter * self.unit())
     }
 
-    /// After a success: the next wait is the shortest again.
+    /// Returns to the shortest wait. Call it after a success.
     pub fn reset(&mut self) {
         self.attempts = 0;
     }
@@ -69,7 +69,8 @@ impl Backoff {
         self.attempts
     }
 
-    /// A number from 0 to 1, by SplitMix64 (Steele, Lea and Flood 2014). Chance here only has to spread, not to hide.
+    /// A number from 0 to 1, by SplitMix64 (Steele, Lea and Flood 2014). It need not be
+    /// unpredictable.
     fn unit(&mut self) -> f64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.random;

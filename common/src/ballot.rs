@@ -10,7 +10,7 @@ use std::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default)]
 pub struct Epoch(pub u64);
 
-/// One life of one frontend process, drawn at random (63 bits, so that it fits a PostgreSQL `bigint`).
+/// A random id for one run of a frontend process. It has 63 bits, to fit a PostgreSQL `bigint`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default)]
 pub struct Incarnation(pub u64);
 
@@ -36,7 +36,7 @@ impl Promise {
     }
 }
 
-/// The name and the rank of one put.
+/// Identifies one put and orders it among all others.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default)]
 pub struct Ballot {
     pub epoch: Epoch,

@@ -1,15 +1,15 @@
 //! The bytes of large values.
 //!
-//! A value above [`INLINE_BYTES_MAX`] is not part of its row. Its bytes are a **body**: they are brought to the replicas first, in
-//! pieces of [`PIECE_BYTES`], and the row then names them. So a large value never stands in the way of small ones, what is asked
-//! of a row costs the same whatever its value weighs, and a change that leaves the bytes alone (a new expiry, a repair) does not
-//! move them.
+//! A value above [`INLINE_BYTES_MAX`] is stored outside its row, as a **body**. The body is sent to
+//! the replicas first, in pieces of [`PIECE_BYTES`], and the row then refers to it. So large values
+//! never delay small ones, row operations cost the same for any size, and a new expiry or a repair
+//! does not move the bytes.
 //!
 //! A body never changes. One that no row names any more is deleted after a while. See
 //! `docs/protocol.md#large-values`.
 //!
-//! Large collections are stored as logs ([`crate::value`]), which change by what is appended to them. A [`Growth`] brings a body to whoever
-//! has the one before it:
+//! Large collections are stored as append-only logs ([`crate::value`]). A [`Growth`] creates the
+//! new body on a replica that has the previous one:
 //!
 //! ```text
 //! file at a worker   ┆ root: elements ┆ edits of one put ┆ edits of the next ┆
@@ -27,19 +27,19 @@ pub const INLINE_BYTES_MAX: usize = 1024 * 1024;
 /// The length of all pieces of a body but its last.
 pub const PIECE_BYTES: usize = 512 * 1024;
 
-/// Names a body: no other one of the same key has it.
+/// Identifies a body among those of its key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct BodyId {
-    /// The frontend that brought it.
+    /// The frontend that uploaded it.
     pub incarnation: Incarnation,
     pub seq: u64,
 }
 
-/// Set in `seq` where a body has pieces of its own. No frontend ever counts so far.
+/// Flag in `seq`: the body is stored in pieces outside the row. Real counters never get this high.
 const APART: u64 = 1 << 62;
-/// Set beside it where the bytes are a log, to which edits may be appended.
+/// Flag in `seq`: the bytes are a log, to which edits may be appended.
 const LOG: u64 = 1 << 61;
-/// Set in the name of a file that was brought to a worker later, for a body that it lacked.
+/// Flag in `seq`: the file was copied later to a worker that lacked the body.
 const COPY: u64 = 1 << 60;
 
 impl BodyId {
@@ -57,13 +57,14 @@ impl BodyId {
         self.seq & LOG != 0
     }
 
-    /// The file in which others bring this body to a worker that lacks it: what is appended to its own file there may be in the way.
+    /// The file id under which this body is copied to a worker that lacks it. The original file
+    /// there may have other bytes appended.
     pub fn copy(self) -> Self {
         Self { seq: self.seq | COPY, ..self }
     }
 
-    /// The bytes that a put brought within its row, as all large values were stored before there were bodies. No other row can
-    /// name them.
+    /// The id of a large value stored inside its row, as older releases did. No other row can refer
+    /// to it.
     pub fn in_row(ballot: Ballot) -> Self {
         Self { incarnation: ballot.term.incarnation, seq: ballot.seq }
     }
@@ -73,24 +74,24 @@ impl BodyId {
     }
 }
 
-/// See the module.
+/// A reference to the bytes of a large value.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Body {
     pub id: BodyId,
     /// In bytes.
     pub len: u64,
-    /// The first body of the file that it lies in, where whoever told of it keeps it: a body that was made by appending to another one begins
-    /// with the bytes of that one. Its own name, if it lies alone.
+    /// The first body in the file that holds this one, on the node that reported it. A body made by
+    /// appending shares its predecessor's file. Equals `id` if it has its own.
     pub root: BodyId,
 }
 
 impl Body {
-    /// One that lies alone.
+    /// A body in a file of its own.
     pub fn new(id: BodyId, len: u64) -> Self {
         Self { id, len, root: id }
     }
 
-    /// This one and `more` bytes behind it.
+    /// This body with `more` bytes appended.
     pub fn grown(self, id: BodyId, more: usize) -> Self {
         Self { id, len: self.len + more as u64, root: self.root }
     }
@@ -100,7 +101,7 @@ impl Body {
         self.root != self.id && self.root != self.id.copy()
     }
 
-    /// Whether it has the same bytes, wherever they lie.
+    /// Whether both have the same bytes, in whichever file.
     pub fn is_same(self, other: Self) -> bool {
         (self.id, self.len) == (other.id, other.len)
     }
@@ -117,7 +118,7 @@ impl Body {
     }
 }
 
-/// A body as another one and some bytes behind it. Without any it is the same body.
+/// Describes a body as `from` with `more` appended. If `more` is empty, it is the same body.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Growth {
     pub from: Body,
@@ -125,7 +126,7 @@ pub struct Growth {
 }
 
 impl Growth {
-    /// This one, and the one that follows it.
+    /// Combines this growth with the one after it.
     pub fn then(self, next: &Self) -> Self {
         let more = match (self.more.is_empty(), next.more.is_empty()) {
             (_, true) => self.more,

@@ -75,8 +75,8 @@ impl Breaker {
         }
     }
 
-    /// Whether a request may be sent now. Who gets `true` sends it and reports how it ended: after a wait, `true` is
-    /// given to one caller, whose request is the probe.
+    /// Whether a request may be sent now. On `true` the caller must send it and report the outcome.
+    /// After a wait only one caller gets `true`, and its request is the probe.
     pub fn allow(&mut self, now: Duration) -> bool {
         match self.state {
             State::Closed { .. } => true,
@@ -88,8 +88,8 @@ impl Breaker {
         }
     }
 
-    /// A request ended with an answer, be it a refusal. While open, answers of requests sent before are no proof
-    /// that the worker keeps up, and are ignored.
+    /// Records an answer, even a refusal. Late answers are ignored while the breaker is open, since
+    /// they do not show that the worker keeps up.
     pub fn on_success(&mut self, now: Duration) {
         match self.state {
             State::Open { until } if now < until => {}

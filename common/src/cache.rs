@@ -31,14 +31,15 @@ struct Entry<K, V> {
     value: V,
 }
 
-/// A key's entry, found by the key's hash alone, so that the table can grow without a look at the entries.
+/// The index of an entry and its key's hash, so that the table can grow without reading the
+/// entries.
 #[derive(Clone, Copy)]
 struct Place {
     print: u32,
     at: u32,
 }
 
-/// See the module.
+/// A map with CLOCK eviction and a limit in bytes.
 pub struct Cache<K, V> {
     places: HashTable<Place>,
     pieces: Vec<Vec<Option<Entry<K, V>>>>,
@@ -48,7 +49,7 @@ pub struct Cache<K, V> {
     hasher: DefaultHashBuilder,
     bytes: usize,
     bytes_max: usize,
-    /// The part of it that one value may take at most.
+    /// One value may take at most `bytes_max / share`.
     share: usize,
 }
 
@@ -57,7 +58,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         Self::sharing(bytes_max, SHARE)
     }
 
-    /// One value may take all of it.
+    /// A cache that a single value may fill.
     pub fn unshared(bytes_max: usize) -> Self {
         Self::sharing(bytes_max, 1)
     }
@@ -83,7 +84,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         Some(&entry.value)
     }
 
-    /// Counts as no use.
+    /// Does not count as a use.
     pub fn peek(&self, key: &K) -> Option<&V> {
         let at = self.find(self.print(key), key)?;
         self.entry(at).map(|entry| &entry.value)
@@ -195,7 +196,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         self.pieces.last().map_or(0, |last| (self.pieces.len() - 1) * PIECE + last.len())
     }
 
-    /// Puts an entry where none is.
+    /// Stores an entry in a free place and returns its index.
     fn settle(&mut self, entry: Entry<K, V>) -> usize {
         if let Some(at) = self.free.pop() {
             let at = at as usize;
@@ -219,7 +220,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         }
     }
 
-    /// Removes an entry that was not used for long.
+    /// Evicts an entry that has not been used recently.
     fn turn_out(&mut self) {
         let mut looks = 0;
         loop {

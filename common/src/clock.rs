@@ -4,9 +4,9 @@
 //! dot is (owner's incarnation, seq), both of which its ballot names, and its clock is the partition's context joined
 //! with that dot. Among chosen versions of a key, clock order equals ballot order.
 //!
-//! A partition gains an entry with each life of a frontend that writes to it, so entries have to go again. A clock
-//! without an entry says nothing about that incarnation; it never says more than it did. So what is asked of a clock is
-//! whether it has seen a *dot* ([`VectorClock::has_seen`]), which the lack of other entries does not disturb.
+//! Every frontend incarnation that writes to a partition adds an entry, so entries must be pruned.
+//! A missing entry only loses information. So callers ask whether a clock has seen one *dot*
+//! ([`VectorClock::has_seen`]), which does not depend on the other entries.
 
 use std::cmp::Ordering;
 
@@ -76,8 +76,8 @@ impl VectorClock {
         }
     }
 
-    /// Leaves at most `max` entries (one at least), that of `keep` among them. Incarnations are random numbers, so the
-    /// lowest ones are a random choice, but the same one at everybody: what one clock lost, others lose too.
+    /// Shrinks the clock to `max` entries (at least one), always keeping that of `keep`. The lowest
+    /// incarnations go first: an arbitrary choice, but the same on every node.
     pub fn cut(&mut self, max: usize, keep: Incarnation) {
         let mut over = self.0.len().saturating_sub(max.max(1));
         if over == 0 {
@@ -90,17 +90,17 @@ impl VectorClock {
         });
     }
 
-    /// The least clock that has seen all that either has seen, as long as that is not too many.
+    /// Merges `other` into this clock, up to the limit on entries.
     pub fn join(&mut self, other: &Self) {
         for (incarnation, counter) in &other.0 {
             self.observe(*incarnation, *counter);
         }
     }
 
-    /// As the vector of a replica, which is the clock of the `highest` version that it has stored; now it stores this one.
+    /// Updates a replica's vector, the clock of its `highest` version, for a newly stored version.
     ///
-    /// That is enough to take over from: the owner who issued the highest had seen all that was chosen below it. And so
-    /// the vector loses what owners prune, whatever comes late.
+    /// That one clock is enough for a take-over, because the owner that wrote it had seen
+    /// everything chosen below it. It also means that late puts cannot bring pruned entries back.
     pub fn follow(&mut self, highest: &mut Ballot, ballot: Ballot, clock: &Self) {
         match ballot.cmp(highest) {
             Ordering::Greater => {

@@ -9,10 +9,10 @@
 //!    Alive     Alive                    Suspect                Dead
 //! ```
 //!
-//! A worker whose beats say that its database does not commit is Suspect at once, and Dead when that has lasted for
-//! `dead_after`: a node that cannot commit is of no use, however loudly it beats. Fixed time-outs, not phi-accrual
-//! (Hayashibara et al. 2004): the verdict only steers repair and ring changes, while requests are steered by the
-//! breaker, which needs no heartbeat to notice. So being a few seconds late is cheap, and being explainable is worth more.
+//! A worker that reports failing commits is Suspect at once and Dead after `dead_after`, even if
+//! its heartbeats keep coming. The timeouts are fixed rather than phi-accrual (Hayashibara et al.
+//! 2004). The verdict only drives repair and ring changes, while the breaker routes requests, so a
+//! few seconds of delay matter less than a rule that is easy to explain.
 //!
 //! `now` is the time since any fixed moment; an earlier `now` than the last one counts as the same moment.
 
@@ -38,9 +38,9 @@ pub enum DetectorError {
 }
 
 impl DetectorConfig {
-    /// The interval that workers beat with, unless told otherwise.
+    /// The default heartbeat interval.
     pub const INTERVAL: Duration = Duration::from_secs(2);
-    /// The age of a dead worker's last beat, unless told otherwise.
+    /// The default silence after which a worker is dead.
     pub const TIMEOUT: Duration = Duration::from_secs(6);
 
     /// Suspect after two missed beats and a quarter interval for the network; dead after `timeout`.
@@ -85,7 +85,7 @@ pub enum Verdict {
     Dead,
 }
 
-/// A verdict that is not what it was.
+/// A change of verdict.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transition {
     pub worker: WorkerId,
@@ -117,7 +117,7 @@ impl Beats {
     }
 }
 
-/// Takes heartbeats, gives verdicts. Holds as many workers as it was told of: the caller bounds them.
+/// Turns heartbeats into verdicts. The caller must limit the number of workers.
 #[derive(Clone, Debug)]
 pub struct Detector {
     config: DetectorConfig,
@@ -133,7 +133,7 @@ impl Detector {
         &self.config
     }
 
-    /// A beat arrived; `commits` says that the worker's database committed for it.
+    /// Records a heartbeat. `commits` says whether its commit probe succeeded.
     pub fn heartbeat(&mut self, id: &WorkerId, now: Duration, commits: bool) {
         let Some(beats) = self.workers.get_mut(id) else {
             let first =
@@ -166,8 +166,8 @@ impl Detector {
         self.workers.get(id).map_or(0, |beats| beats.returns)
     }
 
-    /// Verdicts that differ from those of the last call, in order of worker ids. For logs and notices: a verdict that
-    /// changed and changed back in between is not told.
+    /// The verdicts that changed since the last call, by worker id. One that changed and changed
+    /// back is not reported.
     pub fn changes(&mut self, now: Duration) -> Vec<Transition> {
         let mut changes = Vec::new();
         for (worker, beats) in &mut self.workers {

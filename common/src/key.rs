@@ -28,13 +28,13 @@ const CRC16: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
 /// The number of a database: a space of keys of its own, with the same partitions as all others.
 ///
-/// The first [`Self::CLIENTS_MAX`] are for clients. Those behind them are Tercet's own: no client reads, lists or
-/// counts their keys.
+/// The first [`Self::CLIENTS_MAX`] are for clients. The rest are internal: clients cannot read,
+/// list or count their keys.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct Database(u16);
 
 impl Database {
-    /// Where keys are unless something else is said. They are hashed, sent and stored without a number.
+    /// The default database. Its keys are hashed, sent and stored without a number.
     pub const ZERO: Self = Self(0);
     /// How many databases clients have unless a setting says otherwise.
     pub const CLIENTS_DEFAULT: u16 = 16;
@@ -82,7 +82,7 @@ impl fmt::Debug for Database {
     }
 }
 
-/// A stretch of databases.
+/// An inclusive range of databases.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Databases {
     pub first: Database,
@@ -90,11 +90,11 @@ pub struct Databases {
 }
 
 impl Databases {
-    /// Tercet's own as well.
+    /// All databases, including the internal ones.
     pub const ALL: Self = Self { first: Database::ZERO, last: Database::MAX };
-    /// Those of clients.
+    /// The clients' databases.
     pub const CLIENTS: Self = Self { first: Database::ZERO, last: Database(Database::CLIENTS_MAX - 1) };
-    /// Those of clients that no flush concerns.
+    /// The clients' databases except 0. Flush ballots do not apply to them.
     pub const OTHERS: Self = Self { first: Database(1), ..Self::CLIENTS };
 
     pub fn has(&self, database: Database) -> bool {
@@ -122,7 +122,7 @@ pub struct KeyTooLong {
 }
 
 impl Key {
-    /// In database 0: see [`Self::within`].
+    /// A key in database 0. See [`Self::within`] for others.
     pub fn new(bytes: impl Into<Bytes>) -> Result<Self, KeyTooLong> {
         let bytes = bytes.into();
         if bytes.len() > KEY_BYTES_MAX {
@@ -149,7 +149,7 @@ impl Key {
         self.bytes.clone()
     }
 
-    /// The same key in a buffer of its own, for who keeps it long: it may have come in a larger one.
+    /// Copies the key into its own buffer, so that keeping it does not keep a larger one alive.
     pub fn detached(&self) -> Self {
         Self { database: self.database, bytes: Bytes::copy_from_slice(&self.bytes) }
     }
@@ -162,8 +162,8 @@ impl Key {
         PartitionId(self.slot() / (SLOTS / PARTITIONS))
     }
 
-    /// Keys of database 0 have the plain hash of their bytes. In another one it is BLAKE3's keyed hash under the
-    /// number (32 bytes, big-endian), which has nothing to do with the plain one.
+    /// BLAKE3 of the bytes in database 0. Other databases use BLAKE3's keyed mode, with the
+    /// database number (32 bytes, big-endian) as the key.
     pub fn hash(&self) -> KeyHash {
         let hash = if self.database == Database::ZERO {
             blake3::hash(&self.bytes)

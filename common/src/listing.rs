@@ -7,7 +7,7 @@ use crate::{DataType, Database, Key, KeyHash, PartitionId, Row, UnixMillis};
 /// A key that holds a value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListedKey {
-    /// Where it stands in the order of listings.
+    /// Its row id, which orders listings.
     pub place: (PartitionId, KeyHash),
     pub key: Key,
     pub data_type: DataType,
@@ -35,9 +35,8 @@ impl ListedKey {
 /// Which keys a listing wants.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KeyFilter {
-    /// Those of this database.
     pub database: Database,
-    /// Those that begin so.
+    /// Only keys that start with these bytes.
     pub prefix: Bytes,
     /// `None`: any.
     pub data_type: Option<DataType>,

@@ -1,14 +1,14 @@
-//! What frontend and worker say to each other about keys. The wire form lives in `proto`.
+//! The requests and replies between frontend and worker. Their wire form is in `proto`.
 
 use crate::body::Growth;
 use crate::{Ballot, Body, Epoch, Key, PartitionId, Promise, Row, SyncReply, SyncRequest, VectorClock};
 
-/// What a worker's heartbeats say of it that knows bodies and all types of values. Who says a higher number knows
-/// that as well.
+/// The feature level of a worker that supports bodies and all value types. Each level includes the
+/// lower ones.
 pub const KNOWS_COLLECTIONS: u32 = 1;
-/// The same of one that knows keys in other databases than 0.
+/// The feature level that adds databases other than 0.
 pub const KNOWS_DATABASES: u32 = 2;
-/// [`ReplicaRequest::Grow`], too.
+/// The feature level that adds [`ReplicaRequest::Grow`].
 pub const KNOWS_GROWTH: u32 = 3;
 
 /// A request of a frontend to one replica. Requests travel in batches, each under a number of its own.
@@ -18,8 +18,8 @@ pub enum ReplicaRequest {
     Prepare { partition: PartitionId, promise: Promise },
     /// Store a version if nothing higher is promised or stored. → [`ReplicaReply::Stored`]
     Put { row: Row },
-    /// The same of a row whose body is made so. Only for a replica whose last version of the key has the body that it grows from; any other
-    /// answers [`Refusal::Behind`]. → [`ReplicaReply::Stored`]
+    /// A put whose body extends the previous one. A replica whose latest version has a different
+    /// body answers [`Refusal::Behind`]. → [`ReplicaReply::Stored`]
     Grow { row: Row, growth: Box<Growth> },
     /// Read a version; `digest` asks for its ballot only. → [`ReplicaReply::Version`]
     Get { epoch: Epoch, key: Key, digest: bool },
@@ -32,15 +32,15 @@ pub enum ReplicaRequest {
     /// With `chosen` (a quorum holds this flush; the partition's present epoch) it installs without the promise check.
     /// → [`ReplicaReply::Stored`]
     Flush { partition: PartitionId, ballot: Ballot, clock: VectorClock, chosen: Option<Epoch> },
-    /// Which promises the worker holds now; of those that it told before, only what is new. → [`ReplicaReply::Promises`]
+    /// List the promises raised after `since`. → [`ReplicaReply::Promises`]
     Promises { since: u64 },
-    /// What makes replicas equal. → [`ReplicaReply::Synced`]
+    /// A request for healing. → [`ReplicaReply::Synced`]
     Sync(Box<SyncRequest>),
 }
 
 impl ReplicaRequest {
-    /// The partition that it concerns, and the epoch of the partition in which the sender speaks; `None`: the worker as
-    /// a whole.
+    /// The request's partition and the sender's epoch for it; `None` if it concerns the whole
+    /// worker.
     pub fn scope(&self) -> Option<(PartitionId, Epoch)> {
         Some(match self {
             Self::Prepare { partition, promise } => (*partition, promise.epoch),
@@ -116,7 +116,7 @@ pub enum ReplicaReply {
     Version(Box<Held>),
     /// See [`Promises`].
     Promises(Promises),
-    /// Done, or what was asked for.
+    /// The reply to a sync request.
     Synced(Box<SyncReply>),
     /// Not applied, and never will be.
     Refused(Refusal),
@@ -131,7 +131,8 @@ pub struct Promises {
     pub since: u64,
     /// How many times one was raised since the worker's process began.
     pub upto: u64,
-    /// Those that were raised behind `since`, as they are now. They bind, but need not be durable yet.
+    /// The current value of each promise raised after `since`. They bind, but may not be durable
+    /// yet.
     pub raised: Vec<(PartitionId, Promise)>,
 }
 
@@ -142,8 +143,8 @@ pub struct Held {
     pub ballot: Ballot,
     /// The row at `ballot`; absent for a digest, for a key never seen, and for one below the flush.
     pub row: Option<Row>,
-    /// Where there is no row, the partition's floor: a version at or below it may have been here, with a tombstone above
-    /// it, and both be collected. Else zero.
+    /// The partition's floor if there is no row, or else zero. A version at or below it may have
+    /// been deleted and its tombstone collected.
     pub floor: Ballot,
 }
 
@@ -159,7 +160,7 @@ pub enum Refusal {
     /// A version of a higher term is stored already.
     #[error("a version of a higher term is stored at {ballot}")]
     Superseded { ballot: Ballot },
-    /// The request speaks in an older epoch than the replica's.
+    /// The request's epoch is older than the replica's.
     #[error("the partition is in epoch {current:?}")]
     Epoch { current: Epoch },
     /// The worker is no replica of the partition in that epoch.
@@ -168,7 +169,8 @@ pub enum Refusal {
     /// Another key has the same 128-bit hash.
     #[error("another key has the same hash")]
     KeyCollision,
-    /// The body does not grow from that of the version here, which has this ballot; zero: there is none.
+    /// The growth does not extend the stored version, which has this ballot (zero if there is
+    /// none).
     #[error("the version here is {ballot}, and the value does not grow from it")]
     Behind { ballot: Ballot },
     /// The row names a body that is not here, or not all of it ([`crate::body`]).

@@ -1,8 +1,8 @@
 //! Switches that each break one rule of the protocol, to show that a test would notice. The rules, each with
 //! the name of its switch, are in `docs/protocol.md`.
 //!
-//! Only with the feature `mutants`, and only on a thread that has switched one on; otherwise [`on`] is `false`, and without
-//! the feature a constant, so that nothing of it is left in a program for use.
+//! A switch works only with the `mutants` feature, on the thread that set it. Without the feature
+//! [`on`] is a constant `false`, so release builds contain none of this.
 
 macro_rules! mutants {
     ($($(#[$doc:meta])* $name:ident => $label:literal,)*) => {
@@ -25,7 +25,8 @@ macro_rules! mutants {
 }
 
 mutants! {
-    /// A read that waits behind the owner's put is answered from what the owner remembers.
+    /// A read that waits behind the owner's put is answered from the owner's cache, without a
+    /// proof.
     GetFromOwnerMemory => "get-from-owner-memory",
     /// A read answers the highest version that it met, although only a minority holds it.
     GetUnrewritten => "get-unrewritten",
@@ -35,7 +36,8 @@ mutants! {
     ForgetPromises => "forget-promises",
     /// An operation whose put somebody has written over is applied again.
     RetryUncertain => "retry-uncertain",
-    /// An operation of whose put nothing is found is applied again, although that may be collected.
+    /// An operation whose put cannot be found is applied again, although the put may have been
+    /// deleted and collected.
     RetryOverCollected => "retry-over-collected",
     /// A newcomer copies from one old replica.
     CopyFromOne => "copy-from-one",
@@ -55,7 +57,7 @@ mutants! {
     CollectWithoutAll => "collect-without-all",
     /// A newcomer shows what it held before the copy.
     NewcomerShowsHidden => "newcomer-shows-hidden",
-    /// What a newcomer held before, and the others have not, stays after the copy.
+    /// A newcomer keeps old rows that its sources do not have.
     StaleRowsKept => "stale-rows-kept",
     /// A copy begins in a newcomer whose copy has finished.
     CopyAfterFinish => "copy-after-finish",
@@ -65,13 +67,14 @@ mutants! {
     AnswerBeforeCommit => "answer-before-commit",
     /// A commit without an outcome is answered as refused.
     UnknownAsRefused => "unknown-as-refused",
-    /// What the owner remembers of a key survives take-overs and flushes.
+    /// The owner's cached versions survive take-overs and flushes.
     MemoryOverGenerations => "memory-over-generations",
     /// One replica proves that the owner is not deposed.
     ProofOfOne => "proof-of-one",
-    /// What was read is remembered although who answered has not promised the owner's term.
+    /// A read is cached although the replicas that answered have not promised the owner's term.
     RememberUnpromised => "remember-unpromised",
-    /// What was computed from a base is put although the partition changed hands while the value's bytes were on their way.
+    /// A put is sent although the partition was taken over while its base's bytes were being
+    /// fetched.
     StaleBaseAfterTransfer => "stale-base-after-transfer",
     /// Edits are appended to whatever collection a replica holds.
     GrowFromAnything => "grow-from-anything",
@@ -83,7 +86,7 @@ mutants! {
     FlushSparedAfterPut => "flush-spared-after-put",
     /// A flush of an empty partition is answered without a proof that the partition is still owned.
     FlushSparedUnproven => "flush-spared-unproven",
-    /// A write is said to be over what the cache holds, while a change may put something else there.
+    /// A write is marked as known while a change may replace its row.
     KnownWhileChanging => "known-while-changing",
     /// A look-up fills the cache although a commit ended meanwhile.
     CacheFilledLate => "cache-filled-late",
@@ -93,7 +96,7 @@ mutants! {
     EpochWithoutFence => "epoch-without-fence",
     /// A worker votes on ring configurations below what it promised.
     VoteBelowPromise => "vote-below-promise",
-    /// A worker votes for any number, not only for the one behind what it knows to be decided.
+    /// A worker votes for any number, not only the one after the last decided one.
     VoteOutOfTurn => "vote-out-of-turn",
     /// A configuration is put to the vote although no majority has promised its term.
     VoteWithoutPromises => "vote-without-promises",

@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 
 use crate::ring::REPLICAS_MAX;
 
-/// How many of `n` replicas make a quorum. The only place that knows.
+/// How many of `n` replicas make a quorum.
 pub const fn majority(n: usize) -> usize {
     n / 2 + 1
 }
@@ -106,7 +106,7 @@ impl QuorumTracker {
         std::iter::once(&mut self.set).chain(&mut self.new)
     }
 
-    /// The replica did it. Counts even after [`QuorumTracker::fail`]: a late answer is an answer.
+    /// Records an acknowledgement. A late one counts even after [`QuorumTracker::fail`].
     pub fn ack(&mut self, member: u16) {
         self.sets_mut().for_each(|set| set.ack(member));
     }
@@ -146,7 +146,7 @@ impl QuorumTracker {
         self.set.members.iter().chain(new).copied()
     }
 
-    /// The set that is in most trouble: the one that error texts speak of.
+    /// The set that is furthest from its quorum, which error messages report.
     fn worst(&self) -> &Set {
         let margin = |set: &Set| (set.available() as isize - set.needed() as isize, set.got());
         match &self.new {

@@ -1,15 +1,16 @@
 //! Ring changes: decides the next ring configuration, or says why there is none.
 //!
-//! A plain function of the configuration in force and of what is known about the workers. Each answer is one step, which is
-//! decided through `ring_register` and carried out before the next one is asked for:
+//! The plan is a pure function of the configuration in force and the workers' state. Each call
+//! yields one step, which is decided through `ring_register` and carried out before the next:
 //!
 //! ```text
 //! stable ── a worker is dead, leaves or comes ──▶ joint (all partitions that are to move)
 //! joint  ── newcomers have copied, or have died ─▶ joint (fewer) … ─▶ stable
 //! ```
 //!
-//! One worker comes in or is drained at a time; the dead go out together, and first, because a missing replica is the more
-//! urgent. The target is always [`Ring::build`] of the wanted members, so that a change which was given up half-way is simply planned anew.
+//! Workers join or drain one at a time. Dead workers are removed together and first, because
+//! missing replicas are more urgent. The target is always [`Ring::build`] of the wanted members, so
+//! an abandoned change is simply planned again.
 //!
 //! **Brakes** (`docs/protocol.md#ring-changes`): no worker goes out unless enough others remain. Nothing
 //! begins while more than one replica of a partition is suspected, or more than a third of the workers: then
@@ -40,7 +41,7 @@ pub const UNREACHABLE_AFTER: Duration = Duration::from_secs(30);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sighting {
     pub id: WorkerId,
-    /// Whose data it has.
+    /// The uuid of its data.
     pub uuid: String,
     pub verdict: Verdict,
     /// How long it has been alive without a break.
@@ -53,13 +54,13 @@ pub struct Sighting {
     pub zone: String,
 }
 
-/// All that a plan is made from.
+/// The planner's input.
 #[derive(Clone, Copy)]
 pub struct Situation<'a> {
     /// The configuration in force.
     pub config: &'a RingConfig,
     pub workers: &'a [Sighting],
-    /// How long somebody has been listening to heartbeats. Serves as the clock, too.
+    /// How long this frontend has been receiving heartbeats. Also serves as the planner's clock.
     pub listening_for: Duration,
     /// Whether a newcomer (an index into the members) has copied a joint partition in its present epoch.
     pub copied: &'a dyn Fn(PartitionId, u16) -> bool,
@@ -87,15 +88,15 @@ pub struct Change {
 pub enum What {
     /// A dead worker's partitions are given to others.
     Out(WorkerId),
-    /// A leaving worker's partitions are.
+    /// A leaving worker's partitions are given to others.
     Drain(WorkerId),
     /// A worker that waited gets its share.
     In(WorkerId),
-    /// A worker came back over other data, and there is nobody else to take its place.
+    /// A worker returned with different data, and no other worker can take its place.
     Replace(WorkerId),
-    /// Newcomers have copied: they take over from those who hand over.
+    /// Newcomers have finished copying and become full replicas.
     Complete,
-    /// Newcomers have died: what they were to copy stays where it was.
+    /// Newcomers have died, so their partitions stay with the old replicas.
     Abort,
     /// Partitions go where they belong after a change that was given up half-way.
     Tidy,
@@ -103,7 +104,7 @@ pub enum What {
     Mark(WorkerId),
 }
 
-/// Why nothing begins although something is to be done.
+/// Why a needed change cannot begin.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Wait {
     #[error("{partitions} partitions are being copied")]
@@ -134,8 +135,7 @@ enum State {
     Dead,
 }
 
-/// Plans one step after the other, and keeps what a step has to know about earlier ones. A new planner only forgets which
-/// newcomers were given up.
+/// Plans one step at a time. Replacing it loses only the record of unreachable newcomers.
 #[derive(Debug, Default)]
 pub struct Planner {
     /// Newcomers that could not be reached. No more than there are workers.
@@ -159,7 +159,7 @@ struct Placement {
     ring: Arc<Ring>,
 }
 
-/// The next step of a new [`Planner`].
+/// Plans one step with a fresh [`Planner`].
 pub fn plan(situation: &Situation<'_>) -> Decision {
     Planner::default().plan(situation)
 }
@@ -185,7 +185,7 @@ impl Planner {
         }
     }
 
-    /// A newcomer could not be reached in this configuration.
+    /// Records that a newcomer was unreachable in this configuration.
     fn give_up(&mut self, situation: &Situation<'_>, newcomer: &Member) {
         let (epoch, at) = (situation.config.epoch, situation.listening_for);
         let fresh = || GivenUp { times: 0, at, epoch: Epoch(0) };
@@ -222,7 +222,7 @@ impl Planner {
 /// A worker that is alive, and may get partitions as soon as it has waited and can be reached.
 struct Candidate<'a> {
     seen: &'a Sighting,
-    /// How often it came back, from the dead or from where it could not be reached.
+    /// How often it has returned after being dead or unreachable.
     returns: u32,
     /// How much longer it has to wait.
     left: Duration,
@@ -234,8 +234,8 @@ impl Candidate<'_> {
     }
 }
 
-/// Marks a member as leaving, or as staying; `None` where it is no member or so marked already. An order is for the id:
-/// while a worker is being replaced by itself over other data, it holds for both of them.
+/// Marks a member as leaving or staying; `None` if it is no member or already so marked. The mark
+/// applies to every member with this id, including a replacement with a new uuid.
 pub fn mark(config: &RingConfig, worker: &WorkerId, leaving: bool) -> Option<Change> {
     let differs = |member: &Member| member.id == *worker && member.leaving != leaving;
     if !config.members.iter().any(differs) {
@@ -274,8 +274,8 @@ fn wanted_members(
     states: &[State],
 ) -> (Vec<Member>, What) {
     let holds = holders(config);
-    // A member that has handed over stays one, and gets nothing, until it is stopped or told to stay. One that lost its
-    // partitions and is back has to wait like any other.
+    // A drained member gets no partitions until it is told to stay. One that lost its partitions by
+    // dying must wait like any returning worker.
     let is_ready = |m: &Member| candidates.iter().any(|c| c.is_ready() && m.is(&c.seen.id, &c.seen.uuid));
     let may_hold = |ix: &usize| {
         let member = &config.members[*ix];
@@ -283,7 +283,7 @@ fn wanted_members(
     };
     let current: Vec<usize> = (0..states.len()).filter(may_hold).collect();
     let enough = |n: usize| n >= config.replicas.min(current.len());
-    // Nothing is ever placed on a dead member, though it may be another's death that is dealt with.
+    // Never place partitions on a dead member, even when the change is about another one.
     let placed = |out: Option<usize>| -> Vec<Member> {
         let stays = current.iter().filter(|ix| Some(**ix) != out && states[**ix] != State::Dead);
         stays.map(|ix| config.members[*ix].clone()).collect()
@@ -373,15 +373,15 @@ fn brakes(config: &RingConfig, states: &[State], what: &What) -> Option<Wait> {
             return Some(Wait::Suspected { partition, workers: names.join(", ") });
         }
     }
-    // While another worker is silent, repairs go on, and what only restores the balance waits.
+    // While a worker is suspected, restore missing replicas but postpone rebalancing.
     let optional = matches!(what, What::In(_) | What::Drain(_) | What::Tidy);
     (optional && suspected > 0).then_some(Wait::TooManySuspected { suspected, members })
 }
 
 impl Planner {
-    /// The configuration in which all partitions that are not where they belong begin to move there, and members that are
-    /// dead and hold nothing are gone. `None`: there is nothing to do. A partition that would come to a member that cannot
-    /// be reached stays where it is for now.
+    /// Builds the configuration that starts moving misplaced partitions and drops dead members that
+    /// hold nothing. Returns `None` if there is nothing to do. Partitions bound for an unreachable
+    /// member stay put for now.
     fn begin(
         &mut self,
         situation: &Situation<'_>,
@@ -424,7 +424,7 @@ impl Planner {
             }
             partitions += 1;
             if same_set(&row.replicas, &target) {
-                // Only their order: no quorum changes with it, and no epoch.
+                // Only the order differs, which affects neither quorums nor the epoch.
                 row.replicas = target;
             } else {
                 *row = Assignment { epoch: next.epoch, replicas: row.replicas.clone(), next: Some(target) };
@@ -454,11 +454,12 @@ enum Fate {
     Copy,
 }
 
-/// In a joint configuration: completes what was copied, gives up what cannot be.
+/// Plans the next step of a joint configuration: completes copied partitions and aborts those that
+/// cannot be copied.
 ///
-/// As a rule each partition goes by itself. Where a newcomer takes a dead worker's place in a small ring, all go together:
-/// half-way both would vote, and with three workers the newcomer's death would leave two of four, who cannot
-/// decide anything any longer.
+/// Partitions usually complete independently. When a newcomer replaces a dead worker in a small
+/// ring, they complete together. Otherwise both would be voters halfway through, and in a ring of
+/// three the newcomer's death would leave two of four, too few to decide anything.
 fn go_on(situation: &Situation<'_>, states: &[State], mut give_up: impl FnMut(&Member)) -> Decision {
     let config = situation.config;
     let mut states = states.to_vec();
@@ -516,7 +517,7 @@ fn goes_together(config: &RingConfig, states: &[State]) -> bool {
     newcomers > 0 && alive < majority(voters + newcomers)
 }
 
-/// Members that are dead and hold nothing are members no longer.
+/// Removes dead members that hold no partition.
 fn drop_idle_members(config: &mut RingConfig, states: &[State]) {
     let holds = holders(config);
     let stays: Vec<bool> = holds.iter().zip(states).map(|(holds, s)| *holds || *s != State::Dead).collect();

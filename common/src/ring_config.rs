@@ -1,8 +1,8 @@
 //! The ring configuration: what all parts of a cluster agree on.
 //!
-//! It is a table: for each partition its epoch and its replicas, and, while it changes hands, its next replicas. The
-//! table and not the hash ring is the truth: [`Ring`] says where partitions *should* be for a set of members, and a ring
-//! change (`ring_change`) moves the table there step by step.
+//! It is a table of each partition's epoch and replicas, plus its next replicas during a change.
+//! The table is authoritative. [`Ring`] only says where partitions *should* be, and ring changes
+//! (`ring_change`) move the table there step by step.
 //!
 //! Configurations are numbered; each is decided once, by the workers (see `ring_register`). A partition's
 //! epoch is the number of the configuration that last changed its replicas. So it grows only for partitions
@@ -32,13 +32,13 @@ use crate::{Epoch, Incarnation, PARTITIONS, PartitionId, WorkerId};
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Member {
     pub id: WorkerId,
-    /// Whose data it is: drawn when the worker's database was first used. Empty: not known yet.
+    /// Identifies its data; chosen when its database was first used. Empty until known.
     pub uuid: String,
     /// The worker's weight.
     pub virtual_nodes: u32,
     /// Its failure zone. Empty: none is known.
     pub zone: String,
-    /// It is to hand over its partitions and go.
+    /// It is being drained.
     pub leaving: bool,
 }
 
@@ -48,7 +48,7 @@ impl Member {
         Self { id, uuid: String::new(), virtual_nodes, zone: zone.into(), leaving: false }
     }
 
-    /// Whether this is the worker `id` over the data `uuid`. A member whose data is not known yet is any of its name.
+    /// Whether this member has that id and uuid. A member without a uuid matches any.
     pub fn is(&self, id: &WorkerId, uuid: &str) -> bool {
         self.id == *id && (self.uuid.is_empty() || self.uuid == uuid)
     }
@@ -88,15 +88,16 @@ impl Assignment {
     }
 }
 
-/// See the module. Made by [`RingConfig::new`] or [`RingConfig::from_table`], which check it.
+/// A numbered table of members and partition assignments. [`RingConfig::new`] and
+/// [`RingConfig::from_table`] validate it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RingConfig {
     pub cluster_id: String,
     /// The number of the configuration.
     pub epoch: Epoch,
-    /// Copies of every partition, where there are as many workers.
+    /// Copies of every partition, if there are enough workers.
     pub replicas: usize,
-    /// Sorted by id, then uuid; each identity once. While a worker over other data replaces one of the same id, both.
+    /// Sorted by id, then uuid. An id appears twice while a new uuid replaces an old one.
     pub members: Vec<Member>,
     /// One for each of the 1024 partitions, by index.
     pub partitions: Vec<Assignment>,
@@ -139,7 +140,7 @@ pub enum RingError {
 }
 
 impl RingConfig {
-    /// Every partition where [`Ring::build`] places it, in the epoch of the configuration.
+    /// Places every partition as [`Ring::build`] does, in this configuration's epoch.
     pub fn new(
         cluster_id: impl Into<String>,
         epoch: Epoch,
@@ -212,14 +213,14 @@ impl RingConfig {
         self.indexes_of(id).next()
     }
 
-    /// The indexes of all members of this id: of none, of one, of two while one replaces the other.
+    /// The indexes of the members with this id. There are two while one replaces the other.
     pub fn indexes_of(&self, id: &WorkerId) -> Range<usize> {
         let first = self.members.partition_point(|member| member.id < *id);
         let count = self.members[first..].iter().take_while(|member| member.id == *id).count();
         first..first + count
     }
 
-    /// The index of the worker `id` over the data `uuid`.
+    /// The index of the member with this id and uuid.
     pub fn index_of_identity(&self, id: &WorkerId, uuid: &str) -> Option<usize> {
         self.indexes_of(id).find(|index| self.members[*index].is(id, uuid))
     }
@@ -230,7 +231,7 @@ impl RingConfig {
         ids.join(", ")
     }
 
-    /// No partition is changing hands.
+    /// Whether no partition is in a joint epoch.
     pub fn is_stable(&self) -> bool {
         !self.partitions.iter().any(Assignment::is_joint)
     }
@@ -241,8 +242,8 @@ impl RingConfig {
 
     /// Which members decide what follows, in the order of [`RingConfig::members`]: those that replicate a partition already.
     ///
-    /// A mere newcomer has no vote, so that its death never stands in the way of giving it up; nor has a member that
-    /// holds nothing, which may be stopped any time.
+    /// A pure newcomer has no vote, so that its death cannot block its removal. Neither has a
+    /// member that holds nothing, since it may be stopped at any time.
     pub fn voters(&self) -> Vec<bool> {
         let mut voters = vec![false; self.members.len()];
         for member in self.partitions.iter().flat_map(|row| &row.replicas) {

@@ -12,13 +12,15 @@
 //! 2. **Complete.** A vote for the next number may have been decided by a frontend that died: it is proposed again.
 //! 3. **Decide.** Prepare at a majority of the base's voters; the vote of the highest term among their answers binds,
 //!    else the proposal is free. Accept at a majority of the base's voters and of the next one's.
-//! 4. **Announce.** In force is what a majority of its own voters knows. It goes on until every member knows.
+//! 4. **Announce.** A configuration is in force once a majority of its own voters knows it.
+//!    Announcements continue until every member does.
 //!
-//! **The first number** has no base: its electors are its own voters. They come from the settings, with the data that
-//! they registered with, once a majority of those workers says that it knows nothing and the others had a moment.
+//! **The first configuration** has no base, so its own voters decide it. Its members come from the
+//! settings, with the uuids that they registered. It is proposed once a majority reports having no
+//! configuration and the rest have had a grace period.
 //!
-//! **Who counts.** A worker whose data is older than what it once said (a restored disk) has forgotten promises and votes.
-//! The caller says whom it trusts; others are read, and counted nowhere.
+//! **Trust.** A worker with a restored disk has forgotten promises and votes. The caller says which
+//! workers it trusts. The others are read but never counted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +32,7 @@ use crate::quorum::majority;
 use crate::ring_register::{Ask, RegisterState, Vote, number};
 use crate::{Epoch, Incarnation, RingConfig, Term, WorkerId};
 
-/// A worker over certain data: who answers.
+/// A worker's identity: its id and the uuid of its data.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Voter {
     pub id: WorkerId,
@@ -79,7 +81,7 @@ struct Proposal {
     offered: bool,
 }
 
-/// A term, and what it is used for.
+/// One round of Paxos.
 #[derive(Debug)]
 struct Attempt {
     term: Term,
@@ -107,7 +109,7 @@ pub struct Progress {
     pub missing: Vec<WorkerId>,
 }
 
-/// See the module.
+/// One frontend's Paxos proposer.
 #[derive(Debug)]
 pub struct Proposer {
     incarnation: Incarnation,
@@ -151,10 +153,11 @@ impl Proposer {
         }
     }
 
-    /// A worker can be asked: it has come, or has come back. What it said before is void.
+    /// Records that a worker has appeared or restarted, and forgets its earlier answers.
     ///
-    /// A seat that names nobody's data may have had another one on it, which has promised and voted since the attempt began.
-    /// The attempt begins again, so that the promises of the others tell of that.
+    /// If the member has no uuid yet, another worker under that id may have promised and voted
+    /// since the attempt began. The attempt restarts, so that fresh promises from the others reveal
+    /// that.
     pub fn met(&mut self, voter: Voter) {
         let takes_seat = |electors: &Electorate| {
             electors.index_of(&voter).is_some_and(|index| electors.config.members[index].uuid.is_empty())
@@ -165,12 +168,12 @@ impl Proposer {
         self.voters.insert(voter, Seen::default());
     }
 
-    /// A worker is not to be asked any longer.
+    /// Forgets a worker that is gone.
     pub fn parted(&mut self, voter: &Voter) {
         self.voters.remove(voter);
     }
 
-    /// Whether a worker's answers count.
+    /// Sets whether a worker's answers count.
     pub fn trust(&mut self, voter: &Voter, trusted: bool, now: Duration) {
         if let Some(seen) = self.voters.get_mut(voter).filter(|seen| seen.trusted != trusted) {
             seen.trusted = trusted;
@@ -186,7 +189,7 @@ impl Proposer {
         }
     }
 
-    /// A worker's answer, to whatever it was asked.
+    /// Records a worker's answer to any request.
     pub fn answered(&mut self, voter: &Voter, state: RegisterState, now: Duration) {
         let Some(seen) = self.voters.get_mut(voter) else { return };
         seen.revisit = false;
@@ -203,8 +206,9 @@ impl Proposer {
         self.tick(now);
     }
 
-    /// Wants `next` to follow the configuration in force. It replaces a proposal that is not voted on yet. Whether it was
-    /// decided shows [`Proposer::in_force`]; another one may be, that someone began before.
+    /// Proposes `next` as the successor of the configuration in force, replacing any proposal not
+    /// yet voted on. Watch [`Proposer::in_force`] for the outcome: an earlier proposal may win
+    /// instead.
     pub fn propose(&mut self, next: Arc<RingConfig>, now: Duration) -> Result<(), StaleProposal> {
         let current = number(self.in_force.as_ref()).max(self.base());
         if next.epoch.0 != current.0 + 1 {
@@ -239,7 +243,7 @@ impl Proposer {
         self.state_of(voter).map(RegisterState::number)
     }
 
-    /// What a worker is to be asked now; `None`: nothing.
+    /// The next request for this worker, if any.
     pub fn ask_of(&self, voter: &Voter) -> Option<Ask> {
         let seen = self.voters.get(voter)?;
         let Some(state) = &seen.state else { return Some(Ask::default()) };
@@ -249,7 +253,7 @@ impl Proposer {
         let step = attempt.and_then(|attempt| attempt.step_of(voter, state));
         match step {
             Some((term, accept)) => Some(Ask { term, known, accept }),
-            // Members have to know, and who was one, that it is none any longer.
+            // Tell members, and former members so that they learn of their removal.
             None => {
                 let concerned =
                     |config: &Arc<RingConfig>| voter.is_member(config) || state.number() > Epoch(0);
@@ -284,9 +288,9 @@ impl Proposer {
         self.count(wanted, |state| state.number() >= wanted.config.epoch)
     }
 
-    /// Draws the conclusions from what is known at `now`.
+    /// Advances the attempt as far as the known answers allow.
     pub fn tick(&mut self, now: Duration) {
-        // Each round ends an attempt, begins one, or takes it a step on: three make a decision.
+        // Each pass starts, advances or ends an attempt. A decision takes three.
         for _ in 0..4 {
             self.announce();
             let before = self.stage();
@@ -360,7 +364,7 @@ impl Proposer {
         Epoch(self.base().0 + 1)
     }
 
-    /// Something is proposed, or has been begun by someone.
+    /// Whether there is a proposal, or an unfinished vote to complete.
     fn has_business(&self) -> bool {
         let next = self.next();
         let proposed = self.proposal.as_ref().is_some_and(|proposal| proposal.config.epoch == next);
@@ -370,7 +374,7 @@ impl Proposer {
         }
     }
 
-    /// A first configuration that someone has voted for: that of the highest term.
+    /// The first configuration with the highest-term vote, if any has a vote.
     fn begun_first(&self) -> Option<&Arc<RingConfig>> {
         let states = self.voters.values().filter(|seen| seen.trusted).filter_map(|seen| seen.state.as_ref());
         let votes = states.filter_map(|state| state.vote_for(Epoch(1)));
@@ -463,7 +467,7 @@ impl Proposer {
         let is_first = self.decided.is_none();
         let proposal = self.proposal.as_ref().filter(|p| p.config.epoch == next);
         if let Some(first) = binding.as_ref().filter(|binding| is_first && **binding != electors.config) {
-            // Its voters are others: it takes their promises to know which one binds.
+            // It has different voters, whose promises are needed to know which vote binds.
             return self.start(Electorate::of(first.clone()));
         }
         let free =

@@ -15,26 +15,28 @@
 //!  known(#8) ────────▶ knows #8            knows #8                → #8 is in force
 //! ```
 //!
-//! A worker votes only for the number behind the one that it knows to be decided, so two facts are all that it keeps:
-//! the newest configuration that was decided, and its vote for the next. A vote is not a decision: only what is known to
-//! be decided says which partitions the worker is a replica of.
+//! A worker votes only for the number after the last one that it knows to be decided. So it stores
+//! just that configuration and one vote. A vote is not a decision: only the decided configuration
+//! determines which partitions it replicates.
 //!
-//! Whoever asks a majority of an outdated set of voters finds a vote for a later number or the number itself, and
-//! goes on from there. Terms are not those of partitions: this register has its own, and a promise covers all numbers.
+//! A proposer that asks a majority of outdated voters finds a later configuration or a vote for
+//! one, and continues from there. The register's terms are separate from those of partitions, and
+//! one promise covers all numbers.
 
 use std::sync::Arc;
 
 use crate::mutants::{self, Mutant};
 use crate::{Epoch, RingConfig, Term};
 
-/// What a worker keeps of the register. Durable before any answer; and the answer.
+/// A worker's part of the register. It is also the reply to every request, and is made durable
+/// first.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RegisterState {
     /// Lower terms are refused.
     pub promised: Term,
     /// The newest configuration that is known to be decided.
     pub decided: Option<Arc<RingConfig>>,
-    /// For the number behind it.
+    /// The vote for the next number.
     pub vote: Option<Vote>,
 }
 
@@ -49,7 +51,7 @@ pub struct Vote {
 pub struct Ask {
     /// Promise to refuse lower terms.
     pub term: Term,
-    /// This was decided. True whatever the term.
+    /// A decided configuration, which the worker adopts regardless of the term.
     pub known: Option<Arc<RingConfig>>,
     /// Vote for it in `term`.
     pub accept: Option<Arc<RingConfig>>,
@@ -61,9 +63,9 @@ pub fn number(config: Option<&Arc<RingConfig>>) -> Epoch {
 }
 
 impl RegisterState {
-    /// Takes a step. `Some` is the new state, to be kept before it is answered; `None`: nothing changes. Either way the
-    /// state that is then kept is the answer, and tells whether the step was refused: for a promise above the term, or
-    /// for a number that is not the next.
+    /// Applies a request. Returns the new state, to be stored before replying, or `None` if nothing
+    /// changes. The reply is always the stored state, from which the proposer sees whether it was
+    /// refused for a higher promise or a wrong number.
     #[must_use]
     pub fn step(&self, ask: &Ask) -> Option<Self> {
         let mut next = self.clone();

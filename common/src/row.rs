@@ -20,8 +20,8 @@ pub struct Row {
 }
 
 impl Row {
-    /// Two versions of one key of which the one with the lower ballot has seen the other. The protocol never makes such a
-    /// pair: an owner issues nothing below what it has seen.
+    /// Whether these are versions of one key and the one with the lower ballot has seen the other.
+    /// The protocol never produces that, since an owner's ballots are above everything it has seen.
     pub fn contradicts(&self, other: &Self) -> bool {
         let (lower, higher) = if self.ballot < other.ballot { (self, other) } else { (other, self) };
         lower.key == higher.key && lower.ballot < higher.ballot && lower.clock.has_seen(higher.ballot)
@@ -43,8 +43,8 @@ impl Row {
         FIXED + key.as_bytes().len() + data_len
     }
 
-    /// The row as others are shown it: a value that is too long for a row is named instead ([`crate::body`]). Rows that were
-    /// written before there were bodies hold such values.
+    /// The row as it is sent: an oversized inline value, written by an older release, is replaced
+    /// by a body reference ([`crate::body`]).
     pub fn outlined(&self) -> Self {
         let content = match &self.content {
             Content::Value { data_type, data, expires_at } if data.len() > INLINE_BYTES_MAX => {
@@ -79,7 +79,7 @@ impl Row {
     }
 }
 
-/// Both, one behind the other, in one allocation with the count of those who share it, where a vector needs two.
+/// Concatenates key and data in one allocation with the reference count. A `Vec` would need two.
 fn small_buffer<const ROOM: usize>(key: &[u8], data: &[u8]) -> Bytes {
     let (len, mut room) = (key.len() + data.len(), [0; ROOM]);
     room[..key.len()].copy_from_slice(key);
@@ -95,10 +95,10 @@ impl Footprint for Row {
     }
 }
 
-/// What is known of a key may be that it has no row.
+/// `None` caches the fact that a key has no row.
 impl Footprint for Option<Arc<Row>> {
     fn footprint(&self) -> usize {
-        /// The counts of those who share the row and its bytes, and what is left over of the memory for both.
+        /// Reference counts and allocator slack for the row and its bytes.
         const SHARED: usize = 48;
         self.as_ref().map_or(0, |row| SHARED + row.footprint())
     }
@@ -117,7 +117,8 @@ pub enum Content {
     },
     /// A value whose bytes are kept apart: see [`crate::body`].
     Large { data_type: DataType, body: Body, expires_at: Option<UnixMillis> },
-    /// A collection, decoded: what commands are shown and give back. Never stored or sent like this, but [packed](Content::packed).
+    /// A decoded collection, as commands see it. It is [packed](Content::packed) before it is
+    /// stored or sent.
     Open { open: Arc<Open>, expires_at: Option<UnixMillis> },
 }
 
@@ -136,7 +137,7 @@ impl Content {
         }
     }
 
-    /// The bytes that are here.
+    /// The bytes stored in the row itself.
     pub fn inline_data(&self) -> &[u8] {
         match self {
             Self::Tombstone | Self::Large { .. } | Self::Open { .. } => &[],
@@ -161,7 +162,7 @@ impl Content {
         }
     }
 
-    /// The same value with its bytes here, if they were kept apart.
+    /// Turns a large value into an inline one with these bytes.
     pub fn with_bytes(&self, data: Bytes) -> Self {
         match self {
             Self::Large { data_type, expires_at, .. } => {
@@ -179,7 +180,8 @@ impl Content {
         }
     }
 
-    /// Takes stock of a collection that a command has made: see [`Open::settle`]. `before` is what the command was shown.
+    /// Finalises a collection that a command has changed: see [`Open::settle`]. `before` is the
+    /// command's input.
     pub fn settle(&mut self, before: Option<&Self>) -> Option<Vec<u8>> {
         if self.body().is_some() && self.body() == before.and_then(Self::body) {
             // Only the expiry changed, which needs no edit.
@@ -221,7 +223,7 @@ impl Content {
         }
     }
 
-    /// A value that was one and is over. Not a tombstone, of which this is known to everybody.
+    /// Whether the value has expired but no tombstone has replaced it yet.
     pub fn is_expired(&self, now: UnixMillis) -> bool {
         self.expires_at().is_some() && !self.is_live(now)
     }

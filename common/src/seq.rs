@@ -25,7 +25,7 @@ const LEAF_GROWTH: usize = NODE_LEN_MAX / 8;
 /// How full nodes are when a whole sequence is built at once: room for the first changes.
 const NODE_LEN_BUILT: usize = NODE_LEN_MAX / 4 * 3;
 
-/// See the module.
+/// A persistent sequence with O(1) clones.
 #[derive(Clone)]
 pub struct Seq<T> {
     root: Arc<Node<T>>,
@@ -85,12 +85,12 @@ impl<T: Clone> Node<T> {
         }
     }
 
-    /// Inserts an item. A node that became too wide gives its right half back, to be put behind it.
+    /// Inserts an item. If the node overflows, returns its new right sibling.
     fn insert(&mut self, at: usize, item: T) -> Option<Self> {
         match self {
             Self::Leaf(items) => {
                 if items.len() == items.capacity() {
-                    // Doubled, most leaves would be half empty for good.
+                    // Doubling would leave most leaves half empty.
                     items.reserve_exact(LEAF_GROWTH);
                 }
                 items.insert(at, item);
@@ -153,7 +153,7 @@ impl<T: Clone> Node<T> {
         }
     }
 
-    /// Moves all that `right` holds behind what is here. Both are of one height.
+    /// Appends the contents of `right`, which has the same height.
     fn append(&mut self, right: &mut Self) {
         match (self, right) {
             (Self::Leaf(items), Self::Leaf(more)) => items.append(more),
@@ -170,7 +170,7 @@ impl<T: Clone> Node<T> {
     }
 }
 
-/// Halves what became too wide. Where items come at one end, the full half stays full.
+/// Splits an overfull node. Insertions at either end leave the other part full.
 fn split<I>(items: &mut Vec<I>, inserted_at: usize) -> Option<Vec<I>> {
     if items.len() <= NODE_LEN_MAX {
         return None;
@@ -286,7 +286,7 @@ impl<T: Clone> Seq<T> {
         self.insert(self.len, item);
     }
 
-    /// `None`: there is no such place.
+    /// Removes and returns an item; `None` if `at` is out of bounds.
     pub fn remove(&mut self, at: usize) -> Option<T> {
         if at >= self.len {
             return None;
@@ -303,12 +303,13 @@ impl<T: Clone> Seq<T> {
         Some(removed)
     }
 
-    /// Puts another item in the place of one that exists, and gives that one back.
+    /// Replaces an item and returns the old one; `None` if `at` is out of bounds.
     pub fn replace(&mut self, at: usize, item: T) -> Option<T> {
         (at < self.len).then(|| Arc::make_mut(&mut self.root).replace(at, item))
     }
 
-    /// Removes a stretch; the cost is that of what goes or of what stays, whichever is less.
+    /// Removes a range, in time proportional to the removed or the remaining items, whichever are
+    /// fewer.
     pub fn remove_range(&mut self, range: Range<usize>) {
         let range = range.start.min(self.len)..range.end.min(self.len);
         if range.len() > self.len / 2 {
@@ -320,7 +321,7 @@ impl<T: Clone> Seq<T> {
         }
     }
 
-    /// How many items at the start hold `is_before`, which must hold for none behind one for which it does not.
+    /// Like [`slice::partition_point`].
     pub fn partition_point(&self, is_before: impl Fn(&T) -> bool) -> usize {
         let (mut node, mut before) = (&*self.root, 0);
         loop {
@@ -350,7 +351,7 @@ impl<T: Clone> Seq<T> {
         self.range(0..self.len)
     }
 
-    /// The items of a stretch, from either end. What is past the end is left out.
+    /// A double-ended iterator over a range, clamped to the length.
     pub fn range(&self, range: Range<usize>) -> Iter<'_, T> {
         let end = range.end.min(self.len);
         Iter { seq: self, front: range.start.min(end), back: end, leaf: (&[], 0) }
@@ -465,7 +466,7 @@ impl<T: Clone + fmt::Debug> fmt::Debug for Seq<T> {
     }
 }
 
-/// Of [`Seq::range`].
+/// The iterator of [`Seq::range`].
 #[derive(Clone)]
 pub struct Iter<'a, T> {
     seq: &'a Seq<T>,

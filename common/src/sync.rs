@@ -1,11 +1,12 @@
-//! What frontend and worker say to each other to make replicas equal: copies for ring changes, delta sync, scrub, the
-//! collection of tombstones. Rare beside [`crate::message`], and larger.
+//! The messages of healing: copies for ring changes, delta sync, scrubs and tombstone collection.
+//! They are rarer and larger than those of [`crate::message`].
 //!
-//! The frontend compares and decides; a worker tells what it holds and stores what it is told, by these rules:
+//! The frontend compares and decides. A worker reports what it holds and stores what it is sent,
+//! under these rules:
 //!
-//! - What concerns a partition carries its epoch, and is answered like a get in that epoch: only once the
-//!   epoch is durable and every write accepted before has ended. So a digest shows all that older epochs can
-//!   still acknowledge: see `docs/protocol.md#copies`.
+//! - A request for a partition carries its epoch, and is answered only after that epoch is durable
+//!   and all earlier writes have ended. So a digest shows everything that older epochs can still
+//!   acknowledge: see `docs/protocol.md#copies`.
 //! - A **newcomer** (in the new set of a joint epoch, not in the old one) shows no row of its own from before that epoch
 //!   until the copy has passed it: see [`SyncRequest::Begin`]. What it holds may be a value that was deleted, and
 //!   whose tombstone was collected, while it was no replica.
@@ -24,17 +25,18 @@ pub enum SyncRequest {
     Digest { partition: PartitionId, epoch: Epoch, from: KeyHash, limit: u32 },
     /// The same of up to [`SUMMARY_ROWS_MAX`] rows, as one checksum. → [`SyncReply::Summed`]
     Summary { partition: PartitionId, epoch: Epoch, from: KeyHash },
-    /// The ballots of these hashes, of those that are there. → [`SyncReply::Digested`]
+    /// The ballots of the rows with these hashes, omitting absent ones. → [`SyncReply::Digested`]
     Look { partition: PartitionId, epoch: Epoch, hashes: Vec<KeyHash> },
     /// The rows of these hashes. → [`SyncReply::Rows`]
     Fetch { partition: PartitionId, epoch: Epoch, hashes: Vec<KeyHash> },
-    /// To a newcomer: the copy begins. Its flush becomes exactly this one (what it had may never have been chosen), and
-    /// its rows from before the epoch are hidden until the copy has passed them. → [`SyncReply::Done`], or
-    /// [`SyncReply::Whole`] and nothing is changed, when a copy of this epoch has finished: the next configuration may be
-    /// decided on the strength of that one at any time.
+    /// Begins a copy at a newcomer. This flush replaces its own, which may never have been chosen,
+    /// and its rows from earlier epochs are hidden until the copy passes them. →
+    /// [`SyncReply::Done`]. If a copy has already finished in this epoch, the cluster may rely on
+    /// it, so nothing changes. → [`SyncReply::Whole`]
     ///
-    /// `copy` names the copy, here and below: what an earlier one still sends is refused. A second copy of one epoch never
-    /// lowers the flush that the first one set: what that left out may be explained by nothing else.
+    /// `copy` identifies the copy here and in later requests; those of an earlier copy are refused.
+    /// A second copy in one epoch never lowers the first one's flush, because the first skipped the
+    /// rows below it.
     Begin { partition: PartitionId, epoch: Epoch, copy: u64, flush: Ballot, flush_clock: VectorClock },
     /// To a newcomer: stores rows over lower ballots, without promise and floor check; deletes rows that stand at
     /// exactly the given ballots; from then on, shows all rows below `copied_to` (`None`: as far as before).
@@ -47,8 +49,8 @@ pub enum SyncRequest {
         evict: Vec<(KeyHash, Ballot)>,
         copied_to: Option<KeyHash>,
     },
-    /// To a newcomer: the copy is complete, also over restarts. Raises floor, vector and highest; shows all rows.
-    /// → [`SyncReply::Done`]
+    /// Durably completes the copy at a newcomer: raises its floor, vector and highest ballot, and
+    /// shows all rows. → [`SyncReply::Done`]
     Finish {
         partition: PartitionId,
         epoch: Epoch,
@@ -60,12 +62,12 @@ pub enum SyncRequest {
     /// Deletes tombstones that stand at exactly these ballots, and raises the floor. Obeys the promise. Only in a stable
     /// epoch. → [`SyncReply::Done`]
     Collect { partition: PartitionId, promise: Promise, floor: Ballot, tombstones: Vec<(KeyHash, Ballot)> },
-    /// What the journal says was written behind the seq `since`, up to the first commit that is still under way.
-    /// → [`SyncReply::Changed`]
+    /// The journal entries after `since`, up to the first commit still in flight. →
+    /// [`SyncReply::Changed`]
     Changes { since: u64, limit: u32 },
-    /// Keeps what others may ask for after a crash; numbers only grow. → [`SyncReply::Done`]
+    /// Stores recovery notes. Their numbers never decrease. → [`SyncReply::Done`]
     Remember { memory: RecoveryNotes },
-    /// → [`SyncReply::Remembered`]
+    /// Reads the recovery notes. → [`SyncReply::Remembered`]
     Recall,
 }
 
@@ -106,8 +108,8 @@ impl SyncRequest {
 pub enum SyncReply {
     Digested(Digest),
     Summed(Summary),
-    /// The rows of the first of the hashes that were asked for, `None` where there is none. It may stop early, after at
-    /// least one, where values are large.
+    /// The requested rows in order, `None` for absent ones. With large values it may stop early,
+    /// after at least one.
     Rows(Vec<Option<Row>>),
     /// Durable.
     Done,
@@ -163,20 +165,20 @@ pub struct Changes {
     /// Each once; in no particular order.
     pub entries: Vec<(PartitionId, KeyHash)>,
     pub flushed: Vec<PartitionId>,
-    /// All that was committed behind `since` up to this seq is told.
+    /// The entries cover all commits after `since` up to this seq.
     pub upto: u64,
-    /// There is more behind `upto`.
+    /// The journal continues after `upto`.
     pub more: bool,
-    /// The journal no longer reaches back to `since`: nothing is told, compare digests.
+    /// The journal was pruned past `since`. There are no entries; compare digests instead.
     pub pruned: bool,
 }
 
 /// What a worker keeps for after a crash: see `docs/protocol.md#delta-sync` and `#lost-data`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RecoveryNotes {
-    /// How far this worker has all that its peers' journals say.
+    /// Up to where this worker has caught up with each peer's journal.
     pub positions: Vec<Position>,
-    /// What is known of the other workers.
+    /// The journal marks of the other workers.
     pub witnesses: Vec<JournalMark>,
 }
 
@@ -188,7 +190,8 @@ pub struct Position {
     pub seq: u64,
 }
 
-/// How far a worker is known to have come. One that comes back with less has lost something.
+/// How far a worker's data is known to have advanced. A worker that returns with a lower mark has
+/// lost data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JournalMark {
     pub worker: WorkerId,

@@ -13,18 +13,19 @@ impl UnixMillis {
         Self(since.map_or(0, |d| i64::try_from(d.as_millis()).unwrap_or(i64::MAX)))
     }
 
-    /// Whether what ends at this time is over: from the next millisecond on, as in Redis.
+    /// Whether a key with this expiry time has expired. As in Redis, it lives through that
+    /// millisecond.
     pub fn is_over(self, now: Self) -> bool {
         self < now
     }
 
-    /// The latest end of what is over `now`. For those who look for ends, and not at one.
+    /// The latest expiry time that is over at `now`, for range queries.
     pub fn latest_over(now: Self) -> Self {
         Self(now.0.saturating_sub(1))
     }
 
-    /// Whether this time is not in the future any more. What is only now told to end then is deleted at once, as in
-    /// Redis, also where [`Self::is_over`] would leave it the rest of the millisecond.
+    /// Whether this time is now or in the past. Setting such an expiry deletes the key at once, as
+    /// in Redis, although [`Self::is_over`] would give it the rest of the millisecond.
     pub fn has_come(self, now: Self) -> bool {
         self <= now
     }

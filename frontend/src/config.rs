@@ -1,4 +1,4 @@
-//! The frontend's settings, checked. How they are read (flags, environment, file) is the binary's business.
+//! The frontend's validated settings. The binary reads them from flags, environment and file.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -34,19 +34,19 @@ pub struct Config {
     pub value_bytes_max: usize,
     /// How many numbered databases clients have.
     pub databases: u16,
-    /// For recent versions of keys, from which an owner answers once it is proven that it still is one. 0 keeps none.
+    /// The size of the owner cache; 0 turns it off.
     pub recall_bytes: usize,
     /// The most elements of a collection, and their bytes.
     pub collection_len_max: usize,
     pub collection_bytes_max: usize,
-    /// For collections that are in use, decoded. One alone may take more.
+    /// Memory for decoded collections. A single collection may exceed it.
     pub collection_memory_bytes: usize,
     /// A read asks the third replica after this long without two answers.
     pub hedge_after: Duration,
     /// A call to a replica ends after this long, plus a second per 16 MiB of it.
     pub replica_timeout: Duration,
-    /// A client's command ends after this long. By default before client libraries lose patience: some send it again then,
-    /// though it may have been applied.
+    /// The deadline of a client's command. The default is below client libraries' timeouts, because
+    /// some then resend a command that may have been applied.
     pub request_timeout: Duration,
     /// Operations that may be in flight in the coordinator; above it clients get BUSY.
     pub operations_max: usize,

@@ -25,7 +25,8 @@ use crate::{resp, rest};
 const UPKEEP: Duration = Duration::from_secs(1);
 /// How long tasks may take to end.
 const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(10);
-/// For the third copies of the last writes; who does not get theirs in time is found out by a comparison.
+/// How long shutdown waits for the third copies of the last writes. A later comparison repairs the
+/// rest.
 const LAST_COPIES_PATIENCE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
@@ -88,7 +89,8 @@ impl Frontend {
         let cluster = Cluster::new(config.clone(), membership.clone(), incarnation);
         let coordinator = Coordinator::new(Arc::new(ClusterEngine(cluster.clone())));
         let tasks = TaskTracker::new();
-        // What clients have under way at a shutdown needs the links, timers and proofs until it has ended.
+        // Links, timers and proofs must keep running until the gateways have finished their last
+        // commands.
         let served = CancellationToken::new();
         let until = served.clone();
         let background = {

@@ -1,5 +1,5 @@
-//! `VectorClock` of `tercet.proto`, by hand: nearly all clocks have one entry, and generated code would allocate two arrays
-//! for it on each side, for every row that travels.
+//! A hand-written `VectorClock` message. Nearly all clocks have one entry, and generated code would
+//! allocate two vectors for every row on each side.
 
 use prost::bytes::{Buf, BufMut};
 use prost::encoding::{DecodeContext, WireType, fixed64, merge_loop, skip_field, uint64};

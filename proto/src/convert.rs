@@ -479,7 +479,7 @@ fn configuration_from_wire(
     config.map(|config| Ok(Arc::new(config.try_into()?))).transpose()
 }
 
-/// Addresses a step of the register to a worker.
+/// Builds a ring register request for one worker.
 pub fn ask_to_wire(cluster_id: &str, worker_uuid: &str, ask: &Ask) -> v1::DecideRequest {
     v1::DecideRequest {
         cluster_id: cluster_id.to_owned(),
@@ -537,7 +537,7 @@ impl From<&RegisterState> for v1::RegisterRecord {
     }
 }
 
-/// What a worker kept, with its promise.
+/// Decodes a worker's stored register, whose promise is stored separately.
 pub fn register_from_record(promised: Term, record: v1::RegisterRecord) -> Result<RegisterState, WireError> {
     let v1::RegisterRecord { voted, vote, decided } = record;
     let vote = vote_from_wire(voted, vote)?;

@@ -15,7 +15,7 @@ const NEVER: i64 = 0;
 /// `0`: any type.
 const ANY: u32 = 0;
 
-/// A request for what a filter wants.
+/// Adds a filter to a scan request.
 pub fn with_filter(request: v1::ScanRequest, filter: &KeyFilter) -> v1::ScanRequest {
     v1::ScanRequest {
         first_database: filter.database.get().into(),

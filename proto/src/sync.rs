@@ -1,4 +1,4 @@
-//! Wire ⇄ domain of what makes replicas equal: see `tercet_common::sync`.
+//! Wire ⇄ domain for the messages of healing: see `tercet_common::sync`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tercet_common::sync::{
@@ -10,9 +10,10 @@ use tercet_common::{Ballot, Epoch, KeyHash, PartitionId, SyncReply, SyncRequest,
 use crate::convert::{UUID_BYTES_MAX, WireError, bounded, partition_from_wire};
 use crate::v1;
 
-/// Workers that one memory may name; more than a ring has.
+/// The most workers in one set of recovery notes; more than any ring has.
 const MEMORY_ENTRIES_MAX: usize = 2_048;
-/// Journal entries of one answer: a commit is never torn, and may hold this many more than were asked for.
+/// The most journal entries in one reply. Commits are never split, so a reply may exceed the
+/// requested limit.
 const CHANGES_MAX: usize = 4 * SYNC_ENTRIES_MAX;
 
 type Result<T> = std::result::Result<T, WireError>;

@@ -28,7 +28,7 @@ impl Secret {
         Ok(Self(Some(Arc::new(value))))
     }
 
-    /// Shows the secret to a peer.
+    /// Adds the secret to an outgoing request.
     pub(crate) fn attach<T>(&self, request: &mut Request<T>) {
         if let Some(value) = &self.0 {
             request.metadata_mut().insert(HEADER, MetadataValue::clone(value));
@@ -36,7 +36,7 @@ impl Secret {
     }
 }
 
-/// Demands the secret of callers.
+/// Rejects calls without the secret.
 impl Interceptor for Secret {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
         let Some(expected) = &self.0 else { return Ok(request) };

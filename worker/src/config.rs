@@ -1,4 +1,4 @@
-//! The worker's settings, checked. How they are read (flags, environment, file) is the binary's business.
+//! The worker's validated settings. The binary reads them from flags, environment and file.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -39,7 +39,7 @@ pub struct Config {
     /// Bytes and requests that may wait for a commit; above it the worker answers BUSY.
     pub queue_bytes_max: usize,
     pub queue_len_max: usize,
-    /// PostgreSQL's own `statement_timeout`, and the worker's patience with a commit.
+    /// PostgreSQL's `statement_timeout`, which also limits how long the worker waits for a commit.
     pub statement_timeout: Duration,
     pub connect_timeout: Duration,
     pub heartbeat_interval: Duration,

@@ -1,15 +1,15 @@
 //! Drives the replica's rules: tasks that commit, read, keep promises, scan, change and reopen the store.
 //!
-//! The rules sit behind one lock that is held for microseconds and never across a database call. Whoever changes them
-//! (a batch of requests, the outcome of a call) takes the answers and learns what may be done next in the same go.
+//! The replica sits behind one lock, which is held for microseconds and never across a database
+//! call. A task that updates it also collects the ready answers and the next work before unlocking.
 //!
 //! ```text
 //!   streams ─submit─▶ Mutex<Replica> ◀─next / outcome─ writers, readers, promise keeper ──▶ store
 //!                          └──answers──▶ reply queue of each stream
 //! ```
 //!
-//! A store call holds the gate shared; reopening holds it alone. So the store is opened again only once every call
-//! has ended, and no outcome of an earlier life reaches a replica that was loaded anew.
+//! Store calls hold the gate shared, and reopening holds it exclusively. So the store is reopened
+//! only after every call has ended, and no stale outcome reaches the reloaded replica.
 
 mod bodies;
 mod leftovers;
@@ -44,8 +44,8 @@ use crate::store::{CommitOutcome, Counts, Identity, Listing, Loaded, Page, Store
 /// The most rows of one transaction.
 const COMMIT_ROWS_MAX: usize = 4_096;
 
-/// Tasks that scan and that change partitions, to make replicas equal. Few: each call may be long, and clients' reads and
-/// writes share the connections.
+/// Tasks for healing's scans and changes. There are few, because their calls can be long and share
+/// connections with client traffic.
 const SCANNERS: usize = 2;
 const CHANGERS: usize = 2;
 
@@ -55,7 +55,7 @@ pub struct Engine {
     cluster_id: String,
     store: Arc<dyn Store>,
     replica: Mutex<Replica>,
-    /// Held shared by every store call, alone by opening and closing.
+    /// Held shared by every store call, and exclusively while opening or closing.
     gate: tokio::sync::RwLock<()>,
     commits: Notify,
     reads: Notify,
@@ -66,13 +66,14 @@ pub struct Engine {
     lost: Notify,
     callers: RwLock<HashMap<u64, Arc<ReplyQueue>>>,
     last_caller: AtomicU64,
-    /// Whose data it is; set by the first opening.
+    /// Set when the store is first opened.
     identity: Mutex<Option<Identity>>,
-    /// A new identity was drawn, and whether it is the data's shows only when the store opens again.
+    /// A change of uuid has an unknown outcome, which the next opening of the store reveals.
     renewing: AtomicBool,
     journal_seq: AtomicU64,
     open: watch::Sender<bool>,
-    /// The ring register as it is kept. One step at a time, so that the membership follows it.
+    /// The stored ring register. Requests are applied one at a time, so that the membership stays
+    /// in step.
     register: tokio::sync::Mutex<RegisterState>,
     metrics: EngineMetrics,
     bodies: Bodies,
@@ -134,10 +135,11 @@ impl Engine {
         self.journal_seq.load(Ordering::Relaxed)
     }
 
-    /// The same, as long as the store has not been opened again since this boot generation; then 0. Streams survive that, and
-    /// what they name is held against the next generation, which must not meet commits of its own there.
+    /// The durable journal seq, or 0 if the store was reopened after this boot generation. Streams
+    /// survive a reopening. If they reported the new generation's commits as the old one's, the
+    /// worker would seem to have lost data.
     pub(crate) fn journal_seq_in(&self, boot_generation: u64) -> u64 {
-        // In this order: a generation has its identity before it commits anything.
+        // Read the seq first: a new generation sets its identity before it commits anything.
         let journal_seq = self.journal_seq();
         let is_current = |identity: &Identity| identity.boot_generation == boot_generation;
         if self.identity.lock().as_ref().is_some_and(is_current) { journal_seq } else { 0 }
@@ -147,7 +149,7 @@ impl Engine {
         self.replica.lock().stats()
     }
 
-    /// What the store takes of its machine.
+    /// The store's resource usage. Also refreshes the journal seq.
     pub fn usage(&self) -> Usage {
         let usage = self.store.usage();
         self.journal_seq.fetch_max(usage.journal_seq, Ordering::Relaxed);
@@ -158,7 +160,7 @@ impl Engine {
         self.metrics.publish(self.stats());
     }
 
-    /// Opens the store once. Waits until every call to it has ended.
+    /// Tries once to open the store, after all calls to it have ended.
     pub async fn open(&self) -> Result<(), StoreError> {
         let _alone = self.gate.write().await;
         let loaded = self.store.open().await?;
@@ -187,7 +189,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Whether the data is this worker's, and no older than what it has seen.
+    /// Checks that the data belongs to this worker and has not been rolled back.
     fn check(&self, loaded: &Loaded) -> Result<RegisterState, StoreError> {
         if loaded.partitions.len() != usize::from(PARTITIONS) {
             let n = loaded.partitions.len();
@@ -220,8 +222,8 @@ impl Engine {
         Ok(register)
     }
 
-    /// Opens the store for the first time. A database that cannot be reached yet is waited for, up to `patience`;
-    /// one that must not be used is not.
+    /// Opens the store for the first time. Retries an unreachable database for up to `patience`,
+    /// but fails at once on an unusable one.
     pub async fn open_within(&self, patience: Duration) -> Result<(), StoreError> {
         let deadline = Instant::now() + patience;
         let mut backoff = reopen_backoff();
@@ -236,7 +238,7 @@ impl Engine {
         }
     }
 
-    /// Starts the tasks that work on what waits. They end at `stop`, each after the call it is in.
+    /// Starts the engine's tasks. After `stop`, each finishes its current call and ends.
     pub fn spawn(
         self: &Arc<Self>,
         writers: usize,
@@ -277,7 +279,7 @@ impl Engine {
         });
     }
 
-    /// Refuses all that waits and all that comes, lets calls end, and closes the store.
+    /// Refuses all requests, waits for store calls to end, and closes the store.
     pub async fn close(&self) {
         self.with(Replica::close);
         self.open.send_replace(false);
@@ -285,14 +287,14 @@ impl Engine {
         self.store.close().await;
     }
 
-    /// Does something with the replica under its lock, then hands out answers and work.
+    /// Runs `f` under the replica's lock, then delivers answers and wakes the tasks that have work.
     fn with<R>(&self, f: impl FnOnce(&mut Replica) -> R) -> R {
         let (result, answers, work) = {
             let mut replica = self.replica.lock();
             let result = f(&mut replica);
             (result, replica.take_answers(), replica.work())
         };
-        // A permit that nobody needed costs its taker one look under the lock.
+        // A needless wake-up costs only one check under the lock.
         if work.commit {
             self.commits.notify_one();
         }
@@ -333,7 +335,7 @@ impl Engine {
             let theirs = std::iter::from_fn(|| answers.next_if(|(ticket, _)| ticket.caller == caller));
             match callers.get(&caller) {
                 Some(queue) => queue.push(theirs.map(|(ticket, reply)| (ticket.id, reply))),
-                // The stream is gone, and with it who wanted to know.
+                // The stream has closed.
                 None => theirs.for_each(drop),
             }
         }
@@ -343,7 +345,7 @@ impl Engine {
         self.started.elapsed().as_micros() as u64
     }
 
-    /// A new stream of requests. It is forgotten when the registration is dropped.
+    /// Registers a stream of requests until the result is dropped.
     pub(crate) fn register(self: &Arc<Self>) -> Registration {
         let caller = self.last_caller.fetch_add(1, Ordering::Relaxed) + 1;
         let replies = Arc::new(ReplyQueue::default());
@@ -351,7 +353,8 @@ impl Engine {
         Registration { engine: self.clone(), caller, replies }
     }
 
-    /// Hands requests in under one lock. Every one is answered exactly once, through its caller's reply queue.
+    /// Submits requests under one lock. Each is answered exactly once, through its caller's reply
+    /// queue.
     pub(crate) fn submit(&self, arrivals: Vec<Arrival>) {
         self.with(|replica| arrivals.into_iter().for_each(|arrival| replica.submit(arrival)));
     }
@@ -373,7 +376,7 @@ impl Engine {
                 () = self.commits.notified() => {}
                 () = stop.cancelled() => return,
             }
-            // Batches of other streams that are there already go along.
+            // Let batches that have already arrived on other streams join the commit.
             tokio::task::yield_now().await;
         }
     }
@@ -383,7 +386,7 @@ impl Engine {
             CommitOutcome::Committed { journal_seq, .. } => {
                 self.journal_seq.fetch_max(*journal_seq, Ordering::Relaxed);
             }
-            // Told when the store was found to be lost; and of this commit nothing was sent.
+            // The loss of the store is already logged, and nothing was sent.
             CommitOutcome::Aborted(error @ StoreError::Unreachable(_)) => {
                 debug!(%error, what, "a transaction was not begun");
             }
@@ -464,7 +467,7 @@ impl Engine {
             while let Some(promises) = self.with(Replica::next_promises) {
                 let outcome = self.store.keep_promises(promises).await;
                 match &outcome {
-                    // They have a journal row, which answers are to name.
+                    // Promises have a journal row, so refresh the seq that replies carry.
                     Ok(()) => {
                         self.usage();
                     }
@@ -488,7 +491,7 @@ impl Engine {
                 let (key, higher, lower) =
                     (conflict.higher.key.hash(), conflict.higher.ballot, conflict.lower.ballot);
                 match self.store.keep_conflict(conflict).await {
-                    // Told once for each pair, not each time that it is met.
+                    // Logged once per pair.
                     Ok(true) => error!(
                         key_hash = format_args!("{:032x}", u128::from_be_bytes(key.0)),
                         %higher,
@@ -507,13 +510,13 @@ impl Engine {
         }
     }
 
-    /// Opens the store again, for as long as it takes. A refusal is reported and tried again too: an operator may
-    /// mend it.
+    /// Reopens a lost store, retrying forever. A refusal is logged and retried too, since an
+    /// operator may fix it.
     async fn reopen_when_lost(&self) {
         loop {
             tokio::select! {
                 () = self.lost.notified() => {}
-                // Perhaps nobody has asked it anything since: cached rows must not be answered any longer.
+                // Even if no call has failed yet, stop serving cached rows.
                 () = self.store.lost() => {
                     self.with(Replica::lose);
                     self.lost.notified().await;
@@ -534,14 +537,15 @@ impl Engine {
         }
     }
 
-    /// The gate, for a call outside the queues: fails at once where waiting for a reopening would hide it.
+    /// Takes the gate for a call outside the queues. Fails at once while the store is closed or
+    /// reopening.
     fn pass(&self) -> Result<RwLockReadGuard<'_, ()>, StoreError> {
         let gate = self.gate.try_read().ok().filter(|_| self.is_open());
         gate.ok_or_else(|| StoreError::Unreachable("the store is being opened".to_owned()))
     }
 
-    /// Proves that the database commits, and how long that took. Dropped half-way, it leaves the store's reserved
-    /// connection in the middle of a commit: poll it to its end.
+    /// Runs a commit probe and returns its duration. Not cancel-safe: dropping it leaves the
+    /// store's reserved connection in the middle of a commit.
     pub async fn probe_commit(&self) -> Result<Duration, StoreError> {
         let _gate = self.pass()?;
         let began = Instant::now();
@@ -563,7 +567,7 @@ impl Engine {
     ) -> Result<Page, StoreError> {
         let _gate = self.pass()?;
         let mut page = self.store.scan(from, options).await?;
-        // Leftovers of former partitions are nobody's business: what they say may have been deleted since.
+        // Hide leftovers of former partitions: those keys may have been deleted since.
         let replica = self.replica.lock();
         page.rows.retain(|row| replica.shows(row.key.partition(), row.key.hash(), row.ballot));
         drop(replica);
@@ -594,7 +598,7 @@ impl Engine {
     }
 }
 
-/// One stream's place in the engine.
+/// A stream's registration with the engine.
 pub(crate) struct Registration {
     pub(crate) engine: Arc<Engine>,
     pub(crate) caller: u64,
@@ -607,7 +611,7 @@ impl Drop for Registration {
     }
 }
 
-/// Quick at first, since most losses are restarts; then sparing a database that is in trouble.
+/// Starts short, since most outages are restarts, then backs off to spare a struggling database.
 fn reopen_backoff() -> Backoff {
     let policy = BackoffPolicy::new(Duration::from_millis(50), Duration::from_secs(5), 0.5);
     policy.expect("constants in order").start(rand::random())

@@ -1,7 +1,7 @@
-//! Heartbeats: the worker proves to itself that its database commits, and tells every frontend.
+//! Heartbeats: the worker checks that its database commits, and reports that to every frontend.
 //!
-//! One prober, one probe per interval, shared by all streams; a beat goes out with every probe, good or bad. A
-//! database that hangs makes the probe overdue, and beats go on saying so.
+//! One task runs a commit probe per interval, and every stream sends a heartbeat with its result.
+//! If the database hangs, heartbeats continue and report the failure.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -25,12 +25,12 @@ use crate::config::Config;
 use crate::engine::Engine;
 use crate::store::StoreError;
 
-/// A frontend that restarts is to serve within 3 s, and knows nobody before.
+/// Short, because a restarted frontend should serve within 3 s and needs heartbeats for that.
 const RECONNECT_WAIT_MAX: Duration = Duration::from_millis(500);
 
 type Probe = Pin<Box<dyn Future<Output = Result<Duration, StoreError>> + Send>>;
 
-/// Probes for good, once per `interval`, and publishes what it finds.
+/// Probes once per `interval`, forever, and publishes each result.
 pub(crate) async fn probe(
     engine: Arc<Engine>,
     interval: Duration,
@@ -61,8 +61,8 @@ pub(crate) async fn probe(
         }
         healthy = probed.is_ok();
         let (stats, usage) = (engine.stats(), engine.usage());
-        // Before the identity: a store that is opened again has its new one before it commits anything, and a beat must not name
-        // later commits under the old one.
+        // Read this before the identity, so that commits after a reopening are never reported under
+        // the old boot generation.
         let journal_seq = engine.journal_seq();
         beats.send_modify(|beat| {
             if let Some(identity) = engine.identity() {
@@ -104,7 +104,7 @@ pub(crate) fn first_beat(config: &Config, address: String) -> v1::HeartbeatReque
     }
 }
 
-/// Beats to one frontend for good, connecting again whenever it has to.
+/// Sends heartbeats to one frontend forever, reconnecting as needed.
 pub(crate) async fn beat(
     frontend: Endpoint,
     tls: Option<Tls>,
@@ -155,8 +155,8 @@ async fn beat_once(
     Ok(())
 }
 
-/// The newest beat at once, if there was a probe yet, then every new one. What a slow stream misses is not sent late.
-/// (`beats` has seen only what stood there before the first probe.)
+/// Yields the latest heartbeat as soon as there has been a probe, then each new one. A slow stream
+/// skips the ones it missed.
 fn each(beats: watch::Receiver<v1::HeartbeatRequest>) -> impl Stream<Item = v1::HeartbeatRequest> {
     stream::unfold(beats, async |mut beats| {
         beats.changed().await.ok()?;
@@ -165,7 +165,7 @@ fn each(beats: watch::Receiver<v1::HeartbeatRequest>) -> impl Stream<Item = v1::
     })
 }
 
-/// `tonic` says "transport error" and keeps the reason below.
+/// Formats an error with its sources, since tonic itself only says "transport error".
 fn with_causes(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(Some(error), |e| e.source()).map(ToString::to_string);
     causes.collect::<Vec<_>>().join(": ")

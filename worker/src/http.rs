@@ -15,10 +15,10 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tracing::debug;
 
-/// Scrapers and probes; one more waits.
+/// Concurrent scrapers and health checks. Further connections wait.
 const CONNECTIONS_MAX: usize = 32;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// After a failed accept, mostly for want of file descriptors.
+/// The pause after a failed accept, which usually means that file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// What the pages are made of. Cheap to clone.

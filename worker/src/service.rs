@@ -34,7 +34,7 @@ const SCANS_MAX: usize = 32;
 pub(crate) struct Service {
     engine: Arc<Engine>,
     scans: Semaphore,
-    /// Ends streams, once what they asked is answered.
+    /// Ends each stream after its pending requests are answered.
     stop: CancellationToken,
 }
 
@@ -43,8 +43,8 @@ impl Service {
         Self { engine, scans: Semaphore::new(SCANS_MAX), stop }
     }
 
-    /// Whether it is this worker that is meant, over this data and in this life. A frontend that still believes in another one
-    /// has not let this one vote: it may have lost what that one had promised. Returns the boot generation, which is this one.
+    /// Checks that the call is meant for this uuid and boot, and returns the boot generation. A
+    /// frontend that expects another boot has not verified that this one kept its promises.
     fn check_life(&self, metadata: &MetadataMap) -> Result<u64, Status> {
         let identity = self.engine.identity();
         let meant = identity.filter(|me| life::names_life(metadata, &me.worker_uuid, me.boot_generation));
@@ -178,15 +178,15 @@ impl ReplicaService for Service {
     }
 }
 
-/// The half of a stream that takes answers out. Dropped when the caller is gone.
+/// The half of a stream that sends answers. Dropped when the caller disconnects.
 struct Sender {
     registration: Registration,
-    /// The one that the stream means.
+    /// The boot generation that the stream was opened for.
     boot_generation: u64,
     _gone: DropGuard,
 }
 
-/// The half that takes requests in.
+/// The half of a stream that receives requests.
 struct Receiver {
     engine: Arc<Engine>,
     caller: u64,
@@ -250,7 +250,8 @@ impl Receiver {
         self.engine.submit(arrivals);
     }
 
-    /// A request that names bodies waits for a look at whether they are here, like one that was sent a little later.
+    /// Submits a request that refers to bodies, after checking that they are present. Later
+    /// requests may overtake it.
     fn take_naming(&self, id: u64, arrived_us: u64, request: ReplicaRequest) {
         let (engine, replies, caller) = (self.engine.clone(), self.replies.clone(), self.caller);
         tokio::spawn(async move {
@@ -268,7 +269,7 @@ impl Receiver {
     }
 }
 
-/// A piece as the wire names it, checked.
+/// Validates the address of a piece.
 fn piece_from_wire(
     partition: u32,
     key_hash: &[u8],

@@ -45,7 +45,7 @@ async fn client(worker: &Worker) -> ReplicaClient<Channel> {
     ReplicaClient::connect(format!("http://{}", worker.local_addr())).await.unwrap()
 }
 
-/// A call to this very life of the worker.
+/// A call addressed to the worker's current boot.
 fn to_life<T>(worker: &Worker, message: T) -> tonic::Request<T> {
     let me = worker.engine().identity().unwrap();
     let mut request = tonic::Request::new(message);

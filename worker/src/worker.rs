@@ -62,8 +62,8 @@ pub enum RunError {
     Ended,
 }
 
-/// Runs a worker until `shutdown`, or until its server fails. The database that cannot be reached at first is waited
-/// for; one that must not be used is an error. `metrics`: the recorder that the process has installed.
+/// Runs a worker until `shutdown`, or until its server fails. Waits for an unreachable database at
+/// startup, but fails on an unusable one. `metrics` is the process's recorder.
 pub async fn run(
     config: Config,
     store: Arc<dyn Store>,
@@ -101,7 +101,7 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Returns when the store is open and the worker serves. Dropped before that, it leaves nothing that matters.
+    /// Returns once the store is open and the worker is serving. Cancel-safe.
     pub async fn start(
         config: Config,
         store: Arc<dyn Store>,
@@ -116,7 +116,7 @@ impl Worker {
         let metrics_listener =
             config.metrics_listen.map(|a| Port::take("metrics", a)?.listen()).transpose()?;
         let metrics_addr = metrics_listener.as_ref().map(|(_, address)| *address);
-        // A taken port is told at once, but nobody can connect before there is an answer.
+        // Bind now to report a busy port early, but listen only once requests can be served.
         let port = Port::take("gRPC", config.grpc_listen)?;
 
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
@@ -195,7 +195,7 @@ impl Worker {
     }
 }
 
-/// A task that may be dropped wherever it waits.
+/// Spawns a cancel-safe task that runs until `stop`.
 fn until(tasks: &TaskTracker, stop: &CancellationToken, work: impl Future<Output = ()> + Send + 'static) {
     let stop = stop.clone();
     tasks.spawn(async move {
@@ -206,7 +206,7 @@ fn until(tasks: &TaskTracker, stop: &CancellationToken, work: impl Future<Output
     });
 }
 
-/// A port that is taken, but not listened on yet.
+/// A socket that is bound but not listening yet.
 struct Port {
     what: &'static str,
     address: SocketAddr,
@@ -217,7 +217,7 @@ impl Port {
     fn take(what: &'static str, address: SocketAddr) -> Result<Self, RunError> {
         let bound = || {
             let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-            // Not to wait for the connections of an earlier life.
+            // Do not wait for the previous process's connections to time out.
             socket.set_reuseaddr(true)?;
             socket.bind(address)?;
             Ok(socket)
@@ -249,7 +249,7 @@ fn router(engine: Arc<Engine>, secret: Secret, stop: &CancellationToken) -> Rout
         .add_service(InterceptedService::new(service, secret))
 }
 
-/// The gRPC health protocol: serving while the store is open. It asks for no secret, as it tells none.
+/// The gRPC health service: SERVING while the store is open. It needs no secret.
 async fn report_health(health: HealthReporter, mut open: watch::Receiver<bool>) {
     loop {
         let serving = *open.borrow_and_update();

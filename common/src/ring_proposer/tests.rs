@@ -1,4 +1,5 @@
-//! Cases by name, and random schedules: several frontends, loss, late and doubled answers, crashes, a disk set back.
+//! Directed cases and random schedules: several frontends, lost, late and duplicate answers,
+//! crashes, a restored disk.
 
 use std::collections::BTreeMap;
 
@@ -127,7 +128,7 @@ fn a_majority_forms_after_the_grace_and_the_rest_is_told_later() {
     assert_eq!(cluster.workers[&3].number(), Epoch(1));
 }
 
-/// A vote from before the former holder of the seat voted otherwise, and one of its successor, are no majority.
+/// A stale vote and a vote from a new worker under the same id must not add up to a majority.
 #[test]
 fn a_new_holder_of_a_nameless_seat_does_not_complete_an_old_attempt() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[2, 3]);

@@ -1,8 +1,8 @@
-//! The bytes of large values on their way in and out, beside the rules: a body is bytes under a name, and says nothing of any key
-//! until a row names it.
+//! Uploads and downloads of large values. They bypass the replica's rules, because a body has no
+//! effect until a row refers to it.
 //!
-//! A body that no row names is deleted, unless somebody is about to need it: its pieces are just coming in or being read, or a row
-//! that names it waits for its commit.
+//! An unreferenced body is deleted, unless it is being uploaded or read, or a row that refers to it
+//! is waiting to commit.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,11 +20,12 @@ use super::Engine;
 use crate::replica::{Answer, Arrival};
 use crate::store::{PieceOf, Place, StoreError, place_of};
 
-/// Pieces that move at once, for all frontends together: what large values may occupy here. Others wait their turn.
+/// Pieces in transfer at once, across all frontends. This bounds the memory for large values.
 const PIECES_MAX: usize = 8;
-/// A body is spared for so long after somebody last had to do with it.
+/// How long an unreferenced body is kept after its last use.
 const SPARED: Duration = Duration::from_secs(10);
-/// How often loose bodies are looked for, and the pause after a search as a multiple of its duration.
+/// How often to search for unreferenced bodies, and the pause after a search as a multiple of its
+/// duration.
 const SEARCH_EVERY: Duration = Duration::from_secs(5);
 const PAUSE_FACTOR: u32 = 20;
 
@@ -32,9 +33,9 @@ type Name = (Place, BodyId);
 
 pub(super) struct Bodies {
     turns: Semaphore,
-    /// When somebody last had to do with a body.
+    /// When each body was last used.
     seen: Mutex<HashMap<Name, Instant>>,
-    /// What the rows name that are handed in and not answered, by caller and id of the request.
+    /// The bodies that pending requests refer to, by caller and request id.
     named: Mutex<HashMap<(u64, u64), Vec<Name>>>,
     named_len: AtomicUsize,
 }
@@ -55,7 +56,7 @@ impl Bodies {
         self.seen.lock().insert(name, Instant::now());
     }
 
-    /// Requests were answered: what their rows name is in the database, or never will be.
+    /// Releases the bodies of answered requests.
     pub(super) fn answered(&self, answers: &[Answer]) {
         if self.named_len.load(Ordering::Relaxed) == 0 {
             return;
@@ -67,7 +68,7 @@ impl Bodies {
         self.named_len.store(named.len(), Ordering::Relaxed);
     }
 
-    /// What must not be deleted now.
+    /// The bodies that must not be deleted now.
     fn spared(&self) -> Vec<Name> {
         let mut seen = self.seen.lock();
         seen.retain(|_, at| at.elapsed() < SPARED);
@@ -96,7 +97,8 @@ impl Engine {
         self.store.read_piece(at, range).await
     }
 
-    /// Hands in a request whose rows name bodies, if all of these are here. `false`: they are not, and nothing was done.
+    /// Submits a request if all bodies that it refers to are present. Otherwise returns `false` and
+    /// does nothing.
     pub(crate) async fn submit_naming(
         &self,
         mut request: ReplicaRequest,
@@ -108,7 +110,7 @@ impl Engine {
             for row in request.rows_mut() {
                 let place = place_of(row);
                 let Content::Large { body, .. } = &mut row.content else { continue };
-                // Where others keep it, and where it lies if it was brought here alone.
+                // Protect both the sender's file and the body's own, since it may be in either.
                 self.bodies.see((place, body.root));
                 self.bodies.see((place, body.id));
                 let Some(held) = self.store.find_body(place, *body).await? else { return Ok(false) };

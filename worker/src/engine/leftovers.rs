@@ -1,8 +1,8 @@
 //! Rows of partitions that the worker no longer holds.
 //!
-//! After a ring change they are of no use where they were, but for one case: the worker comes back soon, as one that was
-//! only restarted does, and then need not be sent again what it has. So they are hidden at once, and deleted once the
-//! configuration has been at rest for a while.
+//! They are useful only if the worker regains the partition soon, as after a restart, because they
+//! need not be sent again. So they are hidden at once, and deleted after the configuration has been
+//! stable for a while.
 
 use std::time::{Duration, Instant};
 
@@ -13,14 +13,15 @@ use tracing::{debug, info};
 use super::Engine;
 use crate::replica::{Membership, Role};
 
-/// How long a configuration has to be at rest.
+/// How long the configuration must stay unchanged.
 const REST: Duration = Duration::from_secs(60);
-/// Rows of one statement, and the pause behind it as a multiple of its duration: clients come first.
+/// Rows per statement, and the pause after it as a multiple of its duration.
 const ROWS_MAX: usize = 1_000;
 const PAUSE_FACTOR: u32 = 4;
 
-/// The partitions of which nothing should be here. None while a partition changes hands, or before there is a ring; nor
-/// while the ring knows the worker by other data: a ring change has not copied yet what is here.
+/// The partitions whose rows may be deleted. Empty before there is a ring, during a ring change,
+/// and while the ring lists this worker with another uuid, since its rows may not have been copied
+/// yet.
 fn partitions(membership: &Membership) -> Vec<PartitionId> {
     let places = || PartitionId::all().filter_map(|id| Some((id, membership.place(id)?)));
     if membership.is_displaced() || places().any(|(_, place)| place.joint) {
@@ -45,7 +46,7 @@ impl Engine {
         }
     }
 
-    /// `true`: none are left of those that this configuration leaves.
+    /// Deletes the leftovers of configuration `number`. Returns whether all are gone.
     async fn drop_leftovers(&self, number: Epoch) -> bool {
         let mut rows = 0;
         loop {
@@ -63,9 +64,9 @@ impl Engine {
         true
     }
 
-    /// How many rows were deleted; `None`: it cannot be done now, or the configuration is another one.
+    /// Deletes one batch and returns its size; `None` after an error or a new configuration.
     async fn drop_some_leftovers(&self, number: Epoch) -> Option<u64> {
-        // No other configuration may come in between, and give back what is being deleted.
+        // Block new configurations, which might assign these partitions here again.
         let _register = self.register.lock().await;
         let is_current = |membership: &Membership| membership.number() == Some(number);
         let partitions =
@@ -75,7 +76,7 @@ impl Engine {
         }
         let _gate = self.pass().ok()?;
         let outcome = self.store.drop_leftovers(partitions.clone(), ROWS_MAX).await;
-        // Also after an error: a part of it may have been done.
+        // Even a failed statement may have deleted rows.
         self.with(|replica| replica.dropped(&partitions));
         match outcome {
             Ok(rows) => Some(rows),

@@ -48,7 +48,7 @@ pub(super) struct EngineMetrics {
     cache_bytes: Gauge,
     cache_rows: Gauge,
     read_only: Gauge,
-    /// Counted here as they are taken up: the frontend of the same process may count its own.
+    /// Incremented rather than set, because a frontend in the same process shares this counter.
     pub(super) clock_conflicts: Counter,
 }
 

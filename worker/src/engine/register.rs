@@ -1,4 +1,4 @@
-//! The worker's part in deciding ring configurations: it keeps the register, and says whose data it holds.
+//! Membership calls on the worker: the ring register, its identity, and its recovery notes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +15,7 @@ use super::Engine;
 use crate::replica::Membership;
 use crate::store::{RingRegister, StoreError};
 
-/// Why the worker did not do what concerns it as a whole.
+/// Why a membership call was refused.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refused {
     #[error("this worker belongs to cluster `{held}`, not to `{sent}`")]
@@ -28,7 +28,7 @@ pub(crate) enum Refused {
     Store(#[from] StoreError),
 }
 
-/// The beginning of a text from outside, for a message.
+/// Truncates untrusted text for an error message.
 fn shown(text: &str) -> String {
     text.chars().take(80).collect()
 }
@@ -43,7 +43,7 @@ pub(super) fn register_from_store(kept: &RingRegister) -> Result<RegisterState, 
     if state.decided.is_some() || state.vote.is_some() {
         return Ok(state);
     }
-    // From before configurations could change: the only one there was.
+    // The format of releases without ring changes, which stored just one configuration.
     let first = v1::RingConfiguration::decode(bytes.as_slice()).map_err(malformed)?;
     Ok(RegisterState { decided: Some(Arc::new(first.try_into()?)), ..state })
 }
@@ -58,8 +58,8 @@ fn register_to_store(state: &RegisterState) -> RingRegister {
     }
 }
 
-/// Does something that writes, though the caller hangs up meanwhile. A call to the store that is dropped half-way has an
-/// unknown outcome, for which the store has to be opened anew.
+/// Runs a write to completion even if the caller hangs up. A dropped store call would have an
+/// unknown outcome and force a reopening.
 async fn to_the_end<T: Send + 'static>(
     work: impl Future<Output = Result<T, Refused>> + Send + 'static,
 ) -> Result<T, Refused> {
@@ -80,7 +80,8 @@ impl Engine {
         if held == sent { Ok(held) } else { Err(Refused::OtherData { held, sent: shown(sent) }) }
     }
 
-    /// One step of the ring register: what is kept afterwards, durably. After an error the step may have been taken.
+    /// Applies one ring register request and returns the durable state. It may have been applied
+    /// even after an error.
     ///
     /// Like the other calls that write, it goes on when its future is dropped.
     pub(crate) async fn decide(
@@ -101,7 +102,7 @@ impl Engine {
         let _gate = self.pass()?;
         let Some(next) = register.step(ask) else { return Ok(register.clone()) };
         self.store.keep_register(register_to_store(&next)).await?;
-        // It has a journal row, which answers are to name.
+        // It has a journal row, so refresh the seq that replies carry.
         self.usage();
         let news = next.decided.as_ref().filter(|_| next.number() > register.number());
         if let Some(config) = news {
@@ -112,8 +113,8 @@ impl Engine {
         Ok(register.clone())
     }
 
-    /// Draws a new identity in the place of `worker_uuid`: in the eyes of others, the data is another worker's from now
-    /// on. What it holds stays, to save copying it; it counts for nothing until a ring change has taken it in.
+    /// Replaces `worker_uuid` with a new uuid, so that the cluster treats this as a new worker. Its
+    /// rows stay to save copying, but do not count until a ring change adds it.
     pub(crate) async fn renew(self: &Arc<Self>, worker_uuid: &str) -> Result<String, Refused> {
         let (engine, worker_uuid) = (self.clone(), worker_uuid.to_owned());
         to_the_end(async move { engine.draw_identity(&worker_uuid).await }).await
@@ -123,7 +124,7 @@ impl Engine {
         let register = self.register.lock().await;
         let old = self.check_data(worker_uuid)?;
         let _gate = self.pass()?;
-        // Left standing by an error: whoever ordered it asks again, with the identity that he finds then.
+        // The flag stays set after an error. The frontend then retries with whichever uuid it sees.
         self.renewing.store(true, Ordering::Relaxed);
         let uuid = self.store.renew_identity().await?;
         self.renewing.store(false, Ordering::Relaxed);

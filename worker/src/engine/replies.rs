@@ -13,19 +13,19 @@ use tokio::sync::Notify;
 
 /// Requests of one stream that may be without an answer; one more is answered BUSY.
 pub(crate) const UNANSWERED_MAX: usize = 32_768;
-/// Answers and bytes of answers that may wait for a slow stream; above it no further requests are read from it.
+/// Limits on the answers queued for a slow stream. Above them its requests are not read.
 const BACKLOG_LEN_MAX: usize = UNANSWERED_MAX;
 const BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// What a reply without a row counts for.
+/// The assumed size of a reply without a row.
 const REPLY_WEIGHT: usize = 64;
-/// What an entry of a digest, a journal or a memory counts for.
+/// The assumed size of an entry in a digest, a journal or recovery notes.
 const ENTRY_WEIGHT: usize = 64;
 
 #[derive(Default)]
 struct State {
     ready: VecDeque<(u64, ReplicaReply)>,
     bytes: usize,
-    /// Requests taken in whose answers have not been taken out.
+    /// Received requests whose answers have not been sent.
     unanswered: usize,
     /// No more requests will come.
     finished: bool,

@@ -3,7 +3,7 @@
 use crate::replica::{ScanJob, ScanResult, SummaryFold};
 use crate::store::{Store, StoreError};
 
-/// Does what the replica asks for. Also for a simulation that drives a replica over a store of its own.
+/// Runs one scan against the store. The simulation uses it too.
 pub async fn run(store: &dyn Store, job: ScanJob) -> Result<ScanResult, StoreError> {
     Ok(match job {
         ScanJob::Digest { partition, from, limit } => {

@@ -15,7 +15,7 @@ use super::{Place, StoreError};
 /// The version of all formats here; kept in `tercet.identity`.
 pub(super) const FORMAT_VERSION: i32 = 1;
 
-/// Where others have their type.
+/// The type byte of a tombstone.
 const TOMBSTONE: u8 = 0;
 /// Added to the type of a row whose value lies in a body.
 const APART: u8 = 0x80;
@@ -49,7 +49,7 @@ pub(super) fn decode_clock(bytes: &[u8]) -> Result<VectorClock, StoreError> {
         let (incarnation, counter) = entry.split_at(8);
         clock.observe(Incarnation(be_u64(incarnation)), be_u64(counter));
     }
-    // Sorted, unique and above zero is how they were written; anything else is not ours.
+    // Entries are written sorted, unique and above zero. Anything else is damage.
     let sorted = entries.is_sorted_by(|a, b| a[..8] < b[..8]);
     if !rest.is_empty() || !sorted || clock.entries().len() != entries.len() {
         return Err(StoreError::Failed("a stored clock is damaged".to_owned()));
@@ -94,7 +94,7 @@ impl Incarnations {
         let mut table: Vec<Incarnation> = Vec::new();
         for (clock, ballot) in named {
             for incarnation in clock.entries().iter().map(|e| e.0).chain([ballot.term.incarnation]) {
-                // Nearly all name the same one as those before.
+                // Nearly all rows have the same incarnation as the one before.
                 if table.last() != Some(&incarnation) {
                     table.push(incarnation);
                 }

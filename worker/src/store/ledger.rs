@@ -1,12 +1,14 @@
-//! Journal seqs, and what each partition has seen, without a write to the partition's row at every commit.
+//! Allocates journal seqs, and tracks each partition's highest ballot without updating its row in
+//! every commit.
 //!
-//! A partition's `highest` ballot and its clock, the `vector`, must speak of every row that was ever stored, also after a
-//! restart. Writing 1024 partition rows at the pace of the commits would double the work, so each journal row carries
-//! where its commit got *above* what is durable already, and now and then a checkpoint writes the sums to the partition
-//! rows. A restart reads the checkpoint and follows the journal rows after it.
+//! A partition's `highest` ballot and its clock, the `vector`, must cover every row ever stored,
+//! even after a restart. Updating partition rows in every commit would double the work. Instead
+//! each journal row records its commit's *advances* beyond the durable values, and a periodic
+//! checkpoint writes the totals to the partition rows. A restart reads the checkpoint and replays
+//! the later journal rows.
 //!
-//! Two commits may be under way at once and end in any order. So an advance is measured against what has certainly
-//! committed, and a checkpoint stands for the seq below the oldest commit that is still under way.
+//! Concurrent commits may end in any order. So advances are measured against what has certainly
+//! committed, and a checkpoint covers only seqs below the oldest commit in flight.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -47,7 +49,7 @@ impl Seen {
         let rows = batch.rows.iter().map(|Write { place, row, .. }| (place.0, row.ballot, &row.clock));
         let flushes = batch.flushes.iter().map(|(partition, ballot, clock)| (*partition, *ballot, clock));
         let mut versions: Vec<_> = rows.chain(flushes).collect();
-        // Sorted already, but where there are both.
+        // Already sorted, unless the batch has both rows and flushes.
         versions.sort_by_key(|(partition, ..)| *partition);
         let sum = |of: &[(PartitionId, Ballot, &VectorClock)]| {
             let mut sum = Self::default();
@@ -85,7 +87,8 @@ impl Ledger {
         Self { last_seq, durable_seq, in_flight, checkpoint_seq, advances: 0, partitions, dirty: replayed }
     }
 
-    /// A seq for a transaction that adds these sums, and what its journal row must say.
+    /// Starts a transaction that adds these sums. Returns its seq and the advances for its journal
+    /// row.
     pub(super) fn begin(&mut self, sums: Vec<(PartitionId, Seen)>) -> (u64, Vec<Advance>) {
         let advances = sums.into_iter().filter_map(|(partition, sum)| {
             let seen = &self.partitions[partition.index()];
@@ -108,7 +111,7 @@ impl Ledger {
         }
     }
 
-    /// The seq will never be in the journal.
+    /// Records that this seq will never be in the journal.
     pub(super) fn aborted(&mut self, seq: u64) {
         self.in_flight.remove(&seq);
     }
@@ -128,12 +131,13 @@ impl Ledger {
         self.settled_seq().saturating_sub(self.checkpoint_seq)
     }
 
-    /// How many advances a start would have to read, about.
+    /// Roughly how many advances a restart would replay.
     pub(super) fn advances_since_checkpoint(&self) -> u64 {
         self.advances
     }
 
-    /// What a checkpoint has to write. Say [`Self::checkpointed`] once it is durable, else [`Self::not_checkpointed`].
+    /// Starts a checkpoint. Call [`Self::checkpointed`] once it is durable, or else
+    /// [`Self::not_checkpointed`].
     pub(super) fn checkpoint(&mut self) -> Checkpoint {
         let dirty = mem::take(&mut self.dirty);
         let partitions = dirty.into_iter().map(|p| (p, self.partitions[p.index()].clone())).collect();

@@ -1,10 +1,9 @@
-//! The store in memory: for tests of what is above it, and for the simulation.
+//! An in-memory store for tests and the simulation.
 //!
-//! It keeps the contract of [`Store`] and adds what a test needs to be cruel: a [`MemoryDisk`] outlives the stores over
-//! it as a database outlives a worker, holds commits under way and lets them end in any order, fails them, answers
-//! nothing about them, or lets them land long after the worker has given up on them. It can be wiped, or be set back to
-//! what it was. Nothing here waits on time or
-//! draws a random number: one order of calls has one result.
+//! It follows the contract of [`Store`] and adds fault injection. A [`MemoryDisk`] outlives its
+//! stores, as a database outlives a worker. It can hold commits and end them in any order, fail
+//! them, lose their replies, or apply them long after the worker gave up. It can be wiped or rolled
+//! back. It uses no clock and no randomness, so it is deterministic.
 
 mod durable;
 
@@ -29,21 +28,21 @@ use super::{
     StoreError, Stretch, Usage,
 };
 
-/// What happens to one commit instead of its usual end.
+/// A fault to inject into one commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// It is rolled back, and the store is told.
     Abort(StoreError),
     /// It is durable, but the answer is lost and with it the store.
     UnknownApplied,
-    /// It never happens, and nobody is told.
+    /// It is not applied, and the reply is lost.
     UnknownLost,
-    /// Nobody is told, and it goes on without its client: it lands when [`MemoryDisk::land_orphans`] says so, unless a
-    /// store was opened first.
+    /// The reply is lost but the transaction lives on. [`MemoryDisk::land_orphans`] applies it,
+    /// unless a store was opened first.
     Orphaned,
 }
 
-/// The durable part, and the hands on it. Clones are the same disk.
+/// The durable state and its fault controls. Clones share one disk.
 #[derive(Clone)]
 pub struct MemoryDisk(Arc<Shared>);
 
@@ -60,14 +59,14 @@ struct Data {
     partitions: usize,
     /// Worker uuids begin with it.
     name: String,
-    /// How many uuids were drawn. Not part of what a backup brings back: no uuid is drawn twice.
+    /// How many uuids were generated. A restore does not reset it, so uuids never repeat.
     drawn: u64,
     durable: Durable,
     /// How often stores were opened over it.
     opened: u64,
     /// The opening of the store that may use the disk now.
     live: Option<u64>,
-    /// Of the newest commit that was begun.
+    /// The seq of the newest commit that has begun.
     last_seq: u64,
     holding: bool,
     held: BTreeMap<u64, (Work, oneshot::Sender<CommitOutcome>)>,
@@ -83,7 +82,7 @@ pub struct Peeked {
     pub ballot: Ballot,
     /// Unless it is below the flush.
     pub row: Option<Row>,
-    /// Of the partition.
+    /// The partition's floor.
     pub floor: Ballot,
 }
 
@@ -97,7 +96,8 @@ impl MemoryDisk {
         Self::with_partitions(worker_uuid, usize::from(PARTITIONS))
     }
 
-    /// One that tells of the first partitions only: a simulation makes and opens thousands of disks in a second.
+    /// A disk with only the first few partitions, for the simulation, which opens thousands per
+    /// second.
     pub fn with_partitions(worker_uuid: impl Into<String>, partitions: usize) -> Self {
         let name = worker_uuid.into();
         let data = Data {
@@ -192,7 +192,7 @@ impl MemoryDisk {
         }
     }
 
-    /// Adds to the faults of commits to come, one each, in order, as they end.
+    /// Queues a fault for the next commit that ends.
     pub fn fail_next(&self, fault: Fault) {
         self.0.data.lock().faults.push_back(fault);
     }
@@ -224,12 +224,12 @@ impl MemoryDisk {
         Peeked { ballot: row.map_or(flush, |row| row.ballot), row: row.cloned(), floor }
     }
 
-    /// Leaves out so many boot generations. PostgreSQL's leave out a random number of them with each start.
+    /// Skips boot generations, as the PostgreSQL store does at random on each start.
     pub fn skip_generations(&self, count: u64) {
         self.0.data.lock().durable.boot_generation += count;
     }
 
-    /// Of the newest transaction that is durable.
+    /// The seq of the newest durable transaction.
     pub fn journal_seq(&self) -> u64 {
         self.0.data.lock().durable.journal_seq
     }
@@ -268,7 +268,7 @@ impl Data {
         }
     }
 
-    /// A seq for what ends at once.
+    /// Journals an operation that ends at once.
     fn note(&mut self) {
         self.last_seq += 1;
         self.durable.note(self.last_seq);
@@ -289,7 +289,7 @@ impl Data {
     }
 }
 
-/// PostgreSQL's numbers are signed, and the contract is one.
+/// Rejects numbers above 63 bits, as the PostgreSQL store must.
 fn storable(ballots: impl IntoIterator<Item = Ballot>) -> Result<(), StoreError> {
     let fits = |b: Ballot| [b.epoch.0, b.term.n, b.term.incarnation.0, b.seq].iter().all(|n| n >> 63 == 0);
     if ballots.into_iter().all(fits) { Ok(()) } else { Err(beyond_63_bits()) }
@@ -307,10 +307,11 @@ fn disk_full() -> StoreError {
     StoreError::DiskFull("no space left".to_owned())
 }
 
-/// See the module. Dropping it frees the disk for another store, as the end of a process does.
+/// A store over a [`MemoryDisk`]. Dropping it frees the disk for another store, like the end of a
+/// process.
 pub struct MemoryStore {
     disk: MemoryDisk,
-    /// Which opening of the disk was its.
+    /// The opening of the disk that belongs to this store.
     session: Mutex<Option<u64>>,
 }
 

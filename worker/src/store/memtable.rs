@@ -1,15 +1,15 @@
 //! Rows that are committed to the redo log and not in the table yet.
 //!
-//! A commit of many small rows is cheap as one row of a log, and dear as many rows of a table with an index. So a write
-//! over a row that is known goes to the log, and stays here until the table has it. Most keys that are written often
-//! are written again before that, and only their last version has to go (as in the memtable of Bigtable, section 5.3,
-//! Chang et al. 2006, with a table that is updated in place).
+//! Many small rows are cheap to commit as one log row, and expensive as rows of an indexed table.
+//! So known writes go to the redo log, and stay here until the table has them. A hot key is usually
+//! overwritten before that, and only its last version reaches the table. This resembles Bigtable's
+//! memtable (Chang et al. 2006, section 5.3), with a table that is updated in place.
 //!
 //! ```text
 //!   commit ──▶ redo log ──▶ memtable ──apply──▶ table ──▶ the log's old end is deleted
 //! ```
 //!
-//! Plain rules: the store tells what is committed and applied, and when, and asks what to do next.
+//! This module is pure: the store reports what was committed and applied, and asks what to do next.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hint::black_box;
@@ -23,69 +23,71 @@ use tercet_common::{Ballot, KeyHash, PARTITIONS, PartitionId, Row};
 
 use super::Place;
 
-/// Weight of the rows here. At it, rows go to the table at once; at half of it, applying begins. A start and an exact count
-/// wait until all of them are in the table.
+/// The limit on the rows' weight. Applying starts at half of it; at the limit, new rows bypass the
+/// log. Startup and exact counts must wait until all are applied.
 const MEMTABLE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The length of the log at which applying begins, for the sake of the next start. At twice as much, rows go to the table
-/// at once.
+/// The log size at which applying starts, to keep restarts short. At twice this, new rows bypass
+/// the log.
 const REDO_BYTES_TARGET: usize = 128 * 1024 * 1024;
-/// How long a row may be missing in the table, as long as it can be helped.
+/// The target for how long a row may stay out of the table.
 const AGE_MAX: Duration = Duration::from_secs(30);
-/// So long after the last commit, all is applied.
+/// Everything is applied after this long without a commit.
 const QUIET: Duration = Duration::from_secs(1);
 
-/// For each row that is wanted, rows that a batch is chosen from. Commits wait meanwhile.
+/// How many log entries a batch may examine per wanted row. Commits are blocked meanwhile.
 const LOOKED_AT_FOR_EACH: usize = 16;
 
-/// See the module.
+/// The unapplied rows, by partition and by commit.
 #[derive(Debug)]
 pub(super) struct Memtable {
     partitions: Vec<Partition>,
-    /// What each commit brought, by its seq. Rows that have been written over since are still listed.
+    /// The rows of each commit, by seq, including those overwritten since.
     log: BTreeMap<u64, Logged>,
-    /// Of the commits in `log`.
+    /// The size of the commits in `log`.
     log_bytes: usize,
     /// Weight of all rows.
     bytes: usize,
     rows: usize,
     last_insert: Option<Instant>,
-    /// Rows that newer ones in the table have outdated, ever.
+    /// How many rows were ever superseded by a direct write to the table.
     outdated: u64,
     /// What is being applied.
     out: Out,
 }
 
-/// A batch between its making and its end.
+/// The batch that is being applied.
 #[derive(Debug, Default)]
 struct Out {
-    /// The seq of the oldest commit that it was taken from, and the length of all of them.
+    /// The seq of the oldest commit in the batch, and the log size of all its commits.
     oldest: Option<u64>,
     bytes: usize,
-    /// Of its rows. One that has left the memtable meanwhile may still be written.
+    /// The batch's partitions. A row that has left the memtable meanwhile may still be written.
     partitions: BTreeSet<PartitionId>,
 }
 
 #[derive(Debug, Default)]
 struct Partition {
     rows: HashMap<KeyHash, Held>,
-    /// Of them, those that expire.
+    /// How many of the rows have an expiry.
     expiring: usize,
 }
 
 #[derive(Debug)]
 struct Held {
     row: Arc<Row>,
-    /// Of the commit that brought it.
+    /// The seq of its commit.
     seq: u64,
-    /// The table has a newer version, which went there at once: the how manieth of these it was.
+    /// Set when a newer version went directly to the table, to the memtable's `outdated` count at
+    /// that time.
     outdated: Option<u64>,
 }
 
-/// A time in the life of a memtable: how many rows had become outdated.
+/// A point in time, measured by the memtable's `outdated` count.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Since(u64);
 
-/// A memtable for one who has read the table since: it may not have seen what came there meanwhile.
+/// The memtable as seen by a reader whose table read began at `since`, and may have missed later
+/// direct writes.
 #[derive(Clone, Copy)]
 pub(super) struct View<'a> {
     memtable: &'a Memtable,
@@ -127,8 +129,8 @@ impl Memtable {
         self.bytes < MEMTABLE_BYTES_MAX && self.log_bytes < 2 * REDO_BYTES_TARGET
     }
 
-    /// Takes what a commit brought, in `bytes` of the log. An older version never replaces a newer one. `true`: applying is
-    /// due earlier than it was, or for the first time.
+    /// Adds the rows of a commit that takes `bytes` in the log. An older version never replaces a
+    /// newer one. Returns whether applying is now due earlier.
     pub(super) fn insert(
         &mut self,
         seq: u64,
@@ -166,8 +168,8 @@ impl Memtable {
         empty || !pressed && self.is_pressed()
     }
 
-    /// Looks at what these rows will replace. One such look after the other waits for memory, and nothing else; a processor waits
-    /// for several at once if no work lies between them. Nobody needs the sum.
+    /// Prefetches the entries that these rows will replace. In a tight loop the cache misses
+    /// overlap. The computed sum only forces the loads.
     fn approach(&self, rows: &[(Place, Arc<Row>)]) {
         let held: Vec<_> = rows.iter().filter_map(|(place, _)| self.held(place)).collect();
         black_box(held.iter().map(|held| held.row.weight()).sum::<usize>());
@@ -178,7 +180,7 @@ impl Memtable {
         self.bytes >= MEMTABLE_BYTES_MAX / 2 || self.log_bytes >= REDO_BYTES_TARGET
     }
 
-    /// Counts a row off that was taken out.
+    /// Updates the counters for a removed row.
     fn gone(&mut self, partition: PartitionId, row: &Row) {
         self.partitions[partition.index()].expiring -= usize::from(row.content.expires_at().is_some());
         self.bytes -= row.weight();
@@ -190,12 +192,12 @@ impl Memtable {
         self.held(place).filter(|held| held.outdated.is_none()).map(|held| &*held.row)
     }
 
-    /// Now, for who is about to read the table.
+    /// The current point in time. Take it before reading the table.
     pub(super) fn now(&self) -> Since {
         Since(self.outdated)
     }
 
-    /// For one who has read the table since.
+    /// The view to merge with a table read that began at `since`.
     pub(super) fn since(&self, since: Since) -> View<'_> {
         View { memtable: self, since }
     }
@@ -204,7 +206,6 @@ impl Memtable {
         self.partitions[partition.index()].rows.get(hash)
     }
 
-    /// Rows.
     pub(super) fn len(&self) -> usize {
         self.rows
     }
@@ -217,7 +218,6 @@ impl Memtable {
         self.log_bytes
     }
 
-    /// Rows of a partition.
     pub(super) fn len_of(&self, partition: PartitionId) -> usize {
         self.partitions[partition.index()].rows.len()
     }
@@ -227,7 +227,8 @@ impl Memtable {
         self.len_of(partition) == 0 && !self.out.partitions.contains(&partition)
     }
 
-    /// A newer version of a key went to the table. Who read the table before that still finds the older one here.
+    /// Records that a newer version went directly to the table. Earlier table reads still see the
+    /// older one here.
     pub(super) fn outdate(&mut self, (partition, hash): Place, ballot: Ballot) {
         let held = self.partitions[partition.index()].rows.get_mut(&hash);
         if let Some(held) = held.filter(|held| held.row.ballot < ballot) {
@@ -236,7 +237,7 @@ impl Memtable {
         }
     }
 
-    /// The table has this version of a key, or a higher one.
+    /// Drops a row because the table has this version or a higher one.
     fn in_table(&mut self, (partition, hash): Place, ballot: Ballot) {
         let rows = &mut self.partitions[partition.index()].rows;
         if rows.get(&hash).is_some_and(|held| held.row.ballot <= ballot)
@@ -256,14 +257,15 @@ impl Memtable {
         Some(quiet.min(oldest + AGE_MAX))
     }
 
-    /// How many times as long as it took applying should rest before it goes on: commits have to wait for it, and so does whatever
-    /// else the machine is there for. Not at all where there is much.
+    /// The pause after applying a batch, as a multiple of its duration, to leave room for commits.
+    /// Zero under pressure.
     pub(super) fn rest(&self) -> u32 {
         if self.is_pressed() { 0 } else { 4 }
     }
 
-    /// The rows of the oldest commits that nothing has replaced since: about `rows_max` (the last commit is taken whole), or
-    /// fewer, even none, where most were replaced. Say [`Self::applied`] or [`Self::not_applied`] before the next batch.
+    /// Takes a batch of current rows from the oldest commits: about `rows_max` (commits are not
+    /// split), or fewer if most were overwritten. Call [`Self::applied`] or [`Self::not_applied`]
+    /// before taking another.
     pub(super) fn oldest(&mut self, rows_max: usize) -> Batch {
         let (mut rows, mut looked_at) = (Vec::new(), 0);
         while rows.len() < rows_max && looked_at < rows_max * LOOKED_AT_FOR_EACH {
@@ -295,13 +297,13 @@ impl Memtable {
 
     fn begin(&mut self, mut rows: Batch) -> Batch {
         rows.sort_unstable_by_key(|(place, _)| *place);
-        // What was tried before is listed twice.
+        // Rows from a failed batch are listed twice.
         rows.dedup_by_key(|(place, _)| *place);
         self.out.partitions.extend(rows.iter().map(|(place, _)| place.0));
         rows
     }
 
-    /// The batch is in the table, durably. What was written over meanwhile stays.
+    /// Records that the batch is durably in the table. Rows overwritten meanwhile stay.
     pub(super) fn applied(&mut self, batch: &[(Place, Arc<Row>)]) {
         for (place, row) in batch {
             self.in_table(*place, row.ballot);
@@ -310,7 +312,7 @@ impl Memtable {
         self.forget_empty();
     }
 
-    /// It is not, and has to be tried again.
+    /// Records that the batch failed and must be retried.
     pub(super) fn not_applied(&mut self, batch: &[(Place, Arc<Row>)], now: Instant) {
         for (place, row) in batch {
             let held = self.partitions[place.0.index()].rows.get(&place.1);
@@ -334,7 +336,7 @@ impl Memtable {
                 let held = self.partitions[partition.index()].rows.get(hash);
                 held.is_some_and(|held| held.seq == seq)
             };
-            // From the end, so that what was looked at in vain is not looked at again.
+            // Pop from the end, so that stale entries are examined only once.
             while logged.places.last().is_some_and(|place| !lives(place)) {
                 logged.places.pop();
             }
@@ -346,7 +348,7 @@ impl Memtable {
         }
     }
 
-    /// Of the oldest commit whose rows are not all in the table; `None`: there is no such commit.
+    /// The seq of the oldest commit with unapplied rows.
     pub(super) fn oldest_seq(&self) -> Option<u64> {
         let logged = self.log.first_key_value().map(|(seq, _)| *seq);
         self.out.oldest.into_iter().chain(logged).min()
@@ -363,7 +365,7 @@ impl<'a> View<'a> {
         self.memtable.held(place).filter(|held| held.counts(self.since)).map(|held| &*held.row)
     }
 
-    /// Those of a partition at or behind a hash, in no order.
+    /// The newest versions in a partition from a hash on, unordered.
     pub(super) fn newest_from(self, (partition, from): Place) -> impl Iterator<Item = (KeyHash, &'a Row)> {
         let rows = self.memtable.partitions[partition.index()].rows.iter();
         let rows = rows.filter(move |(hash, held)| **hash >= from && held.counts(self.since));

@@ -1,4 +1,4 @@
-//! What was read from the table, with the rows that are not there yet.
+//! Merges results from the table with the rows in the memtable.
 
 use tercet_common::sync::DigestEntry;
 use tercet_common::{Ballot, KeyHash, PartitionId, Row};
@@ -6,7 +6,7 @@ use tercet_common::{Ballot, KeyHash, PartitionId, Row};
 use super::memtable::View;
 use super::{Filling, Listed, Lister, Page, Place, ScanFrom, ScanOptions, Stretch, digest_entry, place_of};
 
-/// A page that the table gave, with the rows that belong between `from` and its end. It may become shorter.
+/// Merges memtable rows into a page that starts at `from`. The page may then end earlier.
 pub(super) fn page(
     table: Page,
     from: ScanFrom,
@@ -36,7 +36,7 @@ pub(super) fn page(
                 }
             }
         }
-        // One of each place: where the table has the newer one, the memtable's goes.
+        // Keep one row per key: the newer one.
         let held = merged.len();
         while let Some((place, row)) = rows.next_if(|(place, _)| place.0 == partition) {
             merged.push((place, row.weight(), row));
@@ -54,8 +54,8 @@ pub(super) fn page(
     Page { next, ..page.page }
 }
 
-/// Lists the live keys from `from` on, up to the place `next` (`None`: to the end): those that the table gave, as far as they
-/// are neither outdated nor flushed, and those that are not there yet. `false`: the listing is full.
+/// Lists the live keys from `from` up to `next` (or the end): those from the table that are neither
+/// superseded nor flushed, and those in the memtable. Returns `false` if the listing is full.
 pub(super) fn listing(
     table: Vec<Listed>,
     (from, next): (Place, Option<Place>),
@@ -93,7 +93,7 @@ pub(super) fn listing(
     true
 }
 
-/// A stretch that the table gave, with the rows that belong between `from` and its end. It may become shorter.
+/// Merges memtable rows into a digest that starts at `from`. The digest may then end earlier.
 pub(super) fn stretch(
     table: Stretch,
     (partition, from): Place,
@@ -112,7 +112,7 @@ pub(super) fn stretch(
     Stretch { entries, next }
 }
 
-/// What the table has of some keys, with what it does not have yet.
+/// Merges memtable rows into the digest entries of specific keys.
 pub(super) fn entries(
     mut table: Vec<DigestEntry>,
     hashes: impl Iterator<Item = KeyHash>,
@@ -176,7 +176,7 @@ mod tests {
         assert_eq!(merged(whole.clone(), EVERYTHING), Page { rows: all.clone(), next: None });
         let short = merged(whole, ScanOptions { limit: 2, ..EVERYTHING });
         assert_eq!(short, Page { rows: all[..2].to_vec(), next: Some(place_of(&all[2])) });
-        // What lies behind the table's page is not its business.
+        // Rows after the end of the table's page are left out.
         let cut = Page { rows: table[..1].to_vec(), next: Some(place_of(&table[1])) };
         let part = merged(cut, EVERYTHING);
         let expected: Vec<_> =

@@ -43,15 +43,14 @@ pub struct PartitionRecord {
     pub flush: Ballot,
     /// The clock of that flush.
     pub flush_clock: VectorClock,
-    /// The highest ballot of all rows and flushes that were ever stored, and its clock. A row that came too late counts
-    /// too.
+    /// The highest ballot of any row or flush ever committed, even a superseded one, and its clock.
     pub highest: Ballot,
     pub vector: VectorClock,
     /// The last joint epoch whose copy has finished here.
     pub copied: Epoch,
 }
 
-/// Who the data is.
+/// The identity and progress of a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// Drawn when the database was first used, and by [`Store::renew_identity`].
@@ -63,8 +62,7 @@ pub struct Identity {
     pub register: RingRegister,
 }
 
-/// What is kept of the register that decides ring configurations (`tercet_common::ring_register`), its configuration as
-/// bytes.
+/// The stored form of the ring register (`tercet_common::ring_register`).
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct RingRegister {
     pub promised: Term,
@@ -88,8 +86,8 @@ pub struct CommitBatch {
     pub promises: Vec<(PartitionId, Promise)>,
     /// Flush ballots with their clocks. Never lowered.
     pub flushes: Vec<(PartitionId, Ballot, VectorClock)>,
-    /// Each place once, in their order. A row is written only over a lower ballot. No two commits that are under way at once
-    /// write to one place.
+    /// Sorted by place, without duplicates. A row is written only over a lower ballot. Concurrent
+    /// commits never write the same place.
     pub rows: Vec<Write>,
 }
 
@@ -99,7 +97,7 @@ pub type Place = (PartitionId, KeyHash);
 /// A piece of a body ([`tercet_common::body`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PieceOf {
-    /// Of the key whose value it is.
+    /// The row that the value belongs to.
     pub place: Place,
     pub body: Body,
     pub nth: u32,
@@ -109,18 +107,18 @@ pub struct PieceOf {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
     pub place: Place,
-    /// Shared with whoever remembers it.
+    /// Shared with the row cache and the memtable.
     pub row: Arc<Row>,
-    /// The caller knows that a lower ballot is there, or nothing, so the store need not look. Then no [`Store::change`] of the
-    /// partition is under way, and none begins before the commit has ended. Should another key of the same hash be there, the
-    /// store may find out later; it then says so in its log.
+    /// The caller knows that the stored ballot is lower or absent, so the store need not check. The
+    /// caller also guarantees that no [`Store::change`] of the partition overlaps the commit. A
+    /// hash collision may then be found only later, and is logged.
     pub known: bool,
-    /// The row's body is made so, at the end of the file in which that other one lies here.
+    /// Bytes to append to the previous body's file to form this row's body.
     pub growth: Option<Growth>,
 }
 
 impl CommitBatch {
-    /// The contract of the rows.
+    /// Whether the rows are ordered and placed as the contract requires.
     fn is_sorted(&self) -> bool {
         self.rows.is_sorted_by(|a, b| a.place < b.place)
             && self.rows.iter().all(|write| write.place == place_of(&write.row))
@@ -133,7 +131,7 @@ impl From<Row> for Write {
     }
 }
 
-/// The first place behind another; `None`: there is none.
+/// The next place after this one, if there is any.
 fn behind((partition, hash): Place) -> Option<Place> {
     match u128::from_be_bytes(hash.0).checked_add(1) {
         Some(next) => Some((partition, KeyHash(next.to_be_bytes()))),
@@ -145,32 +143,32 @@ pub(crate) fn place_of(row: &Row) -> Place {
     (row.key.partition(), row.key.hash())
 }
 
-/// One durable transaction on one partition, for the repair of what it holds. The highest ballot and the clocks of its
-/// rows and its flush count for the partition's record as those of a [`CommitBatch`] do.
+/// One durable transaction that repairs a partition. Its rows and flush advance the partition's
+/// highest ballot and vector, like those of a [`CommitBatch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionChange {
     pub partition: PartitionId,
     /// Rows of this partition, sorted by hash, each once. A row is written only over a lower ballot.
     pub rows: Vec<Row>,
-    /// Deleted where exactly this ballot stands, before the rows are written: a row may take the place of a higher
-    /// ballot that is evicted. Sorted by hash, each once.
+    /// Rows to delete if they have exactly this ballot. That happens before `rows` are written, so
+    /// a lower ballot may replace an evicted one. Sorted by hash, without duplicates.
     pub evict: Vec<(KeyHash, Ballot)>,
     /// The flush becomes exactly this, even a lower one.
     pub flush: Option<(Ballot, VectorClock)>,
-    /// Raised.
+    /// Raises the floor to at least this.
     pub floor: Ballot,
     /// The clock of [`Self::highest`].
     pub vector: VectorClock,
-    /// Raised.
+    /// Raises the highest ballot to at least this.
     pub highest: Ballot,
-    /// Raised.
+    /// Raises the promise to at least this.
     pub promise: Promise,
-    /// Raised.
+    /// Raises the epoch of the last finished copy to at least this.
     pub copied: Epoch,
 }
 
 impl PartitionChange {
-    /// Nothing but a journal row.
+    /// A change that writes only a journal row.
     pub fn none(partition: PartitionId) -> Self {
         Self {
             partition,
@@ -185,7 +183,7 @@ impl PartitionChange {
         }
     }
 
-    /// The contract of the fields.
+    /// Whether the fields are ordered as the contract requires.
     fn is_sorted(&self) -> bool {
         self.rows.iter().all(|row| row.key.partition() == self.partition)
             && self.rows.is_sorted_by(|a, b| a.key.hash() < b.key.hash())
@@ -196,7 +194,7 @@ impl PartitionChange {
 /// What became of one row of a committed batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RowOutcome {
-    /// This very version, or this ballot already, is stored.
+    /// The row was written, or this ballot was already stored.
     Stored,
     /// A higher ballot was there.
     Superseded { ballot: Ballot },
@@ -225,9 +223,9 @@ pub struct ScanFrom {
 pub struct ScanOptions {
     pub last_partition: PartitionId,
     pub limit: usize,
-    /// Stop before the page weighs more (one row alone may).
+    /// The limit on a page's weight. A single row may exceed it.
     pub bytes_max: usize,
-    /// Else values come empty.
+    /// If false, values are returned empty.
     pub with_data: bool,
     pub with_tombstones: bool,
     /// Only rows whose expiry is at or before this.
@@ -264,7 +262,7 @@ pub struct Page {
     pub next: Option<(PartitionId, KeyHash)>,
 }
 
-/// A page that rows are put on, in their order, until it is full.
+/// Builds a page from rows in order, until it is full.
 struct Filling {
     page: Page,
     bytes: usize,
@@ -276,7 +274,7 @@ impl Filling {
         Self { page: Page::default(), bytes: 0, options }
     }
 
-    /// `false`: the page is full, and the next one begins with this row.
+    /// Adds a row. Returns `false` if the page is full; the next page then starts with this row.
     fn push(&mut self, place: Place, weight: usize, row: Row) -> bool {
         self.bytes += weight;
         let rows = &mut self.page.rows;
@@ -295,15 +293,15 @@ impl Filling {
 pub struct ListOptions {
     pub last_partition: PartitionId,
     pub limit: usize,
-    /// Stop before the keys weigh more (one alone may).
+    /// The limit on the keys' weight. A single key may exceed it.
     pub bytes_max: usize,
-    /// Who has expired by then is not listed.
+    /// Keys that have expired at this time are not listed.
     pub now: UnixMillis,
     pub filter: KeyFilter,
 }
 
 impl ListOptions {
-    /// A row that is not flushed, as a listing shows it; `None`: not at all.
+    /// The entry for an unflushed row, or `None` if it is not to be listed.
     fn listed(&self, place: Place, row: &Row) -> Option<Listed> {
         let key = ListedKey::of(row, place).filter(|key| self.lists(key))?;
         Some(Listed { key, ballot: row.ballot })
@@ -314,7 +312,7 @@ impl ListOptions {
     }
 }
 
-/// A live key, and which version of it says so.
+/// A live key and the ballot of its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
     pub key: ListedKey,
@@ -336,7 +334,7 @@ pub struct Listing {
     pub next: Option<Place>,
 }
 
-/// A listing that keys are put on, in their order, until it is full.
+/// Builds a listing from keys in order, until it is full.
 struct Lister {
     options: ListOptions,
     listing: Listing,
@@ -353,7 +351,7 @@ impl Lister {
         self.options.limit.saturating_sub(self.listing.keys.len())
     }
 
-    /// `false`: it is full, and the next one begins with this key.
+    /// Adds a key. Returns `false` if the listing is full; the next one then starts with this key.
     fn push(&mut self, listed: Listed) -> bool {
         self.bytes += listed.key.weight();
         let keys = &mut self.listing.keys;
@@ -381,8 +379,7 @@ pub struct Stretch {
     pub next: Option<KeyHash>,
 }
 
-/// The conflicts that a store keeps, and the bytes of their values at which it takes no more. The first ones are what tells
-/// how it began.
+/// Limits on saved conflicts. Later ones are dropped, since the first show how the trouble began.
 pub const CONFLICTS_MAX: usize = 100;
 pub const CONFLICT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
@@ -393,7 +390,7 @@ pub struct Conflict {
     pub lower: Row,
 }
 
-/// Of the databases of clients that have live keys.
+/// Key counts for each client database that has live keys.
 pub type Counts = BTreeMap<Database, Count>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -402,16 +399,16 @@ pub struct Count {
     pub expiring: u64,
 }
 
-/// What a store takes of its machine, as far as the worker can see it.
+/// A store's resource usage, as far as the worker can see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Usage {
-    /// Of the file system with the database. `None`: it is out of sight, on another machine for example.
+    /// The database's file system; `None` if the worker cannot see it.
     pub disk: Option<Disk>,
     pub pool_in_use: usize,
     pub pool_size: usize,
     /// Rows, those of tombstones included; an estimate that lags behind. 0 before the first one.
     pub keys: u64,
-    /// Of the newest durable change, also of those that answer no seq.
+    /// The seq of the newest durable transaction, including those whose call returns no seq.
     pub journal_seq: u64,
 }
 
@@ -442,7 +439,7 @@ pub enum StoreError {
     Failed(String),
 }
 
-/// See the module. All calls may run at once, except [`Store::open`], which runs alone.
+/// A worker's database. All calls may run concurrently, except [`Store::open`], which runs alone.
 pub trait Store: Send + Sync + 'static {
     /// Makes the store usable, at start and after it was lost: connects, checks settings and schema, becomes the only
     /// writer, ends this database's other backends and waits until they are gone, so that no orphaned commit lands
@@ -482,30 +479,34 @@ pub trait Store: Send + Sync + 'static {
         partition: PartitionId,
         hashes: Vec<KeyHash>,
     ) -> BoxFuture<'_, Result<Vec<DigestEntry>, StoreError>>;
-    /// What the journal says was written behind the seq `since`, up to the first commit that is still under way. At most
-    /// `limit` entries, unless the first commit alone has more: a commit is never torn. `upto` is the seq of a commit
-    /// that is durable (or `since`), so that it means the same after a crash; `more` says that the limit ended it.
+    /// The keys written after seq `since`, up to the first commit still in flight. Returns at most
+    /// `limit` entries, unless the first commit alone has more: commits are never split. `upto` is
+    /// `since` or a durable seq, so it stays valid after a crash. `more` says that the limit was
+    /// reached.
     fn changes(&self, since: u64, limit: usize) -> BoxFuture<'_, Result<Changes, StoreError>>;
-    /// Keeps positions and witnesses, whose numbers only grow. A witness of another uuid of the same worker replaces.
+    /// Stores recovery notes. Their numbers never decrease, but a journal mark with a new uuid
+    /// replaces that worker's old one.
     fn remember(&self, memory: RecoveryNotes) -> BoxFuture<'_, Result<(), StoreError>>;
-    /// All that was remembered, sorted by peer and by worker.
+    /// All recovery notes, sorted by peer and by worker.
     fn recall(&self) -> BoxFuture<'_, Result<RecoveryNotes, StoreError>>;
     /// Overwrites the register. After an error the new one may be durable or not.
     fn keep_register(&self, register: RingRegister) -> BoxFuture<'_, Result<(), StoreError>>;
-    /// Draws and keeps a new `worker_uuid`: for others, the data is from now on of another worker. After an error it may be
-    /// kept or not; then [`Store::open`] tells, if the store is lost, and nothing has happened, if it is not.
+    /// Stores and returns a new `worker_uuid`. If an error loses the store, the next
+    /// [`Store::open`] shows whether the uuid changed. After any other error it has not.
     fn renew_identity(&self) -> BoxFuture<'_, Result<String, StoreError>>;
-    /// Deletes up to `limit` rows of partitions that the worker no longer holds, in small transactions without journal
-    /// rows, and says how many; 0: nothing is left. The caller sees to it that nothing writes to them meanwhile.
+    /// Deletes up to `limit` rows of former partitions, in small transactions without journal rows.
+    /// Returns how many; 0 means that none are left. The caller must prevent concurrent writes to
+    /// these partitions.
     fn drop_leftovers(
         &self,
         partitions: Vec<PartitionId>,
         limit: usize,
     ) -> BoxFuture<'_, Result<u64, StoreError>>;
-    /// Keeps a piece of a body, durably. One that is there already stays as it is: all copies are the same. It may be deleted once
-    /// [`Store::drop_bodies`] is called, unless a row names the body.
+    /// Durably stores a piece of a body. Idempotent. [`Store::drop_bodies`] may delete it until a
+    /// row refers to the body.
     fn keep_piece(&self, at: PieceOf, data: Bytes) -> BoxFuture<'_, Result<(), StoreError>>;
-    /// These bytes of a piece; `None`: it is not here. The bytes that a row holds itself are the body of its ballot's name.
+    /// Reads part of a piece, or `None` if it is absent. An inline value can be read as the body
+    /// named after its ballot.
     fn read_piece(
         &self,
         at: PieceOf,
@@ -514,20 +515,20 @@ pub trait Store: Send + Sync + 'static {
     /// The body with the file that holds all of it here, whichever of the key's files that is. A row
     /// may name it and grow from it; growing discards whatever follows it in that file.
     fn find_body(&self, place: Place, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>>;
-    /// Deletes the files whose bodies no row names, but for those in `kept`, by their roots, and says how many. The caller sees to it that no row comes
-    /// to name one meanwhile that is not in `kept`.
+    /// Deletes unreferenced body files, except those whose root is in `kept`, and returns how many.
+    /// `kept` must include every body that a row may come to refer to meanwhile.
     fn drop_bodies(&self, kept: Vec<(Place, BodyId)>) -> BoxFuture<'_, Result<u64, StoreError>>;
-    /// Keeps both versions, for people to look at. `false`: they were kept before, or there is no room for more. No part of
-    /// the protocol reads them again.
+    /// Saves both versions for inspection; the protocol never reads them. Returns `false` if they
+    /// are already saved or the limit is reached.
     fn keep_conflict(&self, conflict: Conflict) -> BoxFuture<'_, Result<bool, StoreError>>;
-    /// Proves with a real commit, on a connection reserved for it, that the database commits.
+    /// Runs a commit probe: a real commit on a reserved connection.
     fn probe_commit(&self) -> BoxFuture<'_, Result<(), StoreError>>;
     /// Persists promises on the reserved connection, past the queue of group commits, with a journal row that names no
     /// key. After an error they may be durable or not.
     fn keep_promises(&self, promises: Vec<(PartitionId, Promise)>) -> BoxFuture<'_, Result<(), StoreError>>;
-    /// Ends when the store is lost (at once, if it is not open), although nobody may be asking it anything. Cancel-safe.
+    /// Returns when the store is lost, even if idle, or at once if it is not open. Cancel-safe.
     fn lost(&self) -> BoxFuture<'_, ()>;
-    /// Looked at whenever the store is proven; cheap.
+    /// Cheap: it is called for every heartbeat.
     fn usage(&self) -> Usage {
         Usage::default()
     }

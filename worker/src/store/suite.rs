@@ -1,5 +1,6 @@
-//! The contract of [`Store`] as tests, for every implementation. `suite::tests!(fixture)` makes a test of each, and
-//! `suite::tests!(knowing; fixture)` one in which rows are said to be known that are.
+//! The contract of [`Store`] as tests for every implementation. `suite::tests!(fixture)`
+//! instantiates them; `suite::tests!(knowing; fixture)` also marks writes as known wherever that is
+//! true.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ pub(crate) trait Fixture: Send + Sync {
 }
 
 thread_local! {
-    /// Whether a write is said to be known where it is.
+    /// Whether eligible writes are marked as known.
     static KNOWING: Cell<bool> = const { Cell::new(false) };
 }
 

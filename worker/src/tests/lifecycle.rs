@@ -29,8 +29,8 @@ async fn a_commit_of_unknown_outcome_reopens_the_store_and_is_told_as_unknown() 
     }
 }
 
-/// Frontends hold what answers name against the worker's next start. One that only opened its store again would have been told
-/// of its own commits, and taken for one that has lost them.
+/// Frontends compare the seq in replies with the worker's next boot. Reporting commits from after a
+/// reopening would make it look as if it had lost them.
 #[tokio::test]
 async fn answers_name_the_journal_only_of_the_start_that_the_stream_means() {
     let (store, _) = ScriptedStore::new();

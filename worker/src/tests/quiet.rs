@@ -1,4 +1,4 @@
-//! A warning means that someone should look. Nobody should have to at a start and a stop in order.
+//! A warning means that someone should look, so a normal start and stop must log none.
 
 use parking_lot::Mutex;
 use tracing::field::{Field, Visit};

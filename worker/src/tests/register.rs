@@ -212,7 +212,7 @@ async fn what_it_is_told_of_others_is_recalled() {
     worker.stop().await.unwrap();
 }
 
-/// It may have been set back since whom they mean, and would answer for that one.
+/// The worker's disk may have been rolled back since the boot that the caller expects.
 #[tokio::test]
 async fn calls_for_another_life_of_the_worker_are_refused() {
     let worker = Worker::start(super::config(), Arc::new(MemoryDisk::new("disk").store()), None);

@@ -43,7 +43,7 @@ pub(super) struct State {
     pub(super) lost_renewal: Option<bool>,
     pub(super) partitions: Vec<PartitionRecord>,
     pub(super) rows: BTreeMap<(PartitionId, KeyHash), Row>,
-    /// Failures of the next openings and proofs.
+    /// Errors for the next openings and commit probes.
     pub(super) openings: VecDeque<StoreError>,
     pub(super) proofs: VecDeque<StoreError>,
     pub(super) fates: VecDeque<Fate>,

@@ -1,4 +1,4 @@
-//! What makes replicas equal, over real gRPC and the store in memory.
+//! Sync requests over real gRPC and the in-memory store.
 
 use tercet_common::sync::{DigestEntry, Position, RecoveryNotes};
 use tercet_common::{KeyHash, PartitionId, SyncReply, SyncRequest};

@@ -32,19 +32,19 @@ pub(super) struct Durable {
     pub(super) worker_uuid: String,
     pub(super) boot_generation: u64,
     pub(super) register: RingRegister,
-    /// Of the newest transaction.
+    /// The seq of the newest transaction.
     pub(super) journal_seq: u64,
     pub(super) rows: BTreeMap<(PartitionId, KeyHash), Row>,
     partitions: BTreeMap<PartitionId, PartitionRecord>,
     journal: BTreeMap<u64, JournalRow>,
-    /// The highest seq that is no longer in the journal for its age.
+    /// The highest seq that was pruned from the journal.
     pruned_seq: u64,
     positions: BTreeMap<String, u64>,
     witnesses: BTreeMap<WorkerId, JournalMark>,
     conflicts: Vec<Conflict>,
-    /// Of large values, in the order of their pieces.
+    /// The pieces of each body, by number.
     pieces: BTreeMap<(Place, BodyId), BTreeMap<u32, Bytes>>,
-    /// What was appended to each of them: by where it begins, the body that it made and its bytes.
+    /// What was appended to each file, by offset: the resulting body's id and the bytes.
     tails: BTreeMap<(Place, BodyId), BTreeMap<u64, (BodyId, Bytes)>>,
 }
 
@@ -177,7 +177,7 @@ impl Durable {
                 self.grow(place, made, growth);
             }
             if known {
-                // Not looked at, as is the contract: whoever breaks it shall be noticed.
+                // Overwrite without checking, so that tests notice a write wrongly marked as known.
                 self.rows.remove(&place);
             }
             self.write(Arc::unwrap_or_clone(row))
@@ -281,7 +281,7 @@ impl Durable {
         found.filter(|(_, row)| !self.flushed(row)).map(|(hash, row)| digest_entry(hash, row)).collect()
     }
 
-    /// What was committed behind `since` up to `settled`.
+    /// The changes committed after `since`, up to `settled`.
     pub(super) fn changes(&self, since: u64, settled: u64, limit: usize) -> Changes {
         let mut changes = Changes { upto: since, pruned: since < self.pruned_seq, ..Changes::default() };
         if changes.pruned || settled <= since {

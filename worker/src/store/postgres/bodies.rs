@@ -12,7 +12,7 @@ use super::columns::{HashColumn, partition_id, signed, smallint};
 use super::connect::within;
 use super::read::query;
 
-/// Copies of one piece are the same, so whoever comes second has nothing to do.
+/// All copies of a piece are identical, so a duplicate is ignored.
 pub(super) const KEEP: &str = "INSERT INTO tercet.piece (partition, key_hash, body, nth, data) \
      VALUES ($1::smallint, $2::bytea, $3::bytea, $4::integer, $5::bytea) ON CONFLICT DO NOTHING";
 
@@ -20,13 +20,15 @@ pub(super) const KEEP: &str = "INSERT INTO tercet.piece (partition, key_hash, bo
 pub(super) const READ: &str = "SELECT substr(data, $5::integer, $6::integer) FROM tercet.piece \
      WHERE partition = $1::smallint AND key_hash = $2::bytea AND body = $3::bytea AND nth = $4::integer";
 
-/// Of a row that holds its value itself: `$3` incarnation and `$4` seq of its ballot, `$5` the value's length, `$6` and `$7` as above.
+/// Reads from an inline value: `$3` incarnation and `$4` seq of its ballot, `$5` its length, `$6`
+/// and `$7` as above.
 pub(super) const READ_INLINE: &str = "SELECT substr(value, $6::integer, $7::integer) FROM tercet.entry \
      WHERE partition = $1::smallint AND key_hash = $2::bytea AND incarnation = $3::bigint AND seq = $4::bigint \
        AND octet_length(value) = $5::integer";
 
-/// Bytes of a body that was made by appending: `$3` its file, `$4` the first byte and `$5` the end, both within one piece, `$6` the
-/// body's length. Answers where the bytes begin that it found, these, and what was appended last to make that length.
+/// Reads from a body made by appending: `$3` its file, `$4` the first byte and `$5` the end, both
+/// within one piece, `$6` the body's length. Returns the offset of the bytes found, the bytes, and
+/// the id of the append that ends at that length.
 pub(super) const READ_GROWN: &str = "SELECT min(b.start), string_agg(b.data, '' ORDER BY b.start), \
        (SELECT t.body FROM tercet.tail AS t WHERE t.partition = $1 AND t.key_hash = $2 AND t.root = $3 \
           AND t.start < $6::bigint ORDER BY t.start DESC LIMIT 1) \
@@ -49,7 +51,7 @@ pub(super) const FILE: &str = "SELECT f.root FROM (SELECT body AS root, sum(octe
      ORDER BY f.root = (SELECT substr(e.body, 1, 16) FROM tercet.entry AS e \
        WHERE e.partition = $1 AND e.key_hash = $2) DESC LIMIT 1";
 
-/// Bodies that no row names. The index has all that is needed of a piece.
+/// Finds unreferenced bodies, from the index of pieces alone.
 pub(super) const LOOSE: &str = "SELECT p.partition, p.key_hash, p.body \
      FROM (SELECT partition, key_hash, body FROM tercet.piece GROUP BY partition, key_hash, body) AS p \
      WHERE NOT EXISTS (SELECT FROM tercet.entry AS e \

@@ -1,10 +1,10 @@
-//! One partition put right, beside the group commits: one statement, or a transaction of five where rows are evicted.
+//! Applies a [`PartitionChange`]: one statement, or a transaction of five if rows are evicted.
 //!
-//! Commits lock entries by (partition, hash) and then partitions, and so must this. Deleting locks rows too, so rows and
-//! evictions go through **one** upsert in the order of hashes: an eviction takes part as a placeholder of the lowest
-//! ballot, which overwrites nothing, but locks the row that it meets. Then nothing is left to wait for, and the order
-//! no longer matters: rows at the evicted ballots go, placeholders that met nothing go with them, and rows that an
-//! evicted one stood in the way of are written again.
+//! To avoid deadlocks it must lock like a group commit: entries by (partition, hash), then
+//! partitions. Deleting locks rows too, so rows and evictions first go through **one** upsert in
+//! hash order. An eviction appears there as a placeholder with the lowest ballot, which overwrites
+//! nothing but locks the existing row. With all locks held, the evicted rows and any inserted
+//! placeholders are deleted, and rows that an evicted row had blocked are written again.
 
 use std::collections::HashSet;
 use std::sync::LazyLock;
@@ -59,15 +59,15 @@ const SET_PARTITION: &str = "UPDATE tercet.partition SET \
      WHERE id = $1::smallint";
 
 pub(super) async fn change(session: &Session, change: &PartitionChange) -> CommitOutcome {
-    // What is in the table from here on is all there is of the partition: its writes are not known, and so do not go to
-    // the redo log. What is in the log already counts no more.
+    // Move the partition's rows from the redo log to the table first. No new ones enter the log
+    // during the change, because writes are not marked as known then.
     if let Err(error) = redo::settle(session, &[change.partition]).await {
         session.metrics.aborted.increment(1);
         return CommitOutcome::Aborted(error);
     }
     let _repair = session.repairs.acquire().await;
-    // While rows below an old flush are deleted, the flush must not be lowered: rows that the change lets in would go
-    // too. Before a connection is taken, because who deletes waits for one.
+    // The flush must not be lowered while a purge runs, or the purge would delete this change's
+    // rows. Take the lock before a connection, because the purge needs one while holding it.
     let _turn = match change.flush {
         Some(_) => Some(session.purge_turn.lock().await),
         None => None,
@@ -125,10 +125,10 @@ struct Statements<'a> {
     all: RowColumns<'a>,
     evicted: Vec<HashColumn>,
     evicted_ballots: Ballots,
-    /// Rows in whose place something may be evicted.
+    /// Rows to write again, because a row that is evicted may have blocked them.
     again: RowColumns<'a>,
     partition: i16,
-    /// Of all rows and evictions, for the journal.
+    /// The places of all rows and evictions, for the journal.
     places: Vec<u8>,
     sets_flush: bool,
     /// The partition, if it is flushed: for the journal.
@@ -170,7 +170,7 @@ impl<'a> Statements<'a> {
         })
     }
 
-    /// Without evictions. An error means that nothing was sent.
+    /// Runs a change without evictions. An error means that nothing was sent.
     async fn run_at_once(&self, session: &Session) -> Result<CommitOutcome, StoreError> {
         let (client, statement) = prepared(session, &CHANGE_AT_ONCE).await?;
         let flight = InFlight::begin(session, Seen::sum_of(self.change))?;
@@ -181,7 +181,7 @@ impl<'a> Statements<'a> {
         Ok(execute(session, client, &statement, &params, flight, &self.all, |_| {}).await)
     }
 
-    /// All but the COMMIT. The outcomes are those of the change's rows.
+    /// Runs everything except the COMMIT, and returns the rows' outcomes.
     async fn run(
         &self,
         session: &Session,
@@ -220,7 +220,7 @@ impl<'a> Statements<'a> {
         client.execute(&statement, &params).await.map(drop)
     }
 
-    /// Answers which of them were written.
+    /// Retries the blocked rows and returns the hashes of those written.
     async fn write_again(&self, client: &Client) -> Result<Vec<HashColumn>, DriverError> {
         if self.again.partition.is_empty() {
             return Ok(Vec::new());
@@ -235,12 +235,12 @@ impl<'a> Statements<'a> {
         client.execute(&statement, &self.partition_params(&seq)).await.map(drop)
     }
 
-    /// Those of [`Part::journal`].
+    /// The parameters of [`Part::journal`].
     fn journal_params<'p>(&'p self, seq: &'p i64, advances: &'p Vec<u8>) -> Vec<&'p (dyn ToSql + Sync)> {
         vec![seq, &self.places, &self.flushed, advances]
     }
 
-    /// Those of [`SET_PARTITION`].
+    /// The parameters of [`SET_PARTITION`].
     fn partition_params<'p>(&'p self, seq: &'p i64) -> Vec<&'p (dyn ToSql + Sync)> {
         let mut params: Vec<&(dyn ToSql + Sync)> = vec![&self.partition];
         params.extend(self.promise[..3].iter().map(as_param));

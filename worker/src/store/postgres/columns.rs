@@ -1,4 +1,4 @@
-//! Between rows of ours and columns of PostgreSQL's.
+//! Converts between Tercet's rows and PostgreSQL's columns.
 //!
 //! PostgreSQL has no unsigned numbers: everything that a ballot counts must fit 63 bits, which is checked on the way in.
 //! Batches travel as one array per column; values are borrowed, not copied, until the driver writes them out.
@@ -18,7 +18,7 @@ use super::bodies::id_column;
 
 /// `entry.kind` of a tombstone; other numbers are [`DataType`] codes.
 pub(super) const TOMBSTONE: i16 = 0;
-/// `entry.kind` of what locks a row and is gone before its transaction ends.
+/// `entry.kind` of a placeholder, which only locks a row and is deleted in the same transaction.
 pub(super) const PLACEHOLDER: i16 = -1;
 /// PostgreSQL takes messages below 1 GiB; the rest is room for what is not weighed.
 const BATCH_BYTES_MAX: usize = 960 * 1024 * 1024;
@@ -98,7 +98,7 @@ pub(super) fn ballot_at(row: &Stored, column: usize) -> Result<Ballot, StoreErro
 /// The columns of a whole row, in the order that [`row_at`] expects. `e` is the entry.
 pub(super) const ROW_COLUMNS: &str = "e.epoch, e.n, e.incarnation, e.seq, e.key, e.clock, e.kind, \
      e.expires_at, e.body, octet_length(e.value), e.database";
-/// The length of the value in the row, among them.
+/// The index of the value's length in [`ROW_COLUMNS`].
 pub(super) const VALUE_LEN_COLUMN: usize = 9;
 
 /// A row from the columns of [`ROW_COLUMNS`], beginning at `column`, and its value.
@@ -247,7 +247,7 @@ impl<'a> RowColumns<'a> {
         columns.weighed()
     }
 
-    /// Of rows whose places nobody has at hand.
+    /// Like [`Self::new`], computing each row's place.
     pub(super) fn of_rows(rows: impl IntoIterator<Item = &'a Row>) -> Result<Self, StoreError> {
         Self::new(rows.into_iter().map(|row| (place_of(row), row)))
     }
@@ -262,8 +262,8 @@ impl<'a> RowColumns<'a> {
         [epoch[at], n[at], incarnation[at], seq[at]]
     }
 
-    /// The rows of one partition, and a placeholder where none of them has an evicted hash: all of them in the order of
-    /// hashes, if both are.
+    /// One partition's rows, plus a placeholder for each evicted hash that has no row. Sorted by
+    /// hash if both inputs are.
     pub(super) fn with_placeholders(
         partition: PartitionId,
         rows: &'a [Row],

@@ -1,10 +1,10 @@
 //! One batch, one statement, one round trip, one transaction.
 //!
-//! PostgreSQL runs a lone statement as a transaction of its own and answers after the commit is durable. The statement
-//! inserts the journal row and raises promises and flushes where the batch has some. Small rows over what is known go to
-//! the redo log, all as one value (see [`super::redo`]). The others are upserted, each only over a lower ballot of the
-//! same key. The statement answers nothing when every one of these was written, else the hashes of those that were; a
-//! second look, which only late repairs need, then finds what stood in the way of the others.
+//! PostgreSQL runs a lone statement as its own transaction and replies once it is durable. The
+//! statement inserts the journal row and raises any promises and flushes. Small known writes go to
+//! the redo log as one value (see [`super::redo`]). The rest are upserted, each only over a lower
+//! ballot of the same key. The statement returns NULL if all were written, or else the hashes of
+//! those that were. A second query then finds what blocked the others; only late repairs need it.
 //!
 //! Concurrent commits do not deadlock: all lock rows in one order (entries by partition and hash, then partitions by
 //! id), because arrays are unnested in order and the entries come first.
@@ -85,8 +85,8 @@ impl Part {
 
 const WRITTEN: &str = "written";
 
-/// All parts as one statement, their parameters one behind the other. It answers nothing when every row was written, else
-/// the hashes of those that were.
+/// Joins the parts into one statement, numbering their parameters consecutively. It returns NULL if
+/// every row was written, or else the hashes of those that were.
 pub(super) fn together(parts: &[Part]) -> String {
     let (mut next, mut answer, mut all) = (1, "SELECT NULL::bytea[]".to_owned(), Vec::new());
     for Part { name, sql, params } in parts {
@@ -102,7 +102,7 @@ pub(super) fn together(parts: &[Part]) -> String {
     format!("WITH {} {answer}", all.join(", "))
 }
 
-/// The statement of a batch, by what there is of it. All have a journal row.
+/// The statement for a batch with these parts. It always writes a journal row.
 fn commit_statement(rows: bool, redo: bool, raised: bool, tails: bool) -> &'static str {
     static ALL: LazyLock<[String; 16]> = LazyLock::new(|| {
         std::array::from_fn(|which| {
@@ -120,7 +120,7 @@ fn commit_statement(rows: bool, redo: bool, raised: bool, tails: bool) -> &'stat
     &ALL[usize::from(rows) + 2 * usize::from(redo) + 4 * usize::from(raised) + 8 * usize::from(tails)]
 }
 
-/// A journal row and rows: what evicting begins with.
+/// Writes a journal row and rows: the first statement of a change with evictions.
 pub(super) static COMMIT_ROWS: LazyLock<String> =
     LazyLock::new(|| together(&[Part::journal(), Part::rows()]));
 
@@ -143,8 +143,9 @@ pub(super) fn upsert_rows() -> String {
         .to_owned()
 }
 
-/// Raises promises and flushes and never lowers them. Its parameters are [`PartitionColumns::params`]. All partitions exist,
-/// so the insertion always turns into the update; it is there for the order of the array.
+/// Raises promises and flushes, never lowering them. Its parameters are
+/// [`PartitionColumns::params`]. All partitions exist, so it always updates; an upsert is used
+/// because it locks rows in array order.
 const RAISE_PARTITIONS: &str = "INSERT INTO tercet.partition AS p (id, promised, flush, flush_clock) \
      SELECT u.id, ROW(u.pe, u.pn, u.pi)::tercet.promise, ROW(u.fe, u.fn, u.fi, u.fs)::tercet.ballot, u.clock \
      FROM unnest($1::smallint[], $2::bigint[], $3::bigint[], $4::bigint[], $5::bigint[], $6::bigint[], \
@@ -166,7 +167,7 @@ fn params_from(first: usize, sql: &str) -> String {
     moved
 }
 
-/// What stands where a row was not written.
+/// Finds the stored rows that blocked writes.
 const STANDING: &str = "SELECT k.ord, (e.key, e.database) = (k.key, k.database), e.epoch, e.n, e.incarnation, e.seq \
      FROM unnest($1::smallint[], $2::bytea[], $3::bytea[], $4::smallint[]) WITH ORDINALITY \
        AS k (partition, hash, key, database, ord) \
@@ -194,13 +195,13 @@ pub(super) async fn commit(session: &Session, batch: &CommitBatch) -> CommitOutc
 
 /// Where the rows of a batch go.
 struct Routes<'a> {
-    /// By index: `None` where the table has to say.
+    /// Each row's outcome; `None` until the table has decided.
     outcomes: Vec<Option<RowOutcome>>,
-    /// To the table, where they may meet anything.
+    /// Rows to upsert.
     table: Vec<&'a Write>,
     /// To the redo log.
     redo: Vec<&'a Write>,
-    /// Of those to the table, those that outdate a row which is not there yet.
+    /// Upserted rows that supersede one in the memtable.
     replaced: Vec<(Place, Ballot)>,
 }
 
@@ -295,8 +296,8 @@ async fn run(session: &Session, batch: &CommitBatch) -> Result<CommitOutcome, St
     Ok(CommitOutcome::Committed { journal_seq, rows: routes.outcomes(rows) })
 }
 
-/// Sends a statement that [`together`] made, and says what became of it and of its rows. `landed` is told its seq before
-/// anybody else hears that it is committed.
+/// Runs a statement built by [`together`] and returns its outcome. `landed` is called with the seq
+/// before the commit is reported anywhere else.
 pub(super) async fn execute(
     session: &Session,
     client: Client,
@@ -334,8 +335,8 @@ pub(super) async fn execute(
     }
 }
 
-/// A connection's statement. One that cannot be had takes its connection along: the next commit must not queue behind
-/// whatever keeps this one.
+/// Takes a connection and prepares the statement. On failure the connection is discarded, so that
+/// the next commit does not queue behind whatever blocks it.
 pub(super) async fn prepared(session: &Session, sql: &str) -> Result<(Client, Statement), StoreError> {
     let client = session.writers.get().await?;
     match within(session.patience, client.prepare_cached(sql)).await {
@@ -354,7 +355,8 @@ fn unknown(client: Client, flight: InFlight<'_>, error: StoreError) -> CommitOut
     CommitOutcome::Unknown(error)
 }
 
-/// A row that was not written stays so: what stands there now has its ballot or a higher one, or is another key.
+/// Finds out why rows were not written. The stored row has an equal or higher ballot, or a
+/// different key.
 pub(super) async fn outcomes(
     session: &Session,
     client: &Client,

@@ -1,4 +1,4 @@
-//! Versions that contradict each other, kept for people.
+//! Saves contradicting versions for inspection.
 
 use std::sync::LazyLock;
 
@@ -7,8 +7,8 @@ use super::Session;
 use super::columns::RowColumns;
 use super::connect::within;
 
-/// `$1` to `$12` are the first [`RowColumns::params`] (all but the bodies) of two rows, the one with the higher ballot first. The table has to be small
-/// already for the look at what is there; it is.
+/// `$1` to `$12` are the [`RowColumns::params`] of two rows without their bodies, the higher ballot
+/// first. It scans the table, which is kept small.
 static KEEP: LazyLock<String> = LazyLock::new(|| {
     let same = |copy: &str, at: usize| {
         format!(

@@ -1,4 +1,4 @@
-//! Connections: how they are made, what they are told first, and the two pools.
+//! Connecting, session settings, and the two connection pools.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ pub(super) struct Target {
     tls: Option<Tls>,
     /// As [`Config::postgres_data`].
     pub(super) data: Option<PathBuf>,
-    /// Names this life of this process. PostgreSQL cuts application names at 63 bytes; this part always fits.
+    /// Identifies this process. It always fits PostgreSQL's 63 bytes for application names.
     pub(super) instance: String,
     pub(super) statement_timeout: Duration,
     pub(super) connect_timeout: Duration,
@@ -107,7 +107,7 @@ impl Lost {
         }
     }
 
-    /// The end was asked for. Whether it came by this call.
+    /// Marks the store as lost without a warning. Returns `false` if it already was.
     pub(super) fn close(&self) -> bool {
         let first = self.lost.send_if_modified(|lost| !std::mem::replace(lost, true));
         if first {
@@ -138,7 +138,8 @@ pub(super) enum Role {
     Reader,
 }
 
-/// Settings that this server knows, of those we want. The join leaves out what came with later versions.
+/// The statement that applies our session settings, skipping those that this server's version
+/// lacks.
 fn session_settings(role: Role, statement_timeout: Duration) -> String {
     let statement_ms = statement_timeout.as_millis().to_string();
     let keepalive = |duration: Duration| duration.as_secs().to_string();
@@ -172,8 +173,8 @@ fn session_settings(role: Role, statement_timeout: Duration) -> String {
     if role == Role::Writer {
         // One batch of values must not spill to a temporary file.
         settings.push(("work_mem", "65536".to_owned()));
-        // A page's first change after a checkpoint is logged whole. With more keys than pages stay warm that is most of what a
-        // write costs the disk.
+        // A page's first change after a checkpoint is logged whole. With many keys that is most of
+        // the disk traffic.
         settings.push(("wal_compression", "lz4".to_owned()));
     }
     let values: Vec<_> = settings.iter().map(|(name, value)| format!("('{name}', '{value}')")).collect();
@@ -213,8 +214,8 @@ pub(super) async fn set_up(client: &Client, role: Role, target: &Target) -> Resu
     client.simple_query(&session_settings(role, target.statement_timeout)).await.map(drop)
 }
 
-/// Makes pooled connections, and turns away those that come after another worker took the database over: one that
-/// checks before the take-over is seen and ended by it, one that checks after fails.
+/// Creates pooled connections and rejects them if another worker has taken over the database. A
+/// connection that passes the check before a take-over is terminated by it.
 struct Connector {
     target: Target,
     role: Role,
@@ -267,7 +268,7 @@ impl Connections {
         let manager = Manager::from_connect(target.config.clone(), connector, manager_config);
         let pool = Pool::builder(manager)
             .max_size(size)
-            // The connection that is warm: its server process has plans and catalogue in its caches, and in those of the core.
+            // Reuse the most recent connection, whose backend has warm caches.
             .queue_mode(QueueMode::Lifo)
             .runtime(Runtime::Tokio1)
             .wait_timeout(Some(target.patience()))

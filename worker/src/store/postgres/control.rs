@@ -1,4 +1,5 @@
-//! What runs on the control connection: proofs of life, promises, the register, the identity. One statement each.
+//! Statements on the control connection: commit probes, promises, the ring register and the
+//! identity.
 
 use tercet_common::{PartitionId, Promise, Term};
 use tokio_postgres::types::ToSql;
@@ -20,7 +21,7 @@ pub(super) struct ControlStatements {
     renew: Statement,
 }
 
-/// With a journal row, so that the seq tells of this change too.
+/// Adds a journal row, so that the change advances the journal seq.
 fn with_journal_row(part: Part) -> String {
     together(&[Part::journal(), part])
 }
@@ -66,7 +67,7 @@ pub(super) async fn keep_register(session: &Session, register: &RingRegister) ->
     journaled(session, &session.statements.keep_register, params).await
 }
 
-/// Unless the server itself says that nothing has happened, only the next opening knows whose data it is.
+/// After an error other than a clean abort, only reopening the store shows which uuid it has.
 pub(super) async fn renew_identity(session: &Session) -> Result<String, StoreError> {
     session.lost.check()?;
     let renewed = session.control.query_one(&session.statements.renew, &[]);

@@ -1,4 +1,4 @@
-//! Ballots without values. On read-only connections, like all that only reads.
+//! Reads ballots without values, on read-only connections.
 
 use std::sync::LazyLock;
 
@@ -20,8 +20,8 @@ const LOOK_HASHES_MAX: usize = 4_096;
 /// The columns that [`entry`] expects.
 const COLUMNS: &str = "e.epoch, e.n, e.incarnation, e.seq, e.key_hash, e.kind = 0, e.database = 0";
 
-/// `$1` partition, `$2` the hash to begin at, `$3` rows. Walks the primary key in its order. What it wants of a row stands
-/// before the value, and a large value elsewhere, so no value is read.
+/// `$1` partition, `$2` first hash, `$3` rows. Walks the primary key. The needed columns precede
+/// the value, so no value is read.
 pub(super) static DIGEST: LazyLock<String> = LazyLock::new(|| {
     format!(
         "SELECT {COLUMNS}, {NOT_FLUSHED} FROM (SELECT * FROM tercet.entry AS e \
@@ -71,7 +71,7 @@ pub(super) async fn look(
     partition: PartitionId,
     hashes: &[KeyHash],
 ) -> Result<Vec<DigestEntry>, StoreError> {
-    // Who asks for none wants to know the partition's state, and need not wait for the table.
+    // An empty lookup only asks for the partition's state, and needs no query.
     if hashes.is_empty() {
         return Ok(Vec::new());
     }

@@ -10,8 +10,8 @@ use tokio_postgres::config::Host;
 use super::super::{Disk, StoreError};
 use super::connect::{Target, within};
 
-/// Where the server keeps its data: as configured, or if it is on this machine (it is spoken to through a socket file) and
-/// PostgreSQL tells this role.
+/// The server's data directory: from the settings, or from PostgreSQL if it is local (a Unix
+/// socket) and this role may ask.
 pub(super) async fn data_directory(
     client: &Client,
     target: &Target,
@@ -37,7 +37,8 @@ pub(super) fn space(directory: &Path) -> Option<Disk> {
     space_at(directory).into_iter().chain(log).min_by_key(|disk| disk.free_bytes)
 }
 
-/// `None`: it is out of sight, as what lies in the directory is for an unprivileged worker.
+/// `None` if the path is inaccessible, as the inside of the data directory is to an unprivileged
+/// worker.
 fn space_at(directory: &Path) -> Option<Disk> {
     let stat = statvfs(directory).ok()?;
     // Their widths differ between systems.

@@ -10,7 +10,8 @@ use super::super::StoreError;
 /// Raised by [`super::connect`] on a connection that was made under an older boot generation.
 pub(super) const TAKEN_OVER: &str = "TC001";
 
-/// Why a connection could not be made. What the driver finds wrong without the network is a wrong setting.
+/// Classifies a failure to connect. A driver error that is not about the network means a wrong
+/// setting.
 pub(super) fn connect_error(error: &Error) -> StoreError {
     match error.as_db_error() {
         Some(db) => from_db(db),
@@ -27,8 +28,8 @@ pub(super) fn statement_error(error: &Error) -> StoreError {
     }
 }
 
-/// Whether the server itself said that the statement has failed and lives on to say more. Everything else (FATAL,
-/// PANIC, a connection that is gone) leaves open whether the statement's transaction has committed.
+/// Whether the server reported an ordinary error, so that the transaction certainly aborted. After
+/// FATAL, PANIC or a lost connection it may have committed.
 pub(super) fn is_clean_abort(error: &Error) -> bool {
     error.as_db_error().is_some_and(|db| db.parsed_severity() == Some(Severity::Error))
 }

@@ -1,4 +1,4 @@
-//! A transaction with a journal row, between the draw of its seq and its end.
+//! Tracks a journaled transaction from the allocation of its seq to its end.
 
 use tercet_common::PartitionId;
 
@@ -9,7 +9,7 @@ use super::Session;
 use super::columns::signed;
 use super::maintain::{ADVANCES_MAX, CHECKPOINT_EVERY};
 
-/// Dropped without a word about its end, its outcome is unknown.
+/// Dropping it without reporting an outcome counts as an unknown outcome.
 pub(super) struct InFlight<'a> {
     session: &'a Session,
     seq: i64,
@@ -37,13 +37,13 @@ impl<'a> InFlight<'a> {
         &self.advances
     }
 
-    /// The server itself said that nothing of it happened.
+    /// Records that the transaction certainly aborted.
     pub(super) fn aborted(mut self) {
         self.ended = true;
         self.session.ledger.lock().aborted(self.number);
     }
 
-    /// Answers its seq.
+    /// Records the commit and returns its seq.
     pub(super) fn committed(mut self) -> u64 {
         self.ended = true;
         let mut ledger = self.session.ledger.lock();
@@ -56,7 +56,7 @@ impl<'a> InFlight<'a> {
         self.number
     }
 
-    /// Nobody knows: the store is lost, for this reason.
+    /// Records an unknown outcome, which loses the store.
     pub(super) fn unknown(self, error: StoreError) -> StoreError {
         self.session.lost.lose(&error.to_string());
         error

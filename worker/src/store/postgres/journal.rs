@@ -1,4 +1,4 @@
-//! What was written behind a seq, out of the journal.
+//! Reads from the journal which keys were written after a seq.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +12,11 @@ use super::read::query;
 
 /// Journal rows of one statement. Each may name thousands of keys.
 const STEP_ROWS: i64 = 64;
-/// Journal rows of one call, which may all name nothing.
+/// The most journal rows per call, even if they list no keys.
 const ROWS_MAX: u64 = 8_192;
 
-/// `$1` the seq behind which to begin, `$2` the last one, `$3` rows. How far the journal reaches comes from the same
-/// snapshot as its rows; without any, there is one row of nulls.
+/// `$1` the seq to start after, `$2` the last seq, `$3` rows. The pruned seq is read in the same
+/// snapshot. Without journal rows it returns one row of nulls.
 const CHANGES: &str = "SELECT i.pruned_seq, j.seq, j.places, j.flushed \
      FROM tercet.identity AS i LEFT JOIN LATERAL (SELECT * FROM tercet.journal AS j \
        WHERE j.seq > $1::bigint AND j.seq <= $2::bigint ORDER BY j.seq LIMIT $3::bigint) AS j ON true \
@@ -52,7 +52,7 @@ pub(super) async fn changes(session: &Session, since: u64, limit: usize) -> Resu
         }
     }
     if changes.pruned {
-        // Whatever was told so far is not all.
+        // The entries gathered so far are incomplete.
         return Ok(Changes { upto: since, pruned: true, ..Changes::default() });
     }
     changes.entries = entries.into_iter().collect();

@@ -18,12 +18,12 @@ use super::columns::{
 };
 use super::read::{Reading, query};
 
-/// Rows that one statement answers.
+/// The most rows per statement.
 const STEP_ROWS_MAX: usize = 10_000;
-/// The same as long as nobody has weighed the keys, and where they are long.
+/// The limit while the keys' size is unknown, or if they are long.
 const STEP_ROWS_UNWEIGHED: usize = 1_000;
 const SHORT_KEY_BYTES: usize = 512;
-/// After so long a listing answers what it has, and says where to go on.
+/// After this long, a listing returns what it has and where to continue.
 const PATIENCE: Duration = Duration::from_millis(100);
 
 /// In database 0: by the primary key.
@@ -34,8 +34,9 @@ pub(super) static LIST_NUMBERED: LazyLock<String> = LazyLock::new(|| list_statem
 /// `$1` partition and `$2` hash to begin at, `$3` last partition, `$4` rows, `$5` database, `$6` type and `$7` how the
 /// key begins (NULL: any), `$8` milestones.
 ///
-/// Of the rows that are not wanted, `$8` in 256 are answered all the same, as **milestones**. The limit counts them,
-/// so a statement ends soon even where all is deleted, and the last row says how far it came.
+/// `$8` of every 256 unwanted rows are returned anyway, as **milestones**. They count towards the
+/// limit, so the statement ends soon even if everything is deleted, and its last row shows where to
+/// continue.
 fn list_statement(among: &str) -> String {
     format!(
         "SELECT e.partition, e.key_hash, e.key, e.kind, e.expires_at, e.epoch, e.n, e.incarnation, e.seq, \
@@ -94,8 +95,8 @@ async fn query_step(
     query(session, sql, &params).await
 }
 
-/// How many of 256 rows that are not wanted are milestones: few, so that hardly anything is answered in vain, and enough
-/// for a statement to look at some hundred thousand rows at most.
+/// Milestones per 256 unwanted rows: few enough to cost little, and enough to stop a statement
+/// after a few hundred thousand rows.
 fn milestones(limit: usize) -> i32 {
     1 + limit as i32 / 1_000
 }
@@ -115,7 +116,7 @@ impl Seen {
         self.bytes += live.iter().map(|listed| listed.key.weight()).sum::<usize>();
     }
 
-    /// How many rows the next statement answers: what is missing, and more where much of what came was not wanted.
+    /// The next statement's limit: the missing rows, plus extra if many so far were unwanted.
     fn next_step(&self, missing: usize) -> usize {
         let short = self.live > 0 && self.bytes / self.live <= SHORT_KEY_BYTES;
         let max = if short { STEP_ROWS_MAX } else { STEP_ROWS_UNWEIGHED };

@@ -1,5 +1,5 @@
-//! What runs beside the commits: checkpoints and the pruning of the journal behind them, when enough commits have
-//! passed; the deletion of flushed rows; the redo log's way into the table; and an estimate of the rows, now and then.
+//! Background work: checkpoints and journal pruning, purging flushed rows, applying the redo log,
+//! and estimating the row count.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,9 +19,10 @@ use super::{purge, redo};
 /// Commits between two checkpoints. A restart replays at most about this many journal rows; a checkpoint writes to most
 /// partitions, and commits wait for a processor meanwhile.
 pub(super) const CHECKPOINT_EVERY: u64 = 16_384;
-/// The same by what the journal rows hold: one advance for each partition that a commit wrote to. Large commits have hundreds.
+/// Advances between two checkpoints. A commit has one per partition that it wrote to, so large
+/// commits have hundreds.
 pub(super) const ADVANCES_MAX: u64 = 262_144;
-/// Journal rows that are kept behind a checkpoint, so that a peer which was away for a while is served from them.
+/// Journal rows kept from before the checkpoint, for peers that need a delta sync.
 pub(super) const JOURNAL_ROWS_KEPT: u64 = 100_000;
 /// The most journal rows that one statement deletes.
 const PRUNE_ROWS_MAX: i64 = 1_000;
@@ -34,7 +35,8 @@ const CHECKPOINT: &str = "WITH sums AS ( \
          AS u (id, vector, e, n, i, s) \
        ON CONFLICT (id) DO UPDATE SET vector = excluded.vector, highest = excluded.highest \
      ) UPDATE tercet.identity SET checkpoint_seq = $1";
-/// Only behind the checkpoint, whatever the caller believes. How far the journal reaches is noted in the same transaction.
+/// Never prunes past the checkpoint, whatever the parameters. Records the pruned seq in the same
+/// transaction.
 const PRUNE: &str = "WITH gone AS ( \
        DELETE FROM tercet.journal WHERE seq IN ( \
          SELECT seq FROM tercet.journal \
@@ -47,7 +49,7 @@ const PRUNE: &str = "WITH gone AS ( \
 
 const ESTIMATE_EVERY: Duration = Duration::from_secs(5);
 
-/// What PostgreSQL believes, without looking. The first number survives a crash, the second is the newer one.
+/// PostgreSQL's row estimates. The first survives a crash; the second is more recent.
 const ESTIMATE: &str = "SELECT greatest(c.reltuples::bigint, pg_stat_get_live_tuples(c.oid), 0) \
      FROM pg_class AS c WHERE c.oid = 'tercet.entry'::regclass";
 
@@ -68,7 +70,7 @@ async fn estimate_rows(session: &Session) {
         ticks.tick().await;
         match estimate(session).await {
             Ok(rows) => session.rows.store(rows, Ordering::Relaxed),
-            // A number for people, and an old one will do.
+            // The estimate is only informational, so a stale one will do.
             Err(error) => tracing::debug!(%error, "the rows could not be estimated"),
         }
     }
@@ -84,13 +86,13 @@ async fn make_checkpoints(session: &Session) {
     loop {
         session.checkpoint_due.notified().await;
         if let Err(error) = pass(session, JOURNAL_ROWS_KEPT).await {
-            // Nothing is lost by it but a longer journal; the next pass does the work of this one.
+            // The journal just grows until the next pass succeeds.
             tracing::warn!(%error, "a checkpoint of the journal failed");
         }
     }
 }
 
-/// One checkpoint, then deletes what is more than `keep` rows behind it.
+/// Writes a checkpoint, then prunes the journal to `keep` rows before it.
 pub(super) async fn pass(session: &Session, keep: u64) -> Result<(), StoreError> {
     let checkpoint = session.ledger.lock().checkpoint();
     if let Err(error) = write(session, &checkpoint).await {

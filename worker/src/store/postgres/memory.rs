@@ -1,4 +1,4 @@
-//! What is remembered of other workers. Rare and small, on a writer's connection.
+//! Stores and reads recovery notes. These calls are rare and small.
 
 use tercet_common::WorkerId;
 use tercet_common::sync::{JournalMark, Position, RecoveryNotes};

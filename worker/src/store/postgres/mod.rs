@@ -68,15 +68,16 @@ use super::{
 };
 use crate::Config;
 
-/// How long another holder of the database's lock gets to go.
+/// How long to wait for another holder to release the database's lock.
 const LOCK_PATIENCE: Duration = Duration::from_secs(3);
 /// How long [`Store::close`] waits for the control connection to end in order.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Repairs at once: changes, leftovers, what is remembered. More would take connections from commits.
+/// Concurrent repair transactions (changes, leftovers, recovery notes). More would take connections
+/// from commits.
 const REPAIRS_MAX: usize = 2;
 
-/// See the module.
+/// A [`Store`] in one PostgreSQL database.
 pub struct PostgresStore {
     target: Target,
     owner: Owner,
@@ -120,18 +121,19 @@ struct Session {
     purge_turn: tokio::sync::Mutex<()>,
     /// Rows that are in the redo log and not in the table yet.
     memtable: Mutex<Memtable>,
-    /// Something is to be applied, or earlier than it was. Or settled: one entry for each change, count, and deletion of
-    /// leftovers, which are few at once.
+    /// Wakes the task that applies the redo log, and the requests waiting for it. Only changes,
+    /// counts and leftover deletions wait, so there are few.
     apply_due: Notify,
     settling: Mutex<Vec<Settle>>,
-    /// Held shared by who reads the table and then the memtable, alone by who takes rows out of the memtable.
+    /// Held shared while reading the table and then the memtable, and exclusively while removing
+    /// rows from the memtable.
     table: tokio::sync::RwLock<()>,
     /// An estimate of the rows.
     rows: AtomicU64,
     lost: Lost,
     /// How long one statement may take, its answer included.
     patience: Duration,
-    /// Where the database is, if that is in sight.
+    /// The database's directory, if the worker can see it.
     data_directory: Option<PathBuf>,
     metrics: Arc<Metrics>,
 }
@@ -186,8 +188,8 @@ impl PostgresStore {
         let session = Arc::new(Session {
             statements: within(patience, ControlStatements::prepare(&control)).await?,
             control,
-            // More than commits at once, so that neither waits for the other: for checkpoints, purges, the redo log, and
-            // repairs.
+            // Extra connections for checkpoints, purges, the redo log and repairs, so that commits
+            // never wait for one.
             writers: connections(Role::Writer, target.writers + 3 + REPAIRS_MAX)?,
             readers: connections(Role::Reader, target.readers)?,
             ledger: Mutex::new(ledger),
@@ -371,7 +373,7 @@ impl Store for PostgresStore {
         Box::pin(async {
             if let Ok(session) = self.session() {
                 let lost = session.lost.clone();
-                // Not to keep the session's connections open.
+                // Holding the session would keep its connections open.
                 drop(session);
                 lost.wait().await;
             }

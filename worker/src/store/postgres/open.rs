@@ -1,9 +1,10 @@
 //! Becoming the only writer of a database, and reading what the worker keeps in memory.
 //!
-//! The order matters. The advisory lock keeps out a living worker; it is asked for before anything is ended, so two
-//! live workers never end each other's backends in turns. Then the boot generation grows, and only then the other
-//! backends are ended and waited for: a connection that a former worker makes later finds the new generation and is
-//! turned away, one that it made earlier is ended here. So once the rows are read, no commit of a former life can land.
+//! The order matters. The advisory lock comes first, so two live workers never terminate each
+//! other's backends. Then the boot generation is raised, and only then are the other backends
+//! terminated and awaited. A former worker's earlier connections are ended here, and its later ones
+//! see the new generation and fail. So once the rows are read, no commit from a previous boot can
+//! land.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,7 +33,7 @@ pub(super) mod migrations {
     refinery::embed_migrations!("migrations");
 }
 
-/// Who the configuration says this is.
+/// The worker and cluster ids from the settings.
 pub(super) struct Owner {
     pub(super) worker_id: String,
     pub(super) cluster_id: String,
@@ -62,8 +63,8 @@ pub(super) async fn check_server(client: &Client, patience: Duration) -> Result<
     Ok(())
 }
 
-/// Takes the lock, which is held until the connection ends. A crashed predecessor's backend goes once PostgreSQL sees
-/// its socket closed, so another holder gets `lock_patience` to go.
+/// Takes the advisory lock for the life of the connection. Waits up to `lock_patience`, because a
+/// crashed predecessor holds it until PostgreSQL notices the closed socket.
 pub(super) async fn lock(
     client: &Client,
     target: &Target,
@@ -150,10 +151,10 @@ pub(super) async fn migrate(client: &mut Client, patience: Duration) -> Result<(
     })
 }
 
-/// Starts a new boot generation of the database, which is `owner`'s from the first time on.
+/// Starts a new boot generation. The first call assigns the database to `owner`.
 ///
-/// Generations grow by a random number. Data that was set back starts again from an earlier one, and must not come to a
-/// generation that the lost starts had: others would take it for the start that they know.
+/// Generations grow by a random step. Otherwise a restored backup would repeat a generation, and
+/// others would mistake it for the boot that they know.
 pub(super) async fn start_generation(
     client: &Client,
     owner: &Owner,
@@ -178,8 +179,7 @@ pub(super) async fn start_generation(
     )))
 }
 
-/// Reads the partitions as of the last checkpoint and joins what the journal says happened since. Brings into the table
-/// what the redo log holds.
+/// Loads the last checkpoint, replays the journal after it, and applies the redo log.
 pub(super) async fn load(client: &Client, patience: Duration) -> Result<(Loaded, Ledger), StoreError> {
     const IDENTITY: &str = "SELECT worker_uuid::text, boot_generation, checkpoint_seq, \
          coalesce((SELECT max(seq) FROM tercet.journal), 0), \

@@ -1,11 +1,11 @@
 //! Gives back the space of what was flushed.
 //!
-//! A flush writes one ballot; from its commit on, every row below it counts as absent. Here those rows are deleted, one
-//! stretch of a partition after the other, beside the commits and below their pace. Nobody sees a difference: a row
-//! below the flush is answered as a tombstone at the flush, whether it is there or not.
+//! A flush writes just one ballot, below which every row counts as deleted. This task removes those
+//! rows in the background, a range at a time. That is invisible to readers, who get a tombstone at
+//! the flush ballot either way.
 //!
-//! What is due is kept in memory only. A store that opens walks through every partition that was ever flushed, because
-//! it cannot know how far its predecessor came.
+//! Progress is kept in memory only, so after opening, the store walks every partition that was ever
+//! flushed.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -50,9 +50,9 @@ const PURGE: &str = "WITH p AS MATERIALIZED ( \
 /// What is to be deleted.
 #[derive(Debug)]
 pub(super) struct Purge {
-    /// Durable, by partition index.
+    /// The durable flush ballots, by partition index.
     flush: Vec<Ballot>,
-    /// The highest of them: few rows are below it, so most are judged by one look.
+    /// The highest of them. One comparison with it clears most rows.
     highest: Ballot,
     due: BTreeSet<PartitionId>,
 }
@@ -140,7 +140,7 @@ pub(super) async fn run(session: &Session) {
     }
 }
 
-/// Deletes all of a partition that is below the flush, and says how many rows that were.
+/// Deletes a partition's rows below the flush and returns how many.
 async fn purge(session: &Session, partition: PartitionId) -> Result<u64, StoreError> {
     let id = smallint(partition);
     let (mut behind, mut rows): (Vec<u8>, u64) = (Vec::new(), 0);
@@ -151,7 +151,7 @@ async fn purge(session: &Session, partition: PartitionId) -> Result<u64, StoreEr
         let turn = session.purge_turn.lock().await;
         let client = session.writers.get().await?;
         let began = Instant::now();
-        // Not prepared for long: the plan is to follow the table, which may be about to shrink to nothing.
+        // Plan it afresh each time, because the table may shrink drastically.
         let answer = within(session.patience, client.query_one(PURGE, &params)).await;
         drop(client);
         drop(turn);
@@ -162,7 +162,7 @@ async fn purge(session: &Session, partition: PartitionId) -> Result<u64, StoreEr
                 let Some(HashColumn(end)) = row.get(1) else { return Ok(rows) };
                 behind = end.to_vec();
             }
-            // Large values, one row of which is many in the table behind.
+            // Large values are slow to delete. Retry with fewer rows.
             Err(StoreError::Timeout(_)) if rows_max > 1 => {}
             Err(error) => return Err(error),
         }

@@ -22,9 +22,9 @@ use super::redo;
 
 /// Keys of one statement.
 const READ_KEYS_MAX: usize = 1_024;
-/// A value up to this is sent at once; a larger one is asked for alone, if there is still room for it.
+/// Values up to this size come with the batch. Larger ones are fetched singly while there is room.
 const AT_ONCE_BYTES_MAX: i32 = 32 * 1024;
-/// Large values of one call, unless one alone is above it.
+/// The limit on large values per call. A single value may exceed it.
 const LARGE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Rows of one page.
 const SCAN_ROWS_MAX: usize = 10_000;
@@ -193,7 +193,7 @@ pub(super) async fn scan(
     Ok(reading.merged(page, |page, memtable, flush| merge::page(page, from, options, memtable, flush)))
 }
 
-/// A look at the table that takes the rows of the memtable along: none leaves it before the look has ended.
+/// A table read that will be merged with the memtable. No row leaves the memtable until it ends.
 pub(super) struct Reading<'a> {
     session: &'a Session,
     since: Since,
@@ -206,7 +206,7 @@ impl<'a> Reading<'a> {
         Self { session, since: session.memtable.lock().now(), _no_row_leaves: guard }
     }
 
-    /// What was read, with what the table does not have yet. `merge` is told each partition's flush.
+    /// Merges what was read with the memtable. `merge` also gets each partition's flush ballot.
     pub(super) fn merged<T>(
         self,
         read: T,
@@ -215,7 +215,7 @@ impl<'a> Reading<'a> {
         self.with(|memtable, flush| if memtable.is_empty() { read } else { merge(read, memtable, flush) })
     }
 
-    /// Shows what the table does not have yet, and each partition's flush.
+    /// Calls `see` with the memtable and each partition's flush ballot.
     pub(super) fn with<T>(self, see: impl FnOnce(View<'_>, &dyn Fn(PartitionId) -> Ballot) -> T) -> T {
         let memtable = self.session.memtable.lock();
         let purge = self.session.purge.lock();
@@ -270,11 +270,11 @@ async fn query_once(
     };
     let result = tokio::select! {
         result = within(session.patience, rows) => result,
-        // Nobody wants it any more, and the store is not opened again before it has ended.
+        // Give up at once, since reopening the store waits for this call.
         () = session.lost.wait() => Err(StoreError::Unreachable("the connection was lost".to_owned())),
     };
     if matches!(result, Err(StoreError::Timeout(_) | StoreError::Unreachable(_))) {
-        // Whatever it still sends is nobody's.
+        // Discard the connection: a late reply may still arrive on it.
         drop(Client::take(client));
     }
     result

@@ -1,18 +1,16 @@
 //! From the redo log to the table.
 //!
-//! A row over what is known is committed to `tercet.redo`, as one value with the others of its commit, and kept in the
-//! memtable. Here it is brought into `tercet.entry`: when the store has been quiet for a moment, when it has waited long,
-//! or when there is much. Then the log's old end is deleted. What is in the log when a store opens is applied before
-//! anything is answered.
+//! Known writes are committed to `tercet.redo`, one value per commit, and kept in the memtable.
+//! This task moves them to `tercet.entry` when the store is idle, or when they are old or numerous,
+//! and then trims the log. Opening a store applies the whole log before serving.
 //!
-//! What reads rows by their keys looks into the memtable first. A row leaves it only once the table has it, so a key that
-//! is not found there is found in the table by a look that begins later. What walks the table takes the rows of the
-//! memtable along, and holds [`super::Session::table`] meanwhile, so that none leaves in between. What cannot take them along
-//! has them applied first: [`settle`].
+//! Reads by key check the memtable first. A row leaves it only once the table has it, so a later
+//! table read finds it. Scans merge the memtable in, and hold [`super::Session::table`] so that no
+//! row leaves meanwhile. Operations that cannot merge call [`settle`] first.
 //!
-//! A row may be applied twice, and an older version after a newer one: only a lower ballot is written over. But nothing
-//! says so of a row that was evicted. So a change of a partition settles it, and notes in the partition up to which seq
-//! the log has nothing more to say about it; no row of the partition goes to the log meanwhile
+//! Applying a row twice or out of order is harmless, because only lower ballots are overwritten.
+//! But an evicted row could come back that way. So a change settles its partition first, and
+//! records the seq up to which the log is obsolete for it. Meanwhile none of its rows enter the log
 //! ([`super::super::Write::known`]).
 
 use std::collections::HashSet;
@@ -35,17 +33,17 @@ use super::commit::{outcomes, prepared, upsert_rows};
 use super::connect::within;
 use super::error::{is_clean_abort, statement_error};
 
-/// Rows of one statement where there are many; the last commit's are taken whole.
+/// Rows per statement under pressure. Commits are not split.
 const APPLY_ROWS: usize = 1_000;
-/// The same while there is time: whoever wants a processor or the disk may have to wait until the statement is over.
+/// Rows per statement otherwise, kept small so that other work does not wait long.
 const APPLY_ROWS_ASIDE: usize = 100;
-/// Commits of which one statement deletes what the log has.
+/// The most log rows deleted per statement.
 const TRIM_ROWS_MAX: i64 = 500;
-/// So many are deleted together, unless all are.
+/// The fewest log rows worth deleting, unless that empties the log.
 const TRIM_ROWS_MIN: u64 = 64;
 /// After a failure.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// A start that applies so many rows says so.
+/// A startup that applies this many rows logs it.
 const MANY_ROWS: usize = 10_000;
 
 static APPLY: LazyLock<String> = LazyLock::new(upsert_rows);
@@ -53,7 +51,7 @@ static APPLY: LazyLock<String> = LazyLock::new(upsert_rows);
 const TRIM: &str = "DELETE FROM tercet.redo WHERE seq IN \
      (SELECT seq FROM tercet.redo WHERE seq < $1::bigint ORDER BY seq LIMIT $2::bigint)";
 
-/// Partitions whose rows somebody wants to have in the table.
+/// A request to apply all rows of these partitions.
 pub(super) struct Settle {
     partitions: Vec<PartitionId>,
     settled: oneshot::Sender<Result<(), StoreError>>,
@@ -130,18 +128,18 @@ async fn step(session: &Session, trimmed: &mut u64) -> Result<(), StoreError> {
     apply(session, &batch).await?;
     trim(session, trimmed).await?;
     if rest > 0 {
-        // Cut short by whoever wants rows in the table now, or by too many of them.
+        // The pause ends early on a settle request or under pressure.
         let _ = tokio::time::timeout(began.elapsed() * rest, session.apply_due.notified()).await;
     }
     Ok(())
 }
 
-/// Settles a few partitions for the one who wants fewest, so that nobody waits for a count of everything. `false`: nobody
-/// wants any.
+/// Works on the smallest settle request, so that small ones do not wait behind a full count.
+/// Returns `false` if there is none.
 async fn settle_some(session: &Session) -> Result<bool, StoreError> {
     let next = {
         let mut settling = session.settling.lock();
-        // Who asked may have gone.
+        // Drop requests whose caller has gone.
         settling.retain(|settle| !settle.settled.is_closed());
         let fewest = (0..settling.len()).min_by_key(|at| settling[*at].partitions.len());
         fewest.map(|at| settling.swap_remove(at))
@@ -167,8 +165,8 @@ async fn settle_some(session: &Session) -> Result<bool, StoreError> {
     outcome.map(|()| true)
 }
 
-/// Brings rows into the table and takes them out of the memtable. An error means that nothing has happened, or that the
-/// store is lost: a statement that may still be running must not land behind a change.
+/// Moves rows from the memtable to the table. After an error either nothing happened or the store
+/// is lost, because a statement that may still run must not land after a change.
 async fn apply(session: &Session, batch: &[(Place, Arc<Row>)]) -> Result<(), StoreError> {
     if let Err(error) = write(session, batch).await {
         session.memtable.lock().not_applied(batch, Instant::now());
@@ -207,8 +205,8 @@ async fn write(session: &Session, batch: &[(Place, Arc<Row>)]) -> Result<(), Sto
     Err(error)
 }
 
-/// What the table did not take is outdated, or else the row of a key that has its hash in common with another one. Nobody has ever
-/// found two such keys; who does shall hear of it.
+/// Logs hash collisions. A row that the table rejected is either superseded or shares its hash with
+/// another key, which has never been observed.
 async fn report_collisions(
     session: &Session,
     client: &Pooled,
@@ -223,9 +221,9 @@ async fn report_collisions(
     Ok(())
 }
 
-/// Deletes what the log has of commits all of whose rows are in the table.
+/// Deletes the log rows of fully applied commits.
 async fn trim(session: &Session, trimmed: &mut u64) -> Result<(), StoreError> {
-    // In this order: a commit is in the memtable before it no longer counts as under way.
+    // Read the ledger first: a commit enters the memtable before it stops being in flight.
     let open = session.ledger.lock().settled_seq() + 1;
     let (oldest, empty) = {
         let memtable = session.memtable.lock();
@@ -249,8 +247,8 @@ async fn trim(session: &Session, trimmed: &mut u64) -> Result<(), StoreError> {
     }
 }
 
-/// Applies all that the log holds: before anything is read from the table. `applied` is up to which seq it says nothing of
-/// each partition any more.
+/// Applies the whole log. Must run before any table read. `applied` gives, per partition, the seq
+/// up to which the log is obsolete.
 pub(super) async fn replay(client: &Client, applied: &[u64], patience: Duration) -> Result<(), StoreError> {
     debug_assert_eq!(applied.len(), usize::from(PARTITIONS));
     const LOG: &str = "SELECT seq, rows FROM tercet.redo ORDER BY seq";

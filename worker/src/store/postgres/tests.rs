@@ -1,4 +1,4 @@
-//! What only PostgreSQL can do to a store.
+//! Tests that need a real PostgreSQL.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,7 +60,7 @@ impl Fixture for OnPostgres {
 
 suite::tests!(OnPostgres::new());
 
-/// The same, where all rows go to the redo log that may.
+/// The same suite, with every eligible row going through the redo log.
 mod by_the_log {
     use super::*;
 
@@ -105,7 +105,7 @@ async fn put(store: &PostgresStore, row: Row) {
     assert_eq!(rows, [RowOutcome::Stored]);
 }
 
-/// Rows over what is known.
+/// A batch of known writes.
 fn known(rows: impl IntoIterator<Item = Row>) -> CommitBatch {
     let mut batch = batch(rows);
     batch.rows.iter_mut().for_each(|write| write.known = true);
@@ -186,7 +186,8 @@ async fn a_server_killed_in_mid_commit_leaves_it_unknown_and_heals() {
     put(&store, row("k", 4, "healed")).await;
 }
 
-/// Both tell the client; but the one who is told that his connection ends cannot know how far the commit had come.
+/// The client gets an error both times, but after a terminated backend it cannot know whether the
+/// commit happened.
 #[tokio::test]
 async fn a_commit_that_is_cancelled_has_not_happened_and_one_whose_backend_is_ended_may_have() {
     for (end, aborted) in [("pg_cancel_backend", true), ("pg_terminate_backend", false)] {
@@ -352,7 +353,7 @@ async fn the_end_of_the_control_connection_is_the_end_of_the_store() {
     let end_control = "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' \
          AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
     assert_eq!(admin.query(end_control, &[]).await.unwrap().len(), 1);
-    // Nobody has to ask: the end itself is told.
+    // The loss is reported without any call.
     store.lost().await;
     let outcome = store.commit(batch([row("k", 1, "v")])).await;
     assert!(matches!(outcome, CommitOutcome::Aborted(StoreError::Unreachable(_))), "{outcome:?}");
@@ -822,7 +823,7 @@ async fn every_table_and_column_is_explained() {
     assert_eq!(missing, [""; 0]);
 }
 
-/// Others would take it for the start that they know, and believe what it has forgotten.
+/// Others would mistake it for a boot that they know, and trust promises that it has forgotten.
 #[tokio::test]
 async fn data_that_was_set_back_starts_in_no_generation_that_there_was() {
     let (database, admin) = database().await;
@@ -908,7 +909,7 @@ async fn a_row_that_goes_to_the_table_at_once_takes_the_place_of_the_one_in_the_
     let large = row("a", 2, &"x".repeat(5_000));
     log(&store, [large.clone()]).await;
     assert_eq!(read_one(&store, "a").await, Some(large.clone()));
-    // What stands in the log stands in the way as what stands in the table does.
+    // A row in the log blocks older writes just like a row in the table.
     log(&store, [row("b", 5, "v")]).await;
     let outcome = store.commit(batch([row("a", 1, "late"), row("b", 4, "late"), row("b2", 1, "v")])).await;
     let CommitOutcome::Committed { rows, .. } = outcome else { panic!("{outcome:?}") };
