@@ -70,13 +70,13 @@ metrics! {
     READ_REPAIRS = Counter "tercet_read_repairs_total" ["result"]
         "Stale replicas found by reads: replicated (a quorum held the version), rewritten (none did).";
     REPAIR_QUEUE = Gauge "tercet_repair_queue" ["worker"]
-        "Keys and flushes that a quorum has and the worker missed, which wait to be repaired.";
+        "Keys and flushes that the worker missed, waiting for repair.";
     REPAIR_OVERFLOWS = Counter "tercet_repair_overflows_total" ["worker"]
         "Missed keys that the repair queue had no room for: they are repaired when they are read.";
     HEDGED_READS = Counter "tercet_hedged_reads_total" ["reason"]
         "Reads that asked the third replica, by reason (unequal, slow, failed).";
     REMEMBERED_READS = Counter "tercet_remembered_reads_total" ["result"]
-        "Reads of keys that the owner remembers: proven (answered from memory), unproven (the replicas were asked after all).";
+        "Reads that hit the frontend's cache, by result: proven (answered from it), unproven (sent to the replicas anyway).";
     TAKEOVERS = Counter "tercet_partition_takeovers_total" ["outcome"] "Partition take-overs that ended, by outcome (owned, failed).";
     PARTITIONS_OWNED = Gauge "tercet_partitions_owned" [] "Partitions that this frontend owns.";
     PARTITIONS_UNDER_REPLICATED = Gauge "tercet_partitions_under_replicated" [] "Partitions with an unreachable replica.";
@@ -97,28 +97,28 @@ metrics! {
     WORKER_HEALTH = Gauge "tercet_worker_health" ["worker"] "Failure detector's verdict: 3 alive, 2 suspect, 1 dead, 0 never seen.";
     WORKER_HEARTBEAT_AGE = Gauge "tercet_worker_heartbeat_age_seconds" ["worker"] "Time since the worker's last heartbeat.";
     RING_EPOCH = Gauge "tercet_ring_epoch" [] "Configuration number of the ring.";
-    RING_OWNERSHIP = Gauge "tercet_ring_ownership_ratio" ["worker"] "Share of all replicas that the worker is to hold.";
+    RING_OWNERSHIP = Gauge "tercet_ring_ownership_ratio" ["worker"] "Share of all replicas assigned to the worker.";
 
     // Frontend: healing.
     HEALING_TASKS = Counter "tercet_healing_tasks_total" ["kind", "outcome"]
         "Healing tasks that ended, by kind (copy, touched, delta, collect, scrub) and outcome (done, failed, obsolete).";
     HEALING_BACKLOG = Gauge "tercet_healing_backlog" ["kind"]
-        "Healing tasks that wait, by kind; for scrub, the partitions that were not compared since their replicas have started.";
+        "Waiting healing tasks by kind. For scrub: partitions not compared since a replica restarted.";
     HEALING_UNDER_WAY = Gauge "tercet_healing_tasks_under_way" [] "Healing tasks under way.";
     HEALING_OLDEST_COMPARE = Gauge "tercet_healing_oldest_compare_age_seconds" []
-        "Time since the partition was compared that was compared longest ago.";
+        "Age of the least recent comparison among all partitions.";
     COPIED_ROWS = Counter "tercet_copied_rows_total" ["result"]
-        "Rows of partitions copied to new replicas, by result: sent, kept (the new replica had them), evicted (it had to give them up).";
+        "Rows in copies to new replicas, by result: sent, kept (already there), evicted (stale and deleted).";
     COPIED_BYTES = Counter "tercet_copied_bytes_total" [] "Bytes of rows sent to new replicas.";
     COMPARED_PARTITIONS = Counter "tercet_compared_partitions_total" ["result"]
         "Comparisons of all replicas of a partition, by result: equal, repaired.";
-    COMPARED_ROWS = Counter "tercet_compared_rows_total" [] "Rows that comparisons of whole partitions looked at.";
+    COMPARED_ROWS = Counter "tercet_compared_rows_total" [] "Rows covered by comparisons of whole partitions.";
     COMPARED_STRETCHES = Counter "tercet_compared_stretches_total" []
-        "Stretches of partitions that were read row by row because their checksums differed.";
+        "Key ranges read row by row because their checksums differed.";
     REPAIRED_ROWS = Counter "tercet_repaired_rows_total" ["result"]
-        "Rows that replicas lacked: replicated (a quorum held the version), rewritten (by the owner, as none did).";
-    REPAIRED_BYTES = Counter "tercet_repaired_bytes_total" [] "Bytes of rows given to replicas that lacked them.";
-    REPAIRED_FLUSHES = Counter "tercet_repaired_flushes_total" [] "Flushes given to replicas that lacked them.";
+        "Repaired rows, by result: replicated (copied from a quorum), rewritten (no quorum had the version).";
+    REPAIRED_BYTES = Counter "tercet_repaired_bytes_total" [] "Bytes of rows sent to replicas that missed them.";
+    REPAIRED_FLUSHES = Counter "tercet_repaired_flushes_total" [] "Flushes sent to replicas that missed them.";
     JOURNAL_KEYS = Counter "tercet_journal_keys_total" [] "Keys that delta syncs found in the journals of peers.";
     COLLECTED_TOMBSTONES = Counter "tercet_collected_tombstones_total" [] "Tombstones deleted from all replicas.";
 
@@ -135,7 +135,7 @@ metrics! {
     REDO_BYTES = Gauge "tercet_postgres_redo_bytes" [] "Length of the redo log that a restart would apply.";
     REDO_APPLIED_ROWS = Counter "tercet_postgres_redo_applied_rows_total" [] "Rows that went from the redo log to the table.";
     POSTGRES_READ_SECONDS = Histogram "tercet_postgres_read_duration_seconds" [] "Time of one batch of cache misses.", SECONDS;
-    POSTGRES_CONNECTED = Gauge "tercet_postgres_connected" [] "1 while the worker may use its database.";
+    POSTGRES_CONNECTED = Gauge "tercet_postgres_connected" [] "1 while the worker is connected to its database.";
     POSTGRES_RECONNECTS = Counter "tercet_postgres_reconnects_total" [] "Times the worker lost its database and connected again.";
     POOL_CONNECTIONS = Gauge "tercet_postgres_pool_connections" ["state"] "Connections of the pool, by state (idle, in_use).";
     POOL_WAIT_SECONDS = Histogram "tercet_postgres_pool_wait_seconds" [] "Time spent waiting for a pooled connection.", SECONDS;
@@ -147,7 +147,7 @@ metrics! {
     READ_ONLY = Gauge "tercet_worker_read_only" [] "1 while the worker refuses writes (disk full).";
 
     // Both.
-    BUILD_INFO = Gauge "tercet_build_info" ["version", "role"] "Always 1; the labels say what runs.";
+    BUILD_INFO = Gauge "tercet_build_info" ["version", "role"] "Always 1; the labels give the version and role.";
 }
 
 impl Metric {

@@ -119,7 +119,7 @@ fn raise_file_limit() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard.min(OPEN_FILES_MAX), hard));
     if let Err(error) = raised {
-        tracing::warn!(%error, "the limit on open files stays as it is; it may allow fewer clients than wanted");
+        tracing::warn!(%error, "cannot raise the limit on open files; it may allow fewer clients than configured");
     }
 }
 

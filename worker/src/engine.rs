@@ -390,7 +390,7 @@ impl Engine {
             CommitOutcome::Aborted(error @ StoreError::Unreachable(_)) => {
                 debug!(%error, what, "a transaction was not begun");
             }
-            CommitOutcome::Aborted(error) => warn!(%error, what, "a transaction did not happen"),
+            CommitOutcome::Aborted(error) => warn!(%error, what, "a transaction was aborted"),
             CommitOutcome::Unknown(error) => {
                 error!(%error, what, "the outcome of a transaction is unknown");
             }
@@ -471,7 +471,7 @@ impl Engine {
                     Ok(()) => {
                         self.usage();
                     }
-                    Err(error) => warn!(%error, "promises could not be kept"),
+                    Err(error) => warn!(%error, "cannot store promises"),
                 }
                 self.with(|replica| replica.on_promises(outcome));
             }
@@ -496,10 +496,10 @@ impl Engine {
                         key_hash = format_args!("{:032x}", u128::from_be_bytes(key.0)),
                         %higher,
                         %lower,
-                        "a version has seen one of a higher ballot; both are in tercet.conflict"
+                        "clocks of two versions contradict their ballots; both are in tercet.conflict"
                     ),
                     Ok(false) => {}
-                    Err(error) => warn!(%error, %higher, %lower, "a conflict of clocks could not be kept"),
+                    Err(error) => warn!(%error, %higher, %lower, "cannot save a clock conflict"),
                 }
             }
             drop(gate);
@@ -522,7 +522,7 @@ impl Engine {
                     self.lost.notified().await;
                 }
             }
-            warn!("the store is lost; requests are refused until it is open again");
+            warn!("refusing requests until the database is reopened");
             let mut backoff = reopen_backoff();
             let mut reported = None;
             while let Err(error) = self.open().await {

@@ -128,7 +128,7 @@ pub(crate) async fn beat(
         if reported {
             debug!(frontend = name, code = ?status.code(), error = status.message(), "no heartbeat");
         } else {
-            warn!(frontend = name, code = ?status.code(), error = status.message(), "no heartbeat; will try again");
+            warn!(frontend = name, code = ?status.code(), error = status.message(), "cannot send heartbeats; will try again");
             reported = true;
         }
         tokio::time::sleep(backoff.next_wait()).await;

@@ -260,7 +260,7 @@ impl Receiver {
                 Ok(true) => return,
                 Ok(false) => Refusal::NoBody,
                 Err(error) => {
-                    debug!(%error, "whether a value's bytes are here cannot be said");
+                    debug!(%error, "cannot check whether a large value is stored");
                     Refusal::Unavailable
                 }
             };

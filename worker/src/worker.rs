@@ -177,7 +177,7 @@ impl Worker {
         let result = match tokio::time::timeout(DRAIN_MAX, &mut self.server).await {
             Ok(ended) => ended.unwrap_or(Err(RunError::Ended)),
             Err(_) => {
-                warn!("callers did not take their last answers in time");
+                warn!("frontends did not read their last replies before shutdown");
                 self.server.abort();
                 Ok(())
             }

@@ -122,7 +122,7 @@ impl<R: Role> clap::Args for Flags<R> {
             if row.secret {
                 let twin: &'static str = twin_key(row.key);
                 let help = format!(
-                    "File that holds it, so that it shows in no process list [env: {}]",
+                    "Read it from this file, which keeps it out of the process list [env: {}]",
                     variable(twin)
                 );
                 command = command.arg(clap::Arg::new(twin).long(twin).value_name("FILE").help(help));

@@ -7,7 +7,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
         "threads",
         "N",
         "one, or two where there are more than two cores",
-        "Threads that run the role",
+        "Threads that serve requests",
     ),
     Setting::new(
         "log",

@@ -125,8 +125,8 @@ impl Embedded {
         for (worker, found) in &findings {
             if found.is_trusted_early && !worker.findings.is_trusted_early {
                 tracing::warn!(worker = %worker.id(),
-                    "votes although a member is missing who could tell whether this worker's disk was put \
-                    back to an older state; those who are there know of nothing that it lacks");
+                    "worker may vote although a member is down that could detect a rollback of its disk; \
+                    the other members found none");
             }
         }
         self.shared.change_if(|members| {
@@ -166,7 +166,7 @@ impl Embedded {
             (Taken::Renewed(uuid), _) => {
                 let JournalMark { uuid: was, boot_generation, journal_seq, .. } = worker;
                 tracing::warn!(worker = %id, was, uuid, boot_generation, journal_seq,
-                    "worker lost something that it once said; it is another one now");
+                    "worker has lost acknowledged data and has taken a new identity");
                 self.shared.change(|members, _, _| members.renewed(worker));
             }
             // Heartbeats and the breaker already report a worker that is down or restarting, and
@@ -228,15 +228,14 @@ impl Embedded {
             tracing::warn!(
                 held,
                 given,
-                "the workers formed this cluster with another list than the settings give; \
-                theirs is used, the list in the settings is for forming only"
+                "the stored ring differs from the `workers` setting, which only applies at the first start"
             );
         } else {
             tracing::info!(
                 number = config.epoch.0,
                 held,
                 given,
-                "the workers' ring is used; the settings' list formed it"
+                "using the stored ring, which has changed since the first start"
             );
         }
     }

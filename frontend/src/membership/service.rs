@@ -120,7 +120,7 @@ impl Beats {
                 tracing::info!(worker = %id, address, uuid, generation, "worker registered");
                 let view = self.shared.view.borrow().clone();
                 if view.get(&id).is_some_and(|worker| worker.standing == Standing::Replaced) {
-                    tracing::warn!(worker = %id, uuid, "worker came back over other data: it is not let vote");
+                    tracing::warn!(worker = %id, uuid, "worker returned with different data and may not vote yet");
                 }
                 self.worker = Some((id, session));
                 Ok(())

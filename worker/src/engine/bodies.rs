@@ -136,7 +136,7 @@ impl Engine {
             if let Ok(_gate) = self.pass() {
                 match self.store.drop_bodies(self.bodies.spared()).await {
                     Ok(0) => {}
-                    Ok(bodies) => debug!(bodies, "values that were replaced are deleted"),
+                    Ok(bodies) => debug!(bodies, "deleted unreferenced large values"),
                     Err(error) => debug!(%error, "replaced values could not be deleted; will try again"),
                 }
             }

@@ -59,7 +59,7 @@ impl Engine {
             tokio::time::sleep(began.elapsed() * PAUSE_FACTOR).await;
         }
         if rows > 0 {
-            info!(rows, "rows of partitions that this worker no longer holds are deleted");
+            info!(rows, "deleted the rows of partitions that moved to other workers");
         }
         true
     }

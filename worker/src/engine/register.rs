@@ -128,10 +128,7 @@ impl Engine {
         self.renewing.store(true, Ordering::Relaxed);
         let uuid = self.store.renew_identity().await?;
         self.renewing.store(false, Ordering::Relaxed);
-        warn!(
-            old,
-            uuid, "the data has lost something that this worker once said: it has another identity now"
-        );
+        warn!(old, uuid, "the database has lost acknowledged data; this worker has taken a new identity");
         if let Some(identity) = self.identity.lock().as_mut() {
             identity.worker_uuid.clone_from(&uuid);
         }

@@ -244,7 +244,7 @@ impl Driver {
         if let Some(why) = &why
             && kind != self.waits_for
         {
-            tracing::info!(%why, "a ring change waits");
+            tracing::info!(%why, "ring change postponed");
         }
         self.waits_for = kind;
         self.cluster.healing.progress.waits(why.map(|why| why.to_string()));

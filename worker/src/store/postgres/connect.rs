@@ -103,7 +103,7 @@ impl Lost {
     /// Logs the first reason only: what follows is its consequence.
     pub(super) fn lose(&self, reason: &str) {
         if self.close() {
-            tracing::warn!(reason, "the database is lost until it is opened again");
+            tracing::warn!(reason, "lost the connection to the database");
         }
     }
 

@@ -129,7 +129,7 @@ pub(super) async fn run(session: &Session) {
         };
         match purge(session, partition).await {
             Ok(0) => {}
-            Ok(rows) => tracing::debug!(%partition, rows, "flushed rows are deleted"),
+            Ok(rows) => tracing::debug!(%partition, rows, "deleted flushed rows"),
             Err(_) if session.lost.check().is_err() => return,
             Err(error) => {
                 tracing::warn!(%error, %partition, "flushed rows could not be deleted; will try again");

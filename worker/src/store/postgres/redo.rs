@@ -93,7 +93,7 @@ pub(super) async fn run(session: &Session) {
             return;
         }
         if let Err(error) = outcome {
-            tracing::warn!(%error, "rows of the log could not be brought into the table; will try again");
+            tracing::warn!(%error, "cannot apply the redo log; will try again");
             tokio::time::sleep(RETRY_AFTER).await;
         }
     }
@@ -216,7 +216,7 @@ async fn report_collisions(
     let outcomes = outcomes(session, client, rows, HashSet::new()).await?;
     for ((place, row), _) in batch.iter().zip(outcomes).filter(|(_, o)| *o == RowOutcome::KeyCollision) {
         let hash = format_args!("{:032x}", u128::from_be_bytes(place.1.0));
-        tracing::error!(key = ?row.key, key_hash = %hash, "another key has the same hash; this one's value is not kept");
+        tracing::error!(key = ?row.key, key_hash = %hash, "key hash collision: the value was not stored");
     }
     Ok(())
 }
@@ -267,7 +267,7 @@ pub(super) async fn replay(client: &Client, applied: &[u64], patience: Duration)
         return Ok(());
     }
     if rows >= MANY_ROWS {
-        tracing::info!(rows, "bringing into the table what the log holds");
+        tracing::info!(rows, "applying the redo log");
     }
     let statement = within(patience, client.prepare(&APPLY)).await?;
     let all: Vec<_> = PartitionId::all().collect();
@@ -275,6 +275,6 @@ pub(super) async fn replay(client: &Client, applied: &[u64], patience: Duration)
         let rows = RowColumns::new(part.iter().map(|(place, row)| (*place, &**row)))?;
         within(patience, client.execute(&statement, &rows.params())).await?;
     }
-    tracing::debug!(rows, took = ?now.elapsed(), "the table has what the log held");
+    tracing::debug!(rows, took = ?now.elapsed(), "applied the redo log");
     Ok(())
 }
