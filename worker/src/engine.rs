@@ -562,7 +562,7 @@ impl Engine {
 
     pub(crate) async fn scan(
         &self,
-        from: crate::store::ScanFrom,
+        from: crate::store::RowId,
         options: crate::store::ScanOptions,
     ) -> Result<Page, StoreError> {
         let _gate = self.pass()?;
@@ -576,7 +576,7 @@ impl Engine {
 
     pub(crate) async fn list(
         &self,
-        from: crate::store::ScanFrom,
+        from: crate::store::RowId,
         options: crate::store::ListOptions,
     ) -> Result<Listing, StoreError> {
         let _gate = self.pass()?;

@@ -23,7 +23,7 @@ use tracing::debug;
 use crate::engine::{Engine, Refused, Registration, ReplyQueue};
 use crate::replica::Arrival;
 use crate::store::{
-    Count, Counts, ListOptions, Listing, Page, PieceOf, Place, ScanFrom, ScanOptions, StoreError,
+    Count, Counts, ListOptions, Listing, Page, PieceOf, Place, RowId, ScanOptions, StoreError,
 };
 
 /// Rows of one scan page.
@@ -286,7 +286,7 @@ fn piece_from_wire(
     Ok(PieceOf { place, body, nth })
 }
 
-fn scan_from_wire(request: &v1::ScanRequest) -> Result<(ScanFrom, ScanOptions), Status> {
+fn scan_from_wire(request: &v1::ScanRequest) -> Result<(RowId, ScanOptions), Status> {
     let partition = partition_from_wire(request.first_partition).map_err(invalid)?;
     let last_partition = partition_from_wire(request.last_partition).map_err(invalid)?;
     let hash = match &request.from_hash[..] {
@@ -305,7 +305,7 @@ fn scan_from_wire(request: &v1::ScanRequest) -> Result<(ScanFrom, ScanOptions), 
             last: database_from_wire(request.last_database).map_err(invalid)?,
         },
     };
-    Ok((ScanFrom { partition, hash }, options))
+    Ok((RowId { partition, hash }, options))
 }
 
 fn counts_to_wire(mut counts: Counts) -> v1::CountReply {

@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use libfuzzer_sys::{Corpus, fuzz_target};
 use tercet_commands::{Flag, Reply};
 use tercet_common::PartitionId;
-use tercet_frontend::coordinator::{ScanFilter, ScanPage, ScanPosition};
+use tercet_frontend::coordinator::{ScanFilter, ScanPage, RowId};
 use tercet_frontend::resp::command::table::{Entry, TABLE};
 use tercet_frontend::resp::scanner::{Limits, Scanner};
 use tercet_fuzz::store::{Store, VALUE_BYTES_MAX};
@@ -77,7 +77,7 @@ fn choose(words: &mut Vec<Bytes>) -> Option<&'static Entry> {
 }
 
 fn contents(store: &Store) -> ScanPage {
-    let from = ScanPosition::start_of(PartitionId::new(0).expect("there are partitions"));
+    let from = RowId::start_of(PartitionId::new(0).expect("there are partitions"));
     let filter = ScanFilter {
         limit: usize::MAX,
         with_data: true,

@@ -16,7 +16,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use libfuzzer_sys::{Corpus, fuzz_target};
 use tercet_common::PartitionId;
 use tercet_frontend::Config;
-use tercet_frontend::coordinator::{ScanFilter, ScanPosition};
+use tercet_frontend::coordinator::{ScanFilter, RowId};
 use tercet_frontend::rest::fuzzing::Gateway;
 use tercet_fuzz::store::{Store, VALUE_BYTES_MAX};
 
@@ -106,7 +106,7 @@ impl Server {
     }
 
     fn keys(&self) -> Vec<Vec<u8>> {
-        let from = ScanPosition::start_of(PartitionId::new(0).expect("there are partitions"));
+        let from = RowId::start_of(PartitionId::new(0).expect("there are partitions"));
         let filter = ScanFilter {
             limit: 10,
             with_data: false,

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tercet_common::{KeyFilter, ListedKey, UnixMillis};
 
-use super::api::{KeyPage, ScanPosition};
+use super::api::{KeyPage, RowId};
 
 /// Older pages are too stale to use.
 pub const AGE_MAX: Duration = Duration::from_secs(2);
@@ -37,7 +37,7 @@ const NUMBERS: ScanNumber = 1 << NUMBER_BITS;
 pub struct Ahead {
     keys: std::vec::IntoIter<ListedKey>,
     /// Where the next page begins; `None` at the end.
-    pub next: Option<ScanPosition>,
+    pub next: Option<RowId>,
     filter: KeyFilter,
     /// When reading began, by both clocks.
     since: Instant,
@@ -68,8 +68,8 @@ impl Ahead {
     }
 
     /// Where the scan continues.
-    fn begins_at(&self) -> Option<ScanPosition> {
-        let place = self.peek().map(|key| ScanPosition { partition: key.place.0, hash: key.place.1 });
+    fn begins_at(&self) -> Option<RowId> {
+        let place = self.peek().map(|key| RowId { partition: key.place.0, hash: key.place.1 });
         place.or(self.next)
     }
 }
@@ -105,7 +105,7 @@ impl ReadAhead {
         &self,
         number: ScanNumber,
         filter: &KeyFilter,
-        is_here: impl Fn(ScanPosition) -> bool,
+        is_here: impl Fn(RowId) -> bool,
         now: Instant,
     ) -> Option<Ahead> {
         let page = self.0.lock().take(number)?;

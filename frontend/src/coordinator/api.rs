@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+pub use tercet_common::RowId;
 use tercet_common::{
-    Ballot, Content, Database, Databases, Key, KeyFilter, KeyHash, ListedKey, PartitionId, Row, UnixMillis,
-    VectorClock, WorkerId,
+    Ballot, Content, Database, Databases, Key, KeyFilter, ListedKey, Row, UnixMillis, VectorClock, WorkerId,
 };
 use tokio::sync::oneshot;
 
@@ -148,27 +148,6 @@ pub enum Op {
     Write(WriteOp),
 }
 
-/// A place in the order in which keys are scanned: by partition, then by key hash. Inclusive.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ScanPosition {
-    pub partition: PartitionId,
-    pub hash: KeyHash,
-}
-
-impl ScanPosition {
-    pub fn start_of(partition: PartitionId) -> Self {
-        Self { partition, hash: KeyHash([0; 16]) }
-    }
-
-    /// The first position after `hash` in `partition`; `None` past the last one of all.
-    pub fn after(partition: PartitionId, hash: KeyHash) -> Option<Self> {
-        match u128::from_be_bytes(hash.0).checked_add(1) {
-            Some(next) => Some(Self { partition, hash: KeyHash(next.to_be_bytes()) }),
-            None => PartitionId::new(partition.get() + 1).map(Self::start_of),
-        }
-    }
-}
-
 /// What a scan wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScanFilter {
@@ -186,7 +165,7 @@ pub struct ScanFilter {
 pub struct ScanPage {
     pub rows: Vec<Row>,
     /// Where the next page starts; `None` at the end.
-    pub next: Option<ScanPosition>,
+    pub next: Option<RowId>,
 }
 
 /// Live keys in scan order.
@@ -194,7 +173,7 @@ pub struct ScanPage {
 pub struct KeyPage {
     pub keys: Vec<ListedKey>,
     /// Where the next page starts; `None` at the end.
-    pub next: Option<ScanPosition>,
+    pub next: Option<RowId>,
     /// The time by which expiry was judged.
     pub at: UnixMillis,
 }
@@ -251,12 +230,12 @@ pub trait Engine: Send + Sync + 'static {
     /// Deletes all keys of database 0. One chosen flush per partition; not atomic across partitions.
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>>;
     /// A page of the keys at or after `from`. Weak: a key that lives through the whole scan is seen at least once.
-    fn scan(&self, from: ScanPosition, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>>;
+    fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>>;
     /// A page of about `limit` live keys at or after `from`. It may come short, even empty, although more follow. Weak in
     /// the same way.
     fn keys(
         &self,
-        from: ScanPosition,
+        from: RowId,
         limit: usize,
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>>;
@@ -265,7 +244,7 @@ pub trait Engine: Send + Sync + 'static {
     fn worker_page(
         &self,
         worker: &str,
-        from: ScanPosition,
+        from: RowId,
         limit: usize,
         database: Database,
     ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>>;
@@ -458,16 +437,11 @@ impl Coordinator {
         self.engine.databases()
     }
 
-    pub async fn scan(&self, from: ScanPosition, filter: ScanFilter) -> Result<ScanPage, OpError> {
+    pub async fn scan(&self, from: RowId, filter: ScanFilter) -> Result<ScanPage, OpError> {
         self.engine.scan(from, filter).await
     }
 
-    pub async fn keys(
-        &self,
-        from: ScanPosition,
-        limit: usize,
-        filter: KeyFilter,
-    ) -> Result<KeyPage, OpError> {
+    pub async fn keys(&self, from: RowId, limit: usize, filter: KeyFilter) -> Result<KeyPage, OpError> {
         self.engine.keys(from, limit, filter).await
     }
 
@@ -478,7 +452,7 @@ impl Coordinator {
     pub async fn worker_page(
         &self,
         worker: &str,
-        from: ScanPosition,
+        from: RowId,
         limit: usize,
         database: Database,
     ) -> Result<ScanPage, WorkerReadError> {

@@ -19,7 +19,7 @@ use tercet_proto::v1;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 
-use super::api::{Found, OpError, ReadLevel, ScanPage, ScanPosition};
+use super::api::{Found, OpError, ReadLevel, RowId, ScanPage};
 use super::cluster::Cluster;
 use super::core::{Cargo, Completion, Group, Lacking, Moved, ReadDone, Replicas, Transfer, WorkerIx};
 
@@ -369,7 +369,7 @@ impl Cluster {
         for row in page.rows {
             if let Some(body) = row.content.body() {
                 if bytes > 0 && bytes + row.content.data_len() > PAGE_BYTES_MAX {
-                    page.next = Some(ScanPosition { partition: row.key.partition(), hash: row.key.hash() });
+                    page.next = Some(RowId { partition: row.key.partition(), hash: row.key.hash() });
                     break;
                 }
                 bytes += row.content.data_len();

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, TryStreamExt, future, stream};
 use tercet_common::{Content, Database, Databases, PartitionId};
 
 use super::announced::Sight;
-use super::api::{Change, Coordinator, OpError, ScanFilter, ScanPosition};
+use super::api::{Change, Coordinator, OpError, RowId, ScanFilter};
 
 const PAGE_KEYS: usize = 10_000;
 /// Deletions under way at once.
@@ -44,7 +44,7 @@ impl Coordinator {
             return Ok(());
         }
         let filter = ScanFilter { limit: PAGE_KEYS, with_data: false, expired_by: None, databases };
-        let mut from = Some(ScanPosition::start_of(PartitionId::MIN));
+        let mut from = Some(RowId::start_of(PartitionId::MIN));
         while let Some(at) = from {
             let page = self.scan(at, filter).await?;
             let delete = |row: tercet_common::Row| {

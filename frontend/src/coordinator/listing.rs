@@ -18,7 +18,7 @@ use tercet_proto::listing::{keys_from_wire, with_filter};
 use tercet_proto::v1;
 use tokio::sync::Semaphore;
 
-use super::api::{Coordinator, KeyPage, OpError, ScanPosition};
+use super::api::{Coordinator, KeyPage, OpError, RowId};
 use super::cluster::{Cluster, ClusterEngine};
 use super::pages::{self, Plan, View};
 use crate::replica::link::Link;
@@ -40,7 +40,7 @@ static TURN: AtomicUsize = AtomicUsize::new(0);
 
 pub(super) async fn list(
     cluster: &Arc<Cluster>,
-    from: ScanPosition,
+    from: RowId,
     limit: usize,
     filter: &KeyFilter,
 ) -> Result<KeyPage, OpError> {
@@ -102,7 +102,7 @@ fn listed_as(row: Option<&Row>, listed: &ListedKey) -> Option<ListedKey> {
 #[derive(Clone)]
 struct WorkerPage {
     keys: Vec<ListedKey>,
-    next: Option<ScanPosition>,
+    next: Option<RowId>,
 }
 
 fn worker_page(reply: v1::ScanReply, filter: &KeyFilter, now: UnixMillis) -> Result<WorkerPage, String> {
@@ -123,7 +123,7 @@ fn worker_page(reply: v1::ScanReply, filter: &KeyFilter, now: UnixMillis) -> Res
 struct Merged {
     keys: Vec<ListedKey>,
     in_doubt: Vec<ListedKey>,
-    next: Option<ScanPosition>,
+    next: Option<RowId>,
 }
 
 /// What lies past the end of the shortest unfinished page is not known yet, so the merged page ends there.
@@ -213,7 +213,7 @@ mod tests {
         let all = keys(&names.iter().map(String::as_str).collect::<Vec<_>>());
         let cut = |worker, len: usize| {
             let (partition, hash) = all[len].place;
-            let next = Some(ScanPosition { partition, hash });
+            let next = Some(RowId { partition, hash });
             (worker, WorkerPage { keys: all[..len].to_vec(), next })
         };
         let stable = held_by(&[0, 1, 2], None);

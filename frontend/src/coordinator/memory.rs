@@ -19,8 +19,8 @@ use tercet_common::{
 
 use self::locks::Waiting;
 use super::api::{
-    Change, DrainError, Engine, Found, KeyCounts, KeyPage, Op, OpError, ReadOp, ScanFilter, ScanPage,
-    ScanPosition, Update, WorkerReadError, WriteOp, Written,
+    Change, DrainError, Engine, Found, KeyCounts, KeyPage, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage,
+    Update, WorkerReadError, WriteOp, Written,
 };
 use super::status::{ClusterStatus, HealingStatus, NextFailure, PartitionStatus, RingStatus};
 use super::transaction::{Locked, Need};
@@ -150,13 +150,13 @@ impl MemoryEngine {
         if len > max { Err(OpError::ValueTooLarge { len, max }) } else { Ok(()) }
     }
 
-    fn page(&self, from: ScanPosition, filter: ScanFilter) -> ScanPage {
+    fn page(&self, from: RowId, filter: ScanFilter) -> ScanPage {
         let now = self.now();
         let state = self.state.lock();
         let mut page = ScanPage::default();
         for ((partition, hash), row) in state.rows.range((from.partition, from.hash)..) {
             if page.rows.len() >= filter.limit.max(1) {
-                page.next = Some(ScanPosition { partition: *partition, hash: *hash });
+                page.next = Some(RowId { partition: *partition, hash: *hash });
                 break;
             }
             let wanted = match filter.expired_by {
@@ -174,14 +174,14 @@ impl MemoryEngine {
         page
     }
 
-    fn key_page(&self, from: ScanPosition, limit: usize, filter: &KeyFilter) -> KeyPage {
+    fn key_page(&self, from: RowId, limit: usize, filter: &KeyFilter) -> KeyPage {
         let at = self.now();
         let state = self.state.lock();
         let keys = state.rows.range((from.partition, from.hash)..);
         let keys = keys.filter_map(|(place, row)| ListedKey::of(row, *place));
         let mut keys = keys.filter(|key| key.is_live(at) && filter.wants(key));
         let page = keys.by_ref().take(limit.max(1)).collect();
-        let next = keys.next().map(|key| ScanPosition { partition: key.place.0, hash: key.place.1 });
+        let next = keys.next().map(|key| RowId { partition: key.place.0, hash: key.place.1 });
         KeyPage { keys: page, next, at }
     }
 }
@@ -210,14 +210,14 @@ impl Engine for MemoryEngine {
         Box::pin(async { Ok(()) })
     }
 
-    fn scan(&self, from: ScanPosition, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+    fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         let page = self.page(from, filter);
         Box::pin(async move { Ok(page) })
     }
 
     fn keys(
         &self,
-        from: ScanPosition,
+        from: RowId,
         limit: usize,
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
@@ -241,7 +241,7 @@ impl Engine for MemoryEngine {
     fn worker_page(
         &self,
         worker: &str,
-        from: ScanPosition,
+        from: RowId,
         limit: usize,
         database: Database,
     ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>> {

@@ -30,6 +30,6 @@ mod transactor;
 
 pub use api::{
     Answer, Change, Coordinator, DrainError, Engine, Found, KeyCount, KeyCounts, KeyPage, Op, OpError,
-    ReadLevel, ReadOp, ScanFilter, ScanPage, ScanPosition, Update, WorkerReadError, WriteOp, Written,
+    ReadLevel, ReadOp, RowId, ScanFilter, ScanPage, Update, WorkerReadError, WriteOp, Written,
 };
 pub use transaction::{CommitError, Need, Transaction};

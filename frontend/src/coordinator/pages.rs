@@ -12,7 +12,7 @@ use tercet_common::quorum::majority;
 use tercet_common::{KeyHash, PARTITIONS, PartitionId};
 use tercet_proto::v1;
 
-use super::api::{OpError, ScanPosition};
+use super::api::{OpError, RowId};
 use super::cluster::Formed;
 use super::roster::RingState;
 use crate::replica::link::Link;
@@ -147,7 +147,7 @@ pub(super) async fn ask(link: Arc<Link>, request: v1::ScanRequest) -> Result<v1:
 }
 
 /// A request for what is at or after a position, up to the last partition.
-pub(super) fn request(from: ScanPosition, limit: usize) -> v1::ScanRequest {
+pub(super) fn request(from: RowId, limit: usize) -> v1::ScanRequest {
     v1::ScanRequest {
         first_partition: from.partition.get().into(),
         last_partition: u32::from(PARTITIONS) - 1,
@@ -157,10 +157,10 @@ pub(super) fn request(from: ScanPosition, limit: usize) -> v1::ScanRequest {
     }
 }
 
-pub(super) fn position(wire: v1::ScanPosition) -> Result<ScanPosition, String> {
+pub(super) fn position(wire: v1::ScanPosition) -> Result<RowId, String> {
     let partition = tercet_proto::convert::partition_from_wire(wire.partition).map_err(|e| e.to_string())?;
     let hash = KeyHash(wire.hash.as_ref().try_into().map_err(|_| "a key hash has 16 bytes".to_owned())?);
-    Ok(ScanPosition { partition, hash })
+    Ok(RowId { partition, hash })
 }
 
 #[cfg(test)]

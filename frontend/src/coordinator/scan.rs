@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use tercet_common::{Database, PartitionId, Row, UnixMillis};
 use tercet_proto::v1;
 
-use super::api::{KeyCount, KeyCounts, OpError, ScanFilter, ScanPage, ScanPosition, WorkerReadError};
+use super::api::{KeyCount, KeyCounts, OpError, RowId, ScanFilter, ScanPage, WorkerReadError};
 use super::cluster::Cluster;
 use super::core::WorkerIx;
 use super::pages::{self, PAGE_TIMEOUT, Plan, View};
@@ -23,11 +23,7 @@ use crate::replica::link::Link;
 /// The most rows requested from a worker at once.
 const PAGE_ROWS_MAX: usize = 10_000;
 
-pub(super) async fn scan(
-    cluster: &Cluster,
-    from: ScanPosition,
-    filter: ScanFilter,
-) -> Result<ScanPage, OpError> {
+pub(super) async fn scan(cluster: &Cluster, from: RowId, filter: ScanFilter) -> Result<ScanPage, OpError> {
     let view = View::of(cluster.formed().ok_or(OpError::Loading)?);
     let request = v1::ScanRequest {
         with_data: filter.with_data,
@@ -53,9 +49,9 @@ pub(super) async fn scan(
 /// merged page ends there.
 fn merge(pages: Vec<ScanPage>, filter: ScanFilter, now: UnixMillis) -> ScanPage {
     let next = pages.iter().filter_map(|page| page.next).min();
-    let mut newest: BTreeMap<ScanPosition, Row> = BTreeMap::new();
+    let mut newest: BTreeMap<RowId, Row> = BTreeMap::new();
     for row in pages.into_iter().flat_map(|page| page.rows) {
-        let place = ScanPosition { partition: row.key.partition(), hash: row.key.hash() };
+        let place = RowId { partition: row.key.partition(), hash: row.key.hash() };
         if next.is_some_and(|next| place >= next) {
             continue;
         }
@@ -152,7 +148,7 @@ async fn count_at(link: &Link, share: &[PartitionId], now_ms: i64, patience: Dur
 pub(super) async fn worker_page(
     cluster: &Cluster,
     worker: String,
-    from: ScanPosition,
+    from: RowId,
     limit: usize,
     database: Database,
 ) -> Result<ScanPage, WorkerReadError> {
@@ -232,7 +228,7 @@ mod tests {
     fn a_page_ends_where_the_shortest_unfinished_one_does() {
         let mut rows: Vec<Row> = (0..20).map(|n| row(&format!("k{n}"), 1, value("v"))).collect();
         rows.sort_by_key(|row| (row.key.partition(), row.key.hash()));
-        let place = |row: &Row| ScanPosition { partition: row.key.partition(), hash: row.key.hash() };
+        let place = |row: &Row| RowId { partition: row.key.partition(), hash: row.key.hash() };
         let short = ScanPage { rows: rows[..5].to_vec(), next: Some(place(&rows[5])) };
         let long = ScanPage { rows: rows[..12].to_vec(), next: Some(place(&rows[12])) };
         let page = merge(vec![long, short], KEYS, UnixMillis(0));

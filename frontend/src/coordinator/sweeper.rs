@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use futures_util::stream;
 use tercet_common::{Databases, PartitionId, UnixMillis};
 
-use super::api::{Coordinator, ReadLevel, ScanFilter, ScanPosition};
+use super::api::{Coordinator, ReadLevel, RowId, ScanFilter};
 
 /// Keys looked at in one page.
 const PAGE: usize = 500;
@@ -33,13 +33,13 @@ pub async fn run(coordinator: Coordinator, interval: Duration) {
 /// Runs one round: lists expired keys from `from` on and reads them. Returns where the next round
 /// continues, or `None` at the end. Continuing ensures that rows which a stale replica keeps
 /// listing cannot starve later ones.
-pub async fn sweep(coordinator: &Coordinator, from: Option<ScanPosition>) -> Option<ScanPosition> {
+pub async fn sweep(coordinator: &Coordinator, from: Option<RowId>) -> Option<RowId> {
     let expired_by = Some(UnixMillis::latest_over(UnixMillis::now()));
     let filter = ScanFilter { limit: PAGE, with_data: false, expired_by, databases: Databases::ALL };
     // Read from all replicas if possible, which repairs one that missed the deletion.
     let whole = coordinator.status().partitions.under_replicated == 0;
     let level = if whole { ReadLevel::All } else { ReadLevel::Quorum };
-    let mut from = from.or_else(|| PartitionId::new(0).map(ScanPosition::start_of));
+    let mut from = from.or_else(|| PartitionId::new(0).map(RowId::start_of));
     for _ in 0..PAGES_MAX {
         let Some(position) = from else { break };
         let page = match coordinator.scan(position, filter).await {

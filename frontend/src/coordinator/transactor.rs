@@ -8,7 +8,7 @@ use tercet_common::message::KNOWS_DATABASES;
 use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, UnixMillis};
 use tokio::sync::{Mutex, Notify, mpsc, oneshot};
 
-use super::api::{Coordinator, OpError, ScanPosition};
+use super::api::{Coordinator, OpError, RowId};
 use super::cluster::{Cluster, Formed};
 use super::core::transactions::{Cores, Event, Lock, LogLimits, TransactionId, Transactions, names};
 use super::core::{Core, FlushDone};
@@ -204,7 +204,7 @@ impl Cluster {
     pub(crate) async fn delete_old_attachments(&self, coordinator: &Coordinator) -> Result<(), OpError> {
         self.recovered().await;
         let filter = KeyFilter { database: Database::ATTACHMENTS, ..KeyFilter::default() };
-        let mut from = Some(ScanPosition::start_of(names::PARTITION));
+        let mut from = Some(RowId::start_of(names::PARTITION));
         while let Some(at) = from.filter(|at| at.partition == names::PARTITION) {
             let page = coordinator.keys(at, PAGE_KEYS, filter.clone()).await?;
             for listed in

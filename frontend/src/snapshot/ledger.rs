@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tercet_common::{Database, Key, PartitionId, Row};
 
 use super::SnapshotError;
-use crate::coordinator::ScanPosition;
+use crate::coordinator::RowId;
 
 /// A snapshot that needs more memory than this is aborted.
 const BYTES_MAX: usize = 1024 * 1024 * 1024;
@@ -17,14 +17,14 @@ const ROW_BYTES_MAX: usize = BYTES_MAX / 8;
 const PLACE_BYTES: usize = 2 * size_of::<Place>();
 
 /// A position in the order in which keys are read.
-pub(super) type Place = (Database, ScanPosition);
+pub(super) type Place = (Database, RowId);
 
 pub(super) fn place_of(key: &Key) -> Place {
-    (key.database(), ScanPosition { partition: key.partition(), hash: key.hash() })
+    (key.database(), RowId { partition: key.partition(), hash: key.hash() })
 }
 
 pub(super) fn start_of(database: Database) -> Place {
-    (database, ScanPosition::start_of(PartitionId::MIN))
+    (database, RowId::start_of(PartitionId::MIN))
 }
 
 /// Every key of a snapshot is on exactly one page. A page may be empty.

@@ -19,7 +19,7 @@ use tercet_frontend::coordinator::memory::MemoryEngine;
 use tercet_frontend::coordinator::status::{Breaker, ClusterStatus, Health, Role, WorkerStatus};
 use tercet_frontend::coordinator::transaction::{Locked, Need};
 use tercet_frontend::coordinator::{
-    Coordinator, DrainError, Engine, KeyCounts, KeyPage, Op, OpError, ScanFilter, ScanPage, ScanPosition,
+    Coordinator, DrainError, Engine, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage,
     WorkerReadError,
 };
 use tercet_frontend::resp::command::table::TABLE;
@@ -58,13 +58,13 @@ impl Engine for TestEngine {
         self.memory.flush()
     }
 
-    fn scan(&self, from: ScanPosition, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+    fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         self.memory.scan(from, filter)
     }
 
     fn keys(
         &self,
-        from: ScanPosition,
+        from: RowId,
         limit: usize,
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
@@ -78,7 +78,7 @@ impl Engine for TestEngine {
     fn worker_page(
         &self,
         worker: &str,
-        from: ScanPosition,
+        from: RowId,
         limit: usize,
         database: Database,
     ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>> {

@@ -50,7 +50,7 @@ use hashbrown::HashMap;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{
     Ballot, Content, DataType, Epoch, KeyHash, PARTITIONS, PartitionId, Promise, Refusal, ReplicaReply,
-    ReplicaRequest, Row,
+    ReplicaRequest, Row, RowId,
 };
 
 use self::cache::RowCache;
@@ -204,20 +204,6 @@ impl Arrival {
 pub struct Answer {
     pub ticket: Ticket,
     pub reply: ReplicaReply,
-}
-
-/// Identifies a key's row in the database. Batches are sorted in this order.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
-struct RowId {
-    partition: PartitionId,
-    hash: KeyHash,
-}
-
-#[cfg(test)]
-impl RowId {
-    fn of(key: &tercet_common::Key) -> Self {
-        Self { partition: key.partition(), hash: key.hash() }
-    }
 }
 
 /// What the driver may ask for now.

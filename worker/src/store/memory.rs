@@ -24,7 +24,7 @@ use tokio::sync::{Notify, oneshot};
 use self::durable::{Durable, Work};
 use super::{
     CommitBatch, CommitOutcome, Conflict, Counts, Filling, Identity, ListOptions, Lister, Listing, Loaded,
-    Page, PartitionChange, PartitionRecord, PieceOf, Place, RingRegister, ScanFrom, ScanOptions, Store,
+    Page, PartitionChange, PartitionRecord, PieceOf, Place, RingRegister, RowId, ScanOptions, Store,
     StoreError, Stretch, Usage,
 };
 
@@ -444,7 +444,7 @@ impl Store for MemoryStore {
         })
     }
 
-    fn scan(&self, from: ScanFrom, options: ScanOptions) -> BoxFuture<'_, Result<Page, StoreError>> {
+    fn scan(&self, from: RowId, options: ScanOptions) -> BoxFuture<'_, Result<Page, StoreError>> {
         Box::pin(async move {
             self.with(|data| {
                 let mut page = Filling::new(options);
@@ -463,7 +463,7 @@ impl Store for MemoryStore {
         })
     }
 
-    fn list(&self, from: ScanFrom, options: ListOptions) -> BoxFuture<'_, Result<Listing, StoreError>> {
+    fn list(&self, from: RowId, options: ListOptions) -> BoxFuture<'_, Result<Listing, StoreError>> {
         Box::pin(async move {
             self.with(|data| {
                 let last = options.last_partition;

@@ -4,12 +4,12 @@ use tercet_common::sync::DigestEntry;
 use tercet_common::{Ballot, KeyHash, PartitionId, Row};
 
 use super::memtable::View;
-use super::{Filling, Listed, Lister, Page, Place, ScanFrom, ScanOptions, Stretch, digest_entry, place_of};
+use super::{Filling, Listed, Lister, Page, Place, RowId, ScanOptions, Stretch, digest_entry, place_of};
 
 /// Merges memtable rows into a page that starts at `from`. The page may then end earlier.
 pub(super) fn page(
     table: Page,
-    from: ScanFrom,
+    from: RowId,
     options: ScanOptions,
     memtable: View<'_>,
     flush: impl Fn(PartitionId) -> Ballot,
@@ -148,7 +148,7 @@ mod tests {
         expired_by: None,
         databases: Databases::ALL,
     };
-    const START: ScanFrom = ScanFrom { partition: PartitionId::MIN, hash: KeyHash([0; 16]) };
+    const START: RowId = RowId { partition: PartitionId::MIN, hash: KeyHash([0; 16]) };
 
     fn sorted(mut rows: Vec<Row>) -> Vec<Row> {
         rows.sort_by_key(place_of);

@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+pub use tercet_common::RowId;
 use tercet_common::body::Growth;
 use tercet_common::sync::{Changes, DigestEntry, RecoveryNotes};
 use tercet_common::{
@@ -210,13 +211,6 @@ pub enum CommitOutcome {
     Aborted(StoreError),
     /// It may or may not have happened. The store is lost until [`Store::open`] succeeds again.
     Unknown(StoreError),
-}
-
-/// Where a scan goes on: rows at or after `hash` in `partition`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ScanFrom {
-    pub partition: PartitionId,
-    pub hash: KeyHash,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -453,9 +447,9 @@ pub trait Store: Send + Sync + 'static {
     /// The committed rows of these keys, in order. Those below their partition's flush may still be there, or not.
     /// Where the values are large, the answer may end early, after at least one key: ask for the rest again.
     fn read(&self, keys: Vec<(PartitionId, KeyHash)>) -> BoxFuture<'_, Result<Vec<Option<Row>>, StoreError>>;
-    fn scan(&self, from: ScanFrom, options: ScanOptions) -> BoxFuture<'_, Result<Page, StoreError>>;
+    fn scan(&self, from: RowId, options: ScanOptions) -> BoxFuture<'_, Result<Page, StoreError>>;
     /// The live keys at or after `from`. Where many others were deleted, an answer may come short.
-    fn list(&self, from: ScanFrom, options: ListOptions) -> BoxFuture<'_, Result<Listing, StoreError>>;
+    fn list(&self, from: RowId, options: ListOptions) -> BoxFuture<'_, Result<Listing, StoreError>>;
     /// Live values at `now`.
     fn count(
         &self,

@@ -17,7 +17,7 @@ use tercet_common::{
 
 use super::{
     CONFLICTS_MAX, CommitBatch, CommitOutcome, Conflict, Count, Counts, ListOptions, Listed, Loaded, Page,
-    PartitionChange, PartitionRecord, PieceOf, RingRegister, RowOutcome, ScanFrom, ScanOptions, Store,
+    PartitionChange, PartitionRecord, PieceOf, RingRegister, RowId, RowOutcome, ScanOptions, Store,
     StoreError, Stretch, Write, digest_entry, place_of,
 };
 
@@ -320,7 +320,7 @@ pub(crate) fn everything() -> ScanOptions {
 const START: KeyHash = KeyHash([0; 16]);
 
 async fn page(store: &dyn Store, from: (PartitionId, KeyHash), options: ScanOptions) -> Page {
-    store.scan(ScanFrom { partition: from.0, hash: from.1 }, options).await.unwrap()
+    store.scan(RowId { partition: from.0, hash: from.1 }, options).await.unwrap()
 }
 
 /// All rows, page by page, each page within its limit.
@@ -417,7 +417,7 @@ pub(crate) fn live_at(now: i64) -> ListOptions {
 pub(crate) async fn all_keys(store: &dyn Store, options: ListOptions) -> Vec<Listed> {
     let (mut keys, mut next) = (Vec::new(), Some((PartitionId::MIN, START)));
     while let Some((partition, hash)) = next {
-        let listing = store.list(ScanFrom { partition, hash }, options.clone()).await.unwrap();
+        let listing = store.list(RowId { partition, hash }, options.clone()).await.unwrap();
         assert!(listing.keys.len() <= options.limit);
         assert!(listing.next.is_none_or(|next| next > (partition, hash)), "it goes on where it ended");
         keys.extend(listing.keys);
@@ -485,7 +485,7 @@ pub(crate) async fn a_listing_is_bounded_and_misses_nothing(fixture: &dyn Fixtur
     }
     let bytes_max = 1_000;
     assert_eq!(all_keys(&*store, ListOptions { bytes_max, ..live_at(0) }).await, listed(&rows));
-    let from = ScanFrom { partition: PartitionId::MIN, hash: START };
+    let from = RowId { partition: PartitionId::MIN, hash: START };
     let short = store.list(from, ListOptions { bytes_max, ..live_at(0) }).await.unwrap();
     assert!((1..=10).contains(&short.keys.len()) && short.next.is_some());
 }

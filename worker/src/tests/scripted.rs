@@ -16,7 +16,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::store::{
     CommitBatch, CommitOutcome, Conflict, Count, Counts, Identity, ListOptions, Listed, Listing, Loaded,
-    Page, PartitionChange, PartitionRecord, PieceOf, Place, RingRegister, RowOutcome, ScanFrom, ScanOptions,
+    Page, PartitionChange, PartitionRecord, PieceOf, Place, RingRegister, RowId, RowOutcome, ScanOptions,
     Store, StoreError, Stretch, Usage, Write,
 };
 
@@ -145,7 +145,7 @@ impl Store for ScriptedStore {
         async { Ok(rows) }.boxed()
     }
 
-    fn scan(&self, from: ScanFrom, options: ScanOptions) -> BoxFuture<'_, Result<Page, StoreError>> {
+    fn scan(&self, from: RowId, options: ScanOptions) -> BoxFuture<'_, Result<Page, StoreError>> {
         let state = self.state.lock();
         let mut rows = state
             .rows
@@ -158,7 +158,7 @@ impl Store for ScriptedStore {
         async { Ok(page) }.boxed()
     }
 
-    fn list(&self, from: ScanFrom, options: ListOptions) -> BoxFuture<'_, Result<Listing, StoreError>> {
+    fn list(&self, from: RowId, options: ListOptions) -> BoxFuture<'_, Result<Listing, StoreError>> {
         let state = self.state.lock();
         let rows = state.rows.range((from.partition, from.hash)..);
         let listed = |(place, row): (&(PartitionId, KeyHash), &Row)| {

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::{Cluster, TICK};
 use crate::coordinator::api::{
-    DrainError, Engine, KeyCounts, KeyPage, Op, OpError, ScanFilter, ScanPage, ScanPosition, WorkerReadError,
+    DrainError, Engine, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
 };
 use crate::coordinator::status::ClusterStatus;
 use crate::coordinator::transaction::{Locked, Need};
@@ -50,7 +50,7 @@ impl Engine for ClusterEngine {
         Box::pin(async move { cluster.flush_all().await })
     }
 
-    fn scan(&self, from: ScanPosition, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+    fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         let cluster = self.0.clone();
         Box::pin(async move {
             cluster.transactor.applied().await?;
@@ -60,7 +60,7 @@ impl Engine for ClusterEngine {
 
     fn keys(
         &self,
-        from: ScanPosition,
+        from: RowId,
         limit: usize,
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
@@ -82,7 +82,7 @@ impl Engine for ClusterEngine {
     fn worker_page(
         &self,
         worker: &str,
-        from: ScanPosition,
+        from: RowId,
         limit: usize,
         database: Database,
     ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>> {

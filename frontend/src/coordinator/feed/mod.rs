@@ -27,7 +27,7 @@ use tercet_common::{Ballot, Database, Key, KeyFilter, KeyHash, Member, Partition
 
 pub use self::cursor::Cursor;
 use super::inspect::Inspect;
-use super::{Coordinator, OpError, ScanPosition};
+use super::{Coordinator, OpError, RowId};
 
 /// Keys read at once. A read brings up to 1 MiB.
 const READS_MAX: usize = 64;
@@ -57,7 +57,7 @@ pub struct Feed {
     cursor: Cursor,
     unread: Vec<Key>,
     /// Where the listing after a reset goes on.
-    snapshot: Option<ScanPosition>,
+    snapshot: Option<RowId>,
     checkpoint_due: bool,
     is_idle: bool,
     /// Three journals name each write, often in different rounds.
@@ -110,7 +110,7 @@ impl Feed {
             return Ok(Vec::new());
         }
         self.cursor = present(&*self.workers, &ring)?;
-        self.snapshot = Some(ScanPosition::start_of(PartitionId::MIN));
+        self.snapshot = Some(RowId::start_of(PartitionId::MIN));
         (self.checkpoint_due, self.is_idle) = (true, true);
         self.reported.clear();
         Ok(vec![Event::Reset])

@@ -15,7 +15,7 @@ use tokio::sync::RwLock;
 use super::compile;
 use super::pace::Pace;
 use crate::coordinator::api::data_of;
-use crate::coordinator::{Change, Coordinator, ScanPosition};
+use crate::coordinator::{Change, Coordinator, RowId};
 use crate::runner::Failure;
 
 const PREFIX: &str = "script:";
@@ -98,7 +98,7 @@ impl Scripts {
         let _alone = self.flushing.write().await;
         *self.cache.lock() = Cache::new(CACHE_BYTES);
         let filter = KeyFilter { database: Database::SCRIPTS, prefix: PREFIX.into(), data_type: None };
-        let mut next = PartitionId::new(0).map(ScanPosition::start_of);
+        let mut next = PartitionId::new(0).map(RowId::start_of);
         while let Some(from) = next {
             let page = self.coordinator.keys(from, FLUSH_PAGE_KEYS, filter.clone()).await?;
             let keys = page.keys.into_iter().map(|listed| listed.key);

@@ -17,7 +17,7 @@ use crate::coordinator::memory::MemoryEngine;
 use crate::coordinator::status::ClusterStatus;
 use crate::coordinator::transaction::{Locked, Need};
 use crate::coordinator::{
-    Coordinator, DrainError, Engine, KeyCounts, KeyPage, Op, OpError, ScanFilter, ScanPage, ScanPosition,
+    Coordinator, DrainError, Engine, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage,
     WorkerReadError,
 };
 use crate::resp::clients::Peer;
@@ -84,13 +84,13 @@ impl Engine for GatedEngine {
         self.inner.flush()
     }
 
-    fn scan(&self, from: ScanPosition, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+    fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         self.inner.scan(from, filter)
     }
 
     fn keys(
         &self,
-        from: ScanPosition,
+        from: RowId,
         limit: usize,
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
@@ -104,7 +104,7 @@ impl Engine for GatedEngine {
     fn worker_page(
         &self,
         worker: &str,
-        from: ScanPosition,
+        from: RowId,
         limit: usize,
         database: Database,
     ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>> {

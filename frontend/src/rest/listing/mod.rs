@@ -36,7 +36,7 @@ use self::encode::Format;
 use super::caller::Caller;
 use super::path;
 use super::problem::{Kind, Problem};
-use crate::coordinator::{ScanPage, ScanPosition, WorkerReadError};
+use crate::coordinator::{RowId, ScanPage, WorkerReadError};
 
 /// Listings that may run at once. Each holds a page of at most the size that a worker sends.
 pub(super) const LISTINGS_MAX: usize = 4;
@@ -86,7 +86,7 @@ pub(super) async fn list(
         return Err(Problem::bad_request(format!("`limit` is a number from 1 to {LIMIT_MAX}")));
     }
     let from = match cursor {
-        None => ScanPosition::start_of(FIRST_PARTITION),
+        None => RowId::start_of(FIRST_PARTITION),
         Some(text) => {
             parse_cursor(&text).ok_or_else(|| Problem::bad_request("`cursor` is not one of ours"))?
         }
@@ -134,16 +134,16 @@ fn one_page(page: ScanPage, limit: usize, source: &Source, format: Format) -> Re
 }
 
 /// `partition-hash`, the hash in 32 hexadecimal digits. Opaque to clients.
-pub(super) fn cursor_text(at: ScanPosition) -> String {
+pub(super) fn cursor_text(at: RowId) -> String {
     format!("{}-{:032x}", at.partition, u128::from_be_bytes(at.hash.0))
 }
 
-pub(super) fn parse_cursor(text: &str) -> Option<ScanPosition> {
+pub(super) fn parse_cursor(text: &str) -> Option<RowId> {
     let (partition, hash) = text.split_once('-')?;
     let digits = hash.len() == 32 && hash.bytes().all(|b| b.is_ascii_hexdigit());
     let hash = u128::from_str_radix(hash, 16).ok().filter(|_| digits)?;
     let partition = PartitionId::new(partition.parse().ok()?)?;
-    Some(ScanPosition { partition, hash: KeyHash(hash.to_be_bytes()) })
+    Some(RowId { partition, hash: KeyHash(hash.to_be_bytes()) })
 }
 
 /// Where pages come from.
@@ -156,7 +156,7 @@ struct Source {
 }
 
 impl Source {
-    async fn page(&self, from: ScanPosition, limit: usize) -> Result<ScanPage, WorkerReadError> {
+    async fn page(&self, from: RowId, limit: usize) -> Result<ScanPage, WorkerReadError> {
         let page = self.caller.app.coordinator.worker_page(&self.id, from, limit, self.database);
         let late = |_| WorkerReadError::Failed(self.id.clone(), "no page came in time".to_owned());
         let mut page = timeout(self.page_time, page).await.map_err(late)??;
@@ -170,7 +170,7 @@ struct Listing {
     source: Source,
     format: Format,
     rows: std::vec::IntoIter<Row>,
-    next: Option<ScanPosition>,
+    next: Option<RowId>,
     /// Rows written so far.
     written: u64,
     opened: bool,
@@ -230,7 +230,7 @@ mod tests {
     #[test]
     fn a_cursor_comes_back_as_it_went() {
         for (partition, hash) in [(0, [0; 16]), (1023, [0xff; 16]), (7, [1; 16])] {
-            let at = ScanPosition { partition: PartitionId::new(partition).unwrap(), hash: KeyHash(hash) };
+            let at = RowId { partition: PartitionId::new(partition).unwrap(), hash: KeyHash(hash) };
             assert_eq!(parse_cursor(&cursor_text(at)), Some(at));
         }
     }

@@ -10,7 +10,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::item::Document;
 use super::value::Type;
-use crate::coordinator::ScanPosition;
+use crate::coordinator::RowId;
 use crate::rest::caller::Caller;
 use crate::rest::json;
 use crate::rest::listing::{cursor_text, parse_cursor};
@@ -51,7 +51,7 @@ pub(in crate::rest) async fn list_keys(caller: Caller, target: Uri) -> Result<Re
     let filter =
         KeyFilter { database, prefix: Prefix::of(&target)?.prefix, data_type: query.r#type.map(Into::into) };
     let mut next = Some(match query.cursor {
-        None => ScanPosition::start_of(PartitionId::MIN),
+        None => RowId::start_of(PartitionId::MIN),
         Some(text) => {
             parse_cursor(&text).ok_or_else(|| Problem::bad_request("`cursor` is not one of ours"))?
         }
@@ -68,7 +68,7 @@ pub(in crate::rest) async fn list_keys(caller: Caller, target: Uri) -> Result<Re
         }
     }
     if let Some(&ListedKey { place: (partition, hash), .. }) = keys.get(limit) {
-        next = Some(ScanPosition { partition, hash });
+        next = Some(RowId { partition, hash });
     }
     let keys = keys.iter().take(limit).map(|key| Document::outline(&key.key, key.data_type, key.expires_at));
     let page = KeyPage { keys: keys.collect(), cursor: next.map(cursor_text) };

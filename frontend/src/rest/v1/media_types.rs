@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tercet_commands::Entry;
 use tercet_common::{Content, Database, Key, PARTITIONS, PartitionId, Row, Value};
 
-use crate::coordinator::{Change, Coordinator, OpError, ScanFilter, ScanPosition};
+use crate::coordinator::{Change, Coordinator, OpError, RowId, ScanFilter};
 use crate::rest::body::OCTET_STREAM;
 use crate::rest::json::{self, Text};
 use crate::rest::problem::Problem;
@@ -113,7 +113,7 @@ pub(in crate::rest) async fn keep_sweeping(coordinator: &Coordinator) {
 async fn sweep(coordinator: &Coordinator) -> Result<(), OpError> {
     let databases = Database::MEDIA_TYPES.into();
     let filter = ScanFilter { limit: SWEEP_PAGE_RECORDS, with_data: true, expired_by: None, databases };
-    let mut from = Some(ScanPosition::start_of(PartitionId::MIN));
+    let mut from = Some(RowId::start_of(PartitionId::MIN));
     while let Some(at) = from {
         let page = coordinator.scan(at, filter).await?;
         for row in page.rows {

@@ -11,7 +11,7 @@ use tercet_common::{DataType, Database, Key, KeyFilter, KeyHash, ListedKey, Unix
 use tokio_postgres::Row as Stored;
 use tokio_postgres::types::ToSql;
 
-use super::super::{ListOptions, Listed, Lister, Listing, Place, ScanFrom, StoreError, behind, merge};
+use super::super::{ListOptions, Listed, Lister, Listing, Place, RowId, StoreError, behind, merge};
 use super::Session;
 use super::columns::{
     HashColumn, TOMBSTONE, ballot_at, database_at, database_column, partition_id, smallint,
@@ -52,7 +52,7 @@ fn list_statement(among: &str) -> String {
 
 pub(super) async fn list(
     session: &Session,
-    from: ScanFrom,
+    from: RowId,
     options: ListOptions,
 ) -> Result<Listing, StoreError> {
     let began = Instant::now();

@@ -64,7 +64,7 @@ use super::ledger::Ledger;
 use super::memtable::Memtable;
 use super::{
     CommitBatch, CommitOutcome, Conflict, Counts, ListOptions, Listing, Loaded, Page, PartitionChange,
-    PieceOf, Place, RingRegister, ScanFrom, ScanOptions, Store, StoreError, Stretch, Usage,
+    PieceOf, Place, RingRegister, RowId, ScanOptions, Store, StoreError, Stretch, Usage,
 };
 use crate::Config;
 
@@ -267,11 +267,11 @@ impl Store for PostgresStore {
         Box::pin(async move { read::read(&*self.session()?, &keys).await })
     }
 
-    fn scan(&self, from: ScanFrom, options: ScanOptions) -> BoxFuture<'_, Result<Page, StoreError>> {
+    fn scan(&self, from: RowId, options: ScanOptions) -> BoxFuture<'_, Result<Page, StoreError>> {
         Box::pin(async move { read::scan(&*self.session()?, from, options).await })
     }
 
-    fn list(&self, from: ScanFrom, options: ListOptions) -> BoxFuture<'_, Result<Listing, StoreError>> {
+    fn list(&self, from: RowId, options: ListOptions) -> BoxFuture<'_, Result<Listing, StoreError>> {
         Box::pin(async move { list::list(&*self.session()?, from, options).await })
     }
 

@@ -11,7 +11,7 @@ use tokio_postgres::Row as Stored;
 use tokio_postgres::types::ToSql;
 
 use super::super::memtable::{Since, View};
-use super::super::{Count, Counts, Page, ScanFrom, ScanOptions, StoreError, merge};
+use super::super::{Count, Counts, Page, RowId, ScanOptions, StoreError, merge};
 use super::Session;
 use super::columns::{
     HashColumn, ROW_COLUMNS, VALUE_LEN_COLUMN, database_at, database_column, partition_id, row_at, smallint,
@@ -150,11 +150,7 @@ pub(super) async fn read(
     Ok(found)
 }
 
-pub(super) async fn scan(
-    session: &Session,
-    from: ScanFrom,
-    options: ScanOptions,
-) -> Result<Page, StoreError> {
+pub(super) async fn scan(session: &Session, from: RowId, options: ScanOptions) -> Result<Page, StoreError> {
     let limit = options.limit.clamp(1, SCAN_ROWS_MAX);
     let examine = (limit * EXAMINED_PER_ROW).max(EXAMINED_MIN) as i64;
     let limit = limit as i64;

@@ -5,7 +5,7 @@ use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
 use tercet_common::{Database, KeyFilter, KeyHash, PARTITIONS, PartitionId};
 
 use super::scan::literal_prefix;
-use crate::coordinator::{Coordinator, OpError, ScanPosition};
+use crate::coordinator::{Coordinator, OpError, RowId};
 use crate::resp::command::{Handler, Spec};
 use crate::runner::Pending;
 
@@ -50,8 +50,8 @@ const KEYS_MAX: usize = 1_000_000;
 const KEYS_BYTES_MAX: usize = 64 * 1024 * 1024;
 const PAGE_KEYS: usize = 10_000;
 
-fn start() -> Option<ScanPosition> {
-    PartitionId::new(0).map(ScanPosition::start_of)
+fn start() -> Option<RowId> {
+    PartitionId::new(0).map(RowId::start_of)
 }
 
 fn keys(coordinator: &Coordinator, mut args: Args) -> Result<Pending, CommandError> {
@@ -101,7 +101,7 @@ fn randomkey(coordinator: &Coordinator, args: Args) -> Result<Pending, CommandEr
     Ok(Pending::later(async move {
         let partition = PartitionId::new(rand::random_range(0..PARTITIONS));
         let hash = KeyHash(rand::random());
-        let from = partition.map(|partition| ScanPosition { partition, hash });
+        let from = partition.map(|partition| RowId { partition, hash });
         Ok(first_key(&coordinator, database, from).await?.map_or(Reply::Null, Reply::Bulk))
     }))
 }
@@ -110,7 +110,7 @@ fn randomkey(coordinator: &Coordinator, args: Args) -> Result<Pending, CommandEr
 async fn first_key(
     coordinator: &Coordinator,
     database: Database,
-    from: Option<ScanPosition>,
+    from: Option<RowId>,
 ) -> Result<Option<bytes::Bytes>, OpError> {
     for mut from in [from, start()] {
         while let Some(at) = from {
@@ -189,8 +189,8 @@ mod tests {
     fn a_random_place_behind_all_keys_wraps_round() {
         let mut gateway = Gateway::new();
         gateway.script("set k v => +OK");
-        let last = PartitionId::new(PARTITIONS - 1)
-            .map(|partition| ScanPosition { partition, hash: KeyHash([0xff; 16]) });
+        let last =
+            PartitionId::new(PARTITIONS - 1).map(|partition| RowId { partition, hash: KeyHash([0xff; 16]) });
         let found =
             futures_util::FutureExt::now_or_never(first_key(&gateway.coordinator, Database::ZERO, last));
         assert_eq!(found.unwrap().unwrap(), Some(bytes::Bytes::from_static(b"k")));

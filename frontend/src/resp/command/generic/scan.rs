@@ -23,7 +23,7 @@ use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
 use tercet_common::{DataType, Database, KeyFilter, KeyHash, ListedKey, PARTITIONS, PartitionId};
 
 use crate::coordinator::ahead::{self, Ahead, NUMBER_BITS, ScanNumber};
-use crate::coordinator::{Coordinator, OpError, ScanPosition};
+use crate::coordinator::{Coordinator, OpError, RowId};
 use crate::resp::command::{Handler, Spec};
 use crate::runner::Pending;
 
@@ -62,22 +62,22 @@ impl Place {
     const START: Self = Self(0);
 
     /// The place before all keys that share the position's partition and prefix.
-    fn before(position: ScanPosition) -> Self {
+    fn before(position: RowId) -> Self {
         let prefix = u128::from_be_bytes(position.hash.0) >> TAIL_BITS;
         // 30 bits are left of it.
         Self(u64::from(position.partition.get()) << PREFIX_BITS | prefix as u64)
     }
 
     fn of(key: &ListedKey) -> Self {
-        Self::before(ScanPosition { partition: key.place.0, hash: key.place.1 })
+        Self::before(RowId { partition: key.place.0, hash: key.place.1 })
     }
 
     /// `None` behind the last partition, as for cursors that were never given out.
-    fn position(self) -> Option<ScanPosition> {
+    fn position(self) -> Option<RowId> {
         let partition = u16::try_from(self.0 >> PREFIX_BITS).ok().filter(|id| *id < PARTITIONS)?;
         let prefix = self.0 & ((1 << PREFIX_BITS) - 1);
         let hash = KeyHash((u128::from(prefix) << TAIL_BITS).to_be_bytes());
-        Some(ScanPosition { partition: PartitionId::new(partition)?, hash })
+        Some(RowId { partition: PartitionId::new(partition)?, hash })
     }
 }
 
@@ -328,7 +328,7 @@ mod tests {
     #[test]
     fn cursors_fit_a_double_and_lead_back() {
         let partition = PartitionId::new(PARTITIONS - 1).unwrap();
-        let place = Place::before(ScanPosition { partition, hash: KeyHash([0xff; 16]) });
+        let place = Place::before(RowId { partition, hash: KeyHash([0xff; 16]) });
         let last = Cursor { place, number: (1 << NUMBER_BITS) - 1 };
         assert!(last.as_number() < 1 << 53);
         assert_eq!(Cursor::parse(last.as_number().to_string().as_bytes()), Ok(last));
@@ -421,7 +421,7 @@ mod tests {
         ListedKey { place: (PartitionId::MIN, hash), key, data_type: DataType::String, expires_at: None }
     }
 
-    fn scan_of(ahead: Vec<ListedKey>, next: Option<ScanPosition>, count: usize) -> Scan {
+    fn scan_of(ahead: Vec<ListedKey>, next: Option<RowId>, count: usize) -> Scan {
         let options = Options { pattern: None, count, type_name: None };
         let (filter, began) = (KeyFilter::default(), Instant::now());
         let page = KeyPage { keys: ahead, next, at: UnixMillis(0) };
@@ -432,7 +432,7 @@ mod tests {
     #[test]
     fn keys_of_one_prefix_are_on_one_page() {
         let crowd: Vec<_> = (0..10).map(listed).collect();
-        let position = |key: &ListedKey| ScanPosition { partition: key.place.0, hash: key.place.1 };
+        let position = |key: &ListedKey| RowId { partition: key.place.0, hash: key.place.1 };
         let mut scan = scan_of(crowd.clone(), None, 3);
         assert_eq!((scan.take(Instant::now()), scan.found.len()), (Some(Place::START), 10));
         // The page of the engine ends among them: it takes more reading, whatever the time.
