@@ -51,6 +51,7 @@ mod settings;
 mod signals;
 mod status;
 mod top;
+mod traces;
 mod transfer;
 mod units;
 mod up;

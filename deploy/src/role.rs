@@ -82,6 +82,8 @@ where
     F: AsyncFnOnce(Metrics, CancellationToken) -> anyhow::Result<()>,
 {
     logging::install(process)?;
+    let _traces =
+        crate::traces::install(role, process.otlp_endpoint.as_deref()).context("setting up traces")?;
     raise_file_limit();
     let handle = metrics::install().context("installing the metrics recorder")?;
     metrics::BUILD_INFO.gauge(&[env!("CARGO_PKG_VERSION"), role]).set(1.0);

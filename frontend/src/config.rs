@@ -56,6 +56,8 @@ pub struct Config {
     pub heartbeat_timeout: Duration,
     /// How often the sweeper looks for expired keys.
     pub sweep_interval: Duration,
+    /// The share of commands to trace, from 0 to 1. `None` also ignores `traceparent` headers.
+    pub trace_sample: Option<f64>,
     /// `notify-keyspace-events`, until CONFIG SET changes it.
     pub keyspace_events: EventClasses,
     pub debug_commands: DebugCommands,
@@ -128,6 +130,7 @@ impl Config {
             operation_bytes_max: 1024 * 1024 * 1024,
             heartbeat_timeout: Duration::from_secs(6),
             sweep_interval: Duration::from_secs(1),
+            trace_sample: None,
             keyspace_events: EventClasses::default(),
             debug_commands: DebugCommands::Sleep,
         }

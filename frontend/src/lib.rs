@@ -18,6 +18,7 @@ pub mod rest;
 pub mod runner;
 pub mod server;
 pub mod snapshot;
+mod trace;
 pub mod waiters;
 
 pub use config::Config;

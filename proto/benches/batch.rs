@@ -29,7 +29,10 @@ fn puts(len: usize) -> Vec<ReplicaRequest> {
 }
 
 fn to_wire(puts: Vec<ReplicaRequest>) -> v1::RequestBatch {
-    v1::RequestBatch { requests: (0..).zip(puts).map(|(id, put)| request_to_wire(id, put)).collect() }
+    v1::RequestBatch {
+        requests: (0..).zip(puts).map(|(id, put)| request_to_wire(id, put)).collect(),
+        traces: Vec::new(),
+    }
 }
 
 /// Domain to bytes, as a link to a replica does.

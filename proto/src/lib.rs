@@ -9,6 +9,7 @@ pub mod convert;
 pub mod life;
 pub mod listing;
 mod sync;
+pub mod trace;
 
 /// Generated from `tercet.proto`.
 #[allow(clippy::all, unreachable_pub, missing_docs)]

@@ -17,6 +17,7 @@ mod metrics;
 mod register;
 mod replies;
 pub mod scans;
+mod traces;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -78,6 +79,7 @@ pub struct Engine {
     metrics: EngineMetrics,
     bodies: Bodies,
     started: Instant,
+    pub(crate) traces: traces::Traces,
 }
 
 impl Engine {
@@ -113,6 +115,7 @@ impl Engine {
             metrics: EngineMetrics::new(),
             bodies: Bodies::default(),
             started: Instant::now(),
+            traces: traces::Traces::default(),
         }
     }
 
@@ -326,6 +329,7 @@ impl Engine {
         }
         self.metrics.answered(&answers, self.now_us());
         self.bodies.answered(&answers);
+        self.traces.answered(answers.iter().map(|a| ((a.ticket.caller, a.ticket.id), &a.reply)));
         if !answers.is_sorted_by_key(|answer| answer.ticket.caller) {
             answers.sort_unstable_by_key(|answer| answer.ticket.caller);
         }
@@ -364,7 +368,9 @@ impl Engine {
             let gate = self.gate.read().await;
             let mut next = self.with(Replica::next_commit);
             while let Some((id, batch)) = next {
+                let spans = self.traces.commit(&batch);
                 let outcome = self.store.commit(batch).await;
+                spans.ended(&outcome);
                 self.note("group commit", &outcome);
                 next = self.with(|replica| {
                     replica.on_commit(id, outcome);

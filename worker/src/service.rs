@@ -1,5 +1,6 @@
 //! The Replica service: wire to domain, and nothing else.
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -230,14 +231,20 @@ impl Receiver {
         let accepted = self.replies.expect(batch.requests.len());
         let mut arrivals = Vec::with_capacity(accepted);
         let mut refused = Vec::new();
+        let traces: BTreeMap<_, _> = batch.traces.into_iter().map(|t| (t.id, t.traceparents)).collect();
         let arrival = |id, request| Arrival::new(self.caller, id, arrived_us, request);
         for (n, request) in batch.requests.into_iter().enumerate() {
             match request_from_wire(request) {
                 (id, Ok(_)) if n >= accepted => refused.push((id, ReplicaReply::Refused(Refusal::Busy))),
-                (id, Ok(request)) => match request.bodies().is_empty() {
-                    true => arrivals.push(arrival(id, request)),
-                    false => self.take_naming(id, arrived_us, request),
-                },
+                (id, Ok(request)) => {
+                    if let Some(parents) = traces.get(&id) {
+                        self.engine.traces.arrived((self.caller, id), &request, parents);
+                    }
+                    match request.bodies().is_empty() {
+                        true => arrivals.push(arrival(id, request)),
+                        false => self.take_naming(id, arrived_us, request),
+                    }
+                }
                 (id, Err(error)) => {
                     debug!(%error, "a request is malformed");
                     refused.push((id, ReplicaReply::Refused(Refusal::Invalid)));
@@ -264,7 +271,9 @@ impl Receiver {
                     Refusal::Unavailable
                 }
             };
-            replies.push(std::iter::once((id, ReplicaReply::Refused(refusal))));
+            let reply = ReplicaReply::Refused(refusal);
+            engine.traces.answered([((caller, id), &reply)]);
+            replies.push(std::iter::once((id, reply)));
         });
     }
 }

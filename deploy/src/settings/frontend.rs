@@ -14,6 +14,8 @@ use crate::address;
 pub(crate) const WORKERS_MIN: usize = 3;
 /// The ring has 1024 partitions; beyond this a worker would be first in none.
 pub(crate) const WORKERS_MAX: usize = 1024;
+/// The default share of commands to trace once a collector is configured.
+const TRACE_SAMPLE: f64 = 0.01;
 const VIRTUAL_NODES_MAX: u32 = 4096;
 
 #[derive(Clone, Debug)]
@@ -89,6 +91,12 @@ impl Role for FrontendRole {
             "Bytes of operations in flight; above it clients get BUSY",
         ),
         Setting::new("heartbeat-timeout", "DURATION", "6s", "Silence after which a worker counts as dead"),
+        Setting::new(
+            "trace-sample",
+            "SHARE",
+            "",
+            "Share of commands to trace, from 0 to 1 [default: 0.01 with `otlp-endpoint`, else off]",
+        ),
         Setting::new("sweep-interval", "DURATION", "1s", "How often to look for expired keys"),
         Setting::new(
             "notify-keyspace-events",
@@ -141,6 +149,7 @@ pub(crate) fn read(
     r.apply("notify-keyspace-events", &mut c.keyspace_events, |text| text.parse().map_err(str::to_owned));
     r.apply("debug-commands", &mut c.debug_commands, str::parse);
     let process = Process::read(&mut r);
+    c.trace_sample = r.get("trace-sample", share).or(process.otlp_endpoint.as_ref().map(|_| TRACE_SAMPLE));
     relations(&mut r, &c);
     r.finish((!missing).then_some((c, process)))
 }
@@ -185,6 +194,13 @@ pub(crate) fn cluster_id(text: &str) -> Result<String, String> {
 pub(crate) fn value_bytes(text: &str) -> Result<usize, String> {
     size(text)
         .and_then(|n| if n <= Config::VALUE_BYTES_CEILING { Ok(n) } else { Err("at most 512MiB".to_owned()) })
+}
+
+fn share(text: &str) -> Result<f64, String> {
+    text.parse::<f64>()
+        .ok()
+        .filter(|share| (0.0..=1.0).contains(share))
+        .ok_or_else(|| "a number from 0 to 1".to_owned())
 }
 
 fn databases(text: &str) -> Result<u16, String> {
@@ -283,6 +299,7 @@ mod tests {
             ("operation-bytes-max", "11kB"),
             ("heartbeat-timeout", "12s"),
             ("sweep-interval", "13s"),
+            ("trace-sample", "0.5"),
         ];
         assert_eq!(other.len(), FrontendRole::SETTINGS.len());
         let before = format!("{:#?}", parse(&[("workers", "w1,w2,w3")]).unwrap());

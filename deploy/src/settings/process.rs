@@ -16,6 +16,12 @@ pub(crate) const SETTINGS: &[Setting] = &[
         "What is logged: a level, or levels by module, such as `info,tercet_worker=debug`",
     ),
     Setting::new("log-format", "FORMAT", "text", "`text` for people, `json` for collectors"),
+    Setting::new(
+        "otlp-endpoint",
+        "URL",
+        "",
+        "OpenTelemetry collector (gRPC) for traces; without one they go to the log",
+    ),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,12 +35,17 @@ pub(crate) struct Process {
     pub(crate) threads: usize,
     pub(crate) log: String,
     pub(crate) log_format: LogFormat,
+    pub(crate) otlp_endpoint: Option<String>,
 }
 
 impl Process {
     pub(crate) fn read(reader: &mut Reader<'_>) -> Self {
-        let mut process =
-            Self { threads: default_threads(), log: "info".to_owned(), log_format: LogFormat::Text };
+        let mut process = Self {
+            threads: default_threads(),
+            log: "info".to_owned(),
+            log_format: LogFormat::Text,
+            otlp_endpoint: reader.get("otlp-endpoint", crate::traces::endpoint),
+        };
         reader.apply("threads", &mut process.threads, |text| {
             count(text).and_then(|n| if n <= 1024 { Ok(n) } else { Err("1 to 1024".to_owned()) })
         });

@@ -44,6 +44,7 @@ impl Coordinator {
         if let Some(ticket) = saving {
             op = ticket.saving(op);
         }
+        crate::trace::uses(&op.key);
         self.engine.submit(Op::Write(op));
         Answer { rx, lost: OpError::Uncertain }
     }

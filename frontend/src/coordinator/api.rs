@@ -356,6 +356,7 @@ impl Coordinator {
             // The caller may have stopped waiting.
             let _ = tx.send(result);
         });
+        crate::trace::uses(&key);
         self.engine.submit(Op::Read(ReadOp { key, level, whole, done }));
         Answer { rx, lost: OpError::ReadUnavailable }
     }

@@ -18,6 +18,7 @@ use super::api::{Change, Coordinator, OpError};
 use super::room::Taken;
 use crate::hub::Announcement;
 use crate::snapshot::Ticket;
+use crate::trace;
 
 /// Why a transaction was not committed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -104,6 +105,7 @@ impl Transaction {
         keys.retain(|key| !self.holds(key));
         keys.sort_unstable();
         keys.dedup();
+        keys.iter().for_each(trace::uses);
         match self.locks.extend(keys.clone()).await {
             Ok(versions) => self.rows.extend(keys.into_iter().zip(versions.rows)),
             Err(CommitError::Again) => return Ok(false),
@@ -138,6 +140,7 @@ impl Transaction {
         }
         let inclusion = self.ticket.save(last.keys().map(|key| (key, self.get(key).map(Arc::as_ref))));
         self.announcement.changed = last.keys().cloned().collect();
+        trace::commits();
         let committed = self.locks.commit(last.into_iter().collect(), self.announcement);
         let held = (self.taken, self.ticket);
         async move {
@@ -164,6 +167,7 @@ impl Coordinator {
         keys.dedup();
         let ticket = self.snapshots().ticket();
         let need = if keys.iter().any(|key| ticket.needs(key)) { Need::Whole } else { need };
+        keys.iter().for_each(trace::uses);
         let locked = self.engine().begin(keys.clone(), need);
         let taken = self.taken();
         let announcement = Announcement::new(self.hub().clone());

@@ -20,6 +20,7 @@ use tercet_common::backoff::BackoffPolicy;
 use tercet_common::breaker::{Breaker, BreakerConfig, BreakerState, FailureKind};
 use tercet_common::sync::JournalMark;
 use tercet_common::{Epoch, Key, Refusal, ReplicaReply, ReplicaRequest, WorkerId, WorkerIx, metrics as m};
+use tercet_proto::trace::{Span, Table};
 use tercet_proto::v1::replica_client::ReplicaClient;
 use tercet_proto::v1::{self, RequestBatch};
 use tercet_proto::{MESSAGE_BYTES_MAX, convert, life};
@@ -151,6 +152,8 @@ pub struct Link {
     origin: Instant,
     channel: Mutex<Option<Channel>>,
     secret: Option<Secret>,
+    /// The spans of unanswered requests that are traced, by request id.
+    spans: Table<u64, Vec<Span>>,
     batch_sizes: Histogram,
     connected_gauge: Gauge,
     breaker_gauge: Gauge,
@@ -178,6 +181,7 @@ impl Link {
             origin: Instant::now(),
             channel: Mutex::new(None),
             secret,
+            spans: Table::default(),
             batch_sizes: m::REPLICA_BATCH.histogram(&[&name]),
             connected_gauge: m::REPLICA_CONNECTED.gauge(&[&name]),
             breaker_gauge: m::BREAKER_OPEN.gauge(&[&name]),
@@ -193,7 +197,25 @@ impl Link {
     pub fn push(&self, id: u64, request: ReplicaRequest, patient: bool) -> Result<(), Full> {
         // Healing is never urgent, and its replies are large.
         let bulk = request.weight() > BULK_BYTES || matches!(request, ReplicaRequest::Sync(_));
-        self.lanes[usize::from(bulk)].waiting.lock().push(id, request, patient, Instant::now())
+        let spans = crate::trace::call(&request);
+        if !spans.is_empty() {
+            spans.iter().for_each(|span| span.set("tercet.worker", self.id.to_string()));
+            self.spans.with(|open| open.insert(id, spans));
+        }
+        let pushed = self.lanes[usize::from(bulk)].waiting.lock().push(id, request, patient, Instant::now());
+        if pushed.is_err() {
+            self.end_spans(&[(id, ReplicaReply::Refused(Refusal::Busy))]);
+        }
+        pushed
+    }
+
+    fn end_spans(&self, replies: &[(u64, ReplicaReply)]) {
+        let ended: Vec<_> = self.spans.if_any(|open| {
+            replies.iter().filter_map(|(id, reply)| Some((open.remove(id)?, reply))).collect()
+        });
+        for (spans, reply) in ended {
+            spans.iter().for_each(|span| span.replied(reply));
+        }
     }
 
     /// Sends what was pushed.
@@ -322,6 +344,7 @@ impl Link {
         for lane in &self.lanes {
             lane.clear();
         }
+        self.spans.if_any(std::mem::take).values().flatten().for_each(|span| span.fail("link lost"));
         events.lost(self.worker);
     }
 
@@ -381,8 +404,16 @@ impl Link {
             let room = stream.reserve().await.map_err(|_| LinkError::Closed)?;
             let batch = lane.next_batch().await;
             self.batch_sizes.record(batch.len() as f64);
+            let traces = self.spans.if_any(|open| {
+                let traced = batch.iter().filter_map(|(id, _)| Some((*id, open.get(id)?)));
+                let to_wire = |(id, spans): (u64, &Vec<Span>)| v1::RequestTrace {
+                    id,
+                    traceparents: spans.iter().map(Span::traceparent).collect(),
+                };
+                traced.map(to_wire).collect::<Vec<_>>()
+            });
             let requests = batch.into_iter().map(|(id, request)| convert::request_to_wire(id, request));
-            room.send(RequestBatch { requests: requests.collect() });
+            room.send(RequestBatch { requests: requests.collect(), traces });
         }
     }
 
@@ -416,6 +447,7 @@ impl Link {
             }
             if !replies.is_empty() {
                 lane.answered(&replies);
+                self.end_spans(&replies);
                 events.replies(self.worker, replies);
             }
         }

@@ -42,6 +42,7 @@ use crate::coordinator::OpError;
 use crate::coordinator::room::{Line, Taken};
 use crate::hub::Caller;
 use crate::runner::{self, Failure, Pending};
+use crate::trace;
 
 /// Bytes read at a time.
 const READ_BYTES: usize = 32 * 1024;
@@ -481,7 +482,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let args = Args::new(entry.name, words).within(runner::limits(coordinator));
         let args = args.in_database(self.session.database());
         let mut course = Course::Ran;
-        let answer = match entry.spec.run {
+        let traced = self
+            .gateway
+            .config
+            .trace_sample
+            .and_then(|share| trace::Command::sample(share, entry.name, None));
+        let _entered = traced.as_ref().map(trace::Command::enter);
+        let mut answer = match entry.spec.run {
             Some(Handler::Call(parse)) => parse(args).and_then(|mut call| {
                 keys = call.keys.len();
                 if let Some(wait) = call.wait.take() {
@@ -504,6 +511,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             None => Err(wrong_arity(entry.name)),
         };
+        if let Some(command) = traced {
+            answer = Ok(super::traced::follow(command, &self.session, answer));
+        }
         let muted = self.session.end_command(Some(entry));
         let call = Call { entry: Some(entry), started_at: now, words: kept, keys, course, muted };
         self.pipeline.push(Slot { call, answer: answer.map_err(Failure::from), footprint, weight });

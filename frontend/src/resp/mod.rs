@@ -31,5 +31,6 @@ pub mod slowlog;
 pub mod stats;
 #[cfg(test)]
 pub(crate) mod tests;
+mod traced;
 
 pub use server::serve;

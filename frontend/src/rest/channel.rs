@@ -33,7 +33,9 @@ impl Channel {
         let (gateway, budget) = (&caller.app.gateway, caller.app.budget.clone());
         let (near, far) = tokio::io::duplex(BUFFER_BYTES);
         let peer = Peer { remote: "rest:0".to_owned(), local: "rest:0".to_owned(), fd: -1 };
-        tokio::spawn(Connection::new(far, gateway.clone(), gateway.clients.enter(peer)).run());
+        tokio::spawn(crate::trace::carry(Box::pin(
+            Connection::new(far, gateway.clone(), gateway.clients.enter(peer)).run(),
+        )));
         let (input, commands) = tokio::io::split(near);
         let replies = Replies { input: BufReader::new(input), budget, held: Reserved::default() };
         let mut channel = Self { commands, replies };

@@ -32,6 +32,7 @@ mod routes;
 mod server;
 mod socket;
 mod sse;
+mod traced;
 mod upstash;
 mod v1;
 mod workers;

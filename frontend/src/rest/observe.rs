@@ -62,6 +62,10 @@ impl Endpoint {
     pub(super) fn is_open(self) -> bool {
         matches!(self, Self::Healthz | Self::Readyz)
     }
+
+    pub(super) fn name(self) -> &'static str {
+        Self::ALL[self as usize].1
+    }
 }
 
 /// How a request ended, as the label `outcome` names it. A response carries it among its extensions; one

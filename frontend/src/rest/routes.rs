@@ -101,7 +101,7 @@ async fn gate(
     let mut response = match app.access.admit(endpoint, &request) {
         Ok(identity) => {
             request.extensions_mut().insert(identity);
-            next.run(request).await
+            super::traced::run(app.gateway.config.trace_sample, endpoint, request, next).await
         }
         Err(problem) => refuse(endpoint, problem),
     };

@@ -267,7 +267,7 @@ pub(super) fn ahead<T: Send + 'static>(
     match work.as_mut().now_or_never() {
         Some(result) => Box::pin(ready(result)),
         None => {
-            let work = tokio::spawn(work);
+            let work = tokio::spawn(crate::trace::carry(work));
             // It ends early only with the runtime.
             Box::pin(async move { work.await.unwrap_or(Err(OpError::Uncertain.into())) })
         }

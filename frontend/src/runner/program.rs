@@ -160,11 +160,11 @@ async fn run_on_thread<T: Send + 'static>(atomic: Atomic, run: Arc<Mutex<Run<T>>
         };
         let thread = Thread { runtime: Handle::current(), atomic: atomic.clone(), waited: Mutex::default() };
         let (scope, run) = (Scope::new(draft, Some(thread)), run.clone());
-        let ran = tokio::task::spawn_blocking(move || {
+        let ran = tokio::task::spawn_blocking(crate::trace::carry_blocking(move || {
             let _permit = permit;
             let output = (run.lock())(&scope)?;
             Ok((output, take(&mut scope.draft())))
-        });
+        }));
         match ran.await.map_err(|_| CommandError::text("ERR the command was given up"))? {
             Ok((output, draft)) => {
                 if atomic.lock().await.end(draft).await? {

@@ -11,13 +11,16 @@ use tonic::transport::Uri;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 use tower::Service;
 
-use crate::{Listener, Stream, Tls, connect};
+use crate::stream::connect_with_alpn;
+use crate::{Listener, Stream, Tls};
+
+const HTTP2: &[u8] = b"h2";
 
 type Io = TokioIo<Stream>;
 
 /// Connections for `Server::serve_with_incoming`.
 pub fn incoming(tcp: TcpListener, tls: Option<Tls>) -> impl futures_util::Stream<Item = io::Result<Stream>> {
-    futures_util::stream::unfold(Listener::new(tcp, tls).with_alpn(b"h2"), |mut listener| async {
+    futures_util::stream::unfold(Listener::new(tcp, tls).with_alpn(HTTP2), |mut listener| async {
         let accepted = listener.accept().await.map(|(stream, _)| stream);
         Some((accepted, listener))
     })
@@ -31,7 +34,7 @@ pub fn connector(
         let tls = tls.clone();
         Box::pin(async move {
             let address = uri.authority().ok_or(io::ErrorKind::InvalidInput)?;
-            connect(address.as_str(), tls.as_ref()).await.map(TokioIo::new)
+            connect_with_alpn(address.as_str(), tls.as_ref(), Some(HTTP2)).await.map(TokioIo::new)
         })
     })
 }

@@ -21,12 +21,22 @@ pub enum Stream {
 
 /// Connects to `host:port` and completes the handshake. The caller sets the deadline.
 pub async fn connect(address: &str, tls: Option<&Tls>) -> io::Result<Stream> {
+    connect_with_alpn(address, tls, None).await
+}
+
+pub(crate) async fn connect_with_alpn(
+    address: &str,
+    tls: Option<&Tls>,
+    alpn: Option<&[u8]>,
+) -> io::Result<Stream> {
     let tcp = TcpStream::connect(address).await?;
     tcp.set_nodelay(true)?;
     let Some(tls) = tls.filter(|tls| tls.mode != Mode::Allow) else { return Ok(Stream::Plain(tcp)) };
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    let handshake = TlsConnector::from(Arc::new(tls.client_config())).connect(name, tcp);
+    let mut config = tls.client_config();
+    config.alpn_protocols.extend(alpn.map(<[u8]>::to_vec));
+    let handshake = TlsConnector::from(Arc::new(config)).connect(name, tcp);
     let stream = handshake.await.inspect_err(|error| tls.log_failure(address, error))?;
     Ok(Stream::Tls(Box::new(stream.into())))
 }

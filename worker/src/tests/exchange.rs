@@ -59,7 +59,11 @@ async fn malformed_requests_are_refused_one_by_one() {
     let no_partition = v1::Prepare { partition: 1_024, promise: Some(promise(1).into()) };
     let no_partition = v1::Request { id: 1, op: Some(v1::request::Op::Prepare(no_partition)) };
     let sound = request_to_wire(2, put("a", 1));
-    stream.requests.send(v1::RequestBatch { requests: vec![broken, no_partition, sound] }).await.unwrap();
+    stream
+        .requests
+        .send(v1::RequestBatch { requests: vec![broken, no_partition, sound], traces: Vec::new() })
+        .await
+        .unwrap();
     let invalid = refused(Refusal::Invalid);
     assert_eq!(stream.receive(3).await, [invalid.clone(), invalid, ReplicaReply::Stored]);
     worker.stop().await.unwrap();

@@ -186,11 +186,11 @@ pub(super) async fn one(caller: &Caller, mut operation: Operation) -> Result<Don
 pub(super) async fn all(caller: &Caller, operations: Vec<Operation>) -> Result<Vec<Done>, Problem> {
     let app = caller.app.clone();
     // A task of its own, because the commit goes on when the client leaves.
-    let task = tokio::spawn(async move {
+    let task = tokio::spawn(crate::trace::carry(Box::pin(async move {
         let writes = operations.iter().filter(|operation| operation.record_call.is_some());
         let _writing: Vec<_> = writes.map(|operation| app.record_writes.begin(&operation.key)).collect();
         transact(&app, operations).await
-    });
+    })));
     task.await.map_err(|_| OpError::Uncertain)?
 }
 

@@ -1,0 +1,118 @@
+//! Spans that follow a request from a frontend to a worker. See `docs/tracing.md`.
+//!
+//! Requests are batched and answered by other tasks than the ones that made them, so spans are kept
+//! in tables by request id instead of on a stack. The binary decides where finished spans go.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use opentelemetry::trace::{SpanBuilder, SpanKind, Status, TraceContextExt};
+use opentelemetry::{Context, KeyValue, Value, global};
+use parking_lot::Mutex;
+use tercet_common::{Key, ReplicaReply, ReplicaRequest};
+
+/// The header of W3C Trace Context.
+pub const TRACEPARENT: &str = "traceparent";
+
+/// A span that ends when its last clone is dropped. The default is no span: its children are roots.
+#[derive(Clone, Default)]
+pub struct Span(Context);
+
+impl Span {
+    /// The span of another process; `None` if `traceparent` is malformed.
+    pub fn remote(traceparent: &str) -> Option<Self> {
+        let headers = HashMap::from([(TRACEPARENT.to_owned(), traceparent.to_owned())]);
+        let context = global::get_text_map_propagator(|propagator| propagator.extract(&headers));
+        context.has_active_span().then_some(Self(context))
+    }
+
+    pub fn traceparent(&self) -> String {
+        let mut headers = HashMap::<String, String>::new();
+        global::get_text_map_propagator(|propagator| propagator.inject_context(&self.0, &mut headers));
+        headers.remove(TRACEPARENT).unwrap_or_default()
+    }
+
+    pub fn trace_id(&self) -> String {
+        self.0.span().span_context().trace_id().to_string()
+    }
+
+    pub fn is_sampled(&self) -> bool {
+        self.0.span().span_context().is_sampled()
+    }
+
+    /// Starts a child for a request that this process serves.
+    pub fn serve(&self, name: &'static str) -> Self {
+        self.child(name, SpanKind::Server)
+    }
+
+    /// Starts a child for a request that this process makes.
+    pub fn call(&self, name: &'static str) -> Self {
+        self.child(name, SpanKind::Client)
+    }
+
+    fn child(&self, name: &'static str, kind: SpanKind) -> Self {
+        let builder = SpanBuilder::from_name(name).with_kind(kind);
+        Self(Context::new().with_span(builder.start_with_context(&global::tracer("tercet"), &self.0)))
+    }
+
+    /// Adds an attribute. Users' keys and values must never be one.
+    pub fn set(&self, name: &'static str, value: impl Into<Value>) {
+        self.0.span().set_attribute(KeyValue::new(name, value));
+    }
+
+    pub fn fail(&self, reason: &str) {
+        self.0.span().set_status(Status::error(reason.to_owned()));
+    }
+
+    /// Marks the span as failed if the reply is a failure.
+    pub fn replied(&self, reply: &ReplicaReply) {
+        match reply {
+            ReplicaReply::Refused(refusal) => self.fail(&format!("refused: {refusal:?}")),
+            ReplicaReply::Unknown => self.fail("unknown outcome"),
+            _ => {}
+        }
+    }
+
+    /// Ends the span although clones exist.
+    pub fn end(&self) {
+        self.0.span().end();
+    }
+}
+
+/// The span name and key of a request, if it is one that commands wait for.
+pub fn describe(request: &ReplicaRequest) -> Option<(&'static str, &Key)> {
+    match request {
+        ReplicaRequest::Put { row } | ReplicaRequest::Grow { row, .. } => Some(("put", &row.key)),
+        ReplicaRequest::Get { key, .. } => Some(("get", key)),
+        ReplicaRequest::GetForWrite { key, .. } => Some(("get_for_write", key)),
+        _ => None,
+    }
+}
+
+/// A shared map that costs one atomic load while it is empty, as it is whenever tracing is off.
+pub struct Table<K, V> {
+    in_use: AtomicBool,
+    entries: Mutex<HashMap<K, V>>,
+}
+
+impl<K, V> Default for Table<K, V> {
+    fn default() -> Self {
+        Self { in_use: AtomicBool::new(false), entries: Mutex::default() }
+    }
+}
+
+impl<K: Hash + Eq, V> Table<K, V> {
+    pub fn with<T>(&self, f: impl FnOnce(&mut HashMap<K, V>) -> T) -> T {
+        let mut entries = self.entries.lock();
+        let result = f(&mut entries);
+        self.in_use.store(!entries.is_empty(), Ordering::Release);
+        result
+    }
+
+    /// Like [`Self::with`], but skips `f` if the map is empty.
+    #[inline]
+    pub fn if_any<T: Default>(&self, f: impl FnOnce(&mut HashMap<K, V>) -> T) -> T {
+        if self.in_use.load(Ordering::Acquire) { self.with(f) } else { T::default() }
+    }
+}
