@@ -4,6 +4,7 @@
 //! configure a cluster of their own make one. No test sleeps for an event: it waits for what a client can see, with a
 //! deadline that is only there to end a run that would otherwise hang.
 
+mod architecture;
 mod collections;
 mod commands;
 mod databases;

@@ -1,0 +1,113 @@
+//! Holds the code to the table of imports in ARCHITECTURE.md.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// What a pure module must not mention.
+const IMPURE: [&str; 6] =
+    ["tokio::", "tonic::", "rand::", "Instant::now", "SystemTime::now", "UnixMillis::now"];
+
+/// A row of the table. Paths are relative to the crate's `src`.
+struct Rule {
+    module: PathBuf,
+    may_import: Vec<PathBuf>,
+    is_pure: bool,
+}
+
+fn rules(page: &str, src: &str) -> Vec<Rule> {
+    let (_, section) = page.split_once("## Imports").expect("ARCHITECTURE.md has this section");
+    let rule = |row: &str| {
+        let mut paths = row.split('`').skip(1).step_by(2).map(PathBuf::from);
+        let module = paths.next()?.strip_prefix(src).ok()?.to_owned();
+        Some(Rule { module, may_import: paths.collect(), is_pure: row.contains("(pure)") })
+    };
+    let table = section.lines().skip_while(|line| !line.starts_with('|'));
+    table.take_while(|line| line.starts_with('|')).filter_map(rule).collect()
+}
+
+/// The source files below `path`, except those of tests.
+fn sources(path: &Path) -> Vec<PathBuf> {
+    match fs::read_dir(path) {
+        _ if path.file_stem().is_some_and(|name| name == "tests" || name == "testing") => Vec::new(),
+        Ok(entries) => entries.flatten().flat_map(|entry| sources(&entry.path())).collect(),
+        Err(_) if path.extension().is_some_and(|ending| ending == "rs") => vec![path.to_owned()],
+        Err(_) => Vec::new(),
+    }
+}
+
+/// The paths that `code` in `module` names through `crate::` or `super::`, with braces expanded.
+fn imports(module: &Path, code: &str) -> Vec<PathBuf> {
+    let is_path = |c: char| c.is_alphanumeric() || "_:".contains(c);
+    let mut found = Vec::new();
+    for (at, _) in code.match_indices("crate::").chain(code.match_indices("super::")) {
+        if code[..at].ends_with(is_path) {
+            continue;
+        }
+        let (prefix, rest) = code[at..].split_at(code[at..].find(|c| !is_path(c)).unwrap_or(0));
+        let group = rest.strip_prefix('{').and_then(|rest| rest.split('}').next()).unwrap_or_default();
+        for item in group.trim_end().trim_end_matches(',').split(',') {
+            let mut path = module.to_owned();
+            for name in format!("{prefix}{}", item.split_whitespace().next().unwrap_or_default()).split("::")
+            {
+                match name {
+                    "crate" => path.clear(),
+                    "super" => _ = path.pop(),
+                    name => path.push(name),
+                }
+            }
+            found.push(path);
+        }
+    }
+    found
+}
+
+#[test]
+fn every_form_of_import_is_seen() {
+    let code = "use crate::{a, b::C as D}; use super::super::e::F; fn g() { crate::h::i(); }";
+    assert_eq!(imports(Path::new("x/y/z"), code), ["a", "b/C", "h/i", "x/e/F"].map(PathBuf::from));
+}
+
+#[test]
+fn modules_import_only_what_the_table_allows() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let page = fs::read_to_string(root.join("ARCHITECTURE.md")).unwrap();
+    let mut problems = BTreeSet::new();
+    for src in ["frontend/src", "worker/src"] {
+        let (rules, dir) = (rules(&page, src), root.join(src));
+        assert!(!rules.is_empty(), "no rows for {src}");
+        for path in rules.iter().map(|rule| dir.join(&rule.module)) {
+            assert!(path.exists() || path.with_extension("rs").exists(), "{} is gone", path.display());
+        }
+        let rule_of = |path: &Path| {
+            rules.iter().filter(|rule| path.starts_with(&rule.module)).max_by_key(|rule| rule.module.clone())
+        };
+        for file in sources(&dir) {
+            let mut module = file.strip_prefix(&dir).unwrap().with_extension("");
+            if module.ends_with("mod") {
+                module.pop();
+            }
+            let Some(rule) = rule_of(&module) else { continue };
+            let text = fs::read_to_string(&file).unwrap();
+            let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
+            let code =
+                lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
+            for import in imports(&module, &code) {
+                let is_allowed = match rule_of(&import) {
+                    Some(other) => other.module == rule.module || rule.may_import.contains(&other.module),
+                    None => import.starts_with("config") || import.starts_with("Config"),
+                };
+                if !is_allowed {
+                    problems.insert(format!("{src}/{} imports {}", module.display(), import.display()));
+                }
+            }
+            let mentions = |word: &str| {
+                code.match_indices(word).any(|(at, _)| !code[..at].ends_with(char::is_alphanumeric))
+            };
+            for word in IMPURE.iter().filter(|word| rule.is_pure && mentions(word)) {
+                problems.insert(format!("{src}/{} is pure but uses {word}", module.display()));
+            }
+        }
+    }
+    assert!(problems.is_empty(), "see \"Imports\" in ARCHITECTURE.md: {problems:#?}");
+}
