@@ -5,7 +5,8 @@
 //! log     2 ┆ name "a" data "1" ┆ name "b" data "2" ┆ name "b" data "3" ┆ name "a" removed
 //! ```
 //!
-//! A log is a whole collection with the edits that came behind it. So the bytes of a large one change by what is appended to them.
+//! A log is a whole collection followed by later edits, so changing a large collection only appends
+//! bytes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -24,7 +25,7 @@ pub struct Element {
     pub data: Bytes,
 }
 
-/// What became of one element.
+/// A change to one element.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Edit {
     pub name: Bytes,
@@ -32,7 +33,7 @@ pub struct Edit {
     pub data: Option<Bytes>,
 }
 
-/// Stored or received bytes that are no value.
+/// The bytes do not decode to a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a stored value is damaged")]
 pub struct Damaged;
@@ -42,24 +43,24 @@ pub(super) type Logged<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// A value that is made of elements.
 ///
-/// Every method that changes it notes the names of the elements that it changed, in [`Self::touched`]; so the edits that
-/// lead from an earlier state to this one are known without a comparison.
+/// Every mutating method records the changed elements' names in [`Self::touched`], so the edits
+/// since an earlier state are known without a comparison.
 pub trait Collection: Clone + Default {
-    /// All elements, in the order in which [`Self::put`] is to get them back.
+    /// All elements, in the order in which [`Self::put`] must receive them.
     fn elements(&self) -> impl Iterator<Item = Element>;
 
     /// The data of one element, as [`Self::elements`] has it.
     fn data(&self, name: &[u8]) -> Option<Bytes>;
 
-    /// Adds or replaces an element that was stored or sent. Notes nothing. The bytes are copied if they are kept.
+    /// Adds or replaces a decoded element, copying its bytes. Does not mark it as touched.
     fn put(&mut self, name: &[u8], data: &[u8]) -> Result<(), Damaged>;
 
-    /// Removes an element by its name, if there is one. Notes nothing.
+    /// Removes an element if it exists. Does not mark it as touched.
     fn drop(&mut self, name: &[u8]);
 
     fn touched(&mut self) -> &mut Touched;
 
-    /// What these edits make of an empty collection, one after the other.
+    /// Builds a collection by applying these edits in order.
     fn replay(edits: &[Logged<'_>]) -> Result<Self, Damaged> {
         one_by_one(edits)
     }
@@ -87,7 +88,8 @@ pub trait Collection: Clone + Default {
     }
 }
 
-/// The names of elements that changed, and since when. Says nothing about what a collection holds, so all are equal.
+/// The names of the elements changed since some state. All values compare equal, since this is not
+/// part of a collection's content.
 #[derive(Clone, Default, Debug)]
 pub struct Touched {
     /// Cheap to clone, because each command of a script works on a clone.
@@ -96,7 +98,7 @@ pub struct Touched {
     since: Option<State>,
 }
 
-/// Names one state of one collection. A collection that was not made of it by edits has another.
+/// Uniquely identifies one state of one collection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct State(u64);
 
@@ -121,7 +123,7 @@ impl Touched {
         self.names.is_empty()
     }
 
-    /// From here on only what comes is noted.
+    /// Forgets the recorded changes and starts a new state.
     pub(super) fn settle(&mut self) -> State {
         let state = State::new();
         *self = Self { names: Seq::new(), since: Some(state) };
@@ -151,7 +153,7 @@ pub(super) fn encode(collection: &impl Collection) -> Bytes {
     out.into()
 }
 
-/// As a log that edits may follow. `len` is about how long it will be.
+/// Encodes a collection as a log. `len` is a size hint.
 pub(super) fn encode_log(collection: &impl Collection, len: usize) -> Bytes {
     let mut out = Vec::with_capacity(len + 1);
     out.push(LOG);
@@ -200,10 +202,10 @@ pub(super) fn decode<C: Collection>(bytes: &[u8]) -> Result<C, Damaged> {
     C::replay(&parse(bytes)?)
 }
 
-/// What either form says.
+/// Parses either stored form into a list of edits.
 pub(super) fn parse(bytes: &[u8]) -> Result<Vec<Logged<'_>>, Damaged> {
     let (form, mut rest) = bytes.split_first().ok_or(Damaged)?;
-    // Also where nothing follows: what is damaged is not empty.
+    // Check even if nothing follows, so that damage is not mistaken for an empty collection.
     if ![WHOLE, LOG].contains(form) {
         return Err(Damaged);
     }
@@ -220,8 +222,8 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Vec<Logged<'_>>, Damaged> {
     Ok(edits)
 }
 
-/// The bytes in a buffer of their own: what they came in may be large. There are millions of them, so it takes one allocation and not
-/// two, as a shared vector does.
+/// Copies bytes out of a possibly large buffer. Uses one allocation instead of a shared vector's
+/// two, since there may be millions.
 pub(super) fn own(bytes: &[u8]) -> Bytes {
     match bytes.len() {
         0 => Bytes::new(),

@@ -3,8 +3,8 @@
 //! An element is a field: its data is 0 and the value or, for a field that expires, 1, the time in
 //! milliseconds since 1970 (8 bytes, big-endian) and the value.
 //!
-//! Nobody sees a field whose time has come: who asks says what time it is. It is removed when the hash is
-//! next changed.
+//! Readers pass the current time and never see expired fields. These are removed at the hash's next
+//! change.
 
 use bytes::Bytes;
 
@@ -24,7 +24,7 @@ pub struct Hash {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Field {
     pub value: Bytes,
-    /// The last millisecond in which there is the field.
+    /// The last millisecond in which the field exists.
     pub expires_at: Option<UnixMillis>,
 }
 
@@ -74,8 +74,8 @@ impl Hash {
         live.fields
     }
 
-    /// Gives the field back that was there. One that is to end by `now` is not inserted, and its name is free
-    /// then.
+    /// Sets a field and returns the old one. If the new field is already expired, the name is
+    /// removed instead.
     pub fn insert(&mut self, name: Bytes, field: Field, now: UnixMillis) -> Option<Field> {
         if field.expires_at.is_some_and(|at| at.has_come(now)) {
             return self.remove(&name, now);

@@ -24,7 +24,7 @@ const MIDDLE: u64 = 1 << 63;
 /// list that never gets empty, and for many more in smaller steps.
 const DISTANCE: u64 = 1 << 20;
 
-/// See the module.
+/// A list whose items keep their positions across edits.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct List {
     /// An item's id is its position and 0.

@@ -1,4 +1,4 @@
-//! Members by name: what hashes, sets and sorted sets keep theirs in.
+//! A map from names to data, used by hashes, sets and sorted sets.
 //!
 //! A few members stay in the order in which they came, as in Redis. Many are sorted by the hash of their names, which finds one
 //! in O(log n) and gives scans an order that changes do not disturb.
@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::seq::Seq;
 
-/// Up to so many members keep the order in which they came: what Redis keeps in a listpack by default.
+/// Up to this many members keep their insertion order, like a listpack in Redis.
 const LISTED_MAX: usize = 128;
 
 #[derive(Clone, Debug)]
@@ -18,7 +18,7 @@ struct Member<T> {
     data: T,
 }
 
-/// See the module. Equal if the same members have the same data, in whatever order.
+/// Members by name. Equality ignores their order.
 #[derive(Clone, Debug)]
 pub struct Members<T: Clone> {
     items: Seq<Member<T>>,
@@ -80,8 +80,8 @@ impl<T: Clone> Members<T> {
         }
     }
 
-    /// What is left of members that were inserted or removed (`None`) in this order. Costs far less than one step after the other.
-    /// `None`: they are so few that their order counts.
+    /// Builds the result of these insertions and removals (`None`) in bulk. Returns `None` if there
+    /// are so few members that their order matters.
     pub(super) fn replay(steps: impl Iterator<Item = (Bytes, Option<T>)>) -> Option<Self> {
         let mut steps: Vec<_> = steps.map(|(name, data)| (print(&name), name, data)).collect();
         // Stable, so that the last step of each name comes last; and quick where most are sorted already, as in a stored collection.
@@ -115,8 +115,8 @@ impl<T: Clone> Members<T> {
         self.items.iter().map(|item| (&item.name, &item.data))
     }
 
-    /// A page of a scan: about `count` members from `cursor` on, and the next cursor, 0 at the end. Who is a member through
-    /// the whole scan is seen at least once. A few members come all at once.
+    /// Returns about `count` members from `cursor` on, and the next cursor (0 at the end). A member
+    /// that exists throughout the scan is returned at least once. Small maps come in one page.
     pub fn scan(&self, cursor: u64, count: usize) -> (Vec<(&Bytes, &T)>, u64) {
         if !self.is_sorted {
             return (self.iter().collect(), 0);
@@ -125,7 +125,7 @@ impl<T: Clone> Members<T> {
         let mut page = Vec::new();
         let mut last = None;
         for item in self.items.range(from..self.len()) {
-            // Members of one print are never torn apart: a cursor could not tell them from each other.
+            // Members with the same hash share a page, because a cursor cannot tell them apart.
             if page.len() >= count.max(1) && last != Some(item.print) {
                 return (page, item.print);
             }

@@ -8,7 +8,7 @@
 //! edits   put "b" "3", remove "a"                     Collection::take_edits, Collection::apply
 //! ```
 //!
-//! A type says what its elements are; nobody else knows. Copies of a value are cheap ([`crate::seq`]).
+//! Only each type knows what its elements mean. Cloning a value is cheap ([`crate::seq`]).
 
 mod elements;
 mod hash;
@@ -33,7 +33,7 @@ pub use self::sorted_set::{Score, SortedSet};
 pub use self::stream::{Consumer, Group, Pending, Stream, StreamCounters, StreamEntry, StreamId};
 use crate::{DataType, UnixMillis};
 
-/// See the module.
+/// A decoded value of any type.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Value {
     String(Bytes),
@@ -76,7 +76,7 @@ impl Value {
         }
     }
 
-    /// As [`Self::decode`] a collection, of what was [parsed](elements::parse) already.
+    /// Like [`Self::decode`], from edits that are already [parsed](elements::parse).
     fn replay(data_type: DataType, edits: &[Logged<'_>]) -> Result<Self, Damaged> {
         Ok(match data_type {
             DataType::String => return Err(Damaged),
@@ -88,8 +88,8 @@ impl Value {
         })
     }
 
-    /// Whether there is no key any more with this value: a collection without elements, other than a stream, or
-    /// a hash whose fields have all expired.
+    /// Whether the key must be deleted: an empty collection other than a stream, or a hash whose
+    /// fields have all expired.
     pub fn is_gone(&self, now: UnixMillis) -> bool {
         match self {
             Self::String(_) | Self::Stream(_) => false,

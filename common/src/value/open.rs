@@ -1,7 +1,7 @@
 //! Open collections: decoded, as commands read and change them.
 //!
-//! Whoever owns a key keeps its collection open while it is in use. A command works on a copy, which costs nothing; what it changed is
-//! then known without a comparison:
+//! The owner keeps a collection open while it is in use. A command works on a cheap clone, which
+//! records what it changes:
 //!
 //! ```text
 //! open ─copy─▶ command changes "b" ─▶ settle ─▶ edits: put "b" "3"       the next command begins from here
@@ -14,11 +14,11 @@ use super::{Collection, Damaged, Edit, Value};
 use crate::DataType;
 use crate::cache::Footprint;
 
-/// See the module.
+/// A decoded collection with its stored size.
 #[derive(Clone, Debug)]
 pub struct Open {
     value: Value,
-    /// Of all elements in a log, in bytes; 0 before it is settled.
+    /// The size of all elements as a log; 0 until it is settled.
     len: usize,
     /// `None` before it is settled.
     state: Option<State>,
@@ -32,7 +32,7 @@ impl PartialEq for Open {
 
 impl Eq for Open {}
 
-/// Does the same with whatever collection it is.
+/// Evaluates an expression for any type of collection.
 macro_rules! with_collection {
     ($value:expr, $collection:ident => $does:expr, $string:pat => $else:expr) => {
         match $value {
@@ -47,7 +47,7 @@ macro_rules! with_collection {
 }
 
 impl Open {
-    /// What a command has made, to be settled.
+    /// Wraps a command's result. It must be settled before it is stored.
     pub fn made(value: Value) -> Self {
         Self { value, len: 0, state: None }
     }
@@ -56,7 +56,7 @@ impl Open {
     pub fn decode(data_type: DataType, data: &Bytes) -> Result<Self, Damaged> {
         let edits = parse(data)?;
         let mut open = Self::made(Value::replay(data_type, &edits)?);
-        // Mostly each element is there once, and then nobody need go through all of them again.
+        // Usually each element appears once, which saves a second pass.
         open.len = match open.count() == edits.len() {
             true => edits.iter().map(|(name, data)| logged_len(name, data.unwrap_or_default())).sum(),
             false => open.count_len(),
@@ -88,8 +88,8 @@ impl Open {
         with_collection!(&self.value, collection => collection.data(name), _ => None)
     }
 
-    /// Takes stock, after which the next command may begin from here. If it was made from `before`, by changing elements of a copy, these are
-    /// the edits to append to the log of that one. `None`: it has nothing to do with it.
+    /// Finalises a command's changes. If this is an edited clone of `before`, returns the edits to
+    /// append to that log; otherwise `None`.
     pub fn settle(&mut self, before: Option<&Self>) -> Option<Vec<u8>> {
         let since = with_collection!(&mut self.value, collection => collection.touched().since(), _ => None);
         let before = before.filter(|before| since.is_some() && before.state == since);

@@ -67,8 +67,8 @@ impl Set {
         if self.contains(&member) {
             return false;
         }
-        // From the first word on members stay where they are: the integers in the order that they had until
-        // then.
+        // With the first non-integer the set switches to insertion order, starting with the sorted
+        // integers.
         if integer(&member).is_none()
             && let Some(integers) = self.integers()
         {
@@ -104,7 +104,7 @@ impl FromIterator<Bytes> for Set {
     }
 }
 
-/// The number that a member is, if it is written as numbers are printed.
+/// The member as a number, if it is in canonical decimal form.
 fn integer(member: &[u8]) -> Option<i64> {
     let is_canonical = matches!(member, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
     std::str::from_utf8(member).ok().filter(|_| is_canonical)?.parse().ok()

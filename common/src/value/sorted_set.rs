@@ -11,7 +11,7 @@ use super::elements::{Logged, one_by_one, own};
 use super::{Collection, Damaged, Element, Members, Touched};
 use crate::seq::Seq;
 
-/// A number that has its place among all others: infinite at most, but never NaN, and with one zero only.
+/// A totally ordered double: it may be infinite, but never NaN or negative zero.
 #[derive(Clone, Copy, PartialEq, Default, Debug)]
 pub struct Score(f64);
 
@@ -41,8 +41,7 @@ impl PartialOrd for Score {
     }
 }
 
-/// See the module. A member's rank is its place by score, and by name among those of one score; 0 is the
-/// lowest.
+/// Members ordered by score, then by name. A member's rank is its index in that order.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct SortedSet {
     scores: Members<Score>,
@@ -94,8 +93,7 @@ impl SortedSet {
         self.ranks_between(min, max, |(score, _), bound| score.cmp(bound))
     }
 
-    /// The ranks of the members with names between these, in a set whose members all have the same score. In
-    /// others, some ranks.
+    /// The ranks of the members with names in this range. Unspecified unless all scores are equal.
     pub fn ranks_by_name(&self, min: Bound<&[u8]>, max: Bound<&[u8]>) -> Range<usize> {
         self.ranks_between(min, max, |(_, name), bound| name[..].cmp(*bound))
     }
@@ -122,7 +120,7 @@ impl SortedSet {
         start..end.max(start)
     }
 
-    /// Adds a member or gives it another score. Gives the score back that it had.
+    /// Adds a member or changes its score, and returns the old score.
     pub fn insert(&mut self, name: Bytes, score: Score) -> Option<Score> {
         let name = own(&name);
         self.touched.note(name.clone());
@@ -164,7 +162,7 @@ impl SortedSet {
         removed
     }
 
-    /// As [`Members::scan`]. All at once come in the order of their ranks.
+    /// Like [`Members::scan`]. A set that fits one page comes in rank order.
     pub fn scan(&self, cursor: u64, count: usize) -> (Vec<(&Bytes, Score)>, u64) {
         let (page, next) = self.scores.scan(cursor, count);
         if page.len() == self.len() {

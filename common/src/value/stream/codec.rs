@@ -16,7 +16,8 @@
 //! are milliseconds since 1970. -1 stands for "entries read" that are not known, and for a consumer that was
 //! never active.
 //!
-//! The tags have the order in which elements need each other: a pending entry its consumer, that its group.
+//! The tags sort in dependency order: a group before its consumers, a consumer before its pending
+//! entries.
 
 use bytes::Bytes;
 
@@ -151,7 +152,7 @@ impl Stream {
         ids.number(entries_added).number(self.numbered).finish()
     }
 
-    /// Numbers that are still to be given belong to nobody.
+    /// Rejects a number that has not been assigned yet.
     fn check_number(&self, number: u64) -> Result<(), Damaged> {
         if number <= self.numbered { Ok(()) } else { Err(Damaged) }
     }

@@ -11,7 +11,7 @@ use super::{StreamId, unpacked};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StreamEntry {
     pub id: StreamId,
-    /// As they are stored: each field and each value behind its length.
+    /// The stored form: each field and value prefixed with its length.
     pub(super) encoded: Bytes,
 }
 

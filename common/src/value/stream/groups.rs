@@ -10,7 +10,7 @@ use crate::UnixMillis;
 /// Consumers who share the entries of a stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Group {
-    /// Never given twice in one stream. So with consumers.
+    /// Never reused within a stream, like the numbers of consumers.
     pub number: u64,
     pub name: Bytes,
     pub last_delivered_id: StreamId,
@@ -135,7 +135,7 @@ impl Stream {
         self.consumers.get(pending.consumer)
     }
 
-    /// The consumer of this name, who is seen now; a new one if there is none.
+    /// Finds or creates a consumer and marks it as seen.
     pub fn see_consumer(&mut self, group: u64, name: &Bytes, now: UnixMillis) -> Consumer {
         let known = self.consumer(group, name).cloned();
         let consumer = Consumer { seen_at: now, ..known.unwrap_or_else(|| self.new_consumer(group, name)) };
@@ -156,7 +156,7 @@ impl Stream {
         }
     }
 
-    /// Removes a consumer with all that it holds, and says how much that was.
+    /// Removes a consumer and its pending entries, and returns how many there were.
     pub fn remove_consumer(&mut self, consumer: u64) -> usize {
         let Some(removed) = self.consumers.remove(consumer) else { return 0 };
         self.touch(ElementName::Consumer(consumer));
@@ -199,13 +199,13 @@ impl Stream {
         self.held.range(start..end).map(|(_, id)| *id)
     }
 
-    /// Notes an entry as pending, in place of what was noted for it in this group.
+    /// Adds or replaces a group's pending entry.
     pub fn hold(&mut self, pending: Pending) {
         self.touch(ElementName::Pending(pending.group, pending.id));
         self.put_pending(pending);
     }
 
-    /// An entry is pending no more.
+    /// Removes a pending entry and returns it.
     pub fn release(&mut self, group: u64, id: StreamId) -> Option<Pending> {
         let released = self.drop_pending(group, id)?;
         self.touch(ElementName::Pending(group, id));

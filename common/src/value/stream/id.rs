@@ -32,8 +32,7 @@ impl StreamId {
         }
     }
 
-    /// The id for an entry that is added at `now` behind this one. Where the clock stands still or goes back,
-    /// ids go on.
+    /// The id for the next entry added at `now`. Ids increase even if the clock does not.
     pub fn next_at(self, now: UnixMillis) -> Option<Self> {
         match u64::try_from(now.0) {
             Ok(ms) if ms > self.ms => Some(Self { ms, seq: 0 }),

@@ -5,10 +5,10 @@ use bytes::Bytes;
 use super::super::Damaged;
 use crate::seq::Seq;
 
-/// What has a number of its own, and a name that it shares with nobody in its scope.
+/// An item with a unique number, and a name that is unique in its scope.
 pub(super) trait Listed: Clone + PartialEq {
     fn number(&self) -> u64;
-    /// Of a consumer its group.
+    /// For a consumer, the number of its group.
     fn scope(&self) -> u64;
     fn name(&self) -> &Bytes;
 }
