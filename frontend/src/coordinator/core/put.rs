@@ -10,7 +10,7 @@ use tercet_common::{Ballot, Content, PartitionId, Refusal, ReplicaReply, Replica
 
 use super::super::api::{Change, OpError, Written};
 use super::arena::Id;
-use super::key_queue::{Batch, Item, LastPut, Origin, Phase};
+use super::key_queue::{Batch, Item, LastPut, Origin, Phase, Queued};
 use super::opened::is_collection;
 use super::partition::Partition;
 use super::{Answer, COMBINE_BYTES_MAX, Core, Replicas, Target, WorkerIx};
