@@ -1,6 +1,6 @@
 //! Data of every release, as its own binary left it. `worker/testdata` says what was written.
 
-use bytes::Bytes;
+use tercet_common::body::PIECE_BYTES;
 use tercet_common::value::StreamId;
 use tercet_common::{DataType, Database, Value};
 
@@ -9,15 +9,18 @@ use super::*;
 
 /// A store over what a release left, which had so many migrations.
 async fn left(data: &str, migrations: i32, cluster_id: &str) -> PostgresStore {
-    let database = TestPostgres::shared().create_database();
-    let mut client = connect(&database).await;
+    left_in(&TestPostgres::shared().create_database(), data, migrations, cluster_id).await
+}
+
+async fn left_in(database: &str, data: &str, migrations: i32, cluster_id: &str) -> PostgresStore {
+    let mut client = connect(database).await;
     client.batch_execute("CREATE SCHEMA tercet").await.unwrap();
     let target = refinery::Target::Version(migrations);
     let mut runner = open::migrations::migrations::runner().set_target(target);
     runner.set_migration_table_name("tercet.schema_history");
     runner.run_async(&mut client).await.unwrap();
     client.batch_execute(data).await.unwrap();
-    let config = Config { cluster_id: cluster_id.to_owned(), ..config(&database) };
+    let config = Config { cluster_id: cluster_id.to_owned(), ..config(database) };
     PostgresStore::new(&config).unwrap()
 }
 
@@ -29,8 +32,15 @@ async fn string(store: &PostgresStore, key: &str) -> (Vec<u8>, Option<UnixMillis
 }
 
 async fn value(store: &PostgresStore, key: &str) -> Value {
-    let content = read_one(store, key).await.unwrap().content;
-    Value::decode(content.data_type().unwrap(), &Bytes::copy_from_slice(content.inline_data())).unwrap()
+    let row = read_one(store, key).await.unwrap();
+    let mut data = row.content.inline_data().to_vec();
+    if let Some(body) = row.content.body() {
+        for nth in 0..body.pieces() {
+            let piece = store.read_piece(PieceOf { place: place_of(&row), body, nth }, 0..PIECE_BYTES).await;
+            data.extend_from_slice(&piece.unwrap().unwrap());
+        }
+    }
+    Value::decode(row.content.data_type().unwrap(), &data.into()).unwrap()
 }
 
 #[tokio::test]
@@ -116,14 +126,29 @@ async fn data_with_databases_is_opened_whole() {
     let huge = read_one(&store, "huge").await.unwrap();
     let (place, body) = (place_of(&huge), huge.content.body().unwrap());
     assert_eq!((body.id.is_log(), store.find_body(place, body).await), (false, Ok(Some(body))));
-    let mut data = Vec::new();
-    for nth in 0..body.pieces() {
-        let piece = body.piece(nth);
-        let len = (piece.end - piece.start) as usize;
-        data.extend_from_slice(
-            &store.read_piece(PieceOf { place, body, nth }, 0..len).await.unwrap().unwrap(),
-        );
-    }
-    let Value::Hash(all) = Value::decode(DataType::Hash, &data.into()).unwrap() else { panic!("a hash") };
+    let Value::Hash(all) = value(&store, "huge").await else { panic!("a hash") };
     assert_eq!(all.get(b"all", UnixMillis(0)).unwrap().value.len(), 1_048_576);
+}
+
+#[tokio::test]
+async fn data_with_logs_is_opened_whole_and_can_be_read_in_sql() {
+    let data = include_str!("../../../../testdata/format_1_logs.sql");
+    let database = TestPostgres::shared().create_database();
+    let store = left_in(&database, data, 8, "local-lb7QA7awT4J5").await;
+    store.open().await.unwrap();
+    let Value::Hash(hash) = value(&store, "hash").await else { panic!("a hash") };
+    let fields = hash.iter(UnixMillis(0)).map(|(name, field)| (name.clone(), field.value.len()));
+    assert_eq!(fields.collect::<Vec<_>>(), [("wide".into(), 9_000), ("new".into(), 1)]);
+    let Value::List(list) = value(&store, "list").await else { panic!("a list") };
+    assert_eq!(list.range(0..list.len()).collect::<Vec<_>>(), ["a", "short", "b"]);
+    let Value::Stream(stream) = value(&store, "stream").await else { panic!("a stream") };
+    let readers = stream.group(b"readers").unwrap().number;
+    assert!(stream.len() == 1 && stream.pending(readers, StreamId { ms: 2, seq: 1 }).is_some());
+
+    let sql = "SELECT concat_ws(' ', key, name, left(value, 13)) FROM tercet.element \
+               WHERE kind <> 'stream' OR name LIKE '%-%' ORDER BY key, nth";
+    let rows = connect(&database).await.query(sql, &[]).await.unwrap();
+    let shown: Vec<&str> = rows.iter().map(|row| row.get(0)).collect();
+    let entry = r#"stream 2-1 { "f" : "v" }"#;
+    assert_eq!(shown, ["hash wide xxxxxxxxxxxxx", "hash new 2", "list a", "list short", "list b", entry]);
 }
