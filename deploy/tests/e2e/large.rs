@@ -15,7 +15,7 @@ fn value(len: usize) -> Vec<u8> {
 
 async fn check(cluster: &Cluster, when: &str) {
     let mut clients = JoinSet::new();
-    for len in LENGTHS {
+    for len in LENGTHS.into_iter().cycle().take(10) {
         let mut redis = cluster.redis().await;
         clients.spawn(async move { (len, redis.get::<_, Vec<u8>>(format!("large:{len}")).await) });
     }
@@ -38,6 +38,9 @@ async fn large_values_can_always_be_read() {
     cluster.stop().await;
 
     let cluster = Cluster::start_in(dir.path(), &[]).await;
+    let (mut redis, key) = (cluster.redis().await, format!("large:{}", LENGTHS[2]));
+    assert!(redis.expire::<_, bool>(&key, 1_000).await.unwrap());
+    assert_eq!(redis.strlen::<_, usize>(&key).await.unwrap(), LENGTHS[2]);
     check(&cluster, "after a start").await;
     cluster.node("kill", "w1").await;
     check(&cluster, "with a worker dead").await;

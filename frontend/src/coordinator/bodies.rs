@@ -5,6 +5,7 @@
 //! to all replicas in parallel; downloads come from whichever replica answers.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -39,6 +40,7 @@ const REREADS_MAX: usize = 16;
 
 pub(super) struct Bodies {
     room: Arc<Semaphore>,
+    pieces_fetched: AtomicU64,
     /// Bodies being copied to workers that lack them. A growing collection gets one copy at a time.
     providing: Mutex<HashSet<(WorkerIx, Key, Option<BodyId>)>>,
     /// Collections being fetched and decoded, so that concurrent readers wait instead of repeating
@@ -50,7 +52,29 @@ pub(super) struct Bodies {
 impl Bodies {
     pub(super) fn new(cluster: Weak<Cluster>) -> Self {
         let room = Arc::new(Semaphore::new(FETCHED_KIB_MAX));
-        Self { room, providing: Mutex::default(), opening: Mutex::default(), cluster }
+        Self {
+            room,
+            pieces_fetched: AtomicU64::new(0),
+            providing: Mutex::default(),
+            opening: Mutex::default(),
+            cluster,
+        }
+    }
+
+    /// Waits in line for memory, for as long as the fetches ahead make progress.
+    async fn reserve(&self, bytes: usize, patience: Duration) -> Result<OwnedSemaphorePermit, Missing> {
+        let units = bytes.div_ceil(1024).min(FETCHED_KIB_MAX) as u32;
+        let mut room = std::pin::pin!(self.room.clone().acquire_many_owned(units));
+        loop {
+            let fetched = self.pieces_fetched.load(Ordering::Relaxed);
+            match tokio::time::timeout(patience, &mut room).await {
+                Ok(room) => return room.map_err(|_| Missing::Full),
+                Err(_) if self.pieces_fetched.load(Ordering::Relaxed) == fetched => {
+                    return Err(Missing::Full);
+                }
+                Err(_) => {}
+            }
+        }
     }
 
     /// Starts what a core asks for. Each task ends by itself.
@@ -233,11 +257,7 @@ impl Cluster {
 
     /// Downloads part of a body. The bytes count against the memory limit until they are dropped.
     async fn fetch(&self, key: &Key, body: Body, range: Range<usize>) -> Result<Bytes, Missing> {
-        let units = u32::try_from(range.len().div_ceil(1024)).unwrap_or(u32::MAX).min(FETCHED_KIB_MAX as u32);
-        let room = self.bodies.room.clone().acquire_many_owned(units);
-        let room =
-            tokio::time::timeout(self.config.request_timeout, room).await.map_err(|_| Missing::Full)?;
-        let room = room.map_err(|_| Missing::Full)?;
+        let room = self.bodies.reserve(range.len(), self.config.request_timeout).await?;
         let first = u32::try_from(range.start / PIECE_BYTES).unwrap_or(u32::MAX);
         let end = u32::try_from(range.end.div_ceil(PIECE_BYTES)).unwrap_or(u32::MAX);
         let pieces = stream::iter(first..end).map(|nth| {
@@ -249,6 +269,7 @@ impl Cluster {
         let mut bytes = Vec::with_capacity(range.len());
         while let Some(piece) = pieces.next().await {
             bytes.extend_from_slice(&piece?);
+            self.bodies.pieces_fetched.fetch_add(1, Ordering::Relaxed);
         }
         Ok(Bytes::from_owner(Held { bytes, _room: room }))
     }
@@ -327,21 +348,26 @@ impl Cluster {
     /// The row with its bytes fetched. A collection is decoded and kept open.
     async fn whole(&self, row: &Arc<Row>) -> Result<Arc<Row>, Missing> {
         let Some(body) = row.content.body() else { return Ok(row.clone()) };
-        let fetch = || self.fetch(&row.key, body, 0..body.len as usize);
         let data_type = match row.content.data_type() {
             Some(data_type) if data_type != DataType::String => data_type,
-            _ => return Ok(Arc::new(with_bytes(row, fetch().await?))),
+            _ => {
+                return Ok(Arc::new(with_bytes(row, self.fetch(&row.key, body, 0..body.len as usize).await?)));
+            }
         };
         let turn = self.bodies.opening.lock().entry(row.key.clone()).or_default().clone();
         let _turn = turn.lock().await;
+        let open = self.open(row, body, data_type).await;
+        // Later readers find it open, or need another version.
+        self.bodies.opening.lock().remove(&row.key);
+        open
+    }
+
+    async fn open(&self, row: &Row, body: Body, data_type: DataType) -> Result<Arc<Row>, Missing> {
         let partition = row.key.partition();
         if let Some(open) = self.with_partition(partition, |core| core.opened(row)).flatten() {
             return Ok(open);
         }
-        let data = fetch().await;
-        // Later readers find it open, or need another version.
-        self.bodies.opening.lock().remove(&row.key);
-        let data = data?;
+        let data = self.fetch(&row.key, body, 0..body.len as usize).await?;
         let decoded = data.clone();
         let open = match aside(move || Open::decode(data_type, &decoded)).await {
             Some(Ok(open)) => Arc::new(open),
@@ -413,4 +439,24 @@ async fn aside<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> O
 fn with_bytes(row: &Row, data: Bytes) -> Row {
     let content = row.content.with_bytes(data);
     Row { key: row.key.clone(), ballot: row.ballot, clock: row.clock.clone(), content }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_fetch_waits_for_memory_while_others_make_progress() {
+        let (bodies, patience) = (Bodies::new(Weak::new()), Duration::from_secs(2));
+        let all = bodies.reserve(usize::MAX, patience).await.unwrap();
+        assert_eq!(bodies.reserve(1, patience).await.err(), Some(Missing::Full));
+        let slow_fetch = async {
+            for _ in 0..10 {
+                tokio::time::sleep(patience / 3).await;
+                bodies.pieces_fetched.fetch_add(1, Ordering::Relaxed);
+            }
+            drop(all);
+        };
+        assert!(tokio::join!(bodies.reserve(1, patience), slow_fetch).0.is_ok());
+    }
 }
