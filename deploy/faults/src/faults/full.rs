@@ -11,7 +11,6 @@ use rand::rngs::StdRng;
 
 use super::{Act, Fault, any_worker};
 use crate::cluster::Cluster;
-use crate::cluster::database::Database;
 
 const CHUNK: usize = 1024 * 1024;
 /// Ends the present segment, with something in it: an empty one would not end.
@@ -53,8 +52,7 @@ fn fill(path: &std::path::Path) -> std::io::Result<()> {
 }
 
 /// Has PostgreSQL use up the segments that it keeps for later, until it ends for want of another one.
-async fn use_up_segments(database: &Database) -> anyhow::Result<()> {
-    let client = database.connect().await?;
+async fn use_up_segments(client: &tokio_postgres::Client) -> anyhow::Result<()> {
     for _ in 0..SEGMENTS_MAX {
         if client.batch_execute(END_SEGMENT).await.is_err() {
             return Ok(());
@@ -72,12 +70,14 @@ impl Fault for Full {
     fn inject<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
         Box::pin(async move {
             let database = cluster.database(&self.worker)?;
+            // PostgreSQL may refuse new sessions once its disk is full.
+            let client = if self.log { Some(database.connect().await?) } else { None };
             let path = database.data.join("ballast");
             self.ballast = Some(path.clone());
             tokio::task::spawn_blocking(move || fill(&path)).await?.context("filling a disk")?;
-            match self.log {
-                true => use_up_segments(database).await,
-                false => Ok(()),
+            match client {
+                Some(client) => use_up_segments(&client).await,
+                None => Ok(()),
             }
         })
     }

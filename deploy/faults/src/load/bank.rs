@@ -13,8 +13,8 @@ use std::time::Duration;
 use anyhow::Context;
 use rand::RngExt;
 use rand::rngs::StdRng;
-use redis::aio::MultiplexedConnection;
-use redis::{RedisResult, cmd};
+use redis::aio::{ConnectionLike, MultiplexedConnection};
+use redis::{Pipeline, RedisResult, cmd};
 use tokio::time::Instant;
 
 use super::client::Shared;
@@ -101,7 +101,7 @@ pub(super) async fn run_teller(shared: Arc<Shared>, mut rng: StdRng, interval: D
 /// Returns the sum of an audit, or the job that was popped.
 async fn send(connection: &mut MultiplexedConnection, task: Task) -> RedisResult<Option<i64>> {
     let mut multi = redis::pipe();
-    multi.atomic();
+    multi.cmd("MULTI");
     match task {
         Task::Transfer { from, to, amount, by_script: true } => {
             let arguments = (TRANSFER_SCRIPT, 2, account(from), TRANSFERS, account(to), amount);
@@ -109,7 +109,7 @@ async fn send(connection: &mut MultiplexedConnection, task: Task) -> RedisResult
         }
         Task::Transfer { from, to, amount, .. } => {
             multi.hincr(account(from), "balance", -i64::from(amount)).hincr(account(to), "balance", amount);
-            multi.incr(TRANSFERS, 1).exec_async(connection).await?;
+            exec(connection, multi.incr(TRANSFERS, 1)).await?;
         }
         Task::Pad(nth) => {
             cmd("HSET")
@@ -119,7 +119,7 @@ async fn send(connection: &mut MultiplexedConnection, task: Task) -> RedisResult
         }
         Task::Audit => {
             (0..ACCOUNTS).for_each(|nth| _ = multi.hget(account(nth), "balance"));
-            let balances: Vec<Option<i64>> = multi.query_async(connection).await?;
+            let balances = exec(connection, &mut multi).await?;
             return Ok(Some(balances.into_iter().flatten().sum()));
         }
         Task::Push(job) => cmd("RPUSH").arg((QUEUED, job)).exec_async(connection).await?,
@@ -136,6 +136,13 @@ async fn send(connection: &mut MultiplexedConnection, task: Task) -> RedisResult
         }
     }
     Ok(None)
+}
+
+/// Sends a transaction and returns EXEC's reply. [`Pipeline::atomic`] would hide its error code.
+async fn exec(connection: &mut MultiplexedConnection, multi: &mut Pipeline) -> RedisResult<Vec<Option<i64>>> {
+    let count = multi.cmd("EXEC").len();
+    let reply = connection.req_packed_commands(multi, 0, count).await?.pop().unwrap_or(redis::Value::Nil);
+    Ok(redis::from_redis_value(reply.extract_error()?)?)
 }
 
 /// Reads all keys once the tellers have stopped, and checks the books against them.

@@ -15,7 +15,8 @@ const LENGTHS: [usize; 5] = [1_200_000, 1_200_000, 2 << 20, 4 << 20, 8 << 20];
 /// Bytes that no value has, in an order that cannot be compressed.
 static PADDING: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let mut rng = StdRng::seed_from_u64(0);
-    (0..LENGTHS[4]).map(|_| rng.random_range(128..=255)).collect()
+    let words = (0..LENGTHS[4] / 8).map(|_| (rng.random::<u64>() | 0x8080_8080_8080_8080).to_le_bytes());
+    words.collect::<Vec<_>>().into_flattened()
 });
 
 /// Of a key. The same for all its values, so that lengths can be freed of it, too.
