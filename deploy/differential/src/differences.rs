@@ -1,6 +1,6 @@
 //! Where Tercet departs from Redis on purpose. Nothing else may differ.
 
-use crate::comparison::{Exchange, number, timeless};
+use crate::comparison::{Exchange, number, same_members, timeless};
 use crate::peer::Reply;
 
 pub struct Difference {
@@ -116,6 +116,33 @@ pub const DELIBERATE: &[Difference] = &[
             e.name().starts_with("xread")
                 && e.command.iter().any(|word| word == b"+")
                 && has_error(e.redis, "ERR Invalid stream ID")
+        },
+    },
+    Difference {
+        about: "Geo searches without ASC or DESC: the order",
+        reason: "is unspecified, and differs where Redis looks in larger cells than it needs",
+        explains: |e| {
+            let (Reply::Array(a), Reply::Array(b)) = (e.redis, e.tercet) else { return false };
+            let has = |option: &str| (0..e.command.len()).any(|at| e.word(at) == option);
+            let is_unsorted = !["asc", "desc", "count"].into_iter().any(has) && same_members(a, b);
+            ["georadius", "geosearch"].iter().any(|name| e.name().starts_with(name))
+                && (is_unsorted || has("any") && a.len() == b.len())
+        },
+    },
+    Difference {
+        about: "ZINCRBY with an option of ZADD for its increment",
+        reason: "is an invalid number; Redis parses both commands alike and sees a syntax error",
+        explains: |e| {
+            e.name() == "zincrby"
+                && has_error(e.redis, "ERR syntax")
+                && has_error(e.tercet, "ERR value is not")
+        },
+    },
+    Difference {
+        about: "XGROUP CREATE with an option twice",
+        reason: "is accepted; Redis accepts it only up to eight words",
+        explains: |e| {
+            e.word(1) == "create" && e.command.len() > 8 && has_error(e.redis, "ERR unknown subcommand or")
         },
     },
 ];

@@ -197,7 +197,9 @@ impl Generator {
         let line = groups[group].choose(&mut self.rng).map_or(&[][..], Vec::as_slice);
         self.fill(line, &mut command);
         self.groups = groups;
-        if self.one_in(MISTAKE_ONE_IN) {
+        // A mistake could give these members different scores.
+        let adds_names = command[0].eq_ignore_ascii_case(b"zadd") && command[1].starts_with(b"names");
+        if self.one_in(MISTAKE_ONE_IN) && !adds_names {
             self.mistake(&mut command);
         }
         command
