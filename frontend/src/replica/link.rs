@@ -303,6 +303,8 @@ impl Link {
             let Some(target) = target else { return };
             let started = Instant::now();
             tokio::select! {
+                // Shutdown also closes `address`, which must not be logged as a lost link.
+                biased;
                 () = shutdown.cancelled() => return,
                 // The worker has restarted or moved.
                 _ = address.changed() => {}
