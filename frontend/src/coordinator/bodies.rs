@@ -351,7 +351,10 @@ impl Cluster {
         let data_type = match row.content.data_type() {
             Some(data_type) if data_type != DataType::String => data_type,
             _ => {
-                return Ok(Arc::new(with_bytes(row, self.fetch(&row.key, body, 0..body.len as usize).await?)));
+                return Ok(Arc::new(with_bytes(
+                    row,
+                    self.fetch(&row.key, body, 0..body.len as usize).await?,
+                )));
             }
         };
         let turn = self.bodies.opening.lock().entry(row.key.clone()).or_default().clone();
