@@ -300,6 +300,8 @@ mod tests {
             ("heartbeat-timeout", "12s"),
             ("sweep-interval", "13s"),
             ("trace-sample", "0.5"),
+            ("notify-keyspace-events", "Ex"),
+            ("debug-commands", "all"),
         ];
         assert_eq!(other.len(), FrontendRole::SETTINGS.len());
         let before = format!("{:#?}", parse(&[("workers", "w1,w2,w3")]).unwrap());
