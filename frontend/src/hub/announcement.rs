@@ -43,6 +43,7 @@ impl Announcement {
         if !is_committed {
             return;
         }
+        self.hub.shared.watches.written(&self.changed);
         // A subscriber that reacts to an event must not find the old value in its cache.
         self.hub.tracking().invalidate(&self.changed, self.hub.caller.tracker);
         self.changed.clear();

@@ -18,6 +18,7 @@ pub mod monitors;
 mod raw;
 pub mod tracking;
 pub mod usage;
+pub mod watches;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -35,6 +36,7 @@ use self::monitors::Monitors;
 use self::raw::RawStrings;
 use self::tracking::Tracking;
 use self::usage::UsageTable;
+use self::watches::Watches;
 
 /// A handle to the frontend's hub. Cheap to clone.
 #[derive(Clone, Default)]
@@ -51,6 +53,7 @@ struct Shared {
     usage: UsageTable,
     raw_strings: RawStrings,
     ending_hashes: EndingHashes,
+    watches: Watches,
     inbox_limits: Arc<InboxLimits>,
     event_classes: AtomicU16,
     encoding_limits: Mutex<EncodingLimits>,

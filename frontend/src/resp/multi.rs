@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use tercet_common::{Ballot, Key};
 
 use super::command::table::Entry;
+use crate::hub::watches::Watch;
 use crate::runner::batch::Watched;
 
 /// A command that waits for EXEC.
@@ -47,7 +48,10 @@ impl Queue {
 ///
 /// Shared with the WATCH that looks them up: the next command of the connection begins when that has ended.
 #[derive(Clone, Default)]
-pub struct Watching(Arc<Mutex<HashMap<Key, Option<Ballot>>>>);
+pub struct Watching(Arc<Mutex<HashMap<Key, Seen>>>);
+
+/// The version that WATCH found, and the writes since.
+type Seen = (Option<Ballot>, Watch);
 
 impl Watching {
     pub fn len(&self) -> usize {
@@ -58,11 +62,13 @@ impl Watching {
         self.0.lock().contains_key(key)
     }
 
-    pub fn add(&self, watched: Vec<Watched>) {
+    pub fn add(&self, watched: Vec<(Key, Seen)>) {
         self.0.lock().extend(watched);
     }
 
-    pub fn take(&self) -> Vec<Watched> {
-        std::mem::take(&mut *self.0.lock()).into_iter().collect()
+    /// Ends all watching. `None` if a key is already known to have changed.
+    pub fn take(&self) -> Option<Vec<Watched>> {
+        let keys = std::mem::take(&mut *self.0.lock()).into_iter();
+        keys.map(|(key, (version, watch))| (!watch.was_written()).then_some((key, version))).collect()
     }
 }

@@ -212,3 +212,21 @@ async fn a_key_that_a_command_names_twice_keeps_its_change() {
         client.ask("EXISTS k", ":0\r\n").await;
     }
 }
+
+#[tokio::test]
+async fn a_watched_key_that_comes_and_goes_has_changed() {
+    let dialogue = "
+        WATCH k => OK
+        DEL k => 0
+        MULTI => OK
+        EXEC => []
+        WATCH k => OK
+        SET k v => OK
+        DEL k => 1
+        MULTI => OK
+        CLIENT SETNAME late => QUEUED
+        EXEC => nil
+        CLIENT GETNAME => nil
+    ";
+    TestServer::transacting().connect().play(dialogue).await;
+}

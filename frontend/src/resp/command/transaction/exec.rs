@@ -24,8 +24,7 @@ pub(super) const EXEC: Spec = Spec {
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::SkipSlowlog],
     summary: "Executes all commands in a transaction.",
     complexity: "Depends on commands in the transaction",
-    notes: "FLUSHALL, FLUSHDB and SWAPDB split a transaction in two. Commands about the connection, other \
-            than SELECT, run even if a watched key has changed.",
+    notes: "FLUSHALL, FLUSHDB and SWAPDB split a transaction in two.",
     run: Some(Handler::Session(exec)),
     ..MULTI
 };
@@ -38,6 +37,7 @@ fn exec(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandErr
     if queue.is_broken {
         return Err(CommandError::text("EXECABORT Transaction discarded because of previous errors."));
     }
+    let Some(watched) = watched else { return Ok(Pending::Ready(Reply::NullArray)) };
     let started_at = Instant::now();
     let entries: Vec<&'static Entry> = queue.commands.iter().map(|queued| queued.entry).collect();
     context.may_wait = false;

@@ -4,6 +4,7 @@ use futures_util::future::try_join_all;
 use tercet_commands::{Args, CommandError, Keys, Reply};
 
 use super::MULTI;
+use crate::hub::watches::Watch;
 use crate::resp::command::{Handler, SessionContext, Spec};
 use crate::runner::{Pending, check_key_count};
 
@@ -14,7 +15,6 @@ pub(super) const WATCH: Spec = Spec {
     summary: "Monitors changes to keys to determine the execution of a transaction.",
     since: "2.2.0",
     complexity: "O(1) for every key.",
-    notes: "EXEC compares versions: a key that was missing, and is missing again at EXEC, has not changed.",
     run: Some(Handler::Session(watch)),
     ..MULTI
 };
@@ -37,8 +37,9 @@ fn watch(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Co
     keys.retain(|key| !watching.has(key));
     check_key_count(watching.len() + keys.len())?;
     let look = |key: tercet_common::Key| {
+        let watch = Watch::new(context.coordinator.hub(), key.clone());
         let found = context.coordinator.outline(key.clone());
-        async move { found.await.map(|found| (key, found.map(|found| found.row.ballot))) }
+        async move { found.await.map(|found| (key, (found.map(|found| found.row.ballot), watch))) }
     };
     let looks: Vec<_> = keys.into_iter().map(look).collect();
     Ok(Pending::later(async move {

@@ -1,0 +1,72 @@
+//! Notices writes to keys that clients WATCH.
+//!
+//! EXEC compares the versions of watched keys under their locks. This table lets it give up before
+//! it starts any command, and covers what versions miss: a key that was created and deleted again.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use tercet_common::Key;
+
+use super::Hub;
+
+#[derive(Default)]
+pub(super) struct Watches {
+    keys: Mutex<HashMap<Key, Counts>>,
+    /// Spares writes the lock while nobody watches.
+    len: AtomicUsize,
+}
+
+#[derive(Default)]
+struct Counts {
+    watches: usize,
+    writes: u64,
+}
+
+impl Watches {
+    pub(super) fn written(&self, changed: &[Key]) {
+        if self.len.load(Ordering::Acquire) > 0 {
+            let mut keys = self.keys.lock();
+            for key in changed {
+                if let Some(counts) = keys.get_mut(key) {
+                    counts.writes += 1;
+                }
+            }
+        }
+    }
+}
+
+/// Watches one key until it is dropped.
+pub struct Watch {
+    hub: Hub,
+    key: Key,
+    writes: u64,
+}
+
+impl Watch {
+    pub fn new(hub: &Hub, key: Key) -> Self {
+        let watches = &hub.shared.watches;
+        let mut keys = watches.keys.lock();
+        let counts = keys.entry(key.clone()).or_default();
+        counts.watches += 1;
+        watches.len.fetch_add(1, Ordering::Release);
+        Self { hub: hub.clone(), key, writes: counts.writes }
+    }
+
+    pub fn was_written(&self) -> bool {
+        self.hub.shared.watches.keys.lock().get(&self.key).is_some_and(|counts| counts.writes != self.writes)
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        let watches = &self.hub.shared.watches;
+        watches.len.fetch_sub(1, Ordering::Release);
+        let mut keys = watches.keys.lock();
+        match keys.get_mut(&self.key) {
+            Some(counts) if counts.watches > 1 => counts.watches -= 1,
+            _ => drop(keys.remove(&self.key)),
+        }
+    }
+}
