@@ -229,3 +229,25 @@ fn mistakes_are_answered_as_by_redis_where_there_is_no_key() {
 fn mistakes_are_answered_as_by_redis_where_there_are_keys() {
     check_mistakes(Both::refill, &JUNK[1..3]);
 }
+
+#[test]
+fn commands_need_the_same_permissions_as_in_redis() {
+    let Some(mut both) = Both::start() else { return };
+    let mut wrong = Vec::new();
+    for line in DATA.iter().chain(BLOCKING) {
+        // Each word may be a key: take one right away from it alone.
+        let mut rules = vec![String::new()];
+        for word in line.split(' ').skip(1) {
+            let others: Vec<_> = line.split(' ').filter(|other| ![word, "*"].contains(other)).collect();
+            rules.extend(["%R~*", "%W~*"].map(|rest| format!("{rest} ~{}", others.join(" ~"))));
+        }
+        for rules in rules {
+            let commands = [format!("ACL SETUSER u reset +@all {rules}"), format!("ACL DRYRUN u {line}")];
+            let (redis, tercet) = both.ask_all(&commands.map(|command| words(&command))).remove(1);
+            if shape(&redis) != shape(&tercet) {
+                wrong.push(format!("{line} with {rules}\n  Redis:  {redis}\n  Tercet: {tercet}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{} differences\n{}", wrong.len(), wrong.join("\n"));
+}

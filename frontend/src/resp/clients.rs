@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tercet_commands::{CommandError, Reply};
 use tokio::sync::oneshot;
 
 use crate::hub::Hub;
 use crate::hub::inbox::Inbox;
+use crate::resp::acl::DEFAULT_USER;
 use crate::runner::Failure;
 
 /// Where a connection comes from and arrives.
@@ -28,6 +30,7 @@ pub struct Labels {
     pub name: String,
     pub lib_name: String,
     pub lib_ver: String,
+    pub user: Bytes,
 }
 
 /// The bytes that a connection held when it last ran out of work.
@@ -86,7 +89,7 @@ impl Client {
             id,
             peer,
             connected_at: Instant::now(),
-            labels: Mutex::default(),
+            labels: Mutex::new(Labels { user: DEFAULT_USER.into(), ..Labels::default() }),
             active_after_ms: AtomicU64::new(0),
             command: AtomicUsize::new(0),
             no_evict: AtomicBool::new(false),

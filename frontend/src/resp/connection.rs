@@ -131,7 +131,7 @@ pub struct Connection<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub fn new(stream: S, gateway: Arc<Gateway>, registration: Registration) -> Self {
-        let session = Session::new(registration.client.clone(), !gateway.demands_password());
+        let session = Session::new(registration.client.clone(), &gateway);
         Self {
             stream,
             pipeline: Pipeline::new(gateway.config.pipeline_max),
@@ -398,8 +398,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 return None;
             }
         };
-        if !self.session.authenticated && !entry.has(Flag::NoAuth) {
-            let error = CommandError::text("NOAUTH Authentication required.");
+        let Poll::Ready(admitted) = self.session.poll_admit(cx, &self.gateway, entry, &words) else {
+            return Some(Held { words, footprint, until: None, large: 0 });
+        };
+        if let Err(error) = admitted {
             self.reject(Some(entry), now, error);
             return None;
         }
@@ -473,6 +475,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         monitor::show(&self.gateway, &self.session, entry, &words);
         let kept = if carries_password(entry) { Words::redacted(&words) } else { Words::of(&words) };
         let mut keys = entry.key_places(words.len()).count();
+        let blocking_words = if entry.has(Flag::Blocking) { words.clone() } else { Vec::new() };
         words.drain(..entry.words);
         self.session.reply_mode.next_command();
         let caller = self.session.caller(entry);
@@ -493,6 +496,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 keys = call.keys.len();
                 if let Some(wait) = call.wait.take() {
                     course = Course::Waited;
+                    let call = self.session.guard(entry, blocking_words, call);
                     let unblocked = self.session.client.clone().unblocked();
                     return Ok(runner::blocking::start(coordinator, call, wait, unblocked));
                 }
@@ -697,5 +701,5 @@ fn lifts_pause(entry: &Entry) -> bool {
 }
 
 fn carries_password(entry: &Entry) -> bool {
-    matches!(entry.name, "auth" | "hello" | "config|set")
+    matches!(entry.name, "auth" | "hello" | "config|set" | "acl|setuser")
 }

@@ -1,6 +1,7 @@
 //! What all RESP connections of a frontend share.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -20,11 +21,10 @@ use crate::Config;
 use crate::coordinator::Coordinator;
 use crate::coordinator::status::ClusterStatus;
 use crate::hub::Hub;
+use crate::resp::acl::{DEFAULT_USER, Users};
 
 /// The Redis release whose commands and texts are followed, as INFO and HELLO name it.
 pub const REDIS_VERSION: &str = "7.2.4";
-/// The one user there is.
-pub const USER: &str = "default";
 
 /// How old the cluster's state in INFO may be.
 const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
@@ -37,6 +37,7 @@ pub struct Gateway {
     pub coordinator: Coordinator,
     pub table: &'static CommandTable,
     pub clients: Arc<Clients>,
+    pub users: Arc<Users>,
     pub stats: Stats,
     pub slowlog: Slowlog,
     pub latency: Monitor,
@@ -68,6 +69,7 @@ impl Gateway {
     ) -> Self {
         coordinator.hub().set_event_classes(config.keyspace_events);
         Self {
+            users: Arc::new(Users::new(&config, coordinator.clone())),
             scripting: Scripting::new(&coordinator),
             clients: Arc::new(Clients::new(coordinator.hub().clone())),
             clients_max: config.clients_max.into(),
@@ -117,13 +119,12 @@ impl Gateway {
 
     /// Whether a new connection must authenticate.
     pub fn demands_password(&self) -> bool {
-        self.config.password.is_some()
+        self.users.authenticate(DEFAULT_USER, None).is_none()
     }
 
-    /// Without a password setting, the default user has none, and any will do (as in Redis).
-    pub fn admits(&self, user: &[u8], password: &[u8]) -> bool {
-        let known = user == USER.as_bytes();
-        known && self.config.password.as_ref().is_none_or(|secret| secret.matches(password))
+    /// Whether protected mode refuses a client from this address.
+    pub fn is_protected_from(&self, remote: IpAddr) -> bool {
+        self.config.protected_mode && !remote.to_canonical().is_loopback() && !self.demands_password()
     }
 
     /// From now on connections finish what is in flight and end.

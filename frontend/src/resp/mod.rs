@@ -9,6 +9,8 @@
 //! `server` accepts, `connection` runs one client, `gateway` is what they share. Commands live in `command`, a file
 //! each or a file per family, and see no bytes of the protocol.
 
+mod access;
+pub mod acl;
 pub mod clients;
 pub mod command;
 pub mod connection;

@@ -3,8 +3,8 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use socket2::{SockRef, TcpKeepalive};
@@ -14,6 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::access::PROTECTED;
 use super::clients::Peer;
 use super::command::table::{CommandTable, TABLE};
 use super::connection::{Connection, End};
@@ -31,11 +32,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 const TLS_REQUIRED: &[u8] = b"-ERR this port requires TLS\r\n";
 const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
-const PROTECTED: &[u8] = b"-DENIED Tercet is running in protected mode because protected mode is enabled and no \
-password is set. In this mode connections are only accepted from the loopback interface. If you want to connect from \
-external computers, choose one of the following: 1) Set a password (setting `password` of the frontend) and let \
-clients authenticate with AUTH. 2) Disable protected mode (setting `protected_mode`), but make sure that the port \
-cannot be reached from untrusted networks. 3) Connect from the host that the frontend runs on.\r\n";
+static DENIED: LazyLock<String> = LazyLock::new(|| format!("-{PROTECTED}\r\n"));
 
 /// Serves RESP until `shutdown`, then lets commands in flight finish, for a bounded time.
 ///
@@ -143,8 +140,8 @@ fn refusal(gateway: &Gateway, remote: IpAddr) -> Option<(&'static [u8], &'static
     if gateway.clients.len() >= gateway.clients_max.load(Ordering::Relaxed) {
         return Some((TOO_MANY_CLIENTS, "limit"));
     }
-    let protected = gateway.config.protected_mode && !gateway.demands_password();
-    (protected && !remote.to_canonical().is_loopback()).then_some((PROTECTED, "protected"))
+    // Until the users have been read, the connection decides this at its first command.
+    (gateway.users.is_loaded() && gateway.is_protected_from(remote)).then(|| (DENIED.as_bytes(), "protected"))
 }
 
 /// The refusal is sent if the socket takes it at once; a new one does.
@@ -211,6 +208,7 @@ mod tests {
             change(&mut config);
             let coordinator = Coordinator::new(MemoryEngine::new());
             let gateway = Gateway::new(Arc::new(config), coordinator, &TABLE, 0);
+            gateway.users.assume_none_are_stored();
             refusal(&gateway, remote.parse().unwrap()).map(|(_, reason)| reason)
         };
         for local in ["127.0.0.1", "127.8.8.8", "::1", "::ffff:127.0.0.1"] {

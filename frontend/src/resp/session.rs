@@ -7,12 +7,15 @@ use tercet_commands::CommandError;
 use tercet_common::Database;
 use tokio::sync::mpsc;
 
+use super::access::Provisional;
 use super::clients::{Client, Labels};
 use super::command::table::Entry;
 use super::encode::Version;
+use super::gateway::Gateway;
 use super::multi::{Queue, Watching};
 use crate::hub::Caller;
 use crate::hub::tracking::Mode;
+use crate::resp::acl::Account;
 
 /// CLIENT REPLY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -53,7 +56,9 @@ pub struct SyncOptions {
 
 pub struct Session {
     pub client: Arc<Client>,
+    pub account: Arc<Account>,
     pub authenticated: bool,
+    pub(super) provisional: Option<Box<Provisional>>,
     pub reply_mode: ReplyMode,
     /// The connection ends once what has been answered is sent.
     pub close: bool,
@@ -75,10 +80,18 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn new(client: Arc<Client>, authenticated: bool) -> Self {
+    pub fn new(client: Arc<Client>, gateway: &Gateway) -> Self {
+        let mut session = Self::of(client, gateway.users.default.clone(), false);
+        session.log_out(gateway);
+        session
+    }
+
+    fn of(client: Arc<Client>, account: Arc<Account>, authenticated: bool) -> Self {
         Self {
             client,
+            account,
             authenticated,
+            provisional: None,
             reply_mode: ReplyMode::On,
             close: false,
             multi: None,
@@ -96,7 +109,10 @@ impl Session {
     /// A session of the same client, for commands that run outside the connection's task: in a
     /// script, or after EXEC has committed. Only changes to [`Self::client`] reach the original.
     pub fn fork(&self) -> Self {
-        Self { version: self.version, ..Self::new(self.client.clone(), self.authenticated) }
+        Self {
+            version: self.version,
+            ..Self::of(self.client.clone(), self.account.clone(), self.authenticated)
+        }
     }
 
     /// A RESP2 subscriber cannot tell replies from messages, so it may send only a few commands.
@@ -210,8 +226,8 @@ impl Session {
     }
 
     /// RESET: as a new connection would be. Library name and version stay, as in Redis.
-    pub fn reset(&mut self, authenticated: bool) {
-        self.authenticated = authenticated;
+    pub fn reset(&mut self, gateway: &Gateway) {
+        self.log_out(gateway);
         self.reply_mode = ReplyMode::On;
         self.multi = None;
         self.watching.take();

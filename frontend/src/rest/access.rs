@@ -1,64 +1,115 @@
-//! Who may ask: protected mode, the password, and what browsers must not be made to do.
+//! Who may ask: protected mode, logins, and what browsers must not be made to do.
 //!
 //! A store on `127.0.0.1` without a password is still within reach of every web page that its user opens.
 //! Three things keep pages out: there are no CORS headers, so a page cannot read answers of another origin;
 //! writes that a browser sends for another site are refused (Fetch Metadata, or else `Origin`); and a
 //! loopback listener answers only to an address or `localhost` in `Host`, so that a hostile name that
-//! resolves to 127.0.0.1 gains nothing (DNS rebinding). With a password none of that is needed, because no
-//! browser adds the Bearer token by itself.
+//! resolves to 127.0.0.1 gains nothing (DNS rebinding). A Bearer token needs none of that, because no
+//! browser adds it by itself. Browsers do repeat Basic credentials, so only our own pages may write with them.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, header};
 
-use super::caller::Identity;
+use super::caller::{CLIENT_INFO, Identity};
 use super::observe::Endpoint;
 use super::path;
 use super::problem::{Kind, Problem};
-use crate::config::{Config, Secret};
+use crate::Config;
+use crate::coordinator::OpError;
+use crate::resp::acl::{Account, DEFAULT_USER, Users};
 
 /// Upstash's protocol takes the password in the query, too.
 pub(super) const TOKEN_PARAMETER: &str = "_token";
 
 /// The rules of one listener.
 pub(super) struct Access {
-    password: Option<Secret>,
+    users: Arc<Users>,
     protected_mode: bool,
     /// The listener's address is loopback.
     loopback: bool,
 }
 
 impl Access {
-    pub(super) fn new(config: &Config, listener: Option<IpAddr>) -> Self {
+    pub(super) fn new(config: &Config, users: Arc<Users>, listener: Option<IpAddr>) -> Self {
         Self {
-            password: config.password.clone(),
+            users,
             protected_mode: config.protected_mode,
             loopback: listener.is_some_and(|ip| ip.to_canonical().is_loopback()),
         }
     }
 
+    /// Tries to read the stored users, unless that has been done. [`Self::admit`] copes with a failure.
+    pub(super) async fn prepare(&self, endpoint: Endpoint) {
+        if !self.users.is_loaded() && !endpoint.is_open() {
+            let _ = Box::pin(self.users.load_for(is_diagnostic(endpoint))).await;
+        }
+    }
+
     pub(super) fn admit<B>(&self, endpoint: Endpoint, request: &Request<B>) -> Result<Identity, Problem> {
-        match &self.password {
-            _ if endpoint.is_open() => Ok(Identity::default()),
-            Some(password) => match token(endpoint, request).filter(|token| password.matches(token)) {
-                Some(token) => Ok(Identity { auth: vec![token] }),
-                None => Err(Problem::new(
-                    Kind::Unauthorized,
-                    "send the header `Authorization: Bearer <password>` with the right password",
-                )),
-            },
-            None if self.protected_mode && !self.loopback => Err(Problem::new(
+        let (method, headers) = (request.method(), request.headers());
+        if endpoint.is_open() {
+            return Ok(Identity {
+                account: self.users.default.clone(),
+                auth: Vec::new(),
+                is_provisional: true,
+            });
+        }
+        let is_provisional = !self.users.is_loaded();
+        if is_provisional && !is_diagnostic(endpoint) {
+            return Err(OpError::Loading.into());
+        }
+        if self.protected_mode && !self.loopback && self.users.authenticate(DEFAULT_USER, None).is_some() {
+            return Err(Problem::new(
                 Kind::ProtectedMode,
                 "this server listens on an address that is not loopback and has no password: set a password, \
                  listen on 127.0.0.1, or turn protected_mode off",
-            )),
-            None => self
-                .admit_browser(endpoint, request.method(), request.headers())
-                .map(|()| Identity::default()),
+            ));
         }
+        let token = token(endpoint, request);
+        let (account, password) = self.log_in(token.clone(), basic(headers)).ok_or_else(|| {
+            let detail = "send the header `Authorization: Bearer <password>` with the right password, or a \
+                          user's name and password with Basic";
+            Problem::new(Kind::Unauthorized, detail)
+        })?;
+        if account.user().takes_any_password {
+            self.admit_browser(endpoint, method, headers)?;
+        } else if token.is_none() && may_be_forged(endpoint, method, headers) {
+            return Err(Problem::new(
+                Kind::CrossSite,
+                "a browser has to send a Bearer token for this request",
+            ));
+        }
+        let auth = password.map_or(Vec::new(), |password| vec![account.name.clone(), password]);
+        Ok(Identity { account, auth, is_provisional })
+    }
+
+    /// The user and its password. A token is `user:password`, or else the password of `default`.
+    fn log_in(&self, token: Option<Bytes>, basic: Option<Bytes>) -> Option<(Arc<Account>, Option<Bytes>)> {
+        let attempt = |name: &[u8], password: Option<Bytes>| {
+            Some((self.users.authenticate(name, password.as_deref())?, password))
+        };
+        let Some(credentials) = token.clone().or(basic) else { return attempt(DEFAULT_USER, None) };
+        let named = memchr::memchr(b':', &credentials).and_then(|colon| {
+            let name = if colon == 0 { DEFAULT_USER } else { &credentials[..colon] };
+            Some((self.users.get(name)?.name.clone(), credentials.slice(colon + 1..)))
+        });
+        let login = match &named {
+            // A user with a wrong password must not end up as a `default` that takes any.
+            Some((name, password)) => attempt(name, Some(password.clone())).or_else(|| {
+                attempt(DEFAULT_USER, token).filter(|(default, _)| !default.user().takes_any_password)
+            }),
+            None => attempt(DEFAULT_USER, token),
+        };
+        if login.is_none() {
+            let name = named.as_ref().map_or(DEFAULT_USER, |(name, _)| name);
+            self.users.log.login_failed(name, CLIENT_INFO.to_owned());
+        }
+        login
     }
 
     fn admit_browser(&self, endpoint: Endpoint, method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
@@ -85,16 +136,36 @@ impl Access {
     }
 }
 
-/// The password that a request carries.
+/// Whether it is served while the stored users cannot be read.
+fn is_diagnostic(endpoint: Endpoint) -> bool {
+    matches!(
+        endpoint,
+        Endpoint::Metrics | Endpoint::AdminStatus | Endpoint::Workers | Endpoint::Help | Endpoint::Unknown
+    )
+}
+
+/// Whether another page may have made a browser send a request that changes something.
+fn may_be_forged(endpoint: Endpoint, method: &Method, headers: &HeaderMap) -> bool {
+    match (method.is_safe(), headers.get("sec-fetch-site")) {
+        (true, _) => endpoint == Endpoint::Upstash && may_be_a_link(headers),
+        (false, Some(site)) => site != "same-origin",
+        (false, None) => headers.get(header::ORIGIN).is_some_and(|origin| {
+            let authority = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
+            authority.zip(headers.get(header::HOST)).is_none_or(|((_, authority), host)| host != authority)
+        }),
+    }
+}
+
+/// `user:password` from Basic authentication.
+fn basic(headers: &HeaderMap) -> Option<Bytes> {
+    BASE64_STANDARD.decode(authorization(headers, b"basic ")?).ok().map(Bytes::from)
+}
+
+/// The Bearer token of a request.
 fn token<B>(endpoint: Endpoint, request: &Request<B>) -> Option<Bytes> {
     match (authorization(request.headers(), b"bearer "), endpoint) {
         (Some(token), _) => Some(Bytes::copy_from_slice(token)),
         (None, Endpoint::Upstash) => path::parameter(request.uri(), TOKEN_PARAMETER).ok()?,
-        // A browser repeats these credentials by itself, so they open only pages that change nothing.
-        (None, Endpoint::Help) => {
-            let pair = BASE64_STANDARD.decode(authorization(request.headers(), b"basic ")?).ok()?;
-            pair.splitn(2, |byte| *byte == b':').nth(1).map(Bytes::copy_from_slice)
-        }
         (None, _) => None,
     }
 }
@@ -146,10 +217,15 @@ mod tests {
     use http::{HeaderName, HeaderValue};
 
     use super::*;
+    use crate::config::Secret;
+    use crate::coordinator::Coordinator;
+    use crate::coordinator::memory::MemoryEngine;
 
     fn access(password: Option<&str>, ip: &str) -> Access {
         let config = Config { password: password.map(Secret::new), ..Config::new(Vec::new()) };
-        Access::new(&config, ip.parse().ok())
+        let users = Users::new(&config, Coordinator::new(MemoryEngine::new()));
+        users.assume_none_are_stored();
+        Access::new(&config, Arc::new(users), ip.parse().ok())
     }
 
     fn admit(access: &Access, method: Method, headers: &[(&'static str, &'static str)]) -> Option<Kind> {

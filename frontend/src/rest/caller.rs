@@ -8,14 +8,23 @@ use std::sync::Arc;
 use axum::extract::FromRequestParts;
 use bytes::Bytes;
 use http::request::Parts;
-use tercet_common::Key;
+use smallvec::SmallVec;
+use tercet_common::{Database, Key};
 
 use super::App;
 use super::problem::{Kind, Problem};
+use crate::coordinator::OpError;
+use crate::resp::acl::{Account, Denial, log};
+
+/// Stands for every HTTP client in ACL LOG.
+pub(super) const CLIENT_INFO: &str = "addr=rest:0";
 
 /// What the gate has admitted a request as.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct Identity {
+    pub(super) account: Arc<Account>,
+    /// It was not checked against the stored users, and may only see the state of the cluster.
+    pub(super) is_provisional: bool,
     /// The arguments of an `AUTH` that makes a connection act for it; none if it needs none.
     pub(super) auth: Vec<Bytes>,
 }
@@ -34,17 +43,48 @@ impl FromRequestParts<Arc<App>> for Caller {
         let identity = parts.extensions.remove::<Identity>();
         let identity =
             identity.ok_or_else(|| Problem::new(Kind::Unauthorized, "the request was not admitted"))?;
-        Ok(Self { app: app.clone(), identity })
+        let caller = Self { app: app.clone(), identity };
+        // A malformed `db` is refused by the route that reads it.
+        if !caller.identity.account.is_unrestricted()
+            && let Some(database) =
+                app.database(&parts.uri).ok().filter(|database| *database != Database::ZERO)
+        {
+            caller
+                .check("select", Some(database.to_string().into()))
+                .map_err(|denial| caller.refuse(&denial))?;
+        }
+        Ok(caller)
     }
 }
 
 impl Caller {
-    /// Whether the caller may run `command` (as the command table names it), on `key` if it has one.
-    pub(super) fn permit(&self, command: &str, key: Option<&Key>) -> Result<(), Problem> {
-        debug_assert!(self.app.gateway.table.find(command.as_bytes()).is_some(), "{command}");
-        match key.is_some_and(|key| key.database().is_hidden()) {
-            true => Err(Problem::new(Kind::Forbidden, "this key is Tercet's own")),
-            false => Ok(()),
+    /// Fails unless the caller may run `command` (as the command table names it), on `key` if it has one.
+    pub(super) fn permit(&self, command: &'static str, key: Option<&Key>) -> Result<(), Problem> {
+        if key.is_some_and(|key| key.database().is_hidden()) {
+            return Err(Problem::new(Kind::Forbidden, "this key is Tercet's own"));
         }
+        self.check(command, key.map(Key::bytes)).map_err(|denial| self.refuse(&denial))
+    }
+
+    /// As [`Self::permit`], for leaving something out of an answer: nothing is logged.
+    pub(super) fn may(&self, command: &'static str, key: Option<&Key>) -> bool {
+        key.is_none_or(|key| !key.database().is_hidden()) && self.check(command, key.map(Key::bytes)).is_ok()
+    }
+
+    fn check(&self, command: &'static str, argument: Option<Bytes>) -> Result<(), Denial> {
+        let Identity { account, is_provisional, .. } = &self.identity;
+        let entry =
+            self.app.gateway.table.find(command.as_bytes()).filter(|_| !is_provisional || command == "info");
+        let words: SmallVec<[Bytes; 3]> = command.split('|').map(Bytes::from).chain(argument).collect();
+        account.check(entry.ok_or(Denial::Command(command))?, &words)
+    }
+
+    fn refuse(&self, denial: &Denial) -> Problem {
+        if self.identity.is_provisional {
+            return OpError::Loading.into();
+        }
+        let user = &self.identity.account.name;
+        self.app.gateway.users.log.denied(denial, log::Context::TopLevel, user, CLIENT_INFO.to_owned());
+        Problem::new(Kind::Forbidden, denial.detailed(user))
     }
 }

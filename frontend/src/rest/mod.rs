@@ -102,10 +102,10 @@ impl App {
         process.describe();
         Self {
             coordinator: gateway.coordinator.clone(),
+            access: Access::new(&config, gateway.users.clone(), listener),
             gateway,
             prometheus,
             process,
-            access: Access::new(&config, listener),
             requests: RequestMetrics::new(),
             budget: Budget::new(config.operation_bytes_max),
             listings: Arc::new(Semaphore::new(listing::LISTINGS_MAX)),

@@ -98,6 +98,7 @@ async fn gate(
     next: Next,
 ) -> Response {
     let observation = app.requests.start(endpoint);
+    app.access.prepare(endpoint).await;
     let mut response = match app.access.admit(endpoint, &request) {
         Ok(identity) => {
             request.extensions_mut().insert(identity);

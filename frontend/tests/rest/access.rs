@@ -76,14 +76,58 @@ async fn a_link_cannot_run_a_command() {
 }
 
 #[tokio::test]
-async fn what_a_browser_remembers_opens_only_pages() {
+async fn other_pages_cannot_use_the_password_that_a_browser_remembers() {
     let gateway = start_with("127.0.0.1:0", |c| c.password = Some(Secret::new("x")), None).await;
-    for (target, status) in [("/", 200), ("/docs", 200), ("/v1/kv/k", 401), ("/set/k/v", 401)] {
-        let request = Request::get(target).header("authorization", "Basic ZGVmYXVsdDp4");
-        assert_eq!(gateway.send(request, "").await.status, status, "{target}");
+    for (request, (name, value), status) in [
+        (Request::get("/docs"), ("sec-fetch-site", "cross-site"), 200),
+        (Request::get("/set/k/v"), ("sec-fetch-site", "same-origin"), 403),
+        (Request::post("/api/kv/k"), ("sec-fetch-site", "same-site"), 403),
+        (Request::post("/api/kv/k"), ("origin", "null"), 403),
+        (Request::post("/api/kv/k"), ("user-agent", "curl"), 200),
+    ] {
+        let request = request.header("authorization", "Basic ZGVmYXVsdDp4").header(name, value);
+        assert_eq!(gateway.send(request, "").await.status, status, "{name}: {value}");
     }
-    assert_eq!(
-        gateway.send(Request::get("/").header("authorization", "Basic ZGVmYXVsdDp5"), "").await.status,
-        401
-    );
+    let wrong = Request::get("/").header("authorization", "Basic ZGVmYXVsdDp5");
+    gateway.send(wrong, "").await.problem(401, "unauthorized");
+}
+
+#[tokio::test]
+async fn a_user_has_its_permissions_on_every_kind_of_route() {
+    let gateway = start().await;
+    let user = r#"["ACL", "SETUSER", "app", "on", ">pw", "~my*", "+@read", "+@write", "+@transaction"]"#;
+    assert_eq!(gateway.post("/", user).await.status, 200);
+    gateway.post("/api/kv/other", "hidden").await;
+    for credentials in ["Bearer app:pw", "Basic YXBwOnB3"] {
+        for (method, target, body, is_allowed) in [
+            ("PUT", "/api/kv/my", "v", true),
+            ("GET", "/v1/kv/my", "", true),
+            ("GET", "/get/my", "", true),
+            ("PUT", "/v1/hashes/myhash/fields/f", "v", true),
+            ("GET", "/api/kv/worker/w1", "", true),
+            ("GET", "/api/kv/other", "", false),
+            ("PUT", "/api/kv/other", "v", false),
+            ("DELETE", "/api/kv/other", "", false),
+            ("GET", "/v1/kv/other", "", false),
+            ("PUT", "/v1/kv/other", "v", false),
+            ("DELETE", "/v1/kv/other", "", false),
+            ("GET", "/v1/kv/my?db=1", "", false),
+            ("GET", "/api/kv/worker/w1?db=1", "", false),
+            ("POST", "/v1/batch", r#"{"operations": [{"op": "get", "key": "other"}]}"#, false),
+            ("PUT", "/v1/hashes/hash/fields/f", "v", false),
+            ("GET", "/get/other", "", false),
+            ("POST", "/multi-exec", r#"[["get", "other"]]"#, false),
+            ("GET", "/subscribe/news", "", false),
+            ("GET", "/admin/status", "", false),
+            ("POST", "/admin/workers/w1/drain", "", false),
+        ] {
+            let request = Request::builder().method(method).uri(target).header("authorization", credentials);
+            let answer = gateway.send(request, body).await;
+            assert_eq!(answer.status.is_success(), is_allowed, "{method} {target}: {answer:?}");
+            assert_eq!(answer.text().contains("permissions"), !is_allowed, "{method} {target}: {answer:?}");
+            assert!(!answer.text().contains("hidden"), "{method} {target}");
+        }
+    }
+    let wrong = Request::get("/v1/kv/other").header("authorization", "Bearer app:wrong");
+    gateway.send(wrong, "").await.problem(401, "unauthorized");
 }

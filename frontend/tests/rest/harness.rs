@@ -163,6 +163,7 @@ pub(crate) async fn start_with(
     let shutdown = CancellationToken::new();
     let coordinator = Coordinator::new(engine.clone());
     let resp = Arc::new(resp::gateway::Gateway::new(Arc::new(config), coordinator, &TABLE, 0));
+    resp.users.load().await.unwrap();
     let served = rest::serve(listener, resp, prometheus, shutdown.clone());
     let task = tokio::spawn(served);
     Gateway { address, engine, _stop: shutdown.clone().drop_guard(), shutdown, task }

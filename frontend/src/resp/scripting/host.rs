@@ -8,6 +8,7 @@ use tercet_common::Database;
 use tercet_scripts::{Host, LogLevel, Stop};
 
 use super::running::Registration;
+use crate::resp::acl::log;
 use crate::resp::command::table::Entry;
 use crate::resp::command::{Handler, SessionContext};
 use crate::resp::gateway::Gateway;
@@ -92,6 +93,10 @@ impl ScriptHost {
         if entry.has(Flag::NoScript) && !entry.has(Flag::Blocking) && entry.name != "wait" {
             return Err(CommandError::text(NOT_ALLOWED));
         }
+        if let Err(denial) = self.session.permit(&self.gateway, entry, words, log::Context::Lua) {
+            let reason = denial.brief(&self.session.account.name);
+            return Err(CommandError::text(format!("ERR ACL failure in script: {reason}")));
+        }
         if self.is_read_only && has_effects(entry) {
             return Err(CommandError::text("ERR Write commands are not allowed from read-only scripts."));
         }
@@ -171,7 +176,7 @@ impl Host for ScriptHost {
     }
 
     fn may_call(&mut self, words: &[Bytes]) -> Option<bool> {
-        self.resolve(words).ok().map(|_| true)
+        self.resolve(words).ok().map(|entry| self.session.account.check(entry, words).is_ok())
     }
 
     fn log(&mut self, level: LogLevel, text: &[u8]) {

@@ -15,4 +15,5 @@ pub(crate) mod support;
 mod tls;
 mod tracking;
 mod transactions;
+mod users;
 mod values;

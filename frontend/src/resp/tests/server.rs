@@ -89,9 +89,13 @@ async fn one_client_too_many_is_told_so() {
 async fn shutdown_lets_commands_in_flight_finish() {
     let server = start(|_| {}).await;
     let mut client = server.connect().await;
+    // The first command reads the users.
+    client.write_all(b"PING\r\n").await.unwrap();
+    client.read_exact(&mut [0; b"+PONG\r\n".len()]).await.unwrap();
+    let before = server.engine.submitted();
     server.engine.hold();
     client.write_all(b"SET k v\r\nGET k\r\n").await.unwrap();
-    server.engine.until_submitted(2).await;
+    server.engine.until_submitted(before + 2).await;
     server.shutdown.cancel();
     server.engine.release();
     assert_eq!(rest(client).await, "+OK\r\n$1\r\nv\r\n");

@@ -144,6 +144,7 @@ impl TestServer {
         let mut config = Config::new(Vec::new());
         change(&mut config);
         let gateway = Arc::new(Gateway::new(Arc::new(config), coordinator, &TABLE, 6379));
+        gateway.users.assume_none_are_stored();
         Self { engine, gateway }
     }
 
@@ -156,6 +157,16 @@ impl TestServer {
         let mut client = self.connect();
         client.ask("CLIENT REPLY SKIP\r\nHELLO 3\r\nPING", "+PONG\r\n").await;
         client
+    }
+
+    /// Over a pipe like all others, but labelled with this address.
+    pub(super) fn connect_from(&self, remote: &str) -> TestClient {
+        let (stream, theirs) = tokio::io::duplex(64 * 1024);
+        let registration = self.gateway.clients.enter(Peer { remote: remote.into(), ..Peer::default() });
+        TestClient {
+            stream,
+            task: tokio::spawn(Connection::new(theirs, self.gateway.clone(), registration).run()),
+        }
     }
 
     pub(super) fn connection(&self) -> (Connection<DuplexStream>, DuplexStream) {

@@ -160,7 +160,7 @@ impl Source {
         let page = self.caller.app.coordinator.worker_page(&self.id, from, limit, self.database);
         let late = |_| WorkerReadError::Failed(self.id.clone(), "no page came in time".to_owned());
         let mut page = timeout(self.page_time, page).await.map_err(late)??;
-        page.rows.retain(|row| self.caller.permit("get", Some(&row.key)).is_ok());
+        page.rows.retain(|row| self.caller.may("get", Some(&row.key)));
         Ok(page)
     }
 }

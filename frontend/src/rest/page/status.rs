@@ -44,7 +44,7 @@ pub(in crate::rest) async fn serve(caller: &Caller, target: &Uri) -> Result<Resp
     workers(&mut out, &status);
     html!(out, "</div>");
     lookup::render(&mut out, caller, &wanted).await;
-    if caller.permit("slowlog|get", None).is_ok() {
+    if caller.may("slowlog|get", None) {
         slow_commands(&mut out, &app.gateway.slowlog);
     }
     html!(

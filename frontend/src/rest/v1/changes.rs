@@ -71,8 +71,11 @@ pub(in crate::rest) async fn follow_changes(
     let feed = Feed::open(app.coordinator.clone(), workers, filter, from)?;
 
     let follower = Follower { caller, feed, quiet_since: None, _permit };
-    let events =
-        stream::unfold(follower, |mut follower| async move { Some((follower.next().await, follower)) });
+    let events = stream::unfold(follower, |mut follower| async move {
+        // The feed ends when its user is deleted or loses the permission.
+        follower.caller.may("scan", None).then_some(())?;
+        Some((follower.next().await, follower))
+    });
     Ok(sse::answer(&app, events.flat_map(stream::iter)))
 }
 
@@ -103,11 +106,11 @@ impl Follower {
         let named = |name| SseEvent::default().event(name);
         let encoded = match &event {
             Event::Put(row) => {
-                self.caller.permit("get", Some(&row.key)).ok()?;
+                self.caller.may("get", Some(&row.key)).then_some(())?;
                 named("put").data(document(row)?)
             }
             Event::Delete(key) => {
-                self.caller.permit("get", Some(key)).ok()?;
+                self.caller.may("get", Some(key)).then_some(())?;
                 named("delete").data(serde_json::json!({"key": Text(key.bytes())}).to_string())
             }
             // A client that is cut off before the next checkpoint has to start over.

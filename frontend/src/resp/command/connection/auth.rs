@@ -3,8 +3,8 @@
 use tercet_commands::{Args, CommandError, Flag, Reply};
 
 use super::ROW;
+use crate::resp::acl::DEFAULT_USER;
 use crate::resp::command::{Handler, SessionContext, Spec};
-use crate::resp::gateway::USER;
 use crate::runner::Pending;
 
 pub(super) const AUTH: Spec = Spec {
@@ -14,14 +14,9 @@ pub(super) const AUTH: Spec = Spec {
     summary: "Authenticates the connection.",
     since: "1.0.0",
     complexity: "O(1)",
-    notes: "There is one user, `default`.",
     run: Some(Handler::Session(run)),
     ..ROW
 };
-
-pub(super) const WRONG_PASSWORD: CommandError = CommandError::Text(std::borrow::Cow::Borrowed(
-    "WRONGPASS invalid username-password pair or user is disabled.",
-));
 
 const NO_PASSWORD_SET: CommandError = CommandError::Text(std::borrow::Cow::Borrowed(
     "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
@@ -30,19 +25,13 @@ const NO_PASSWORD_SET: CommandError = CommandError::Text(std::borrow::Cow::Borro
 
 fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     let first = args.next_bytes()?;
-    let admitted = if args.is_empty() {
-        if !context.gateway.demands_password() {
-            return Err(NO_PASSWORD_SET);
-        }
-        context.gateway.admits(USER.as_bytes(), &first)
-    } else {
-        let password = args.next_bytes()?;
-        args.finish()?;
-        context.gateway.admits(&first, &password)
+    let users = &context.gateway.users;
+    let (name, password) = match args.is_empty() {
+        true if users.is_loaded() && users.default.user().takes_any_password => return Err(NO_PASSWORD_SET),
+        true => (DEFAULT_USER.into(), first),
+        false => (first, args.next_bytes()?),
     };
-    if !admitted {
-        return Err(WRONG_PASSWORD);
-    }
-    context.session.authenticated = true;
+    args.finish()?;
+    context.session.log_in(context.gateway, &name, password)?;
     Ok(Pending::Ready(Reply::OK))
 }

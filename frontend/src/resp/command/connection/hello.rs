@@ -3,7 +3,6 @@
 use tercet_commands::{Args, CommandError, Flag, Reply, parse_i64, quoted};
 
 use super::ROW;
-use super::auth::WRONG_PASSWORD;
 use super::client::labels::checked_name;
 use crate::resp::command::{Handler, SessionContext, Spec};
 use crate::resp::encode::Version;
@@ -41,10 +40,7 @@ fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
         }
     }
     if let Some((user, password)) = credentials {
-        if !context.gateway.admits(&user, &password) {
-            return Err(WRONG_PASSWORD);
-        }
-        context.session.authenticated = true;
+        context.session.log_in(context.gateway, &user, password)?;
     }
     if !context.session.authenticated {
         return Err(CommandError::text(NOT_AUTHENTICATED));

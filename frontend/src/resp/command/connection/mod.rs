@@ -9,6 +9,7 @@ mod select;
 
 use tercet_commands::{Flag, Keys};
 
+pub(in crate::resp) use self::client::list::describe as describe_client;
 use super::Spec;
 
 pub const COMMANDS: &[Spec] = &[

@@ -36,6 +36,6 @@ fn quit(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandErr
 
 fn reset(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     context.gateway.hub().forget(&context.session.client.inbox);
-    context.session.reset(!context.gateway.demands_password());
+    context.session.reset(context.gateway);
     Ok(Pending::Ready(Reply::Simple("RESET".into())))
 }

@@ -1,13 +1,14 @@
 //! Commands about the server.
 
 mod acl;
-mod commands;
+pub(crate) mod commands;
 mod config;
 mod debug;
 mod info;
 mod latency;
 mod lolwut;
 mod memory;
+mod module;
 mod monitor;
 mod refused;
 mod role;
@@ -31,7 +32,7 @@ pub const COMMANDS: &[Spec] = &[
     latency::LATENCY,
     lolwut::LOLWUT,
     memory::MEMORY,
-    acl::MODULE,
+    module::MODULE,
     monitor::MONITOR,
     sync::REPLCONF,
     role::ROLE,

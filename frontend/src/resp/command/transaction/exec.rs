@@ -7,6 +7,7 @@ use tercet_commands::{Args, CommandError, Flag, Reply, wrong_arity};
 
 use super::MULTI;
 use crate::coordinator::Coordinator;
+use crate::resp::acl::log;
 use crate::resp::command::table::Entry;
 use crate::resp::command::{Handler, SessionContext, Spec};
 use crate::resp::gateway::Gateway;
@@ -73,6 +74,9 @@ struct Place {
 }
 
 fn step(context: &mut SessionContext<'_>, Queued { entry, mut words }: Queued, place: Place) -> Step {
+    if let Err(denial) = context.session.permit(context.gateway, entry, &words, log::Context::Multi) {
+        return Step::Started(Err(denial.error_in_exec()));
+    }
     words.drain(..entry.words);
     let args = Args::new(entry.name, words).within(runner::limits(context.coordinator));
     let args = args.in_database(context.session.database());

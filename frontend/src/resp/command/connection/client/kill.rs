@@ -5,9 +5,9 @@ use tercet_commands::{Args, CommandError, Reply, parse_i64, quoted};
 use super::super::ROW;
 use super::ADMIN;
 use super::list::ClientType;
+use crate::resp::acl::Users;
 use crate::resp::clients::Client;
 use crate::resp::command::{Handler, SessionContext, Spec};
-use crate::resp::gateway::USER;
 use crate::runner::Pending;
 
 pub(super) const KILL: Spec = Spec {
@@ -27,6 +27,7 @@ struct Filter {
     id: Option<u64>,
     addr: Option<Vec<u8>>,
     laddr: Option<Vec<u8>>,
+    user: Option<Vec<u8>>,
     client_type: Option<ClientType>,
     /// Only clients that have been connected for at least so many seconds.
     age_min: u64,
@@ -42,12 +43,12 @@ fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
             _ => Ok(Pending::Ready(Reply::OK)),
         };
     }
-    let filter = parse(&mut args)?;
+    let filter = parse(&mut args, &context.gateway.users)?;
     let killed = kill(context, &filter);
     Ok(Pending::Ready(Reply::Integer(killed)))
 }
 
-fn parse(args: &mut Args) -> Result<Filter, CommandError> {
+fn parse(args: &mut Args, users: &Users) -> Result<Filter, CommandError> {
     let mut filter = Filter::default();
     while !args.is_empty() {
         if args.len() < 2 {
@@ -67,7 +68,8 @@ fn parse(args: &mut Args) -> Result<Filter, CommandError> {
             filter.laddr = Some(args.next_bytes()?.to_vec());
         } else if args.take_keyword("USER") {
             let user = args.next_bytes()?;
-            if user != USER.as_bytes() {
+            filter.user = Some(user.to_vec());
+            if users.get(&user).is_none() {
                 let user = quoted(&user);
                 return Err(CommandError::text(format!("ERR No such user '{user}'")));
             }
@@ -91,6 +93,7 @@ impl Filter {
         self.client_type.is_none_or(|wanted| wanted == ClientType::of(client))
             && client.age().as_secs() >= self.age_min
             && self.id.is_none_or(|id| id == client.id)
+            && self.user.as_ref().is_none_or(|user| client.labels.lock().user == *user)
             && self.addr.as_ref().is_none_or(|addr| addr == client.peer.remote.as_bytes())
             && self.laddr.as_ref().is_none_or(|laddr| laddr == client.peer.local.as_bytes())
     }

@@ -11,7 +11,7 @@ use crate::hub::channels::Kind;
 use crate::hub::tracking::{Mode, Tracker};
 use crate::resp::clients::{Buffers, Client};
 use crate::resp::command::{Handler, SessionContext, Spec};
-use crate::resp::gateway::{Gateway, USER};
+use crate::resp::gateway::Gateway;
 use crate::runner::Pending;
 
 pub(super) const ID: Spec = Spec {
@@ -108,7 +108,7 @@ pub(super) fn redirect_id(tracker: Option<&Tracker>) -> i64 {
 }
 
 /// Redis's line of a client, with its newline.
-fn describe(client: &Client, gateway: &Gateway, out: &mut String) {
+pub(in crate::resp) fn describe(client: &Client, gateway: &Gateway, out: &mut String) {
     let labels = client.labels.lock().clone();
     let (age, idle) = (client.age().as_secs(), client.idle().as_secs());
     let queued = client.queued.load(Ordering::Relaxed);
@@ -137,13 +137,14 @@ fn describe(client: &Client, gateway: &Gateway, out: &mut String) {
     let (pushes, unsent) = (client.inbox.len(), output + client.inbox.bytes());
     let events = if unsent > 0 { "rw" } else { "r" };
     let (memory, redirect) = (client.memory(), redirect_id(tracker));
+    let user = String::from_utf8_lossy(&labels.user);
     // Writing to a string does not fail.
     let _ = writeln!(
         out,
         "id={} addr={} laddr={} fd={} name={} age={age} idle={idle} flags={flags} db={} sub={channels} \
          psub={patterns} ssub={shards} multi={queued} qbuf={input} qbuf-free={input_free} \
          argv-mem={arguments} multi-mem={multi} rbs={output_capacity} rbp={output_peak} obl={output} \
-         oll={pushes} omem={unsent} tot-mem={memory} events={events} cmd={command} user={USER} \
+         oll={pushes} omem={unsent} tot-mem={memory} events={events} cmd={command} user={user} \
          redir={redirect} resp={} lib-name={} lib-ver={}",
         client.id,
         client.peer.remote,

@@ -2,7 +2,7 @@
 
 mod kill;
 pub(super) mod labels;
-mod list;
+pub(super) mod list;
 mod modes;
 mod pause;
 mod tracking;

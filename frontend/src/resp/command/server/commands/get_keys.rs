@@ -5,6 +5,7 @@ use tercet_commands::{Args, CommandError, Flag, Reply};
 
 use super::key_specs::{Flags, flag_set, flags_in, flags_of_script, flags_of_use};
 use super::{FLAGS, ROW};
+use crate::resp::command::table::Entry;
 use crate::resp::command::{Handler, SessionContext, Spec};
 use crate::resp::scripting::invocation::Form;
 use crate::runner::Pending;
@@ -55,6 +56,15 @@ fn find(context: &SessionContext<'_>, words: &[Bytes]) -> Result<Vec<(Bytes, Fla
             CommandError::text("ERR Invalid number of arguments specified for command")
         }
     })?;
+    let keys = keys_of(entry, words)?;
+    if keys.is_empty() && !entry.has(Flag::NoMandatoryKeys) {
+        return Err(CommandError::text("ERR The command has no key arguments"));
+    }
+    Ok(keys)
+}
+
+/// Permissions are checked by this, so it must find every key that the words name.
+pub(crate) fn keys_of(entry: &Entry, words: &[Bytes]) -> Result<Vec<(Bytes, Flags)>, CommandError> {
     if let Some(form) = Form::of(entry.name) {
         let (keys, _) = form.split(words).unwrap_or_default();
         return Ok(keys.iter().map(|key| (key.clone(), flags_of_script(form.is_read_only))).collect());
@@ -67,8 +77,5 @@ fn find(context: &SessionContext<'_>, words: &[Bytes]) -> Result<Vec<(Bytes, Fla
         let places = entry.key_places(words.len());
         places.map(|place| words[place].clone()).zip(flags_in(entry, words)).collect()
     };
-    if keys.is_empty() {
-        return Err(CommandError::text("ERR The command has no key arguments"));
-    }
     Ok(keys)
 }

@@ -78,8 +78,33 @@ fn flag_name(flag: Flag) -> &'static str {
     }
 }
 
+/// Everything that [`categories`] can return.
+pub(crate) const CATEGORIES: &[&str] = &[
+    "keyspace",
+    "read",
+    "write",
+    "set",
+    "sortedset",
+    "list",
+    "hash",
+    "string",
+    "bitmap",
+    "hyperloglog",
+    "geo",
+    "stream",
+    "pubsub",
+    "admin",
+    "fast",
+    "slow",
+    "blocking",
+    "dangerous",
+    "connection",
+    "transaction",
+    "scripting",
+];
+
 /// ACL categories, without their `@`, in the order in which Redis names them.
-pub(super) fn categories(entry: &Entry) -> Vec<&'static str> {
+pub(crate) fn categories(entry: &Entry) -> Vec<&'static str> {
     let spec = entry.spec;
     let has = |flag| spec.flags.contains(&flag);
     let command = entry.name.split('|').next().unwrap_or_default();

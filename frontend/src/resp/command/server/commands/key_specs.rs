@@ -171,6 +171,8 @@ fn flags_of(entry: &Entry) -> (Flags, Option<Flags>) {
         | "zpopmin" => READ_REMOVE,
         "decr" | "decrby" | "getex" | "getset" | "hincrby" | "hincrbyfloat" | "incr" | "incrby"
         | "incrbyfloat" | "move" | "setbit" | "zincrby" => READ_CHANGE,
+        "hgetdel" => READ_REMOVE,
+        "hgetex" => READ_CHANGE,
         "del" | "unlink" => REMOVE,
         "mset" | "psetex" | "restore" | "setex" | "zdiffstore" | "zinterstore" | "zunionstore" => REPLACE,
         "msetnx" | "setnx" => CREATE,

@@ -8,6 +8,8 @@ mod list;
 
 use tercet_commands::{Args, CommandError, Flag, Reply};
 
+pub(crate) use self::get_keys::keys_of;
+pub(crate) use self::info::{CATEGORIES, categories};
 use super::{HELP, ROW};
 use crate::resp::command::help::help;
 use crate::resp::command::{Handler, SessionContext, Spec};

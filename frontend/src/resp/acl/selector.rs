@@ -1,0 +1,150 @@
+//! A selector: commands, and the keys and channels that they may be used with.
+
+use tercet_commands::glob::glob_match;
+use tercet_commands::{Flag, Reply};
+
+use super::commands::Commands;
+use super::{Denial, Request, Rights, RuleError, is_word};
+
+const ALL: &[u8] = b"*";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Selector {
+    commands: Commands,
+    keys: Vec<(Vec<u8>, Rights)>,
+    channels: Vec<Vec<u8>>,
+}
+
+impl Default for Selector {
+    fn default() -> Self {
+        Self { commands: Commands::all(false), keys: Vec::new(), channels: Vec::new() }
+    }
+}
+
+impl Selector {
+    pub(super) fn unrestricted() -> Self {
+        Self {
+            commands: Commands::all(true),
+            keys: vec![(ALL.into(), Rights::BOTH)],
+            channels: vec![ALL.into()],
+        }
+    }
+
+    pub(super) fn is_unrestricted(&self) -> bool {
+        self.commands.allows_all() && self.allows_all_keys(Rights::BOTH) && self.channels == [ALL]
+    }
+
+    pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+        match &rule.to_ascii_lowercase()[..] {
+            b"allkeys" | b"~*" => self.keys = vec![(ALL.into(), Rights::BOTH)],
+            b"resetkeys" => self.keys.clear(),
+            b"allchannels" | b"&*" => self.channels = vec![ALL.into()],
+            b"resetchannels" => self.channels.clear(),
+            b"allcommands" => self.commands = Commands::all(true),
+            b"nocommands" => self.commands = Commands::all(false),
+            [sign @ (b'+' | b'-'), name @ ..] => self.commands.apply(*sign, name)?,
+            _ if !is_word(rule) => return Err(RuleError::Syntax),
+            [b'~', ..] => self.add_keys(&rule[1..], Rights::BOTH)?,
+            [b'%', rest @ ..] => {
+                let letters = &rest[..memchr::memchr(b'~', rest).ok_or(RuleError::Syntax)?];
+                if letters.is_empty() || !letters.iter().all(|letter| b"rw".contains(letter)) {
+                    return Err(RuleError::Syntax);
+                }
+                let rights = Rights { read: letters.contains(&b'r'), write: letters.contains(&b'w') };
+                self.add_keys(&rule[letters.len() + 2..], rights)?;
+            }
+            [b'&', ..] => self.add_channels(&rule[1..])?,
+            _ => return Err(RuleError::Syntax),
+        }
+        Ok(())
+    }
+
+    fn add_keys(&mut self, pattern: &[u8], rights: Rights) -> Result<(), RuleError> {
+        if self.allows_all_keys(Rights::BOTH) {
+            return Err(RuleError::AfterAll { kind: "keys", items: "patterns" });
+        }
+        match self.keys.iter_mut().find(|(known, _)| known == pattern) {
+            Some((_, had)) => {
+                *had = Rights { read: had.read || rights.read, write: had.write || rights.write }
+            }
+            None => self.keys.push((pattern.into(), rights)),
+        }
+        // Otherwise the listed rules could have a pattern after `~*`, and not be accepted again.
+        if self.allows_all_keys(Rights::BOTH) {
+            self.keys.retain(|(pattern, _)| pattern == ALL);
+        }
+        Ok(())
+    }
+
+    fn add_channels(&mut self, pattern: &[u8]) -> Result<(), RuleError> {
+        if self.channels == [ALL] {
+            return Err(RuleError::AfterAll { kind: "channels", items: "channels" });
+        }
+        if !self.channels.iter().any(|known| known == pattern) {
+            self.channels.push(pattern.into());
+        }
+        Ok(())
+    }
+
+    pub(super) fn check(&self, request: &Request<'_>) -> Result<(), Denial> {
+        let Request { entry, args, keys, any_key } = request;
+        if !entry.has(Flag::NoAuth) && !self.commands.allows(entry, args.first().map(|arg| &arg[..])) {
+            return Err(Denial::Command(entry.name));
+        }
+        if let Some(at) = keys.iter().position(|(key, needed)| !self.allows_key(key, *needed)) {
+            return Err(Denial::Key(at, keys[at].0.clone()));
+        }
+        let (channels, are_patterns) = request.channels();
+        if let Some(at) = channels.iter().position(|channel| !self.allows_channel(channel, are_patterns)) {
+            return Err(Denial::Channel(at, channels[at].clone()));
+        }
+        any_key.clone().filter(|_| !self.allows_all_keys(Rights::READ)).map_or(Ok(()), Err)
+    }
+
+    fn allows_key(&self, key: &[u8], needed: Rights) -> bool {
+        self.keys.iter().any(|(pattern, rights)| {
+            rights.cover(needed) && (pattern == ALL || glob_match(pattern, key, false))
+        })
+    }
+
+    fn allows_all_keys(&self, needed: Rights) -> bool {
+        self.keys.iter().any(|(pattern, rights)| pattern == ALL && rights.cover(needed))
+    }
+
+    /// A pattern to subscribe to has to be one of the selector's own, letter for letter.
+    pub(super) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        let fits =
+            |allowed: &[u8]| if is_pattern { allowed == name } else { glob_match(allowed, name, false) };
+        self.channels.iter().any(|allowed| allowed == ALL || fits(allowed))
+    }
+
+    /// Rules that make this selector from an empty one, separated by spaces.
+    pub(super) fn rules(&self) -> Vec<u8> {
+        let reset = if self.channels == [ALL] { Vec::new() } else { vec![b"resetchannels".to_vec()] };
+        [self.key_rules(), reset, self.channel_rules(), self.commands.rules.clone()].concat().join(&b' ')
+    }
+
+    /// Its fields in ACL GETUSER.
+    pub(super) fn describe(&self) -> Vec<(Reply, Reply)> {
+        let field =
+            |name: &'static str, rules: &[Vec<u8>]| (Reply::bulk(name), Reply::bulk(rules.join(&b' ')));
+        vec![
+            field("commands", &self.commands.rules),
+            field("keys", &self.key_rules()),
+            field("channels", &self.channel_rules()),
+        ]
+    }
+
+    fn key_rules(&self) -> Vec<Vec<u8>> {
+        let prefix = |rights| match rights {
+            Rights::BOTH => "~",
+            Rights::READ => "%R~",
+            _ => "%W~",
+        };
+        self.keys.iter().map(|(pattern, rights)| [prefix(*rights).as_bytes(), pattern].concat()).collect()
+    }
+
+    fn channel_rules(&self) -> Vec<Vec<u8>> {
+        self.channels.iter().map(|pattern| [b"&", &pattern[..]].concat()).collect()
+    }
+}
