@@ -114,9 +114,16 @@ impl Atomic {
 
     /// Adds the keys that the draft is missing. `false`: that takes a new [`Self::begin`].
     pub async fn extend(&mut self, draft: &mut Draft) -> Result<bool, Failure> {
+        // Keys that were read in outline may be needed whole from here on.
+        let is_whole = self.keys.whole;
         self.keys.extend(draft.missing());
         check_key_count(self.keys.names.len())?;
-        Ok(false)
+        let Some(transaction) = &mut self.transaction else { return Ok(false) };
+        let is_extended = is_whole && transaction.extend(draft.missing().to_vec()).await?;
+        if is_extended {
+            draft.supply(|key| transaction.get(key).cloned());
+        }
+        Ok(is_extended)
     }
 
     /// Frees the keys without changing them.

@@ -113,6 +113,13 @@ impl Draft {
         &self.missing
     }
 
+    /// Adds the missing keys, so that the call that needed them can run again.
+    pub fn supply(&mut self, row: impl Fn(&Key) -> Option<Arc<Row>>) {
+        for key in self.missing.drain(..) {
+            self.rows.entry(key).or_insert_with_key(&row);
+        }
+    }
+
     /// The keys that calls have changed so far, each with its type unless it is deleted.
     pub fn changed(&self) -> impl Iterator<Item = (&Key, Option<DataType>)> {
         let data_type = |key| Some(self.entries.get(key)?.as_ref()?.value.data_type());

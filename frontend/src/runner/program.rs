@@ -176,3 +176,26 @@ async fn run_on_thread<T: Send + 'static>(atomic: Atomic, run: Arc<Mutex<Run<T>>
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tercet_common::Key;
+
+    use super::*;
+    use crate::coordinator::memory::MemoryEngine;
+
+    #[tokio::test]
+    async fn a_program_does_not_start_over_for_each_key_that_it_finds() {
+        let mut runs = 0;
+        let walk = move |scope: &Arc<Scope>| {
+            runs += 1;
+            for n in 0..500 {
+                scope.call(&mut Call::read(Key::new(n.to_string()).unwrap(), |_| Ok(Reply::OK)))?;
+            }
+            Ok(runs)
+        };
+        let program = Program { keys: Keys::default(), run: Box::new(walk) };
+        let runs = run(Coordinator::new(MemoryEngine::new()), program).await;
+        assert_eq!(runs, Ok(3), "inline, up to its first key, and in full");
+    }
+}

@@ -228,5 +228,5 @@ async fn a_watched_key_that_comes_and_goes_has_changed() {
         EXEC => nil
         CLIENT GETNAME => nil
     ";
-    TestServer::transacting().connect().play(dialogue).await;
+    TestServer::new().connect().play(dialogue).await;
 }

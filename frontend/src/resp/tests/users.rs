@@ -13,7 +13,7 @@ async fn clients(server: &TestServer, rules: &str) -> (TestClient, TestClient) {
 
 #[tokio::test]
 async fn the_example_of_the_manual_works() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let mut lines = include_str!("../../../../docs/users.md").lines();
     let (mut client, mut commands) = (server.connect(), 0);
     while let Some(command) = lines.find_map(|line| line.strip_prefix("127.0.0.1:6379> ")) {
@@ -26,7 +26,7 @@ async fn the_example_of_the_manual_works() {
 #[tokio::test]
 async fn keys_are_checked_by_what_a_command_does_with_them() {
     let rules = "+@all -del -select +select|0 ~my* %R~r* %W~w* (+del ~tmp*)";
-    let (_, mut app) = clients(&TestServer::transacting(), rules).await;
+    let (_, mut app) = clients(&TestServer::new(), rules).await;
     let dialogue = "
         SET w 1 => OK
         STRLEN w => 1
@@ -51,7 +51,7 @@ async fn keys_are_checked_by_what_a_command_does_with_them() {
 
 #[tokio::test]
 async fn scripts_have_the_permissions_of_their_caller() {
-    let (mut admin, mut app) = clients(&TestServer::transacting(), "+@all -del ~my*").await;
+    let (mut admin, mut app) = clients(&TestServer::new(), "+@all -del ~my*").await;
     let dialogue = r#"
         EVAL "return 1" 1 other => -NOPERM No permissions to access a key
         EVAL "return redis.call('incr', 'my')" 0 => 1
@@ -66,7 +66,7 @@ async fn scripts_have_the_permissions_of_their_caller() {
 
 #[tokio::test]
 async fn queued_and_blocked_commands_are_checked_again() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let (mut admin, mut app) = clients(&server, "+@all ~a ~b").await;
     app.play("MULTI => OK \n GET c => -NOPERM … \n EXEC => -EXECABORT …").await;
     app.play("MULTI => OK \n GET a => QUEUED \n GET b => QUEUED").await;
@@ -83,7 +83,7 @@ async fn queued_and_blocked_commands_are_checked_again() {
 
 #[tokio::test]
 async fn a_client_is_disconnected_when_it_loses_its_channel_or_its_user() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     for revoke in ["ACL SETUSER app resetchannels => OK", "ACL DELUSER app => 1", "CLIENT KILL USER app => 1"]
     {
         let (mut admin, mut app) = clients(&server, "+@pubsub &news:*").await;
@@ -101,7 +101,7 @@ async fn a_client_is_disconnected_when_it_loses_its_channel_or_its_user() {
 
 #[tokio::test]
 async fn a_wrong_rule_changes_nothing_and_passwords_are_never_shown() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     server.gateway.slowlog.set_slower_than_us(0);
     let (mut admin, mut app) = clients(&server, "+acl|whoami").await;
     admin.play("ACL SETUSER app off +nope => -ERR Error in ACL SETUSER modifier '+nope': …").await;
@@ -113,7 +113,7 @@ async fn a_wrong_rule_changes_nothing_and_passwords_are_never_shown() {
 
 #[tokio::test]
 async fn a_new_frontend_serves_no_data_before_it_has_read_the_users() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let (mut admin, _) = clients(&server, "+get ~*").await;
     admin.play("ACL SETUSER default >root => OK \n FLUSHALL => OK").await;
 
@@ -129,7 +129,7 @@ async fn a_new_frontend_serves_no_data_before_it_has_read_the_users() {
 
 #[tokio::test]
 async fn a_stored_password_lifts_protected_mode() {
-    let server = TestServer::transacting();
+    let server = TestServer::new();
     let stranger = || server.restarted().connect_from("192.0.2.1:5000");
     stranger().play("PING => -DENIED Redis is running in protected mode …").await;
     server.connect().play("ACL SETUSER default >root => OK").await;
