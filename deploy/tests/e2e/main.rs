@@ -18,6 +18,7 @@ mod messaging;
 mod metrics;
 mod operating;
 mod rest;
+mod scripts;
 mod starting;
 mod support;
 mod tls;

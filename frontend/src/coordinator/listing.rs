@@ -77,9 +77,13 @@ pub(super) async fn list(
     if !in_doubt.is_empty() {
         let coordinator = Coordinator::new(Arc::new(ClusterEngine(cluster.clone())));
         let read = |listed: ListedKey| {
-            let found = coordinator.outline(listed.key.clone());
+            let coordinator = &coordinator;
             async move {
-                match found.await {
+                // A read would wait for the key's lock, which the script that lists may hold.
+                if let Some(row) = cluster.transactor.peek(listed.key.clone()).await {
+                    return listed_as(row.as_deref(), &listed);
+                }
+                match coordinator.outline(listed.key.clone()).await {
                     Ok(found) => listed_as(found.as_ref().map(|found| &*found.row), &listed),
                     // List it anyway, so that no acknowledged key is missed.
                     Err(_) => Some(listed),

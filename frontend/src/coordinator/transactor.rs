@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::future::BoxFuture;
 use tercet_common::message::KNOWS_DATABASES;
-use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, UnixMillis};
+use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, Row, UnixMillis};
 use tokio::sync::{Mutex, Notify, mpsc, oneshot};
 
 use super::api::{Coordinator, OpError, RowId};
@@ -102,6 +102,11 @@ impl Transactor {
             return Err(OpError::Loading);
         }
         self.barrier(Event::AwaitApplied).await
+    }
+
+    /// See [`Event::Peek`]. `None` if the key has to be read.
+    pub(super) async fn peek(&self, key: Key) -> Option<Option<Arc<Row>>> {
+        self.events.ask((), |done| Event::Peek(key, done)).await.ok()
     }
 
     /// Holds new transactions back, and waits until all others have left the log.

@@ -62,6 +62,7 @@ type CommitSeq = u64;
 /// Called once with the locked keys' versions. After an error the transaction is over.
 pub type Granted = Box<dyn FnOnce(Result<Versions, CommitError>) + Send>;
 pub type Committed = Box<dyn FnOnce(Result<(), CommitError>) + Send>;
+pub type Peeked = Box<dyn FnOnce(Result<Option<Arc<Row>>, ()>) + Send>;
 
 /// Queues an event for a later turn.
 pub type Inbox = Arc<dyn Fn(Event) + Send + Sync>;
@@ -80,6 +81,8 @@ pub enum Event {
     Abort(TransactionId),
     /// Answers once the replicas of their keys hold all changes that were acknowledged so far.
     AwaitApplied(FlushDone),
+    /// Answers at once with a pinned key's version, if that has been read and its replicas hold it.
+    Peek(Key, Peeked),
     /// Holds new transactions back, and answers once no key is pinned. Whatever the answer, one
     /// [`Event::Resume`] must follow.
     Pause(FlushDone),
@@ -263,6 +266,11 @@ impl Transactions {
                 self.finish(cores, id, Err(OpError::Busy.into()));
             }
             Event::AwaitApplied(done) => self.await_applied(done),
+            Event::Peek(key, done) => {
+                let entry = self.entries.get(&key).filter(|entry| entry.steps.is_empty());
+                let version = entry.and_then(|entry| entry.version.clone()).ok_or(());
+                done(version.map(|row| row.filter(|row| row.content.is_live(self.wall))));
+            }
             Event::Pause(done) => self.pause(done),
             Event::Resume => self.resume(),
             Event::Ended(outcome) => self.operation_ended(cores, outcome),
