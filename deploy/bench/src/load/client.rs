@@ -10,7 +10,7 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::wire::{Reply, Scan, scan};
+use super::wire::{Reply, Scan};
 use super::{OVER, Sections, Shared};
 
 pub(super) const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
@@ -63,7 +63,7 @@ fn answers(
     let mut done = 0;
     let mut lacks = 0;
     while !input.is_empty() {
-        let (reply, length) = match scan(input)? {
+        let (reply, length) = match shared.source.scan(input)? {
             Scan::Whole(reply, length) => (reply, length),
             Scan::Incomplete(length) => {
                 lacks = length - input.len();

@@ -6,6 +6,7 @@
 
 mod client;
 pub(crate) mod open;
+pub(crate) mod transaction;
 pub(crate) mod wire;
 pub(crate) mod work;
 

@@ -6,7 +6,8 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngExt};
 use serde::Serialize;
 
-use super::wire::{decimal, encode};
+use super::transaction::{Transaction, scan_multi};
+use super::wire::{Malformed, Scan, decimal, encode, scan};
 
 /// Keys in the store, unless it is told otherwise, or their values would take more than [`DATA_BYTES_MAX`].
 pub(crate) const KEYS: u64 = 100_000;
@@ -29,6 +30,7 @@ pub(crate) enum Command {
     Mixed,
     /// On so many collections, which together have as many elements as there are keys.
     Touch(Touch, u64),
+    Transaction(Transaction),
 }
 
 impl Command {
@@ -39,6 +41,7 @@ impl Command {
             Self::Incr => "INCR",
             Self::Mixed => "SET and GET",
             Self::Touch(touch, _) => touch.name(),
+            Self::Transaction(transaction) => transaction.name(),
         }
     }
 }
@@ -165,6 +168,14 @@ impl Source {
         Self { fill: Some(AtomicU64::new(0)), ..Self::endless(work) }
     }
 
+    /// Finds the answer to one request at the start of `bytes`.
+    pub(crate) fn scan<'a>(&self, bytes: &'a [u8]) -> Result<Scan<'a>, Malformed> {
+        match self.work.command {
+            Command::Transaction(Transaction::Multi) if self.fill.is_none() => scan_multi(bytes),
+            _ => scan(bytes),
+        }
+    }
+
     /// Appends a command; `false`: there are no more. `key` is a buffer to work in.
     pub(crate) fn next(&self, out: &mut Vec<u8>, key: &mut Vec<u8>, rng: &mut SmallRng) -> bool {
         let mut command = self.work.command;
@@ -196,6 +207,14 @@ impl Source {
                 key.extend_from_slice(touch.collection().as_bytes());
                 decimal(key, number % collections);
                 touch.encode(out, key, &element, &self.text[from..from + self.work.value_bytes], rng);
+            }
+            Command::Transaction(transaction) => {
+                let from = rng.random_range(0..SLACK_BYTES);
+                transaction.encode(out, &self.text[from..from + self.work.value_bytes], || {
+                    let mut key = self.prefix.clone();
+                    decimal(&mut key, rng.random_range(0..self.work.keys));
+                    key
+                });
             }
             Command::Get => encode(out, &[b"GET", key]),
             Command::Incr => encode(out, &[b"INCR", HOT_KEY.as_bytes()]),

@@ -12,6 +12,7 @@ mod many;
 mod memory;
 mod moving;
 mod overload;
+mod transactions;
 mod transfer;
 
 use std::collections::BTreeMap;
@@ -27,6 +28,7 @@ use self::listing::Listing;
 use self::moving::Change;
 use crate::figure::{Figure, Ratio, Target};
 use crate::load::open::Outcome;
+use crate::load::transaction::Transaction;
 use crate::load::work::{Command, VALUE_BYTES, Work};
 use crate::sample::{Sample, Span};
 use crate::systems::tercet::Tercet;
@@ -62,6 +64,10 @@ pub(crate) enum Does {
     Growth(Axis),
     /// Speed and cost of collections.
     Collections(Collections),
+    /// Transactions to plain commands.
+    Transaction(Transaction, Target),
+    /// The time from the answer to LPUSH to the answer to a waiting BLPOP, to that of SET.
+    HandOver(Target),
     /// SET against the same batches in bare databases.
     Ceiling,
     /// What is done of far too much, to the peak.
@@ -140,6 +146,10 @@ pub(crate) const ROWS: &[Row] = &[
     Row { name: "collections-loading", says: "memory of large collections, and their first use after a start", does: Does::Collections(Collections::Loading) },
     Row { name: "collections-disk", says: "bytes that a replica writes per HSET of a large hash", does: Does::Collections(Collections::Disk) },
     Row { name: "ceiling", says: "SET, 50 clients, pipeline 16", does: Does::Ceiling },
+    Row { name: "multi", says: "keys written by MULTI with 10 SETs, 50 clients, to SET", does: Does::Transaction(Transaction::Multi, AtLeast(2.0)) },
+    Row { name: "eval", says: "EVAL that reads and writes one key, 50 clients, to INCR", does: Does::Transaction(Transaction::EvalOne, AtLeast(0.5)) },
+    Row { name: "eval-2", says: "EVAL that writes two partitions, 50 clients, to SET", does: Does::Transaction(Transaction::EvalTwo, AtLeast(0.4)) },
+    Row { name: "blpop", says: "time from LPUSH's answer to a waiting BLPOP's, to SET", does: Does::HandOver(AtMost(1.5)) },
     Row { name: "half-peak", says: "SET at half of the peak, open loop", does: Does::HalfPeak(AtMost(5.0)) },
     Row { name: "overload", says: "SET at a multiple of the peak, open loop", does: Does::Overload(AtLeast(0.8)) },
 ];
@@ -187,6 +197,7 @@ impl Row {
                 of.iter().copied().chain(to.iter().map(|rival| rival.kind)).collect()
             }
             Does::HalfPeak(_) | Does::Overload(_) => vec![Kind::Tercet4],
+            Does::Transaction(..) | Does::HandOver(_) => vec![Kind::Tercet4],
             Does::Ceiling => vec![Kind::Tercet3],
             Does::OneDead(_)
             | Does::BesideLarge(_)
@@ -219,6 +230,8 @@ impl Row {
             Does::Idle | Does::Deaf(_) => (2 * settings.rounds, 2 * settings.rounds),
             Does::Listing(..) => (2, 2 * settings.rounds),
             Does::Growth(axis) => (axis.clusters(settings), axis.measurements(settings) * settings.rounds),
+            Does::Transaction(..) => (1, 2 * settings.rounds),
+            Does::HandOver(_) => (1, settings.rounds),
             Does::Ceiling => (2, 3 * settings.rounds),
             Does::Collections(row) => row.effort(settings.rounds),
             // A peak, and for each flood what is before it, and itself.
@@ -313,6 +326,8 @@ impl Bench<'_> {
             Does::Deaf(target) => self.deaf(*target, &mut report).await,
             Does::Listing(listing, target) => self.listing(*listing, *target, &mut report).await,
             Does::Growth(axis) => self.growth(*axis, &mut report).await,
+            Does::Transaction(kind, target) => self.transaction(*kind, *target, &mut report).await,
+            Does::HandOver(target) => self.hand_over(*target, &mut report).await,
             Does::Ceiling => self.ceiling(&mut report).await,
             Does::Collections(row) => self.collections(*row, &mut report).await,
             Does::Overload(target) => self.overload(*target, &mut report).await,

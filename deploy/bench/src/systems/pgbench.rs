@@ -39,7 +39,9 @@ pub(super) fn script(work: &Work) -> anyhow::Result<String> {
             )
         }
         Command::Incr => "UPDATE counters SET n = n + 1 WHERE k = 'hot' RETURNING n;\n".to_owned(),
-        Command::Mixed | Command::Touch(..) => anyhow::bail!("no script for {}", work.command.name()),
+        Command::Mixed | Command::Touch(..) | Command::Transaction(_) => {
+            anyhow::bail!("no script for {}", work.command.name())
+        }
     })
 }
 
