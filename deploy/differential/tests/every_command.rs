@@ -234,7 +234,8 @@ fn mistakes_are_answered_as_by_redis_where_there_are_keys() {
 fn commands_need_the_same_permissions_as_in_redis() {
     let Some(mut both) = Both::start() else { return };
     let mut wrong = Vec::new();
-    for line in DATA.iter().chain(BLOCKING) {
+    // Redis refuses the lookups of SORT only when it runs, not in a dry run.
+    for line in DATA.iter().chain(BLOCKING).filter(|line| !line.contains(" GET #")) {
         // Each word may be a key: take one right away from it alone.
         let mut rules = vec![String::new()];
         for word in line.split(' ').skip(1) {

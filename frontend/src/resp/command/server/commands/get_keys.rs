@@ -1,7 +1,7 @@
 //! COMMAND GETKEYS, GETKEYSANDFLAGS: the keys of a whole command.
 
 use bytes::Bytes;
-use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_commands::{Access, Args, CommandError, Flag, Reply};
 
 use super::key_specs::{Flags, flag_set, flags_in, flags_of_script, flags_of_use};
 use super::{FLAGS, ROW};
@@ -72,7 +72,9 @@ pub(crate) fn keys_of(entry: &Entry, words: &[Bytes]) -> Result<Vec<(Bytes, Flag
     let keys: Vec<_> = if entry.has(Flag::MovableKeys) {
         let wrong = |_| CommandError::text("ERR Invalid arguments specified for command");
         let keys = entry.parsed_keys(words).map_err(wrong)?;
-        keys.into_iter().map(|used| (used.key.bytes(), flags_of_use(used.access))).collect()
+        // Redis counts reading from a consumer group as a read, although it changes the group.
+        let access = |access| if entry.name == "xreadgroup" { Access::Read } else { access };
+        keys.into_iter().map(|used| (used.key.bytes(), flags_of_use(access(used.access)))).collect()
     } else {
         let places = entry.key_places(words.len());
         places.map(|place| words[place].clone()).zip(flags_in(entry, words)).collect()
