@@ -250,7 +250,7 @@ mod tests {
         };
         let rows = vec![
             row("user:1", Content::string("", None)),
-            row("user:2", Content::string("", Some(UnixMillis(10)))),
+            row("user:2", Content::string("", Some(UnixMillis(9)))),
             row("user:3", Content::Tombstone),
             row("other", Content::string("", None)),
         ];
