@@ -9,7 +9,8 @@ import redis
 
 @pytest.fixture(params=[2, 3], ids=["resp2", "resp3"])
 def r(request):
-    with redis.from_url(os.environ["REDIS_URL"], protocol=request.param) as client:
+    url = os.environ["REDIS_URL"]
+    with redis.from_url(url, protocol=request.param, socket_timeout=60) as client:
         client.flushall()
         yield client
 
