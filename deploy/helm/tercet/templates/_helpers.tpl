@@ -1,0 +1,91 @@
+{{- define "tercet.name" -}}
+{{ contains "tercet" .Release.Name | ternary .Release.Name (print .Release.Name "-tercet") }}
+{{- end }}
+
+{{- define "tercet.secret" -}}
+{{ .Values.existingSecret | default (include "tercet.name" .) }}
+{{- end }}
+
+{{/* The workers' StatefulSets, as YAML that maps each name to its zone. */}}
+{{- define "tercet.workerSets" -}}
+{{- range .Values.worker.zones | default (list "") }}
+{{ list (include "tercet.name" $) "worker" . | compact | join "-" }}: {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{/* The templates below take a list of the root context and a role, "frontend" or "worker". */}}
+
+{{- define "tercet.labels" -}}
+app.kubernetes.io/name: tercet
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ last . }}
+{{- end }}
+
+{{- define "tercet.domain" -}}
+{{ include "tercet.name" (first .) }}-{{ last . }}.{{ (first .).Release.Namespace }}.svc
+{{- end }}
+
+{{/* Ends in `volumes`, to which the caller may add. */}}
+{{- define "tercet.pod" -}}
+{{- $values := (first .).Values -}}
+# Links to a service called tercet would be TERCET_… variables.
+enableServiceLinks: false
+automountServiceAccountToken: false
+imagePullSecrets: {{ toJson $values.image.pullSecrets }}
+tolerations: {{ toJson (get $values (last .)).tolerations }}
+securityContext:
+  runAsNonRoot: true
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+topologySpreadConstraints:
+  - topologyKey: kubernetes.io/hostname
+    maxSkew: 1
+    whenUnsatisfiable: ScheduleAnyway
+    labelSelector:
+      matchLabels: {{- include "tercet.labels" . | nindent 8 }}
+volumes:
+  - {name: secrets, secret: {secretName: {{ include "tercet.secret" (first .) | quote }}}}
+  {{- with $values.tls.clusterSecret }}
+  - {name: cluster-tls, secret: {secretName: {{ quote . }}}}
+  {{- end }}
+{{- end }}
+
+{{/* Ends in `volumeMounts`, to which the caller may add. */}}
+{{- define "tercet.container" -}}
+{{- $values := (first .).Values }}
+{{- $own := get $values (last .) }}
+{{- $tag := $own.tag | default $values.image.tag | default (first .).Chart.AppVersion -}}
+image: "{{ required "set image.repository to your image of Tercet" $values.image.repository }}:{{ $tag }}"
+args:
+  - {{ last . }}
+  {{- range $key, $value := $own.settings }}
+  - {{ printf "--%s=%s" $key (include "tercet.scalar" $value) | quote }}
+  {{- end }}
+resources: {{ toJson $own.resources }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+volumeMounts:
+  - {name: secrets, mountPath: /etc/tercet/secrets, readOnly: true}
+  {{- if $values.tls.clusterSecret }}
+  - {name: cluster-tls, mountPath: /etc/tercet/cluster-tls, readOnly: true}
+  {{- end }}
+{{- end }}
+
+{{- define "tercet.env" -}}
+- {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+- {name: TERCET_CLUSTER_ID, value: {{ include "tercet.name" (first .) }}}
+- {name: TERCET_CLUSTER_SECRET_FILE, value: /etc/tercet/secrets/cluster-secret}
+{{- if (first .).Values.tls.clusterSecret }}
+- {name: TERCET_CLUSTER_TLS_CERT, value: /etc/tercet/cluster-tls/tls.crt}
+- {name: TERCET_CLUSTER_TLS_KEY, value: /etc/tercet/cluster-tls/tls.key}
+- {name: TERCET_CLUSTER_TLS_CA, value: /etc/tercet/cluster-tls/ca.crt}
+{{- end }}
+{{- end }}
+
+{{/* A value as text. Helm by itself prints 1000000 as 1e+06. */}}
+{{- define "tercet.scalar" -}}
+{{ kindIs "string" . | ternary . (toJson .) }}
+{{- end }}

@@ -1,0 +1,74 @@
+{{- $name := include "tercet.name" . }}
+{{- $role := list . "frontend" }}
+{{- $scheme := empty .Values.tls.clientsSecret | ternary "HTTP" "HTTPS" }}
+{{- $workers := list }}
+{{- range $set, $zone := include "tercet.workerSets" . | fromYaml }}
+  {{- range until (int $.Values.worker.replicas) }}
+    {{- $workers = append $workers (list (printf "%s-%d" $set .) $zone | compact | join "@") }}
+  {{- end }}
+{{- end }}
+{{- if lt (len $workers) 3 }}{{ fail "three copies need at least three workers" }}{{ end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}-frontend
+  labels: {{- include "tercet.labels" $role | nindent 4 }}
+spec:
+  serviceName: {{ $name }}-frontend
+  replicas: {{ .Values.frontend.replicas }}
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels: {{- include "tercet.labels" $role | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "tercet.labels" $role | nindent 8 }}
+    spec:
+      nodeSelector: {{ toJson .Values.frontend.nodeSelector }}
+      {{- include "tercet.pod" $role | nindent 6 }}
+        {{- with .Values.tls.clientsSecret }}
+        - {name: tls, secret: {secretName: {{ quote . }}}}
+        {{- end }}
+      containers:
+        - name: frontend
+          {{- include "tercet.container" $role | nindent 10 }}
+            {{- if .Values.tls.clientsSecret }}
+            - {name: tls, mountPath: /etc/tercet/tls, readOnly: true}
+            {{- end }}
+          env:
+            {{- include "tercet.env" $role | nindent 12 }}
+            - {name: TERCET_WORKERS, value: {{ join "," $workers | quote }}}
+            - {name: TERCET_RESP, value: ":6379"}
+            - {name: TERCET_REST, value: ":8080"}
+            - {name: TERCET_LISTEN, value: ":7379"}
+            - {name: TERCET_FRONTEND_NAME, value: $(POD)}
+            {{- if .Values.tls.clusterSecret }}
+            {{- $domain := include "tercet.domain" $role }}
+            {{- if gt (len (print $name "-frontend-0." $domain ":7379")) 64 }}
+              {{- fail "a frontend's address may have 64 bytes: shorten the name of the release or namespace" }}
+            {{- end }}
+            # The certificate does not name the pod's IP address.
+            - {name: TERCET_ADVERTISE, value: $(POD).{{ $domain }}}
+            {{- end }}
+            - {name: TERCET_PASSWORD_FILE, value: /etc/tercet/secrets/password}
+            {{- if .Values.tls.clientsSecret }}
+            - {name: TERCET_TLS_CERT, value: /etc/tercet/tls/tls.crt}
+            - {name: TERCET_TLS_KEY, value: /etc/tercet/tls/tls.key}
+            # For `kubectl exec … tercet status`.
+            - {name: TERCET_CACERT, value: /etc/tercet/tls/tls.crt}
+            {{- end }}
+          ports:
+            - {name: resp, containerPort: 6379}
+            - {name: http, containerPort: 8080}
+            - {name: grpc, containerPort: 7379}
+          readinessProbe:
+            httpGet: {path: /readyz, port: http, scheme: {{ $scheme }}}
+            periodSeconds: 5
+            timeoutSeconds: 3
+          livenessProbe:
+            httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          lifecycle:
+            # Keeps serving until the Service has stopped sending new connections.
+            preStop: {exec: {command: [sleep, "5"]}}

@@ -1,0 +1,78 @@
+image:
+  # Required: where you have pushed the image built from deploy/Dockerfile.
+  repository: ""
+  # By default the chart's appVersion.
+  tag: ""
+  pullSecrets: []
+
+# A Secret with the keys `password` and `cluster-secret`. By default one is generated and kept.
+# Tools that render without access to the cluster, such as Argo CD, need an existing one.
+existingSecret: ""
+
+tls:
+  # A Secret with tls.crt, tls.key and ca.crt for RESP and REST, valid for NAME.NAMESPACE.svc.
+  clientsSecret: ""
+  # The same for mutual TLS between the parts, valid for *.NAME-frontend.NAMESPACE.svc and
+  # *.NAME-worker.NAMESPACE.svc.
+  clusterSecret: ""
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+frontend:
+  # One is active, the others stand by.
+  replicas: 2
+  # Overrides image.tag, to upgrade the frontends before the workers.
+  tag: ""
+  # Any of `tercet frontend --help`, such as {request-timeout: 2s}.
+  settings: {}
+  resources:
+    requests: {cpu: 500m, memory: 1Gi}
+  nodeSelector: {}
+  tolerations: []
+
+worker:
+  # In each zone, if there are zones. Run `tercet drain` on the last pods before you lower it.
+  replicas: 4
+  # Values of the node label topology.kubernetes.io/zone. Each gets a StatefulSet, and the copies
+  # of a key go to different zones. Choose this before the first install: it names the workers.
+  zones: []
+  # Only for trials: with two workers on a node, losing that node makes keys unavailable.
+  shareNodes: false
+  # Any of `tercet worker --help`, such as {cache-bytes: 1GiB}.
+  settings: {}
+  resources:
+    requests: {cpu: 250m, memory: 512Mi}
+  nodeSelector: {}
+  tolerations: []
+
+postgres:
+  # One connection string per worker, by pod name. If there are none, each worker's pod runs its
+  # own PostgreSQL with the values further down.
+  connections: {}
+  # A Secret with the key `password` for these connections. All its keys, such as a ca.crt for
+  # `sslrootcert`, are files in /etc/tercet/postgres.
+  secret: ""
+
+  image: postgres:17-bookworm
+  storage: 20Gi
+  storageClass: ""
+  settings:
+    max_connections: 24
+    shared_buffers: 256MB
+    wal_level: minimal
+    max_wal_senders: 0
+    checkpoint_timeout: 15min
+    autovacuum_naptime: 15s
+    autovacuum_vacuum_scale_factor: 0.05
+  resources:
+    requests: {cpu: 500m, memory: 1Gi}
+
+monitoring:
+  # These two need the Prometheus operator; `labels` are what it selects them by.
+  serviceMonitor: false
+  rules: false
+  labels: {}
+  # ConfigMaps for Grafana's dashboard sidecar.
+  dashboards: false
