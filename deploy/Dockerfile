@@ -13,6 +13,8 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
 FROM debian:bookworm-slim
 RUN groupadd --system --gid 10001 tercet && \
     useradd --system --uid 10001 --gid tercet --home-dir /nonexistent --shell /usr/sbin/nologin tercet
+# For TLS to a hosted PostgreSQL, or to the source of an import.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /usr/local/bin/tercet /usr/local/bin/tercet
 # The roles keep nothing on disk: the root file system may be read-only.
 USER 10001:10001

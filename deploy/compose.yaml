@@ -149,7 +149,7 @@ services:
     volumes:
       - ./prometheus:/etc/prometheus:ro
       - prometheus:/prometheus
-    ports: ["127.0.0.1:9090:9090"]
+    ports: ["127.0.0.1:${TERCET_PROMETHEUS_PORT:-9090}:9090"]
     networks: [cluster]
     # The controller's password, which it ignores while it has none.
     secrets: [tercet_password]
@@ -168,7 +168,7 @@ services:
       - ../grafana/provisioning:/etc/grafana/provisioning:ro
       - ../grafana/dashboards:/var/lib/grafana/dashboards:ro
       - grafana:/var/lib/grafana
-    ports: ["127.0.0.1:3000:3000"]
+    ports: ["127.0.0.1:${TERCET_GRAFANA_PORT:-3000}:3000"]
     networks: [cluster]
     secrets: [grafana_password]
     depends_on: [prometheus]
