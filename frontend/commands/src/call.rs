@@ -12,8 +12,6 @@ type Run = Box<dyn FnMut(&mut View<'_>) -> Result<Reply, CommandError> + Send>;
 /// See the module.
 pub struct Call {
     pub keys: SmallVec<[KeyUse; 1]>,
-    /// The keys may be served one by one, in any order, each with a view of that key alone; this makes one reply of the parts.
-    pub join: Option<Join>,
     /// The client may wait until its keys have something to give.
     pub wait: Option<Wait>,
     /// It may compute for long (LCS): who runs it sees to it that others need not wait.
@@ -36,8 +34,6 @@ pub enum Lookup {
     /// It leaves no trace.
     Silent,
 }
-
-pub type Join = fn(Vec<Reply>) -> Reply;
 
 /// A key that a command needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -79,7 +75,7 @@ impl Call {
     ) -> Self {
         Self {
             keys: keys.into_iter().collect(),
-            join: None,
+
             wait: None,
             is_slow: false,
             is_expiry_only: false,
@@ -135,12 +131,6 @@ impl Call {
     /// See [`Self::wait`].
     pub fn waiting(self, wait: Wait) -> Self {
         Self { wait: Some(wait), ..self }
-    }
-
-    /// See [`Self::join`].
-    pub fn joined(mut self, join: Join) -> Self {
-        self.join = Some(join);
-        self
     }
 
     /// Whether no key can change.

@@ -49,7 +49,7 @@ mod wait;
 pub use self::args::{
     Args, QUOTED_BYTES_MAX, key, parse_i64, quoted, quoted_to, wrong_arity, wrong_subcommand_arity,
 };
-pub use self::call::{Access, Call, Join, KeyUse, Lookup, Part};
+pub use self::call::{Access, Call, KeyUse, Lookup, Part};
 pub use self::event::{Event, EventClasses};
 pub use self::generic::encoding::EncodingLimits;
 pub use self::reply::{CommandError, Reply};

@@ -59,11 +59,6 @@ impl Reply {
         Self::Integer(i64::try_from(len).unwrap_or(i64::MAX))
     }
 
-    /// Of integers.
-    pub fn sum(parts: Vec<Self>) -> Self {
-        Self::Integer(parts.iter().map(|part| if let Self::Integer(n) = part { *n } else { 0 }).sum())
-    }
-
     pub fn array(items: impl IntoIterator<Item = Self>) -> Self {
         Self::Array(items.into_iter().collect())
     }

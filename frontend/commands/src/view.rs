@@ -151,8 +151,6 @@ impl Random {
 /// See the module. Keys are named by their place in [`super::Call::keys`].
 pub struct View<'a> {
     slots: &'a mut [Slot],
-    /// The place of the first one shown.
-    first: usize,
     /// Keys that an earlier run missed ([`CommandError::Undeclared`]).
     others: Option<&'a HashMap<Key, Option<Entry>>>,
     now: UnixMillis,
@@ -167,7 +165,7 @@ impl<'a> View<'a> {
     pub fn new(slots: &'a mut [Slot], now: UnixMillis, random: &'a mut Random, limits: Limits) -> Self {
         Self {
             slots,
-            first: 0,
+
             others: None,
             now,
             random,
@@ -176,11 +174,6 @@ impl<'a> View<'a> {
             event_classes: EventClasses::default(),
             notices: Vec::new(),
         }
-    }
-
-    /// A view of some keys only, of a call that can be split; `first` is the place of the first one.
-    pub fn starting_at(self, first: usize) -> Self {
-        Self { first, ..self }
     }
 
     pub fn with_others(self, others: &'a HashMap<Key, Option<Entry>>) -> Self {
@@ -193,15 +186,15 @@ impl<'a> View<'a> {
 
     /// The places of the keys shown: all of a call's, or one of a call that is split.
     pub fn places(&self) -> std::ops::Range<usize> {
-        self.first..self.first + self.slots.len()
+        0..self.slots.len()
     }
 
     fn slot(&self, at: usize) -> &Slot {
-        &self.slots[at - self.first]
+        &self.slots[at]
     }
 
     fn slot_mut(&mut self, at: usize) -> &mut Slot {
-        &mut self.slots[at - self.first]
+        &mut self.slots[at]
     }
 
     pub fn key(&self, at: usize) -> &Key {

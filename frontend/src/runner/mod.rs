@@ -133,7 +133,7 @@ fn change(coordinator: &Coordinator, mut call: Call) -> Pending {
     }
     let (used, limits) = (call.keys[0].clone(), limits(coordinator));
     Pending::Written(write(coordinator, used, move |row, now, announcement| {
-        update(&mut call, 0, row, now, limits, announcement)
+        update(&mut call, row, now, limits, announcement)
     }))
 }
 
@@ -172,22 +172,20 @@ fn is_collection(entry: &Entry) -> bool {
     entry.value.data_type() != DataType::String
 }
 
-/// Runs a call on its key at `place` alone, and says what is to become of that.
+/// Runs a call on its only key, and returns the change with the reply.
 fn update(
     call: &mut Call,
-    place: usize,
     row: Option<&Row>,
     now: UnixMillis,
     limits: Limits,
     announcement: &mut Announcement,
 ) -> (Change, Result<Reply, CommandError>) {
-    let mut slots = match rows::slot(&call.keys[place], row, None) {
+    let mut slots = match rows::slot(&call.keys[0], row, None) {
         Ok(slot) => [slot],
         Err(error) => return (Change::Keep, Err(error)),
     };
     let reply = RANDOM.with_borrow_mut(|random| {
-        let mut view =
-            View::new(&mut slots, now, random, limits).starting_at(place).with_server(announcement.hub());
+        let mut view = View::new(&mut slots, now, random, limits).with_server(announcement.hub());
         let reply = call.run(&mut view)?;
         announcement.notices = view.into_notices();
         Ok(reply)

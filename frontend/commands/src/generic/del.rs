@@ -40,7 +40,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         }
         Ok(Reply::length(present.len()))
     });
-    Ok(delete.seeing(Part::Outline).joined(Reply::sum))
+    Ok(delete.seeing(Part::Outline))
 }
 
 #[cfg(test)]

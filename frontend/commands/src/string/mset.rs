@@ -34,7 +34,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         view.notify_all(Event::SET);
         Ok(Reply::OK)
     });
-    Ok(set.joined(|_| Reply::OK))
+    Ok(set)
 }
 
 #[cfg(test)]
