@@ -8,6 +8,7 @@ mod introspection;
 mod page;
 mod pipelining;
 mod pubsub;
+mod replay;
 mod scripts;
 mod server;
 mod sessions;

@@ -1,0 +1,76 @@
+//! A new active frontend replays logged edits without knowing how many of them are applied.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tercet_commands::{Args, Change};
+use tercet_common::value::Open;
+use tercet_common::{Content, Key, Row, UnixMillis};
+
+use super::support::engine;
+use crate::resp::command::Handler;
+use crate::resp::command::table::TABLE;
+use crate::runner::draft::Draft;
+use crate::runner::limits;
+
+/// For each type a first command, and those that may follow. `#` is a random digit.
+const COMMANDS: [&str; 5] = [
+    "hset k a 1; hset k # #; hdel k # #; hpexpire k 90000# fields 1 #",
+    "rpush k a b c d e f g h i j k l m n; lpush k # #; rpush k #; lpop k; rpop k; lset k # x; lrem k 0 #; \
+     linsert k before g #",
+    "sadd k a; sadd k # #; srem k # #",
+    "zadd k 1 a; zadd k # # # #; zrem k # #",
+    "xgroup create k g 0 mkstream; xadd k * f #; xadd k maxlen 2 * f #; xreadgroup group g c# streams k >; \
+     xack k g 1-0 1-#; xautoclaim k g c 0 0; xgroup delconsumer k g c; xgroup destroy k g; xgroup create k g 0",
+];
+
+/// The collection after a command, if it changed it.
+fn run(before: Option<&Open>, command: &str) -> Option<Open> {
+    let (key, coordinator) = (Key::new("k").unwrap(), engine().1);
+    let row = before.map(|open| {
+        let content = Content::Open { open: Arc::new(open.clone()), expires_at: None };
+        Arc::new(Row { key: key.clone(), ballot: Default::default(), clock: Default::default(), content })
+    });
+    let rows = HashMap::from_iter([(key, row)]);
+    let mut draft = Draft::new(rows, UnixMillis(1), 0, limits(&coordinator), coordinator.hub().clone());
+    let words: Vec<Bytes> = command.split_whitespace().map(|word| word.to_owned().into()).collect();
+    let entry = TABLE.resolve(&words).unwrap();
+    let Some(Handler::Call(parse)) = entry.spec.run else { panic!("{command}") };
+    draft.run(&mut parse(Args::new(entry.name, words[entry.words..].to_vec())).unwrap()).ok()?;
+    match draft.into_changes().pop()? {
+        (_, Change::Write(entry)) => Some(Open::made(entry.value)),
+        _ => None,
+    }
+}
+
+#[test]
+fn edits_lead_to_the_same_collection_from_every_version_that_they_span() {
+    for (commands, seed) in COMMANDS.iter().cycle().zip(0..100) {
+        let (commands, mut rng) = (commands.split(';').collect::<Vec<_>>(), StdRng::seed_from_u64(seed));
+        let mut versions = vec![run(None, commands[0]).unwrap()];
+        versions[0].settle(None);
+        let mut edits = Vec::new();
+        for _ in 0..16 {
+            let command = commands[rng.random_range(1..commands.len())].chars();
+            let command: String =
+                command.map(|c| if c == '#' { rng.random_range('0'..='4') } else { c }).collect();
+            let Some(mut next) = run(versions.last(), &command) else { continue };
+            match next.settle(versions.last()) {
+                Some(more) => edits.extend(more),
+                None => (versions, edits) = (Vec::new(), Vec::new()),
+            }
+            versions.push(next.clone());
+            for version in &versions {
+                let mut replayed = version.edited(&edits).unwrap();
+                assert_eq!(replayed, next, "seed {seed}, {command}");
+                // What the replicas append has to make the same collection.
+                let log = [&version.encode_log()[..], &replayed.settle(Some(version)).unwrap()].concat();
+                assert_eq!(Open::decode(next.value().data_type(), &log.into()).as_ref(), Ok(&next));
+                assert_eq!(replayed.stored_len(), next.stored_len(), "seed {seed}, {command}");
+            }
+        }
+    }
+}
