@@ -24,3 +24,4 @@ mod support;
 mod tls;
 mod tools;
 mod traces;
+mod transactions;

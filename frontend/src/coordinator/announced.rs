@@ -45,7 +45,7 @@ impl Coordinator {
             op = ticket.saving(op);
         }
         crate::trace::uses(&op.key);
-        self.engine.submit(Op::Write(op));
+        self.engine().submit(Op::Write(op));
         Answer { rx, lost: OpError::Uncertain }
     }
 }

@@ -21,6 +21,8 @@ use tokio::sync::oneshot;
 
 use super::ahead::ReadAhead;
 use super::announced::Sight;
+use super::numbering::{CurrentNumbering, Numbering};
+use super::renumbered::Renumbered;
 use super::room::{Room, Taken};
 use super::status::ClusterStatus;
 use super::transaction::{Locked, Need};
@@ -256,6 +258,10 @@ pub trait Engine: Send + Sync + 'static {
     fn hub(&self) -> Hub {
         Hub::default()
     }
+    /// Which databases have been swapped. The engine itself only knows stored numbers.
+    fn numbering(&self) -> CurrentNumbering {
+        CurrentNumbering::default()
+    }
     /// Read-only access to single workers. `None` if the engine has no workers.
     fn inspect(&self) -> Option<Arc<dyn super::inspect::Inspect>> {
         None
@@ -280,7 +286,7 @@ pub trait Engine: Send + Sync + 'static {
 /// The gateways' handle. Cheap to clone. Futures may be dropped at any time: a write that was submitted goes on.
 #[derive(Clone)]
 pub struct Coordinator {
-    pub(super) engine: Arc<dyn Engine>,
+    pub(super) engine: Arc<Renumbered>,
     room: Room,
     snapshots: Snapshots,
     ahead: ReadAhead,
@@ -294,7 +300,7 @@ impl Coordinator {
     pub fn new(engine: Arc<dyn Engine>) -> Self {
         Self {
             hub: engine.hub(),
-            engine,
+            engine: Arc::new(Renumbered::new(engine.numbering(), engine)),
             room: Room::default(),
             snapshots: Snapshots::default(),
             ahead: ReadAhead::default(),
@@ -339,6 +345,18 @@ impl Coordinator {
 
     pub(super) fn taken(&self) -> Option<Taken> {
         self.taken.clone()
+    }
+
+    pub fn numbering(&self) -> Numbering {
+        self.engine.numbering.get()
+    }
+
+    /// A handle that names databases as the workers do, whatever has been swapped.
+    pub(super) fn as_stored(&self) -> Self {
+        Self {
+            engine: Arc::new(Renumbered::new(CurrentNumbering::default(), self.engine.stored.clone())),
+            ..self.clone()
+        }
     }
 
     pub fn engine(&self) -> &dyn Engine {

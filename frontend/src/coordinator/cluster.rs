@@ -34,6 +34,7 @@ use super::core::{CallId, Completion, Core, Counts, Ended, Group, Outgoing, Side
 use super::gather::{self, Survey};
 use super::healing::Healing;
 use super::instruments::Instruments;
+use super::numbering::CurrentNumbering;
 use super::repair::{RepairQueue, Standing};
 use super::roster::{Peer, RingState, Roster};
 use super::status::ClusterStatus;
@@ -113,6 +114,7 @@ pub struct Cluster {
     in_flight: AtomicUsize,
     expired_keys: AtomicU64,
     hub: Hub,
+    pub(super) numbering: CurrentNumbering,
     /// How many cores.
     cores: usize,
     timers_set: Notify,
@@ -140,6 +142,7 @@ impl Cluster {
             in_flight: AtomicUsize::new(0),
             expired_keys: AtomicU64::new(0),
             hub: Hub::default(),
+            numbering: CurrentNumbering::default(),
             cores: threads.clamp(1, CORES_MAX),
             timers_set: Notify::new(),
             proofs_due: Notify::new(),
@@ -562,7 +565,8 @@ impl Cluster {
             self.hub.tracking().invalidate_all();
         }
         self.hub.tracking().invalidate(&doubtful, None);
-        self.hub.expired(&expired);
+        let shown = |key| self.numbering.hold().shown_key(key);
+        self.hub.expired(&expired.into_iter().map(shown).collect::<Vec<_>>());
     }
 
     fn account(&self, formed: &Formed, completions: &[Completion], ended: &[Ended], counts: &Counts) {

@@ -23,14 +23,15 @@ impl Coordinator {
         if !databases.first.is_hidden() {
             ticket.abort("a database was flushed");
         }
+        let (stored, databases) = (self.as_stored(), self.numbering().stored_range(databases));
         let zero = async {
             match databases.has(Database::ZERO) {
-                true => self.engine.flush().await,
+                true => self.engine().flush().await,
                 false => Ok(()),
             }
         };
         let first = databases.first.max(Databases::OTHERS.first);
-        let others = self.delete_all(Databases { first, ..databases });
+        let others = stored.delete_all(Databases { first, ..databases });
         let (zero, others) = future::join(zero, others).await;
         self.ahead().forget(Instant::now());
         if !databases.first.is_hidden() {

@@ -75,7 +75,7 @@ pub(super) async fn list(
     drop(place);
     let in_doubt = std::mem::take(&mut merged.in_doubt);
     if !in_doubt.is_empty() {
-        let coordinator = Coordinator::new(Arc::new(ClusterEngine(cluster.clone())));
+        let coordinator = Coordinator::new(Arc::new(ClusterEngine(cluster.clone()))).as_stored();
         let read = |listed: ListedKey| {
             let coordinator = &coordinator;
             async move {

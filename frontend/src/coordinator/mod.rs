@@ -17,11 +17,14 @@ pub mod inspect;
 mod instruments;
 mod listing;
 pub mod memory;
+pub mod numbering;
 mod pages;
+mod renumbered;
 pub mod repair;
 pub mod room;
 pub(crate) mod roster;
 mod scan;
+mod swap;
 
 pub mod status;
 pub mod sweeper;

@@ -203,6 +203,7 @@ impl RepairQueue {
 
 /// Repairs workers that can be asked, for as long as it is polled.
 pub async fn run(cluster: &Cluster, coordinator: Coordinator) {
+    let coordinator = coordinator.as_stored();
     loop {
         tokio::time::sleep(INTERVAL).await;
         for worker in cluster.workers_to_repair() {

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tercet_common::message::KNOWS_DATABASES;
 use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, Row, UnixMillis};
-use tokio::sync::{Mutex, Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::api::{Coordinator, OpError, RowId};
 use super::cluster::{Cluster, Formed};
@@ -17,6 +18,7 @@ use crate::hub::Announcement;
 
 /// The most events of one turn; other tasks run between turns.
 const TURN_EVENTS_MAX: usize = 4_096;
+const RETRY_AFTER: std::time::Duration = std::time::Duration::from_millis(100);
 /// Attachments listed at once.
 const PAGE_KEYS: usize = 1_000;
 
@@ -45,7 +47,8 @@ impl Events {
 
 pub(super) struct Transactor {
     events: Events,
-    inbox: Mutex<mpsc::UnboundedReceiver<Event>>,
+    /// Taken by the task.
+    inbox: Mutex<Option<mpsc::UnboundedReceiver<Event>>>,
     next_id: AtomicU64,
     is_ready: AtomicBool,
     became_ready: Notify,
@@ -65,7 +68,7 @@ impl Transactor {
         let (events, inbox) = mpsc::unbounded_channel();
         Self {
             events: Events(events),
-            inbox: Mutex::new(inbox),
+            inbox: Mutex::new(Some(inbox)),
             next_id: AtomicU64::new(0),
             is_ready: AtomicBool::new(false),
             became_ready: Notify::new(),
@@ -167,8 +170,26 @@ impl Cluster {
     /// Recovers the transaction log and runs transactions, for as long as it is polled. The cluster
     /// must have formed.
     pub(crate) async fn run_transactions(&self) {
+        let open = async {
+            // No transaction begins before the log is recovered.
+            while self.load_numbering().await.is_err() {
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+            self.transactor.is_ready.store(true, Ordering::Release);
+            self.transactor.became_ready.notify_waiters();
+        };
+        tokio::join!(open, self.take_turns());
+    }
+
+    async fn load_numbering(&self) -> Result<(), OpError> {
+        let locked = self.transactor.begin(vec![names::numbering()], Need::Whole).await?;
+        self.numbering.set(super::swap::decode(locked.versions.rows[0].as_deref())?);
+        Ok(())
+    }
+
+    async fn take_turns(&self) {
         let Some(formed) = self.formed() else { return };
-        let mut inbox = self.transactor.inbox.lock().await;
+        let Some(mut inbox) = self.transactor.inbox.lock().take() else { return };
         let sender = self.transactor.events.clone();
         let sender = Arc::new(move |event| sender.send(event));
         let mut transactions = Transactions::new(self.me, &self.tuning(), LogLimits::default(), sender);
@@ -181,9 +202,6 @@ impl Cluster {
             }
             let now = self.origin.elapsed();
             transactions.turn(&mut Shards(self, formed), now, UnixMillis::now(), events.drain(..));
-            if transactions.is_ready() && !self.transactor.is_ready.swap(true, Ordering::Release) {
-                self.transactor.became_ready.notify_waiters();
-            }
             let due = transactions.next_timer().map(|at| tokio::time::Instant::from(self.origin + at));
             if let Some(due) = due.filter(|due| *due != timer.deadline()) {
                 timer.as_mut().reset(due);

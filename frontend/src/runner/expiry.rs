@@ -25,7 +25,7 @@ pub(super) fn change(coordinator: &Coordinator, mut call: Call) -> Pending {
         let large = row.filter(|row| row.content.body().is_some());
         let stand_in =
             large.map(|row| Row { content: Content::string("", row.content.expires_at()), ..row.clone() });
-        let (change, reply) = update(&mut call, 0, stand_in.as_ref().or(row), now, limits, announcement);
+        let (change, reply) = update(&mut call, stand_in.as_ref().or(row), now, limits, announcement);
         if let (Change::Write(entry), Some(row)) = (&change, row) {
             return (coordinator::Change::Write(row.content.expiring(entry.expires_at)), reply);
         }

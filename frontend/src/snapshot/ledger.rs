@@ -7,6 +7,7 @@ use tercet_common::{Database, Key, PartitionId, Row};
 
 use super::SnapshotError;
 use crate::coordinator::RowId;
+use crate::coordinator::numbering::Numbering;
 
 /// A snapshot that needs more memory than this is aborted.
 const BYTES_MAX: usize = 1024 * 1024 * 1024;
@@ -19,8 +20,8 @@ const PLACE_BYTES: usize = 2 * size_of::<Place>();
 /// A position in the order in which keys are read.
 pub(super) type Place = (Database, RowId);
 
-pub(super) fn place_of(key: &Key) -> Place {
-    (key.database(), RowId { partition: key.partition(), hash: key.hash() })
+pub(super) fn place_of(numbering: &Numbering, key: &Key) -> Place {
+    (key.database(), RowId { partition: key.partition(), hash: numbering.stored_key(key.clone()).hash() })
 }
 
 pub(super) fn start_of(database: Database) -> Place {
@@ -35,6 +36,8 @@ pub struct Page {
 }
 
 pub(super) struct Ledger {
+    /// A swap of databases aborts the snapshot.
+    numbering: Numbering,
     is_cut: bool,
     /// Where unread keys start; `None` once all are read.
     unread: Result<Option<Place>, SnapshotError>,
@@ -48,12 +51,20 @@ pub(super) struct Ledger {
 impl Default for Ledger {
     fn default() -> Self {
         let unread = Ok(Some(start_of(Database::ZERO)));
-        Self { is_cut: false, unread, overwritten: BTreeSet::new(), saved: Vec::new(), saved_bytes: 0 }
+        Self {
+            numbering: Numbering::default(),
+            is_cut: false,
+            unread,
+            overwritten: BTreeSet::new(),
+            saved: Vec::new(),
+            saved_bytes: 0,
+        }
     }
 }
 
 impl Ledger {
-    pub(super) fn cut(&mut self) {
+    pub(super) fn cut(&mut self, numbering: Numbering) {
+        self.numbering = numbering;
         self.is_cut = true;
     }
 
@@ -68,7 +79,7 @@ impl Ledger {
     /// Once this is false for a key it stays false.
     pub(super) fn needs(&self, key: &Key) -> bool {
         let Ok(Some(unread)) = self.unread else { return false };
-        let place = place_of(key);
+        let place = place_of(&self.numbering, key);
         !key.database().is_hidden() && place >= unread && !self.overwritten.contains(&place)
     }
 
@@ -76,10 +87,10 @@ impl Ledger {
         if !self.is_cut || !self.needs(key) {
             return;
         }
-        self.overwritten.insert(place_of(key));
+        self.overwritten.insert(place_of(&self.numbering, key));
         if let Some(row) = old {
             self.saved_bytes += Row::weight_of(key, row.content.data_len()).min(ROW_BYTES_MAX);
-            self.saved.push(Arc::new(row.detached()));
+            self.saved.push(Arc::new(Row { key: key.clone(), ..row.clone() }.detached()));
         }
         if self.saved_bytes + self.overwritten.len() * PLACE_BYTES > BYTES_MAX {
             self.abort("clients overwrote more than it has memory for");
@@ -98,7 +109,7 @@ impl Ledger {
     ) -> Result<Page, SnapshotError> {
         self.unread()?;
         if !self.overwritten.is_empty() {
-            rows.retain(|row| !self.overwritten.contains(&place_of(&row.key)));
+            rows.retain(|row| !self.overwritten.contains(&place_of(&self.numbering, &row.key)));
         }
         rows.append(&mut self.saved);
         self.saved_bytes = 0;

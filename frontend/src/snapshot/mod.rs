@@ -31,6 +31,7 @@ use self::ledger::Ledger;
 pub use self::ledger::Page;
 pub use self::ticket::Ticket;
 use crate::coordinator::OpError;
+use crate::coordinator::numbering::Numbering;
 
 const SNAPSHOTS_MAX: usize = 8;
 /// A snapshot that nobody reads for this long is closed.
@@ -71,7 +72,11 @@ impl Snapshots {
         self.0.read().clone()
     }
 
-    async fn begin(&self, incarnation: String) -> Result<(String, UnixMillis), SnapshotError> {
+    async fn begin(
+        &self,
+        incarnation: String,
+        numbering: impl FnOnce() -> Numbering,
+    ) -> Result<(String, UnixMillis), SnapshotError> {
         let snapshot = Arc::new(Snapshot {
             id: format!("{:032x}", rand::random::<u128>()),
             incarnation,
@@ -89,7 +94,7 @@ impl Snapshots {
         tokio::spawn(self.clone().end_when_idle(snapshot.clone()));
         let cut = async {
             older_writes.ended().await;
-            snapshot.ledger.lock().cut();
+            snapshot.ledger.lock().cut(numbering());
             let moment = UnixMillis::now();
             let older_writes = self.0.write().renew(|_| {});
             older_writes.ended().await;

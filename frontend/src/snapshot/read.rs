@@ -18,7 +18,7 @@ const READS_AT_ONCE: usize = 128;
 impl Coordinator {
     /// Opens a snapshot. Returns its id and its moment.
     pub async fn begin_snapshot(&self) -> Result<(String, UnixMillis), SnapshotError> {
-        self.snapshots().begin(self.status().incarnation).await
+        self.snapshots().begin(self.status().incarnation, || self.numbering()).await
     }
 
     /// The page with this number, counted from 0: either the next one, or the last one again.
@@ -63,7 +63,7 @@ async fn live_rows(
     while let Some(found) = reads.try_next().await? {
         let Some(found) = found else { continue };
         if bytes >= PAGE_BYTES {
-            return Ok((rows, Some(place_of(&found.row.key))));
+            return Ok((rows, Some(place_of(&coordinator.numbering(), &found.row.key))));
         }
         bytes += found.row.content.data_len();
         match found.row.content.body() {

@@ -71,10 +71,10 @@ async fn overlapping_snapshots_each_show_their_own_moment() {
 #[tokio::test]
 async fn a_snapshot_waits_for_writes_in_flight_before_and_after_its_cut() {
     let snapshots = Snapshots::default();
-    let (other, _) = snapshots.begin(String::new()).await.unwrap();
+    let (other, _) = snapshots.begin(String::new(), Default::default).await.unwrap();
     let first = snapshots.ticket();
     snapshots.end(&other);
-    let mut begin = pin!(snapshots.begin(String::new()));
+    let mut begin = pin!(snapshots.begin(String::new(), Default::default));
     assert!(poll!(&mut begin).is_pending());
     let second = snapshots.ticket();
     assert!(!second.snapshots()[0].ledger.lock().is_cut());
@@ -113,7 +113,7 @@ async fn a_failed_transaction_before_the_cut_or_a_takeover_aborts_the_snapshot()
     transaction.commit(vec![(key(1), Change::Write(Content::Tombstone))]).await.unwrap_err();
     engine.fail_with(None);
     drop(older_write);
-    for begun in [begin.await, coordinator.snapshots().begin("earlier".to_owned()).await] {
+    for begun in [begin.await, coordinator.snapshots().begin("earlier".to_owned(), Default::default).await] {
         assert!(matches!(coordinator.snapshot_page(&begun.unwrap().0, 0).await, Err(SnapshotError::Gone(_))));
     }
 }

@@ -144,6 +144,19 @@ impl Lines {
         (ticket, Called::from_slice(&[ticket]))
     }
 
+    /// Calls the first in every line, and all readers of streams.
+    pub(super) fn recheck_all(&mut self) -> Called {
+        let mut called = Called::new();
+        for key in self.by_key.keys().cloned().collect::<Vec<_>>() {
+            // No stream has this many groups, so it counts as news.
+            for gift in [Gift::Items, Gift::Members, Gift::Entries(StreamId::MAX, usize::MAX)] {
+                called.extend(self.given(&key, gift));
+            }
+            self.by_key.get_mut(&key).into_iter().flatten().for_each(|line| line.last_gift = None);
+        }
+        called
+    }
+
     /// A key has changed.
     pub(super) fn given(&mut self, key: &Key, gift: Gift) -> Called {
         let mut called = Called::new();

@@ -61,6 +61,11 @@ impl Waiters {
         }
     }
 
+    /// Any key may have changed.
+    pub fn recheck_all(&self) {
+        self.event(Lines::recheck_all);
+    }
+
     fn event(&self, event: impl FnOnce(&mut Lines) -> Called) {
         let mut waiting = self.0.waiting.lock();
         let called = event(&mut waiting.lines);

@@ -15,6 +15,7 @@ use super::{Cluster, TICK};
 use crate::coordinator::api::{
     DrainError, Engine, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
 };
+use crate::coordinator::numbering::CurrentNumbering;
 use crate::coordinator::status::ClusterStatus;
 use crate::coordinator::transaction::{Locked, Need};
 use crate::hub::Hub;
@@ -95,6 +96,10 @@ impl Engine for ClusterEngine {
     fn drain(&self, worker: &str, leaving: bool) -> BoxFuture<'static, Result<(), DrainError>> {
         let (cluster, worker) = (self.0.clone(), worker.to_owned());
         Box::pin(async move { cluster.healing.drain(worker, leaving).await })
+    }
+
+    fn numbering(&self) -> CurrentNumbering {
+        self.0.numbering.clone()
     }
 
     fn hub(&self) -> Hub {

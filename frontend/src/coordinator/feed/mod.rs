@@ -146,7 +146,10 @@ impl Feed {
                 silent += 1;
                 continue;
             };
-            if page.pruned || (!page.flushed.is_empty() && self.filter.database == Database::ZERO) {
+            if page.pruned
+                || (!page.flushed.is_empty()
+                    && self.coordinator.numbering().stored(self.filter.database) == Database::ZERO)
+            {
                 return Ok(false);
             }
             for (partition, hash) in page.entries {
@@ -207,6 +210,12 @@ impl Feed {
         if !unknown.is_empty() && silent >= majority(ring.replicas) {
             return Err(OpError::ReadUnavailable);
         }
+        if keys.contains(&super::core::transactions::names::numbering()) {
+            // Databases were swapped.
+            return Ok(None);
+        }
+        let numbering = self.coordinator.numbering();
+        let mut keys: Vec<Key> = keys.into_iter().map(|key| numbering.shown_key(key)).collect();
         let KeyFilter { database, prefix, .. } = &self.filter;
         keys.retain(|key| key.database() == *database && key.as_bytes().starts_with(prefix));
         Ok(unknown.is_empty().then_some(keys))

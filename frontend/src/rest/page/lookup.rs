@@ -35,7 +35,7 @@ pub(super) async fn render(out: &mut Html, caller: &Caller, wanted: &Result<Opti
         html!(out, "<p>{}</p>", problem.detail);
     }
     if let (Some(key), Some(workers)) = (key, caller.app.coordinator.engine().inspect()) {
-        let copies = copies(&*workers, key).await;
+        let copies = copies(&*workers, &caller.app.coordinator.numbering().stored_key(key.clone())).await;
         let ballot = |held: &Held| if let Held::Row(row) = held { Some(row.ballot) } else { None };
         let newest = copies.iter().filter_map(|(_, held)| ballot(held)).max();
         let name = preview(key.as_bytes(), PREVIEW_BYTES);

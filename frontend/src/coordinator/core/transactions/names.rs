@@ -1,4 +1,4 @@
-//! The keys that transactions keep for themselves. The log's name is part of the stored format.
+//! The keys that transactions keep for themselves. Their names are part of the stored format.
 
 use std::sync::LazyLock;
 
@@ -18,6 +18,11 @@ fn key(name: String) -> Key {
 
 pub fn log() -> Key {
     key(format!("{TAG}log")).within(Database::TRANSACTIONS)
+}
+
+/// The table of swapped databases. It lies beside the log, because a frontend needs both to start.
+pub fn numbering() -> Key {
+    key(format!("{TAG}databases")).within(Database::TRANSACTIONS)
 }
 
 fn attachment_prefix(owner: Incarnation) -> String {
