@@ -311,6 +311,8 @@ mod tests {
         let after = format!("{config:#?}");
         // Top-level fields of the pretty print: each one changed.
         let fields = |text: &str| -> Vec<String> {
+            // Nested lines belong to their field.
+            let text = text.replace("\n     ", "");
             text.split("\n    ").filter(|l| !l.starts_with([' ', ']', ')'])).map(str::to_owned).collect()
         };
         for (b, a) in fields(&before).iter().zip(&fields(&after)).skip(1) {
