@@ -199,6 +199,8 @@ impl Cluster {
         loop {
             if self.features() >= KNOWS_DATABASES {
                 transactions.store_log();
+            } else if !transactions.is_ready() && self.old_workers_hold_log(formed) {
+                transactions.assume_no_log();
             }
             let now = self.origin.elapsed();
             transactions.turn(&mut Shards(self, formed), now, UnixMillis::now(), events.drain(..));
@@ -212,6 +214,16 @@ impl Cluster {
                 () = &mut timer, if due.is_some() => {}
             }
         }
+    }
+
+    /// Whether a quorum of the log's replicas is from the first release. They refuse to read it, and
+    /// have refused every put of it, so none was committed.
+    fn old_workers_hold_log(&self, formed: &Formed) -> bool {
+        let members = self.membership.members_now();
+        let features =
+            |worker| Some(members.get(&formed.roster.get(worker)?.id)?.seen.as_ref()?.report.features);
+        let is_old = |worker| features(worker).is_some_and(|features| features < KNOWS_DATABASES);
+        self.group(names::PARTITION).is_some_and(|group| group.is_quorum(is_old))
     }
 
     /// Waits until the previous frontend's transactions are taken over and clients can be served.

@@ -32,6 +32,8 @@ pub(super) struct Log {
     pub(super) keys: Vec<Key>,
     /// The size of all steps.
     pub(super) bytes: usize,
+    /// See [`Transactions::assume_no_log`].
+    is_absent: bool,
     /// A key has lost its last step since the latest put began.
     pub(super) has_shrunk: bool,
     /// Transactions that wait for a commit to be durable.
@@ -72,6 +74,11 @@ impl Transactions {
         self.log.may_be_stored = true;
     }
 
+    /// Says that no log can have been committed, so that recovery need not read it.
+    pub fn assume_no_log(&mut self) {
+        self.log.is_absent = true;
+    }
+
     /// How many keys have committed changes that are not applied yet, or have only just been.
     pub fn logged_keys(&self) -> usize {
         self.log.keys.len()
@@ -92,6 +99,10 @@ impl Transactions {
         // A put that only drops keys waits for the keys that are about to follow.
         let should_shrink = log.has_shrunk && (is_tick || log.bytes == 0);
         match log.stage {
+            Stage::Unread if log.is_absent => {
+                log.stage = Stage::Unsealed;
+                self.put_log(cores);
+            }
             Stage::Unread => {
                 log.under_way = Some(0);
                 self.read(cores, names::log(), true, ReadFor::Recovery);
