@@ -37,6 +37,9 @@ fn a_backup_of_format_1_is_restored_with_its_users() {
     let mut target = Node::tercet();
     restore(&mut target.client, &testdata("backup-1"), false).unwrap();
     assert_eq!(target.contents(), Node::tercet().filled(4).contents());
+    target.run("AUTH ada secret");
+    target.run("GET text");
+    assert!(target.client.call::<()>(cmd("DEL").arg("text")).unwrap_err().to_string().contains("NOPERM"));
 }
 
 #[test]
