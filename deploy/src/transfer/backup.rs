@@ -101,7 +101,7 @@ impl<'a> Backup<'a> {
 
     pub(super) fn copy_page(&mut self, client: &mut Client) -> anyhow::Result<()> {
         save(self.dir, Some(Progress { snapshot: self.snapshot.clone(), file: self.writer.checkpoint()? }))?;
-        let copied = self.snapshot.read_page(client, |record| self.writer.record(record));
+        let copied = self.snapshot.read_page(client, &mut self.writer);
         if copied.as_ref().is_err_and(is_gone) {
             self.snapshot.end(client);
             save(self.dir, None)?;

@@ -9,8 +9,8 @@ use anyhow::bail;
 use serde::Serialize;
 
 use super::rdb_writer::Writer;
-use super::snapshot::Snapshot;
-use super::{Record, json, keys_bar, write_whole};
+use super::snapshot::{Sink, Snapshot};
+use super::{json, keys_bar, write_whole};
 use crate::client::{Client, ClusterAt};
 use crate::output;
 
@@ -49,7 +49,7 @@ pub(super) fn export(client: &mut Client, path: &Path) -> anyhow::Result<Exporte
         Some("rdb") => write_whole(path, |file| {
             let mut writer = Writer::new(file)?;
             client.libraries()?.iter().try_for_each(|text| writer.library(text))?;
-            let exported = for_each_key(client, |record| writer.record(record))?;
+            let exported = copy(client, &mut writer)?;
             writer.finish()?;
             Ok(exported)
         }),
@@ -60,20 +60,17 @@ pub(super) fn export(client: &mut Client, path: &Path) -> anyhow::Result<Exporte
 
 fn json_lines(client: &mut Client, out: impl Write) -> anyhow::Result<Exported> {
     let mut out = BufWriter::new(out);
-    let exported = for_each_key(client, |record| json::write_line(&mut out, record))?;
+    let exported = copy(client, &mut json::Lines(&mut out))?;
     out.flush()?;
     Ok(exported)
 }
 
-fn for_each_key(
-    client: &mut Client,
-    mut take: impl FnMut(&Record) -> io::Result<()>,
-) -> anyhow::Result<Exported> {
+fn copy(client: &mut Client, sink: &mut impl Sink) -> anyhow::Result<Exported> {
     let bar = keys_bar(client.key_estimate());
     let mut snapshot = Snapshot::begin(client)?;
     let mut result = Ok(());
     while result.is_ok() && !snapshot.is_done() {
-        result = snapshot.read_page(client, &mut take);
+        result = snapshot.read_page(client, sink);
         bar.set_position(snapshot.keys_read);
     }
     snapshot.end(client);

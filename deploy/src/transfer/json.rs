@@ -10,6 +10,7 @@ use tercet_common::value::StreamId;
 use tercet_common::{UnixMillis, Value};
 
 use super::Record;
+use super::snapshot::Sink;
 
 #[derive(Serialize)]
 struct Line<'a> {
@@ -21,16 +22,25 @@ struct Line<'a> {
     value: Contents<'a>,
 }
 
-pub(super) fn write_line(out: &mut impl Write, record: &Record) -> io::Result<()> {
-    let line = Line {
-        db: record.database,
-        key: Text(&record.key),
-        r#type: record.value.data_type().name(),
-        expires_at: record.expires_at.map(|at| at.0),
-        value: Contents(&record.value),
-    };
-    serde_json::to_writer(&mut *out, &line)?;
-    out.write_all(b"\n")
+pub(super) struct Lines<W>(pub(super) W);
+
+impl<W: Write> Sink for Lines<W> {
+    fn record(&mut self, record: &Record) -> io::Result<()> {
+        let line = Line {
+            db: record.database,
+            key: Text(&record.key),
+            r#type: record.value.data_type().name(),
+            expires_at: record.expires_at.map(|at| at.0),
+            value: Contents(&record.value),
+        };
+        serde_json::to_writer(&mut self.0, &line)?;
+        self.0.write_all(b"\n")
+    }
+
+    /// Every line is a key, so content types are left out.
+    fn media_type(&mut self, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// A string if the bytes are UTF-8, else `{"base64":"…"}`.

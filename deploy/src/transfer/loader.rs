@@ -72,6 +72,7 @@ pub(super) struct Loader {
     value_bytes_max: usize,
     /// Encoded commands by database and key. With one per key, their order does not matter.
     batch: BTreeMap<u64, HashMap<Bytes, Vec<u8>>>,
+    media_types: Vec<Vec<u8>>,
     batch_keys: usize,
     batch_bytes: usize,
     loaded: Loaded,
@@ -85,6 +86,7 @@ impl Loader {
             value_bytes_max: limit
                 .unwrap_or_else(|| tercet_frontend::Config::new(Vec::new()).value_bytes_max),
             batch: BTreeMap::new(),
+            media_types: Vec::new(),
             batch_keys: 0,
             batch_bytes: 0,
             loaded: Loaded::default(),
@@ -95,6 +97,10 @@ impl Loader {
         match entry {
             Entry::Record(record) => self.record(&record).map(drop),
             Entry::Library(text) => self.library(&text),
+            Entry::MediaType(record) => {
+                self.media_types.push(record.to_vec());
+                self.count(record.len())
+            }
             Entry::ModuleKey { database, key } => {
                 self.refuse_key(database, &key, "its type belongs to a Redis module");
                 Ok(())
@@ -131,9 +137,15 @@ impl Loader {
 
     fn queue(&mut self, database: u64, key: Bytes, command: &Cmd) -> anyhow::Result<()> {
         let command = command.get_packed_command();
-        self.batch_keys += 1;
-        self.batch_bytes += command.len();
+        let bytes = command.len();
         self.batch.entry(database).or_default().insert(key, command);
+        self.count(bytes)
+    }
+
+    /// Counts an item of the batch, and sends the batch once it is full.
+    fn count(&mut self, bytes: usize) -> anyhow::Result<()> {
+        self.batch_keys += 1;
+        self.batch_bytes += bytes;
         if self.batch_keys >= BATCH_KEYS || self.batch_bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
     }
 
@@ -159,6 +171,9 @@ impl Loader {
                 self.loaded.keys -= 1;
                 self.refuse_key(database, &key, refusal);
             }
+        }
+        for records in std::mem::take(&mut self.media_types).chunks(WINDOW_COMMANDS) {
+            self.clients[0].call::<()>(cmd("SNAPSHOT").arg("SETTYPES").arg(records))?;
         }
         Ok(())
     }
@@ -193,7 +208,9 @@ impl Loader {
     pub(super) fn users<'a>(&mut self, lines: impl Iterator<Item = &'a [u8]>) -> anyhow::Result<()> {
         let own: Vec<u8> = self.clients[0].call(cmd("ACL").arg("WHOAMI"))?;
         for line in lines {
-            let words: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
+            // Valkey spells out access to all databases, which every user has here.
+            let words: Vec<&[u8]> =
+                line.split(|byte| *byte == b' ').filter(|word| word != b"alldbs").collect();
             let [b"user", name, rules @ ..] = &words[..] else { continue };
             if *name == b"default" || *name == own {
                 continue;

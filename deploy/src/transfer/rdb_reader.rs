@@ -21,6 +21,7 @@ const TRAILER_BYTES: usize = 9;
 pub(super) enum Entry {
     Record(Box<Record>),
     Library(Bytes),
+    MediaType(Bytes),
     ModuleKey { database: u64, key: Bytes },
 }
 
@@ -73,6 +74,7 @@ impl Reader {
                 }
                 Item::ModuleKey(key) => return Ok(Some(Entry::ModuleKey { database, key })),
                 Item::Library(text) => return Ok(Some(Entry::Library(text))),
+                Item::MediaType(record) => return Ok(Some(Entry::MediaType(record))),
                 Item::End => {
                     ensure!(
                         position + TRAILER_BYTES as u64 == self.len,

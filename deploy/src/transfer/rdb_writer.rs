@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tercet_commands::rdb::file::{self, CHECKSUM, HEADER_BYTES};
 
 use super::Record;
+use super::snapshot::Sink;
 
 type Checksum = Digest<'static, u64, Table<16>>;
 
@@ -45,15 +46,6 @@ impl Writer {
         Ok(Self { out: BufWriter::new(file), checksum, version: at.version, database: None })
     }
 
-    pub(super) fn record(&mut self, record: &Record) -> io::Result<()> {
-        let mut item = Vec::new();
-        if self.database.replace(record.database) != Some(record.database) {
-            file::push_select(&mut item, record.database);
-        }
-        let version = file::push_key(&mut item, &record.key, &record.value, record.expires_at);
-        self.append(&item, version)
-    }
-
     pub(super) fn library(&mut self, text: &[u8]) -> io::Result<()> {
         let mut item = Vec::new();
         let version = file::push_library(&mut item, text);
@@ -82,6 +74,23 @@ impl Writer {
         out.write_all_at(file::header(self.version).as_bytes(), 0)?;
         out.write_all_at(&checksum(&out, 0..len)?.finalize().to_le_bytes(), len)?;
         out.sync_all()
+    }
+}
+
+impl Sink for Writer {
+    fn record(&mut self, record: &Record) -> io::Result<()> {
+        let mut item = Vec::new();
+        if self.database.replace(record.database) != Some(record.database) {
+            file::push_select(&mut item, record.database);
+        }
+        let version = file::push_key(&mut item, &record.key, &record.value, record.expires_at);
+        self.append(&item, version)
+    }
+
+    fn media_type(&mut self, record: &[u8]) -> io::Result<()> {
+        let mut item = Vec::new();
+        file::push_media_type(&mut item, record);
+        self.append(&item, file::VERSION_MIN)
     }
 }
 

@@ -24,6 +24,13 @@ pub(super) struct Snapshot {
     next_page: Option<u64>,
 }
 
+/// Where the contents of a snapshot go.
+pub(super) trait Sink {
+    fn record(&mut self, record: &Record) -> std::io::Result<()>;
+    /// Takes the frontend's record of a `Content-Type`.
+    fn media_type(&mut self, record: &[u8]) -> std::io::Result<()>;
+}
+
 impl Snapshot {
     pub(super) fn begin(client: &mut Client) -> anyhow::Result<Self> {
         let (id, moment) = client.call(cmd("SNAPSHOT").arg("BEGIN")).context("opening a snapshot")?;
@@ -34,20 +41,21 @@ impl Snapshot {
         self.next_page.is_none()
     }
 
-    /// Gives each key of the next page to `take`.
-    pub(super) fn read_page(
-        &mut self,
-        client: &mut Client,
-        mut take: impl FnMut(&Record) -> std::io::Result<()>,
-    ) -> anyhow::Result<()> {
+    pub(super) fn read_page(&mut self, client: &mut Client, sink: &mut impl Sink) -> anyhow::Result<()> {
         let Some(page) = self.next_page else { return Ok(()) };
-        let (is_last, keys): (bool, Vec<Dumped>) =
+        let (is_last, keys, media_types): (bool, Vec<Dumped>, Vec<Vec<u8>>) =
             client.call(cmd("SNAPSHOT").arg("READ").arg(&self.id).arg(page))?;
         for (database, key, expires_at, payload) in keys {
             let value = read_dump(&payload, VALUE_BYTES_MAX)?;
-            take(&Record { database, key: key.into(), value, expires_at: expires_at.map(UnixMillis) })?;
+            sink.record(&Record {
+                database,
+                key: key.into(),
+                value,
+                expires_at: expires_at.map(UnixMillis),
+            })?;
             self.keys_read += 1;
         }
+        media_types.iter().try_for_each(|record| sink.media_type(record))?;
         self.next_page = (!is_last).then_some(page + 1);
         Ok(())
     }

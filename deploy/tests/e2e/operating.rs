@@ -27,7 +27,9 @@ async fn a_backup_under_load_stands_for_one_moment() {
     let (mut client, mut writer) = (cluster.client().await, cluster.client().await);
     let large = "x".repeat(1_100_000);
     assert_eq!(client.command("FLUSHALL").await, Reply::ok());
-    assert_eq!(client.call(&["SET", "large", &large]).await, Reply::ok());
+    let put = cluster.rest().request(reqwest::Method::PUT, "/v1/kv/large");
+    let put = put.header("content-type", "text/csv").body(large.clone());
+    assert_eq!(put.send().await.unwrap().status(), 201);
 
     // At every moment the counters, spread over all databases, hold consecutive numbers.
     let mut write = async |n: u64| {
@@ -46,8 +48,12 @@ async fn a_backup_under_load_stands_for_one_moment() {
         }
     });
 
+    // A flush would leave the record of the content type behind.
+    let untyped = cluster.rest().request(reqwest::Method::PUT, "/v1/kv/large").body("x");
+    assert_eq!(untyped.send().await.unwrap().status(), 204);
     assert_eq!(client.command("FLUSHALL").await, Reply::ok());
     assert_eq!(json(&cluster, &["restore", &backup]).await["moment"], done.get().unwrap()["moment"]);
+    assert_eq!(cluster.rest().get("/v1/kv/large").await.header("content-type"), Some("text/csv"));
     json(&cluster, &["export", &rdb]).await;
     assert_eq!(client.command("FLUSHALL").await, Reply::ok());
     assert_eq!(json(&cluster, &["import", &rdb]).await["keys"], KEYS + TWINS + 1);

@@ -32,6 +32,8 @@ pub(super) fn start_of(database: Database) -> Place {
 #[derive(Debug)]
 pub struct Page {
     pub rows: Vec<Arc<Row>>,
+    /// Records of the `Content-Type`s that REST keeps beside values.
+    pub media_types: Vec<Arc<Row>>,
     pub is_last: bool,
 }
 
@@ -80,7 +82,8 @@ impl Ledger {
     pub(super) fn needs(&self, key: &Key) -> bool {
         let Ok(Some(unread)) = self.unread else { return false };
         let place = place_of(&self.numbering, key);
-        !key.database().is_hidden() && place >= unread && !self.overwritten.contains(&place)
+        let is_covered = !key.database().is_hidden() || key.database() == Database::MEDIA_TYPES;
+        is_covered && place >= unread && !self.overwritten.contains(&place)
     }
 
     pub(super) fn save(&mut self, key: &Key, old: Option<&Row>) {
@@ -115,6 +118,7 @@ impl Ledger {
         self.saved_bytes = 0;
         self.overwritten = next.map(|next| self.overwritten.split_off(&next)).unwrap_or_default();
         self.unread = Ok(next);
-        Ok(Page { rows, is_last: next.is_none() })
+        let (media_types, rows) = rows.into_iter().partition(|row| row.key.database().is_hidden());
+        Ok(Page { rows, media_types, is_last: next.is_none() })
     }
 }

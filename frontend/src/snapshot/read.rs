@@ -71,6 +71,9 @@ async fn live_rows(
             None => rows.push(found.row),
         }
     }
-    let next_database = Database::new(database.get() + 1).filter(|next| next.get() < coordinator.databases());
+    let next_database = match database.get() + 1 {
+        next if next < coordinator.databases() => Database::new(next),
+        _ => (database != Database::MEDIA_TYPES).then_some(Database::MEDIA_TYPES),
+    };
     Ok((rows, listed.next.map(|next| (database, next)).or(next_database.map(start_of))))
 }

@@ -35,6 +35,9 @@ const EXPIRY_SECONDS: u8 = 253;
 const SELECT: u8 = 254;
 pub const END: u8 = 255;
 
+/// Redis skips auxiliary fields that it does not know.
+const AUX_MEDIA_TYPE: &[u8] = b"tercet-media-type";
+
 #[derive(Debug)]
 pub enum Item {
     /// The following keys are in this database.
@@ -46,6 +49,8 @@ pub enum Item {
     ModuleKey(Bytes),
     /// The source text of a function library.
     Library(Bytes),
+    /// A record of the `Content-Type` of a value, which only Tercet writes.
+    MediaType(Bytes),
     /// Statistics and the like, which say nothing about the data.
     Hint,
     End,
@@ -83,7 +88,10 @@ pub fn read_item(bytes: &[u8], version: u16, bytes_max: usize) -> Result<(Item, 
         RESIZE => skip_numbers(&mut input, 2)?,
         SLOT_INFO => skip_numbers(&mut input, 3)?,
         FREQUENCY => input.bytes.byte().map(|_| Item::Hint)?,
-        AUX => input.blob().and_then(|_| input.blob()).map(|_| Item::Hint)?,
+        AUX => match (input.blob()?, input.string()?) {
+            (name, record) if *name == *AUX_MEDIA_TYPE => Item::MediaType(record),
+            _ => Item::Hint,
+        },
         MODULE_AUX => skip_module_data(&mut input).map(|()| Item::Hint)?,
         MODULE_VALUE => {
             let key = input.string()?;
@@ -149,6 +157,12 @@ fn skip_module_data(input: &mut Reader<'_>) -> Result<(), RestoreError> {
             _ => return Err(RestoreError::Format),
         }
     }
+}
+
+pub fn push_media_type(out: &mut Vec<u8>, record: &[u8]) {
+    out.push(AUX);
+    push_string(out, AUX_MEDIA_TYPE);
+    push_string(out, record);
 }
 
 pub fn push_select(out: &mut Vec<u8>, database: u64) {

@@ -1,13 +1,16 @@
-//! `SNAPSHOT BEGIN`, `SNAPSHOT READ id page`, `SNAPSHOT END id`: what `tercet backup` and
-//! `tercet export` are built on.
+//! `SNAPSHOT BEGIN`, `SNAPSHOT READ id page`, `SNAPSHOT END id`, `SNAPSHOT SETTYPES record…`: what
+//! `tercet backup` and `tercet export` are built on.
 
-use tercet_commands::{Args, CommandError, Reply, rdb};
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use tercet_commands::{Args, CommandError, Flag, Reply, rdb};
+use tercet_common::{Content, Database, Key, KeyHash, Row};
 
 use super::{HELP, ROW};
-use crate::coordinator::OpError;
+use crate::coordinator::api::{OpError, data_of};
 use crate::resp::command::help::help;
 use crate::resp::command::{Handler, SessionContext, Spec};
-use crate::runner::{Failure, Pending, rows};
+use crate::runner::{Failure, Pending, check_key_count, rows};
 use crate::snapshot::{Page, SnapshotError};
 
 const OWN: Spec = Spec { since: "7.2.0", ..ROW };
@@ -38,9 +41,18 @@ pub(super) const SNAPSHOT: Spec = Spec {
         Spec {
             name: "read",
             arity: 4,
-            summary: "Returns whether a page is the last, and database, name, expiry and DUMP of its keys.",
+            summary: "Returns whether a page is the last, its keys with their DUMPs, and its content types.",
             complexity: "O(N) where N is the size of the page.",
             run: Some(Handler::Session(read)),
+            ..OWN
+        },
+        Spec {
+            name: "settypes",
+            arity: -3,
+            flags: &[Flag::Write, Flag::Admin, Flag::NoScript],
+            summary: "Restores the content types that SNAPSHOT READ returned.",
+            complexity: "O(N) where N is the number of arguments.",
+            run: Some(Handler::Session(set_types)),
             ..OWN
         },
     ],
@@ -72,6 +84,26 @@ fn read(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Com
     }))
 }
 
+fn set_types(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    check_key_count(args.len())?;
+    let records: Option<Vec<_>> = args.rest().into_iter().map(decode_type).collect();
+    let records = records.ok_or(CommandError::text("ERR not a record of a content type"))?;
+    let writes: Vec<_> =
+        records.into_iter().map(|(key, content)| context.coordinator.set(key, content)).collect();
+    Ok(Pending::later(async move { Ok(try_join_all(writes).await.map(|_| Reply::OK)?) }))
+}
+
+/// The row's name, which is the hash of the key that it describes, followed by its value.
+fn encode_type(row: &Row) -> Reply {
+    Reply::bulk([row.key.bytes(), data_of(row)].concat())
+}
+
+fn decode_type(record: Bytes) -> Option<(Key, Content)> {
+    let (name, value) = record.split_at_checked(size_of::<KeyHash>())?;
+    let key = Key::new(name.to_vec()).ok()?.within(Database::MEDIA_TYPES);
+    Some((key, Content::string(value.to_vec(), None)))
+}
+
 fn encode(page: &Page) -> Result<Reply, CommandError> {
     let mut keys = Vec::with_capacity(page.rows.len());
     for row in &page.rows {
@@ -83,7 +115,12 @@ fn encode(page: &Page) -> Result<Reply, CommandError> {
             Reply::Bulk(rdb::dump(&entry.value)),
         ]));
     }
-    Ok(Reply::Array(vec![Reply::boolean_integer(page.is_last), Reply::Array(keys)]))
+    let media_types = page.media_types.iter().map(|row| encode_type(row)).collect();
+    Ok(Reply::Array(vec![
+        Reply::boolean_integer(page.is_last),
+        Reply::Array(keys),
+        Reply::Array(media_types),
+    ]))
 }
 
 pub(super) fn failure(error: SnapshotError) -> Failure {
