@@ -182,8 +182,11 @@ impl Cluster {
     }
 
     async fn load_numbering(&self) -> Result<(), OpError> {
-        let locked = self.transactor.begin(vec![names::numbering()], Need::Whole).await?;
-        self.numbering.set(super::swap::decode(locked.versions.rows[0].as_deref())?);
+        // It is written through the log, so there is none where there is no log.
+        let is_absent = self.formed().is_some_and(|formed| self.old_workers_hold_log(formed));
+        let keys = if is_absent { Vec::new() } else { vec![names::numbering()] };
+        let locked = self.transactor.begin(keys, Need::Whole).await?;
+        self.numbering.set(super::swap::decode(locked.versions.rows.first().and_then(Option::as_deref))?);
         Ok(())
     }
 
