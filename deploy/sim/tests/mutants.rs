@@ -52,6 +52,17 @@ const DIRECTED: &[Mutant] = &[
     Mutant::VoteOutOfTurn,
     Mutant::DecideWithoutElectors,
     Mutant::CountForgetful,
+    Mutant::LogNotReplayed,
+    Mutant::AnswerBeforeLog,
+    Mutant::ApplyBeforeLog,
+    Mutant::ReadUncommitted,
+    Mutant::ReadPastPin,
+    Mutant::UnpinWhileLogged,
+    Mutant::LogUnsealed,
+    Mutant::MultiReadUnproven,
+    Mutant::ClaimWithoutEpochs,
+    Mutant::FlushAmidTransactions,
+    Mutant::EditUnsealed,
 ];
 
 #[test]

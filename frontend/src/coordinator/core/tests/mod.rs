@@ -13,5 +13,6 @@ mod random;
 mod reconfigured;
 mod replica;
 mod ring;
+mod transactions;
 mod waiting;
 mod world;
