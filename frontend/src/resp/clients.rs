@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tercet_commands::{CommandError, Reply};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use crate::hub::Hub;
 use crate::hub::inbox::Inbox;
@@ -71,6 +71,8 @@ pub struct Client {
     /// Commands queued since MULTI; -1 without.
     pub queued: AtomicI64,
     killed: AtomicBool,
+    /// Notified when it has left [`Clients`].
+    left: Notify,
     /// Set while a command is blocked.
     unblock: Mutex<Option<oneshot::Sender<Unblock>>>,
 }
@@ -100,6 +102,7 @@ impl Client {
             inbox: Arc::new(inbox),
             queued: AtomicI64::new(-1),
             killed: AtomicBool::new(false),
+            left: Notify::new(),
             unblock: Mutex::default(),
         }
     }
@@ -216,6 +219,14 @@ impl Clients {
         self.by_id.lock().values().cloned().collect()
     }
 
+    /// Waits until the client's connection is closed and its subscriptions have ended.
+    pub async fn until_gone(&self, client: &Client) {
+        let left = client.left.notified();
+        if self.get(client.id).is_some() {
+            left.await;
+        }
+    }
+
     pub fn wake_all(&self) {
         for client in self.all() {
             client.wake();
@@ -252,9 +263,10 @@ pub struct Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.clients.by_id.lock().remove(&self.client.id);
         self.client.inbox.close();
         self.clients.hub.forget(&self.client.inbox);
+        self.clients.by_id.lock().remove(&self.client.id);
+        self.client.left.notify_waiters();
     }
 }
 

@@ -28,9 +28,8 @@ async fn channels_patterns_and_shard_channels_are_separate() {
     writer.ask("PUBSUB SHARDNUMSUB a b", &frame('*', "a :1 b :0")).await;
     let listed = writer.ask_text("CLIENT LIST TYPE pubsub").await;
     assert!(listed.lines().count() == 1 && listed.contains("flags=P db=0 sub=2 psub=1 ssub=1"), "{listed}");
-    writer.ask("CLIENT KILL TYPE pubsub", ":1\r\n").await;
+    writer.ask("CLIENT KILL TYPE pubsub\r\nPUBSUB NUMPAT\r\nPUBLISH a 4", ":1\r\n:0\r\n:0\r\n").await;
     reader.closed().await;
-    writer.ask("PUBSUB NUMPAT\r\nPUBLISH a 4", ":0\r\n:0\r\n").await;
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! CLIENT KILL, in its old form (an address) and its new one (filters).
 
+use std::sync::Arc;
+
 use tercet_commands::{Args, CommandError, Reply, parse_i64, quoted};
 
 use super::super::ROW;
@@ -38,14 +40,15 @@ fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
     if args.len() == 1 {
         let addr = args.next_bytes()?.to_vec();
         let filter = Filter { addr: Some(addr), include_me: true, ..Filter::default() };
-        return match kill(context, &filter) {
-            0 => Err(CommandError::text("ERR No such client")),
-            _ => Ok(Pending::Ready(Reply::OK)),
-        };
+        let killed = kill(context, &filter);
+        if killed.is_empty() {
+            return Err(CommandError::text("ERR No such client"));
+        }
+        return Ok(once_gone(context, Reply::OK, killed));
     }
     let filter = parse(&mut args, &context.gateway.users)?;
     let killed = kill(context, &filter);
-    Ok(Pending::Ready(Reply::Integer(killed)))
+    Ok(once_gone(context, Reply::length(killed.len()), killed))
 }
 
 fn parse(args: &mut Args, users: &Users) -> Result<Filter, CommandError> {
@@ -99,10 +102,10 @@ impl Filter {
     }
 }
 
-/// The number of clients that fitted. The caller's own connection ends after the reply.
-fn kill(context: &mut SessionContext<'_>, filter: &Filter) -> i64 {
+/// Returns the clients that were killed. The caller's own connection ends after the reply.
+fn kill(context: &mut SessionContext<'_>, filter: &Filter) -> Vec<Arc<Client>> {
     let me = context.session.client.id;
-    let mut killed = 0;
+    let mut killed = Vec::new();
     for client in context.gateway.clients.all().iter().filter(|client| filter.fits(client)) {
         if client.id != me {
             client.kill();
@@ -111,7 +114,18 @@ fn kill(context: &mut SessionContext<'_>, filter: &Filter) -> i64 {
         } else {
             continue;
         }
-        killed += 1;
+        killed.push(client.clone());
     }
     killed
+}
+
+/// Replies when the other connections are closed, so that no later command still finds them.
+fn once_gone(context: &SessionContext<'_>, reply: Reply, killed: Vec<Arc<Client>>) -> Pending {
+    let (clients, me) = (context.gateway.clients.clone(), context.session.client.id);
+    Pending::later(async move {
+        for client in killed.iter().filter(|client| client.id != me) {
+            clients.until_gone(client).await;
+        }
+        Ok(reply)
+    })
 }
