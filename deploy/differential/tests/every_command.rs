@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
+mod events;
+
 use std::collections::BTreeSet;
 
 use tercet_commands::Flag;
@@ -18,7 +20,7 @@ const VALUE_BYTES_MAX: usize = 1024 * 1024;
 struct Both {
     redis: Peer,
     tercet: Peer,
-    _servers: (Redis, Tercet),
+    servers: (Redis, Tercet),
 }
 
 impl Both {
@@ -29,7 +31,7 @@ impl Both {
         };
         let tercet = Tercet::start(VALUE_BYTES_MAX).unwrap();
         let (to_redis, to_tercet) = (redis.connect().unwrap(), Peer::tcp(tercet.address).unwrap());
-        Some(Self { redis: to_redis, tercet: to_tercet, _servers: (redis, tercet) })
+        Some(Self { redis: to_redis, tercet: to_tercet, servers: (redis, tercet) })
     }
 
     fn ask(&mut self, command: &[Vec<u8>]) -> (Reply, Reply) {
