@@ -18,11 +18,11 @@ use crate::systems::tercet::Tercet;
 use crate::systems::usage::Pids;
 
 /// As many as the frontend takes unless it is told otherwise.
-const IDLE: usize = 10_000;
+pub(super) const IDLE: usize = 10_000;
 const IDLE_MIB_MAX: f64 = 200.0;
 const OPEN_DEADLINE: Duration = Duration::from_secs(120);
 /// Until what a load has left behind is given back, as far as it is.
-const SETTLE: Duration = Duration::from_secs(2);
+pub(super) const SETTLE: Duration = Duration::from_secs(2);
 
 const DEAF: usize = CLIENTS;
 const DEAF_VALUE_BYTES: usize = 64 * KIB;
@@ -118,7 +118,7 @@ impl Bench<'_> {
 }
 
 /// Each of them has been served once.
-async fn connections(at: SocketAddr, number: usize) -> anyhow::Result<Vec<TcpStream>> {
+pub(super) async fn connections(at: SocketAddr, number: usize) -> anyhow::Result<Vec<TcpStream>> {
     const PONG: &[u8] = b"+PONG\r\n";
     let mut all = Vec::with_capacity(number);
     for n in 1..=number {

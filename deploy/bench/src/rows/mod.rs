@@ -4,6 +4,7 @@ mod beside;
 mod ceiling;
 mod collections;
 mod compare;
+mod connections;
 mod curve;
 mod dead;
 mod growth;
@@ -23,6 +24,7 @@ use serde::Serialize;
 use tercet_harness::progress::Progress;
 
 use self::collections::Collections;
+use self::connections::Connections;
 use self::growth::Axis;
 use self::listing::Listing;
 use self::moving::Change;
@@ -56,6 +58,8 @@ pub(crate) enum Does {
     Moving(Change, Target),
     /// Memory for connections that do nothing.
     Idle,
+    /// Many connections, compared with Redis.
+    Connections(Connections, Target),
     /// Memory for clients that never read, later to soon.
     Deaf(Target),
     /// What listings cost one client.
@@ -123,6 +127,9 @@ pub(crate) const ROWS: &[Row] = &[
     Row { name: "many", says: "SET with many keys stored", does: Does::ManyKeys(AtLeast(0.7)) },
     Row { name: "beside", says: "GET and SET while 60 MiB are written and read without a break", does: Does::BesideLarge(AtMost(3.0)) },
     Row { name: "idle", says: "memory for idle connections", does: Does::Idle },
+    Row { name: "connections", says: "memory for each of 10,000 idle connections, to Redis", does: Does::Connections(Connections::Idle, AtMost(2.0)) },
+    Row { name: "publish", says: "messages delivered to 1,000 subscribers", does: Does::Connections(Connections::Subscribed { batch: 1 }, AtLeast(0.5)) },
+    Row { name: "publish-16", says: "messages delivered to 1,000 subscribers, pipeline 16", does: Does::Connections(Connections::Subscribed { batch: 16 }, AtLeast(0.5)) },
     Row { name: "deaf", says: "memory for clients that never read", does: Does::Deaf(AtMost(1.1)) },
     Row { name: "scan", says: "keys of SCAN with the default COUNT, 1 client, to GET", does: Does::Listing(Listing::Pages, AtLeast(10.0)) },
     Row { name: "keys", says: "keys of KEYS and of SCAN COUNT 1000, 1 client, to 100,000 a second", does: Does::Listing(Listing::Whole, AtLeast(1.0)) },
@@ -205,6 +212,7 @@ impl Row {
             | Does::ManyKeys(_)
             | Does::Moving(..)
             | Does::Idle
+            | Does::Connections(..)
             | Does::Deaf(_)
             | Does::Listing(..)
             | Does::Growth(_)
@@ -227,7 +235,7 @@ impl Row {
             }
             Does::Moving(..) => (2 * settings.rounds, 2 * settings.rounds),
             Does::HalfPeak(_) => (1, 2 * settings.rounds + curve::LOADS.len()),
-            Does::Idle | Does::Deaf(_) => (2 * settings.rounds, 2 * settings.rounds),
+            Does::Connections(..) | Does::Idle | Does::Deaf(_) => (2 * settings.rounds, 2 * settings.rounds),
             Does::Listing(..) => (2, 2 * settings.rounds),
             Does::Growth(axis) => (axis.clusters(settings), axis.measurements(settings) * settings.rounds),
             Does::Transaction(..) => (1, 2 * settings.rounds),
@@ -323,6 +331,9 @@ impl Bench<'_> {
             Does::Moving(change, target) => self.moving(*change, *target, &mut report).await,
             Does::HalfPeak(target) => self.half_peak(*target, &mut report).await,
             Does::Idle => self.idle(&mut report).await,
+            Does::Connections(connections, target) => {
+                self.beside_redis(*connections, *target, &mut report).await
+            }
             Does::Deaf(target) => self.deaf(*target, &mut report).await,
             Does::Listing(listing, target) => self.listing(*listing, *target, &mut report).await,
             Does::Growth(axis) => self.growth(*axis, &mut report).await,

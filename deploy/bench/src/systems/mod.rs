@@ -92,6 +92,23 @@ impl System {
         })
     }
 
+    pub(crate) fn resp(&self) -> anyhow::Result<SocketAddr> {
+        match self {
+            Self::Tercet(tercet) => Ok(tercet.resp()),
+            Self::Redis(redis) => Ok(redis.resp()),
+            Self::Postgres(_) | Self::Etcd(_) => anyhow::bail!("it does not speak RESP"),
+        }
+    }
+
+    /// The resident bytes of the process that serves RESP.
+    pub(crate) async fn resp_memory(&self) -> anyhow::Result<u64> {
+        match self {
+            Self::Tercet(tercet) => tercet.pids().await?.frontend_memory(),
+            Self::Redis(redis) => redis.memory(),
+            Self::Postgres(_) | Self::Etcd(_) => anyhow::bail!("it does not speak RESP"),
+        }
+    }
+
     /// Stores all keys of the work, once per size of values.
     pub(crate) async fn fill(&mut self, work: Work) -> anyhow::Result<()> {
         match self {
