@@ -66,7 +66,7 @@ pub struct Feed {
 
 impl Feed {
     /// A feed of the changes after `from`, or of those from this moment on.
-    pub fn open(
+    pub async fn open(
         coordinator: Coordinator,
         workers: Arc<dyn Inspect>,
         filter: KeyFilter,
@@ -75,7 +75,10 @@ impl Feed {
         let ring = workers.ring().ok_or(OpError::Loading)?;
         Ok(Self {
             checkpoint_due: from.is_none(),
-            cursor: from.map_or_else(|| present(&*workers, &ring), Ok)?,
+            cursor: match from {
+                Some(cursor) => cursor,
+                None => present(&*workers, &ring).await?,
+            },
             coordinator,
             workers,
             filter,
@@ -109,7 +112,7 @@ impl Feed {
         if self.cursor.is_covered_by(&ring) && self.read_journals(&ring).await? {
             return Ok(Vec::new());
         }
-        self.cursor = present(&*self.workers, &ring)?;
+        self.cursor = present(&*self.workers, &ring).await?;
         self.snapshot = Some(RowId::start_of(PartitionId::MIN));
         (self.checkpoint_due, self.is_idle) = (true, true);
         self.reported.clear();
@@ -222,11 +225,26 @@ impl Feed {
     }
 }
 
-/// A cursor before all writes that begin from here on.
-fn present(workers: &dyn Inspect, ring: &RingConfig) -> Result<Cursor, OpError> {
+/// The seq up to which all commits of a worker have ended. Commits end out of order, so one that
+/// is still under way may lie a little before the journal's end; reading stops in front of it.
+async fn settled_end(workers: &dyn Inspect, worker: &Member) -> Option<u64> {
+    const LOOK_BACK: u64 = 256;
+    let end = workers.journal_end(worker)?;
+    let mut since = end.saturating_sub(LOOK_BACK);
+    while let Some(page) = workers.journal(worker, since).await.filter(|page| !page.pruned) {
+        if !page.more || page.upto >= end {
+            return Some(page.upto);
+        }
+        since = page.upto;
+    }
+    Some(end)
+}
+
+/// A cursor before all writes that have not ended yet.
+async fn present(workers: &dyn Inspect, ring: &RingConfig) -> Result<Cursor, OpError> {
     let mut cursor = Cursor::default();
     for worker in &ring.members {
-        if let Some(end) = workers.journal_end(worker) {
+        if let Some(end) = settled_end(workers, worker).await {
             cursor.advance(worker, end);
         }
     }

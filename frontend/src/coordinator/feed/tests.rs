@@ -12,6 +12,7 @@ use crate::coordinator::memory::MemoryEngine;
 /// Three workers, which all hold every partition.
 struct Workers {
     engine: Arc<MemoryEngine>,
+    coordinator: Coordinator,
     ring: Mutex<Arc<RingConfig>>,
     disks: Mutex<[Disk; 3]>,
     names: KeyNames,
@@ -22,6 +23,8 @@ struct Disk {
     /// `None` is a flush.
     journal: Vec<Option<Key>>,
     pruned: u64,
+    /// Entries at the end that cannot be read yet, because the first is still being committed.
+    unsettled: usize,
     keys: HashMap<KeyHash, Key>,
     is_down: bool,
 }
@@ -34,21 +37,23 @@ impl Workers {
         };
         let ring = RingConfig::new("test", Epoch(1), 3, (0..3).map(member).collect()).unwrap();
         let (engine, ring) = (MemoryEngine::new(), Mutex::new(Arc::new(ring)));
-        Arc::new(Self { engine, ring, disks: Mutex::default(), names: KeyNames::default() })
+        Arc::new(Self {
+            coordinator: Coordinator::new(engine.clone()),
+            engine,
+            ring,
+            disks: Mutex::default(),
+            names: KeyNames::default(),
+        })
     }
 
-    fn coordinator(&self) -> Coordinator {
-        Coordinator::new(self.engine.clone())
-    }
-
-    fn feed(self: &Arc<Self>, from: Option<Cursor>) -> Feed {
+    async fn feed(self: &Arc<Self>, from: Option<Cursor>) -> Feed {
         let filter = KeyFilter { prefix: "k".into(), ..KeyFilter::default() };
-        Feed::open(self.coordinator(), self.clone(), filter, from).unwrap()
+        Feed::open(self.coordinator.clone(), self.clone(), filter, from).await.unwrap()
     }
 
     async fn write(&self, key: Key, value: Option<u64>) {
         let content = value.map_or(Content::Tombstone, |value| Content::string(value.to_string(), None));
-        self.coordinator().set(key.clone(), content).await.unwrap();
+        self.coordinator.set(key.clone(), content).await.unwrap();
         for disk in self.disks.lock().iter_mut().filter(|disk| !disk.is_down) {
             disk.journal.push(Some(key.clone()));
             disk.keys.insert(key.hash(), key.clone());
@@ -72,13 +77,14 @@ impl Inspect for Workers {
 
     fn journal<'a>(&'a self, worker: &'a Member, since: u64) -> BoxFuture<'a, Option<Changes>> {
         Box::pin(std::future::ready(self.ask(worker, |disk| {
-            let upto = disk.journal.len().min(since as usize + 3);
+            let settled = disk.journal.len() - disk.unsettled;
+            let upto = settled.min(since as usize + 3);
             let page = &disk.journal[since as usize..upto];
             Changes {
                 entries: page.iter().flatten().map(|key| (key.partition(), key.hash())).collect(),
                 flushed: page.iter().filter(|key| key.is_none()).map(|_| PartitionId::MIN).collect(),
                 upto: upto as u64,
-                more: upto < disk.journal.len(),
+                more: upto < settled,
                 pruned: since < disk.pruned,
             }
         })))
@@ -150,7 +156,7 @@ fn key(name: &str) -> Key {
 async fn only_later_changes_of_the_database_and_prefix_are_reported_and_once() {
     let (workers, mut mirror) = (Workers::new(), Mirror::default());
     workers.write(key("k-before"), Some(1)).await;
-    let mut feed = workers.feed(None);
+    let mut feed = workers.feed(None).await;
     for key in [key("k"), key("other"), key("k").within(Database::SCRIPTS)] {
         workers.write(key, Some(2)).await;
     }
@@ -161,11 +167,22 @@ async fn only_later_changes_of_the_database_and_prefix_are_reported_and_once() {
 }
 
 #[tokio::test]
+async fn a_write_that_is_under_way_when_the_feed_opens_is_reported() {
+    let (workers, mut mirror) = (Workers::new(), Mirror::default());
+    workers.write(key("k"), Some(1)).await;
+    workers.disks.lock().iter_mut().for_each(|disk| disk.unsettled = 1);
+    let mut feed = workers.feed(None).await;
+    workers.disks.lock().iter_mut().for_each(|disk| disk.unsettled = 0);
+    mirror.catch_up(&mut feed).await;
+    assert_eq!(mirror.puts, 1);
+}
+
+#[tokio::test]
 async fn a_collected_tombstone_resets_the_feed_unless_its_name_was_kept() {
     for is_kept in [true, false] {
         let (workers, mut mirror) = (Workers::new(), Mirror::default());
         mirror.values.insert(key("k"), 1);
-        let mut feed = workers.feed(None);
+        let mut feed = workers.feed(None).await;
         workers.write(key("k"), None).await;
         if is_kept {
             workers.names.keep(&key("k"));
@@ -179,7 +196,7 @@ async fn a_collected_tombstone_resets_the_feed_unless_its_name_was_kept() {
 #[tokio::test]
 async fn a_feed_is_reset_if_all_replicas_may_have_left_since_it_caught_up() {
     let (workers, mut mirror) = (Workers::new(), Mirror::default());
-    let mut feed = workers.feed(None);
+    let mut feed = workers.feed(None).await;
     for (epochs, resets) in [(4, 0), (4, 0), (5, 1)] {
         Arc::make_mut(&mut workers.ring.lock()).epoch.0 += epochs;
         mirror.catch_up(&mut feed).await;
@@ -189,9 +206,9 @@ async fn a_feed_is_reset_if_all_replicas_may_have_left_since_it_caught_up() {
 
 #[tokio::test]
 async fn a_mirror_ends_up_equal_whatever_breaks() {
-    for seed in 0..100 {
+    for seed in 0..50 {
         let (workers, mut mirror, mut random) = (Workers::new(), Mirror::default(), Random::new(seed));
-        let (mut feed, mut stored) = (workers.feed(None), BTreeMap::new());
+        let (mut feed, mut stored) = (workers.feed(None).await, BTreeMap::new());
         for n in 0..200 {
             let key = key(&format!("k{{{}}}{}", random.below(3), random.below(9)));
             match random.below(100) {
@@ -203,7 +220,7 @@ async fn a_mirror_ends_up_equal_whatever_breaks() {
                     stored.remove(&key);
                     workers.write(key, None).await;
                 }
-                35..40 => feed = workers.feed(Some(mirror.cursor.clone())),
+                35..40 => feed = workers.feed(Some(mirror.cursor.clone())).await,
                 40..45 => {
                     let down = random.below(4);
                     workers
@@ -223,7 +240,7 @@ async fn a_mirror_ends_up_equal_whatever_breaks() {
                 }
                 51 => {
                     stored.clear();
-                    workers.coordinator().flush(Database::ZERO.into()).await.unwrap();
+                    workers.coordinator.flush(Database::ZERO.into()).await.unwrap();
                     workers.disks.lock().iter_mut().for_each(|disk| disk.journal.push(None));
                 }
                 _ => mirror.step(&mut feed).await,

@@ -68,7 +68,7 @@ pub(in crate::rest) async fn follow_changes(
     let permit = app.feeds.clone().try_acquire_owned();
     let _permit = permit
         .map_err(|_| Problem::new(Kind::TooManyFeeds, format!("{FEEDS_MAX} feeds are open already")))?;
-    let feed = Feed::open(app.coordinator.clone(), workers, filter, from)?;
+    let feed = Feed::open(app.coordinator.clone(), workers, filter, from).await?;
 
     let follower = Follower { caller, feed, quiet_since: None, _permit };
     let events = stream::unfold(follower, |mut follower| async move {
