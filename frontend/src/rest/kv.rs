@@ -21,7 +21,7 @@ pub(super) const TEXT: HeaderValue = HeaderValue::from_static("text/plain; chars
 /// Store a value
 ///
 /// The body becomes the value, whatever its `Content-Type`.
-#[utoipa::path(method(post, put), path = "/api/kv/{key}", tag = "Text", operation_id = "post_text",
+#[utoipa::path(method(post, put), path = "/api/kv/{key}", tag = "Text",
     params(WriteQuery, Conditions), request_body(content_type = "application/octet-stream"),
     responses((status = 200, description = "`Stored successfully.` and the replicas", body = String),
         (status = 412), (status = 415)))]
@@ -87,7 +87,7 @@ pub(super) async fn read(caller: Caller, target: Uri, headers: HeaderMap) -> Res
 }
 
 /// Delete a key
-#[utoipa::path(delete, path = "/api/kv/{key}", tag = "Text", operation_id = "delete_text",
+#[utoipa::path(delete, path = "/api/kv/{key}", tag = "Text",
     params(Selection, Conditions),
     responses((status = 200, description = "`Deleted successfully.` and the replicas", body = String),
         (status = 404), (status = 412)))]

@@ -1,8 +1,9 @@
 //! The OpenAPI document. Each handler describes itself; what all routes share is added here.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use axum::Json;
+use axum::extract::State;
 use http::StatusCode;
 use serde_json::{Value, json};
 use utoipa::OpenApi;
@@ -10,7 +11,7 @@ use utoipa::OpenApi;
 use super::problem::ProblemDocument;
 use super::v1::elements::{hashes, lists, sets, streams, zsets};
 use super::v1::{batch, changes, keys, list};
-use super::{help, kv, listing, upstash, workers};
+use super::{App, help, kv, listing, upstash, workers};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -46,18 +47,24 @@ pub(super) static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
     for (name, schema) in members(&mut other_schemas()) {
         document["components"]["schemas"][name] = schema.take();
     }
+    add_text_writes(&mut document["paths"]);
     for (path, item) in members(&mut document["paths"]) {
         members(item).for_each(|(method, operation)| complete(path, method, operation));
     }
-    let text = &mut document["paths"]["/api/kv/{key}"];
-    text["put"]["operationId"] = json!("put_text");
     let value = &mut document["paths"]["/v1/kv/{key}"];
     value["head"] = head_of(&value["get"]);
     document
 });
 
-pub(super) async fn serve() -> Json<&'static Value> {
-    Json(&DOCUMENT)
+/// The document, with this cluster's number of databases.
+pub(super) async fn serve(State(app): State<Arc<App>>) -> Json<Value> {
+    let mut document = DOCUMENT.clone();
+    let operations = members(&mut document["paths"]).flat_map(|(_, item)| members(item));
+    let parameters = operations.filter_map(|(_, operation)| operation["parameters"].as_array_mut()).flatten();
+    for database in parameters.filter(|parameter| parameter["name"] == "db") {
+        database["schema"]["maximum"] = json!(app.coordinator.databases() - 1);
+    }
+    Json(document)
 }
 
 /// Schemas that utoipa cannot derive.
@@ -93,10 +100,31 @@ fn other_schemas() -> Value {
     })
 }
 
+/// One handler serves several methods and paths here, and each needs an id of its own.
+fn add_text_writes(paths: &mut Value) {
+    for method in ["post", "put", "delete"] {
+        paths["/api/kv/{key}"][method]["operationId"] = json!(format!("{method}_text"));
+        for (path, name) in [("/api/kv/workers", "workers"), ("/api/kv/worker/{id}", "worker")] {
+            let mut operation = paths["/api/kv/{key}"][method].clone();
+            operation["operationId"] = json!(format!("{method}_text_named_{name}"));
+            operation["summary"] = json!("An ordinary key: no worker is changed");
+            paths[path][method] = operation;
+        }
+    }
+}
+
 /// Adds the path's parameters, the errors that any route may answer, and the bodies of errors.
 fn complete(path: &str, method: &str, operation: &mut Value) {
     let names = path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
-    let declared = operation["parameters"].as_array().cloned().unwrap_or_default();
+    let mut declared = operation["parameters"].as_array().cloned().unwrap_or_default();
+    for parameter in &mut declared {
+        if matches!(parameter["name"].as_str(), Some("If-Match" | "If-None-Match")) {
+            parameter["schema"] = json!({"anyOf": [
+                {"type": "string", "enum": ["*"]},
+                {"type": "string", "pattern": r#"^(W/)?"[ !#-~]*"( *, *(W/)?"[ !#-~]*")*$"#},
+            ]});
+        }
+    }
     operation["parameters"] = names.map(path_parameter).chain(declared).collect();
 
     let error = match operation["tags"][0] == "Upstash" {
