@@ -48,7 +48,7 @@ impl Rates {
             for (age, rate) in rates().enumerate() {
                 html!(out, "{},{} ", SAMPLES - age, 100 - rate * 100 / peak.max(1));
             }
-            html!(out, "'/></svg><small>last minute, peak {}/s</small></div>", grouped(peak));
+            html!(out, "'/></svg><small>1 min peak {}/s</small></div>", grouped(peak));
         }
     }
 }

@@ -95,7 +95,7 @@ fn summary(out: &mut Html, status: &ClusterStatus) -> &'static str {
         );
     }
     if let Some(reason) = &status.ring.waiting {
-        html!(out, "<p>A ring change is waiting: {}.</p>", reason);
+        html!(out, "<p>The ring cannot change yet ({}).</p>", reason);
     }
     html!(out, "</div></section>");
     headline
@@ -123,7 +123,7 @@ fn safety(out: &mut Html, status: &ClusterStatus) {
         "Workers alive",
         up == all,
         format!("{up} of {all}"),
-        format!("copies of each key: {}", status.replicas),
+        format!("copies per key: {}", status.replicas),
     );
 
     let missing = status.partitions.under_replicated;
