@@ -59,6 +59,20 @@ metrics! {
         "Connections closed by Tercet, by reason (limit, protocol, protected, slow_reader, tls).";
     CLIENT_BYTES = Counter "tercet_client_bytes_total" ["protocol", "direction"] "Bytes from (in) and to (out) clients.";
 
+    // Frontend: what clients use.
+    COMMAND_INFO = Gauge "tercet_command_info" ["command", "family"]
+        "Always 1; the family (string, hash, scripting and so on) of each command that has been used.";
+    TRANSACTIONS = Counter "tercet_transactions_total" ["outcome"]
+        "Commits of transactions, including those that only read, by outcome (committed, restarted, failed).";
+    TRANSACTION_KEYS = Histogram "tercet_transaction_keys" [] "Keys locked by one transaction.", ITEMS;
+    SCRIPT_RUNS = Counter "tercet_script_runs_total" ["place"]
+        "Runs of scripts, functions and EXEC, including repeated ones, by place (inline, thread).";
+    PUBSUB_CHANNELS = Gauge "tercet_pubsub_channels" ["kind"] "Names with a subscriber, by kind (channel, pattern, shard).";
+    PUBSUB_DELIVERIES = Counter "tercet_pubsub_deliveries_total" [] "Messages handed to subscribers.";
+    TRACKED_KEYS = Gauge "tercet_tracked_keys" [] "Keys tracked for client-side caching.";
+    BLOCKED_CLIENTS = Gauge "tercet_blocked_clients" [] "Clients that wait in a blocking command.";
+    CHANGE_FEEDS = Gauge "tercet_change_feeds" [] "Open change feeds.";
+
     // Frontend: coordinator.
     OPERATIONS = Counter "tercet_operations_total" ["kind", "outcome"]
         "Coordinator operations by kind (read, blind, update, flush) and outcome (ok, no_quorum, uncertain, busy, unavailable, refused).";

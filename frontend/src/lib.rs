@@ -6,6 +6,7 @@
 //! rest ─┘                                   └─ membership (heartbeats in, ring out)
 //! ```
 
+mod activity;
 pub mod config;
 pub mod coordinator;
 mod document;

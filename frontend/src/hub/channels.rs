@@ -129,6 +129,7 @@ impl Channels {
         for (pattern, subscribers) in self.0.lock().matching(message) {
             let push = Arc::new(Push::Message(detached.get_or_insert_with(detach).clone(), pattern.cloned()));
             subscribers.values().for_each(|inbox| inbox.push(push.clone()));
+            crate::activity::ACTIVITY.deliveries.increment(subscribers.len() as u64);
         }
     }
 

@@ -14,7 +14,7 @@ use super::caller::Caller;
 use super::headers::accepts;
 use super::kv::TEXT;
 use super::problem::{Kind, Problem};
-use super::{App, page};
+use super::{App, gauges, page};
 use crate::coordinator::status::ClusterStatus;
 
 const INDEX: &str = "\
@@ -143,7 +143,7 @@ pub(super) async fn metrics(caller: Caller) -> Result<Response, Problem> {
     let Some(prometheus) = &app.prometheus else {
         return Err(Problem::new(Kind::UnknownPath, "this process exports no metrics"));
     };
-    app.process.collect();
+    gauges::collect(app);
     Ok(([(header::CONTENT_TYPE, EXPOSITION)], prometheus.render()).into_response())
 }
 

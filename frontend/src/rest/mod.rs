@@ -18,6 +18,7 @@ mod condition;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
+mod gauges;
 mod headers;
 mod help;
 mod json;

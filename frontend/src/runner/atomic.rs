@@ -20,6 +20,7 @@ use tercet_common::{Key, Row, UnixMillis};
 use super::draft::Draft;
 use super::look::aside;
 use super::{Failure, OLD_WORKERS, Pending, Rows, check_key_count, is_collection, limits, rows, write};
+use crate::activity::ACTIVITY;
 use crate::coordinator::{CommitError, Coordinator, Need, OpError, Transaction};
 use crate::hub::Announcement;
 use crate::waiters::News;
@@ -158,7 +159,9 @@ impl Atomic {
         // Told once the commit has ended.
         let _news: Vec<News> = changes.iter().map(tell).collect();
         let changes = changes.into_iter().map(|(key, change)| (key, rows::change(change))).collect();
-        match transaction.with_notices(notices).commit(changes).await {
+        let outcome = transaction.with_notices(notices).commit(changes).await;
+        count_commit(self.keys.names.len(), &outcome);
+        match outcome {
             Ok(()) => Ok(true),
             Err(CommitError::Again) if self.rounds < ROUNDS_MAX => {
                 self.rounds += 1;
@@ -167,6 +170,15 @@ impl Atomic {
             Err(CommitError::Again) => Err(OpError::Busy.into()),
             Err(CommitError::Failed(error)) => Err(error.into()),
         }
+    }
+}
+
+fn count_commit(keys: usize, outcome: &Result<(), CommitError>) {
+    ACTIVITY.transaction_keys.record(keys as f64);
+    match outcome {
+        Ok(()) => ACTIVITY.committed.increment(1),
+        Err(CommitError::Again) => ACTIVITY.restarted.increment(1),
+        Err(CommitError::Failed(_)) => ACTIVITY.failed.increment(1),
     }
 }
 

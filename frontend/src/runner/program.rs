@@ -20,6 +20,7 @@ use tokio::sync::Semaphore;
 use super::Failure;
 use super::atomic::{self, Atomic, Keys};
 use super::draft::Draft;
+use crate::activity::ACTIVITY;
 use crate::coordinator::Coordinator;
 
 const INLINE_TIME_MAX: Duration = Duration::from_millis(1);
@@ -68,6 +69,7 @@ struct Thread {
 
 impl Scope {
     fn new(draft: Draft, thread: Option<Thread>) -> Arc<Self> {
+        ACTIVITY.count_script_run(thread.is_none());
         Arc::new(Self { draft: Mutex::new(draft), started_at: Instant::now(), thread })
     }
 
