@@ -5,8 +5,10 @@
 //! deadline that is only there to end a run that would otherwise hang.
 
 mod architecture;
+mod changes;
 mod collections;
 mod commands;
+mod dashboards;
 mod databases;
 mod failures;
 mod healing;

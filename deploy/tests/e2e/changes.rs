@@ -1,0 +1,108 @@
+//! The change feed and the batches of `/v1`, on real workers.
+
+use std::collections::BTreeMap;
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::support::{Cluster, alone, shared};
+
+/// A client that keeps a copy of the keys under `feed:`.
+#[derive(Default)]
+struct Mirror {
+    values: BTreeMap<String, Value>,
+    last_id: String,
+    resets: usize,
+    response: Option<reqwest::Response>,
+    unread: String,
+}
+
+impl Mirror {
+    async fn connect(&mut self, cluster: &Cluster) {
+        let request = cluster.rest().request(Method::GET, "/v1/changes?prefix=feed:");
+        let response = request.header("last-event-id", &self.last_id).send().await.expect("an answer");
+        assert_eq!(response.status(), 200);
+        (self.response, self.unread) = (Some(response), String::new());
+    }
+
+    /// Reads up to a checkpoint at which the copy is `expected`.
+    async fn follow_until(&mut self, expected: Value) {
+        loop {
+            let Some(end) = self.unread.find("\n\n") else {
+                let chunk = self.response.as_mut().expect("connected").chunk().await;
+                let Ok(Some(chunk)) = chunk else { panic!("{chunk:?}: {:?} is not {expected}", self.values) };
+                self.unread += &String::from_utf8_lossy(&chunk);
+                continue;
+            };
+            let event: String = self.unread.drain(..end + 2).collect();
+            let field = |name| event.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
+            let data: Value = serde_json::from_str(field("data: ")).unwrap_or_default();
+            let key = data["key"].as_str().unwrap_or_default().to_owned();
+            match field("event: ") {
+                "put" => drop(self.values.insert(key, data["value"].clone())),
+                "delete" => drop(self.values.remove(&key)),
+                "reset" => (self.values, self.resets) = (BTreeMap::new(), self.resets + 1),
+                "checkpoint" if json!(self.values) == expected => {
+                    return field("id: ").clone_into(&mut self.last_id);
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_feed_outlives_a_worker_the_frontend_and_a_flush() {
+    let cluster = alone().await;
+    let run = async |commands: &[&str]| {
+        let mut client = cluster.client().await;
+        for command in commands {
+            client.command(command).await;
+        }
+    };
+    let mut mirror = Mirror::default();
+    mirror.connect(&cluster).await;
+    run(&["MSET feed:a 1 feed:b 2 unfed 3", "RPUSH feed:l x"]).await;
+    mirror.follow_until(json!({"feed:a": "1", "feed:b": "2", "feed:l": ["x"]})).await;
+
+    cluster.node("kill", "w2").await;
+    run(&["INCR feed:a", "PEXPIRE feed:b 1"]).await;
+    mirror.follow_until(json!({"feed:a": "2", "feed:l": ["x"]})).await;
+    cluster.node("start", "w2").await;
+    cluster.wait_until_whole().await;
+
+    mirror.response = None;
+    run(&["DEL feed:l", "INCR feed:a"]).await;
+    cluster.node("kill", "frontend").await;
+    cluster.node("start", "frontend").await;
+    cluster.wait_until_whole().await;
+    mirror.connect(&cluster).await;
+    mirror.follow_until(json!({"feed:a": "3"})).await;
+
+    let resets = mirror.resets;
+    run(&["FLUSHALL", "SET feed:c 1"]).await;
+    mirror.follow_until(json!({"feed:c": "1"})).await;
+    assert!(mirror.resets > resets);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_reader_sees_half_a_batch_or_a_value_with_anothers_type() {
+    let cluster = shared().await;
+    let batch = async |operation: &dyn Fn(&str) -> Value| {
+        let body = json!({"atomic": true, "operations": [operation("batch:a"), operation("batch:b")]});
+        let answer = cluster.rest().post("/v1/batch", body.to_string()).await;
+        assert_eq!(answer.status, 200, "{}", answer.text());
+        answer.json()["results"].take()
+    };
+    let client = async |name: &str| {
+        for n in 0..15 {
+            let value = format!("{name}/{n}");
+            batch(&|key| json!({"op": "put", "key": key, "value": value, "content_type": value})).await;
+            let read = cluster.rest().get("/v1/kv/batch:a").await;
+            assert_eq!(read.header("content-type"), Some(read.text()));
+            let both = batch(&|key| json!({"op": "get", "key": key})).await;
+            assert_eq!(both[0]["document"]["etag"].as_str().unwrap(), both[1]["document"]["etag"]);
+        }
+    };
+    tokio::join!(client("a"), client("b"), client("c"));
+}
