@@ -1,8 +1,9 @@
-//! Compiles `tercet.proto` with protox, so that nobody needs protoc.
+//! Compiles the `.proto` files with protox, so that nobody needs protoc.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=tercet.proto");
-    let descriptors = protox::compile(["tercet.proto"], ["."])?;
+    println!("cargo::rerun-if-changed=frontends.proto");
+    let descriptors = protox::compile(["tercet.proto", "frontends.proto"], ["."])?;
     tonic_prost_build::configure()
         .bytes(".")
         .extern_path(".tercet.v1.VectorClock", "crate::clock::VectorClock")
@@ -11,6 +12,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".tercet.v1.Reply.result.synced")
         .boxed(".tercet.v1.Reply.result.version")
         .boxed(".tercet.v1.Reply.result.prepared")
+        .boxed(".tercet.frontends.v1.Input.open")
         .compile_fds(descriptors)?;
     Ok(())
 }

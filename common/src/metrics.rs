@@ -113,6 +113,11 @@ metrics! {
     RING_EPOCH = Gauge "tercet_ring_epoch" [] "Configuration number of the ring.";
     RING_OWNERSHIP = Gauge "tercet_ring_ownership_ratio" ["worker"] "Share of all replicas assigned to the worker.";
 
+    // Frontend: standbys.
+    FRONTEND_ACTIVE = Gauge "tercet_frontend_active" [] "1 on the active frontend, 0 on a standby.";
+    FRONTEND_TAKEOVERS = Counter "tercet_frontend_takeovers_total" [] "Times this frontend became the active one.";
+    STANDBYS = Gauge "tercet_frontend_standbys" [] "Standbys that are ready to take over from this frontend.";
+
     // Frontend: healing.
     HEALING_TASKS = Counter "tercet_healing_tasks_total" ["kind", "outcome"]
         "Healing tasks that ended, by kind (copy, touched, delta, collect, scrub) and outcome (done, failed, obsolete).";

@@ -11,7 +11,7 @@ use crate::settings::Flags;
 use crate::settings::frontend::FrontendRole;
 use crate::settings::worker::WorkerRole;
 use crate::up::tls::TlsArgs;
-use crate::{address, doctor, manual, top, transfer};
+use crate::{address, doctor, failover, manual, top, transfer};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -56,6 +56,7 @@ pub(crate) enum Command {
         after_long_help = "\
 Examples:
   tercet up                                    data in ~/.local/share/tercet (as root: /var/lib/tercet)
+  tercet up --frontends 2                      with a standby on ports 6380 and 8081
   tercet up --ephemeral                        data in a temporary directory, removed at the end
   tercet up --resp 127.0.0.1:6380 --rest 127.0.0.1:8081 --data-dir ./second
   TERCET_PASSWORD=secret tercet up --resp 0.0.0.0:6379
@@ -64,7 +65,7 @@ Examples:
     Up(Box<UpArgs>),
     /// List, stop, kill, start or add parts of the cluster that `tercet up` runs
     #[command(after_long_help = "\
-Parts are w1, w2, … (workers), w1-db, w2-db, … (the workers' PostgreSQLs) and frontend.
+Parts are w1, w2, … (workers), w1-db, w2-db, … (the workers' PostgreSQLs) and frontend, frontend2, …
 
 Examples:
   tercet node list
@@ -98,6 +99,7 @@ Examples:
   tercet drain w3 --cancel       it may stay, and gets its share again"
     )]
     Drain(DrainArgs),
+    Failover(failover::FailoverArgs),
     Doctor(doctor::DoctorArgs),
     Top(top::TopArgs),
     Backup(transfer::backup::BackupArgs),
@@ -165,6 +167,9 @@ pub(crate) struct UpArgs {
     /// Workers, each with a PostgreSQL of its own; at least three. A data directory keeps its number
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(3..=64))]
     pub(crate) workers: Option<u16>,
+    /// Frontends: one is active, and the others stand by on the next ports
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16))]
+    pub(crate) frontends: u16,
     #[command(flatten)]
     pub(crate) place: PlaceArgs,
     /// Keep the data in a temporary directory and remove it at the end
@@ -243,6 +248,8 @@ pub(crate) enum NodeAction {
                             under a name that says when, and not deleted. The worker gets its share of the data from the others."
     )]
     Replace(NodeTarget),
+    /// The same as `tercet failover`
+    MoveFrontend(Box<failover::FailoverArgs>),
 }
 
 #[derive(Args, Debug)]

@@ -5,6 +5,7 @@
 //! | `tercet` or `tercet up` | a whole cluster on this machine: workers, their PostgreSQLs, a frontend |
 //! | `tercet node list\|stop\|kill\|start\|add\|replace` | acts on the parts of the cluster that `up` runs |
 //! | `tercet status` | workers, ring, epoch and health of any cluster |
+//! | `tercet failover` | makes a standby the active frontend |
 //! | `tercet frontend`, `tercet worker` | the two roles, for real deployments |
 //! | `tercet certs DIR` | a private authority and certificates for TLS |
 //! | `tercet healthcheck` | asks `/readyz`, for containers |
@@ -22,9 +23,9 @@
 //!   no worker.
 //! - However it ends, by SIGKILL too, its parts end with it (on Linux; elsewhere a PostgreSQL may be left behind, which
 //!   the next start stops).
-//! - `tercet node … ID` takes `w1`, `w2`, … (workers), `w1-db`, … (their PostgreSQLs) and `frontend`; `stop`
-//!   and `kill` return once the part is gone, `start` once it runs. `node list --json` prints
-//!   `[{"id","kind","pid","state","address","since","log","detail","retry_at"}]`; states are `starting`,
+//! - `tercet node … ID` takes `w1`, `w2`, … (workers), `w1-db`, … (their PostgreSQLs) and `frontend`,
+//!   `frontend2`, …; `stop` and `kill` return once the part is gone, `start` once it runs. `node list --json` prints
+//!   `[{"id","kind","pid","state","address","since","log","detail","retry_at","restarts"}]`; states are `starting`,
 //!   `running`, `stopping`, `stopped`, `killed` and `exited` (by itself; `retry_at`: when it is started
 //!   again).
 //! - `tercet status --json` prints the frontend's `/admin/status` as it is. Exit code 0: ready; 1: not; 2: not reached.
@@ -38,6 +39,7 @@ mod cli;
 mod client;
 mod doctor;
 mod drain;
+mod failover;
 mod frontend;
 mod healthcheck;
 mod http;
@@ -84,6 +86,7 @@ fn main() -> ExitCode {
         Command::Up(args) => up::run(*args),
         Command::Node(args) => node::run(args),
         Command::Status(args) => status::run(args),
+        Command::Failover(args) => failover::run(&args).map(done),
         Command::Drain(args) => drain::run(&args),
         Command::Doctor(args) => doctor::run(args),
         Command::Top(args) => top::run(&args).map(done),

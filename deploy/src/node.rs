@@ -16,6 +16,7 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
         NodeAction::Stop(target) => act(target, Action::Stop),
         NodeAction::Kill(target) => act(target, Action::Kill),
         NodeAction::Start(target) => act(target, Action::Start),
+        NodeAction::MoveFrontend(args) => return crate::failover::run(&args).map(crate::done),
         NodeAction::Add { place } => (place, Request::Add),
         NodeAction::Replace(target) => (target.place, Request::Replace { id: target.id }),
     };

@@ -23,14 +23,13 @@ pub(crate) fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
             Ok(ExitCode::from(if status.ready { 0 } else { crate::FAILED }))
         }
         Err(error) => {
-            eprintln!("tercet: {error:#}");
+            eprintln!("tercet: {error:#}{}", missing(&args.frontend));
             Ok(ExitCode::from(crate::UNUSABLE))
         }
     }
 }
 
-/// What the supervisor of a local cluster knows of parts that are wanted, and do not come up; a line each,
-/// and what can be done.
+/// A line for each part of a local cluster that has exited by itself, with what can be done.
 fn missing(at: &FrontendAt) -> String {
     let local = at.rest.is_none().then(|| DataDir::locate(at.place.data_dir.as_deref()));
     let running = local.and_then(Result::ok).and_then(|dir| dir.running());
@@ -38,17 +37,17 @@ fn missing(at: &FrontendAt) -> String {
         Some(Ok(Answer::Parts { parts })) => parts,
         _ => return String::new(),
     };
-    let missing = parts.iter().filter(|part| part.retry_at.is_some());
+    let missing = parts.iter().filter(|part| part.retry_at.is_some() || part.restarts > 0);
     missing.map(|part| format!("\n{} {}{}", part.id, part.told(), remedy(part))).collect()
 }
 
 fn remedy(part: &PartStatus) -> String {
     match part.kind {
-        Kind::Database => format!(
+        Kind::Database if part.retry_at.is_some() => format!(
             "\n  if its data is lost or damaged, `tercet node replace {}` gives it an empty database",
             part.id.trim_end_matches("-db")
         ),
-        Kind::Worker | Kind::Frontend => String::new(),
+        Kind::Database | Kind::Worker | Kind::Frontend => String::new(),
     }
 }
 
@@ -82,7 +81,8 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
         ("change", change(status)),
         ("repair", repair(status)),
         ("next", next_failure(status)),
-        ("frontend", format!("incarnation {}, up {}", status.incarnation, age(status.uptime_seconds * 1000))),
+        ("frontend", frontend(status)),
+        ("standbys", standbys(status)),
     ];
     for (name, value) in head {
         let _ = writeln!(out, "{name:<9} {value}");
@@ -125,6 +125,20 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
     }
     let _ = write!(out, "{table}");
     out
+}
+
+fn frontend(status: &ClusterStatus) -> String {
+    let active = status.frontends.iter().find(|frontend| frontend.active);
+    let active = active.map(|active| format!("; {} is active at {}", active.name, active.address));
+    let up = age(status.uptime_seconds * 1000);
+    format!("incarnation {}, up {up}{}", status.incarnation, active.unwrap_or_default())
+}
+
+fn standbys(status: &ClusterStatus) -> String {
+    let standbys = status.frontends.iter().filter(|frontend| !frontend.active).map(|standby| {
+        format!("{} at {}{}", standby.name, standby.address, if standby.ready { "" } else { " (not ready)" })
+    });
+    standbys.reduce(|all, next| format!("{all}, {next}")).unwrap_or_else(|| "none".to_owned())
 }
 
 fn change(status: &ClusterStatus) -> String {

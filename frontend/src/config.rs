@@ -24,6 +24,12 @@ pub struct Config {
     pub rest_listen: SocketAddr,
     /// Where workers send heartbeats.
     pub grpc_listen: SocketAddr,
+    /// Where other frontends reach `grpc_listen`. By default, the address that workers reach.
+    pub advertise: Option<String>,
+    /// The address that SENTINEL gives clients for this frontend.
+    pub resp_advertise: Option<String>,
+    /// Tells the frontends apart in the status. By default, the advertised address.
+    pub name: Option<String>,
     /// Demanded from RESP clients (AUTH, HELLO AUTH) and REST clients (Bearer).
     pub password: Option<Secret>,
     /// Without a password, refuses clients where others than this machine could reach the listener.
@@ -113,6 +119,9 @@ impl Config {
             resp_listen: SocketAddr::from(([127, 0, 0, 1], Self::RESP_PORT)),
             rest_listen: SocketAddr::from(([127, 0, 0, 1], Self::REST_PORT)),
             grpc_listen: SocketAddr::from(([127, 0, 0, 1], Self::GRPC_PORT)),
+            advertise: None,
+            resp_advertise: None,
+            name: None,
             password: None,
             protected_mode: true,
             clients_max: 10_000,

@@ -19,6 +19,7 @@ pub mod rest;
 pub mod runner;
 pub mod server;
 pub mod snapshot;
+mod standby;
 mod trace;
 pub mod waiters;
 

@@ -17,6 +17,12 @@ pub mod v1 {
     tonic::include_proto!("tercet.v1");
 }
 
+/// Generated from `frontends.proto`.
+#[allow(clippy::all, unreachable_pub, missing_docs)]
+pub mod frontends {
+    tonic::include_proto!("tercet.frontends.v1");
+}
+
 /// The largest gRPC message either side accepts or sends: Redis's largest value (512 MiB) and room for the rest of a batch.
 pub const MESSAGE_BYTES_MAX: usize = (512 + 16) * 1024 * 1024;
 /// A sender closes a batch once it holds this many bytes; one request alone may be larger.

@@ -6,6 +6,7 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
@@ -35,6 +36,7 @@ pub(crate) async fn probe(
     engine: Arc<Engine>,
     interval: Duration,
     beats: watch::Sender<v1::HeartbeatRequest>,
+    heard_active: Arc<AtomicBool>,
 ) {
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -71,6 +73,7 @@ pub(crate) async fn probe(
                 beat.opened_journal_seq = identity.journal_seq;
             }
             beat.journal_seq = journal_seq.max(beat.opened_journal_seq);
+            beat.hears_active = heard_active.swap(false, Ordering::Relaxed);
             beat.health = Some(v1::WorkerHealth {
                 database_commits: probed.is_ok(),
                 commit_micros: probed.map_or(0, |took| took.as_micros() as u64),
@@ -110,6 +113,7 @@ pub(crate) async fn beat(
     tls: Option<Tls>,
     secret: Secret,
     beats: watch::Receiver<v1::HeartbeatRequest>,
+    heard_active: Arc<AtomicBool>,
 ) {
     let name = frontend.uri().to_string();
     let policy = BackoffPolicy::new(Duration::from_millis(50), RECONNECT_WAIT_MAX, 0.5);
@@ -117,7 +121,9 @@ pub(crate) async fn beat(
     let mut reported = false;
     loop {
         let mut registered = false;
-        let status = match beat_once(&frontend, tls.clone(), &secret, beats.clone(), &mut registered).await {
+        let beating =
+            beat_once(&frontend, tls.clone(), &secret, beats.clone(), &heard_active, &mut registered);
+        let status = match beating.await {
             Ok(()) => Status::unavailable("the frontend ended the stream"),
             Err(status) => status,
         };
@@ -140,6 +146,7 @@ async fn beat_once(
     tls: Option<Tls>,
     secret: &Secret,
     beats: watch::Receiver<v1::HeartbeatRequest>,
+    heard_active: &AtomicBool,
     registered: &mut bool,
 ) -> Result<(), Status> {
     let channel = frontend.connect_with_connector(grpc::connector(tls)).await;
@@ -148,6 +155,7 @@ async fn beat_once(
     secret.attach(&mut request);
     let mut replies = ControllerClient::new(channel).heartbeat(request).await?.into_inner();
     while let Some(reply) = replies.message().await? {
+        heard_active.fetch_or(reply.is_active, Ordering::Relaxed);
         if !std::mem::replace(registered, true) {
             info!(frontend = %frontend.uri(), epoch = reply.epoch, "registered");
         }

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use metrics_exporter_prometheus::PrometheusHandle;
@@ -145,15 +146,26 @@ impl Worker {
         let address = config.advertise.clone().unwrap_or_else(|| local_addr.to_string());
         info!(worker = %config.id, %local_addr, address, "serving");
         let beats = watch::Sender::new(heartbeat::first_beat(&config, address));
+        let heard_active = Arc::new(AtomicBool::new(false));
         for frontend in frontends {
             let receiver = beats.subscribe();
             until(
                 &tasks,
                 &stop,
-                heartbeat::beat(frontend, config.cluster_tls.clone(), secret.clone(), receiver),
+                heartbeat::beat(
+                    frontend,
+                    config.cluster_tls.clone(),
+                    secret.clone(),
+                    receiver,
+                    heard_active.clone(),
+                ),
             );
         }
-        until(&tasks, &stop, heartbeat::probe(engine.clone(), config.heartbeat_interval, beats));
+        until(
+            &tasks,
+            &stop,
+            heartbeat::probe(engine.clone(), config.heartbeat_interval, beats, heard_active),
+        );
         stop_on_error.disarm();
         Ok(Self { local_addr, metrics_addr, engine, server, stop_serving, stop, tasks })
     }

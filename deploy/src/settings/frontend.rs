@@ -1,5 +1,8 @@
 //! The settings of `tercet frontend`.
 
+use std::net::SocketAddr;
+
+use tercet_common::ring::NAME_BYTES_MAX;
 use tercet_common::{Database, WorkerId};
 use tercet_frontend::Config;
 use tercet_frontend::config::{RingWorker, Secret};
@@ -36,7 +39,30 @@ impl Role for FrontendRole {
             "127.0.0.1:8080",
             "Where REST clients, metrics and health checks connect",
         ),
-        Setting::new("listen", "HOST:PORT", "127.0.0.1:7379", "Where workers send heartbeats (gRPC)"),
+        Setting::new(
+            "listen",
+            "HOST:PORT",
+            "127.0.0.1:7379",
+            "Where workers and other frontends connect (gRPC)",
+        ),
+        Setting::new(
+            "advertise",
+            "HOST:PORT",
+            "",
+            "Where other frontends reach `listen`, if not at the address that workers reach",
+        ),
+        Setting::new(
+            "resp-advertise",
+            "HOST:PORT",
+            "",
+            "Where Sentinel clients reach `resp`, if not at the advertised host",
+        ),
+        Setting::new(
+            "frontend-name",
+            "NAME",
+            "",
+            "Its name in the status, instead of its advertised address",
+        ),
         Setting::secret("password", "Required from clients: AUTH in Redis, `Authorization: Bearer` in REST"),
         Setting::new(
             "protected-mode",
@@ -125,6 +151,9 @@ pub(crate) fn read(
     r.apply("resp", &mut c.resp_listen, address::listen);
     r.apply("rest", &mut c.rest_listen, address::listen);
     r.apply("listen", &mut c.grpc_listen, address::listen);
+    c.advertise = r.get("advertise", |text| advertised(text, c.grpc_listen));
+    c.resp_advertise = r.get("resp-advertise", |text| address::advertised(text, c.resp_listen));
+    c.name = r.get("frontend-name", name);
     c.password = r.secret("password").map(Secret::new);
     r.apply("protected-mode", &mut c.protected_mode, yes_no);
     r.apply("cluster-id", &mut c.cluster_id, cluster_id);
@@ -203,6 +232,12 @@ fn share(text: &str) -> Result<f64, String> {
         .ok_or_else(|| "a number from 0 to 1".to_owned())
 }
 
+/// The ring configuration has limited room for it.
+fn advertised(text: &str, listen: SocketAddr) -> Result<String, String> {
+    let address = address::advertised(text, listen)?;
+    if address.len() <= NAME_BYTES_MAX { Ok(address) } else { Err(format!("at most {NAME_BYTES_MAX} bytes")) }
+}
+
 fn databases(text: &str) -> Result<u16, String> {
     let number = text.parse().ok().filter(|n| (1..=Database::CLIENTS_MAX).contains(n));
     number.ok_or_else(|| format!("1 to {}", Database::CLIENTS_MAX))
@@ -272,6 +307,9 @@ mod tests {
             ("resp", "[::1]:1"),
             ("rest", "[::1]:2"),
             ("listen", "[::1]:3"),
+            ("advertise", "f1"),
+            ("resp-advertise", "kv:4"),
+            ("frontend-name", "f1"),
             ("password", "p"),
             ("protected-mode", "no"),
             ("cluster-id", "c1"),

@@ -59,8 +59,8 @@ pub(super) struct Plan {
     pub(super) manifest: Manifest,
     /// Where further ones come from.
     pub(super) ports: Ports,
-    pub(super) resp: SocketAddr,
-    pub(super) rest: SocketAddr,
+    /// The RESP and REST address of each frontend.
+    pub(super) frontends: Vec<[SocketAddr; 2]>,
     pub(super) password: bool,
     pub(super) tls: Option<LocalTls>,
 }
@@ -69,9 +69,8 @@ pub(super) struct Cluster {
     /// Those of workers that were added come behind.
     databases: RefCell<Vec<Handle>>,
     workers: RefCell<Vec<Handle>>,
-    frontend: Handle,
+    frontends: Vec<Handle>,
     client: http::Client,
-    ready_url: String,
     dir: DataDir,
     psql: String,
     maker: RefCell<Maker>,
@@ -83,7 +82,8 @@ pub(super) struct Cluster {
 struct Maker {
     plan: Plan,
     exe: PathBuf,
-    grpc: SocketAddr,
+    /// Where the frontends listen for workers.
+    grpc: Vec<SocketAddr>,
     client: http::Client,
     hurry: CancellationToken,
     news: mpsc::Sender<News>,
@@ -99,7 +99,7 @@ impl Maker {
         let server = Server::new(&self.plan.dir, &self.plan.run_dir, id);
         server.configure(&self.plan.dir, &self.plan.account)?;
         let metrics = self.plan.ports.internal()?;
-        let spec = worker(&self.plan, &self.exe, id, &server, self.grpc, metrics, self.client.clone());
+        let spec = worker(&self.plan, &self.exe, id, &server, &self.grpc, metrics, self.client.clone());
         Ok((self.part(database(&self.plan, id, server)), self.part(spec)))
     }
 }
@@ -114,21 +114,19 @@ impl Cluster {
         let client = http::Client::with_tls("http:", plan.tls.as_ref().map(|tls| tls.client.clone()))?;
         let exe = std::env::current_exe().context("finding this program")?;
         // Chosen once: the workers are told, and a frontend that is started again must be found there.
-        let grpc = plan.ports.internal()?;
+        let grpc = plan.frontends.iter().map(|_| plan.ports.internal()).collect::<anyhow::Result<_>>()?;
         let ids = plan.manifest.workers.clone();
         let psql = ids.first().map(|id| Server::new(&plan.dir, &plan.run_dir, id).psql());
-        let ready_url = http::base_url(&welcome::dial(plan.rest).to_string(), plan.tls.is_some()) + "/readyz";
         let dir = plan.dir.clone();
         let mut maker = Maker { plan, exe, grpc, client: client.clone(), hurry: hurry.clone(), news };
         let nodes: Vec<_> = ids.iter().map(|id| maker.node(id)).collect::<anyhow::Result<_>>()?;
         let (databases, workers) = nodes.into_iter().unzip();
-        let frontend = maker.part(frontend(&maker.plan, &maker.exe, grpc, client.clone()));
+        let frontends = (0..maker.grpc.len()).map(|index| maker.part(frontend(&maker, index))).collect();
         Ok(Self {
             databases: RefCell::new(databases),
             workers: RefCell::new(workers),
-            frontend,
+            frontends,
             client,
-            ready_url,
             dir,
             psql: psql.unwrap_or_default(),
             maker: RefCell::new(maker),
@@ -139,7 +137,7 @@ impl Cluster {
     /// All parts, as `tercet node list` shows them.
     fn all_parts(&self) -> Vec<Handle> {
         let (workers, databases) = (self.workers.borrow(), self.databases.borrow());
-        std::iter::once(&self.frontend).chain(workers.iter()).chain(databases.iter()).cloned().collect()
+        self.frontends.iter().chain(workers.iter()).chain(databases.iter()).cloned().collect()
     }
 
     /// One more worker with a database of its own, started. The frontend hears of it by its heartbeats and gives it its
@@ -233,13 +231,13 @@ impl Cluster {
         let (n, version) = (workers.len(), self.maker.borrow().plan.installation.version.to_string());
         progress.step(&format!("starting {n} PostgreSQL {version}, {n} workers and the frontend"));
         let mut starts = JoinSet::new();
-        let frontend = self.frontend.clone();
+        let frontend = self.frontends[0].clone();
         starts.spawn_local(async move { frontend.act(Action::Start).await.into_iter().collect() });
         for (database, worker) in databases.into_iter().zip(workers) {
             starts.spawn_local(start_node(database, worker));
         }
         let mut failed = BTreeSet::new();
-        let mut ready = pin!(self.wait_until_ready(progress));
+        let mut ready = pin!(self.wait_until_ready(&self.frontends[0], progress));
         // Once it is ready.
         let mut patience = None;
         while patience.is_none() || !starts.is_empty() {
@@ -275,13 +273,21 @@ impl Cluster {
                 }
             }
         }
+        // The standbys start last, so that `frontend` is the active one.
+        for (index, standby) in self.frontends.iter().enumerate().skip(1) {
+            standby.act(Action::Start).await.map_err(anyhow::Error::msg)?;
+            self.wait_until_ready(standby, progress).await;
+            let [resp, rest] = self.maker.borrow().plan.frontends[index];
+            progress.say(&format!("{} stands by: resp={resp} rest={rest}", standby.id()));
+        }
         Ok(())
     }
 
     /// What the frontend says of the ring; `None`: it does not answer, or does not know the ring. Who is drained is kept in
     /// mind, so that he may be missing at the next start.
     pub(super) async fn look(&self, progress: &Progress) -> Option<ClusterStatus> {
-        let (url, password) = (self.ready_url.replace("/readyz", "/admin/status"), self.dir.password());
+        let frontend = self.frontends.iter().map(Handle::status).find(|frontend| frontend.pid.is_some())?;
+        let (url, password) = (frontend.address + "/admin/status", self.dir.password());
         let (code, body) = self.client.get(&url, password.as_deref(), READY_TIMEOUT).await.ok()?;
         let status: ClusterStatus = serde_json::from_slice(&body).ok().filter(|_| code == 200)?;
         if status.epoch == 0 {
@@ -297,10 +303,11 @@ impl Cluster {
         Some(status)
     }
 
-    async fn wait_until_ready(&self, progress: &Progress) {
+    async fn wait_until_ready(&self, frontend: &Handle, progress: &Progress) {
+        let url = frontend.status().address + "/readyz";
         let mut patience = tokio::time::Instant::now() + READY_PATIENCE;
         loop {
-            let answer = self.client.get(&self.ready_url, None, READY_TIMEOUT).await;
+            let answer = self.client.get(&url, None, READY_TIMEOUT).await;
             if matches!(answer, Ok((200, _))) {
                 return;
             }
@@ -311,7 +318,7 @@ impl Cluster {
                     }
                     Err(error) => error.to_string(),
                 };
-                progress.say(&format!("not ready yet; {} answers: {}", self.ready_url, text.trim()));
+                progress.say(&format!("not ready yet; {url} answers: {}", text.trim()));
                 patience += READY_PATIENCE;
             }
             tokio::time::sleep(READY_POLL).await;
@@ -321,7 +328,7 @@ impl Cluster {
     /// Clients' door first, data last.
     pub(super) async fn stop(&self, progress: &Progress) {
         let (databases, workers) = (self.databases.borrow().clone(), self.workers.borrow().clone());
-        for group in [vec![self.frontend.clone()], workers, databases] {
+        for group in [self.frontends.clone(), workers, databases] {
             let mut stops = JoinSet::new();
             for part in group {
                 stops.spawn_local(async move { part.act(Action::Stop).await });
@@ -441,7 +448,7 @@ fn worker(
     exe: &std::path::Path,
     id: &str,
     server: &Server,
-    frontend: SocketAddr,
+    frontends: &[SocketAddr],
     metrics: SocketAddr,
     client: http::Client,
 ) -> Spec {
@@ -454,7 +461,7 @@ fn worker(
         // The frontend learns the port from heartbeats.
         flag("listen", "127.0.0.1:0"),
         flag("metrics-listen", metrics),
-        flag("frontends", frontend),
+        flag("frontends", frontends.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",")),
     ];
     // Where all workers share few cores, fewer and larger commits are worth more than commits that overlap: on two cores
     // one writer each was measured 15 to 25 % faster than two (SET, 50 clients, no pipeline).
@@ -465,20 +472,24 @@ fn worker(
     role(plan, exe, id.to_owned(), Kind::Worker, args, metrics, client)
 }
 
-fn frontend(plan: &Plan, exe: &std::path::Path, grpc: SocketAddr, client: http::Client) -> Spec {
+fn frontend(maker: &Maker, index: usize) -> Spec {
+    let Maker { plan, exe, grpc, client, .. } = maker;
+    let [resp, rest] = plan.frontends[index];
+    let id = if index == 0 { "frontend".to_owned() } else { format!("frontend{}", index + 1) };
     let mut args = vec![
         "frontend".to_owned(),
         flag("cluster-id", &plan.manifest.cluster_id),
         flag("cluster-secret-file", plan.dir.cluster_secret_file().display()),
         flag("workers", plan.manifest.workers.join(",")),
-        flag("resp", plan.resp),
-        flag("rest", plan.rest),
-        flag("listen", grpc),
+        flag("resp", resp),
+        flag("rest", rest),
+        flag("listen", grpc[index]),
+        flag("frontend-name", &id),
     ];
     if plan.password {
         args.push(flag("password-file", plan.dir.password_file().display()));
     }
-    role(plan, exe, "frontend".to_owned(), Kind::Frontend, args, welcome::dial(plan.rest), client)
+    role(plan, exe, id, Kind::Frontend, args, welcome::dial(rest), client.clone())
 }
 
 fn pauses() -> BackoffPolicy {

@@ -114,6 +114,16 @@ fn numbered(n: u16) -> Vec<String> {
     (1..=n).map(|n| format!("w{n}")).collect()
 }
 
+/// Whether a process serves this address. The kernel accepts connections for a paused one too, but
+/// only a running one closes them.
+fn answers(address: SocketAddr) -> std::io::Result<()> {
+    const PATIENCE: std::time::Duration = std::time::Duration::from_secs(1);
+    let stream = std::net::TcpStream::connect_timeout(&address, PATIENCE)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.shutdown(std::net::Shutdown::Write)?;
+    stream.peek(&mut [0]).map(drop)
+}
+
 /// How to reach the `tercet up` that runs on it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Running {
@@ -122,6 +132,9 @@ pub(crate) struct Running {
     pub(crate) run_dir: PathBuf,
     pub(crate) resp: SocketAddr,
     pub(crate) rest: SocketAddr,
+    /// The RESP and REST addresses of `frontend2` and so on.
+    #[serde(default)]
+    pub(crate) more_frontends: Vec<[SocketAddr; 2]>,
     /// What clients connect with, if the frontend uses TLS.
     pub(crate) tls: Option<tercet_tls::Files>,
 }
@@ -201,7 +214,15 @@ impl DataDir {
     /// The `tercet up` that runs on this directory: it answers on its socket. A process id would not do, since those
     /// are used again, and a killed process may linger as a zombie.
     pub(crate) fn running(&self) -> Option<Running> {
-        self.last_run().filter(|run| std::os::unix::net::UnixStream::connect(&run.control).is_ok())
+        let mut run =
+            self.last_run().filter(|run| std::os::unix::net::UnixStream::connect(&run.control).is_ok())?;
+        if !run.more_frontends.is_empty() {
+            // Tools go to a frontend that is up.
+            let mut all = [[run.resp, run.rest]].into_iter().chain(run.more_frontends.clone());
+            let answering = all.find(|[_, rest]| answers(*rest).is_ok());
+            [run.resp, run.rest] = answering.unwrap_or([run.resp, run.rest]);
+        }
+        Some(run)
     }
 
     /// What an earlier run left, alive or not.

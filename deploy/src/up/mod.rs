@@ -3,7 +3,7 @@
 //! ```text
 //! tercet up ─┬─ w1-db … wN-db    PostgreSQL, one per worker (as another user, if we are root)
 //!            ├─ w1 … wN          tercet worker
-//!            └─ frontend         tercet frontend
+//!            └─ frontend …       tercet frontend
 //! ```
 //!
 //! Everything runs on the main thread: one small event loop with a task per part. That is not only simple, it is needed:
@@ -123,8 +123,8 @@ async fn up(args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
     };
     outlast_a_killed_run(&dir, [args.resp, args.rest]).await;
     let mut ports = Ports::default();
-    let resp = ports.for_clients(args.resp, "--resp")?;
-    let rest = ports.for_clients(args.rest, "--rest")?;
+    let frontends = ports.for_frontends(args.resp, args.rest, args.frontends)?;
+    let [resp, rest] = frontends[0];
     let account = Account::choose(&dir.databases())?;
     let _lock = dir.take(account.passage_mode())?;
     account.check_passage(dir.root())?;
@@ -158,8 +158,7 @@ async fn up(args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
         installation,
         manifest,
         ports,
-        resp,
-        rest,
+        frontends: frontends.clone(),
         password: password.is_some(),
         tls: tls.clone(),
     };
@@ -174,6 +173,7 @@ async fn up(args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
         run_dir: run_dir.path.clone(),
         resp: welcome::dial(resp),
         rest: welcome::dial(rest),
+        more_frontends: frontends[1..].iter().map(|addresses| addresses.map(welcome::dial)).collect(),
         tls: tls.as_ref().map(|tls| tls.client.files().clone()),
     })?;
 

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A part that did not start, or that gave up or crashed, is started again after pauses that grow, until it
-//! runs or somebody stops or kills it. One that was ended by somebody stays so.
+//! runs or somebody stops or kills it. One that was ended with `tercet node` or SIGTERM stays so.
 //!
 //! The task owns the child. Others ask it through a bounded channel, one action after the other, and read its state from
 //! a watch. All tasks run on the main thread, from which every child is spawned (see [`super::death`]).
@@ -97,6 +97,9 @@ pub(crate) struct PartStatus {
     pub(crate) detail: Option<String>,
     /// Unix time in milliseconds at which it is started again.
     pub(crate) retry_at: Option<u64>,
+    /// How often it was restarted automatically since somebody last started it.
+    #[serde(default)]
+    pub(crate) restarts: u32,
 }
 
 impl PartStatus {
@@ -110,6 +113,11 @@ impl PartStatus {
         let mut text = self.state.name().to_owned();
         if let Some(detail) = &self.detail {
             text.push_str(&format!(" ({detail})"));
+        }
+        match self.restarts {
+            0 => {}
+            1 => text.push_str("; restarted once"),
+            times => text.push_str(&format!("; restarted {times} times")),
         }
         if let Some(at) = self.retry_at {
             text.push_str(&format!("; tried again in {}", crate::status::age(at.saturating_sub(now_ms()))));
@@ -236,6 +244,7 @@ impl Handle {
             since: now_ms(),
             log: spec.log.clone(),
             detail: None,
+            restarts: 0,
             retry_at: None,
         });
         let id = spec.id.clone();
@@ -312,13 +321,14 @@ impl Part {
                 action = queue.recv() => {
                     let Some((action, reply)) = action else { return };
                     let outcome = match action {
-                        Action::Start => self.start().await,
+                        Action::Start => self.start_on_request().await,
                         Action::Stop => self.stop().await,
                         Action::Kill => self.kill().await,
                     };
                     let _ = reply.send(outcome);
                 }
                 () = pause => {
+                    self.status.send_modify(|status| status.restarts += 1);
                     if let Ok(text) = self.start().await {
                         self.tell(News::Recovered { id: self.spec.id.clone(), text });
                     }
@@ -368,6 +378,16 @@ impl Part {
             status.since = now_ms();
             status.detail = detail;
         });
+    }
+
+    /// It is no error if an automatic restart came first.
+    async fn start_on_request(&mut self) -> Result<String, String> {
+        let was_restarted = self.status.borrow().restarts > 0;
+        self.status.send_modify(|status| status.restarts = 0);
+        match &self.process {
+            Some(process) if was_restarted => Ok(format!("{} runs as process {}", self.spec.id, process.pid)),
+            _ => self.start().await,
+        }
     }
 
     async fn start(&mut self) -> Result<String, String> {
@@ -511,11 +531,11 @@ fn send(pid: u32, signal: Signal) {
     }
 }
 
-/// Nobody has ended it: it has given up, or crashed.
+/// Whether it has given up or crashed. SIGKILL counts, because the kernel sends it when memory runs out.
 fn has_failed(exit: ExitStatus) -> bool {
     use std::os::unix::process::ExitStatusExt;
-    const CRASHES: [Signal; 5] =
-        [Signal::SIGABRT, Signal::SIGSEGV, Signal::SIGBUS, Signal::SIGILL, Signal::SIGFPE];
+    const CRASHES: [Signal; 6] =
+        [Signal::SIGABRT, Signal::SIGSEGV, Signal::SIGBUS, Signal::SIGILL, Signal::SIGFPE, Signal::SIGKILL];
     let signal = exit.signal().and_then(|signal| Signal::try_from(signal).ok());
     exit.code().is_some_and(|code| code != 0) || signal.is_some_and(|signal| CRASHES.contains(&signal))
 }
@@ -656,7 +676,7 @@ mod tests {
             }
         })
         .await;
-        for (signal, tried_again) in [("TERM", false), ("KILL", false), ("ABRT", true)] {
+        for (signal, tried_again) in [("TERM", false), ("KILL", true), ("ABRT", true)] {
             with(&running(&format!("read line < go; kill -{signal} $$")), async |part, _, mut news| {
                 let dir = part.status().log.parent().unwrap().to_owned();
                 nix::unistd::mkfifo(&dir.join("go"), nix::sys::stat::Mode::S_IRWXU).unwrap();

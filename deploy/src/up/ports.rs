@@ -45,6 +45,26 @@ impl Ports {
         }
     }
 
+    /// The RESP and REST addresses of `count` frontends. Each has the ports after the previous one's.
+    pub(super) fn for_frontends(
+        &mut self,
+        resp: SocketAddr,
+        rest: SocketAddr,
+        count: u16,
+    ) -> anyhow::Result<Vec<[SocketAddr; 2]>> {
+        let is_fixed = resp.port() != 0 && rest.port() != 0;
+        if is_fixed && resp.ip() == rest.ip() && resp.port().abs_diff(rest.port()) < count {
+            bail!("--resp and --rest need {count} ports each, one for every frontend");
+        }
+        let mut nth = |first: SocketAddr, n: u16, flag: &str| {
+            let port = if first.port() == 0 { Some(0) } else { first.port().checked_add(n) };
+            let port =
+                port.with_context(|| format!("`{flag} {first}` leaves no ports for {count} frontends"))?;
+            self.for_clients(SocketAddr::new(first.ip(), port), flag)
+        };
+        (0..count).map(|n| Ok([nth(resp, n, "--resp")?, nth(rest, n, "--rest")?])).collect()
+    }
+
     /// A free port on loopback, for the parts.
     pub(super) fn internal(&mut self) -> anyhow::Result<SocketAddr> {
         self.free(Ipv4Addr::LOCALHOST.into())

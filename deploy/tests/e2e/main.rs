@@ -11,6 +11,7 @@ mod commands;
 mod dashboards;
 mod databases;
 mod failures;
+mod frontends;
 mod healing;
 mod hostile;
 mod large;

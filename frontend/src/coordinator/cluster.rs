@@ -19,8 +19,8 @@ use tercet_common::body::INLINE_BYTES_MAX;
 use tercet_common::message::{KNOWS_COLLECTIONS, KNOWS_DATABASES, KNOWS_GROWTH};
 use tercet_common::sync::JournalMark;
 use tercet_common::{
-    Ballot, Database, Incarnation, Key, Member, PARTITIONS, PartitionId, ReplicaReply, ReplicaRequest,
-    RingConfig, UnixMillis, VectorClock, WorkerId,
+    Ballot, Database, Incarnation, Key, Member, PARTITIONS, PartitionId, Refusal, ReplicaReply,
+    ReplicaRequest, RingConfig, UnixMillis, VectorClock, WorkerId,
 };
 use tercet_proto::v1::replica_client::ReplicaClient;
 use tokio::sync::{Notify, oneshot};
@@ -126,6 +126,7 @@ pub struct Cluster {
     pub(super) transactor: Transactor,
     /// What all members understand: `HeartbeatRequest.features`.
     features: AtomicU32,
+    is_epoch_refused: AtomicBool,
     pub(crate) healing: Healing,
 }
 
@@ -152,6 +153,7 @@ impl Cluster {
             bodies: Bodies::new(this.clone()),
             transactor: Transactor::new(),
             features: AtomicU32::new(u32::MAX),
+            is_epoch_refused: AtomicBool::new(false),
             healing: Healing::new(),
         })
     }
@@ -199,6 +201,20 @@ impl Cluster {
     /// becomes chosen.
     pub(crate) fn owns_all(&self) -> bool {
         self.formed().is_some_and(|formed| formed.owned() == usize::from(PARTITIONS))
+    }
+
+    /// Whether most of the workers that are not leaving can be asked now.
+    pub(crate) fn reaches_majority(&self) -> bool {
+        self.formed().is_some_and(|formed| {
+            let ring = formed.ring();
+            let staying = ring.config.members.iter().filter(|member| !member.leaving).count();
+            2 * formed.up(&ring).into_iter().filter(|is_up| *is_up).count() > staying
+        })
+    }
+
+    /// Whether a worker has refused an epoch since the last call. Another frontend may be active.
+    pub(crate) fn take_epoch_refusal(&self) -> bool {
+        self.is_epoch_refused.swap(false, Ordering::Relaxed)
     }
 
     /// Whether a worker can be asked now.
@@ -427,9 +443,9 @@ impl Cluster {
         }
     }
 
-    /// Takes over all partitions, so that first writes need not wait for it.
-    pub fn take_over_all(&self) {
-        self.each_core(Core::take_over_all);
+    /// See [`Self::recovered`].
+    pub(crate) fn is_recovered(&self) -> bool {
+        self.transactor.is_ready()
     }
 
     /// Returns once every replica has answered every write, or after `patience`. Cancel-safe.
@@ -665,6 +681,9 @@ impl Events for Cluster {
         let mut by_shard: [Vec<(CallId, ReplicaReply)>; CORES_MAX] = Default::default();
         by_shard[..self.cores].iter_mut().for_each(|replies| replies.reserve(room));
         for (id, reply) in replies {
+            if let ReplicaReply::Refused(Refusal::Epoch { .. }) = reply {
+                self.is_epoch_refused.store(true, Ordering::Relaxed);
+            }
             if Asks::owns(id) {
                 self.asks.reply(id, reply);
                 continue;

@@ -50,6 +50,7 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
         ring: ring_status,
         healing,
         next_failure: survey.next_failure,
+        frontends: Vec::new(),
     }
 }
 

@@ -272,6 +272,7 @@ impl Engine for MemoryEngine {
             ring: RingStatus::default(),
             healing: HealingStatus::default(),
             next_failure: NextFailure::default(),
+            frontends: Vec::new(),
         }
     }
 

@@ -27,6 +27,20 @@ pub struct ClusterStatus {
     pub healing: HealingStatus,
     #[serde(default)]
     pub next_failure: NextFailure,
+    /// The active frontend and the standbys that are in touch with it. The gateway fills it in.
+    #[serde(default)]
+    pub frontends: Vec<FrontendStatus>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct FrontendStatus {
+    pub name: String,
+    /// Where Redis clients reach it.
+    pub address: String,
+    pub incarnation: String,
+    pub active: bool,
+    /// It is in touch with most workers, and is not stopping.
+    pub ready: bool,
 }
 
 /// What the ring is doing.

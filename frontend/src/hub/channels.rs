@@ -41,6 +41,10 @@ impl Subscriptions {
         self.0.lock().by_kind[kind as usize].iter().cloned().collect()
     }
 
+    pub fn contains(&self, kind: Kind, name: &[u8]) -> bool {
+        self.0.lock().by_kind[kind as usize].contains(name)
+    }
+
     pub fn count(&self, kind: Kind) -> usize {
         self.0.lock().by_kind[kind as usize].len()
     }

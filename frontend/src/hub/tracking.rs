@@ -57,7 +57,7 @@ impl Tracker {
         self.no_loop && writer == Some(self.inbox.id)
     }
 
-    fn send(&self, push: Arc<Push>) {
+    pub(crate) fn send(&self, push: Arc<Push>) {
         match &self.redirect {
             Some(target) if target.is_closed() => self.inbox.push(Arc::new(Push::RedirectBroken(target.id))),
             Some(target) => target.push(push),

@@ -54,6 +54,10 @@ pub struct Report {
     pub keys: u64,
     /// The protocol features that it supports: see `HeartbeatRequest.features`.
     pub features: u32,
+    /// Some frontend has just told it that it is active.
+    pub hears_active: bool,
+    /// It sends heartbeats to no other frontend.
+    pub has_one_frontend: bool,
 }
 
 /// Why a heartbeat is invalid.
@@ -110,6 +114,8 @@ impl Beat {
                 read_only: health.read_only,
                 keys: health.keys,
                 features: message.features,
+                hears_active: message.hears_active,
+                has_one_frontend: message.frontends == 1,
             },
         })
     }

@@ -360,6 +360,11 @@ impl Council {
         }
     }
 
+    /// Reads every worker's register again, because another frontend may have decided something.
+    pub fn reread(&mut self) {
+        self.known.values().for_each(|known| self.proposer.revisit(&known.voter));
+    }
+
     /// Returns up to `room` calls to make now. `workers` must be those of the last
     /// [`Council::step`].
     pub fn due(&mut self, workers: &[Registered], room: usize, now: Duration) -> Vec<Errand> {

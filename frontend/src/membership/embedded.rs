@@ -60,6 +60,12 @@ impl Embedded {
         self.council.lock().is_idle()
     }
 
+    /// Asks the workers for the newest configuration now, rather than at the next reminder.
+    pub(crate) fn reread(&self) {
+        self.council.lock().reread();
+        self.proposed.notify_one();
+    }
+
     /// Proposes `next` as the successor of configuration `expected`, and returns once it is in
     /// force. There is no deadline.
     ///

@@ -33,8 +33,9 @@ pub mod witnesses;
 mod tests;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tercet_common::backoff::BackoffPolicy;
@@ -46,10 +47,12 @@ use tercet_tls::{Tls, grpc};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
+use tonic::service::Routes;
 use tonic::transport::Server;
 
 pub use embedded::Embedded;
 pub use members::{Health, MembersView, Seen, Standing, WorkerView};
+pub(crate) use service::check_secret;
 pub use witnesses::Soundness;
 
 use crate::Config;
@@ -61,8 +64,11 @@ use shared::Shared;
 const HEARTBEAT_BYTES_MAX: usize = 4 * 1024;
 /// The limit on a call's headers, which carry little besides the secret.
 const HEADER_BYTES_MAX: u32 = 8 * 1024;
-/// Calls at a time on one connection. A worker makes one.
-const CALLS_PER_CONNECTION_MAX: u32 = 8;
+/// Calls at a time on one connection. A worker makes one, and a standby one per HTTP request.
+const CALLS_PER_CONNECTION_MAX: u32 = 16 * 1024;
+/// HTTP/2 windows between frontends. Many streams may stall without stalling their connection.
+pub(crate) const STREAM_WINDOW: u32 = 512 * 1024;
+pub(crate) const CONNECTION_WINDOW: u32 = i32::MAX as u32;
 /// How long [`MembershipHandle::shutdown`] waits for streams to end.
 const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(2);
 
@@ -147,15 +153,20 @@ pub struct MembershipHandle {
 }
 
 /// Opens the gRPC listener and begins to form the cluster of `config.workers`. Returns at once: see
-/// [`MembershipHandle::ring`] and [`MembershipHandle::formation`].
-pub async fn start(config: &Config, incarnation: Incarnation) -> Result<MembershipHandle, StartError> {
-    start_with(config, incarnation, Timing::new(config.heartbeat_timeout)).await
+/// [`MembershipHandle::ring`] and [`MembershipHandle::formation`]. The listener serves `routes` too.
+pub async fn start(
+    config: &Config,
+    incarnation: Incarnation,
+    routes: Routes,
+) -> Result<MembershipHandle, StartError> {
+    start_with(config, incarnation, Timing::new(config.heartbeat_timeout), routes).await
 }
 
 pub(crate) async fn start_with(
     config: &Config,
     incarnation: Incarnation,
     timing: Timing,
+    routes: Routes,
 ) -> Result<MembershipHandle, StartError> {
     let member = |w: &crate::config::RingWorker| Member::named(w.id.clone(), w.virtual_nodes, w.zone.clone());
     let members = config.workers.iter().map(member).collect();
@@ -176,7 +187,7 @@ pub(crate) async fn start_with(
         Arc::new(Shared::new(cluster_id, secret, config.cluster_tls.clone(), incarnation, timing, members));
     let embedded = Arc::new(Embedded::new(shared.clone(), bootstrap, retry_policy()));
     let tasks = TaskTracker::new();
-    tasks.spawn(serve(shared.clone(), listener, config.cluster_tls.clone()));
+    tasks.spawn(serve(shared.clone(), listener, config.cluster_tls.clone(), routes));
     tasks.spawn(ticker::run(shared.clone()));
     tasks.spawn(embedded.clone().tend());
     tasks.close();
@@ -188,7 +199,7 @@ fn retry_policy() -> BackoffPolicy {
     BackoffPolicy::new(min, max, 0.3).expect("constants in range")
 }
 
-async fn serve(shared: Arc<Shared>, listener: TcpListener, tls: Option<Tls>) {
+async fn serve(shared: Arc<Shared>, listener: TcpListener, tls: Option<Tls>, routes: Routes) {
     let service = ControllerServer::new(ControllerService::new(shared.clone()))
         .max_decoding_message_size(HEARTBEAT_BYTES_MAX);
     let served = Server::builder()
@@ -196,6 +207,9 @@ async fn serve(shared: Arc<Shared>, listener: TcpListener, tls: Option<Tls>) {
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_keepalive_interval(Some(shared.timing.heartbeat_timeout))
         .http2_keepalive_timeout(Some(shared.timing.heartbeat_timeout))
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .add_routes(routes)
         .add_service(service)
         .serve_with_incoming_shutdown(grpc::incoming(listener, tls), shared.stop.clone().cancelled_owned());
     if let Err(error) = served.await {
@@ -240,8 +254,24 @@ impl MembershipHandle {
         self.local_addr
     }
 
+    /// The address at which workers reach the listener, even if it listens on all interfaces.
+    pub(crate) fn reached_at(&self) -> SocketAddr {
+        match self.shared.reached_at.get() {
+            Some(address) => *address,
+            None if self.local_addr.ip().is_unspecified() => {
+                (Ipv4Addr::LOCALHOST, self.local_addr.port()).into()
+            }
+            None => self.local_addr,
+        }
+    }
+
+    /// Sets what heartbeat replies say. The workers pass it on to the other frontends.
+    pub(crate) fn set_active(&self, is_active: bool) {
+        self.shared.is_active.store(is_active, Ordering::Relaxed);
+    }
+
     /// Stops all streams and tasks, and waits briefly for them to end.
-    pub async fn shutdown(self) {
+    pub async fn shutdown(&self) {
         self.shared.stop.cancel();
         // What is still open then ends with the process.
         let _ = tokio::time::timeout(SHUTDOWN_PATIENCE, self.tasks.wait()).await;

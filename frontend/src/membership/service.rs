@@ -6,6 +6,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures_util::Stream;
 use tercet_common::WorkerId;
@@ -35,7 +36,7 @@ impl ControllerService {
 }
 
 /// Whether a call carries the cluster's secret as `authorization: Bearer …`.
-pub(super) fn check_secret(secret: Option<&Secret>, metadata: &MetadataMap) -> Result<(), Status> {
+pub(crate) fn check_secret(secret: Option<&Secret>, metadata: &MetadataMap) -> Result<(), Status> {
     let Some(secret) = secret else { return Ok(()) };
     let given = metadata.get("authorization").map(|value| value.as_bytes());
     match given.and_then(|value| value.strip_prefix(b"Bearer ")) {
@@ -54,6 +55,9 @@ impl Controller for ControllerService {
         request: Request<Streaming<v1::HeartbeatRequest>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
         check_secret(self.shared.secret.as_ref(), request.metadata())?;
+        if let Some(local) = request.local_addr().filter(|local| !local.ip().to_canonical().is_loopback()) {
+            self.shared.reached_at.get_or_init(|| (local.ip().to_canonical(), local.port()).into());
+        }
         let permit = self.streams.clone().try_acquire_owned();
         let permit = permit.map_err(|_| Status::resource_exhausted("too many heartbeat streams"))?;
         let beats = Beats {
@@ -95,8 +99,8 @@ impl Beats {
             message.map_err(|_| Status::deadline_exceeded(format!("no heartbeat within {patience:?}")))?;
         let Some(message) = message? else { return Ok(None) };
         self.take(message)?;
-        let epoch = self.shared.epoch().0;
-        Ok(Some(v1::HeartbeatReply { incarnation: self.shared.incarnation.0, epoch }))
+        let (epoch, is_active) = (self.shared.epoch().0, self.shared.is_active.load(Ordering::Relaxed));
+        Ok(Some(v1::HeartbeatReply { incarnation: self.shared.incarnation.0, epoch, is_active }))
     }
 
     fn take(&mut self, message: v1::HeartbeatRequest) -> Result<(), Status> {

@@ -1,6 +1,8 @@
 //! The registry with a clock, a lock and watchers around it.
 
-use std::sync::Arc;
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -25,6 +27,9 @@ pub(super) struct Shared {
     pub(super) peers: Peers,
     pub(super) ring: watch::Sender<Option<Arc<RingConfig>>>,
     pub(super) view: watch::Sender<Arc<MembersView>>,
+    pub(super) is_active: AtomicBool,
+    /// The local address of the first heartbeat stream that is not on loopback.
+    pub(super) reached_at: OnceLock<SocketAddr>,
     members: Mutex<Members>,
     origin: Instant,
 }
@@ -48,6 +53,8 @@ impl Shared {
             stop: CancellationToken::new(),
             ring: watch::Sender::new(None),
             view,
+            is_active: AtomicBool::new(false),
+            reached_at: OnceLock::new(),
             members: Mutex::new(members),
             origin: Instant::now(),
         }

@@ -50,7 +50,7 @@ fn timing() -> Timing {
 }
 
 async fn frontend(workers: &[&str]) -> MembershipHandle {
-    start_with(&config(workers), Incarnation(7), timing()).await.unwrap()
+    start_with(&config(workers), Incarnation(7), timing(), Routes::default()).await.unwrap()
 }
 
 /// Stores the ring register and recovery notes, like the real Replica service.
@@ -256,7 +256,8 @@ async fn registered_members_form_the_cluster() {
 #[tokio::test]
 async fn a_majority_forms_and_a_late_member_is_configured_when_it_appears() {
     let timing = Timing { form_grace: Duration::from_millis(20), ..timing() };
-    let frontend = start_with(&config(&["w1", "w2", "w3"]), Incarnation(7), timing).await.unwrap();
+    let frontend =
+        start_with(&config(&["w1", "w2", "w3"]), Incarnation(7), timing, Routes::default()).await.unwrap();
     let (w1, w2, w3) = (Worker::start("w1").await, Worker::start("w2").await, Worker::start("w3").await);
     let _beating = (w1.register(&frontend).await, w2.register(&frontend).await);
     formed(&frontend).await;
@@ -358,7 +359,7 @@ async fn two_workers_with_one_id_are_told_apart() {
 async fn the_secret_is_demanded_and_sent() {
     let mut config = config(&["w1"]);
     config.cluster_secret = Some(Secret::new("sesame"));
-    let frontend = start_with(&config, Incarnation(7), timing()).await.unwrap();
+    let frontend = start_with(&config, Incarnation(7), timing(), Routes::default()).await.unwrap();
     let replica = FakeReplica { secret: Some("sesame"), ..FakeReplica::default() };
     let w1 = Worker::start_with("w1", replica).await;
     for wrong in [None, Some("Bearer"), Some("Bearer "), Some("Bearer sesam"), Some("Basic sesame")] {
@@ -373,10 +374,10 @@ async fn the_secret_is_demanded_and_sent() {
 async fn a_listener_for_everyone_demands_a_secret() {
     let mut config = config(&["w1"]);
     config.grpc_listen = SocketAddr::from(([0, 0, 0, 0], 0));
-    let error = start(&config, Incarnation(7)).await.err().unwrap();
+    let error = start(&config, Incarnation(7), Routes::default()).await.err().unwrap();
     assert!(matches!(error, StartError::SecretMissing(_)), "{error}");
     config.cluster_secret = Some(Secret::new("sesame"));
-    start(&config, Incarnation(7)).await.unwrap().shutdown().await;
+    start(&config, Incarnation(7), Routes::default()).await.unwrap().shutdown().await;
 }
 
 #[tokio::test]
@@ -384,7 +385,7 @@ async fn a_taken_port_is_named() {
     let first = frontend(&["w1"]).await;
     let mut config = config(&["w1"]);
     config.grpc_listen = first.local_addr();
-    let error = start(&config, Incarnation(7)).await.err().unwrap().to_string();
+    let error = start(&config, Incarnation(7), Routes::default()).await.err().unwrap().to_string();
     assert!(error.contains(&first.local_addr().to_string()), "{error}");
 }
 
@@ -455,7 +456,7 @@ async fn compare_and_swap_takes_the_next_number_and_refuses_what_is_not_so() {
 async fn what_another_frontend_decides_is_heard_of() {
     let workers = ["w1", "w2", "w3"];
     let one = frontend(&workers).await;
-    let other = start_with(&config(&workers), Incarnation(8), timing()).await.unwrap();
+    let other = start_with(&config(&workers), Incarnation(8), timing(), Routes::default()).await.unwrap();
     let (mut running, mut beating) = (Vec::new(), Vec::new());
     for id in workers {
         let worker = Worker::start(id).await;
@@ -546,7 +547,7 @@ async fn members_are_told_of_each_other_and_hold_each_other_to_it() {
 async fn a_silent_worker_is_cut_and_dies() {
     let mut timing = timing();
     timing.heartbeat_timeout = Duration::from_millis(60);
-    let frontend = start_with(&config(&["w1"]), Incarnation(7), timing).await.unwrap();
+    let frontend = start_with(&config(&["w1"]), Incarnation(7), timing, Routes::default()).await.unwrap();
     let w1 = Worker::start("w1").await;
     let mut beating = w1.register(&frontend).await;
     sees(&frontend, |view| view.get(&id("w1")).unwrap().health == Health::Dead).await;
@@ -558,7 +559,7 @@ async fn a_silent_worker_is_cut_and_dies() {
 async fn a_stream_that_never_registers_is_cut() {
     let mut timing = timing();
     timing.first_beat = Duration::from_millis(20);
-    let frontend = start_with(&config(&["w1"]), Incarnation(7), timing).await.unwrap();
+    let frontend = start_with(&config(&["w1"]), Incarnation(7), timing, Routes::default()).await.unwrap();
     let mut client = ControllerClient::connect(format!("http://{}", frontend.local_addr())).await.unwrap();
     let (_silent, outbound) = mpsc::channel(1);
     let mut replies = client.heartbeat(ReceiverStream::new(outbound)).await.unwrap().into_inner();

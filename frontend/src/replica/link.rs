@@ -484,7 +484,7 @@ fn client(channel: Channel) -> ReplicaClient<Channel> {
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-fn authorize<T>(message: T, secret: Option<&Secret>) -> tonic::Request<T> {
+pub(crate) fn authorize<T>(message: T, secret: Option<&Secret>) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     if let Some(value) = secret.and_then(|s| format!("Bearer {}", s.expose()).parse().ok()) {
         request.metadata_mut().insert("authorization", value);

@@ -1,6 +1,5 @@
 //! Logs connections in, and checks their commands against their user's permissions.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -29,7 +28,7 @@ const LOADING: &str = "LOADING the users cannot be read from the workers yet";
 #[derive(Default)]
 pub(super) struct Provisional {
     /// What it has logged in with, to be checked again.
-    password: Option<Bytes>,
+    pub(super) password: Option<Bytes>,
     loading: Option<BoxFuture<'static, Result<(), Failure>>>,
 }
 
@@ -61,7 +60,7 @@ impl Session {
         self.act_as(gateway.users.default.clone(), !gateway.demands_password());
     }
 
-    fn act_as(&mut self, account: Arc<Account>, authenticated: bool) {
+    pub(super) fn act_as(&mut self, account: Arc<Account>, authenticated: bool) {
         self.client.labels.lock().user = account.name.clone();
         (self.account, self.authenticated) = (account, authenticated);
     }
@@ -101,13 +100,7 @@ impl Session {
             .get_or_insert_with(|| Box::pin(async move { users.load_for(is_probe).await }));
         let loaded = ready!(loading.as_mut().poll(cx));
         provisional.loading = None;
-        if self
-            .client
-            .peer
-            .remote
-            .parse()
-            .is_ok_and(|remote: SocketAddr| gateway.is_protected_from(remote.ip()))
-        {
+        if self.client.peer.ip().is_some_and(|remote| gateway.is_protected_from(remote)) {
             self.close = true;
             return Poll::Ready(Err(CommandError::text(PROTECTED)));
         }

@@ -1,6 +1,7 @@
 //! The connected clients: what CLIENT LIST shows, and the way to reach a connection from outside its task.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -10,6 +11,7 @@ use parking_lot::Mutex;
 use tercet_commands::{CommandError, Reply};
 use tokio::sync::{Notify, oneshot};
 
+use crate::coordinator::OpError;
 use crate::hub::Hub;
 use crate::hub::inbox::Inbox;
 use crate::resp::acl::DEFAULT_USER;
@@ -22,6 +24,13 @@ pub struct Peer {
     pub local: String,
     /// The socket's file descriptor; -1 where there is none.
     pub fd: i32,
+}
+
+impl Peer {
+    /// `None` for the connection of a REST request.
+    pub fn ip(&self) -> Option<IpAddr> {
+        self.remote.parse().ok().map(|remote: SocketAddr| remote.ip())
+    }
 }
 
 /// The names that a client has given itself.
@@ -70,6 +79,8 @@ pub struct Client {
     pub inbox: Arc<Inbox>,
     /// Commands queued since MULTI; -1 without.
     pub queued: AtomicI64,
+    /// The gateway is leaving service, and all commands of this client have ended.
+    pub is_settled: AtomicBool,
     killed: AtomicBool,
     /// Notified when it has left [`Clients`].
     left: Notify,
@@ -77,12 +88,14 @@ pub struct Client {
     unblock: Mutex<Option<oneshot::Sender<Unblock>>>,
 }
 
-/// How CLIENT UNBLOCK ends a blocked command.
+/// How a blocked command is ended from outside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unblock {
     /// As if its timeout had passed.
     TimedOut,
     Failed,
+    /// Without a reply, to run again at the next active frontend.
+    Moving,
 }
 
 impl Client {
@@ -101,6 +114,7 @@ impl Client {
             buffers: Mutex::default(),
             inbox: Arc::new(inbox),
             queued: AtomicI64::new(-1),
+            is_settled: AtomicBool::new(false),
             killed: AtomicBool::new(false),
             left: Notify::new(),
             unblock: Mutex::default(),
@@ -160,6 +174,7 @@ impl Client {
             Ok(Unblock::Failed) => {
                 Err(CommandError::text("UNBLOCKED client unblocked via CLIENT UNBLOCK").into())
             }
+            Ok(Unblock::Moving) => Err(OpError::Loading.into()),
             Ok(Unblock::TimedOut) | Err(_) => Ok(Reply::NullArray),
         }
     }
@@ -197,10 +212,32 @@ impl Clients {
 
     /// Enters a client; it leaves when the guard is dropped.
     pub fn enter(self: &Arc<Self>, peer: Peer) -> Registration {
-        let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+        self.reenter(peer, self.last_id.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+
+    /// Enters a client that has an id from another frontend. It keeps it, unless it is taken.
+    pub(super) fn reenter(self: &Arc<Self>, peer: Peer, mut id: u64) -> Registration {
+        let mut by_id = self.by_id.lock();
+        self.skip_ids(id);
+        if let Some(holder) = by_id.get(&id) {
+            if (&holder.peer.remote, &holder.peer.local) == (&peer.remote, &peer.local) {
+                // The same client, over a relay stream that its standby has given up.
+                holder.kill();
+            }
+            id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+        }
         let client = Arc::new(Client::new(id, peer, Inbox::new(id, self.hub.inbox_limits().clone())));
-        self.by_id.lock().insert(id, client.clone());
+        by_id.insert(id, client.clone());
         Registration { clients: self.clone(), client }
+    }
+
+    pub(crate) fn last_id(&self) -> u64 {
+        self.last_id.load(Ordering::Relaxed)
+    }
+
+    /// New clients get ids above `id`.
+    pub(crate) fn skip_ids(&self, id: u64) {
+        self.last_id.fetch_max(id.min(i64::MAX as u64), Ordering::Relaxed);
     }
 
     pub fn len(&self) -> usize {

@@ -11,6 +11,8 @@
 //! the next stage back stops, down to the socket, and TCP slows the client; only the last bound ends connections, for
 //! commands that wait for their own rest would wait for ever.
 
+mod moving;
+
 use std::cell::RefCell;
 use std::io;
 use std::pin::{Pin, pin};
@@ -24,10 +26,12 @@ use tercet_commands::{Args, CommandError, Flag, Reply, wrong_arity};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
+use self::moving::{Moving, Relay};
 use super::clients::{Buffers, Registration};
 use super::command::table::Entry;
 use super::command::{Handler, SessionContext};
 use super::encode::encode;
+use super::failover::HOLD;
 use super::gateway::{Gateway, unix_seconds};
 use super::monitor;
 use super::multi::Queue;
@@ -76,6 +80,8 @@ pub enum End {
     /// Spoke HTTP.
     CrossProtocol,
     SlowReader,
+    /// The gateway has left service, and the client goes on at the next one.
+    Moved,
     Io(io::Error),
 }
 
@@ -127,6 +133,9 @@ pub struct Connection<S> {
     timer: Option<Pin<Box<Sleep>>>,
     cross_protocol: bool,
     shut_down: Option<Instant>,
+    moving: Moving,
+    /// Set if the client is connected to a standby.
+    relay: Option<Box<Relay<S>>>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
@@ -150,6 +159,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             timer: None,
             cross_protocol: false,
             shut_down: None,
+            moving: Moving::default(),
+            relay: None,
         }
     }
 
@@ -187,6 +198,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             if self.cross_protocol {
                 return Poll::Ready(End::CrossProtocol);
+            }
+            if self.gateway.failover.is_leaving()
+                && let Some(end) = self.leave()
+            {
+                return Poll::Ready(end);
             }
             if !progress {
                 match self.poll_read(cx) {
@@ -238,9 +254,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     fn take_replies(&mut self, cx: &mut Context<'_>) -> bool {
         let mut progress = false;
-        while !self.output.is_full() {
+        // A hand-over does not wait for a slow reader.
+        while !self.output.is_full() || self.is_leaving() {
             let Poll::Ready(Some((call, answer))) = self.pipeline.poll_front(cx) else { break };
-            self.finish(&call, answer);
+            if !self.take_back(&call, &answer) {
+                self.finish(&call, answer);
+            }
             progress = true;
         }
         while let Some(download) = &mut self.session.download
@@ -258,6 +277,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     fn finish(&mut self, call: &Call, answer: Result<Reply, Failure>) {
+        if let Some(relay) = &mut self.relay {
+            relay.ledger.answered();
+        }
         let took = match call.course {
             Course::Waited => {
                 self.session.client.was_active(Instant::now());
@@ -321,12 +343,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn start_commands(&mut self, cx: &mut Context<'_>) -> bool {
         let mut progress = false;
         let mut in_line = false;
-        let may_start = self.take_pushes();
+        let has_pushed_all = self.take_pushes();
+        self.mark_checkpoint(has_pushed_all);
+        let may_start = has_pushed_all && !self.is_leaving();
         while self.input_state == Input::Open && !self.output.is_full() {
             let held = match self.held.take() {
                 Some(held) => held,
                 None => match self.scan() {
-                    Some(words) => Held { words, ..Held::default() },
+                    Some(words) => match self.scanned(words) {
+                        Some(words) => Held { words, ..Held::default() },
+                        None => continue,
+                    },
                     None => {
                         // A protocol error left a reply.
                         progress |= self.input_state == Input::Broken;
@@ -334,7 +361,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     }
                 },
             };
-            if !may_start {
+            if !may_start || self.awaits_checkpoint() {
                 self.held = Some(Held { until: None, large: 0, ..held });
                 break;
             }
@@ -348,10 +375,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             if self.session.close {
                 self.close_input(Input::Closed);
-            }
-            if !self.session.client.inbox.is_empty() && self.pipeline.has_barrier() {
-                // The push may be this command's answer, which not even a refusal may overtake.
-                break;
             }
         }
         if !in_line {
@@ -381,10 +404,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         // A command that is already waiting for room keeps its deadline.
         let room_until = held.until.filter(|_| held.large > 0);
         let Held { words, footprint, .. } = held;
-        if !self.pipeline.has_room() {
+        // Not even a refusal may follow a barrier early: the barrier may answer with a push, or be
+        // taken back.
+        if !self.pipeline.has_room() || self.pipeline.has_barrier() {
             return Some(Held { words, footprint, until: None, large: 0 });
         }
         let now = Instant::now();
+        if self.gateway.failover.holds(now) {
+            return Some(Held { words, footprint, until: Some(now + HOLD), large: 0 });
+        }
         let entry = match self.gateway.table.resolve(&words) {
             Ok(entry) => entry,
             Err(_) if speaks_http(&words[0]) => {
@@ -398,6 +426,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 return None;
             }
         };
+        if let Some(error) = self.moving.verdict.and_then(|verdict| verdict.error(&self.session, entry)) {
+            self.session.end_multi(entry);
+            self.reject(Some(entry), now, error);
+            return None;
+        }
         let Poll::Ready(admitted) = self.session.poll_admit(cx, &self.gateway, entry, &words) else {
             return Some(Held { words, footprint, until: None, large: 0 });
         };
@@ -473,7 +506,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.session.client.buffers.lock().arguments = weight;
         }
         monitor::show(&self.gateway, &self.session, entry, &words);
-        let kept = if carries_password(entry) { Words::redacted(&words) } else { Words::of(&words) };
+        if let Some(relay) = &mut self.relay {
+            relay.ledger.runs(&self.session, entry, &words);
+        }
+        let kept = if carries_password(entry) {
+            Words::redacted(&words)
+        } else if entry.has(Flag::Blocking) {
+            Words::all(&words)
+        } else {
+            Words::of(&words)
+        };
         let mut keys = entry.key_places(words.len()).count();
         let blocking_words = if entry.has(Flag::Blocking) { words.clone() } else { Vec::new() };
         words.drain(..entry.words);
@@ -537,6 +579,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if let Some(queue) = &mut self.session.multi {
             queue.is_broken = true;
         }
+        if let Some(relay) = &mut self.relay {
+            relay.ledger.refused();
+        }
         self.answer(entry, now, Course::Rejected, Err(error.into()));
     }
 
@@ -569,14 +614,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.close_input(Input::Broken);
             return Ok(true);
         }
-        let (stream, input) = (Pin::new(&mut self.stream), &mut self.input);
-        let read = READ_BUFFER.with_borrow_mut(|scratch| {
-            let mut buf = ReadBuf::new(scratch);
-            let polled = stream.poll_read(cx, &mut buf);
-            input.extend_from_slice(buf.filled());
-            polled.map_ok(|()| buf.filled().len())
-        });
-        match read {
+        match read_into(&mut self.stream, &mut self.input, cx) {
             Poll::Pending => Ok(false),
             Poll::Ready(Err(e)) => Err(e),
             Poll::Ready(Ok(0)) => {
@@ -585,6 +623,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             Poll::Ready(Ok(n)) => {
                 self.gateway.stats.count_read(n);
+                if let Some(relay) = &mut self.relay {
+                    relay.ledger.read(n);
+                }
                 Ok(true)
             }
         }
@@ -594,6 +635,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.output_peak = self.output_peak.max(self.output.len());
         let sent = self.output.poll_write(&mut self.stream, cx)?;
         self.gateway.stats.count_written(sent);
+        self.relay_written(sent);
         Ok(sent > 0)
     }
 
@@ -687,6 +729,20 @@ impl<S> Drop for Connection<S> {
     fn drop(&mut self) {
         self.gateway.change_partial_bytes(self.partial_bytes, 0);
     }
+}
+
+/// Appends what one read gives, without keeping spare capacity for it. Returns the number of bytes.
+pub(crate) fn read_into<S: AsyncRead + Unpin>(
+    stream: &mut S,
+    input: &mut BytesMut,
+    cx: &mut Context<'_>,
+) -> Poll<io::Result<usize>> {
+    READ_BUFFER.with_borrow_mut(|scratch| {
+        let mut buf = ReadBuf::new(scratch);
+        let polled = Pin::new(stream).poll_read(cx, &mut buf);
+        input.extend_from_slice(buf.filled());
+        polled.map_ok(|()| buf.filled().len())
+    })
 }
 
 /// The start of an HTTP request, or its second line: somebody makes a browser speak to a store (cross-protocol

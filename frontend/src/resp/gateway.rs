@@ -11,6 +11,7 @@ use tercet_common::UnixMillis;
 
 use super::clients::Clients;
 use super::command::table::CommandTable;
+use super::failover::Failover;
 use super::latency::Monitor;
 use super::pause::Pause;
 use super::scanner::Limits;
@@ -42,12 +43,13 @@ pub struct Gateway {
     pub slowlog: Slowlog,
     pub latency: Monitor,
     pub pause: Pause,
+    pub failover: Failover,
     pub(crate) scripting: Scripting,
     /// `maxclients`.
     pub clients_max: AtomicUsize,
     /// `timeout`: idle clients are disconnected after this long. 0 means never.
     pub idle_seconds_max: AtomicU64,
-    /// The values of CONFIG SET that are kept nowhere else.
+    /// The values of CONFIG SET.
     pub parameters: Mutex<BTreeMap<&'static str, String>>,
     pub started_at: Instant,
     /// Where clients connect.
@@ -82,6 +84,7 @@ impl Gateway {
             slowlog: Slowlog::default(),
             latency: Monitor::default(),
             pause: Pause::default(),
+            failover: Failover::default(),
             started_at: Instant::now(),
             port,
             run_id: format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>()),

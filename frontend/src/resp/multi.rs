@@ -48,27 +48,44 @@ impl Queue {
 ///
 /// Shared with the WATCH that looks them up: the next command of the connection begins when that has ended.
 #[derive(Clone, Default)]
-pub struct Watching(Arc<Mutex<HashMap<Key, Seen>>>);
+pub struct Watching(Arc<Mutex<Watches>>);
+
+#[derive(Default)]
+struct Watches {
+    keys: HashMap<Key, Seen>,
+    has_changed: bool,
+}
 
 /// The version that WATCH found, and the writes since.
 type Seen = (Option<Ballot>, Watch);
 
 impl Watching {
     pub fn len(&self) -> usize {
-        self.0.lock().len()
+        self.0.lock().keys.len()
+    }
+
+    pub fn is_active(&self) -> bool {
+        let watches = self.0.lock();
+        watches.has_changed || !watches.keys.is_empty()
+    }
+
+    /// Makes the next EXEC fail. For keys that were watched at another frontend.
+    pub fn assume_changed(&self) {
+        self.0.lock().has_changed = true;
     }
 
     pub fn has(&self, key: &Key) -> bool {
-        self.0.lock().contains_key(key)
+        self.0.lock().keys.contains_key(key)
     }
 
     pub fn add(&self, watched: Vec<(Key, Seen)>) {
-        self.0.lock().extend(watched);
+        self.0.lock().keys.extend(watched);
     }
 
     /// Ends all watching. `None` if a key is already known to have changed.
     pub fn take(&self) -> Option<Vec<Watched>> {
-        let keys = std::mem::take(&mut *self.0.lock()).into_iter();
+        let Watches { keys, has_changed } = std::mem::take(&mut *self.0.lock());
+        let keys = (!has_changed).then_some(keys)?.into_iter();
         keys.map(|(key, (version, watch))| (!watch.was_written()).then_some((key, version))).collect()
     }
 }

@@ -139,6 +139,20 @@ impl Scanner {
         self.weight
     }
 
+    pub(super) fn is_between_commands(&self) -> bool {
+        self.state == State::Start
+    }
+
+    /// Writes bytes that bring another scanner to where this one is within a command.
+    pub(super) fn write_unfinished(&self, out: &mut BytesMut) {
+        if self.state != State::Start {
+            write_words(self.args.len() + self.missing, &self.args, out);
+        }
+        if let State::Bulk(len) = self.state {
+            out.extend_from_slice(format!("${len}\r\n").as_bytes());
+        }
+    }
+
     fn multibulk_header(&mut self, buf: &mut BytesMut, limits: &Limits) -> Result<bool, ProtocolError> {
         let Some(len) = self.line(buf, ProtocolError::MultibulkLineTooLong)? else { return Ok(false) };
         let count = parse_i64(&buf[1..len]).ok_or(ProtocolError::MultibulkLength)?;
@@ -242,6 +256,20 @@ impl Scanner {
         }
         self.searched = if found.is_some() { 0 } else { buf.len() };
         Ok(found)
+    }
+}
+
+/// The inverse of [`Scanner::next`].
+pub(super) fn write_command(words: &[Bytes], out: &mut BytesMut) {
+    write_words(words.len(), words, out);
+}
+
+fn write_words(count: usize, words: &[Bytes], out: &mut BytesMut) {
+    out.extend_from_slice(format!("*{count}\r\n").as_bytes());
+    for word in words {
+        out.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
+        out.extend_from_slice(word);
+        out.extend_from_slice(b"\r\n");
     }
 }
 

@@ -1,7 +1,7 @@
 //! The listener: accepts connections, refuses what it must, ends in order.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
@@ -31,7 +31,7 @@ pub const KEEPALIVE: Duration = Duration::from_secs(300);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 const TLS_REQUIRED: &[u8] = b"-ERR this port requires TLS\r\n";
-const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
+pub(crate) const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 static DENIED: LazyLock<String> = LazyLock::new(|| format!("-{PROTECTED}\r\n"));
 
 /// Serves RESP until `shutdown`, then lets commands in flight finish, for a bounded time.
@@ -55,26 +55,23 @@ pub(super) async fn serve_table(
 ) -> io::Result<()> {
     let port = listener.local_addr()?.port();
     let gateway = Arc::new(Gateway::new(config, coordinator, table, port));
-    serve_gateway(listener, gateway, shutdown).await
-}
-
-/// As [`serve`], for a gateway that REST clients use too.
-pub async fn serve_gateway(
-    listener: TcpListener,
-    gateway: Arc<Gateway>,
-    shutdown: CancellationToken,
-) -> io::Result<()> {
-    let refused = metrics::CLIENTS_REFUSED.counter(&["tls"]);
-    let mut listener = Listener::new(listener, gateway.config.tls.clone()).refusing(TLS_REQUIRED, refused);
     let tasks = TaskTracker::new();
     let sampler = tokio::spawn(sample(gateway.clone()));
-    shutdown.run_until_cancelled(accept(&mut listener, &gateway, &tasks)).await;
-    // From here on new clients are refused by the system.
-    drop(listener);
+    let accepting = accept(listener, &gateway.config, |stream, peer| {
+        if let Err(refusal) = admit(&gateway, &peer) {
+            return stream.refuse(refusal);
+        }
+        let (remote, gateway) = (peer.remote.clone(), gateway.clone());
+        let connection = Connection::new(stream, gateway.clone(), gateway.clients.enter(peer));
+        tasks.spawn(async move {
+            let _counted = Connected::new();
+            report(connection.run().await, &remote, &gateway);
+        });
+    });
+    shutdown.run_until_cancelled(accepting).await;
     gateway.drain();
     tasks.close();
-    let patience = gateway.config.request_timeout + DRAIN_EXTRA;
-    if tokio::time::timeout(patience, tasks.wait()).await.is_err() {
+    if tokio::time::timeout(drain_patience(&gateway.config), tasks.wait()).await.is_err() {
         tracing::warn!(clients = gateway.clients.len(), "clients still busy at shutdown are cut off");
         gateway.clients.kill_all();
         tasks.wait().await;
@@ -83,7 +80,13 @@ pub async fn serve_gateway(
     Ok(())
 }
 
-async fn sample(gateway: Arc<Gateway>) {
+/// How long commands in flight may take when their gateway stops.
+pub(crate) fn drain_patience(config: &Config) -> Duration {
+    config.request_timeout + DRAIN_EXTRA
+}
+
+/// Samples statistics and disconnects idle clients, for as long as it is polled.
+pub(crate) async fn sample(gateway: Arc<Gateway>) {
     let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
     loop {
         ticks.tick().await;
@@ -94,7 +97,10 @@ async fn sample(gateway: Arc<Gateway>) {
     }
 }
 
-async fn accept(listener: &mut Listener, gateway: &Arc<Gateway>, tasks: &TaskTracker) {
+/// Passes new connections to `serve`. Dropping the future closes the listener.
+pub(crate) async fn accept(listener: TcpListener, config: &Config, mut serve: impl FnMut(Stream, Peer)) {
+    let refused = metrics::CLIENTS_REFUSED.counter(&["tls"]);
+    let mut listener = Listener::new(listener, config.tls.clone()).refusing(TLS_REQUIRED, refused);
     let accepted = metrics::CLIENTS_ACCEPTED.counter(&["resp"]);
     let mut failing = false;
     loop {
@@ -102,8 +108,13 @@ async fn accept(listener: &mut Listener, gateway: &Arc<Gateway>, tasks: &TaskTra
             Ok((stream, remote)) => {
                 failing = false;
                 accepted.increment(1);
-                gateway.stats.connections.fetch_add(1, Ordering::Relaxed);
-                admit(stream, remote, gateway, tasks);
+                match prepare(stream.tcp()).and_then(|()| stream.tcp().local_addr()) {
+                    Ok(local) => {
+                        let fd = stream.tcp().as_raw_fd();
+                        serve(stream, Peer { remote: remote.to_string(), local: local.to_string(), fd });
+                    }
+                    Err(error) => tracing::debug!(%error, "client was gone before it was served"),
+                }
             }
             Err(error) => {
                 if !std::mem::replace(&mut failing, true) {
@@ -115,23 +126,14 @@ async fn accept(listener: &mut Listener, gateway: &Arc<Gateway>, tasks: &TaskTra
     }
 }
 
-fn admit(stream: Stream, remote: SocketAddr, gateway: &Arc<Gateway>, tasks: &TaskTracker) {
-    if let Some((text, reason)) = refusal(gateway, remote.ip()) {
-        return refuse(stream, text, reason, gateway);
-    }
-    if let Err(error) = prepare(stream.tcp()) {
-        tracing::debug!(%error, "client was gone before it was served");
-        return;
-    }
-    let local = stream.tcp().local_addr().map(|a| a.to_string()).unwrap_or_default();
-    let peer = Peer { remote: remote.to_string(), local, fd: stream.tcp().as_raw_fd() };
-    let connection = Connection::new(stream, gateway.clone(), gateway.clients.enter(peer));
-    let gateway = gateway.clone();
-    tasks.spawn(async move {
-        let gauge = Connected::new();
-        report(connection.run().await, remote, &gateway);
-        drop(gauge);
-    });
+/// Counts a new client. The error is the reply that it gets before it is closed.
+pub(crate) fn admit(gateway: &Gateway, peer: &Peer) -> Result<(), &'static [u8]> {
+    gateway.stats.connections.fetch_add(1, Ordering::Relaxed);
+    let remote = peer.ip().unwrap_or(IpAddr::from([0; 4]));
+    let Some((text, reason)) = refusal(gateway, remote) else { return Ok(()) };
+    gateway.stats.connections_rejected.fetch_add(1, Ordering::Relaxed);
+    metrics::CLIENTS_REFUSED.counter(&[reason]).increment(1);
+    Err(text)
 }
 
 /// Why a client is not let in: the text for it and the label for the metric. Protected mode looks at where the client
@@ -144,22 +146,15 @@ fn refusal(gateway: &Gateway, remote: IpAddr) -> Option<(&'static [u8], &'static
     (gateway.users.is_loaded() && gateway.is_protected_from(remote)).then(|| (DENIED.as_bytes(), "protected"))
 }
 
-/// The refusal is sent if the socket takes it at once; a new one does.
-fn refuse(stream: Stream, text: &[u8], reason: &str, gateway: &Gateway) {
-    gateway.stats.connections_rejected.fetch_add(1, Ordering::Relaxed);
-    metrics::CLIENTS_REFUSED.counter(&[reason]).increment(1);
-    stream.refuse(text);
-}
-
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(3);
     SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
-fn report(end: End, remote: SocketAddr, gateway: &Gateway) {
+pub(crate) fn report(end: End, remote: &str, gateway: &Gateway) {
     let refused = |reason| metrics::CLIENTS_REFUSED.counter(&[reason]).increment(1);
     match end {
-        End::Closed | End::Killed => {}
+        End::Closed | End::Killed | End::Moved => {}
         End::Io(error) => tracing::debug!(%error, %remote, "client connection lost"),
         End::Protocol => {
             tracing::debug!(%remote, "client broke the protocol");
@@ -179,10 +174,10 @@ fn report(end: End, remote: SocketAddr, gateway: &Gateway) {
 }
 
 /// Counts a connection while it lives.
-struct Connected(::metrics::Gauge);
+pub(crate) struct Connected(::metrics::Gauge);
 
 impl Connected {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let gauge = metrics::CLIENTS.gauge(&["resp"]);
         gauge.increment(1.0);
         Self(gauge)

@@ -32,6 +32,16 @@ impl Words {
         Self { kept, more: words.len() - (ARGS_MAX - 1) }
     }
 
+    /// Keeps all of them, however many.
+    pub fn all(words: &[Bytes]) -> Self {
+        Self { kept: words.into(), more: 0 }
+    }
+
+    /// The words, unless some were dropped for their number.
+    pub fn whole(&self) -> Option<&[Bytes]> {
+        (self.more == 0).then_some(&self.kept)
+    }
+
     /// For commands that carry passwords.
     pub fn redacted(words: &[Bytes]) -> Self {
         let name = words.iter().take(1).cloned();
@@ -39,6 +49,9 @@ impl Words {
     }
 
     fn shown(&self) -> Vec<Bytes> {
+        if self.kept.len() > ARGS_MAX {
+            return Self::of(&self.kept).shown();
+        }
         let mut shown: Vec<Bytes> = self.kept.iter().map(shorten).collect();
         if self.more > 0 {
             shown.push(format!("... ({} more arguments)", self.more).into());

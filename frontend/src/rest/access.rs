@@ -15,6 +15,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, header};
 
+use super::api::Forwarded;
 use super::caller::{CLIENT_INFO, Identity};
 use super::observe::Endpoint;
 use super::path;
@@ -63,7 +64,10 @@ impl Access {
         if is_provisional && !is_diagnostic(endpoint) {
             return Err(OpError::Loading.into());
         }
-        if self.protected_mode && !self.loopback && self.users.authenticate(DEFAULT_USER, None).is_some() {
+        if self.protected_mode
+            && !self.is_loopback(request)
+            && self.users.authenticate(DEFAULT_USER, None).is_some()
+        {
             return Err(Problem::new(
                 Kind::ProtectedMode,
                 "this server listens on an address that is not loopback and has no password: set a password, \
@@ -77,7 +81,7 @@ impl Access {
             Problem::new(Kind::Unauthorized, detail)
         })?;
         if account.user().takes_any_password {
-            self.admit_browser(endpoint, method, headers)?;
+            self.admit_browser(endpoint, request)?;
         } else if token.is_none() && may_be_forged(endpoint, method, headers) {
             return Err(Problem::new(
                 Kind::CrossSite,
@@ -112,9 +116,18 @@ impl Access {
         login
     }
 
-    fn admit_browser(&self, endpoint: Endpoint, method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
+    /// Whether the listener that received the request is on loopback. It may be a standby's.
+    fn is_loopback<B>(&self, request: &Request<B>) -> bool {
+        request
+            .extensions()
+            .get::<Forwarded>()
+            .map_or(self.loopback, |forwarded| forwarded.is_listener_loopback)
+    }
+
+    fn admit_browser<B>(&self, endpoint: Endpoint, request: &Request<B>) -> Result<(), Problem> {
+        let (method, headers) = (request.method(), request.headers());
         let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).map(host_of);
-        if self.loopback && host.is_some_and(|host| !names_loopback(host)) {
+        if self.is_loopback(request) && host.is_some_and(|host| !names_loopback(host)) {
             return Err(Problem::new(
                 Kind::CrossSite,
                 "a loopback listener without a password answers only to an address or localhost in `Host`",

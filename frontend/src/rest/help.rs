@@ -40,6 +40,7 @@ Tercet: a distributed, fault-tolerant key-value store. Redis clients: port 6379.
   GET    /metrics              for Prometheus
   GET    /admin/status         the cluster as JSON
   POST   /admin/workers/{id}/drain   have a worker hand over what it holds (DELETE: let it stay)
+  POST   /admin/failover       have the active frontend hand over to a standby
   GET    /problems             the errors, explained
 
   curl -X POST http://127.0.0.1:8080/api/kv/greeting -d 'Hello Distributed World'
@@ -117,7 +118,11 @@ impl Readiness {
         let mut reasons = Vec::new();
         if !status.ready {
             if status.epoch == 0 {
-                reasons.push("the cluster has not formed: workers have yet to register".to_owned());
+                reasons.push(
+                    "the cluster has not formed: workers have yet to register, or the active frontend \
+                    cannot be reached"
+                        .to_owned(),
+                );
             }
             if partitions.unavailable > 0 {
                 reasons.push(format!(
@@ -137,14 +142,32 @@ impl Readiness {
 #[utoipa::path(get, path = "/metrics", tag = "Cluster",
     responses((status = 200, description = "In Prometheus's text format", body = String)))]
 pub(super) async fn metrics(caller: Caller) -> Result<Response, Problem> {
-    const EXPOSITION: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     caller.permit("info", None)?;
-    let app = &caller.app;
+    render_metrics(&caller.app)
+}
+
+pub(super) fn render_metrics(app: &App) -> Result<Response, Problem> {
+    const EXPOSITION: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     let Some(prometheus) = &app.prometheus else {
         return Err(Problem::new(Kind::UnknownPath, "this process exports no metrics"));
     };
     gauges::collect(app);
-    Ok(([(header::CONTENT_TYPE, EXPOSITION)], prometheus.render()).into_response())
+    let mut text = prometheus.render();
+    if app.gateway.failover.is_standby() {
+        text = without_cluster_gauges(&text);
+    }
+    Ok(([(header::CONTENT_TYPE, EXPOSITION)], text).into_response())
+}
+
+/// A standby's gauges about the cluster would repeat those of the active frontend, or be left over
+/// from when it was active itself.
+fn without_cluster_gauges(text: &str) -> String {
+    const OWN: [&str; 3] = ["tercet_build_info", "tercet_clients", "tercet_frontend_active"];
+    let is_about_cluster = |line: &str| {
+        let gauge = line.strip_prefix("# TYPE ").and_then(|rest| rest.strip_suffix(" gauge"));
+        gauge.is_some_and(|name| name.starts_with("tercet_") && !OWN.iter().any(|own| name.starts_with(own)))
+    };
+    text.split_inclusive("\n\n").filter(|family| !family.lines().any(is_about_cluster)).collect()
 }
 
 /// Read the state of the cluster
@@ -152,7 +175,8 @@ pub(super) async fn metrics(caller: Caller) -> Result<Response, Problem> {
     responses((status = 200, description = "What `tercet status` shows", body = Object)))]
 pub(super) async fn admin_status(caller: Caller) -> Result<Response, Problem> {
     caller.permit("info", None)?;
-    Ok(Json(caller.app.coordinator.status()).into_response())
+    let frontends = caller.app.gateway.failover.frontends();
+    Ok(Json(ClusterStatus { frontends, ..caller.app.coordinator.status() }).into_response())
 }
 
 pub(super) async fn unknown_path() -> Problem {
@@ -184,6 +208,7 @@ mod tests {
             ring: RingStatus::default(),
             healing: HealingStatus::default(),
             next_failure: NextFailure::default(),
+            frontends: Vec::new(),
         };
         assert!(Readiness::of(&status).ready && Readiness::of(&status).reasons.is_empty());
         status.ready = false;

@@ -10,11 +10,13 @@
 //! ```
 
 mod access;
+pub(crate) mod api;
 mod body;
 mod caller;
 mod channel;
 mod collection;
 mod condition;
+mod frontends;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -57,6 +59,7 @@ use self::page::rates::{self, Rates};
 use self::problem::Problem;
 use self::routes::router;
 pub use self::server::serve;
+pub(crate) use self::server::serve_with;
 use self::v1::media_types::{self, RecordWrites};
 use crate::coordinator::{Coordinator, OpError};
 use crate::resp::gateway::Gateway;

@@ -29,13 +29,14 @@ pub(super) enum Endpoint {
     Metrics,
     AdminStatus,
     AdminDrain,
+    AdminFailover,
     Help,
     /// No such path, or not with this method.
     Unknown,
 }
 
 impl Endpoint {
-    const ALL: [(Self, &'static str); 20] = [
+    const ALL: [(Self, &'static str); 21] = [
         (Self::Get, "v1_get"),
         (Self::Put, "v1_put"),
         (Self::Delete, "v1_delete"),
@@ -54,6 +55,7 @@ impl Endpoint {
         (Self::Metrics, "metrics"),
         (Self::AdminStatus, "admin_status"),
         (Self::AdminDrain, "admin_drain"),
+        (Self::AdminFailover, "admin_failover"),
         (Self::Help, "help"),
         (Self::Unknown, "unknown"),
     ];

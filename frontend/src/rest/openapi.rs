@@ -11,7 +11,7 @@ use utoipa::OpenApi;
 use super::problem::ProblemDocument;
 use super::v1::elements::{hashes, lists, sets, streams, zsets};
 use super::v1::{batch, changes, keys, list};
-use super::{App, help, kv, listing, upstash, workers};
+use super::{App, frontends, help, kv, listing, upstash, workers};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -34,7 +34,7 @@ use super::{App, help, kv, listing, upstash, workers};
         streams::list_entries, streams::add_entry, streams::get_entry, streams::delete_entry,
         upstash::command, upstash::pipeline, upstash::multi_exec,
         kv::read, kv::write, kv::delete, listing::list, workers::list, workers::drain, workers::stay,
-        help::index, help::healthz, help::readyz, help::metrics, help::admin_status,
+        help::index, help::healthz, help::readyz, help::metrics, help::admin_status, frontends::failover,
     ),
     components(schemas(ProblemDocument)),
 )]

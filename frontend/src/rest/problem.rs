@@ -35,6 +35,7 @@ pub(super) enum Kind {
     ElementNotFound,
     WrongType,
     TooManyFeeds,
+    NoStandby,
     NoQuorum,
     ReadUnavailable,
     Loading,
@@ -55,7 +56,7 @@ pub(super) struct Facts {
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 24] = [
+    pub(super) const ALL: [Self; 25] = [
         Self::BadRequest,
         Self::Unauthorized,
         Self::ProtectedMode,
@@ -74,6 +75,7 @@ impl Kind {
         Self::ElementNotFound,
         Self::WrongType,
         Self::TooManyFeeds,
+        Self::NoStandby,
         Self::NoQuorum,
         Self::ReadUnavailable,
         Self::Loading,
@@ -215,6 +217,13 @@ impl Kind {
                 "Too many change feeds are open",
                 Outcome::Busy,
                 "Try again when one has ended, or share one feed with a shorter prefix.",
+            ),
+            Self::NoStandby => (
+                S::CONFLICT,
+                "no-standby",
+                "No standby can take over",
+                Outcome::Refused,
+                "A hand-over needs a second frontend that is in touch with the workers. Nothing was done.",
             ),
             Self::NoQuorum => (
                 S::SERVICE_UNAVAILABLE,

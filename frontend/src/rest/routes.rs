@@ -14,7 +14,7 @@ use super::observe::{Endpoint, Outcome};
 use super::problem::{Kind, Problem};
 use super::v1::elements::{hashes, lists, sets, streams, zsets};
 use super::v1::{batch, changes, keys, list};
-use super::{App, help, kv, listing, openapi, page, upstash, workers};
+use super::{App, frontends, help, kv, listing, openapi, page, upstash, workers};
 
 #[rustfmt::skip] // A table.
 fn routes() -> Vec<(&'static str, Endpoint, MethodRouter<Arc<App>>)> {
@@ -55,6 +55,7 @@ fn routes() -> Vec<(&'static str, Endpoint, MethodRouter<Arc<App>>)> {
         ("/readyz", E::Readyz, get(help::readyz)),
         ("/metrics", E::Metrics, get(help::metrics)),
         ("/admin/status", E::AdminStatus, get(help::admin_status)),
+        ("/admin/failover", E::AdminFailover, post(frontends::failover)),
         ("/admin/workers/{id}/drain", E::AdminDrain, post(workers::drain).delete(workers::stay)),
 
         ("/", E::Help, get(help::index)),

@@ -1,11 +1,15 @@
 //! The listener: connections in, each with its limits, until shutdown.
 
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -22,7 +26,8 @@ use tower::ServiceExt;
 
 use super::observe::PROTOCOL;
 use super::socket::{ClientSocket, SocketMetrics};
-use super::{App, router};
+use super::{ANSWER_MARGIN, App, BODY_PATIENCE, router};
+use crate::Config;
 use crate::resp::gateway::Gateway;
 
 /// Request line and headers together. The target alone is at most 65,534 bytes (414 above).
@@ -59,9 +64,23 @@ pub async fn serve(
     let address = listener.local_addr();
     let config = gateway.config.clone();
     let app = App::start(gateway, address.ok().map(|a| a.ip()), prometheus, shutdown.clone());
-    let grace = app.answer_time + app.body_time;
+    let router = router(app);
+    let handler = move |request| router.clone().oneshot(request).map(|Ok(response)| response).boxed();
+    serve_with(listener, &config, Box::new(handler), shutdown).await;
+}
+
+type Handler = Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
+
+/// As [`serve`], with any way to answer requests.
+pub(crate) async fn serve_with(
+    listener: TcpListener,
+    config: &Config,
+    handler: Handler,
+    shutdown: CancellationToken,
+) {
+    let grace = config.request_timeout * (1 + BODY_PATIENCE) + ANSWER_MARGIN;
     let server = Arc::new(Server {
-        router: router(app),
+        handler,
         sockets: SocketMetrics::new(),
         clients: CLIENTS.gauge(&[PROTOCOL]),
         shutdown: shutdown.clone(),
@@ -118,7 +137,7 @@ fn concerns_one_client(error: &io::Error) -> bool {
 
 /// What all connections share.
 struct Server {
-    router: Router,
+    handler: Handler,
     sockets: SocketMetrics,
     clients: Gauge,
     /// Ends connections between requests.
@@ -132,7 +151,7 @@ impl Server {
         let _open = OpenGauge::new(&self.clients);
         let io = TokioIo::new(ClientSocket::new(stream, self.sockets.clone()));
         let service = service_fn(|request: hyper::Request<hyper::body::Incoming>| {
-            self.router.clone().oneshot(request.map(Body::new))
+            (self.handler)(request.map(Body::new)).map(Ok::<_, Infallible>)
         });
         let mut connection = http1::Builder::new()
             .timer(TokioTimer::new())

@@ -25,7 +25,7 @@ impl Controller for Listening {
         let beats = self.0.clone();
         let replies = request.into_inner().map(move |beat| {
             let _ = beats.send((shown.clone(), beat?));
-            Ok(v1::HeartbeatReply { incarnation: 7, epoch: 1 })
+            Ok(v1::HeartbeatReply { incarnation: 7, epoch: 1, is_active: true })
         });
         // It ends when the worker's side does.
         Ok(Response::new(Box::pin(replies.chain(stream::empty()))))

@@ -560,13 +560,6 @@ impl Core {
         }
     }
 
-    /// Takes over every partition that is not owned; done once the cluster has formed, so that first writes need not wait.
-    pub fn take_over_all(&mut self) {
-        for id in PartitionId::all() {
-            self.ensure_owned(id);
-        }
-    }
-
     /// Runs all timers that are due.
     pub fn tick(&mut self) {
         while let Some(timer) = self.timers.pop_due(self.now) {

@@ -32,7 +32,9 @@ use crate::replica::link::Target;
 
 /// How often the planner runs.
 const TICK: Duration = Duration::from_millis(250);
-/// How often a starting frontend checks whether it can take over all partitions.
+/// A starting frontend takes over this many partitions per tick, so that those which clients ask
+/// for do not wait behind all the others.
+const STARTING_BATCH: usize = 128;
 const STARTING_TICK: Duration = Duration::from_millis(20);
 /// While partitions are being copied, a configuration completes at least this share of those that are left ...
 const COMPLETE_SHARE: usize = 4;
@@ -45,15 +47,17 @@ const DRAIN_POLL: Duration = Duration::from_millis(5);
 /// How long a configuration may take to be decided.
 const DECIDE_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Plans and carries out ring changes and healing, until `until` is cancelled.
+/// Plans and carries out ring changes and healing, from the configuration `first` until one
+/// names another frontend. Links and transactions run until `until` is cancelled.
 pub(crate) async fn run(
     cluster: &Arc<Cluster>,
+    first: Arc<RingConfig>,
     membership: &Arc<MembershipHandle>,
     tasks: &TaskTracker,
     until: &CancellationToken,
 ) {
     let mut ring = membership.ring();
-    let Some(first) = claim(cluster, membership).await else { return };
+    ring.mark_changed();
     let Some(mut orders) = cluster.healing.queue.lock().take() else { return };
     let mut driver = Driver {
         cluster: cluster.clone(),
@@ -68,7 +72,7 @@ pub(crate) async fn run(
         healer: Tasks::new(cluster.clone()),
         last_change: None,
         adopted: false,
-        taken_over: false,
+        not_taken: PartitionId::all().collect(),
         waits_for: None,
         deciding: None,
     };
@@ -89,31 +93,16 @@ pub(crate) async fn run(
                 let newest = ring.borrow_and_update().clone();
                 match newest.filter(|config| config.is_active(cluster.me)) {
                     Some(config) => driver.adopt(config),
-                    None => return tracing::error!("another frontend has taken the cluster over"),
+                    None => return,
                 }
             }
             Some(order) = orders.recv(), if driver.deciding.is_none() => driver.obey(order),
             finished = driver.healer.finished() => finished.into_iter().for_each(|done| driver.healer.ended(done)),
             outcome = decision(&mut driver.deciding) => driver.decided(outcome),
-            _ = starting.tick(), if !driver.taken_over => driver.take_over(),
+            _ = starting.tick(), if !driver.not_taken.is_empty() => driver.take_over(),
             _ = tick.tick() => driver.step(),
         }
         driver.healer.start(|| driver.membership.members_now());
-    }
-}
-
-/// Makes this frontend the active one. `None`: membership has stopped.
-async fn claim(cluster: &Cluster, membership: &MembershipHandle) -> Option<Arc<RingConfig>> {
-    let me = tercet_common::ring_config::Active::new(cluster.me, membership.local_addr().to_string()).ok()?;
-    let mut ring = membership.ring();
-    loop {
-        let config = ring.wait_for(Option::is_some).await.ok()?.clone()?;
-        if config.is_active(cluster.me) {
-            return Some(config);
-        }
-        // Whichever configuration comes next, the watch shows it.
-        let _ = membership.membership().compare_and_swap(config.epoch, config.claimed_by(me.clone())).await;
-        ring.changed().await.ok()?;
     }
 }
 
@@ -151,8 +140,8 @@ struct Driver {
     last_change: Option<Instant>,
     /// The cores have the configuration.
     adopted: bool,
-    /// Every partition was taken over once, so that first writes need not wait.
-    taken_over: bool,
+    /// Partitions that [`Self::take_over`] has not come to yet.
+    not_taken: Vec<PartitionId>,
     /// The last logged reason for not starting a change.
     waits_for: Option<Discriminant<Wait>>,
     /// At most one configuration is proposed at a time.
@@ -187,12 +176,12 @@ impl Driver {
         }
     }
 
-    /// Takes over every partition once each has a quorum, so that first writes need not wait. Until
-    /// then partitions are taken over on demand.
+    /// Takes over the next partitions, so that first writes need not wait. Until the transaction
+    /// log is recovered and each partition has a quorum, they are taken over on demand only.
     fn take_over(&mut self) {
-        if self.cluster.unavailable_partitions() == 0 {
-            self.taken_over = true;
-            self.cluster.take_over_all();
+        if self.cluster.is_recovered() && self.cluster.unavailable_partitions() == 0 {
+            let batch = self.not_taken.split_off(self.not_taken.len().saturating_sub(STARTING_BATCH));
+            self.cluster.with_partitions(&batch, |core, id| core.take_over(id));
         }
     }
 

@@ -61,7 +61,7 @@ async fn quick_frontend(listed: &[&str], address: SocketAddr) -> MembershipHandl
     timing.witness_grace = timing.heartbeat_timeout;
     let mut config = config(listed);
     config.grpc_listen = address;
-    start_with(&config, Incarnation(7), timing).await.unwrap()
+    start_with(&config, Incarnation(7), timing, Routes::default()).await.unwrap()
 }
 
 const ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);

@@ -18,7 +18,7 @@ impl TestServer {
 
 impl TestClient {
     /// Runs lines of the form `command => reply`. A reply that ends in `…` is a prefix.
-    pub(super) async fn play(&mut self, dialogue: &str) {
+    pub(crate) async fn play(&mut self, dialogue: &str) {
         for line in dialogue.lines().map(str::trim).filter(|line| !line.is_empty()) {
             let (command, expected) = line.split_once(" => ").expect("a command and a reply");
             let reply = self.answer(command).await;
@@ -28,12 +28,12 @@ impl TestClient {
     }
 
     /// The RESP2 reply to a command: `text`, `-error`, `nil` or `[a b]`.
-    pub(super) async fn answer(&mut self, command: &str) -> String {
+    pub(crate) async fn answer(&mut self, command: &str) -> String {
         self.send(format!("{command}\r\n")).await;
         tokio::time::timeout(super::support::HANG, self.next_answer()).await.expect(command)
     }
 
-    async fn next_answer(&mut self) -> String {
+    pub(crate) async fn next_answer(&mut self) -> String {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
             line.push(self.stream.read_u8().await.unwrap());

@@ -26,7 +26,7 @@ use crate::resp::connection::{Connection, End};
 use crate::resp::gateway::Gateway;
 
 /// A wait that ends only when a test has failed.
-pub(super) const HANG: Duration = Duration::from_secs(30);
+pub(crate) const HANG: Duration = Duration::from_secs(30);
 
 /// An engine that can keep operations waiting.
 pub(crate) struct GatedEngine {
@@ -58,7 +58,7 @@ impl GatedEngine {
     }
 
     /// Waits until this many operations have been submitted in all.
-    pub(super) async fn until_submitted(&self, count: usize) {
+    pub(crate) async fn until_submitted(&self, count: usize) {
         let mut submitted = self.submitted.subscribe();
         let wait = submitted.wait_for(|n| *n >= count);
         tokio::time::timeout(HANG, wait).await.expect("operations are submitted").unwrap();
@@ -187,7 +187,7 @@ pub(crate) fn engine() -> (Arc<GatedEngine>, Coordinator) {
 }
 
 /// An array (`*`) or push (`>`) of bulk strings. A word that starts with `:` is an integer.
-pub(super) fn frame(kind: char, words: &str) -> String {
+pub(crate) fn frame(kind: char, words: &str) -> String {
     let item = |word: &str| match word.starts_with(':') {
         true => format!("{word}\r\n"),
         false => format!("${}\r\n{word}\r\n", word.len()),
@@ -197,18 +197,29 @@ pub(super) fn frame(kind: char, words: &str) -> String {
 }
 
 /// A client of raw bytes.
-pub(super) struct TestClient {
+pub(crate) struct TestClient {
     pub(super) stream: DuplexStream,
     task: JoinHandle<End>,
 }
 
 impl TestClient {
-    pub(super) async fn send(&mut self, bytes: impl AsRef<[u8]>) {
+    /// A client whose other end is served by `server`.
+    pub(crate) fn over(stream: DuplexStream, server: impl Future<Output = ()> + Send + 'static) -> Self {
+        Self {
+            stream,
+            task: tokio::spawn(async {
+                server.await;
+                End::Closed
+            }),
+        }
+    }
+
+    pub(crate) async fn send(&mut self, bytes: impl AsRef<[u8]>) {
         self.stream.write_all(bytes.as_ref()).await.unwrap();
     }
 
     /// The next bytes must be these.
-    pub(super) async fn expect(&mut self, reply: impl AsRef<[u8]>) {
+    pub(crate) async fn expect(&mut self, reply: impl AsRef<[u8]>) {
         let mut got = vec![0; reply.as_ref().len()];
         let read = tokio::time::timeout(HANG, self.stream.read_exact(&mut got)).await;
         let ended = read.unwrap_or_else(|_| panic!("no reply; expected {}", reply.as_ref().escape_ascii()));
@@ -217,17 +228,17 @@ impl TestClient {
     }
 
     /// Sends a line and expects `OK`.
-    pub(super) async fn ok(&mut self, line: &str) {
+    pub(crate) async fn ok(&mut self, line: &str) {
         self.ask(line, "+OK\r\n").await;
     }
 
     /// No push may be waiting.
-    pub(super) async fn expect_nothing(&mut self) {
+    pub(crate) async fn expect_nothing(&mut self) {
         self.ask("PING", "+PONG\r\n").await;
     }
 
     /// The next line, without its end.
-    pub(super) async fn line(&mut self) -> String {
+    pub(crate) async fn line(&mut self) -> String {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
             let byte = tokio::time::timeout(HANG, self.stream.read_u8()).await.expect("a reply");
@@ -237,7 +248,7 @@ impl TestClient {
     }
 
     /// Sends a line and expects a reply.
-    pub(super) async fn ask(&mut self, line: &str, reply: &str) {
+    pub(crate) async fn ask(&mut self, line: &str, reply: &str) {
         self.send(format!("{line}\r\n")).await;
         self.expect(reply).await;
     }
@@ -253,13 +264,13 @@ impl TestClient {
     }
 
     /// Closes the sending half and reads all that still comes.
-    pub(super) async fn finish(mut self) -> (String, End) {
+    pub(crate) async fn finish(mut self) -> (String, End) {
         self.stream.shutdown().await.unwrap();
         self.closed().await
     }
 
     /// Reads all until the server closes.
-    pub(super) async fn closed(mut self) -> (String, End) {
+    pub(crate) async fn closed(mut self) -> (String, End) {
         let mut rest = Vec::new();
         let read = tokio::time::timeout(HANG, self.stream.read_to_end(&mut rest)).await;
         read.expect("the connection ends").unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tercet_common::{Content, Refusal, ReplicaRequest, UnixMillis};
+use tercet_common::{Content, PartitionId, Refusal, ReplicaRequest, UnixMillis};
 
 use super::super::Missed;
 use super::world::{Packet, TUNING, World, key, text, to};
@@ -46,7 +46,7 @@ fn it_is_known_who_has_not_answered_a_write() {
 #[test]
 fn who_has_much_to_store_has_more_time() {
     let mut world = World::new(1);
-    world.with(0, |core| core.take_over_all());
+    world.with(0, |core| PartitionId::all().for_each(|id| core.take_over(id)));
     world.run_all();
     let value = "v".repeat(TUNING.value_bytes_max);
     let sets: Vec<_> = (0..32).map(|n| world.set(0, &format!("k{n}"), &value)).collect();

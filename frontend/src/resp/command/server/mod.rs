@@ -12,6 +12,7 @@ mod module;
 mod monitor;
 mod refused;
 mod role;
+mod sentinel;
 mod slowlog;
 mod snapshot;
 mod sync;
@@ -20,6 +21,8 @@ mod wait;
 
 use tercet_commands::{Flag, Keys};
 
+pub(crate) use self::config::{changed_parameters, restore_parameter};
+pub(crate) use self::sentinel::announce_switch;
 use super::Spec;
 
 pub const COMMANDS: &[Spec] = &[
@@ -36,6 +39,7 @@ pub const COMMANDS: &[Spec] = &[
     monitor::MONITOR,
     sync::REPLCONF,
     role::ROLE,
+    sentinel::SENTINEL,
     refused::SHUTDOWN,
     slowlog::SLOWLOG,
     snapshot::SNAPSHOT,

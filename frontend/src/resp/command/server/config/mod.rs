@@ -62,7 +62,7 @@ pub(super) const CONFIG: Spec = Spec {
             summary: "Sets configuration parameters in-flight.",
             since: "2.0.0",
             complexity: "O(N) when N is the number of configuration parameters provided",
-            notes: "Lasts until the frontend stops. See [the parameters](introspection.md#config).",
+            notes: "Lasts until all frontends have stopped. See [the parameters](introspection.md#config).",
             run: Some(Handler::Session(set)),
             ..ROW
         },
@@ -78,6 +78,20 @@ const VALUE_BYTES_MAX: usize = 4_096;
 /// The present value of a parameter; empty for an unknown one.
 pub(super) fn value(gateway: &Gateway, name: &str) -> String {
     Parameter::find(name.as_bytes()).map(|parameter| parameter.value(gateway)).unwrap_or_default()
+}
+
+/// What CONFIG SET has changed, for [`restore_parameter`] at the next active frontend.
+pub(crate) fn changed_parameters(gateway: &Gateway) -> impl Iterator<Item = (String, String)> {
+    gateway.parameters.lock().clone().into_iter().map(|(name, value)| (name.to_owned(), value))
+}
+
+/// Skips what this release does not accept.
+pub(crate) fn restore_parameter(gateway: &Gateway, name: &str, value: &str) {
+    if let Some(parameter) = Parameter::find(name.as_bytes())
+        && let Ok(value) = check(gateway, parameter, value.as_bytes())
+    {
+        parameter.apply(gateway, value);
+    }
 }
 
 fn get(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {

@@ -59,9 +59,11 @@ impl Parameter {
         if let Set::Accepted(_, apply) = self.set {
             apply(gateway, &value);
         }
-        if let Get::Remembered(_) = self.get {
-            gateway.parameters.lock().insert(self.name, value);
-        }
+        let value = match self.get {
+            Get::Live(read) => read(gateway),
+            Get::Remembered(_) => value,
+        };
+        gateway.parameters.lock().insert(self.name, value);
     }
 }
 

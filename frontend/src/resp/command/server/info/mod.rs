@@ -19,7 +19,7 @@ pub(super) const INFO: Spec = Spec {
     flags: &[Flag::Loading, Flag::Stale],
     summary: "Returns information and statistics about the server.",
     since: "1.0.0",
-    notes: "Of one frontend. The keyspace section counts keys over all workers; while they cannot be counted in time \
+    notes: "Of the active frontend. The keyspace section counts keys over all workers; while they cannot be counted in time \
             it is empty.",
     run: Some(Handler::Session(run)),
     ..ROW

@@ -1,0 +1,66 @@
+//! Two frontends: one client stays connected while the active one is killed, paused and stopped.
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::support::http::Rest;
+use crate::support::resp::{Client, Reply};
+use crate::support::{Cluster, eventually, tercet, turn};
+
+async fn run(cluster: &Cluster, args: &[&str]) -> String {
+    let output = tercet(&[args, &["--data-dir", &cluster.data_dir().display().to_string()]].concat()).await;
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+/// Waits for a standby, and makes `frontend` the active one.
+async fn fail_back(cluster: &Cluster) {
+    eventually("`frontend` is active and has a standby", async || {
+        run(cluster, &["failover", "frontend"]).await;
+        let frontends = cluster.status().await?.frontends;
+        matches!(&frontends[..], [active, standby] if active.name == "frontend" && standby.ready)
+            .then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_standby_serves_and_takes_over() {
+    let _turn = turn().await;
+    let cluster = Cluster::start(&["--workers=3", "--frontends=2"]).await;
+    fail_back(&cluster).await;
+    let standby = cluster.status().await.unwrap().frontends[1].address.parse().unwrap();
+    let mut client = Client::connect(standby).await;
+    let rest = Rest::new(cluster.part("frontend2").await.address["http://".len()..].parse().unwrap());
+    assert_eq!(client.command("SELECT 2").await, Reply::ok());
+    assert_eq!(client.command("MSET a 1 b 1").await, Reply::ok());
+    assert_eq!(rest.get("/v1/kv/a?db=2").await.text(), "1");
+
+    // As the kernel kills a process when memory runs out.
+    kill(Pid::from_raw(cluster.part_pid("frontend").await), Signal::SIGKILL).unwrap();
+    assert_eq!(client.command("GET b").await, Reply::bulk("1"));
+    assert!(run(&cluster, &["status"]).await.contains("frontend2 is active"));
+    fail_back(&cluster).await;
+    assert!(run(&cluster, &["status"]).await.contains("frontend running; restarted once"));
+    let metrics = rest.get("/metrics").await;
+    assert!(metrics.text().contains("tercet_frontend_active 0"));
+    assert!(!metrics.text().contains("tercet_partitions_owned"), "left over from its time as the active one");
+
+    let mut direct = cluster.client().await;
+    assert_eq!(direct.command("SELECT 2").await, Reply::ok());
+    assert_eq!(direct.command("GET a").await, Reply::bulk("1"));
+    let paused = Pid::from_raw(cluster.part_pid("frontend").await);
+    kill(paused, Signal::SIGSTOP).unwrap();
+    let (read, written) = (rest.get("/v1/kv/a?db=2").await, client.command("SET a 2").await);
+    direct.send(b"GET a\r\n").await;
+    kill(paused, Signal::SIGCONT).unwrap();
+    assert_eq!((read.text(), written), ("1", Reply::ok()));
+    assert_eq!(direct.reply().await, Reply::bulk("2"), "not from the cache that it had before the pause");
+
+    fail_back(&cluster).await;
+    client.send(b"BLMOVE q done LEFT LEFT 0\r\n").await;
+    cluster.node("stop", "frontend").await;
+    let mut pusher = Client::connect(standby).await;
+    pusher.send(b"SELECT 2\r\nRPUSH q job\r\n").await;
+    assert_eq!(client.reply().await, Reply::bulk("job"));
+    assert!(run(&cluster, &["node", "move-frontend"]).await.contains("no standby is ready"));
+}

@@ -1,0 +1,210 @@
+//! How a connection arrives from another gateway and leaves for the next: see
+//! [`crate::resp::handover`].
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::{Bytes, BytesMut};
+use tercet_commands::Reply;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::{Connection, End, Input};
+use crate::coordinator::OpError;
+use crate::resp::clients::{Peer, Unblock};
+use crate::resp::command::Handler;
+use crate::resp::gateway::Gateway;
+use crate::resp::handover::{self, Arrival, Checkpoint, Handover, Ledger, Relayed, SavedSession, Verdict};
+use crate::resp::output::Output;
+use crate::resp::pipeline::{Call, Course};
+use crate::resp::scanner::write_command;
+use crate::resp::session::ReplyMode;
+use crate::runner::Failure;
+
+#[derive(Default)]
+pub(super) struct Moving {
+    /// False for the connections of REST requests, which end where they began.
+    is_movable: bool,
+    verdicts: VecDeque<Verdict>,
+    /// For the command that was scanned last.
+    pub(super) verdict: Option<Verdict>,
+    /// A command that was started here and had no effect. It runs again at the next gateway.
+    taken_back: Option<Vec<Bytes>>,
+}
+
+pub(super) struct Relay<S> {
+    pub(super) ledger: Ledger,
+    send: fn(&mut S, Option<Checkpoint>),
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    /// A connection that may end with [`End::Moved`]. `None` if its session cannot be continued.
+    pub(crate) async fn arrive(
+        stream: S,
+        gateway: Arc<Gateway>,
+        peer: Peer,
+        arrival: Arrival,
+    ) -> Option<Self> {
+        let mut this = match arrival.session {
+            None => Self::new(stream, gateway.clone(), gateway.clients.enter(peer)),
+            Some(saved) => {
+                let saved = SavedSession::from_bytes(&saved)?;
+                let mut this = Self::new(stream, gateway.clone(), gateway.clients.reenter(peer, saved.id));
+                saved.restore(&mut this.session, arrival.subscriptions, &gateway).await?;
+                this
+            }
+        };
+        this.moving = Moving { is_movable: true, verdicts: arrival.verdicts.into(), ..Moving::default() };
+        Some(this)
+    }
+
+    /// Serves a local client, beginning with bytes that were already read or are still to be
+    /// written. After [`End::Moved`], both arguments hold what the next gateway has to begin with.
+    pub(crate) async fn run_local(mut self, handover: &mut Handover, output: &mut Output) -> End {
+        self.input = std::mem::take(handover).input;
+        std::mem::swap(&mut self.output, output);
+        let end = std::future::poll_fn(|cx| self.poll(cx)).await;
+        if let End::Moved = end {
+            *handover = self.handover();
+            std::mem::swap(&mut self.output, output);
+        }
+        end
+    }
+
+    /// Serves a client of a standby. After [`End::Moved`], the returned output and checkpoint are
+    /// still to be sent.
+    pub(crate) async fn run_relayed(mut self) -> (End, Bytes, Option<Checkpoint>)
+    where
+        S: Relayed,
+    {
+        self.relay = Some(Box::new(Relay { ledger: Ledger::new(&self.session), send: S::send }));
+        let end = std::future::poll_fn(|cx| self.poll(cx)).await;
+        let output = self.output.buf.split().freeze();
+        let checkpoint = self.relay.as_mut().and_then(|relay| relay.ledger.wrote(output.len()));
+        (end, output, checkpoint)
+    }
+
+    fn handover(&self) -> Handover {
+        let mut input = BytesMut::new();
+        for queued in self.session.multi.iter().flat_map(|queue| &queue.commands) {
+            write_command(&queued.words, &mut input);
+        }
+        let queued = input.len();
+        for words in self.moving.taken_back.iter().chain(self.held.as_ref().map(|held| &held.words)) {
+            write_command(words, &mut input);
+        }
+        self.scanner.write_unfinished(&mut input);
+        input.extend_from_slice(&self.input);
+        // The lengths may have changed, so any doubt that is left covers the whole input.
+        let has_doubt =
+            !self.moving.verdicts.is_empty() || self.held.is_some() && self.moving.verdict.is_some();
+        Handover {
+            session: Some(SavedSession::of(&self.session, &self.gateway).to_bytes()),
+            subscriptions: handover::subscriptions(&self.session),
+            queued,
+            doubtful: if has_doubt { input.len() } else { 0 },
+            input,
+        }
+    }
+
+    pub(super) fn is_leaving(&self) -> bool {
+        self.moving.is_movable && self.gateway.failover.is_leaving()
+    }
+
+    /// One step on the way out of a gateway that is leaving service.
+    pub(super) fn leave(&mut self) -> Option<End> {
+        if self.session.download.is_some() {
+            return Some(End::Killed);
+        }
+        if !self.pipeline.is_empty() {
+            self.session.client.unblock(Unblock::Moving);
+            return None;
+        }
+        self.session.client.is_settled.store(true, Ordering::Release);
+        // Subscribers stay until the others have finished, which may still publish.
+        if !(self.moving.is_movable && self.gateway.failover.has_left() && self.input_state == Input::Open) {
+            return None;
+        }
+        while !self.session.client.inbox.is_empty() {
+            let mut pushes = BytesMut::new();
+            self.pusher.send(&self.session, &mut pushes);
+            self.output.buf.unsplit(pushes);
+        }
+        self.mark_checkpoint(true);
+        Some(End::Moved)
+    }
+
+    /// Keeps a command for the next gateway if it has failed without effect and nothing was
+    /// started after it. Returns whether it did.
+    pub(super) fn take_back(&mut self, call: &Call, answer: &Result<Reply, Failure>) -> bool {
+        use OpError::{Loading, NoQuorum, NotTaken, ReadUnavailable};
+        let Err(Failure::Op(Loading | NoQuorum { .. } | NotTaken | ReadUnavailable)) = answer else {
+            return false;
+        };
+        let is_call = call.entry.is_some_and(|entry| matches!(entry.spec.run, Some(Handler::Call(_))));
+        let is_repeatable = call.course == Course::Waited || call.course == Course::Ran && is_call;
+        if !(is_repeatable
+            && self.is_leaving()
+            && self.pipeline.is_empty()
+            && self.input_state == Input::Open)
+        {
+            return false;
+        }
+        let Some(words) = call.words.whole() else { return false };
+        if self.session.reply_mode == ReplyMode::Skip {
+            self.session.reply_mode = ReplyMode::SkipNext;
+        }
+        self.moving.taken_back = Some(words.to_vec());
+        true
+    }
+
+    /// Notes a scanned command, and returns it unless it only had to be queued again.
+    pub(super) fn scanned(&mut self, words: Vec<Bytes>) -> Option<Vec<Bytes>> {
+        if let Some(relay) = &mut self.relay {
+            relay.ledger.scanned(self.input.len());
+        }
+        self.moving.verdict = self.moving.verdicts.pop_front();
+        if self.moving.verdict != Some(Verdict::Queued) {
+            return Some(words);
+        }
+        let entry = self.gateway.table.resolve(&words).ok();
+        let queues = entry.is_some_and(|entry| self.session.queues(entry));
+        match (&mut self.session.multi, entry) {
+            (Some(queue), Some(entry)) if queues => queue.push(entry, words),
+            (Some(queue), None) => queue.is_broken = true,
+            _ => {}
+        }
+        if let Some(relay) = &mut self.relay {
+            relay.ledger.answered();
+        }
+        None
+    }
+
+    /// Call it whenever replies or pushes were added to the output. `has_pushed_all`: no push is
+    /// left that could be the answer to a command.
+    pub(super) fn mark_checkpoint(&mut self, has_pushed_all: bool) {
+        let Some(Relay { ledger, .. }) = self.relay.as_deref_mut() else { return };
+        if self.input_state != Input::Open || self.session.download.is_some() {
+            return;
+        }
+        if self.input.is_empty() && self.scanner.is_between_commands() {
+            ledger.scanned_all();
+        }
+        if ledger.is_dirty() && has_pushed_all && self.pipeline.is_empty() {
+            ledger.save(&self.session, &self.gateway);
+        }
+        if !ledger.is_dirty() {
+            ledger.mark(self.output.len());
+        }
+    }
+
+    pub(super) fn awaits_checkpoint(&self) -> bool {
+        self.relay.as_ref().is_some_and(|relay| relay.ledger.is_dirty())
+    }
+
+    pub(super) fn relay_written(&mut self, bytes: usize) {
+        if let Some(relay) = &mut self.relay {
+            (relay.send)(&mut self.stream, relay.ledger.wrote(bytes));
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Works out the checkpoints of a relayed connection. Offsets count bytes since it arrived.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::Checkpoint;
+use super::saved::{self, SavedSession};
+use crate::resp::command::table::Entry;
+use crate::resp::gateway::Gateway;
+use crate::resp::session::{ReplyMode, Session};
+
+#[derive(Default)]
+pub(in crate::resp) struct Ledger {
+    read: usize,
+    /// Where each scanned command ends that is not answered yet.
+    ends: VecDeque<usize>,
+    answered: usize,
+    /// Where the commands begin that wait for EXEC.
+    queue_start: Option<usize>,
+    /// A command may have changed the session. There is no checkpoint until it is answered.
+    is_dirty: bool,
+    touched_names: Vec<Bytes>,
+    touched_all_names: bool,
+    session: Bytes,
+    /// The sum of all `done` so far, including that of `next`.
+    done: usize,
+    next: Checkpoint,
+    /// Where `next` belongs in the output.
+    next_at: usize,
+    written: usize,
+}
+
+impl Ledger {
+    pub(in crate::resp) fn new(session: &Session) -> Self {
+        Self { is_dirty: true, queue_start: session.multi.as_ref().map(|_| 0), ..Self::default() }
+    }
+
+    pub(in crate::resp) fn read(&mut self, bytes: usize) {
+        self.read += bytes;
+    }
+
+    /// A command has been scanned, and `rest` bytes of input follow it.
+    pub(in crate::resp) fn scanned(&mut self, rest: usize) {
+        self.ends.push_back(self.read - rest);
+    }
+
+    /// All input is scanned. Empty lines at its end count as part of the previous command.
+    pub(in crate::resp) fn scanned_all(&mut self) {
+        *self.ends.back_mut().unwrap_or(&mut self.answered) = self.read;
+    }
+
+    /// The oldest command has been answered.
+    pub(in crate::resp) fn answered(&mut self) {
+        self.answered = self.ends.pop_front().unwrap_or(self.answered);
+    }
+
+    /// Call it before a command runs.
+    pub(in crate::resp) fn runs(&mut self, session: &Session, entry: &Entry, words: &[Bytes]) {
+        let is_plain = entry.is_data() || matches!(entry.name, "ping" | "publish" | "eval" | "evalsha");
+        let ends_a_mode = session.caching || !matches!(session.reply_mode, ReplyMode::On | ReplyMode::Off);
+        self.is_dirty |= !is_plain || ends_a_mode;
+        if !is_plain {
+            self.touch_names(entry, words);
+            for queued in session.queue_of(entry).into_iter().flat_map(|queue| &queue.commands) {
+                self.touch_names(queued.entry, &queued.words);
+            }
+        }
+    }
+
+    fn touch_names(&mut self, entry: &Entry, words: &[Bytes]) {
+        if entry.name.ends_with("subscribe") || entry.name == "reset" {
+            self.touched_all_names |= words.len() == 1;
+            self.touched_names.extend_from_slice(&words[1..]);
+        }
+    }
+
+    /// A refusal can change the session too: it breaks a transaction.
+    pub(in crate::resp) fn refused(&mut self) {
+        self.is_dirty = true;
+    }
+
+    /// If so, no command may start before [`Self::save`].
+    pub(in crate::resp) fn is_dirty(&self) -> bool {
+        self.is_dirty
+    }
+
+    /// Records the session. All started commands must have their replies in the output.
+    pub(in crate::resp) fn save(&mut self, session: &Session, gateway: &Gateway) {
+        self.is_dirty = false;
+        self.queue_start = session.multi.as_ref().map(|_| self.queue_start.unwrap_or(self.answered));
+        let saved = SavedSession::of(session, gateway).to_bytes();
+        if saved != self.session {
+            self.next.session = Some(saved.clone());
+            self.session = saved;
+        }
+        if std::mem::take(&mut self.touched_all_names) {
+            self.next.replaces_subscriptions = true;
+            self.next.subscriptions = saved::subscriptions(session);
+        }
+        for name in std::mem::take(&mut self.touched_names) {
+            let kinds = saved::kinds(session, &name);
+            self.next.subscriptions.insert(name, kinds);
+        }
+    }
+
+    /// Moves the next checkpoint to the end of the output, of which `unwritten` bytes are buffered.
+    pub(in crate::resp) fn mark(&mut self, unwritten: usize) {
+        let done = self.queue_start.unwrap_or(self.answered);
+        self.next.done += done - std::mem::replace(&mut self.done, done);
+        self.next.queued = self.answered - done;
+        self.next_at = self.written + unwritten;
+    }
+
+    /// The checkpoint that goes with these bytes of output, if there is one.
+    pub(in crate::resp) fn wrote(&mut self, bytes: usize) -> Option<Checkpoint> {
+        self.written += bytes;
+        let has_news = bytes > 0 || self.next.done > 0 || self.next.session.is_some();
+        (has_news && self.written == self.next_at).then(|| std::mem::take(&mut self.next))
+    }
+}

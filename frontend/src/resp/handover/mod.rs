@@ -1,0 +1,101 @@
+//! Moving a client's connection from one gateway to another, without the client noticing.
+//!
+//! All that it takes is a [`Handover`]: the session as of the last answered command, and the input
+//! since. A local connection makes one when its gateway leaves service. A standby keeps one for
+//! each of its clients, and updates it with the [`Checkpoint`]s that come with the replies, so it
+//! needs nothing from an active frontend that has crashed.
+
+mod ledger;
+mod saved;
+mod verdict;
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, Bytes, BytesMut};
+
+pub(super) use self::ledger::Ledger;
+pub(super) use self::saved::{SavedSession, subscriptions};
+pub(crate) use self::verdict::Verdict;
+use super::command::table::TABLE;
+
+/// Names, each with one bit for every [`crate::hub::channels::Kind`] that it is subscribed as.
+pub(crate) type Subscriptions = BTreeMap<Bytes, u32>;
+
+/// A connection between two gateways. The default is that of a new client.
+#[derive(Default)]
+pub(crate) struct Handover {
+    /// An encoded [`SavedSession`].
+    pub(crate) session: Option<Bytes>,
+    pub(crate) subscriptions: Subscriptions,
+    /// The commands queued since MULTI, followed by all input that is not answered.
+    pub(crate) input: BytesMut,
+    /// Where the queued commands end in `input`.
+    pub(crate) queued: usize,
+    /// A frontend that was lost may have started the commands up to here in `input`.
+    pub(crate) doubtful: usize,
+}
+
+/// What has changed since the previous checkpoint. It is consistent with the output up to it.
+#[derive(Default)]
+pub(crate) struct Checkpoint {
+    /// This many more bytes of input are answered, and are not needed again.
+    pub(crate) done: usize,
+    /// This many bytes after those are answered too, but wait for EXEC.
+    pub(crate) queued: usize,
+    pub(crate) session: Option<Bytes>,
+    /// Whether `subscriptions` has all of them, or only those that may have changed.
+    pub(crate) replaces_subscriptions: bool,
+    pub(crate) subscriptions: Subscriptions,
+}
+
+/// What a gateway needs besides the input to continue a connection.
+pub(crate) struct Arrival {
+    pub(crate) session: Option<Bytes>,
+    pub(crate) subscriptions: Subscriptions,
+    /// For the first commands of the input; the rest just run.
+    pub(crate) verdicts: Vec<Verdict>,
+}
+
+/// The stream of a client that a standby relays.
+pub(crate) trait Relayed {
+    /// Sends what has been written since the last call, and the checkpoint, in one frame.
+    fn send(&mut self, checkpoint: Option<Checkpoint>);
+}
+
+impl Handover {
+    /// The caller has checked that the checkpoint lies within the input.
+    pub(crate) fn advance(&mut self, checkpoint: Checkpoint) {
+        self.input.advance(checkpoint.done);
+        if self.input.is_empty() {
+            self.input = BytesMut::new();
+        }
+        // A gateway that is still reading the queue reports only a part of it.
+        self.queued = self.queued.saturating_sub(checkpoint.done).max(checkpoint.queued);
+        self.doubtful = self.doubtful.saturating_sub(checkpoint.done);
+        // Copies, because the originals share the buffer of a whole batch.
+        if let Some(session) = checkpoint.session {
+            self.session = Some(Bytes::copy_from_slice(&session));
+        }
+        if checkpoint.replaces_subscriptions {
+            self.subscriptions.clear();
+        }
+        for (name, kinds) in checkpoint.subscriptions {
+            match kinds {
+                0 => self.subscriptions.remove(&name),
+                _ => self.subscriptions.insert(Bytes::copy_from_slice(&name), kinds),
+            };
+        }
+    }
+
+    pub(crate) fn has_unanswered_input(&self) -> bool {
+        self.input.len() > self.queued
+    }
+
+    pub(crate) fn arrival(&self) -> Arrival {
+        Arrival {
+            session: self.session.clone(),
+            subscriptions: self.subscriptions.clone(),
+            verdicts: verdict::judge(&TABLE, &self.input[..self.doubtful.max(self.queued)], self.queued),
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! The REST gateway without a listener, for a frontend that decides where each request is served.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use http::request::Parts;
+use metrics_exporter_prometheus::PrometheusHandle;
+use tercet_commands::Flag;
+use tokio_util::sync::CancellationToken;
+use tower::ServiceExt;
+
+use super::problem::{Kind, Problem};
+use super::{App, help, router, upstash};
+use crate::resp::command::table::{Entry, TABLE};
+use crate::resp::gateway::Gateway;
+
+/// An extension of requests that another frontend has received.
+#[derive(Clone, Copy)]
+pub(crate) struct Forwarded {
+    pub(crate) is_listener_loopback: bool,
+}
+
+pub(crate) struct Api {
+    app: Arc<App>,
+    router: Router,
+}
+
+impl Api {
+    /// Event streams and background work end at `shutdown`.
+    pub(crate) fn start(
+        gateway: Arc<Gateway>,
+        prometheus: Option<PrometheusHandle>,
+        shutdown: CancellationToken,
+    ) -> Self {
+        let listener = gateway.config.rest_listen.ip();
+        let app = App::start(gateway, Some(listener), prometheus, shutdown);
+        Self { router: router(app.clone()), app }
+    }
+
+    pub(crate) async fn call(&self, request: Request) -> Response {
+        let Ok(response) = self.router.clone().oneshot(request).await;
+        response
+    }
+
+    /// `/metrics`, for a client that has been admitted already.
+    pub(crate) fn metrics(&self) -> Response {
+        help::render_metrics(&self.app).into_response()
+    }
+}
+
+/// The command that the path names, in Upstash's protocol.
+fn path_command(request: &Parts) -> Option<&'static Entry> {
+    TABLE.find(request.uri.path().split('/').nth(1)?.as_bytes())
+}
+
+/// Whether a request surely changes nothing.
+pub(crate) fn only_reads(request: &Parts) -> bool {
+    request.method.is_safe() && path_command(request).is_none_or(|entry| entry.has(Flag::ReadOnly))
+}
+
+/// The answer to a request that was with the active frontend when that was lost.
+pub(crate) fn lost(request: &Parts) -> Response {
+    let kind = if only_reads(request) { Kind::ReadUnavailable } else { Kind::Uncertain };
+    let problem = Problem::new(kind, "the active frontend was lost before it answered");
+    match matches!(request.uri.path(), "/" | "/pipeline" | "/multi-exec") || path_command(request).is_some() {
+        true => upstash::Failure::from(problem).into_response(),
+        false => problem.into_response(),
+    }
+}

@@ -1,0 +1,181 @@
+//! When a standby claims the cluster. Pure: news and the time go in, a reason comes out.
+//!
+//! A needless claim is safe, but costs clients a pause and some UNCERTAIN answers.
+
+use std::time::Duration;
+
+/// How long the active frontend may be silent, or without its workers.
+pub(super) const SILENCE: Duration = Duration::from_secs(1);
+/// A longer gap between two looks means that this process was paused.
+const OWN_PAUSE: Duration = Duration::from_millis(600);
+/// How long a chosen successor has the cluster to itself.
+const SUCCESSOR_PATIENCE: Duration = Duration::from_millis(1_500);
+/// One failure may be a broken connection. The second is a failure to connect.
+const FAILURES: u32 = 2;
+/// A deposed frontend waits this long before it deposes the next one for having no workers. If
+/// the workers are overloaded, that is true of every frontend.
+const HOLD_DOWN: Duration = Duration::from_secs(10);
+
+/// Two heartbeats: how long the workers may take to report a frontend that has just become active.
+const HEARSAY_DELAY: Duration = Duration::from_secs(5);
+
+/// The outcome of polling the active frontend's address.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum News {
+    Alive,
+    /// Alive, but it cannot reach a majority of the workers.
+    CutOff,
+    /// It has handed over.
+    Released {
+        to_us: bool,
+    },
+    /// Another incarnation answers.
+    Replaced,
+    Unreachable,
+}
+
+/// What the workers' heartbeats say.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Workers {
+    /// A majority is alive.
+    pub(super) are_alive: bool,
+    /// A majority is in touch with a frontend that says it is active.
+    pub(super) hear_active: bool,
+    /// A majority knows no other frontend than this one.
+    pub(super) know_only_us: bool,
+}
+
+/// What one standby knows about one active incarnation.
+#[derive(Debug)]
+pub(super) struct Election {
+    deposed_at: Option<Duration>,
+    looked_at: Duration,
+    has_met: bool,
+    heard_at: Duration,
+    failures: u32,
+    /// The last answer, and since when it has been the same.
+    answer: Option<(News, Duration)>,
+}
+
+impl Election {
+    /// `deposed_at`: when this process last lost the cluster without handing it over.
+    pub(super) fn new(deposed_at: Option<Duration>, now: Duration) -> Self {
+        Self { deposed_at, looked_at: now, has_met: false, heard_at: now, failures: 0, answer: None }
+    }
+
+    pub(super) fn hear(&mut self, news: News, now: Duration) {
+        if news == News::Unreachable {
+            self.failures = self.failures.saturating_add(1);
+            return;
+        }
+        (self.failures, self.heard_at) = (0, now);
+        self.has_met |= news != News::Replaced;
+        if self.answer.is_none_or(|(last, _)| last != news) {
+            self.answer = Some((news, now));
+        }
+    }
+
+    /// Why to claim now, if at all. Call it several times a second.
+    pub(super) fn look(&mut self, workers: Workers, now: Duration) -> Option<&'static str> {
+        if now - std::mem::replace(&mut self.looked_at, now) > OWN_PAUSE {
+            *self = Self { has_met: self.has_met, ..Self::new(self.deposed_at, now) };
+        }
+        if workers.know_only_us {
+            return Some("the workers know no other frontend");
+        }
+        let may_depose = workers.are_alive && self.deposed_at.is_none_or(|at| now - at >= HOLD_DOWN);
+        let suspicion = match self.answer {
+            Some((News::Released { to_us: true }, _)) => return Some("the active frontend has handed over"),
+            Some((News::Released { .. }, since)) => {
+                return (now - since >= SUCCESSOR_PATIENCE)
+                    .then_some("the chosen successor has not taken over");
+            }
+            Some((News::Replaced, _)) if self.deposed_at.is_none() => {
+                return Some("the active frontend has restarted");
+            }
+            Some((News::Replaced, _)) => "another frontend answers at the active one's address",
+            Some((News::CutOff, since)) if may_depose && now - since >= SILENCE => {
+                "the active frontend has lost the workers"
+            }
+            _ if self.failures >= FAILURES => "the active frontend cannot be reached",
+            _ if now - self.heard_at >= SILENCE => "the active frontend is silent",
+            _ => return None,
+        };
+        // Two frontends that reach the workers but not each other must not take turns forever. So
+        // one that has never reached the active frontend goes by what the workers hear.
+        let is_missed = !workers.hear_active && self.deposed_at.is_none_or(|at| now - at >= HEARSAY_DELAY);
+        (self.has_met || is_missed).then_some(suspicion)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const USUAL: Workers = Workers { are_alive: true, hear_active: true, know_only_us: false };
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    fn met() -> Election {
+        let mut election = Election::new(None, ms(0));
+        election.hear(News::Alive, ms(0));
+        election
+    }
+
+    /// When it claims, if it gets this news every 100 ms for a minute.
+    fn claims_at(mut election: Election, news: Option<News>, workers: Workers) -> Option<u64> {
+        (0..60_000).step_by(100).find(|now| {
+            news.inspect(|news| election.hear(*news, ms(*now)));
+            election.look(workers, ms(*now)).is_some()
+        })
+    }
+
+    #[test]
+    fn each_kind_of_news_has_its_delay() {
+        for (news, expected) in [
+            (Some(News::Alive), None),
+            (None, Some(1_000)),
+            (Some(News::Unreachable), Some(100)),
+            (Some(News::Replaced), Some(0)),
+            (Some(News::CutOff), Some(1_000)),
+            (Some(News::Released { to_us: true }), Some(0)),
+            (Some(News::Released { to_us: false }), Some(1_500)),
+        ] {
+            assert_eq!(claims_at(met(), news, USUAL), expected, "{news:?}");
+        }
+    }
+
+    #[test]
+    fn a_standby_does_not_take_its_own_pause_for_silence() {
+        let mut election = met();
+        let claimed = (30_000..).step_by(100).find(|now| election.look(USUAL, ms(*now)).is_some());
+        assert_eq!(claimed, Some(31_000));
+    }
+
+    #[test]
+    fn frontends_that_cannot_reach_each_other_do_not_take_turns() {
+        for news in [None, Some(News::Unreachable), Some(News::Replaced)] {
+            let deposed = || Election::new(Some(ms(0)), ms(0));
+            assert_eq!(claims_at(deposed(), news, USUAL), None, "{news:?}");
+            assert!(
+                claims_at(deposed(), news, Workers { hear_active: false, ..USUAL }).is_some(),
+                "{news:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_frontend_that_restarts_does_not_wait_for_its_former_self() {
+        let started = || Election::new(None, ms(0));
+        assert_eq!(claims_at(started(), None, Workers { know_only_us: true, ..USUAL }), Some(0));
+        assert_eq!(claims_at(started(), Some(News::Replaced), USUAL), Some(0));
+    }
+
+    #[test]
+    fn workers_that_fail_everybody_cause_no_stream_of_claims() {
+        assert_eq!(claims_at(met(), Some(News::CutOff), Workers::default()), None);
+        assert_eq!(claims_at(Election::new(Some(ms(0)), ms(0)), Some(News::CutOff), USUAL), Some(10_000));
+    }
+}

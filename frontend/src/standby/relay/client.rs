@@ -1,0 +1,240 @@
+//! A Redis client's socket, from accept to close. It follows the route: served by a local gateway,
+//! relayed, or waiting for the next active frontend.
+
+use std::future::poll_fn;
+use std::io;
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tercet_proto::frontends::{Input, Output as Frame};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::uplink::{Tunnel, Uplink};
+use super::{Credit, WINDOW_BYTES, wire};
+use crate::resp::clients::Peer;
+use crate::resp::connection::{self, Connection, End, PARTIAL_BYTES_MAX};
+use crate::resp::gateway::Gateway;
+use crate::resp::handover::Handover;
+use crate::resp::output::{Output, SLOW_READER_DEADLINE};
+use crate::resp::server;
+use crate::standby::{Route, Shared};
+
+/// Above all that the active frontend lets a client have unanswered.
+const INPUT_BYTES_MAX: usize = 2 * PARTIAL_BYTES_MAX;
+/// How long input is discarded after the last reply. Closing with unread input resets the
+/// connection, and the client might never read that reply.
+const LINGER: Duration = Duration::from_millis(250);
+
+const UNAVAILABLE: &[u8] = b"-LOADING no active frontend can be reached; nothing was done\r\n";
+const UNCERTAIN: &[u8] = b"-UNCERTAIN the active frontend was lost, and no other one can be reached\r\n";
+
+/// `Continue`: go on with the next route. `Break`: send what is left, and close.
+type Step = io::Result<ControlFlow<()>>;
+
+pub(in crate::standby) async fn serve<S>(stream: S, peer: Peer, shared: Arc<Shared>)
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let mut client = Client {
+        stream,
+        peer,
+        handover: Handover::default(),
+        output: Output::new(SLOW_READER_DEADLINE),
+        is_input_complete: false,
+    };
+    if let Err(error) = client.follow(&shared).await {
+        tracing::debug!(%error, remote = client.peer.remote, "client connection lost");
+    }
+}
+
+struct Client<S> {
+    stream: S,
+    peer: Peer,
+    handover: Handover,
+    output: Output,
+    is_input_complete: bool,
+}
+
+/// The state of one client on one uplink.
+struct Relaying<'a> {
+    tunnel: Tunnel<'a>,
+    /// How much of the handover's input has been sent, and how much of it is without credit.
+    sent: usize,
+    in_flight: usize,
+    has_sent_last: bool,
+    credit: Credit,
+    /// The client has been given output that no checkpoint accounts for.
+    is_past_checkpoint: bool,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
+    async fn follow(&mut self, shared: &Shared) -> io::Result<()> {
+        let mut routes = shared.route.subscribe();
+        loop {
+            let route = routes.borrow_and_update().clone();
+            let is_new = self.handover.session.is_none();
+            let is_unavailable = matches!(route, Route::Loading(_)) && !is_new;
+            let step = match route {
+                Route::Local(gateways) | Route::Loading(gateways) if !is_unavailable => {
+                    if is_new && let Err(refusal) = server::admit(&gateways.resp, &self.peer) {
+                        self.output.buf.extend_from_slice(refusal);
+                        break;
+                    }
+                    match Box::pin(self.run_local(&gateways.resp)).await {
+                        true => Continue(()),
+                        false => return Ok(()),
+                    }
+                }
+                Route::Relay(uplink) => self.relay(&uplink, shared.closing.child_token()).await?,
+                _ => Continue(()),
+            };
+            if step.is_break() || self.wait(&mut routes, is_unavailable, &shared.closing).await?.is_break() {
+                break;
+            }
+        }
+        timeout(SLOW_READER_DEADLINE, async {
+            self.stream.write_all(&self.output.buf).await?;
+            self.stream.shutdown().await
+        })
+        .await??;
+        let _ = timeout(LINGER, tokio::io::copy(&mut self.stream, &mut tokio::io::sink())).await;
+        Ok(())
+    }
+
+    /// Returns whether the connection has to move on.
+    async fn run_local(&mut self, gateway: &Arc<Gateway>) -> bool {
+        let (peer, arrival) = (self.peer.clone(), self.handover.arrival());
+        let Some(connection) = Connection::arrive(&mut self.stream, gateway.clone(), peer, arrival).await
+        else {
+            return false;
+        };
+        let end = connection.run_local(&mut self.handover, &mut self.output).await;
+        let has_moved = matches!(end, End::Moved);
+        server::report(end, &self.peer.remote, gateway);
+        has_moved
+    }
+
+    /// Waits for the next route. While none is in sight, only idle clients may stay.
+    async fn wait(
+        &mut self,
+        routes: &mut watch::Receiver<Route>,
+        is_unavailable: bool,
+        closing: &CancellationToken,
+    ) -> Step {
+        let (mut changed, mut closing) = (pin!(routes.changed()), pin!(closing.cancelled()));
+        poll_fn(|cx| {
+            if changed.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(Ok(Continue(())));
+            }
+            while self.output.poll_write(&mut self.stream, cx)? > 0 {}
+            while !self.handover.has_unanswered_input() && self.read(cx)? {}
+            let Handover { doubtful, queued, .. } = self.handover;
+            match self.handover.has_unanswered_input() {
+                true if is_unavailable => {
+                    self.output.buf.extend_from_slice(if doubtful > queued {
+                        UNCERTAIN
+                    } else {
+                        UNAVAILABLE
+                    });
+                }
+                false if self.is_input_complete || closing.as_mut().poll(cx).is_ready() => {}
+                _ => return Poll::Pending,
+            }
+            Poll::Ready(Ok(Break(())))
+        })
+        .await
+    }
+
+    async fn relay(&mut self, uplink: &Uplink, closing: CancellationToken) -> Step {
+        let Some(tunnel) = uplink.open(wire::open(&self.peer, self.handover.arrival())) else {
+            return Ok(Continue(()));
+        };
+        let mut relaying = Relaying {
+            tunnel,
+            sent: 0,
+            in_flight: 0,
+            has_sent_last: false,
+            credit: Credit::default(),
+            is_past_checkpoint: false,
+        };
+        let mut closing = pin!(closing.cancelled());
+        poll_fn(|cx| {
+            while let Poll::Ready(frame) = relaying.tunnel.frames.poll_recv(cx) {
+                if let Some(step) = self.receive(&mut relaying, frame) {
+                    return Poll::Ready(Ok(step));
+                }
+            }
+            while let written @ 1.. = self.output.poll_write(&mut self.stream, cx)? {
+                if let Some(credit) = relaying.credit.consume(written) {
+                    relaying.tunnel.send(Input { credit, ..Input::default() });
+                }
+            }
+            self.output.shrink();
+            while self.send(&mut relaying) && self.read(cx)? {}
+            if !self.is_input_complete && closing.as_mut().poll(cx).is_ready() {
+                self.is_input_complete = true;
+                self.send(&mut relaying);
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Takes a frame, or the loss of the uplink. Returns what to do if that ends the relaying.
+    fn receive(&mut self, relaying: &mut Relaying<'_>, frame: Option<Frame>) -> Option<ControlFlow<()>> {
+        let Some(frame) = frame else {
+            self.handover.doubtful = self.handover.doubtful.max(relaying.sent);
+            return Some(if relaying.is_past_checkpoint { Break(()) } else { Continue(()) });
+        };
+        self.output.buf.extend_from_slice(&frame.data);
+        relaying.is_past_checkpoint |= !frame.data.is_empty();
+        if let Some(checkpoint) = frame.checkpoint {
+            let Some(checkpoint) = wire::checkpoint_from_wire(checkpoint, relaying.sent) else {
+                return Some(Break(()));
+            };
+            relaying.sent -= checkpoint.done;
+            relaying.is_past_checkpoint = false;
+            self.handover.advance(checkpoint);
+        }
+        relaying.in_flight = relaying.in_flight.saturating_sub(frame.credit as usize);
+        if frame.is_released { Some(Continue(())) } else { frame.is_closed.then_some(Break(())) }
+    }
+
+    /// Sends as much input as the window allows. Returns whether that was all.
+    fn send(&self, relaying: &mut Relaying<'_>) -> bool {
+        let unsent = &self.handover.input[relaying.sent..];
+        let len = unsent.len().min(WINDOW_BYTES - relaying.in_flight);
+        let is_last = len == unsent.len() && self.is_input_complete && !relaying.has_sent_last;
+        if len > 0 || is_last {
+            relaying.tunnel.send(Input {
+                data: Bytes::copy_from_slice(&unsent[..len]),
+                is_last,
+                ..Input::default()
+            });
+            relaying.sent += len;
+            relaying.in_flight += len;
+            relaying.has_sent_last |= is_last;
+        }
+        len == unsent.len()
+    }
+
+    /// Returns whether there was news from the socket.
+    fn read(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
+        if self.is_input_complete {
+            return Ok(false);
+        }
+        if self.handover.input.len() > INPUT_BYTES_MAX {
+            return Err(io::Error::other("too much input is unanswered"));
+        }
+        let read = connection::read_into(&mut self.stream, &mut self.handover.input, cx)?;
+        self.is_input_complete = read == Poll::Ready(0);
+        Ok(read.is_ready())
+    }
+}

@@ -1,0 +1,212 @@
+//! Routes HTTP requests. A standby forwards each as a gRPC call of its own, with both bodies
+//! streamed.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use hyper::body::{Body as _, Frame, SizeHint};
+use tercet_proto::frontends::{HttpHead, HttpHeader, HttpPart};
+use tonic::{Status, Streaming};
+
+use super::uplink::Uplink;
+use crate::resp::failover::HOLD;
+use crate::rest::api::{self, Forwarded};
+use crate::standby::election::SILENCE;
+use crate::standby::{Route, Shared};
+
+const PART_BYTES_MAX: usize = 64 * 1024;
+
+/// Answers a request that this frontend has received.
+pub(in crate::standby) async fn serve(shared: Arc<Shared>, request: Request) -> Response {
+    let is_metrics = request.uri().path() == "/metrics";
+    let is_about_process = is_metrics || request.uri().path() == "/healthz";
+    let Some(own) = is_about_process.then(|| shared.own.borrow().clone()).flatten() else {
+        return route(&shared, request).await;
+    };
+    let (head, body) = request.into_parts();
+    let route = shared.route.borrow().clone();
+    if let Route::Relay(uplink) = route
+        && is_metrics
+        && head.method == Method::GET
+    {
+        // Only the active frontend knows the users, so it decides who may read the metrics.
+        let asked = tokio::time::timeout(SILENCE, forward(&shared, uplink, &head, Body::empty()));
+        match Box::pin(asked).await {
+            Ok(Some(response)) if response.status().is_success() => return own.rest.metrics(),
+            Ok(Some(refusal)) => return refusal,
+            Ok(None) | Err(_) => {}
+        }
+    }
+    own.rest.call(Request::from_parts(head, body)).await
+}
+
+/// Answers a request that a standby has received. If this frontend has left service meanwhile, it
+/// passes the request on in turn.
+pub(in crate::standby) async fn serve_forwarded(
+    shared: &Shared,
+    mut parts: Streaming<HttpPart>,
+) -> Result<impl Stream<Item = HttpPart> + Send + use<>, Status> {
+    let request = parts.message().await?.and_then(|first| {
+        let head = first.head?;
+        let mut request = Request::new(Received::body(parts.boxed(), head.body_length));
+        *request.method_mut() = head.method.parse().ok()?;
+        *request.uri_mut() = head.target.parse().ok()?;
+        *request.headers_mut() = headers_from_wire(head.headers)?;
+        request.extensions_mut().insert(Forwarded { is_listener_loopback: head.is_listener_loopback });
+        Some(request)
+    });
+    let request = request.ok_or_else(|| Status::invalid_argument("malformed HTTP request"))?;
+    let (head, body) = route(shared, request).await.into_parts();
+    Ok(to_parts(HttpHead { status: head.status.as_u16().into(), ..HttpHead::default() }, &head.headers, body))
+}
+
+async fn route(shared: &Shared, request: Request) -> Response {
+    let (head, mut body) = request.into_parts();
+    let mut routes = shared.route.subscribe();
+    loop {
+        let route = routes.borrow_and_update().clone();
+        match route {
+            Route::Local(gateways) if gateways.resp.failover.holds(Instant::now()) => {
+                tokio::time::sleep(HOLD).await;
+                continue;
+            }
+            Route::Local(gateways) | Route::Loading(gateways) => {
+                let _under_way = gateways.requests.token();
+                if !gateways.requests.is_closed() {
+                    return gateways.rest.call(Request::from_parts(head, body)).await;
+                }
+            }
+            Route::Relay(uplink) if !uplink.is_lost() => {
+                let is_repeatable = api::only_reads(&head) && body.is_end_stream();
+                if let Some(response) =
+                    Box::pin(forward(shared, uplink, &head, std::mem::take(&mut body))).await
+                {
+                    return response;
+                }
+                // If the route stays, only this call has failed, and would fail again.
+                if !is_repeatable || tokio::time::timeout(SILENCE, routes.changed()).await.is_err() {
+                    return api::lost(&head);
+                }
+                continue;
+            }
+            Route::Relay(_) | Route::Wait => {}
+        }
+        // `shared` holds the sender.
+        let _ = routes.changed().await;
+    }
+}
+
+/// `None` if the active frontend was lost before it answered.
+async fn forward(shared: &Shared, uplink: Arc<Uplink>, request: &Parts, body: Body) -> Option<Response> {
+    let is_listener_loopback = match request.extensions.get::<Forwarded>() {
+        Some(forwarded) => forwarded.is_listener_loopback,
+        None => shared.config.rest_listen.ip().to_canonical().is_loopback(),
+    };
+    let (method, target) = (request.method.to_string(), request.uri.to_string());
+    let head = HttpHead { method, target, is_listener_loopback, ..HttpHead::default() };
+    let call = uplink.peer.request(to_parts(head, &request.headers, body));
+    let mut client = uplink.peer.client();
+    let answered = async move {
+        let mut parts = client.forward(call).await.ok()?.into_inner();
+        Some((parts.message().await.ok()??.head?, parts))
+    };
+    let (head, parts) = uplink.lost.run_until_cancelled(answered).await??;
+    let headers = headers_from_wire(head.headers)?;
+    let mut parts = parts.take_until(async move { uplink.lost().await }).boxed();
+    if headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream") {
+        // It never ends by itself, and would hold up a shutdown.
+        parts = parts.take_until(shared.closing.clone().cancelled_owned()).boxed();
+    }
+    let mut response = Response::new(Received::body(parts, head.body_length));
+    *response.status_mut() = StatusCode::from_u16(head.status.try_into().ok()?).ok()?;
+    *response.headers_mut() = headers;
+    Some(response)
+}
+
+fn to_parts(head: HttpHead, headers: &HeaderMap, body: Body) -> impl Stream<Item = HttpPart> + Send + use<> {
+    let headers = headers.iter().map(|(name, value)| HttpHeader {
+        name: name.to_string(),
+        value: Bytes::copy_from_slice(value.as_bytes()),
+    });
+    let head = HttpHead { headers: headers.collect(), body_length: body.size_hint().exact(), ..head };
+    let data = stream::unfold(Some((body.into_data_stream(), Bytes::new())), |state| async move {
+        let (mut body, mut chunk) = state?;
+        while chunk.is_empty() {
+            match body.next().await {
+                Some(next) => chunk = next.ok()?,
+                None => return Some((HttpPart { is_last: true, ..HttpPart::default() }, None)),
+            }
+        }
+        let data = chunk.split_to(chunk.len().min(PART_BYTES_MAX));
+        Some((HttpPart { data, ..HttpPart::default() }, Some((body, chunk))))
+    });
+    stream::iter([HttpPart { head: Some(head), ..HttpPart::default() }]).chain(data)
+}
+
+fn headers_from_wire(headers: Vec<HttpHeader>) -> Option<HeaderMap> {
+    let mut map = HeaderMap::new();
+    for HttpHeader { name, value } in headers {
+        map.try_append(HeaderName::try_from(name).ok()?, HeaderValue::from_maybe_shared(value).ok()?).ok()?;
+    }
+    Some(map)
+}
+
+/// A body that arrives in parts. It keeps the original's length, which limits are checked against.
+struct Received {
+    parts: Option<BoxStream<'static, Result<HttpPart, Status>>>,
+    remaining: Option<u64>,
+}
+
+impl Received {
+    fn body(parts: BoxStream<'static, Result<HttpPart, Status>>, length: Option<u64>) -> Body {
+        Body::new(Self { parts: Some(parts), remaining: length })
+    }
+}
+
+/// Reads the end of a call whose body is complete. Dropping it earlier resets its HTTP/2 stream,
+/// and a peer takes many resets for an attack and closes the connection.
+impl Drop for Received {
+    fn drop(&mut self) {
+        if let (Some(0), Some(parts)) = (self.remaining, self.parts.take()) {
+            tokio::spawn(tokio::time::timeout(SILENCE, parts.count()));
+        }
+    }
+}
+
+impl hyper::body::Body for Received {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let is_complete = self.is_end_stream();
+        let Some(parts) = self.parts.as_mut().filter(|_| !is_complete) else { return Poll::Ready(None) };
+        let part = ready!(parts.poll_next_unpin(cx))
+            .unwrap_or_else(|| Err(Status::aborted("the body broke off")))?;
+        self.remaining = match part.is_last {
+            true => Some(0),
+            false => self.remaining.map(|bytes| bytes.saturating_sub(part.data.len() as u64)),
+        };
+        Poll::Ready(Some(Ok(Frame::data(part.data))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.remaining == Some(0)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.remaining.map_or_else(SizeHint::new, SizeHint::with_exact)
+    }
+}

@@ -1,0 +1,53 @@
+//! Carries clients' traffic from a standby to the active frontend.
+//!
+//! ```text
+//! socket ─▶ client ─┐                              ┌─▶ port ─▶ Connection
+//! socket ─▶ client ─┴─▶ uplink ══ one stream ══════┴─▶ port ─▶ Connection
+//! ```
+//!
+//! The standby passes bytes on without parsing them, and keeps them until a checkpoint says that
+//! they are answered (see [`crate::resp::handover`]). Each connection has its own window in both
+//! directions, so a slow client holds up nobody else. The windows also bound the queues.
+
+pub(super) mod client;
+pub(super) mod http;
+pub(super) mod port;
+pub(super) mod uplink;
+mod wire;
+
+use futures_util::{Stream, stream};
+use tokio::sync::mpsc;
+
+/// A sender stops once this many bytes of a connection are without credit.
+const WINDOW_BYTES: usize = 256 * 1024;
+/// A batch is closed once it has this many bytes.
+const BATCH_BYTES: usize = 256 * 1024;
+
+/// Consumed bytes that the sender has not been told of.
+#[derive(Default)]
+struct Credit(usize);
+
+impl Credit {
+    /// Returns the credit to send, once it is worth a frame.
+    fn consume(&mut self, bytes: usize) -> Option<u64> {
+        self.0 += bytes;
+        (self.0 >= WINDOW_BYTES / 4).then(|| std::mem::take(&mut self.0) as u64)
+    }
+}
+
+/// Groups the frames that are ready at about the same time.
+fn batches<T: prost::Message>(frames: mpsc::UnboundedReceiver<T>) -> impl Stream<Item = Vec<T>> {
+    stream::unfold(frames, |mut frames| async move {
+        let first = frames.recv().await?;
+        // Let the other connections that are ready add theirs.
+        tokio::task::yield_now().await;
+        let (mut bytes, mut batch) = (first.encoded_len(), vec![first]);
+        while bytes < BATCH_BYTES
+            && let Ok(frame) = frames.try_recv()
+        {
+            bytes += frame.encoded_len();
+            batch.push(frame);
+        }
+        Some((batch, frames))
+    })
+}

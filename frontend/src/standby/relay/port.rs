@@ -1,0 +1,186 @@
+//! The active frontend's end of the relay stream. Each relayed client is an ordinary
+//! [`Connection`] there, over a [`Port`] instead of a socket.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use bytes::{Buf, Bytes, BytesMut};
+use futures_util::{Stream, StreamExt};
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use tercet_proto::frontends::{Input, InputBatch, Open, Output, OutputBatch};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::Streaming;
+
+use super::{Credit, WINDOW_BYTES, wire};
+use crate::resp::connection::{Connection, End};
+use crate::resp::gateway::Gateway;
+use crate::resp::handover::{Checkpoint, Relayed};
+use crate::resp::output::OUTPUT_BYTES_MAX;
+use crate::resp::server;
+
+/// Output up to this size goes into one frame with its checkpoint. So only a reply that is larger
+/// than a connection's output buffer can be cut in two by a crash.
+const FRAME_BYTES_MAX: usize = 2 * OUTPUT_BYTES_MAX;
+
+/// Serves the clients of one standby until its stream ends.
+pub(in crate::standby) fn serve(
+    gateway: Arc<Gateway>,
+    mut batches: Streaming<InputBatch>,
+) -> impl Stream<Item = OutputBatch> {
+    let (frames, queue) = mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        let mut ports = HashMap::new();
+        while let Ok(Some(batch)) = batches.message().await {
+            for mut frame in batch.frames {
+                let id = frame.connection;
+                if let Some(open) = frame.open.take() {
+                    let port = Port::new(id, frames.clone());
+                    let received = port.received.clone();
+                    let task = tokio::spawn(port.serve(*open, gateway.clone()));
+                    ports.insert(id, (received, AbortOnDropHandle::new(task)));
+                }
+                if frame.is_reset || ports.get(&id).is_some_and(|(received, _)| !received.lock().add(frame)) {
+                    ports.remove(&id);
+                }
+            }
+        }
+    });
+    super::batches(queue).map(|frames| OutputBatch { frames })
+}
+
+/// What the standby has sent for one connection.
+#[derive(Default)]
+struct Received {
+    input: BytesMut,
+    is_complete: bool,
+    /// Bytes of output without credit.
+    in_flight: usize,
+    waker: Option<Waker>,
+}
+
+impl Received {
+    /// Returns whether the standby has kept to its window.
+    fn add(&mut self, frame: Input) -> bool {
+        self.input.extend_from_slice(&frame.data);
+        self.is_complete |= frame.is_last;
+        self.in_flight = self.in_flight.saturating_sub(frame.credit as usize);
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+        self.input.len() <= WINDOW_BYTES
+    }
+
+    fn pending<T>(&mut self, cx: &Context<'_>) -> Poll<T> {
+        self.waker = Some(cx.waker().clone());
+        Poll::Pending
+    }
+}
+
+struct Port {
+    id: u64,
+    received: Arc<Mutex<Received>>,
+    credit: Credit,
+    /// Waits for [`Relayed::send`].
+    written: Vec<u8>,
+    frames: mpsc::UnboundedSender<Output>,
+}
+
+impl Port {
+    fn new(id: u64, frames: mpsc::UnboundedSender<Output>) -> Self {
+        Self { id, received: Arc::default(), credit: Credit::default(), written: Vec::new(), frames }
+    }
+
+    async fn serve(mut self, open: Open, gateway: Arc<Gateway>) {
+        let (peer, arrival) = wire::arrival(open);
+        if arrival.session.is_none()
+            && let Err(refusal) = server::admit(&gateway, &peer)
+        {
+            return self.emit(Output { data: Bytes::from_static(refusal), ..Output::default() });
+        }
+        let Some(connection) = Connection::arrive(&mut self, gateway.clone(), peer.clone(), arrival).await
+        else {
+            return;
+        };
+        match connection.run_relayed().await {
+            (End::Moved, mut data, checkpoint) => {
+                while data.len() > FRAME_BYTES_MAX {
+                    self.emit(Output { data: data.split_to(OUTPUT_BYTES_MAX), ..Output::default() });
+                }
+                let checkpoint = checkpoint.map(wire::checkpoint_to_wire);
+                self.emit(Output { data, checkpoint, is_released: true, ..Output::default() });
+            }
+            (end, ..) => server::report(end, &peer.remote, &gateway),
+        }
+    }
+
+    fn emit(&self, frame: Output) {
+        let _ = self.frames.send(Output { connection: self.id, ..frame });
+    }
+}
+
+/// The standby ignores this for a connection that has been released.
+impl Drop for Port {
+    fn drop(&mut self) {
+        self.emit(Output { is_closed: true, ..Output::default() });
+    }
+}
+
+impl Relayed for &mut Port {
+    fn send(&mut self, checkpoint: Option<Checkpoint>) {
+        if !self.written.is_empty() || checkpoint.is_some() {
+            let data = std::mem::take(&mut self.written).into();
+            self.emit(Output {
+                data,
+                checkpoint: checkpoint.map(wire::checkpoint_to_wire),
+                ..Output::default()
+            });
+        }
+    }
+}
+
+impl AsyncRead for Port {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let mut received = this.received.lock();
+        if received.input.is_empty() && !received.is_complete {
+            received.input = BytesMut::new();
+            return received.pending(cx);
+        }
+        let len = received.input.len().min(buf.remaining());
+        buf.put_slice(&received.input[..len]);
+        received.input.advance(len);
+        if let Some(credit) = this.credit.consume(len) {
+            this.emit(Output { credit, ..Output::default() });
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Port {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        let mut received = this.received.lock();
+        if received.in_flight >= WINDOW_BYTES {
+            return received.pending(cx);
+        }
+        let len = if buf.len() <= FRAME_BYTES_MAX { buf.len() } else { OUTPUT_BYTES_MAX };
+        received.in_flight += len;
+        this.written.extend_from_slice(&buf[..len]);
+        Poll::Ready(Ok(len))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    /// The standby does the lingering.
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.received.lock().is_complete = true;
+        Poll::Ready(Ok(()))
+    }
+}

@@ -1,0 +1,107 @@
+//! The standby's end of the relay stream.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use futures_util::StreamExt;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use tercet_proto::frontends::{Input, InputBatch, Open, Output, OutputBatch};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tonic::{Status, Streaming};
+
+use crate::standby::peer::{Peer, in_time};
+
+/// Where the frames of each connection go; `None` once the stream has ended.
+type Receivers = Mutex<Option<HashMap<u64, mpsc::UnboundedSender<Output>>>>;
+
+/// The stream ends when this is dropped.
+pub(in crate::standby) struct Uplink {
+    pub(super) peer: Peer,
+    frames: mpsc::UnboundedSender<Input>,
+    receivers: Arc<Receivers>,
+    next_id: AtomicU64,
+    pub(super) lost: CancellationToken,
+}
+
+impl Uplink {
+    pub(in crate::standby) async fn connect(peer: Peer) -> Result<Arc<Self>, Status> {
+        let (frames, queue) = mpsc::unbounded_channel();
+        let lost = CancellationToken::new();
+        let batches = super::batches(queue).map(|frames| InputBatch { frames });
+        let batches = batches.take_until(lost.clone().cancelled_owned());
+        let replies = in_time(peer.client().relay(peer.request(batches))).await?.into_inner();
+        let receivers = Arc::new(Mutex::new(Some(HashMap::new())));
+        tokio::spawn(receive(replies, receivers.clone(), lost.clone()));
+        Ok(Arc::new(Self { peer, frames, receivers, next_id: AtomicU64::new(0), lost }))
+    }
+
+    /// Stops waiting for replies.
+    pub(in crate::standby) fn give_up(&self) {
+        self.lost.cancel();
+    }
+
+    pub(in crate::standby) fn is_lost(&self) -> bool {
+        self.lost.is_cancelled()
+    }
+
+    pub(in crate::standby) async fn lost(&self) {
+        self.lost.cancelled().await;
+    }
+
+    /// `None` if the stream has ended.
+    pub(super) fn open(&self, open: Open) -> Option<Tunnel<'_>> {
+        let (id, (sender, frames)) =
+            (self.next_id.fetch_add(1, Ordering::Relaxed), mpsc::unbounded_channel());
+        self.receivers.lock().as_mut().filter(|_| !self.is_lost())?.insert(id, sender);
+        let tunnel = Tunnel { uplink: self, id, frames };
+        tunnel.send(Input { open: Some(Box::new(open)), ..Input::default() });
+        Some(tunnel)
+    }
+}
+
+impl Drop for Uplink {
+    fn drop(&mut self) {
+        self.give_up();
+    }
+}
+
+async fn receive(mut replies: Streaming<OutputBatch>, receivers: Arc<Receivers>, lost: CancellationToken) {
+    let deliver = async {
+        while let Ok(Some(batch)) = replies.message().await {
+            let receivers = receivers.lock();
+            for frame in batch.frames {
+                if let Some(receiver) = receivers.as_ref().and_then(|all| all.get(&frame.connection)) {
+                    let _ = receiver.send(frame);
+                }
+            }
+        }
+    };
+    lost.run_until_cancelled(deliver).await;
+    lost.cancel();
+    receivers.lock().take();
+}
+
+/// One connection's share of an uplink.
+pub(super) struct Tunnel<'a> {
+    uplink: &'a Uplink,
+    id: u64,
+    /// Ends when the uplink is lost.
+    pub(super) frames: mpsc::UnboundedReceiver<Output>,
+}
+
+impl Tunnel<'_> {
+    pub(super) fn send(&self, frame: Input) {
+        let _ = self.uplink.frames.send(Input { connection: self.id, ..frame });
+    }
+}
+
+impl Drop for Tunnel<'_> {
+    fn drop(&mut self) {
+        self.send(Input { is_reset: true, ..Input::default() });
+        if let Some(receivers) = &mut *self.uplink.receivers.lock() {
+            receivers.remove(&self.id);
+        }
+    }
+}

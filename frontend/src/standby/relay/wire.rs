@@ -1,0 +1,54 @@
+//! Conversions between [`crate::resp::handover`] and its messages.
+
+use tercet_proto::frontends as wire;
+
+use crate::resp::clients::Peer;
+use crate::resp::handover::{Arrival, Checkpoint, Subscriptions, Verdict};
+
+pub(super) fn open(peer: &Peer, arrival: Arrival) -> wire::Open {
+    wire::Open {
+        remote: peer.remote.clone(),
+        local: peer.local.clone(),
+        session: arrival.session,
+        subscriptions: to_wire(arrival.subscriptions),
+        verdicts: arrival.verdicts.into_iter().map(|verdict| verdict as u8).collect(),
+    }
+}
+
+pub(super) fn arrival(open: wire::Open) -> (Peer, Arrival) {
+    let arrival = Arrival {
+        session: open.session,
+        subscriptions: from_wire(open.subscriptions),
+        verdicts: open.verdicts.into_iter().map(Verdict::from_byte).collect(),
+    };
+    (Peer { remote: open.remote, local: open.local, fd: -1 }, arrival)
+}
+
+pub(super) fn checkpoint_to_wire(checkpoint: Checkpoint) -> wire::Checkpoint {
+    wire::Checkpoint {
+        done: checkpoint.done as u64,
+        queued: checkpoint.queued as u64,
+        session: checkpoint.session,
+        replaces_subscriptions: checkpoint.replaces_subscriptions,
+        subscriptions: to_wire(checkpoint.subscriptions),
+    }
+}
+
+/// `None` if it claims to answer more than the `sent` bytes.
+pub(super) fn checkpoint_from_wire(checkpoint: wire::Checkpoint, sent: usize) -> Option<Checkpoint> {
+    (checkpoint.done.checked_add(checkpoint.queued)? <= sent as u64).then(|| Checkpoint {
+        done: checkpoint.done as usize,
+        queued: checkpoint.queued as usize,
+        session: checkpoint.session,
+        replaces_subscriptions: checkpoint.replaces_subscriptions,
+        subscriptions: from_wire(checkpoint.subscriptions),
+    })
+}
+
+fn to_wire(subscriptions: Subscriptions) -> Vec<wire::Subscription> {
+    subscriptions.into_iter().map(|(name, kinds)| wire::Subscription { name, kinds }).collect()
+}
+
+fn from_wire(subscriptions: Vec<wire::Subscription>) -> Subscriptions {
+    subscriptions.into_iter().map(|subscription| (subscription.name, subscription.kinds)).collect()
+}

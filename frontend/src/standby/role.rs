@@ -1,0 +1,513 @@
+//! The life of a frontend process: stand by, claim, recover, serve, leave, and stand by again.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt};
+use metrics_exporter_prometheus::PrometheusHandle;
+use tercet_common::ring_config::Active;
+use tercet_common::{RingConfig, metrics};
+use tercet_proto::frontends::{Claim, Inheritance, Phase, Release, Report};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Interval, MissedTickBehavior, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::election::{Election, News, SILENCE, Workers};
+use super::instance::Instance;
+use super::watcher::{self, ANYBODY, Watcher, or_never};
+use super::{REPORTS_MAX, Route, Shared};
+use crate::coordinator::status::FrontendStatus;
+use crate::membership::beat::Report as Beat;
+use crate::membership::{Health, MembershipHandle, Standing};
+use crate::resp::command::server::announce_switch;
+
+const TICK: Duration = Duration::from_millis(100);
+/// How long commands wait for the next active frontend before they get errors.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// A standby that has not polled for this long is forgotten.
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(1);
+/// After a pause of this process, how long commands wait for news of a successor.
+const CATCH_UP: Duration = Duration::from_millis(300);
+/// How long commands wait for the subscribers of the previous frontend.
+const LISTENERS_PATIENCE: Duration = Duration::from_millis(200);
+/// How long the previous frontend is sent the news that it has been replaced.
+const NOTIFY_PATIENCE: Duration = Duration::from_secs(60);
+
+pub(crate) struct Role {
+    shared: Arc<Shared>,
+    membership: Arc<MembershipHandle>,
+    prometheus: Option<PrometheusHandle>,
+    shutdown: CancellationToken,
+    is_stopping: bool,
+    origin: Instant,
+    tick: Interval,
+    ring: watch::Receiver<Option<Arc<RingConfig>>>,
+    reports: mpsc::Receiver<Report>,
+    instance: Instance,
+    /// Earlier instances that are still stopping.
+    retired: TaskTracker,
+    phase: Phase,
+    /// The newest claim that the workers or another frontend have told of, and the one before it.
+    claim: Option<Claim>,
+    previous: Option<Claim>,
+    release: Option<Release>,
+    inheritance: Option<Inheritance>,
+    deposed_at: Option<Duration>,
+    /// Since when the route has been [`Route::Wait`].
+    waiting_since: Option<Instant>,
+    /// The last report of each standby, by name.
+    standbys: BTreeMap<String, (Instant, Report)>,
+}
+
+impl Role {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        reports: mpsc::Receiver<Report>,
+        membership: Arc<MembershipHandle>,
+        prometheus: Option<PrometheusHandle>,
+        shutdown: CancellationToken,
+    ) -> Self {
+        let instance = Instance::new(&shared.config, &membership, prometheus.clone());
+        shared.own.send_replace(Some(instance.gateways.clone()));
+        shared.route.send_replace(Route::Loading(instance.gateways.clone()));
+        let mut tick = tokio::time::interval(TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Self {
+            ring: membership.ring(),
+            shared,
+            membership,
+            prometheus,
+            shutdown,
+            is_stopping: false,
+            origin: Instant::now(),
+            tick,
+            reports,
+            instance,
+            retired: TaskTracker::new(),
+            phase: Phase::Standby,
+            claim: None,
+            previous: None,
+            release: None,
+            inheritance: None,
+            deposed_at: None,
+            waiting_since: None,
+            standbys: BTreeMap::new(),
+        }
+    }
+
+    /// Runs until `listeners` has ended, which it does some time after the shutdown signal.
+    pub(crate) async fn run(mut self, listeners: impl Future) {
+        let alternate = async {
+            loop {
+                self.enter(Phase::Standby);
+                let ring = self.stand_by().await;
+                if self.lead(ring).await.is_none() {
+                    tracing::warn!("another frontend has taken over");
+                    self.deposed_at = Some(self.origin.elapsed());
+                }
+                self.route(Route::Wait);
+                self.renew();
+            }
+        };
+        tokio::select! {
+            _ = Box::pin(alternate) => {}
+            _ = listeners => {}
+        }
+        if let Some(active) = self.claim.as_ref().filter(|_| !self.is_named()) {
+            // One last report, so that the active frontend does not count on this one.
+            let _ = timeout(TICK, watcher::polls(self.shared.clone(), active.address.clone()).next()).await;
+        }
+        self.retired.spawn(self.instance.stop());
+        self.retired.close();
+        self.retired.wait().await;
+    }
+
+    /// Relays to one active frontend after another, until a configuration names this one.
+    async fn stand_by(&mut self) -> Arc<RingConfig> {
+        loop {
+            self.read_ring();
+            let ring = self.ring.borrow().clone();
+            match (self.claim.clone(), ring) {
+                (Some(active), _) if !self.is_named() => self.follow(active).await,
+                (Some(_), Some(ring)) if ring.is_active(self.instance.cluster.me) => return ring,
+                (None, Some(_)) if !self.is_stopping => {
+                    let mut claiming = self.begin_claim("no frontend is active");
+                    while self.claim.is_none() {
+                        tokio::select! {
+                            () = self.next_event() => {}
+                            () = &mut claiming => break,
+                        }
+                    }
+                }
+                _ => self.next_event().await,
+            }
+        }
+    }
+
+    /// Watches one active incarnation until it has been replaced, by this frontend or another.
+    async fn follow(&mut self, active: Claim) {
+        let mut election = Election::new(self.deposed_at, self.origin.elapsed());
+        let mut watcher = Watcher::new(self.shared.clone(), active.clone());
+        let mut claiming = None;
+        while self.claim.as_ref().is_some_and(|claim| claim.incarnation == active.incarnation) {
+            self.relay_over(&watcher, &active);
+            match election.look(self.workers(), self.origin.elapsed()) {
+                Some(_) if self.is_stopping => self.close(),
+                Some(reason) => _ = claiming.get_or_insert_with(|| self.begin_claim(reason)),
+                None => claiming = None,
+            }
+            tokio::select! {
+                () = self.next_event() => {}
+                () = or_never(claiming.as_mut()) => claiming = None,
+                polled = watcher.next() => if let Some((news, report)) = polled {
+                    election.hear(news, self.origin.elapsed());
+                    let Report { claim, inheritance, .. } = report.unwrap_or_default();
+                    self.hear_of(claim);
+                    if news != News::Replaced && inheritance.is_some() {
+                        self.inheritance = inheritance;
+                    }
+                }
+            }
+            self.read_ring();
+        }
+        if matches!(*self.shared.route.borrow(), Route::Relay(_)) {
+            self.route(Route::Wait);
+        }
+    }
+
+    fn relay_over(&mut self, watcher: &Watcher, active: &Claim) {
+        let route = self.shared.route.borrow().clone();
+        match (route, watcher.uplink()) {
+            (Route::Relay(old), Some(uplink)) if Arc::ptr_eq(&old, uplink) => {}
+            (route, Some(uplink)) => {
+                tracing::info!(active = active.address, "this frontend is a standby");
+                self.route(Route::Relay(uplink.clone()));
+                if let Route::Loading(_) = route {
+                    self.renew();
+                }
+            }
+            (Route::Relay(_), None) => self.route(Route::Wait),
+            (_, None) => {}
+        }
+    }
+
+    /// Proposes a configuration that names this frontend. The ring shows the outcome.
+    fn begin_claim(&self, reason: &'static str) -> BoxFuture<'static, ()> {
+        let (register, ring) = (self.membership.membership(), self.ring.borrow().clone());
+        let ring = ring.filter(|ring| self.claim.as_ref().is_none_or(|claim| claim.epoch <= ring.epoch.0));
+        let me = Active::new(self.instance.cluster.me, self.address());
+        async move {
+            match (ring, me) {
+                (Some(ring), Ok(me)) => {
+                    tracing::info!(reason, "claiming the cluster");
+                    if register.compare_and_swap(ring.epoch, ring.claimed_by(me)).await.is_ok() {
+                        return;
+                    }
+                }
+                (_, Err(error)) => tracing::error!(%error, "the setting `advertise` cannot be used"),
+                (None, _) => register.reread(),
+            }
+            tokio::time::sleep(TICK).await;
+        }
+        .boxed()
+    }
+
+    /// Is the active frontend until it has handed over. `None` if it was deposed instead.
+    async fn lead(&mut self, ring: Arc<RingConfig>) -> Option<()> {
+        self.enter(Phase::Recovering);
+        self.notify_previous();
+        self.while_named(self.instance.activate(ring, self.membership.clone())).await?;
+        self.open();
+        let successor = self.serve().await?;
+
+        tracing::info!(successor = successor.name, "handing over");
+        let gateways = self.instance.gateways.clone();
+        gateways.resp.failover.trust_until(None);
+        self.route(Route::Wait);
+        self.enter(Phase::Leaving);
+        self.while_named(gateways.settle()).await?;
+        let listeners = gateways.listeners() as u64;
+        self.inheritance = Some(Inheritance { listeners, ..gateways.inheritance(self.resp_address()) });
+        let incarnation = self.instance.cluster.me.0;
+        self.release = Some(Release { incarnation, successor: successor.incarnation });
+        self.waiting_since = Some(Instant::now());
+        Some(())
+    }
+
+    /// A frontend that has lost the workers can learn of its successor in no other way.
+    fn notify_previous(&self) {
+        let Some(previous) = self.previous.as_ref().filter(|_| !self.workers().know_only_us) else { return };
+        let polls = watcher::polls(self.shared.clone(), previous.address.clone());
+        let told = timeout(NOTIFY_PATIENCE, polls.any(|polled| std::future::ready(polled.is_ok())));
+        tokio::spawn(self.shared.closing.clone().run_until_cancelled_owned(told));
+    }
+
+    /// Lets the clients in.
+    fn open(&mut self) {
+        let gateways = self.instance.gateways.clone();
+        if let Some(inheritance) = self.inheritance.take() {
+            gateways.inherit(&inheritance);
+            let (gateway, address) = (gateways.resp.clone(), self.resp_address());
+            tokio::spawn(async move {
+                tokio::time::sleep(LISTENERS_PATIENCE).await;
+                gateway.failover.await_listeners(0);
+                announce_switch(&gateway, &inheritance.resp_address, &address);
+            });
+        }
+        self.list_frontends();
+        self.route(Route::Local(gateways));
+        self.enter(Phase::Active);
+        metrics::FRONTEND_TAKEOVERS.counter(&[]).increment(1);
+        let incarnation = format!("{:016x}", self.instance.cluster.me.0);
+        tracing::info!(incarnation, "this frontend is active");
+    }
+
+    /// Serves until there is a standby to hand over to. `None` if it was deposed.
+    async fn serve(&mut self) -> Option<Report> {
+        let gateway = self.instance.gateways.resp.clone();
+        let (mut looked_at, mut caught_up_at) = (Instant::now(), Instant::now());
+        let mut ordered = None;
+        while self.is_named() {
+            let now = Instant::now();
+            let was_paused = now - std::mem::replace(&mut looked_at, now) >= SILENCE;
+            if was_paused {
+                caught_up_at = now + CATCH_UP;
+                self.membership.membership().reread();
+            }
+            if now >= caught_up_at {
+                self.list_frontends();
+                gateway.failover.trust_until((!self.standbys.is_empty()).then(|| now + SILENCE));
+            }
+            let must_leave = self.is_stopping && !self.shared.closing.is_cancelled();
+            let mut ready =
+                self.standbys.values().map(|(_, standby)| standby).filter(|standby| is_ready(standby));
+            match ready.find(|standby| must_leave || ordered.as_ref() == Some(&standby.name)) {
+                Some(successor) => return Some(successor.clone()),
+                None if must_leave => self.close(),
+                None => {}
+            }
+            ordered = tokio::select! {
+                () = self.next_event() => None,
+                name = gateway.failover.ordered() => Some(name),
+            };
+        }
+        None
+    }
+
+    fn list_frontends(&mut self) {
+        self.standbys.retain(|_, (heard_at, _)| heard_at.elapsed() < STANDBY_TIMEOUT);
+        let status = |report: &Report, active| FrontendStatus {
+            name: report.name.clone(),
+            address: report.resp_address.clone(),
+            incarnation: format!("{:016x}", report.incarnation),
+            active,
+            ready: is_ready(report),
+        };
+        let mut frontends = vec![status(&self.shared.report.borrow(), true)];
+        frontends.extend(self.standbys.values().map(|(_, standby)| status(standby, false)));
+        let ready = frontends[1..].iter().filter(|standby| standby.ready).count();
+        metrics::STANDBYS.gauge(&[]).set(ready as f64);
+        self.instance.gateways.resp.failover.set_frontends(frontends);
+    }
+
+    /// Waits for `work`. `None` if this frontend is deposed first.
+    async fn while_named(&mut self, work: impl Future<Output = ()>) -> Option<()> {
+        let mut work = pin!(work);
+        while self.is_named() {
+            tokio::select! {
+                () = self.next_event() => {}
+                () = &mut work => return Some(()),
+            }
+        }
+        None
+    }
+
+    /// Does what is due in every phase, and waits until something may have changed. Cancel-safe.
+    async fn next_event(&mut self) {
+        if matches!(self.phase, Phase::Standby | Phase::Recovering) {
+            if self.waiting_since.is_some_and(|since| since.elapsed() >= WAIT_MAX) {
+                tracing::warn!("no active frontend can be reached");
+                self.route(Route::Loading(self.instance.gateways.clone()));
+            }
+            if self.is_stopping && self.waiting_since.is_none() {
+                self.close();
+            }
+        }
+        tokio::select! {
+            _ = self.tick.tick() => {
+                if self.instance.cluster.take_epoch_refusal() {
+                    self.membership.membership().reread();
+                }
+                self.publish();
+            }
+            Ok(()) = self.ring.changed() => self.read_ring(),
+            Some(report) = self.reports.recv() => self.hear(report),
+            () = self.shutdown.cancelled(), if !self.is_stopping => {
+                self.is_stopping = true;
+                self.publish();
+            }
+        }
+    }
+
+    fn hear(&mut self, report: Report) {
+        self.hear_of(report.claim.clone());
+        if let Some(release) = &mut self.release
+            && release.successor == report.incarnation
+            && report.is_stopping
+        {
+            release.successor = ANYBODY;
+            self.publish();
+        }
+        let has_room = self.standbys.len() < REPORTS_MAX || self.standbys.contains_key(&report.name);
+        if self.is_named() && report.incarnation != self.instance.cluster.me.0 && has_room {
+            self.standbys.insert(report.name.clone(), (Instant::now(), report));
+        }
+    }
+
+    /// Another frontend's word is enough to leave service and to relay, but not to begin serving.
+    fn hear_of(&mut self, claim: Option<Claim>) {
+        if claim.is_some_and(|claim| self.learn(claim)) {
+            self.membership.membership().reread();
+        }
+    }
+
+    fn read_ring(&mut self) {
+        let Some(ring) = self.ring.borrow_and_update().clone() else { return };
+        if let Some(Active { incarnation, address }) = ring.active.clone() {
+            self.learn(Claim { epoch: ring.epoch.0, incarnation: incarnation.0, address });
+        }
+    }
+
+    /// Returns whether the claim is news.
+    fn learn(&mut self, claim: Claim) -> bool {
+        if self.claim.as_ref().is_some_and(|known| known.epoch >= claim.epoch) {
+            return false;
+        }
+        let incarnation = claim.incarnation;
+        if let Some(previous) = self.claim.replace(claim).filter(|known| known.incarnation != incarnation) {
+            self.previous = Some(previous);
+            // There is a successor, and it gets its own time to recover.
+            self.waiting_since = self.waiting_since.map(|_| Instant::now());
+        }
+        self.publish();
+        true
+    }
+
+    fn is_named(&self) -> bool {
+        self.claim.as_ref().is_some_and(|claim| claim.incarnation == self.instance.cluster.me.0)
+    }
+
+    fn enter(&mut self, phase: Phase) {
+        self.phase = phase;
+        self.membership.set_active(phase != Phase::Standby);
+        metrics::FRONTEND_ACTIVE.gauge(&[]).set(f64::from(phase != Phase::Standby));
+        metrics::FRONTEND_TAKEOVERS.counter(&[]).increment(0);
+        self.publish();
+    }
+
+    fn route(&mut self, route: Route) {
+        self.waiting_since = matches!(route, Route::Wait).then(Instant::now);
+        self.shared.route.send_replace(route);
+    }
+
+    /// Replaces the instance. The route must not lead to the old one any more.
+    fn renew(&mut self) {
+        let fresh = Instance::new(&self.shared.config, &self.membership, self.prometheus.clone());
+        self.shared.own.send_replace(Some(fresh.gateways.clone()));
+        if self.shared.closing.is_cancelled() {
+            fresh.gateways.close();
+        }
+        let old = std::mem::replace(&mut self.instance, fresh);
+        old.gateways.leave();
+        self.retired.spawn(old.stop());
+        self.standbys.clear();
+        self.enter(Phase::Standby);
+    }
+
+    /// Closes the listeners, and each connection once it has its answers.
+    fn close(&mut self) {
+        if self.waiting_since.is_some() {
+            self.route(Route::Loading(self.instance.gateways.clone()));
+        }
+        if !self.shared.closing.is_cancelled() {
+            self.shared.closing.cancel();
+            self.instance.gateways.close();
+        }
+    }
+
+    /// Updates the report that other frontends get.
+    fn publish(&mut self) {
+        self.instance.gateways.resp.failover.set_standby(self.claim.is_some() && !self.is_named());
+        if self.phase == Phase::Active {
+            self.inheritance = Some(self.instance.gateways.inheritance(self.resp_address()));
+        }
+        let config = &self.shared.config;
+        let mut report = Report {
+            version: 0,
+            cluster_id: config.cluster_id.clone(),
+            name: config.name.clone().unwrap_or_else(|| self.address()),
+            resp_address: self.resp_address(),
+            incarnation: self.instance.cluster.me.0,
+            phase: self.phase.into(),
+            has_workers: match self.is_named() {
+                true => self.instance.cluster.reaches_majority(),
+                false => self.workers().are_alive,
+            },
+            is_stopping: self.is_stopping,
+            claim: self.claim.clone(),
+            release: self.release,
+            inheritance: self.inheritance.clone(),
+        };
+        self.shared.report.send_if_modified(|published| {
+            report.version = published.version;
+            let has_changed = *published != report;
+            *published = Report { version: report.version + u64::from(has_changed), ..report };
+            has_changed
+        });
+    }
+
+    fn workers(&self) -> Workers {
+        let Some(ring) = self.ring.borrow().clone() else { return Workers::default() };
+        let view = self.membership.subscribe().borrow().clone();
+        let alive = view.workers.iter().filter(|worker| {
+            worker.standing == Standing::Member && matches!(worker.health, Health::Alive | Health::Suspect)
+        });
+        let beats: Vec<Beat> = alive.filter_map(|worker| Some(worker.seen.as_ref()?.report)).collect();
+        let staying = ring.members.iter().filter(|member| !member.leaving).count();
+        let majority = |says: fn(&&Beat) -> bool| 2 * beats.iter().filter(says).count() > staying;
+        Workers {
+            are_alive: majority(|beat| beat.database_commits),
+            // Without a majority's word to the contrary, assume that they do.
+            hear_active: !majority(|beat| !beat.hears_active) && beats.iter().any(|beat| beat.hears_active),
+            know_only_us: majority(|beat| beat.has_one_frontend),
+        }
+    }
+
+    /// Where other frontends reach this one. By default, that is where the workers do.
+    fn address(&self) -> String {
+        self.shared.config.advertise.clone().unwrap_or_else(|| self.membership.reached_at().to_string())
+    }
+
+    /// Where Redis clients reach this frontend.
+    fn resp_address(&self) -> String {
+        let config = &self.shared.config;
+        let host = config.advertise.as_deref().and_then(|address| address.rsplit_once(':'));
+        match (&config.resp_advertise, config.resp_listen, host) {
+            (Some(address), ..) => address.clone(),
+            (None, listen, _) if !listen.ip().is_unspecified() => listen.to_string(),
+            (None, listen, Some((host, _))) => format!("{host}:{}", listen.port()),
+            (None, listen, None) => {
+                SocketAddr::new(self.membership.reached_at().ip(), listen.port()).to_string()
+            }
+        }
+    }
+}
+
+fn is_ready(frontend: &Report) -> bool {
+    frontend.has_workers && !frontend.is_stopping
+}

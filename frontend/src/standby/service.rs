@@ -1,0 +1,67 @@
+//! The gRPC service that frontends call on each other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use tercet_proto::MESSAGE_BYTES_MAX;
+use tercet_proto::frontends::frontend_server::{Frontend, FrontendServer};
+use tercet_proto::frontends::{HttpPart, InputBatch, OutputBatch, PollRequest, Report};
+use tonic::service::Routes;
+use tonic::service::interceptor::InterceptedService;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::relay::{http, port};
+use super::{Route, Shared};
+use crate::membership::check_secret;
+
+/// A poll is answered after this long even if nothing has changed.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(crate) fn routes(shared: Arc<Shared>) -> Routes {
+    let secret = shared.config.cluster_secret.clone();
+    let server = FrontendServer::new(Service(shared)).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    // An interceptor runs before any message is read.
+    Routes::new(InterceptedService::new(server, move |request: Request<()>| {
+        check_secret(secret.as_ref(), request.metadata()).map(|()| request)
+    }))
+}
+
+struct Service(Arc<Shared>);
+
+#[tonic::async_trait]
+impl Frontend for Service {
+    type RelayStream = BoxStream<'static, Result<OutputBatch, Status>>;
+    type ForwardStream = BoxStream<'static, Result<HttpPart, Status>>;
+
+    async fn poll(&self, request: Request<PollRequest>) -> Result<Response<Report>, Status> {
+        let PollRequest { report, known_version } = request.into_inner();
+        let Some(theirs) = report.filter(|report| report.cluster_id == self.0.config.cluster_id) else {
+            return Err(Status::failed_precondition("this frontend belongs to another cluster"));
+        };
+        let _ = self.0.heard.try_send(theirs);
+        let mut ours = self.0.report.subscribe();
+        let _ =
+            tokio::time::timeout(POLL_INTERVAL, ours.wait_for(|ours| ours.version != known_version)).await;
+        Ok(Response::new(ours.borrow().clone()))
+    }
+
+    async fn relay(
+        &self,
+        request: Request<Streaming<InputBatch>>,
+    ) -> Result<Response<Self::RelayStream>, Status> {
+        let Route::Local(gateways) = self.0.route.borrow().clone() else {
+            return Err(Status::unavailable("this frontend is not active"));
+        };
+        Ok(Response::new(port::serve(gateways.resp.clone(), request.into_inner()).map(Ok).boxed()))
+    }
+
+    async fn forward(
+        &self,
+        request: Request<Streaming<HttpPart>>,
+    ) -> Result<Response<Self::ForwardStream>, Status> {
+        let parts = Box::pin(http::serve_forwarded(&self.0, request.into_inner())).await?;
+        Ok(Response::new(parts.map(Ok).boxed()))
+    }
+}

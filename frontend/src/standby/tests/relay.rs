@@ -1,0 +1,341 @@
+//! Connections while the route changes. The frontends share an engine in memory and talk over real
+//! gRPC; the tests play the role's part.
+
+use std::sync::Arc;
+
+use axum::body::{Body, to_bytes};
+use http::Request;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tercet_tls::grpc;
+use tokio::net::TcpListener;
+
+use crate::Config;
+use crate::config::Secret;
+use crate::coordinator::Coordinator;
+use crate::resp::clients;
+use crate::resp::command::table::TABLE;
+use crate::resp::gateway::Gateway;
+use crate::resp::tests::support::{GatedEngine, TestClient, engine, frame};
+use crate::standby::instance::Gateways;
+use crate::standby::peer::Peer;
+use crate::standby::relay::uplink::Uplink;
+use crate::standby::relay::{self, client};
+use crate::standby::{Route, Shared, routes};
+
+/// Where the active frontend is, seen from the one that the clients are connected to.
+#[derive(Clone, Copy, Debug)]
+enum Place {
+    Here,
+    There,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Change {
+    Planned(Place),
+    Crash(Place),
+}
+
+use Change::{Crash, Planned};
+use Place::{Here, There};
+
+/// Every kind of change, in an order that begins and ends `There`.
+const TOUR: [Change; 6] =
+    [Planned(There), Crash(There), Crash(Here), Planned(There), Planned(Here), Planned(There)];
+
+struct Rig {
+    engine: Arc<GatedEngine>,
+    front: Arc<Shared>,
+    active: Option<Arc<Gateways>>,
+    address: String,
+}
+
+fn config() -> Config {
+    Config { cluster_secret: Some(Secret::new("s")), ..Config::new(Vec::new()) }
+}
+
+impl Rig {
+    async fn new(place: Place) -> Self {
+        Self::with(config(), place).await
+    }
+
+    async fn with(config: Config, place: Place) -> Self {
+        let front = Shared::new(Arc::new(config)).0;
+        let mut rig = Self { engine: engine().0, front, active: None, address: String::new() };
+        rig.change(Planned(place)).await;
+        rig
+    }
+
+    fn gateways(&self) -> Arc<Gateways> {
+        let gateway = Gateway::new(Arc::new(config()), Coordinator::new(self.engine.clone()), &TABLE, 0);
+        Gateways::new(Arc::new(gateway), None)
+    }
+
+    fn crash(&self) {
+        let Route::Relay(uplink) = self.front.route.send_replace(Route::Wait) else { panic!("it is local") };
+        uplink.give_up();
+    }
+
+    async fn change(&mut self, change: Change) {
+        let (Planned(place) | Crash(place)) = change;
+        let next = self.gateways();
+        if let Some(old) = self.active.replace(next.clone()) {
+            next.inherit(&old.inheritance(String::new()));
+            if let Crash(_) = change {
+                self.crash();
+                old.resp.clients.kill_all();
+                self.engine.release();
+            } else {
+                self.front.route.send_replace(Route::Wait);
+                old.settle().await;
+                old.leave();
+            }
+            next.resp.failover.await_listeners(old.listeners());
+        }
+        next.resp.users.load().await.unwrap();
+        let mut route = Route::Local(next);
+        if let There = place {
+            let there = Shared::new(Arc::new(config())).0;
+            there.route.send_replace(route);
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            self.address = listener.local_addr().unwrap().to_string();
+            let server = tonic::transport::Server::builder().add_routes(routes(there));
+            tokio::spawn(server.serve_with_incoming(grpc::incoming(listener, None)));
+            route =
+                Route::Relay(Uplink::connect(Peer::new(&config(), &self.address).unwrap()).await.unwrap());
+        }
+        self.front.route.send_replace(route);
+    }
+
+    fn connect(&self) -> TestClient {
+        self.connect_from("127.0.0.1:5000")
+    }
+
+    fn connect_from(&self, remote: &str) -> TestClient {
+        let (ours, theirs) = tokio::io::duplex(64 * 1024);
+        let peer = clients::Peer { remote: remote.into(), local: "127.0.0.1:6380".into(), fd: 8 };
+        TestClient::over(ours, client::serve(theirs, peer, self.front.clone()))
+    }
+
+    /// Sends commands, and waits until the engine holds `operations` of them.
+    async fn stall(&self, client: &mut TestClient, commands: &str, operations: usize) {
+        let before = self.engine.submitted();
+        self.engine.hold();
+        client.send(commands).await;
+        self.engine.until_submitted(before + operations).await;
+    }
+
+    fn http(&self, method: &str, target: &str, body: &[u8]) -> impl Future<Output = (u16, Vec<u8>)> + use<> {
+        let request = Request::builder().method(method).uri(target).body(Body::from(body.to_vec())).unwrap();
+        let response = Box::pin(relay::http::serve(self.front.clone(), request));
+        async move {
+            let (head, body) = response.await.into_parts();
+            (head.status.as_u16(), to_bytes(body, usize::MAX).await.unwrap().into())
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_session_survives_every_change() {
+    let mut rig = Rig::new(There).await;
+    let (mut client, mut stranger) = (rig.connect(), rig.connect());
+    client.ok("ACL SETUSER ann on >pw ~a* +@all").await;
+    client.ok("ACL SETUSER default >secret").await;
+    stranger.play("RESET => RESET").await;
+    for line in ["AUTH ann pw", "SELECT 3", "CLIENT SETNAME n", "SET a 1", "CONFIG SET timeout 77"] {
+        client.ok(line).await;
+    }
+    let id = client.answer("CLIENT ID").await;
+    for change in TOUR {
+        rig.change(change).await;
+        client.play(&format!("CLIENT ID => {id}\nGET a => 1\nGET b => -NOPERM…\nCLIENT GETNAME => n")).await;
+        client.play("CONFIG GET timeout => [timeout 77]").await;
+        stranger.play("GET a => -NOAUTH…").await;
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_is_queued_across_changes_and_a_watch_cancels_it() {
+    let mut rig = Rig::new(There).await;
+    let [mut plain, mut watching, mut broken] = [(); 3].map(|()| rig.connect());
+    plain.play("MULTI => OK\nMULTI => -ERR…").await;
+    watching.play("WATCH w => OK").await;
+    broken.play("MULTI => OK\nGET => -ERR…").await;
+    for change in TOUR {
+        plain.play("INCR n => QUEUED").await;
+        rig.change(change).await;
+    }
+    plain.play("EXEC => [1 2 3 4 5 6]").await;
+    watching
+        .play("MULTI => OK\nINCR w => QUEUED\nEXEC => nil\nMULTI => OK\nINCR w => QUEUED\nEXEC => [1]")
+        .await;
+    broken.play("EXEC => -EXECABORT…").await;
+}
+
+#[tokio::test]
+async fn subscribers_monitors_and_caches_follow() {
+    let mut rig = Rig::new(There).await;
+    let [mut publisher, mut subscriber, mut monitor, mut cache] = [(); 4].map(|()| rig.connect());
+    subscriber.play("SUBSCRIBE a => [subscribe a 1]\nSUBSCRIBE b => [subscribe b 2]").await;
+    subscriber.play("PSUBSCRIBE * => [psubscribe * 3]\nPUNSUBSCRIBE => [punsubscribe * 2]").await;
+    subscriber.play("UNSUBSCRIBE b => [unsubscribe b 1]").await;
+    cache.ok("CLIENT REPLY SKIP\r\nHELLO 3\r\nCLIENT TRACKING on BCAST").await;
+    monitor.ok("MONITOR").await;
+    for change in TOUR {
+        rig.change(change).await;
+        cache.expect(">2\r\n$10\r\ninvalidate\r\n_\r\n").await;
+        publisher.play("PUBLISH b x => 0\nPUBLISH a x => 1\nSET k v => OK").await;
+        subscriber.expect(frame('*', "message a x")).await;
+        cache.expect(format!(">2\r\n$10\r\ninvalidate\r\n{}", frame('*', "k"))).await;
+        for command in ["PUBLISH", "PUBLISH", "SET"] {
+            assert!(monitor.line().await.contains(command), "{change:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn after_a_crash_reads_run_again_and_writes_are_uncertain() {
+    for place in [Here, There] {
+        let mut rig = Rig::new(There).await;
+        let mut client = rig.connect();
+        client.ok("SET r 1").await;
+        let commands = "INCR n\r\nGET r\r\nGET d\r\nDEL d\r\nMULTI\r\nINCR t\r\nEXEC\r\nINCR ";
+        rig.stall(&mut client, commands, 3).await;
+        rig.change(Crash(place)).await;
+        client.send("n\r\n").await;
+        for reply in
+            ["-UNCERTAIN", "$1", "1", "-CLUSTERDOWN", "-UNCERTAIN", "+OK", "+QUEUED", "-UNCERTAIN", ":2"]
+        {
+            let line = client.line().await;
+            assert!(line.starts_with(reply), "{line} instead of {reply}");
+        }
+        client.play("GET t => nil").await;
+    }
+}
+
+#[tokio::test]
+async fn a_blocked_command_moves_with_a_planned_change() {
+    let mut rig = Rig::new(There).await;
+    let mut client = rig.connect();
+    client.send(format!("BLPOP {}q 0\r\nNONSENSE\r\n", "other ".repeat(40))).await;
+    for place in [Here, There, There] {
+        while !rig.connect().answer("INFO clients").await.contains("blocked_clients:1") {}
+        rig.change(Planned(place)).await;
+    }
+    rig.connect().play("RPUSH q x y => 2").await;
+    client.expect(frame('*', "q x") + "-ERR unknown").await;
+    rig.connect().play("LLEN q => 1").await;
+}
+
+/// Changes fall anywhere in the input, inside commands and transactions too.
+#[tokio::test]
+async fn no_command_is_lost_or_repeated_wherever_a_change_falls() {
+    const ROUNDS: usize = 20;
+    for seed in 0..8 {
+        let (mut rng, may_crash) = (StdRng::seed_from_u64(seed), seed % 2 == 1);
+        let (mut rig, mut place) = (Rig::new(There).await, There);
+        let mut client = rig.connect();
+        let push = |item: String| frame('*', &format!("RPUSH l {item}"));
+        let round = |n| {
+            format!("{}\r\nMULTI\r\n{}EXEC\r\nECHO {n}\r\n", push(format!("a{n}")), push(format!("b{n}")))
+        };
+        let input: String = (0..ROUNDS).map(round).collect();
+        for chunk in input.as_bytes().chunks(rng.random_range(50..90)) {
+            client.send(chunk).await;
+            for _ in 0..rng.random_range(0..20) {
+                tokio::task::yield_now().await;
+            }
+            let old = std::mem::replace(&mut place, if rng.random_ratio(1, 3) { Here } else { There });
+            rig.change(if may_crash && matches!(old, There) { Crash(place) } else { Planned(place) }).await;
+        }
+        let mut replies = Vec::new();
+        for n in 0..ROUNDS {
+            replies.push((format!("a{n}"), client.next_answer().await));
+            client.expect("+OK\r\n+QUEUED\r\n").await;
+            replies.push((format!("b{n}"), client.next_answer().await));
+            assert_eq!(client.next_answer().await, n.to_string(), "seed {seed}");
+        }
+        let list = client.answer("LRANGE l 0 -1").await;
+        for (item, reply) in replies {
+            let times = list.split([' ', '[', ']']).filter(|other| *other == item).count();
+            let is_uncertain = may_crash && reply.starts_with("-UNCERTAIN");
+            let is_right = if is_uncertain { times <= 1 } else { times == 1 && !reply.starts_with('-') };
+            assert!(is_right, "seed {seed}: {item} was answered {reply}, and the list is {list}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_does_not_read_holds_up_neither_others_nor_a_change() {
+    let mut rig = Rig::new(There).await;
+    let value = "v".repeat(3 << 20);
+    let (mut slow, mut cut) = (rig.connect(), rig.connect());
+    slow.ask(&frame('*', &format!("SET k {value}")), "+OK\r\n").await;
+    slow.ask("GET k\r\nPING", &format!("${}\r\n", value.len())).await;
+    rig.connect().expect_nothing().await;
+    rig.change(Planned(There)).await;
+    slow.expect(format!("{value}\r\n+PONG\r\n")).await;
+
+    cut.ask("GET k\r\nPING", &format!("${}\r\n", value.len())).await;
+    rig.change(Crash(There)).await;
+    assert!(cut.closed().await.0.bytes().all(|byte| byte == b'v'), "nothing may follow half a reply");
+}
+
+#[tokio::test]
+async fn connections_end_as_they_do_without_a_standby() {
+    let rig = Rig::new(There).await;
+    for (input, output) in [
+        ("PING\r\nQUIT\r\nPING\r\n", "+PONG\n+OK\n"),
+        ("PING\r\n*x\r\n", "+PONG\n-ERR Protocol error: invalid multibulk length\n"),
+        ("INCR n\r\nBLPOP q 0\r\n", ":1\n"),
+    ] {
+        let mut client = rig.connect();
+        client.send(input).await;
+        assert_eq!(client.finish().await.0, output);
+    }
+    let mut killed = rig.connect_from("127.0.0.1:77");
+    killed.expect_nothing().await;
+    rig.connect().ok("CLIENT KILL 127.0.0.1:77").await;
+    assert_eq!(killed.closed().await.0, "");
+}
+
+#[tokio::test]
+async fn without_a_successor_clients_are_told_what_became_of_their_commands() {
+    let rig = Rig::new(There).await;
+    let (mut writer, mut idle) = (rig.connect(), rig.connect());
+    writer.expect_nothing().await;
+    idle.expect_nothing().await;
+    rig.stall(&mut writer, "INCR n\r\n", 1).await;
+    rig.crash();
+    rig.front.route.send_replace(Route::Loading(rig.gateways()));
+    assert!(writer.closed().await.0.starts_with("-UNCERTAIN"));
+    idle.play("INCR n => -LOADING…").await;
+}
+
+#[tokio::test]
+async fn a_standby_is_no_way_around_protected_mode_or_the_secret() {
+    let rig = Rig::with(Config { rest_listen: "0.0.0.0:8080".parse().unwrap(), ..config() }, There).await;
+    assert!(rig.connect_from("192.0.2.1:1").closed().await.0.starts_with("-DENIED"));
+    assert_eq!(rig.http("GET", "/v1/kv/k", b"").await.0, 403);
+    let stranger = Peer::new(&Config::new(Vec::new()), &rig.address).unwrap();
+    assert_eq!(Uplink::connect(stranger).await.err().unwrap().code(), tonic::Code::Unauthenticated);
+}
+
+#[tokio::test]
+async fn http_reads_run_again_after_a_crash_and_writes_are_uncertain() {
+    let mut rig = Rig::new(There).await;
+    let value = vec![b'v'; 3 << 20];
+    assert_eq!(rig.http("POST", "/api/kv/k", &value).await.0, 200);
+    let before = rig.engine.submitted();
+    rig.engine.hold();
+    let requests = [("GET", "/strlen/k"), ("GET", "/incr/n"), ("DELETE", "/api/kv/d")];
+    let [read, writes @ ..] = requests.map(|(method, target)| tokio::spawn(rig.http(method, target, b"")));
+    rig.engine.until_submitted(before + 3).await;
+    rig.change(Crash(There)).await;
+    assert_eq!(read.await.unwrap().0, 200);
+    for write in writes {
+        assert_eq!(write.await.unwrap().0, 504);
+    }
+    rig.connect().play("GET n => 1").await;
+    assert!(rig.http("GET", "/v1/kv/k", b"").await == (200, value));
+}

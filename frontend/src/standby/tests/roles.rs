@@ -1,0 +1,118 @@
+//! Whole frontends over real workers, whose disks are in memory.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tercet_common::WorkerId;
+use tercet_worker::store::memory::MemoryDisk;
+use tercet_worker::{Config as WorkerConfig, Worker};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio_util::sync::CancellationToken;
+
+use crate::config::RingWorker;
+use crate::resp::tests::support::{HANG, TestClient};
+use crate::{Config, Frontend};
+
+const ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
+
+async fn start(frontends: usize, advertise: Option<String>) -> (Vec<Frontend>, Vec<Worker>) {
+    let ids = ["w1", "w2", "w3"].map(|id| WorkerId::new(id).unwrap());
+    let ring = ids.clone().map(|id| RingWorker { id, virtual_nodes: 8, zone: String::new() });
+    let config = Config {
+        resp_listen: ANY_PORT,
+        rest_listen: ANY_PORT,
+        grpc_listen: ANY_PORT,
+        advertise,
+        request_timeout: HANG,
+        ..Config::new(ring.into())
+    };
+    let (mut started, mut workers) = (Vec::new(), Vec::new());
+    for _ in 0..frontends {
+        started.push(Frontend::start(config.clone(), None, CancellationToken::new()).await.unwrap());
+    }
+    for id in ids {
+        let store = Arc::new(MemoryDisk::new(format!("disk-of-{id}")).store());
+        let config = WorkerConfig {
+            grpc_listen: ANY_PORT,
+            metrics_listen: None,
+            frontends: started.iter().map(|frontend| frontend.addresses.grpc.to_string()).collect(),
+            heartbeat_interval: Duration::from_millis(300),
+            ..WorkerConfig::new(id, "")
+        };
+        workers.push(Worker::start(config, store, None).await.unwrap());
+    }
+    (started, workers)
+}
+
+async fn connect(frontend: &Frontend) -> TestClient {
+    let (ours, mut theirs) = tokio::io::duplex(4096);
+    let mut socket = TcpStream::connect(frontend.addresses.resp).await.unwrap();
+    TestClient::over(ours, async move { drop(tokio::io::copy_bidirectional(&mut theirs, &mut socket).await) })
+}
+
+async fn until(mut is_so: impl AsyncFnMut() -> bool) {
+    let waiting = async {
+        while !is_so().await {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(HANG, waiting).await.unwrap();
+}
+
+/// The index of the frontend that says it is active, once there is one.
+async fn active(frontends: &[Frontend]) -> usize {
+    let mut index = 0;
+    until(async || {
+        index = (index + 1) % frontends.len();
+        let answer = connect(&frontends[index]).await.answer("SENTINEL GET-MASTER-ADDR-BY-NAME x").await;
+        answer == format!("[127.0.0.1 {}]", frontends[index].addresses.resp.port())
+    })
+    .await;
+    index
+}
+
+#[tokio::test]
+async fn three_frontends_agree_on_one_and_hand_over_without_an_error() {
+    let (mut frontends, _workers) = start(3, None).await;
+    let mut clients = Vec::new();
+    for frontend in &frontends {
+        let mut client = connect(frontend).await;
+        until(async || client.answer("SENTINEL CKQUORUM x").await.starts_with("OK 3")).await;
+        clients.push(client);
+    }
+    let mut count = 0;
+    let mut count_on = async |clients: &mut [TestClient]| {
+        for client in clients {
+            count += 1;
+            client.play(&format!("INCR n => {count}\nMSET a 1 b {count} => OK")).await;
+        }
+    };
+    let first = active(&frontends).await;
+    clients[0].ok("SENTINEL FAILOVER x").await;
+    until(async || {
+        count_on(&mut clients).await;
+        active(&frontends).await != first
+            && clients[0].answer("SENTINEL CKQUORUM x").await.starts_with("OK 3")
+    })
+    .await;
+
+    let second = active(&frontends).await;
+    clients.remove(second);
+    let stopped = tokio::spawn(frontends.remove(second).stop());
+    while !stopped.is_finished() {
+        count_on(&mut clients).await;
+    }
+    count_on(&mut clients).await;
+}
+
+#[tokio::test]
+async fn a_frontend_that_cannot_reach_the_active_one_takes_over_when_the_workers_miss_it() {
+    // Bound but not listening, so it refuses connections.
+    let nowhere = TcpSocket::new_v4().unwrap();
+    nowhere.bind(ANY_PORT).unwrap();
+    let (mut frontends, _workers) = start(2, Some(nowhere.local_addr().unwrap().to_string())).await;
+    frontends.remove(active(&frontends).await).stop().await;
+    active(&frontends).await;
+    connect(&frontends[0]).await.ok("SET k v").await;
+}
