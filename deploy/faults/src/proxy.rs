@@ -44,7 +44,7 @@ struct State {
 pub(crate) struct Direction(watch::Sender<State>);
 
 impl Direction {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(watch::Sender::new(State { condition: Condition::Flows, life: 0 }))
     }
 
@@ -69,38 +69,48 @@ pub(crate) struct Link {
     /// Where the frontend reaches the worker, and the worker the frontend.
     pub(crate) calls: SocketAddr,
     pub(crate) heartbeats: SocketAddr,
-    /// End with the link.
-    _proxies: JoinSet<()>,
+    _proxies: Proxies,
 }
 
 impl Link {
     /// Between a worker and a frontend that listen at these addresses, now or later.
     pub(crate) async fn new(worker: SocketAddr, frontend: SocketAddr) -> std::io::Result<Self> {
         let (towards_worker, from_worker) = (Direction::new(), Direction::new());
-        let calls = TcpListener::bind("127.0.0.1:0").await?;
-        let heartbeats = TcpListener::bind("127.0.0.1:0").await?;
-        let (calls_at, heartbeats_at) = (calls.local_addr()?, heartbeats.local_addr()?);
-        let mut proxies = JoinSet::new();
-        proxies.spawn(accept(calls, worker, towards_worker.clone(), from_worker.clone()));
-        proxies.spawn(accept(heartbeats, frontend, from_worker.clone(), towards_worker.clone()));
-        Ok(Self {
-            towards_worker,
-            from_worker,
-            calls: calls_at,
-            heartbeats: heartbeats_at,
-            _proxies: proxies,
-        })
+        let mut proxies = Proxies::default();
+        let there = [towards_worker.clone(), from_worker.clone()];
+        let back = [from_worker.clone(), towards_worker.clone()];
+        let calls = proxies.open(worker, move |_| there.clone()).await?;
+        let heartbeats = proxies.open(frontend, move |_| back.clone()).await?;
+        Ok(Self { towards_worker, from_worker, calls, heartbeats, _proxies: proxies })
     }
 }
 
-/// Passes connections on to `target`: `there` is the way to it, `back` the way from it.
-async fn accept(listener: TcpListener, target: SocketAddr, there: Direction, back: Direction) {
+/// They end when this is dropped.
+#[derive(Debug, Default)]
+pub(crate) struct Proxies(JoinSet<()>);
+
+impl Proxies {
+    /// Returns an address that leads to `target`. `ways` chooses a connection's way there and back.
+    pub(crate) async fn open(
+        &mut self,
+        target: SocketAddr,
+        ways: impl Fn(&TcpStream) -> [Direction; 2] + Send + 'static,
+    ) -> std::io::Result<SocketAddr> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let address = listener.local_addr()?;
+        self.0.spawn(accept(listener, target, ways));
+        Ok(address)
+    }
+}
+
+async fn accept(listener: TcpListener, target: SocketAddr, ways: impl Fn(&TcpStream) -> [Direction; 2]) {
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
         match listener.accept().await {
             Ok((client, _)) => {
-                connections.spawn(connection(client, target, there.clone(), back.clone()));
+                let [there, back] = ways(&client);
+                connections.spawn(connection(client, target, there, back));
             }
             // Out of descriptors, for instance.
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,

@@ -73,16 +73,18 @@ async fn attempt(
 ) -> anyhow::Result<()> {
     let seed = Seed::new(settings.seed, kind.name);
     progress.say(&format!("{}: {}; then {}", kind.name, kind.does, kind.undone));
-    let mut cluster = Cluster::start(binary, settings.workers).await?;
+    let has_standby = matches!(kind.needs, Needs::Standby { .. });
+    let mut cluster = Cluster::start(binary, settings.workers, has_standby).await?;
     match kind.needs {
         Needs::Links => cluster.put_behind_links().await.context("putting workers behind proxies")?,
         Needs::SmallDisks => {
             cluster.put_on_small_disks(SMALL_DISK_MIB).await.context("putting data on small disks")?;
         }
-        Needs::Nothing | Needs::Command(_) | Needs::Whole(_) => {}
+        Needs::Standby { has_proxies: true } => cluster.put_in_network().await.context("opening proxies")?,
+        Needs::Nothing | Needs::Standby { .. } | Needs::Command(_) | Needs::Whole(_) => {}
     }
     cluster.wait_until_whole(HEAL_DEADLINE).await?;
-    let load = Load::start(cluster.resp(), settings.clients, settings.rate, &seed);
+    let load = Load::start(cluster.resp().await?, settings.clients, settings.rate, &seed);
     let outcome = rounds(kind, settings, &seed, &mut cluster, &load, progress, report).await;
     let judged = finish(kind, &mut cluster, load, progress, report).await;
     if outcome.is_err() || judged.is_err() || !report.violations.is_empty() {

@@ -29,6 +29,20 @@ pub fn program(pid: i32) -> Option<PathBuf> {
     std::fs::read_link(format!("/proc/{pid}/exe")).ok()
 }
 
+/// Which of these processes has the IPv4 connection from port `from` to port `to`.
+pub fn caller(pids: &[i32], from: u16, to: u16) -> Option<i32> {
+    let (from, to) = (format!(":{from:04X}"), format!(":{to:04X}"));
+    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
+    let rows = table.lines().filter(|line| line.contains(&from));
+    let mut rows = rows.map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let row = rows.find(|row| row.len() > 9 && row[1].ends_with(&from) && row[2].ends_with(&to))?;
+    let socket = PathBuf::from(format!("socket:[{}]", row[9]));
+    pids.iter().copied().find(|pid| {
+        let mut files = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+        files.any(|file| std::fs::read_link(file.path()).is_ok_and(|target| target == socket))
+    })
+}
+
 /// Every process of a PostgreSQL: all of them, and only they, work in its data directory.
 pub fn of_database(data: &Path) -> Vec<i32> {
     all().filter(|pid| place(*pid).as_deref() == Some(data)).collect()

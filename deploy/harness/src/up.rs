@@ -17,6 +17,7 @@ use crate::processes;
 
 const START_DEADLINE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(20);
+const STATUS_POLL: Duration = Duration::from_millis(200);
 /// In which each PostgreSQL writes a last checkpoint.
 const STOP_DEADLINE: Duration = Duration::from_secs(60);
 
@@ -29,6 +30,15 @@ pub struct Part {
     pub pid: Option<i32>,
     /// Of a database the directory of its socket.
     pub address: String,
+}
+
+/// A frontend, as `tercet status --json` shows it.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Frontend {
+    pub name: String,
+    /// Where Redis clients connect.
+    pub address: SocketAddr,
+    ready: bool,
 }
 
 /// Dropped, nothing of it stays behind.
@@ -50,13 +60,22 @@ struct Ready {
 impl Up {
     /// Its directory will be `within` the one named, and its name begin with `prefix`.
     pub async fn start(binary: &Binary, workers: u16, within: &Path, prefix: &str) -> anyhow::Result<Self> {
+        Self::start_with(binary, &[&format!("--workers={workers}")], within, prefix).await
+    }
+
+    /// The same, with any flags of `tercet up`.
+    pub async fn start_with(
+        binary: &Binary,
+        flags: &[&str],
+        within: &Path,
+        prefix: &str,
+    ) -> anyhow::Result<Self> {
         use std::os::unix::fs::PermissionsExt;
         // A PostgreSQL of another user must pass.
         let mode = std::fs::Permissions::from_mode(0o711);
         let dir = tempfile::Builder::new().prefix(prefix).permissions(mode).tempdir_in(within);
         let dir = dir.with_context(|| within.display().to_string())?;
-        let workers = format!("--workers={workers}");
-        let args = ["--resp=127.0.0.1:0", "--rest=127.0.0.1:0", &workers];
+        let args = [&["--resp=127.0.0.1:0", "--rest=127.0.0.1:0"], flags].concat();
         let (child, ready) = launch(binary, &args, dir.path()).await?;
         Ok(Self { binary: binary.clone(), child, ready, dir })
     }
@@ -104,6 +123,25 @@ impl Up {
     pub async fn parts(&self) -> anyhow::Result<Vec<Part>> {
         let text = self.tercet(&["node", "list", "--json"]).await?;
         serde_json::from_str(&text).context("reading tercet node list --json")
+    }
+
+    /// Waits until the cluster has an active frontend and a standby, and returns them in this order.
+    pub async fn active_and_standby(&self) -> anyhow::Result<[Frontend; 2]> {
+        let look = async || {
+            let status = self.tercet(&["status", "--json"]).await.ok()?;
+            let mut status: serde_json::Value = serde_json::from_str(&status).ok()?;
+            let both: [Frontend; 2] = serde_json::from_value(status["frontends"].take()).ok()?;
+            both.iter().all(|frontend| frontend.ready).then_some(both)
+        };
+        let found = async {
+            loop {
+                match look().await {
+                    Some(both) => return both,
+                    None => tokio::time::sleep(STATUS_POLL).await,
+                }
+            }
+        };
+        tokio::time::timeout(START_DEADLINE, found).await.context("no standby gets ready")
     }
 
     /// Ends in order.

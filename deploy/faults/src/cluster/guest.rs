@@ -16,7 +16,8 @@ use super::binary::Binary;
 use crate::proxy::Link;
 
 pub(super) struct Guest {
-    pub(super) link: Link,
+    /// `None` in a [`super::network::Network`].
+    pub(super) link: Option<Link>,
     binary: Binary,
     args: Vec<String>,
     log: PathBuf,
@@ -31,7 +32,11 @@ impl Guest {
         let listen = free_port()?;
         let link = Link::new(listen, frontend).await.context("opening a proxy")?;
         let args = rewired(&args[1..], listen, &link);
-        Ok(Self { link, binary: binary.clone(), args, log, process: None })
+        Ok(Self { link: Some(link), ..Self::with_args(binary, args, log) })
+    }
+
+    pub(super) fn with_args(binary: &Binary, args: Vec<String>, log: PathBuf) -> Self {
+        Self { link: None, binary: binary.clone(), args, log, process: None }
     }
 
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
@@ -56,7 +61,7 @@ impl Guest {
     }
 }
 
-fn value<'a>(args: &'a [String], flag: &str) -> Option<&'a str> {
+pub(super) fn value<'a>(args: &'a [String], flag: &str) -> Option<&'a str> {
     args.iter().find_map(|arg| arg.strip_prefix(flag)?.strip_prefix('='))
 }
 
@@ -66,6 +71,11 @@ fn rewired(args: &[String], listen: SocketAddr, link: &Link) -> Vec<String> {
         ("--advertise", link.calls.to_string()),
         ("--frontends", link.heartbeats.to_string()),
     ];
+    replaced(args, &ours)
+}
+
+/// `args` with other values for these flags.
+pub(super) fn replaced(args: &[String], ours: &[(&str, String)]) -> Vec<String> {
     let kept = args.iter().filter(|arg| !ours.iter().any(|(flag, _)| arg.starts_with(&format!("{flag}="))));
     kept.cloned().chain(ours.iter().map(|(flag, value)| format!("{flag}={value}"))).collect()
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod database;
 mod guest;
+mod network;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,13 +12,14 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
-use tercet_harness::up::{Part, Up};
+use tercet_harness::up::{Frontend, Part, Up};
 pub(crate) use tercet_harness::{binary, processes};
 use tokio::time::Instant;
 
 use self::binary::Binary;
 use self::database::Database;
 use self::guest::Guest;
+use self::network::Network;
 use self::status::Status;
 use crate::proxy::Link;
 
@@ -33,25 +35,31 @@ pub(crate) const FRONTEND: &str = "frontend";
 pub(crate) struct Cluster {
     binary: Binary,
     up: Up,
+    frontends: Vec<String>,
     workers: Vec<String>,
     databases: BTreeMap<String, Database>,
     /// Workers that have left for good.
     retired: BTreeSet<String>,
     /// Workers behind a proxy, which `tercet up` does not know of.
     guests: BTreeMap<String, Guest>,
+    network: Option<Network>,
     mounts: Vec<PathBuf>,
 }
 
 impl Cluster {
-    pub(crate) async fn start(binary: &Binary, workers: u16) -> anyhow::Result<Self> {
-        let up = Up::start(binary, workers, &std::env::temp_dir(), "tercet-faults-").await?;
+    pub(crate) async fn start(binary: &Binary, workers: u16, has_standby: bool) -> anyhow::Result<Self> {
+        let workers = format!("--workers={workers}");
+        let flags: &[&str] = if has_standby { &[&workers, "--frontends=2"] } else { &[&workers] };
+        let up = Up::start_with(binary, flags, &std::env::temp_dir(), "tercet-faults-").await?;
         let mut cluster = Self {
             binary: binary.clone(),
             up,
+            frontends: Vec::new(),
             workers: Vec::new(),
             databases: BTreeMap::new(),
             retired: BTreeSet::new(),
             guests: BTreeMap::new(),
+            network: None,
             mounts: Vec::new(),
         };
         cluster.look_around().await?;
@@ -62,9 +70,10 @@ impl Cluster {
     pub(crate) async fn look_around(&mut self) -> anyhow::Result<()> {
         let mut parts = self.up.parts().await?;
         parts.retain(|part| !self.retired.contains(part.id.trim_end_matches("-db")));
-        (self.workers, self.databases) = (Vec::new(), BTreeMap::new());
+        (self.frontends, self.workers, self.databases) = (Vec::new(), Vec::new(), BTreeMap::new());
         for part in parts {
             match part.kind.as_str() {
+                "frontend" => self.frontends.push(part.id),
                 "worker" => self.workers.push(part.id),
                 "database" => self.learn(part)?,
                 _ => {}
@@ -101,8 +110,17 @@ impl Cluster {
         Ok(())
     }
 
-    pub(crate) fn resp(&self) -> SocketAddr {
-        self.up.resp()
+    /// Where clients connect: one address for each frontend.
+    pub(crate) async fn resp(&self) -> anyhow::Result<Vec<SocketAddr>> {
+        match self.frontends.len() {
+            1 => Ok(vec![self.up.resp()]),
+            _ => Ok(self.active_and_standby().await?.map(|frontend| frontend.address).into()),
+        }
+    }
+
+    /// See [`Up::active_and_standby`].
+    pub(crate) async fn active_and_standby(&self) -> anyhow::Result<[Frontend; 2]> {
+        self.up.active_and_standby().await
     }
 
     pub(crate) fn workers(&self) -> &[String] {
@@ -206,8 +224,8 @@ impl Cluster {
     }
 
     pub(crate) fn link(&self, worker: &str) -> anyhow::Result<&Link> {
-        let guest = self.guests.get(worker).with_context(|| format!("{worker} is behind no link"))?;
-        Ok(&guest.link)
+        let link = self.guests.get(worker).and_then(|guest| guest.link.as_ref());
+        link.with_context(|| format!("{worker} is behind no link"))
     }
 
     /// Puts every worker's data on a small file system of its own.
@@ -254,15 +272,18 @@ impl Cluster {
     /// Undoes whatever a fault that failed half-way may have left: everything runs, nothing hangs, every link flows.
     pub(crate) async fn heal(&mut self) -> anyhow::Result<()> {
         processes::signal(&processes::of_cluster(self.up.dir()), Signal::SIGCONT);
-        for guest in self.guests.values() {
-            guest.link.towards_worker.heal(false);
-            guest.link.from_worker.heal(false);
+        self.network.iter().for_each(|network| network.heal(false));
+        for link in self.guests.values().filter_map(|guest| guest.link.as_ref()) {
+            link.towards_worker.heal(false);
+            link.from_worker.heal(false);
         }
         self.revive_all().await
     }
 
     async fn revive_all(&mut self) -> anyhow::Result<()> {
-        self.revive(FRONTEND).await?;
+        for frontend in self.frontends.clone() {
+            self.revive(&frontend).await?;
+        }
         for worker in self.workers.clone() {
             self.revive(&format!("{worker}-db")).await?;
             self.revive(&worker).await?;

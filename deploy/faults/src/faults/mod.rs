@@ -2,6 +2,7 @@
 //!
 //! A kind draws a fault for every round: which worker, which way. To add one, write its file and its line here.
 
+mod active;
 mod data;
 mod full;
 mod hang;
@@ -40,6 +41,10 @@ pub(crate) enum Needs {
     Nothing,
     /// Every worker behind a proxy.
     Links,
+    /// A second frontend, and perhaps proxies between all parts.
+    Standby {
+        has_proxies: bool,
+    },
     /// Every worker's data on a small file system of its own, which takes the right to mount.
     SmallDisks,
     /// A command of `tercet` that older versions do not have.
@@ -168,6 +173,45 @@ pub(crate) static KINDS: &[Kind] = &[
         ..PLAIN
     },
     Kind {
+        name: "kill-active",
+        does: "kill -9 or SIGTERM to the active one of two frontends",
+        undone: "it is started, and stands by",
+        needs: Needs::Standby { has_proxies: false },
+        hold: 0..3_000,
+        fails_commands: true,
+        draw: active::kill,
+        ..PLAIN
+    },
+    Kind {
+        name: "hang-active",
+        does: "SIGSTOP to the active one of two frontends",
+        undone: "SIGCONT, and it stands by",
+        needs: Needs::Standby { has_proxies: false },
+        hold: 0..8_000,
+        fails_commands: true,
+        draw: active::hang,
+        ..PLAIN
+    },
+    Kind {
+        name: "cut-off-active",
+        does: "the active frontend is cut off from the workers, the standby, or both",
+        undone: "what was held arrives late, or connections die",
+        needs: Needs::Standby { has_proxies: true },
+        hold: 0..12_000,
+        fails_commands: true,
+        draw: active::cut,
+        ..PLAIN
+    },
+    Kind {
+        name: "hand-over",
+        does: "tercet failover: the standby becomes the active frontend",
+        undone: "it stays so",
+        needs: Needs::Standby { has_proxies: false },
+        hold: 0..500,
+        draw: active::hand_over,
+        ..PLAIN
+    },
+    Kind {
         name: "disk-full",
         does: "a worker's PostgreSQL has no byte left on its disk",
         undone: "there is room again; what has ended is started",
@@ -281,6 +325,9 @@ impl Kind {
     pub(crate) async fn obstacle(&self, binary: &Binary) -> Option<String> {
         match self.needs {
             Needs::Nothing | Needs::Links => None,
+            Needs::Standby { .. } => {
+                (!binary.knows(&["failover"]).await).then(|| "this tercet has no standbys".to_owned())
+            }
             Needs::SmallDisks => {
                 let error = database::may_mount().await.err()?;
                 Some(format!("no small file system can be mounted here: {error:#}"))

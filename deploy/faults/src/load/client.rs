@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -23,7 +23,9 @@ const BACKOFF: Duration = Duration::from_millis(20);
 
 /// What the clients of a run have in common.
 pub(super) struct Shared {
-    pub(super) resp: SocketAddr,
+    /// Connections go to these frontends in turn.
+    pub(super) resp: Vec<SocketAddr>,
+    pub(super) connects: AtomicUsize,
     pub(super) keys: Keys,
     pub(super) begun: Instant,
     /// Held for reading during a command, for writing during a pause.
@@ -73,7 +75,8 @@ impl Shared {
         let config = redis::AsyncConnectionConfig::new()
             .set_connection_timeout(Some(CONNECT_DEADLINE))
             .set_response_timeout(Some(ANSWER_DEADLINE));
-        let client = redis::Client::open(format!("redis://{}", self.resp)).ok()?;
+        let address = self.resp[self.connects.fetch_add(1, Ordering::Relaxed) % self.resp.len()];
+        let client = redis::Client::open(format!("redis://{address}")).ok()?;
         client.get_multiplexed_async_connection_with_config(&config).await.ok()
     }
 }

@@ -70,9 +70,10 @@ pub(crate) struct KeyRecord {
 
 impl Load {
     /// Starts `clients` clients, which together send at most `rate` commands per second.
-    pub(crate) fn start(resp: SocketAddr, clients: usize, rate: u32, seed: &Seed) -> Self {
+    pub(crate) fn start(resp: Vec<SocketAddr>, clients: usize, rate: u32, seed: &Seed) -> Self {
         let shared = Arc::new(Shared {
             resp,
+            connects: Default::default(),
             keys: Keys::new(clients),
             begun: Instant::now(),
             gate: RwLock::new(()),
