@@ -13,6 +13,7 @@ mod many;
 mod memory;
 mod moving;
 mod overload;
+mod standby;
 mod transactions;
 mod transfer;
 
@@ -28,6 +29,7 @@ use self::connections::Connections;
 use self::growth::Axis;
 use self::listing::Listing;
 use self::moving::Change;
+use self::standby::{Failover, Standby};
 use crate::figure::{Figure, Ratio, Target};
 use crate::load::open::Outcome;
 use crate::load::transaction::Transaction;
@@ -52,6 +54,8 @@ pub(crate) enum Does {
     OneDead(Target),
     /// Keys a second of export and import.
     Transfer(Target),
+    /// Two frontends.
+    Standby(Standby),
     /// SET with many keys stored, and with few.
     ManyKeys(Target),
     /// SET and GET before and while replicas are given what they lack.
@@ -124,6 +128,10 @@ pub(crate) const ROWS: &[Row] = &[
     moving("return", "SET and GET while a worker that was away is given what it missed", Change::Return),
     Row { name: "dead", says: "SET after one of four workers has died", does: Does::OneDead(AtLeast(0.8)) },
     Row { name: "import", says: "keys of `tercet import FILE.rdb`, to 50,000 a second", does: Does::Transfer(AtLeast(1.0)) },
+    Row { name: "standby", says: "SET and GET through a standby", does: Does::Standby(Standby::Rate(AtLeast(0.7))) },
+    Row { name: "failover-kill", says: "the pause when the active frontend is killed", does: Does::Standby(Standby::Pause(Failover::Kill, 2_000.0)) },
+    Row { name: "failover-silence", says: "the pause when the active frontend falls silent", does: Does::Standby(Standby::Pause(Failover::Silence, 2_000.0)) },
+    Row { name: "failover-planned", says: "the pause when the active frontend hands over", does: Does::Standby(Standby::Pause(Failover::Planned, 50.0)) },
     Row { name: "many", says: "SET with many keys stored", does: Does::ManyKeys(AtLeast(0.7)) },
     Row { name: "beside", says: "GET and SET while 60 MiB are written and read without a break", does: Does::BesideLarge(AtMost(3.0)) },
     Row { name: "idle", says: "memory for idle connections", does: Does::Idle },
@@ -207,6 +215,7 @@ impl Row {
             Does::Transaction(..) | Does::HandOver(_) => vec![Kind::Tercet4],
             Does::Ceiling => vec![Kind::Tercet3],
             Does::OneDead(_)
+            | Does::Standby(_)
             | Does::BesideLarge(_)
             | Does::Transfer(_)
             | Does::ManyKeys(_)
@@ -227,6 +236,8 @@ impl Row {
         let one = settings.span.warm_up + settings.span.lasting;
         let (starts, measurements) = match &self.does {
             Does::Compare { .. } => (1, self.systems().len() * settings.rounds),
+            Does::Standby(Standby::Rate(_)) => (1, 4 * settings.rounds),
+            Does::Standby(Standby::Pause(..)) => (1, settings.rounds),
             Does::OneDead(_) | Does::BesideLarge(_) => (settings.rounds, 2 * settings.rounds),
             Does::Transfer(_) => (1 + settings.rounds, 0),
             Does::ManyKeys(_) => {
@@ -326,6 +337,7 @@ impl Bench<'_> {
             }
             Does::ManyKeys(target) => self.many_keys(*target, &mut report).await,
             Does::Transfer(target) => self.transfer(*target, &mut report).await,
+            Does::Standby(row) => self.standby(*row, &mut report).await,
             Does::OneDead(target) => self.one_dead(*target, &mut report).await,
             Does::BesideLarge(target) => self.beside_large(*target, &mut report).await,
             Does::Moving(change, target) => self.moving(*change, *target, &mut report).await,

@@ -27,7 +27,7 @@ const WHOLE_DEADLINE: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct Tercet {
-    up: Up,
+    pub(crate) up: Up,
     http: reqwest::Client,
     /// Sizes of values of which all keys are stored.
     pub(super) filled: Vec<usize>,
@@ -35,7 +35,13 @@ pub(crate) struct Tercet {
 
 impl Tercet {
     pub(crate) async fn start(place: &Place, workers: u16) -> anyhow::Result<Self> {
-        let up = Up::start(&place.tercet, workers, &place.dir, "tercet-").await?;
+        Self::start_with(place, workers, &[]).await
+    }
+
+    /// With more flags for `tercet up`.
+    pub(crate) async fn start_with(place: &Place, workers: u16, flags: &[&str]) -> anyhow::Result<Self> {
+        let count = format!("--workers={workers}");
+        let up = Up::start_with(&place.tercet, &[flags, &[&count]].concat(), &place.dir, "tercet-").await?;
         let http = http::builder().timeout(HTTP_TIMEOUT).build()?;
         let tercet = Self { up, http, filled: Vec::new() };
         tercet.wait(WHOLE_DEADLINE, "it is whole", Status::is_whole).await?;
