@@ -1,0 +1,31 @@
+"""redis-py: finding the active frontend as a Sentinel client. Needs a cluster with a standby."""
+
+import os
+
+import pytest
+import redis
+from redis.sentinel import Sentinel
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_a_sentinel_client_follows_a_hand_over(protocol):
+    first = redis.from_url(os.environ["REDIS_URL"], decode_responses=True)
+    known = first.connection_pool.connection_kwargs
+    sentinel = Sentinel(
+        [(known["host"], known["port"])],
+        min_other_sentinels=1,
+        sentinel_kwargs={"protocol": protocol},
+        protocol=protocol,
+    )
+    master, replica = sentinel.master_for("tercet"), sentinel.slave_for("tercet")
+    active, (standby,) = sentinel.discover_master("tercet"), sentinel.discover_slaves("tercet")
+    master.set("n", 0)
+
+    events = first.pubsub()
+    events.subscribe("+switch-master")
+    assert events.get_message(timeout=30)["type"] == "subscribe"
+    first.sentinel_failover("tercet")
+    for count in range(1, 100):
+        assert master.incr("n") == int(replica.get("n")) == count
+    assert events.get_message(timeout=30)["data"] == "tercet {} {} {} {}".format(*active, *standby)
+    assert sentinel.discover_master("tercet") == standby
