@@ -3,6 +3,7 @@
 #   docker compose -f deploy/compose.yaml up --build                          # redis-cli -p 6379, curl 127.0.0.1:8080
 #   docker compose -f deploy/compose.yaml --profile monitoring up --build     # and Grafana on 127.0.0.1:3000
 #   docker compose -f deploy/compose.yaml kill w2                             # clients notice nothing
+#   docker compose -f deploy/compose.yaml kill kv-controller                  # the second one serves on 6380 and 8081
 #
 # Secrets are files. Those in secrets/dev are the same for everybody and only fit for a machine of one's own; for
 # anything else make others (the directory is closed, the files are readable because containers have their own users):
@@ -27,6 +28,20 @@ x-role: &role
   security_opt: ["no-new-privileges:true"]
   stop_grace_period: 15s
 
+x-controller: &controller
+  <<: *role
+  command: [frontend]
+  networks: [cluster]
+  secrets: [cluster_secret]
+
+x-controller-environment: &controller-environment
+  TERCET_WORKERS: w1,w2,w3,w4
+  TERCET_RESP: 0.0.0.0:6379
+  TERCET_REST: 0.0.0.0:8080
+  TERCET_LISTEN: 0.0.0.0:7379
+  TERCET_PROTECTED_MODE: "no"
+  TERCET_CLUSTER_SECRET_FILE: /run/secrets/cluster_secret
+
 x-worker: &worker
   <<: *role
   command: [worker]
@@ -36,7 +51,7 @@ x-worker: &worker
 x-worker-environment: &worker-environment
   TERCET_LISTEN: 0.0.0.0:7380
   TERCET_METRICS_LISTEN: 0.0.0.0:9380
-  TERCET_FRONTENDS: kv-controller:7379
+  TERCET_FRONTENDS: kv-controller:7379,kv-controller2:7379
   TERCET_CLUSTER_SECRET_FILE: /run/secrets/cluster_secret
   TERCET_POSTGRES_PASSWORD_FILE: /run/secrets/db_password
   TERCET_HEALTHCHECK_URL: http://127.0.0.1:9380/readyz
@@ -76,21 +91,25 @@ x-database: &database
 
 # Nobody waits for another one's health: whoever is missing or damaged, the others start, and serve without it.
 services:
+  # Sentinel clients are given these names. For clients on the host, set `resp-advertise` to the published address.
   kv-controller:
-    <<: *role
-    command: [frontend]
+    <<: *controller
     environment:
-      TERCET_WORKERS: w1,w2,w3,w4
-      TERCET_RESP: 0.0.0.0:6379
-      TERCET_REST: 0.0.0.0:8080
-      TERCET_LISTEN: 0.0.0.0:7379
-      TERCET_PROTECTED_MODE: "no"
-      TERCET_CLUSTER_SECRET_FILE: /run/secrets/cluster_secret
+      <<: *controller-environment
+      TERCET_FRONTEND_NAME: kv-controller
+      TERCET_ADVERTISE: kv-controller:7379
     ports:
       - 127.0.0.1:${TERCET_RESP_PORT:-6379}:6379
       - 127.0.0.1:${TERCET_REST_PORT:-8080}:8080
-    networks: [cluster]
-    secrets: [cluster_secret]
+  kv-controller2:
+    <<: *controller
+    environment:
+      <<: *controller-environment
+      TERCET_FRONTEND_NAME: kv-controller2
+      TERCET_ADVERTISE: kv-controller2:7379
+    ports:
+      - 127.0.0.1:${TERCET_RESP_PORT2:-6380}:6379
+      - 127.0.0.1:${TERCET_REST_PORT2:-8081}:8080
 
   w1:
     <<: *worker

@@ -1,4 +1,4 @@
-# Scrapes one controller and four workers under the names that deploy/compose.yaml gives them.
+# Scrapes two controllers and four workers under the names that deploy/compose.yaml gives them.
 # This directory belongs at /etc/prometheus.
 global:
   scrape_interval: 15s
@@ -14,7 +14,7 @@ scrape_configs:
     authorization:
       credentials_file: /run/secrets/tercet_password
     static_configs:
-      - targets: [kv-controller:8080]
+      - targets: [kv-controller:8080, kv-controller2:8080]
         labels: { cluster: tercet }
 
   - job_name: tercet-worker

@@ -69,6 +69,15 @@ groups:
           summary: "{{ $labels.instance }} ({{ $labels.job }}) cannot be scraped"
           description: "Without the frontend's metrics the other alerts are blind."
           runbook: deploy/prometheus/RUNBOOK.md#targetdown
+      - alert: NoActiveFrontend
+        expr: max by (cluster) (tercet_frontend_active) == 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "No frontend is active"
+          description: "Nobody can read or write, and the alerts about workers and partitions are blind."
+          runbook: deploy/prometheus/RUNBOOK.md#noactivefrontend
       - alert: MemberDown
         expr: min by (cluster, worker) (tercet_worker_health) < 2
         for: 30s

@@ -38,6 +38,22 @@ tests:
       - { eval_time: 1h30m, alertname: WorkerReadOnly }
       - { eval_time: 1h30m, alertname: PoolExhausted }
 
+  - name: a standby is quiet until no frontend is active
+    interval: 15s
+    input_series:
+      - { series: 'tercet_frontend_active{cluster="t",instance="f1"}', values: '1x20 stale' }
+      - { series: 'tercet_frontend_active{cluster="t",instance="f2"}', values: '0x40' }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: NoActiveFrontend }
+      - eval_time: 7m
+        alertname: NoActiveFrontend
+        exp_alerts:
+          - exp_labels: { cluster: t, severity: critical }
+            exp_annotations:
+              summary: "No frontend is active"
+              description: "Nobody can read or write, and the alerts about workers and partitions are blind."
+              runbook: deploy/prometheus/RUNBOOK.md#noactivefrontend
+
   - name: a dead worker
     interval: 15s
     input_series:
