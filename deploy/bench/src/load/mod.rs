@@ -5,6 +5,7 @@
 //! server is asked less; how it would fare when the world does not wait, only the open loop can tell.
 
 mod client;
+pub(crate) mod http;
 pub(crate) mod open;
 pub(crate) mod transaction;
 pub(crate) mod wire;

@@ -6,6 +6,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngExt};
 use serde::Serialize;
 
+use super::http::Request;
 use super::transaction::{Transaction, scan_multi};
 use super::wire::{Malformed, Scan, decimal, encode, scan};
 
@@ -31,6 +32,7 @@ pub(crate) enum Command {
     /// On so many collections, which together have as many elements as there are keys.
     Touch(Touch, u64),
     Transaction(Transaction),
+    Rest(Request),
 }
 
 impl Command {
@@ -38,6 +40,7 @@ impl Command {
         match self {
             Self::Set => "SET",
             Self::Get => "GET",
+            Self::Rest(request) => request.name(),
             Self::Incr => "INCR",
             Self::Mixed => "SET and GET",
             Self::Touch(touch, _) => touch.name(),
@@ -172,6 +175,7 @@ impl Source {
     pub(crate) fn scan<'a>(&self, bytes: &'a [u8]) -> Result<Scan<'a>, Malformed> {
         match self.work.command {
             Command::Transaction(Transaction::Multi) if self.fill.is_none() => scan_multi(bytes),
+            Command::Rest(_) => super::http::scan(bytes),
             _ => scan(bytes),
         }
     }
@@ -215,6 +219,10 @@ impl Source {
                     decimal(&mut key, rng.random_range(0..self.work.keys));
                     key
                 });
+            }
+            Command::Rest(request) => {
+                let from = rng.random_range(0..SLACK_BYTES);
+                request.encode(out, key, &self.text[from..from + self.work.value_bytes]);
             }
             Command::Get => encode(out, &[b"GET", key]),
             Command::Incr => encode(out, &[b"INCR", HOT_KEY.as_bytes()]),

@@ -13,6 +13,7 @@ mod many;
 mod memory;
 mod moving;
 mod overload;
+mod rest;
 mod standby;
 mod transactions;
 mod transfer;
@@ -56,6 +57,8 @@ pub(crate) enum Does {
     Transfer(Target),
     /// Two frontends.
     Standby(Standby),
+    /// GET and PUT over REST, to GET and SET.
+    Rest(Target),
     /// SET with many keys stored, and with few.
     ManyKeys(Target),
     /// SET and GET before and while replicas are given what they lack.
@@ -134,6 +137,7 @@ pub(crate) const ROWS: &[Row] = &[
     Row { name: "failover-planned", says: "the pause when the active frontend hands over", does: Does::Standby(Standby::Pause(Failover::Planned, 50.0)) },
     Row { name: "many", says: "SET with many keys stored", does: Does::ManyKeys(AtLeast(0.7)) },
     Row { name: "beside", says: "GET and SET while 60 MiB are written and read without a break", does: Does::BesideLarge(AtMost(3.0)) },
+    Row { name: "rest", says: "GET and PUT over REST, 50 clients, to GET and SET", does: Does::Rest(AtLeast(0.6)) },
     Row { name: "idle", says: "memory for idle connections", does: Does::Idle },
     Row { name: "connections", says: "memory for each of 10,000 idle connections, to Redis", does: Does::Connections(Connections::Idle, AtMost(2.0)) },
     Row { name: "publish", says: "messages delivered to 1,000 subscribers", does: Does::Connections(Connections::Subscribed { batch: 1 }, AtLeast(0.5)) },
@@ -220,6 +224,7 @@ impl Row {
             | Does::Transfer(_)
             | Does::ManyKeys(_)
             | Does::Moving(..)
+            | Does::Rest(_)
             | Does::Idle
             | Does::Connections(..)
             | Does::Deaf(_)
@@ -244,6 +249,7 @@ impl Row {
                 let storing = usize::try_from(settings.many_keys / STORED_PER_START).unwrap_or(usize::MAX);
                 (storing.saturating_add(2), 2 * settings.rounds)
             }
+            Does::Rest(_) => (1, 6 * settings.rounds),
             Does::Moving(..) => (2 * settings.rounds, 2 * settings.rounds),
             Does::HalfPeak(_) => (1, 2 * settings.rounds + curve::LOADS.len()),
             Does::Connections(..) | Does::Idle | Does::Deaf(_) => (2 * settings.rounds, 2 * settings.rounds),
@@ -335,6 +341,7 @@ impl Bench<'_> {
             Does::Compare { work, measure, of, to } => {
                 self.compare(*work, *measure, of, to, &mut report).await
             }
+            Does::Rest(target) => self.rest(*target, &mut report).await,
             Does::ManyKeys(target) => self.many_keys(*target, &mut report).await,
             Does::Transfer(target) => self.transfer(*target, &mut report).await,
             Does::Standby(row) => self.standby(*row, &mut report).await,

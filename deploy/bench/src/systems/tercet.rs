@@ -14,7 +14,7 @@ use super::durable::{self, Promise};
 use super::status::{Metrics, Status};
 use super::usage::Pids;
 use crate::load;
-use crate::load::work::Work;
+use crate::load::work::{Command, Work};
 use crate::sample::{Sample, Span};
 
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -196,7 +196,8 @@ impl Tercet {
         span: Span,
         look: impl AsyncFn() -> anyhow::Result<T>,
     ) -> anyhow::Result<(Sample, [T; 2])> {
-        let seen = load::watch(self.resp(), work, span, look).await?;
+        let at = if let Command::Rest(_) = work.command { self.up.rest() } else { self.resp() };
+        let seen = load::watch(at, work, span, look).await?;
         self.rest().await?;
         Ok(seen)
     }
