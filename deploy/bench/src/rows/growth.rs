@@ -192,7 +192,7 @@ mod tests {
 
     fn settings(keys: u64) -> Settings {
         let span = Span { warm_up: Duration::ZERO, lasting: Duration::from_secs(1) };
-        Settings { rounds: 1, span, keys, many_keys: 1, rate: None }
+        Settings { rounds: 1, span, keys, many_keys: 1, elements: 100, rate: None }
     }
 
     #[test]
