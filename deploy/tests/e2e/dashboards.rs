@@ -47,7 +47,7 @@ async fn every_panel_variable_and_rule_has_an_answer() {
             client.command(command).await;
         }
         load.proceed(50).await;
-        if round == 1 {
+        if round == 2 {
             cluster.node("kill", "w2").await;
         }
         let now = tercet_common::UnixMillis::now().0;
@@ -56,8 +56,9 @@ async fn every_panel_variable_and_rule_has_an_answer() {
     for alert in ["TargetDown", "OneMoreFailureLosesQuorum"] {
         prometheus.wait_for(&format!("last_over_time(ALERTS{{alertname='{alert}'}}[5m])")).await;
     }
-    load.finish("dashboards").await;
+    // At once: after six seconds the ring would change, which takes long.
     cluster.node("start", "w2").await;
+    load.finish("dashboards").await;
 
     let (mut faults, mut shown) = (Vec::new(), BTreeSet::new());
     for (title, query) in dashboard_queries() {
