@@ -79,11 +79,6 @@ impl Transactions {
         self.log.is_absent = true;
     }
 
-    /// How many keys have committed changes that are not applied yet, or have only just been.
-    pub fn logged_keys(&self) -> usize {
-        self.log.keys.len()
-    }
-
     /// Starts the next read or put of the log, if one is due.
     pub(super) fn drive_log(&mut self, cores: &mut impl Cores, is_tick: bool) {
         let log = &mut self.log;
