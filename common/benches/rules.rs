@@ -1,5 +1,5 @@
-//! What the rules cost that every command goes through: where a key lives, whether its quorum is there, what its clock
-//! becomes.
+//! What the rules cost that every command goes through: where a key lives, whether its quorum is
+//! there, what its clock becomes.
 
 use divan::counter::ItemsCount;
 use divan::{Bencher, black_box};

@@ -1,8 +1,9 @@
 //! Ballots: the total order in which versions of a key are decided.
 //!
-//! A ballot is `(epoch, term, seq)` and holds no clock time: see `docs/protocol.md#ballots-and-promises`.
-//! `epoch` belongs to the partition and grows when its replicas change; `term` is a frontend's claim to own
-//! the partition; `seq` counts that owner's puts and never restarts within an incarnation.
+//! A ballot is `(epoch, term, seq)` and holds no clock time: see
+//! `docs/protocol.md#ballots-and-promises`. `epoch` belongs to the partition and grows when its
+//! replicas change; `term` is a frontend's claim to own the partition; `seq` counts that owner's
+//! puts and never restarts within an incarnation.
 
 use std::fmt;
 
@@ -45,7 +46,8 @@ pub struct Ballot {
 }
 
 impl Ballot {
-    /// Below every ballot that was ever issued: the ballot of a key that a replica knows nothing of.
+    /// Below every ballot that was ever issued: the ballot of a key that a replica knows nothing
+    /// of.
     pub const ZERO: Self = Promise::ZERO.ballot(0);
 
     pub const fn promise(self) -> Promise {

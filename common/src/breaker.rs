@@ -9,8 +9,8 @@
 //!                             one probe under way ────────────┘
 //! ```
 //!
-//! Names as in common usage: *closed* lets requests pass. A failed quorum member costs nothing but its deadline;
-//! the breaker saves that deadline for every request after the first few.
+//! Names as in common usage: *closed* lets requests pass. A failed quorum member costs nothing but
+//! its deadline; the breaker saves that deadline for every request after the first few.
 //!
 //! `now` is the time since any fixed moment; the caller's clock does not go back.
 

@@ -1,24 +1,27 @@
 //! A cache that is bounded in bytes: entries that have not been used for a while are evicted.
 //!
-//! Nearly every command looks something up here, and most of the cost is waiting for memory. So a use only marks the entry;
-//! nothing is moved, as it would be in a list ordered by use. To make room, the cache goes round its entries, clears the marks
-//! and evicts the first entry without one (CLOCK: Corbató, "A Paging Experiment with the Multics System", 1968).
+//! Nearly every command looks something up here, and most of the cost is waiting for memory. So a
+//! use only marks the entry; nothing is moved, as it would be in a list ordered by use. To make
+//! room, the cache goes round its entries, clears the marks and evicts the first entry without one
+//! (CLOCK: Corbató, "A Paging Experiment with the Multics System", 1968).
 
 use std::hash::{BuildHasher, Hash};
 
 use hashbrown::{DefaultHashBuilder, HashTable};
 
-/// The bytes of memory that a value takes, with everything it owns. Must not change while the value is in the cache.
+/// The bytes of memory that a value takes, with everything it owns. Must not change while the value
+/// is in the cache.
 pub trait Footprint {
     fn footprint(&self) -> usize;
 }
 
-/// Usually, a value may take at most this share of the cache, so that a few huge ones do not evict everything else.
+/// Usually, a value may take at most this share of the cache, so that a few huge ones do not evict
+/// everything else.
 const SHARE: usize = 8;
 /// Bytes of an entry besides its value: key, hash and its place in the table.
 const ENTRY_BYTES: usize = 64;
-/// Entries are allocated in blocks of this size. Growing one large vector would move all entries at once, and the command that
-/// adds the entry would wait for it.
+/// Entries are allocated in blocks of this size. Growing one large vector would move all entries at
+/// once, and the command that adds the entry would wait for it.
 const PIECE: usize = 1024;
 /// After this many marked entries in a row, the next one is evicted even if it is marked.
 const LOOKS_MAX: usize = 64;
@@ -90,8 +93,8 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         self.entry(at).map(|entry| &entry.value)
     }
 
-    /// Prefetches what [`Self::get`] will read for each of these keys, and what `look` reads of the entries: waiting for all of
-    /// them together takes far less time than for one after the other.
+    /// Prefetches what [`Self::get`] will read for each of these keys, and what `look` reads of the
+    /// entries: waiting for all of them together takes far less time than for one after the other.
     pub fn warm<'a>(&self, keys: impl Iterator<Item = &'a K>, look: impl Fn(&K, &V) -> usize)
     where
         K: 'a,
@@ -112,7 +115,8 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         ENTRY_BYTES + footprint <= self.bytes_max / self.share
     }
 
-    /// Replaces the key's entry. A value that is too large is not kept; the old entry goes all the same.
+    /// Replaces the key's entry. A value that is too large is not kept; the old entry goes all the
+    /// same.
     pub fn insert(&mut self, key: K, value: V) {
         self.insert_over(key, value, |_| true);
     }
@@ -238,7 +242,8 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
     }
 }
 
-/// The table takes a key's place from the lowest bits of a hash and tells keys apart by its highest.
+/// The table takes a key's place from the lowest bits of a hash and tells keys apart by its
+/// highest.
 fn spread(print: u32) -> u64 {
     u64::from(print).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }

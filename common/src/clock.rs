@@ -1,8 +1,9 @@
 //! Vector clocks: which versions a version has seen.
 //!
-//! Incarnation id → counter (Fidge 1988, Mattern 1989; dots as in Preguiça et al., "Dotted Version Vectors"). A put's
-//! dot is (owner's incarnation, seq), both of which its ballot names, and its clock is the partition's context joined
-//! with that dot. Among chosen versions of a key, clock order equals ballot order.
+//! Incarnation id → counter (Fidge 1988, Mattern 1989; dots as in Preguiça et al., "Dotted Version
+//! Vectors"). A put's dot is (owner's incarnation, seq), both of which its ballot names, and its
+//! clock is the partition's context joined with that dot. Among chosen versions of a key, clock
+//! order equals ballot order.
 //!
 //! Every frontend incarnation that writes to a partition adds an entry, so entries must be pruned.
 //! A missing entry only loses information. So callers ask whether a clock has seen one *dot*
@@ -14,10 +15,12 @@ use smallvec::SmallVec;
 
 use crate::{Ballot, Incarnation};
 
-/// The most entries of a clock, here and on the wire. Owners prune long before ([`VectorClock::cut`]).
+/// The most entries of a clock, here and on the wire. Owners prune long before
+/// ([`VectorClock::cut`]).
 pub const CLOCK_ENTRIES_MAX: usize = 1_024;
 
-/// A clock: entries sorted by incarnation, counters above zero, never more than [`CLOCK_ENTRIES_MAX`].
+/// A clock: entries sorted by incarnation, counters above zero, never more than
+/// [`CLOCK_ENTRIES_MAX`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Hash)]
 pub struct VectorClock(SmallVec<[(Incarnation, u64); 2]>);
 
@@ -144,7 +147,8 @@ mod tests {
 
     use super::*;
 
-    /// Few incarnations and small counters, so that clocks meet, cover each other and are concurrent, all of them often.
+    /// Few incarnations and small counters, so that clocks meet, cover each other and are
+    /// concurrent, all of them often.
     fn clocks() -> impl Strategy<Value = VectorClock> {
         prop::collection::btree_map(0_u64..4, 1_u64..4, 0..4).prop_map(|entries| {
             VectorClock::from_entries(entries.into_iter().map(|(i, c)| (Incarnation(i), c))).unwrap()
@@ -197,7 +201,8 @@ mod tests {
             prop_assert_eq!(next.get(incarnation), counter);
         }
 
-        /// The form that is stored and sent: sorted, without zeros, so that equal clocks have equal bytes.
+        /// The form that is stored and sent: sorted, without zeros, so that equal clocks have equal
+        /// bytes.
         #[test]
         fn every_clock_can_be_taken_from_its_entries(a in clocks(), b in clocks()) {
             let join = joined(&a, &b);

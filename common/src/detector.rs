@@ -1,7 +1,8 @@
 //! The failure detector: who is alive, judged by heartbeats.
 //!
-//! A worker beats every [`DetectorConfig::interval`] and says in each beat whether its database has just committed
-//! something. The verdict follows from two ages, that of the last beat and that of the last beat with a commit:
+//! A worker beats every [`DetectorConfig::interval`] and says in each beat whether its database has
+//! just committed something. The verdict follows from two ages, that of the last beat and that of
+//! the last beat with a commit:
 //!
 //! ```text
 //!  beat     beat              suspect_after            dead_after
@@ -14,7 +15,8 @@
 //! 2004). The verdict only drives repair and ring changes, while the breaker routes requests, so a
 //! few seconds of delay matter less than a rule that is easy to explain.
 //!
-//! `now` is the time since any fixed moment; an earlier `now` than the last one counts as the same moment.
+//! `now` is the time since any fixed moment; an earlier `now` than the last one counts as the same
+//! moment.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -161,7 +163,8 @@ impl Detector {
         self.workers.get(id).map(|beats| now.saturating_sub(beats.last))
     }
 
-    /// How often the worker came back from the dead: a flapping worker has to wait longer before it is trusted.
+    /// How often the worker came back from the dead: a flapping worker has to wait longer before it
+    /// is trusted.
     pub fn returns(&self, id: &WorkerId) -> u32 {
         self.workers.get(id).map_or(0, |beats| beats.returns)
     }

@@ -8,8 +8,8 @@
 //!
 //! The same bytes in another [`Database`] are another key in the same partition.
 //!
-//! Slots and hash tags are those of Redis Cluster (cluster specification, "Key distribution model"), so a client
-//! that groups keys by `{tag}` for a cluster finds them together here too.
+//! Slots and hash tags are those of Redis Cluster (cluster specification, "Key distribution
+//! model"), so a client that groups keys by `{tag}` for a cluster finds them together here too.
 
 use std::fmt;
 
@@ -18,8 +18,8 @@ use crc::{CRC_16_XMODEM, Crc};
 
 /// Number of slots of Redis Cluster.
 pub const SLOTS: u16 = 16_384;
-/// Number of partitions. A partition is the unit of placement, promise and ring change; the number is part of the
-/// stored format.
+/// Number of partitions. A partition is the unit of placement, promise and ring change; the number
+/// is part of the stored format.
 pub const PARTITIONS: u16 = 1_024;
 /// The longest key, in bytes.
 pub const KEY_BYTES_MAX: usize = 64 * 1024;
@@ -188,7 +188,8 @@ impl fmt::Debug for Key {
     }
 }
 
-/// What Redis Cluster hashes: the text between the first `{` and the next `}`, unless that is empty.
+/// What Redis Cluster hashes: the text between the first `{` and the next `}`, unless that is
+/// empty.
 fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|b| *b == b'{') else { return key };
     match key[open + 1..].iter().position(|b| *b == b'}') {
@@ -228,8 +229,9 @@ impl fmt::Display for PartitionId {
     }
 }
 
-/// 128 bits that stand for a key and its database ([`Key::hash`]): the key's place inside its partition.
-/// PostgreSQL's B-tree entries must stay under about 2.7 kB, so the key bytes themselves cannot be the primary key.
+/// 128 bits that stand for a key and its database ([`Key::hash`]): the key's place inside its
+/// partition. PostgreSQL's B-tree entries must stay under about 2.7 kB, so the key bytes themselves
+/// cannot be the primary key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct KeyHash(pub [u8; 16]);
 

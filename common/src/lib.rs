@@ -1,7 +1,7 @@
 //! The rules of Tercet as pure code.
 //!
-//! Nothing here opens a socket, reads a clock or spawns a task: events and `now` go in, decisions come out. The
-//! shells (`frontend`, `worker`) do the input and output.
+//! Nothing here opens a socket, reads a clock or spawns a task: events and `now` go in, decisions
+//! come out. The shells (`frontend`, `worker`) do the input and output.
 
 pub mod backoff;
 pub mod ballot;

@@ -11,10 +11,12 @@ pub const KNOWS_DATABASES: u32 = 2;
 /// The feature level that adds [`ReplicaRequest::Grow`].
 pub const KNOWS_GROWTH: u32 = 3;
 
-/// A request of a frontend to one replica. Requests travel in batches, each under a number of its own.
+/// A request of a frontend to one replica. Requests travel in batches, each under a number of its
+/// own.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReplicaRequest {
-    /// Take over a partition: promise to refuse everything below `promise`. → [`ReplicaReply::Prepared`]
+    /// Take over a partition: promise to refuse everything below `promise`. →
+    /// [`ReplicaReply::Prepared`]
     Prepare { partition: PartitionId, promise: Promise },
     /// Store a version if nothing higher is promised or stored. → [`ReplicaReply::Stored`]
     Put { row: Row },
@@ -25,12 +27,13 @@ pub enum ReplicaRequest {
     Get { epoch: Epoch, key: Key, digest: bool },
     /// `Prepare` of the key's partition, then `Get`. → [`ReplicaReply::Version`]
     GetForWrite { promise: Promise, key: Key },
-    /// Re-send of an original put to a replica that missed it. With `chosen` (a quorum holds the row at this very
-    /// ballot) it installs without the promise check; without, it is a put. → [`ReplicaReply::Stored`]
+    /// Re-send of an original put to a replica that missed it. With `chosen` (a quorum holds the
+    /// row at this very ballot) it installs without the promise check; without, it is a put. →
+    /// [`ReplicaReply::Stored`]
     Replicate { row: Row, chosen: bool, epoch: Epoch },
-    /// Every version below `ballot` that the partition has of a key in database 0 counts as a tombstone at `ballot`.
-    /// With `chosen` (a quorum holds this flush; the partition's present epoch) it installs without the promise check.
-    /// → [`ReplicaReply::Stored`]
+    /// Every version below `ballot` that the partition has of a key in database 0 counts as a
+    /// tombstone at `ballot`. With `chosen` (a quorum holds this flush; the partition's present
+    /// epoch) it installs without the promise check. → [`ReplicaReply::Stored`]
     Flush { partition: PartitionId, ballot: Ballot, clock: VectorClock, chosen: Option<Epoch> },
     /// List the promises raised after `since`. → [`ReplicaReply::Promises`]
     Promises { since: u64 },

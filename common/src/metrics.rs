@@ -1,8 +1,9 @@
 //! Every metric of Tercet, defined once: name with unit, kind, labels, help, buckets.
 //!
-//! Code asks for handles with [`Metric::counter`], [`Metric::gauge`], [`Metric::histogram`] and keeps them: a look-up
-//! by name does not belong on the hot path. Label values come from closed sets (commands, workers, reasons), never from
-//! clients, so the number of series is bounded. The dashboards may only use what stands here; a test holds them to it.
+//! Code asks for handles with [`Metric::counter`], [`Metric::gauge`], [`Metric::histogram`] and
+//! keeps them: a look-up by name does not belong on the hot path. Label values come from closed
+//! sets (commands, workers, reasons), never from clients, so the number of series is bounded. The
+//! dashboards may only use what stands here; a test holds them to it.
 
 use metrics::{Counter, Gauge, Histogram, Label};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
@@ -194,8 +195,9 @@ impl Metric {
 const METADATA: metrics::Metadata<'static> =
     metrics::Metadata::new("tercet", metrics::Level::INFO, Some(module_path!()));
 
-/// Installs the process's recorder and describes every metric. The caller runs [`PrometheusHandle::run_upkeep`] every
-/// few seconds and renders the handle at `/metrics`. A second call in one process fails.
+/// Installs the process's recorder and describes every metric. The caller runs
+/// [`PrometheusHandle::run_upkeep`] every few seconds and renders the handle at `/metrics`. A
+/// second call in one process fails.
 pub fn install() -> Result<PrometheusHandle, BuildError> {
     let mut builder = PrometheusBuilder::new();
     for metric in ALL.iter().filter(|m| m.kind == Kind::Histogram) {

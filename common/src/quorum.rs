@@ -1,8 +1,9 @@
 //! Counting the answers of a partition's replicas.
 //!
-//! A quorum is a majority of one replica set; while a ring change is under way the epoch is *joint*, and a quorum is a
-//! majority of the old set **and** a majority of the new one (as in Raft's joint consensus, Ongaro and Ousterhout 2014,
-//! section 6). Any two quorums of one epoch share a replica, which is all that the register protocol asks for.
+//! A quorum is a majority of one replica set; while a ring change is under way the epoch is
+//! *joint*, and a quorum is a majority of the old set **and** a majority of the new one (as in
+//! Raft's joint consensus, Ongaro and Ousterhout 2014, section 6). Any two quorums of one epoch
+//! share a replica, which is all that the register protocol asks for.
 //!
 //! ```text
 //! stable  {1,2,3}             reached by {1,2}         unreachable once two have failed
@@ -72,8 +73,9 @@ impl Set {
     }
 }
 
-/// Takes answers one by one and says whether the quorum is reached, or can no longer be. Answers may come in any
-/// order and more than once; those of replicas that are no members are ignored. Does not allocate.
+/// Takes answers one by one and says whether the quorum is reached, or can no longer be. Answers
+/// may come in any order and more than once; those of replicas that are no members are ignored.
+/// Does not allocate.
 ///
 /// Replicas are named by numbers that the caller chooses, such as indexes into the ring's members.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -121,7 +123,8 @@ impl QuorumTracker {
         self.sets().all(|set| set.got() >= set.needed())
     }
 
-    /// Too many have failed for a quorum. Becomes false again only if one of the failed acknowledges after all.
+    /// Too many have failed for a quorum. Becomes false again only if one of the failed
+    /// acknowledges after all.
     pub fn unreachable(&self) -> bool {
         self.sets().any(|set| set.available() < set.needed())
     }
@@ -155,12 +158,14 @@ impl QuorumTracker {
         }
     }
 
-    /// Acknowledgements that a quorum demands; in a joint epoch those of the set that is further from it.
+    /// Acknowledgements that a quorum demands; in a joint epoch those of the set that is further
+    /// from it.
     pub fn needed(&self) -> usize {
         self.worst().needed()
     }
 
-    /// Replicas that have acknowledged or still may, of the set that [`QuorumTracker::needed`] speaks of.
+    /// Replicas that have acknowledged or still may, of the set that [`QuorumTracker::needed`]
+    /// speaks of.
     pub fn available(&self) -> usize {
         self.worst().available()
     }
@@ -301,7 +306,8 @@ mod tests {
             }
         }
 
-        /// The order of answers does not change the verdict, unless a replica gave two different ones.
+        /// The order of answers does not change the verdict, unless a replica gave two different
+        /// ones.
         #[test]
         fn order_does_not_matter(answers in Just(vec![1, -2, 3, 4, -5]).prop_shuffle()) {
             let mut tracker = QuorumTracker::joint(&[1, 2, 3], &[3, 4, 5]);

@@ -1,10 +1,10 @@
 //! The ring: which workers hold which partition.
 //!
-//! Every worker puts its virtual nodes on a circle of 64-bit tokens, every partition has a fixed token, and a
-//! partition's replicas are the first distinct workers clockwise from it (Karger et al. 1997; virtual nodes and
-//! preference lists as in Dynamo, DeCandia et al. 2007, 4.2 and 6.2 "strategy 3": the partitions are of equal size
-//! and their number is fixed). Adding a worker to `n` therefore moves about `1/(n+1)` of all replicas, all of them to
-//! the new worker.
+//! Every worker puts its virtual nodes on a circle of 64-bit tokens, every partition has a fixed
+//! token, and a partition's replicas are the first distinct workers clockwise from it (Karger et
+//! al. 1997; virtual nodes and preference lists as in Dynamo, DeCandia et al. 2007, 4.2 and 6.2
+//! "strategy 3": the partitions are of equal size and their number is fixed). Adding a worker to
+//! `n` therefore moves about `1/(n+1)` of all replicas, all of them to the new worker.
 //!
 //! ```text
 //!        w1#0      partition 7        w3#5   w1#9    w2#2
@@ -12,17 +12,18 @@
 //!                      └─ first clockwise: w3, then w1, then w2: the preference list of partition 7
 //! ```
 //!
-//! **Zones.** Where members name failure zones, the walk first takes workers of zones that it does not have yet, and
-//! fills up with the ones it skipped when there are fewer zones than replicas. A member without a zone is a zone of
-//! its own.
+//! **Zones.** Where members name failure zones, the walk first takes workers of zones that it does
+//! not have yet, and fills up with the ones it skipped when there are fewer zones than replicas. A
+//! member without a zone is a zone of its own.
 //!
-//! **Stored format.** Workers keep data by partition and check that they are replicas of it, so every part of a cluster
-//! must compute the same ring from the same members. The tokens (see [`virtual_node_token`], [`partition_token`]), the
-//! order of the walk and the zone rule are part of the stored format; changing one is a ring change for every cluster.
+//! **Stored format.** Workers keep data by partition and check that they are replicas of it, so
+//! every part of a cluster must compute the same ring from the same members. The tokens (see
+//! [`virtual_node_token`], [`partition_token`]), the order of the walk and the zone rule are part
+//! of the stored format; changing one is a ring change for every cluster.
 //!
-//! **Known limit.** Placement by hash is uneven by luck: with 128 virtual nodes the fullest worker holds about 5 % more
-//! replicas than its fair share, and comes first for 11 % more partitions. The golden test `movement_and_skew` states
-//! the numbers for 4 to 9 workers.
+//! **Known limit.** Placement by hash is uneven by luck: with 128 virtual nodes the fullest worker
+//! holds about 5 % more replicas than its fair share, and comes first for 11 % more partitions. The
+//! golden test `movement_and_skew` states the numbers for 4 to 9 workers.
 
 use std::collections::HashSet;
 
@@ -69,7 +70,8 @@ pub(crate) fn check_members(members: &[Member], replicas: usize) -> Result<(), R
     Ok(())
 }
 
-/// Where a virtual node stands: the first 64 bits, big-endian, of BLAKE3 of `id#n`. (An id has no `#`.)
+/// Where a virtual node stands: the first 64 bits, big-endian, of BLAKE3 of `id#n`. (An id has no
+/// `#`.)
 pub fn virtual_node_token(id: &WorkerId, n: u32) -> u64 {
     let mut hasher = blake3::Hasher::new();
     hasher.update(id.as_str().as_bytes()).update(b"#").update(n.to_string().as_bytes());
@@ -78,8 +80,8 @@ pub fn virtual_node_token(id: &WorkerId, n: u32) -> u64 {
     u64::from_be_bytes(token)
 }
 
-/// Where a partition stands: evenly spaced, partition 0 at token 0. Keys are spread over partitions by their hash
-/// already; hashing the partitions too would only add to the unevenness.
+/// Where a partition stands: evenly spaced, partition 0 at token 0. Keys are spread over partitions
+/// by their hash already; hashing the partitions too would only add to the unevenness.
 pub const fn partition_token(partition: PartitionId) -> u64 {
     partition.get() as u64 * (u64::MAX / PARTITIONS as u64 + 1)
 }
@@ -95,8 +97,9 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// Places every partition. Costs a hash per virtual node and a short walk per partition. The result does not
-    /// depend on the order of `members`, except that preference lists are indexes into them.
+    /// Places every partition. Costs a hash per virtual node and a short walk per partition. The
+    /// result does not depend on the order of `members`, except that preference lists are indexes
+    /// into them.
     pub fn build(members: &[Member], replicas: usize) -> Result<Self, RingError> {
         check_members(members, replicas)?;
         let mut names = HashSet::new();
@@ -159,7 +162,8 @@ impl Ring {
     }
 }
 
-/// The fullest member's load divided by its fair share, which is its part of all virtual nodes. 1.0 is even.
+/// The fullest member's load divided by its fair share, which is its part of all virtual nodes. 1.0
+/// is even.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Skew {
     pub replicas: f64,
@@ -231,7 +235,8 @@ mod tests {
         Ring::build(members, REPLICAS).unwrap()
     }
 
-    /// The rule as the module comment words it, without any cleverness: all tokens are compared for every partition.
+    /// The rule as the module comment words it, without any cleverness: all tokens are compared for
+    /// every partition.
     fn naive(members: &[Member], replicas: usize, partition: PartitionId) -> Vec<usize> {
         let from = partition_token(partition);
         let mut by_distance: Vec<(u64, usize)> = Vec::new();

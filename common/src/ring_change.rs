@@ -12,11 +12,12 @@
 //! missing replicas are more urgent. The target is always [`Ring::build`] of the wanted members, so
 //! an abandoned change is simply planned again.
 //!
-//! **Brakes** (`docs/protocol.md#ring-changes`): no worker goes out unless enough others remain. Nothing
-//! begins while more than one replica of a partition is suspected, or more than a third of the workers: then
-//! the network is more likely to be at fault than all of them, and copying would only add to the load.
-//! **Damping**: a worker that comes back from the dead waits twice as long each time before it is let in
-//! again. So does one that was given up because it could not be reached, although its heartbeats came.
+//! **Brakes** (`docs/protocol.md#ring-changes`): no worker goes out unless enough others remain.
+//! Nothing begins while more than one replica of a partition is suspected, or more than a third of
+//! the workers: then the network is more likely to be at fault than all of them, and copying would
+//! only add to the load. **Damping**: a worker that comes back from the dead waits twice as long
+//! each time before it is let in again. So does one that was given up because it could not be
+//! reached, although its heartbeats came.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,14 +28,16 @@ use crate::quorum::majority;
 use crate::ring_config::{Assignment, Member, Replicas, RingConfig};
 use crate::{Epoch, PartitionId, Ring, WorkerId};
 
-/// How long a worker that came back once must be alive before it gets partitions; doubles with every return.
+/// How long a worker that came back once must be alive before it gets partitions; doubles with
+/// every return.
 pub const JOIN_AFTER: Duration = Duration::from_secs(2);
 /// The most that a flapping worker has to wait.
 pub const JOIN_AFTER_MAX: Duration = Duration::from_secs(600);
 /// A member that this frontend has never heard of counts as dead after this long.
 pub const UNHEARD_AFTER: Duration = Duration::from_secs(30);
 
-/// A newcomer that cannot be called is given up after this long, whatever its heartbeats say: it copies nothing.
+/// A newcomer that cannot be called is given up after this long, whatever its heartbeats say: it
+/// copies nothing.
 pub const UNREACHABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// What is known about a registered worker.
@@ -62,7 +65,8 @@ pub struct Situation<'a> {
     pub workers: &'a [Sighting],
     /// How long this frontend has been receiving heartbeats. Also serves as the planner's clock.
     pub listening_for: Duration,
-    /// Whether a newcomer (an index into the members) has copied a joint partition in its present epoch.
+    /// Whether a newcomer (an index into the members) has copied a joint partition in its present
+    /// epoch.
     pub copied: &'a dyn Fn(PartitionId, u16) -> bool,
 }
 
@@ -440,7 +444,8 @@ impl Planner {
     }
 }
 
-/// How long calls to a member have failed. A member that was never seen is dead or suspected anyway.
+/// How long calls to a member have failed. A member that was never seen is dead or suspected
+/// anyway.
 fn unreachable_for(situation: &Situation<'_>, member: &Member) -> Duration {
     let seen = situation.workers.iter().find(|seen| member.is(&seen.id, &seen.uuid));
     seen.map_or(Duration::ZERO, |seen| seen.unreachable_for)
@@ -507,8 +512,8 @@ fn go_on(situation: &Situation<'_>, states: &[State], mut give_up: impl FnMut(&M
     Decision::Change(Box::new(Change { next, what, partitions: completed + aborted }))
 }
 
-/// Whether newcomers that get a vote with some of their partitions could, by dying, leave too few voters to decide on
-/// giving up the others.
+/// Whether newcomers that get a vote with some of their partitions could, by dying, leave too few
+/// voters to decide on giving up the others.
 fn goes_together(config: &RingConfig, states: &[State]) -> bool {
     let (votes, holds) = (config.voters(), holders(config));
     let voters = votes.iter().filter(|votes| **votes).count();
@@ -1013,8 +1018,8 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
-        /// Whatever happens to workers, each configuration may follow the one before, and in the end, with all of them
-        /// well, everything is where the hash ring places it.
+        /// Whatever happens to workers, each configuration may follow the one before, and in the
+        /// end, with all of them well, everything is where the hash ring places it.
         #[test]
         fn every_step_may_follow(events in prop::collection::vec((0_usize..6, 0_u8..6), 1..40)) {
             let mut rig = Rig::of(&["w0", "w1", "w2", "w3"]);

@@ -4,10 +4,10 @@
 //! The table is authoritative. [`Ring`] only says where partitions *should* be, and ring changes
 //! (`ring_change`) move the table there step by step.
 //!
-//! Configurations are numbered; each is decided once, by the workers (see `ring_register`). A partition's
-//! epoch is the number of the configuration that last changed its replicas. So it grows only for partitions
-//! that change, and no epoch of a decided configuration means two sets of replicas: see
-//! `docs/protocol.md#ring-configuration`.
+//! Configurations are numbered; each is decided once, by the workers (see `ring_register`). A
+//! partition's epoch is the number of the configuration that last changed its replicas. So it grows
+//! only for partitions that change, and no epoch of a decided configuration means two sets of
+//! replicas: see `docs/protocol.md#ring-configuration`.
 //!
 //! ```text
 //! configuration 1   partition 7  epoch 1  [w1 w2 w3]
@@ -15,8 +15,8 @@
 //! configuration 3   partition 7  epoch 3  [w1 w2 w4]
 //! ```
 //!
-//! A [`Member`] is an identity, not only a name: a worker whose disk was lost comes back under its old id with other
-//! data, and is another member.
+//! A [`Member`] is an identity, not only a name: a worker whose disk was lost comes back under its
+//! old id with other data, and is another member.
 
 use std::ops::Range;
 
@@ -240,7 +240,8 @@ impl RingConfig {
         PartitionId::all().filter(|id| self.assignment(*id).is_joint())
     }
 
-    /// Which members decide what follows, in the order of [`RingConfig::members`]: those that replicate a partition already.
+    /// Which members decide what follows, in the order of [`RingConfig::members`]: those that
+    /// replicate a partition already.
     ///
     /// A pure newcomer has no vote, so that its death cannot block its removal. Neither has a
     /// member that holds nothing, since it may be stopped at any time.
@@ -252,7 +253,8 @@ impl RingConfig {
         voters
     }
 
-    /// What each member holds, in the order of [`RingConfig::members`]. Newcomers hold what they copy.
+    /// What each member holds, in the order of [`RingConfig::members`]. Newcomers hold what they
+    /// copy.
     pub fn ownership(&self) -> Vec<Ownership> {
         let mut owned = vec![Ownership::default(); self.members.len()];
         let mut total = 0;

@@ -1,17 +1,22 @@
-//! How a frontend decides ring configurations: the proposer of [`crate::ring_register`], as a plain struct.
+//! How a frontend decides ring configurations: the proposer of [`crate::ring_register`], as a plain
+//! struct.
 //!
-//! It takes the workers and their answers, and says what to ask each of them next. The question depends only on the worker's
-//! last answer and on the present attempt, so a lost call is simply repeated, and a late or doubled answer does no harm.
+//! It takes the workers and their answers, and says what to ask each of them next. The question
+//! depends only on the worker's last answer and on the present attempt, so a lost call is simply
+//! repeated, and a late or doubled answer does no harm.
 //!
 //! ```text
 //!  met, trusted, answered, propose, tick ──▶ Proposer ──▶ ask_of(worker): read, prepare, accept, announce
 //!                                                    └──▶ in_force(): what the cluster works with
 //! ```
 //!
-//! 1. **Find out.** Every worker is read. The newest configuration that any of them knows to be decided is the base.
-//! 2. **Complete.** A vote for the next number may have been decided by a frontend that died: it is proposed again.
-//! 3. **Decide.** Prepare at a majority of the base's voters; the vote of the highest term among their answers binds,
-//!    else the proposal is free. Accept at a majority of the base's voters and of the next one's.
+//! 1. **Find out.** Every worker is read. The newest configuration that any of them knows to be
+//!    decided is the base.
+//! 2. **Complete.** A vote for the next number may have been decided by a frontend that died: it is
+//!    proposed again.
+//! 3. **Decide.** Prepare at a majority of the base's voters; the vote of the highest term among
+//!    their answers binds, else the proposal is free. Accept at a majority of the base's voters and
+//!    of the next one's.
 //! 4. **Announce.** A configuration is in force once a majority of its own voters knows it.
 //!    Announcements continue until every member does.
 //!
@@ -53,7 +58,8 @@ struct Seen {
     revisit: bool,
 }
 
-/// A configuration, and which of its members vote: [`RingConfig::voters`] walks the whole table, and is asked often.
+/// A configuration, and which of its members vote: [`RingConfig::voters`] walks the whole table,
+/// and is asked often.
 #[derive(Clone, Debug)]
 struct Electorate {
     config: Arc<RingConfig>,
@@ -77,7 +83,8 @@ impl Electorate {
 #[derive(Debug)]
 struct Proposal {
     config: Arc<RingConfig>,
-    /// A worker may have been asked to vote for it: whether it is decided is no longer up to this frontend.
+    /// A worker may have been asked to vote for it: whether it is decided is no longer up to this
+    /// frontend.
     offered: bool,
 }
 
@@ -132,8 +139,8 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    /// `bootstrap` is number 1, its members without identities; `None`: only what workers know is used. `grace` is how
-    /// long a majority of its members waits for the others.
+    /// `bootstrap` is number 1, its members without identities; `None`: only what workers know is
+    /// used. `grace` is how long a majority of its members waits for the others.
     pub fn new(incarnation: Incarnation, bootstrap: Option<Arc<RingConfig>>, grace: Duration) -> Self {
         let waits = BackoffPolicy::new(Duration::from_millis(20), Duration::from_secs(1), 0.8)
             .expect("constants in range");
@@ -181,8 +188,8 @@ impl Proposer {
         }
     }
 
-    /// Reads a worker again, once: another frontend may have told it something. That is the only way in which a frontend that
-    /// proposes nothing learns of new configurations.
+    /// Reads a worker again, once: another frontend may have told it something. That is the only
+    /// way in which a frontend that proposes nothing learns of new configurations.
     pub fn revisit(&mut self, voter: &Voter) {
         if let Some(seen) = self.voters.get_mut(voter) {
             seen.revisit = true;
@@ -219,8 +226,9 @@ impl Proposer {
         Ok(())
     }
 
-    /// Withdraws `config`, because nobody waits for it any longer. It would otherwise be decided once enough voters are back,
-    /// perhaps minutes later, when it no longer fits. It stays proposed if a worker may have been asked to vote for it.
+    /// Withdraws `config`, because nobody waits for it any longer. It would otherwise be decided
+    /// once enough voters are back, perhaps minutes later, when it no longer fits. It stays
+    /// proposed if a worker may have been asked to vote for it.
     pub fn withdraw(&mut self, config: &Arc<RingConfig>) {
         let withdrawn = self.proposal.take_if(|p| p.config == *config && !p.offered);
         if withdrawn.is_some() && self.decided.is_some() && !self.has_business() {
@@ -228,7 +236,8 @@ impl Proposer {
         }
     }
 
-    /// The configuration that the cluster works with: decided, and known to a majority of its voters.
+    /// The configuration that the cluster works with: decided, and known to a majority of its
+    /// voters.
     pub fn in_force(&self) -> Option<&Arc<RingConfig>> {
         self.in_force.as_ref()
     }
@@ -399,7 +408,8 @@ impl Proposer {
         self.attempt = Some(Attempt { term, electors, accept: None });
     }
 
-    /// The first configuration, with the identities of those who are there, once it may be proposed.
+    /// The first configuration, with the identities of those who are there, once it may be
+    /// proposed.
     fn bootstrap(&mut self, now: Duration) -> Option<Arc<RingConfig>> {
         let listed = self.bootstrap.as_ref()?;
         let Progress { confirmed, needed, missing } = self.count(listed, |state| state.decided.is_none());
@@ -462,7 +472,8 @@ impl Proposer {
         };
         let binding = newest(&mut promises.filter_map(|state| state.vote_for(next)));
         let binding = binding.filter(|_| !mutants::on(Mutant::VoteUnbound));
-        // A vote of a worker that has not promised does not bind. Completing it is as good as any other proposal.
+        // A vote of a worker that has not promised does not bind. Completing it is as good as any
+        // other proposal.
         let begun = newest(&mut self.answers(&electors).filter_map(|(_, state)| state.vote_for(next)));
         let is_first = self.decided.is_none();
         let proposal = self.proposal.as_ref().filter(|p| p.config.epoch == next);

@@ -1,10 +1,11 @@
-//! How the ring configuration is decided: a register of consensus, kept by the workers themselves. This is the worker's
-//! part, the acceptor; the frontend's is in [`crate::ring_proposer`].
+//! How the ring configuration is decided: a register of consensus, kept by the workers themselves.
+//! This is the worker's part, the acceptor; the frontend's is in [`crate::ring_proposer`].
 //!
-//! Configurations form a chain: number 1 is the bootstrap, each later one is decided by the voters of the one before
-//! **and** its own, a majority of each. Deciding one number is Paxos (Lamport, "Paxos Made Simple", 2001) among the
-//! voters of the configuration before. What was decided is then announced to its own members; once a majority of its
-//! voters knows it, it is in force, and they alone decide what follows. Who votes is a function of the configuration,
+//! Configurations form a chain: number 1 is the bootstrap, each later one is decided by the voters
+//! of the one before **and** its own, a majority of each. Deciding one number is Paxos (Lamport,
+//! "Paxos Made Simple", 2001) among the voters of the configuration before. What was decided is
+//! then announced to its own members; once a majority of its voters knows it, it is in force, and
+//! they alone decide what follows. Who votes is a function of the configuration,
 //! [`RingConfig::voters`]: not every member does.
 //!
 //! ```text

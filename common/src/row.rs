@@ -27,7 +27,8 @@ impl Row {
         lower.key == higher.key && lower.ballot < higher.ballot && lower.clock.has_seen(higher.ballot)
     }
 
-    /// Whether a flush of the partition at this ballot deletes the version. Flushes concern database 0 alone.
+    /// Whether a flush of the partition at this ballot deletes the version. Flushes concern
+    /// database 0 alone.
     pub fn is_flushed_by(&self, flush: Ballot) -> bool {
         self.key.database() == Database::ZERO && self.ballot < flush
     }
@@ -56,8 +57,8 @@ impl Row {
         Self { key: self.key.clone(), ballot: self.ballot, clock: self.clock.clone(), content }
     }
 
-    /// The row with its bytes in a buffer of its own. A row from the wire is a slice of the whole batch it came in; to
-    /// keep it would keep megabytes for the sake of a few bytes.
+    /// The row with its bytes in a buffer of its own. A row from the wire is a slice of the whole
+    /// batch it came in; to keep it would keep megabytes for the sake of a few bytes.
     pub fn detached(&self) -> Self {
         let (key, data) = (self.key.as_bytes(), self.content.inline_data());
         let mut own = match key.len() + data.len() {

@@ -1,15 +1,17 @@
 //! A sequence whose copies are cheap: the structure under every collection.
 //!
-//! A B+ tree that knows how many items each branch holds. Get, insert, remove and search take O(log n); a clone takes
-//! O(1) and shares all nodes with the original until one of the two changes. So a command can work on a copy of a
-//! collection of a million elements, and be undone by dropping that copy.
+//! A B+ tree that knows how many items each branch holds. Get, insert, remove and search take O(log
+//! n); a clone takes O(1) and shares all nodes with the original until one of the two changes. So a
+//! command can work on a copy of a collection of a million elements, and be undone by dropping that
+//! copy.
 //!
 //! ```text
 //!            ┌ 5 items from a ┬ 4 items from f ┐
 //!   leaf  a b c d e        f g h i                 item 6 is `g`: 5 are in the first leaf
 //! ```
 //!
-//! Kept sorted by its owner, it is an ordered map with ranks: [`Seq::search`] finds a place, [`Seq::get`] what is there.
+//! Kept sorted by its owner, it is an ordered map with ranks: [`Seq::search`] finds a place,
+//! [`Seq::get`] what is there.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -184,7 +186,8 @@ fn split<I>(items: &mut Vec<I>, inserted_at: usize) -> Option<Vec<I>> {
     Some(right)
 }
 
-/// The child that holds the item at a place, and the place within it. `insert`: the place may be one past its end.
+/// The child that holds the item at a place, and the place within it. `insert`: the place may be
+/// one past its end.
 fn child_at<T>(children: &[Child<T>], mut at: usize, insert: bool) -> (usize, usize) {
     for (nth, child) in children.iter().enumerate() {
         if at < child.len || insert && (at == child.len || nth + 1 == children.len()) {
@@ -337,8 +340,8 @@ impl<T: Clone> Seq<T> {
         }
     }
 
-    /// The place of an item in a sorted sequence, or where it would have to be inserted. `order` compares an item with the
-    /// one that is looked for.
+    /// The place of an item in a sorted sequence, or where it would have to be inserted. `order`
+    /// compares an item with the one that is looked for.
     pub fn search(&self, order: impl Fn(&T) -> Ordering) -> Result<usize, usize> {
         let at = self.partition_point(|item| order(item) == Ordering::Less);
         match self.get(at).map(order) {

@@ -7,21 +7,23 @@
 //! - A request for a partition carries its epoch, and is answered only after that epoch is durable
 //!   and all earlier writes have ended. So a digest shows everything that older epochs can still
 //!   acknowledge: see `docs/protocol.md#copies`.
-//! - A **newcomer** (in the new set of a joint epoch, not in the old one) shows no row of its own from before that epoch
-//!   until the copy has passed it: see [`SyncRequest::Begin`]. What it holds may be a value that was deleted, and
-//!   whose tombstone was collected, while it was no replica.
+//! - A **newcomer** (in the new set of a joint epoch, not in the old one) shows no row of its own
+//!   from before that epoch until the copy has passed it: see [`SyncRequest::Begin`]. What it holds
+//!   may be a value that was deleted, and whose tombstone was collected, while it was no replica.
 
 use crate::row::Row;
 use crate::{Ballot, Epoch, KeyHash, PartitionId, Promise, VectorClock, WorkerId};
 
 /// The most hashes, rows or entries in one message.
 pub const SYNC_ENTRIES_MAX: usize = 4_096;
-/// The most rows that a [`SyncRequest::Summary`] looks at; a larger partition is summed up in stretches.
+/// The most rows that a [`SyncRequest::Summary`] looks at; a larger partition is summed up in
+/// stretches.
 pub const SUMMARY_ROWS_MAX: usize = 65_536;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SyncRequest {
-    /// The ballots of a stretch of a partition, tombstones too, in the order of hashes. → [`SyncReply::Digested`]
+    /// The ballots of a stretch of a partition, tombstones too, in the order of hashes. →
+    /// [`SyncReply::Digested`]
     Digest { partition: PartitionId, epoch: Epoch, from: KeyHash, limit: u32 },
     /// The same of up to [`SUMMARY_ROWS_MAX`] rows, as one checksum. → [`SyncReply::Summed`]
     Summary { partition: PartitionId, epoch: Epoch, from: KeyHash },
@@ -38,9 +40,9 @@ pub enum SyncRequest {
     /// A second copy in one epoch never lowers the first one's flush, because the first skipped the
     /// rows below it.
     Begin { partition: PartitionId, epoch: Epoch, copy: u64, flush: Ballot, flush_clock: VectorClock },
-    /// To a newcomer: stores rows over lower ballots, without promise and floor check; deletes rows that stand at
-    /// exactly the given ballots; from then on, shows all rows below `copied_to` (`None`: as far as before).
-    /// → [`SyncReply::Done`]
+    /// To a newcomer: stores rows over lower ballots, without promise and floor check; deletes rows
+    /// that stand at exactly the given ballots; from then on, shows all rows below `copied_to`
+    /// (`None`: as far as before). → [`SyncReply::Done`]
     Install {
         partition: PartitionId,
         epoch: Epoch,
@@ -59,8 +61,8 @@ pub enum SyncRequest {
         vector: VectorClock,
         highest: Ballot,
     },
-    /// Deletes tombstones that stand at exactly these ballots, and raises the floor. Obeys the promise. Only in a stable
-    /// epoch. → [`SyncReply::Done`]
+    /// Deletes tombstones that stand at exactly these ballots, and raises the floor. Obeys the
+    /// promise. Only in a stable epoch. → [`SyncReply::Done`]
     Collect { partition: PartitionId, promise: Promise, floor: Ballot, tombstones: Vec<(KeyHash, Ballot)> },
     /// The journal entries after `since`, up to the first commit still in flight. →
     /// [`SyncReply::Changed`]

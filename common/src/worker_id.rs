@@ -6,7 +6,8 @@ use std::sync::Arc;
 /// A worker's index among all workers that one frontend process has known. Never reused.
 pub type WorkerIx = u16;
 
-/// The name of a worker: 1 to 64 of `a-z A-Z 0-9 . _ -`, starting with a letter or digit. Cheap to clone.
+/// The name of a worker: 1 to 64 of `a-z A-Z 0-9 . _ -`, starting with a letter or digit. Cheap to
+/// clone.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct WorkerId(Arc<str>);

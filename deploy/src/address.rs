@@ -1,9 +1,10 @@
-//! Addresses as people write them: `127.0.0.1:6379`, `localhost:6379`, `:6379`, `6379`, `[::1]:6379`.
+//! Addresses as people write them: `127.0.0.1:6379`, `localhost:6379`, `:6379`, `6379`,
+//! `[::1]:6379`.
 
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 
-/// Where to listen. Without a host, or with `*`, that is on every interface, as other servers have it; a name
-/// is looked up at once. The error says what was expected.
+/// Where to listen. Without a host, or with `*`, that is on every interface, as other servers have
+/// it; a name is looked up at once. The error says what was expected.
 pub(crate) fn listen(text: &str) -> Result<SocketAddr, String> {
     if let Ok(address) = text.parse() {
         return Ok(address);
@@ -23,8 +24,8 @@ pub(crate) fn listen(text: &str) -> Result<SocketAddr, String> {
     }
 }
 
-/// Where to connect: `host:port`, whose name is resolved when it is dialled. Without a host that is this
-/// machine.
+/// Where to connect: `host:port`, whose name is resolved when it is dialled. Without a host that is
+/// this machine.
 pub(crate) fn dial(text: &str) -> Result<String, String> {
     let (host, digits) = text.rsplit_once(':').unwrap_or(("", text));
     match port(digits).filter(|port| *port > 0) {
@@ -34,8 +35,8 @@ pub(crate) fn dial(text: &str) -> Result<String, String> {
     }
 }
 
-/// What others are told to dial for somebody who listens there: what the text lacks, a host or a port, is
-/// that of `listen`.
+/// What others are told to dial for somebody who listens there: what the text lacks, a host or a
+/// port, is that of `listen`.
 pub(crate) fn advertised(text: &str, listen: SocketAddr) -> Result<String, String> {
     let (host, digits) = match text.rsplit_once(':') {
         _ if text.ends_with(']') => (text, None),

@@ -19,7 +19,8 @@ Examples:
 pub(crate) struct CertsArgs {
     /// Where the files are written
     dir: PathBuf,
-    /// A frontend or worker: all names and addresses by which it is dialled. The first names the files
+    /// A frontend or worker: all names and addresses by which it is dialled. The first names the
+    /// files
     #[arg(long, value_name = "NAME,…")]
     host: Vec<String>,
     /// An application that needs a client certificate
@@ -68,7 +69,8 @@ pub(crate) fn run(mut args: CertsArgs) -> anyhow::Result<ExitCode> {
 // The options have the same names as those of curl and redis-cli.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct ClientTlsArgs {
-    /// The authority of the frontend's certificate, or that certificate itself [default: the system's]
+    /// The authority of the frontend's certificate, or that certificate itself [default: the
+    /// system's]
     #[arg(long, value_name = "FILE", env = "TERCET_CACERT")]
     cacert: Option<PathBuf>,
     /// Client certificate, if the frontend requires one

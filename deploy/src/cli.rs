@@ -164,7 +164,8 @@ Examples:
 
 #[derive(Args, Debug, Clone)]
 pub(crate) struct UpArgs {
-    /// Workers, each with a PostgreSQL of its own; at least three. A data directory keeps its number
+    /// Workers, each with a PostgreSQL of its own; at least three. A data directory keeps its
+    /// number
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(3..=64))]
     pub(crate) workers: Option<u16>,
     /// Frontends: one is active, and the others stand by on the next ports
@@ -201,7 +202,8 @@ pub(crate) struct UpArgs {
 /// Which local cluster is meant.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct PlaceArgs {
-    /// The cluster's data directory [default: $XDG_DATA_HOME/tercet or ~/.local/share/tercet; as root /var/lib/tercet]
+    /// The cluster's data directory [default: $XDG_DATA_HOME/tercet or ~/.local/share/tercet; as
+    /// root /var/lib/tercet]
     #[arg(long, value_name = "DIR", env = "TERCET_DATA_DIR")]
     pub(crate) data_dir: Option<PathBuf>,
 }
@@ -209,7 +211,8 @@ pub(crate) struct PlaceArgs {
 /// The password of clients.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct PasswordArgs {
-    /// The clients' password. In the process list everybody can read it: the variable or --password-file is better
+    /// The clients' password. In the process list everybody can read it: the variable or
+    /// --password-file is better
     #[arg(long, value_name = "SECRET", env = "TERCET_PASSWORD", hide_env_values = true)]
     pub(crate) password: Option<String>,
     /// File that holds it
@@ -241,8 +244,8 @@ pub(crate) enum NodeAction {
         #[command(flatten)]
         place: PlaceArgs,
     },
-    /// Give a worker (w1, w2, …) an empty database in place of one that is lost or damaged; it gets its share
-    /// from the others
+    /// Give a worker (w1, w2, …) an empty database in place of one that is lost or damaged; it gets
+    /// its share from the others
     #[command(
         long_about = "Gives a worker an empty database in place of one that is lost or damaged. What is there is set aside, \
                             under a name that says when, and not deleted. The worker gets its share of the data from the others."
@@ -327,8 +330,8 @@ pub(crate) struct HealthcheckArgs {
     pub(crate) tls: ClientTlsArgs,
 }
 
-/// Reads the command line and what stands for it in the environment. Says what is wrong with it, and ends, as
-/// clap does.
+/// Reads the command line and what stands for it in the environment. Says what is wrong with it,
+/// and ends, as clap does.
 pub(crate) fn parse() -> Cli {
     parse_from(std::env::args_os())
 }

@@ -37,8 +37,8 @@ pub(crate) fn run(args: &DrainArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// The supervisor of a local cluster keeps in mind who is drained before that one's data is removed. It looks by itself too,
-/// now and then, so a failure is nothing to tell of.
+/// The supervisor of a local cluster keeps in mind who is drained before that one's data is
+/// removed. It looks by itself too, now and then, so a failure is nothing to tell of.
 fn tell_supervisor(at: &FrontendAt) {
     let local = at.rest.is_none().then(|| DataDir::locate(at.place.data_dir.as_deref()));
     if let Some(running) = local.and_then(Result::ok).and_then(|dir| dir.running()) {
@@ -69,7 +69,8 @@ async fn drain(args: &DrainArgs, frontend: &Frontend) -> anyhow::Result<anyhow::
     let (mut newest, mut silent) = (0, 0);
     loop {
         let status = match frontend.status().await {
-            // A frontend that starts again does not know the ring yet; one that ends does not answer.
+            // A frontend that starts again does not know the ring yet; one that ends does not
+            // answer.
             Ok(status) if status.epoch >= newest.max(1) => status,
             Err(error) if silent >= SILENT_MAX => return Err(error),
             _ => {

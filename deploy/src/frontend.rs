@@ -24,7 +24,8 @@ pub(crate) struct Frontend {
 }
 
 impl Frontend {
-    /// Without `--rest` the local cluster is meant, if there is one; its directory then knows address and password.
+    /// Without `--rest` the local cluster is meant, if there is one; its directory then knows
+    /// address and password.
     pub(crate) fn find(at: &FrontendAt) -> anyhow::Result<Self> {
         let local = match at.rest {
             Some(_) => None,
@@ -85,7 +86,8 @@ impl Frontend {
         }
     }
 
-    /// The cluster's status, and the text it came as. Errors as in [`Self::send`] and [`Self::refusal`].
+    /// The cluster's status, and the text it came as. Errors as in [`Self::send`] and
+    /// [`Self::refusal`].
     pub(crate) async fn cluster_status(&self) -> anyhow::Result<anyhow::Result<(ClusterStatus, String)>> {
         let (status, body) = self.send(reqwest::Method::GET, STATUS).await?;
         if status != 200 {

@@ -24,8 +24,8 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// For `https:` with the machine's certificates. For plain HTTP, which is our own parts, without a proxy and
-    /// without certificates, which a bare container may not even have.
+    /// For `https:` with the machine's certificates. For plain HTTP, which is our own parts,
+    /// without a proxy and without certificates, which a bare container may not even have.
     pub(crate) fn new(url: &str) -> anyhow::Result<Self> {
         install_tls();
         let mut builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
@@ -41,7 +41,8 @@ impl Client {
         Ok(Self { tls, ..client })
     }
 
-    /// Certificates may be replaced at any time, so each request that uses them gets its own client.
+    /// Certificates may be replaced at any time, so each request that uses them gets its own
+    /// client.
     fn for_url(&self, url: &str) -> anyhow::Result<reqwest::Client> {
         let Some(tls) = self.tls.as_ref().filter(|_| url.starts_with("https:")) else {
             return Ok(self.shared.clone());

@@ -1,4 +1,5 @@
-//! Logs go to standard error: coloured text on a terminal, plain text in a file, JSON for collectors.
+//! Logs go to standard error: coloured text on a terminal, plain text in a file, JSON for
+//! collectors.
 
 use tracing_subscriber::EnvFilter;
 

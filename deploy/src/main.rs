@@ -16,19 +16,20 @@
 //! # What scripts may rely on
 //!
 //! - `tercet up` prints to standard output. Once clients can read and write it prints one line
-//!   `ready in=SECONDS resp=IP:PORT rest=IP:PORT data-dir=DIR` (`data-dir` is last and takes the rest of the
-//!   line), and runs until SIGINT or SIGTERM, then stops frontend, workers and databases in that order and exits
-//!   with 0. With `--resp 127.0.0.1:0 --rest 127.0.0.1:0` it picks free ports. Workers that do not come up
-//!   are told of and tried again while the others serve. It exits with 1 if the frontend does not come up, or
-//!   no worker.
-//! - However it ends, by SIGKILL too, its parts end with it (on Linux; elsewhere a PostgreSQL may be left behind, which
-//!   the next start stops).
-//! - `tercet node … ID` takes `w1`, `w2`, … (workers), `w1-db`, … (their PostgreSQLs) and `frontend`,
-//!   `frontend2`, …; `stop` and `kill` return once the part is gone, `start` once it runs. `node list --json` prints
-//!   `[{"id","kind","pid","state","address","since","log","detail","retry_at","restarts"}]`; states are `starting`,
-//!   `running`, `stopping`, `stopped`, `killed` and `exited` (by itself; `retry_at`: when it is started
-//!   again).
-//! - `tercet status --json` prints the frontend's `/admin/status` as it is. Exit code 0: ready; 1: not; 2: not reached.
+//!   `ready in=SECONDS resp=IP:PORT rest=IP:PORT data-dir=DIR` (`data-dir` is last and takes the
+//!   rest of the line), and runs until SIGINT or SIGTERM, then stops frontend, workers and
+//!   databases in that order and exits with 0. With `--resp 127.0.0.1:0 --rest 127.0.0.1:0` it
+//!   picks free ports. Workers that do not come up are told of and tried again while the others
+//!   serve. It exits with 1 if the frontend does not come up, or no worker.
+//! - However it ends, by SIGKILL too, its parts end with it (on Linux; elsewhere a PostgreSQL may
+//!   be left behind, which the next start stops).
+//! - `tercet node … ID` takes `w1`, `w2`, … (workers), `w1-db`, … (their PostgreSQLs) and
+//!   `frontend`, `frontend2`, …; `stop` and `kill` return once the part is gone, `start` once it
+//!   runs. `node list --json` prints
+//!   `[{"id","kind","pid","state","address","since","log","detail","retry_at","restarts"}]`; states are `starting`, `running`, `stopping`, `stopped`, `killed` and `exited` (by itself; `retry_at`:
+//!   when it is started again).
+//! - `tercet status --json` prints the frontend's `/admin/status` as it is. Exit code 0: ready; 1:
+//!   not; 2: not reached.
 //! - With `--json` standard output holds only JSON. Errors stay text, on standard error.
 //! - Logs are in `DATA/logs/ID.log`.
 //! - Exit codes: 0 done, 1 failed or not ready, 2 wrong usage, settings, or nobody there.

@@ -1,6 +1,8 @@
-//! What `tercet up` and `tercet drain` print: a spinner with the current step on a terminal, plain lines elsewhere.
+//! What `tercet up` and `tercet drain` print: a spinner with the current step on a terminal, plain
+//! lines elsewhere.
 //!
-//! A reader that goes away (`tercet up | head`) does not take the cluster with it, so failed writes are ignored.
+//! A reader that goes away (`tercet up | head`) does not take the cluster with it, so failed writes
+//! are ignored.
 
 use std::cell::RefCell;
 use std::io::IsTerminal;
@@ -50,7 +52,8 @@ impl Progress {
         }
     }
 
-    /// How far a ring change has come: a bar on a terminal, else a line whenever it has come further.
+    /// How far a ring change has come: a bar on a terminal, else a line whenever it has come
+    /// further.
     pub(crate) fn change(&self, change: &ChangeStatus) {
         let text = format!("{}: {} of {} partitions copied", change.what, change.copied, change.copies);
         match self.bar(CHANGE) {

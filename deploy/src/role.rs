@@ -1,5 +1,5 @@
-//! `tercet frontend` and `tercet worker`: from checked settings to a running role. The only file that calls the two
-//! libraries.
+//! `tercet frontend` and `tercet worker`: from checked settings to a running role. The only file
+//! that calls the two libraries.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use crate::logging;
 use crate::settings::process::Process;
 use crate::settings::{Environment, Flags, frontend::FrontendRole, worker::WorkerRole};
 
-/// More than clients, listeners and links ever take; some systems have no hard limit and refuse an infinite soft one.
+/// More than clients, listeners and links ever take; some systems have no hard limit and refuse an
+/// infinite soft one.
 const OPEN_FILES_MAX: u64 = 1 << 20;
 
 /// Runs a frontend until SIGTERM, SIGINT, or with `exit_with_parent` until standard input ends.
@@ -42,8 +43,8 @@ pub(crate) fn worker(
     })
 }
 
-/// A worker of which one task has panicked would hold writes that are never answered, or answer what it no longer knows.
-/// Dead, it is a case that everybody knows how to handle.
+/// A worker of which one task has panicked would hold writes that are never answered, or answer
+/// what it no longer knows. Dead, it is a case that everybody knows how to handle.
 fn end_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -106,7 +107,8 @@ where
     ended
 }
 
-/// One thread needs nothing of what several need to share their work, and that costs a tenth of a command.
+/// One thread needs nothing of what several need to share their work, and that costs a tenth of a
+/// command.
 fn runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
     use tokio::runtime::Builder;
     let mut builder = if threads > 1 { Builder::new_multi_thread() } else { Builder::new_current_thread() };
@@ -114,8 +116,9 @@ fn runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
     builder.worker_threads(threads).enable_all().build()
 }
 
-/// Every client takes a file descriptor, and the usual soft limit is 1024, far below `clients-max`. The hard limit is the
-/// machine's word on what a process may take (Redis raises its own in the same way).
+/// Every client takes a file descriptor, and the usual soft limit is 1024, far below `clients-max`.
+/// The hard limit is the machine's word on what a process may take (Redis raises its own in the
+/// same way).
 fn raise_file_limit() {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
@@ -139,8 +142,9 @@ fn cancel_on_signals(shutdown: &CancellationToken) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `tercet up` holds the other end of standard input and never writes: the end of it means that `up` is gone, however
-/// it went. A thread, because a blocked read of standard input would keep the runtime from ending.
+/// `tercet up` holds the other end of standard input and never writes: the end of it means that
+/// `up` is gone, however it went. A thread, because a blocked read of standard input would keep the
+/// runtime from ending.
 fn cancel_at_end_of_input(shutdown: CancellationToken) -> anyhow::Result<()> {
     std::thread::Builder::new()
         .name("parent-watch".to_owned())

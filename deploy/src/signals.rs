@@ -2,9 +2,9 @@
 
 use nix::sys::signal::Signal;
 
-/// Whether a signal was ignored when the program started, as `nohup` does with SIGHUP. To listen for it would
-/// end that. Elsewhere than on Linux nobody tells without a call that could change it: there the answer is
-/// no.
+/// Whether a signal was ignored when the program started, as `nohup` does with SIGHUP. To listen
+/// for it would end that. Elsewhere than on Linux nobody tells without a call that could change it:
+/// there the answer is no.
 pub(crate) fn is_ignored(signal: Signal) -> bool {
     has(&std::fs::read_to_string("/proc/self/status").unwrap_or_default(), signal)
 }

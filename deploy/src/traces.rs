@@ -29,7 +29,8 @@ impl Drop for Traces {
     }
 }
 
-/// Installs the process's tracer. Without an `endpoint` it starts no thread and connects to nothing.
+/// Installs the process's tracer. Without an `endpoint` it starts no thread and connects to
+/// nothing.
 pub(crate) fn install(role: &str, endpoint: Option<&str>) -> anyhow::Result<Traces> {
     let mut resource =
         Resource::builder().with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")));

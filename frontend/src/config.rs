@@ -7,7 +7,8 @@ use tercet_commands::EventClasses;
 use tercet_common::{Database, WorkerId};
 use tercet_tls::Tls;
 
-/// Everything a frontend needs to know at start. Every bound has a documented default in [`Config::new`].
+/// Everything a frontend needs to know at start. Every bound has a documented default in
+/// [`Config::new`].
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Workers keep it and refuse a frontend that names another.

@@ -29,7 +29,8 @@ impl Document {
         Ok(Self { key, version: row.as_ref().map(|row| row.ballot), bytes: row.as_deref().map(data_of) })
     }
 
-    /// Stores the next version. Returns `false` if somebody else has done so since this one was read.
+    /// Stores the next version. Returns `false` if somebody else has done so since this one was
+    /// read.
     pub(crate) async fn replace(self, coordinator: &Coordinator, bytes: Bytes) -> Result<bool, OpError> {
         let Self { key, version, .. } = self;
         let replaced =

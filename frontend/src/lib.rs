@@ -1,4 +1,5 @@
-//! The controller: two gateways (RESP and REST) over one coordinator, the ring, and membership. It keeps no user data.
+//! The controller: two gateways (RESP and REST) over one coordinator, the ring, and membership. It
+//! keeps no user data.
 //!
 //! ```text
 //! resp ─┐                                   ┌─ replica (one link per worker: batches over gRPC streams)

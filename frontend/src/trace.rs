@@ -1,8 +1,8 @@
 //! Connects a traced command with the replica calls that it waits for. See `docs/tracing.md`.
 //!
-//! The coordinator's core combines commands into shared puts and knows nothing of traces. So a traced
-//! command registers the keys that it uses, and until it is answered, the links make every call for
-//! one of these keys a child of its span.
+//! The coordinator's core combines commands into shared puts and knows nothing of traces. So a
+//! traced command registers the keys that it uses, and until it is answered, the links make every
+//! call for one of these keys a child of its span.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -44,8 +44,8 @@ struct Trace {
 pub(crate) struct Command(Arc<Trace>);
 
 impl Command {
-    /// Starts a trace with probability `share`. If the client has sent a valid `traceparent`, or the
-    /// command is part of a traced request, that parent decides instead.
+    /// Starts a trace with probability `share`. If the client has sent a valid `traceparent`, or
+    /// the command is part of a traced request, that parent decides instead.
     pub(crate) fn sample(share: f64, name: &'static str, traceparent: Option<&str>) -> Option<Self> {
         let parent = traceparent.and_then(Span::remote).or_else(|| current().map(|trace| trace.span.clone()));
         if !parent.as_ref().map_or_else(|| rand::random::<f64>() < share, Span::is_sampled) {

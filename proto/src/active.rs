@@ -1,8 +1,8 @@
 //! The active frontend in a ring configuration on the wire.
 //!
 //! It travels as one more member, which holds no partition and so has no vote. A field of its own
-//! would be lost during a rolling upgrade: workers decode and re-encode the configurations that they
-//! vote on, and older ones drop what they don't know.
+//! would be lost during a rolling upgrade: workers decode and re-encode the configurations that
+//! they vote on, and older ones drop what they don't know.
 
 use tercet_common::Incarnation;
 use tercet_common::ring_config::Active;

@@ -1,4 +1,5 @@
-//! Domain → wire → bytes → wire → domain is the identity, and what is malformed is an error, never a panic.
+//! Domain → wire → bytes → wire → domain is the identity, and what is malformed is an error, never
+//! a panic.
 
 // Helpers of tests are no tests to clippy, and a test may unwrap.
 #![allow(clippy::unwrap_used)]
@@ -193,8 +194,8 @@ proptest! {
         }
     }
 
-    /// Valid messages with some bytes changed reach much deeper than random bytes do. What is still understood must
-    /// say the same when it is sent on.
+    /// Valid messages with some bytes changed reach much deeper than random bytes do. What is still
+    /// understood must say the same when it is sent on.
     #[test]
     fn damaged_messages_are_an_answer_or_an_error(
         request in request(),

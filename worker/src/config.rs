@@ -28,8 +28,8 @@ pub struct Config {
     pub postgres: String,
     /// Overrides the password in `postgres`, so that it can come from a secret file.
     pub postgres_password: Option<String>,
-    /// Where this worker sees the directory that PostgreSQL keeps its data in, to watch its disk. `None`: PostgreSQL is
-    /// asked, if it is on this machine.
+    /// Where this worker sees the directory that PostgreSQL keeps its data in, to watch its disk.
+    /// `None`: PostgreSQL is asked, if it is on this machine.
     pub postgres_data: Option<PathBuf>,
     /// Connections that commit; one fsync overlaps the next batch.
     pub writers: usize,

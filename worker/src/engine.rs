@@ -1,4 +1,5 @@
-//! Drives the replica's rules: tasks that commit, read, keep promises, scan, change and reopen the store.
+//! Drives the replica's rules: tasks that commit, read, keep promises, scan, change and reopen the
+//! store.
 //!
 //! The replica sits behind one lock, which is held for microseconds and never across a database
 //! call. A task that updates it also collects the ready answers and the next work before unlocking.

@@ -40,7 +40,8 @@ pub(crate) async fn probe(
 ) {
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // Kept when it is overdue: a commit must not be dropped half-way, and a second one would only queue behind it.
+    // Kept when it is overdue: a commit must not be dropped half-way, and a second one would only
+    // queue behind it.
     let mut overdue: Option<Probe> = None;
     let mut healthy = true;
     loop {

@@ -1,8 +1,9 @@
 //! A real PostgreSQL for tests: temporary, private, gone when the test process is gone.
 //!
-//! The server is started under a small shell that waits on a pipe from this process. However the process ends (exit,
-//! panic, `kill -9`), the pipe closes, and the shell stops the server and removes its directory. Where there is no
-//! PostgreSQL the tests fail with a message that says so: a store that was not tested is not a store that passed.
+//! The server is started under a small shell that waits on a pipe from this process. However the
+//! process ends (exit, panic, `kill -9`), the pipe closes, and the shell stops the server and
+//! removes its directory. Where there is no PostgreSQL the tests fail with a message that says so:
+//! a store that was not tested is not a store that passed.
 
 use std::io::{self, BufRead, BufReader};
 use std::net::TcpListener;
@@ -25,8 +26,8 @@ pub const ROLE: &str = "tercet";
 const SUPERUSER: &str = "postgres";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// `$1`: the server's directory, then the command that is the server. The shell holds the server until its own standard
-/// input ends.
+/// `$1`: the server's directory, then the command that is the server. The shell holds the server
+/// until its own standard input ends.
 const SUPERVISOR: &str = r#"
     top=$1; shift
     "$@" & server=$!
@@ -36,7 +37,8 @@ const SUPERVISOR: &str = r#"
     [ -e "$top/keep" ] || rm -rf "$top"
 "#;
 
-/// A server with one superuser and the role [`ROLE`], listening on a Unix socket only. Dropping it stops it.
+/// A server with one superuser and the role [`ROLE`], listening on a Unix socket only. Dropping it
+/// stops it.
 pub struct TestPostgres {
     bin: PathBuf,
     user: Option<User>,
@@ -167,7 +169,8 @@ impl TestPostgres {
         for setting in &self.settings {
             command.args(["-c", setting]);
         }
-        // A group of its own: an interrupt from the terminal must reach the shell through the pipe only.
+        // A group of its own: an interrupt from the terminal must reach the shell through the pipe
+        // only.
         command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut shell = self.unprivileged(&mut command).spawn().expect("/bin/sh runs");
         let stderr = BufReader::new(shell.stderr.take().expect("piped"));
@@ -232,7 +235,8 @@ fn find_binaries() -> Option<PathBuf> {
         .find(complete)
 }
 
-/// Runs one statement. A thread and runtime of its own, because callers are inside runtimes that may not block.
+/// Runs one statement. A thread and runtime of its own, because callers are inside runtimes that
+/// may not block.
 fn on_own_runtime(connection_string: String, sql: String) {
     let run = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");

@@ -1,4 +1,5 @@
-//! The worker in one process: real gRPC on free ports, over a store that does what the test tells it.
+//! The worker in one process: real gRPC on free ports, over a store that does what the test tells
+//! it.
 
 mod exchange;
 mod heartbeats;

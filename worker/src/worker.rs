@@ -183,7 +183,8 @@ impl Worker {
         &self.engine
     }
 
-    /// Stops in order: no new requests, the last answers, the end of every commit, the database's connections.
+    /// Stops in order: no new requests, the last answers, the end of every commit, the database's
+    /// connections.
     pub async fn stop(mut self) -> Result<(), RunError> {
         self.stop_serving.cancel();
         let result = match tokio::time::timeout(DRAIN_MAX, &mut self.server).await {

@@ -143,7 +143,8 @@ fn a_new_holder_of_a_nameless_seat_does_not_complete_an_old_attempt() {
     }
     assert!(cluster.workers[&2].vote_for(Epoch(1)).is_some());
     cluster.leave(3);
-    // Another frontend has the first one under this id decide with w3, tells w2, and then that one's data is lost.
+    // Another frontend has the first one under this id decide with w3, tells w2, and then that
+    // one's data is lost.
     let mut other = RingConfig::clone(&config(1, &[1, 2, 3]));
     other.members[0].uuid = "lost".to_owned();
     let known = Ask { known: Some(Arc::new(other.clone())), ..Ask::default() };
@@ -433,12 +434,14 @@ enum Event {
         frontend: usize,
         worker: usize,
     },
-    /// An ask that the worker never sees, or one whose answer is lost: the worker may have taken the step.
+    /// An ask that the worker never sees, or one whose answer is lost: the worker may have taken
+    /// the step.
     LoseAnswer {
         frontend: usize,
         worker: usize,
     },
-    /// An ask or an answer that is under way arrives, in any order, and perhaps not for the last time.
+    /// An ask or an answer that is under way arrives, in any order, and perhaps not for the last
+    /// time.
     Deliver {
         which: usize,
         again: bool,
@@ -459,7 +462,8 @@ enum Event {
         frontend: usize,
         worker: usize,
     },
-    /// A copy of a worker's disk is made, or takes the place of the disk. Whoever was ever set back is not trusted.
+    /// A copy of a worker's disk is made, or takes the place of the disk. Whoever was ever set back
+    /// is not trusted.
     SetBack {
         worker: usize,
     },
@@ -623,7 +627,8 @@ impl World {
                 Some((_, state)) if self.forgetful.is_none() => {
                     self.forgetful = Some(worker);
                     self.workers.insert(worker, state);
-                    // Its answers from before are void: who meets it finds out first whether it is to be trusted.
+                    // Its answers from before are void: who meets it finds out first whether it is
+                    // to be trusted.
                     self.wire.retain(|packet| packet.worker != worker);
                     for frontend in &mut self.frontends {
                         frontend.met(voter(worker));
@@ -664,7 +669,8 @@ impl World {
         }
     }
 
-    /// One frontend that reaches everyone, and no more faults: it ends with what was decided last, or later.
+    /// One frontend that reaches everyone, and no more faults: it ends with what was decided last,
+    /// or later.
     fn heal(&mut self) -> Epoch {
         self.wire.clear();
         self.frontends = vec![self.fresh_frontend()];

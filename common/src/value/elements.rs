@@ -68,7 +68,8 @@ pub trait Collection: Clone + Default {
     /// How many elements there are.
     fn count(&self) -> usize;
 
-    /// The edits since this was called last. Applied to the state of that time, by [`Self::apply`], they make this one.
+    /// The edits since this was called last. Applied to the state of that time, by [`Self::apply`],
+    /// they make this one.
     fn take_edits(&mut self) -> Vec<Edit> {
         let mut names: Vec<_> = std::mem::take(&mut self.touched().names).iter().cloned().collect();
         names.sort_unstable();
@@ -289,7 +290,8 @@ fn take<'a>(input: &mut &'a [u8], len: usize) -> Result<&'a [u8], Damaged> {
     Ok(part)
 }
 
-/// What every type's tests check: the stored form gives the same value back, and so do edits from an earlier state.
+/// What every type's tests check: the stored form gives the same value back, and so do edits from
+/// an earlier state.
 #[cfg(test)]
 pub(super) fn check_elements<C: Collection + PartialEq + std::fmt::Debug>(before: &C, after: &mut C) {
     assert_eq!(decode::<C>(&encode(after)).as_ref(), Ok(&*after));

@@ -16,7 +16,8 @@ use crate::seq::Seq;
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct Hash {
     fields: Members<Field>,
-    /// The fields that expire, the earliest first: counts the expired ones without a look at the others.
+    /// The fields that expire, the earliest first: counts the expired ones without a look at the
+    /// others.
     deadlines: Seq<(UnixMillis, Bytes)>,
     touched: Touched,
 }
@@ -67,7 +68,8 @@ impl Hash {
         (page, next)
     }
 
-    /// All fields by their places, for drawing some at random. Costs nothing unless fields have expired.
+    /// All fields by their places, for drawing some at random. Costs nothing unless fields have
+    /// expired.
     pub fn live(&self, now: UnixMillis) -> Members<Field> {
         let mut live = self.clone();
         live.remove_expired(now);
@@ -208,7 +210,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
-        /// Against a map that forgets a field at its time. The clock goes on by one with every step.
+        /// Against a map that forgets a field at its time. The clock goes on by one with every
+        /// step.
         #[test]
         fn it_is_a_map_of_fields_that_expire(
             steps in prop::collection::vec(

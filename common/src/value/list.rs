@@ -1,14 +1,16 @@
 //! Lists: items in an order.
 //!
-//! An element is an item. Its name is the item's **position**, 8 bytes, big-endian; its data is what the
-//! client sent. Positions grow along the list and leave gaps, so that a new item changes no other:
+//! An element is an item. Its name is the item's **position**, 8 bytes, big-endian; its data is
+//! what the client sent. Positions grow along the list and leave gaps, so that a new item changes
+//! no other:
 //!
 //! ```text
 //! rpush a b c              a: M    b: M + D    c: M + 2 D         M = 2^63 (`MIDDLE`), D = 2^20 (`DISTANCE`)
 //! linsert after a x        a: M    x: M + D/2    b: M + D …
 //! ```
 //!
-//! Where two neighbours have no gap left, the items around them are spread out again ([`List::spread`]).
+//! Where two neighbours have no gap left, the items around them are spread out again
+//! ([`List::spread`]).
 
 use std::ops::Range;
 
@@ -20,8 +22,8 @@ use super::{Collection, Damaged, Element, Touched};
 
 /// The position of the first item of all.
 const MIDDLE: u64 = 1 << 63;
-/// How far a new item at an end is from its neighbour. The positions last for 2^43 pushes at one end of a
-/// list that never gets empty, and for many more in smaller steps.
+/// How far a new item at an end is from its neighbour. The positions last for 2^43 pushes at one
+/// end of a list that never gets empty, and for many more in smaller steps.
 const DISTANCE: u64 = 1 << 20;
 
 /// A list whose items keep their positions across edits.
@@ -94,7 +96,8 @@ impl List {
         self.items.get(at).map(|item| item.id.0)
     }
 
-    /// A free position between the items before and at `at`; `None` where they are next to each other.
+    /// A free position between the items before and at `at`; `None` where they are next to each
+    /// other.
     fn gap(&self, at: usize) -> Option<u64> {
         let before = at.checked_sub(1).and_then(|before| self.position_at(before));
         // Half of what is free is left for those that come after.
@@ -111,9 +114,10 @@ impl List {
 
     /// Spreads the items around `at` out evenly and gives back a position that became free there.
     ///
-    /// It takes the smallest window of 4^k positions whose items can be 2^k apart; windows begin at multiples
-    /// of their width, so that they nest. Some 2^k items must then come before this window is full again: an
-    /// insertion moves O(log n) items on average, wherever items are inserted.
+    /// It takes the smallest window of 4^k positions whose items can be 2^k apart; windows begin at
+    /// multiples of their width, so that they nest. Some 2^k items must then come before this
+    /// window is full again: an insertion moves O(log n) items on average, wherever items are
+    /// inserted.
     fn spread(&mut self, at: usize) -> u64 {
         let near = self.position_at(at.saturating_sub(1)).unwrap_or(MIDDLE);
         let mut bits = 2;
@@ -280,7 +284,8 @@ mod tests {
         }
     }
 
-    /// The worst places: always behind one item, always before one, and at an end that has no positions left.
+    /// The worst places: always behind one item, always before one, and at an end that has no
+    /// positions left.
     #[test]
     fn an_insertion_moves_few_items_on_average() {
         const COUNT: usize = 1_000;

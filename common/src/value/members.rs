@@ -1,7 +1,7 @@
 //! A map from names to data, used by hashes, sets and sorted sets.
 //!
-//! A few members stay in the order in which they came, as in Redis. Many are sorted by the hash of their names, which finds one
-//! in O(log n) and gives scans an order that changes do not disturb.
+//! A few members stay in the order in which they came, as in Redis. Many are sorted by the hash of
+//! their names, which finds one in O(log n) and gives scans an order that changes do not disturb.
 
 use bytes::Bytes;
 
@@ -56,7 +56,8 @@ impl<T: Clone> Members<T> {
         self.find(name).is_ok()
     }
 
-    /// The member at a place, for drawing one at random. Places change with every insertion and removal.
+    /// The member at a place, for drawing one at random. Places change with every insertion and
+    /// removal.
     pub fn at(&self, nth: usize) -> Option<(&Bytes, &T)> {
         self.items.get(nth).map(|item| (&item.name, &item.data))
     }
@@ -84,7 +85,8 @@ impl<T: Clone> Members<T> {
     /// are so few members that their order matters.
     pub(super) fn replay(steps: impl Iterator<Item = (Bytes, Option<T>)>) -> Option<Self> {
         let mut steps: Vec<_> = steps.map(|(name, data)| (print(&name), name, data)).collect();
-        // Stable, so that the last step of each name comes last; and quick where most are sorted already, as in a stored collection.
+        // Stable, so that the last step of each name comes last; and quick where most are sorted
+        // already, as in a stored collection.
         steps.sort_by(|a, b| (a.0, &a.1).cmp(&(b.0, &b.1)));
         let mut steps = steps.into_iter().peekable();
         let last_steps = std::iter::from_fn(|| {
@@ -142,8 +144,9 @@ impl<T: Clone + PartialEq> PartialEq for Members<T> {
     }
 }
 
-/// FNV-1a with a last mix, never 0 (a cursor of 0 is the beginning). The same in every process, so that a scan goes on after a
-/// restart. Names that are made to collide cost nothing: they are sorted among themselves.
+/// FNV-1a with a last mix, never 0 (a cursor of 0 is the beginning). The same in every process, so
+/// that a scan goes on after a restart. Names that are made to collide cost nothing: they are
+/// sorted among themselves.
 fn print(name: &[u8]) -> u64 {
     let fold = |print: u64, byte: &u8| (print ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     let print = name.iter().fold(0xcbf2_9ce4_8422_2325, fold);

@@ -1,7 +1,8 @@
 //! The values of keys: what commands compute with.
 //!
-//! A string is its bytes. A collection is a set of **elements**, each with a name and data: a hash has one for each field, a
-//! list one for each item. Elements are all that is ever stored or sent of a collection, whole or as edits:
+//! A string is its bytes. A collection is a set of **elements**, each with a name and data: a hash
+//! has one for each field, a list one for each item. Elements are all that is ever stored or sent
+//! of a collection, whole or as edits:
 //!
 //! ```text
 //! whole   name "a" data "1" ┆ name "b" data "2"       Value::encode, Value::decode
@@ -68,7 +69,8 @@ impl Value {
         }
     }
 
-    /// A value from its stored form. A collection keeps no part of `data`, which may lie in a larger buffer.
+    /// A value from its stored form. A collection keeps no part of `data`, which may lie in a
+    /// larger buffer.
     pub fn decode(data_type: DataType, data: &Bytes) -> Result<Self, Damaged> {
         match data_type {
             DataType::String => Ok(Self::String(data.clone())),

@@ -101,8 +101,8 @@ impl Open {
         edits
     }
 
-    /// A copy with these edits, to be settled. They come from [`Self::settle`], several of which may
-    /// be concatenated. Edits that it has had already change nothing.
+    /// A copy with these edits, to be settled. They come from [`Self::settle`], several of which
+    /// may be concatenated. Edits that it has had already change nothing.
     pub fn edited(&self, edits: &[u8]) -> Result<Self, Damaged> {
         let edits = net_edits(edits)?;
         let mut value = self.value.clone();

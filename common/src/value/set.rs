@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::elements::{Logged, one_by_one, own};
 use super::{Collection, Damaged, Element, Members, Touched};
 
-/// Up to so many members are in numerical order if all are integers: what Redis keeps in an intset by
-/// default.
+/// Up to so many members are in numerical order if all are integers: what Redis keeps in an intset
+/// by default.
 const INTEGERS_MAX: usize = 512;
 
 #[derive(Clone, Default, PartialEq, Debug)]
@@ -30,12 +30,14 @@ impl Set {
         self.members.contains(member)
     }
 
-    /// The member at a place, for drawing one at random. Places change with every insertion and removal.
+    /// The member at a place, for drawing one at random. Places change with every insertion and
+    /// removal.
     pub fn at(&self, nth: usize) -> Option<&Bytes> {
         self.members.at(nth).map(|(member, ())| member)
     }
 
-    /// All members in the order in which Redis has them: a few integers ascending, a few others as they came.
+    /// All members in the order in which Redis has them: a few integers ascending, a few others as
+    /// they came.
     pub fn iter(&self) -> impl Iterator<Item = &Bytes> {
         let integers = self.integers();
         let others = integers.is_none().then(|| self.members.iter().map(|(member, ())| member));

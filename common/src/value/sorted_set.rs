@@ -1,6 +1,7 @@
 //! Sorted sets: members with scores, in the order of these.
 //!
-//! An element is a member; its data is the score, as the 8 bytes of a double (IEEE 754, big-endian).
+//! An element is a member; its data is the score, as the 8 bytes of a double (IEEE 754,
+//! big-endian).
 
 use std::cmp::Ordering;
 use std::ops::{Bound, Range};

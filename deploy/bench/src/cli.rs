@@ -39,7 +39,8 @@ pub(crate) struct Args {
     /// How long each measurement lasts; it is preceded by a warm-up of a quarter of that
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub(crate) seconds: u32,
-    /// Keys that are stored and worked on; fewer if their values are large. Beyond a million, growth-keys tries them too
+    /// Keys that are stored and worked on; fewer if their values are large. Beyond a million,
+    /// growth-keys tries them too
     #[arg(long, value_name = "N", default_value_t = KEYS, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keys: u64,
     /// Keys that are stored in the row `many`; ten million take some 6 GB of disk
@@ -63,7 +64,8 @@ pub(crate) struct Args {
     /// The program under test [default: the one of this workspace, built first if cargo runs this]
     #[arg(long, value_name = "FILE", env = "TERCET_BIN")]
     pub(crate) tercet: Option<PathBuf>,
-    /// Directory with PostgreSQL's programs [default: the newest of /usr/lib/postgresql, else the one of pg_config]
+    /// Directory with PostgreSQL's programs [default: the newest of /usr/lib/postgresql, else the
+    /// one of pg_config]
     #[arg(long, value_name = "DIR", env = "TERCET_POSTGRES_BIN")]
     pub(crate) postgres_bin: Option<PathBuf>,
     /// Show the rows

@@ -66,7 +66,8 @@ pub(crate) struct Ratio {
 }
 
 impl Ratio {
-    /// Of values of the same rounds. `None`: there are not as many of the one as of the other, or none, or a zero.
+    /// Of values of the same rounds. `None`: there are not as many of the one as of the other, or
+    /// none, or a zero.
     pub(crate) fn of_pairs(of: &Figure, to: &Figure, target: Option<Target>) -> Option<Self> {
         if of.values.len() != to.values.len() || to.values.contains(&0.0) {
             return None;

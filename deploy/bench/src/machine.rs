@@ -23,7 +23,8 @@ pub(crate) struct Machine {
     pub(crate) processor: String,
     pub(crate) memory_gib: f64,
     pub(crate) kernel: String,
-    /// Of the last minute, before anything was started: others who want the processor make figures worthless.
+    /// Of the last minute, before anything was started: others who want the processor make figures
+    /// worthless.
     pub(crate) load: f64,
     /// To write 8 KiB and have them on the disk; `None`: it could not be tried.
     pub(crate) sync_ms: Option<Spread>,

@@ -6,8 +6,9 @@
 //!            └─ Redis, etcd ────────┘
 //! ```
 //!
-//! A figure alone says more about the machine than about the program. So everything is measured in turn in one run on one
-//! machine, clients included, and what counts is the median of the ratios of each turn. The rows are in [`rows::ROWS`].
+//! A figure alone says more about the machine than about the program. So everything is measured in
+//! turn in one run on one machine, clients included, and what counts is the median of the ratios of
+//! each turn. The rows are in [`rows::ROWS`].
 
 mod cli;
 mod figure;

@@ -21,7 +21,8 @@ pub(crate) struct Sample {
     pub(crate) per_second: f64,
     /// `None`: it was not recorded.
     pub(crate) latency: Option<Latency>,
-    /// Operations that did not succeed. Any is one too many, unless the server was asked for more than it can.
+    /// Operations that did not succeed. Any is one too many, unless the server was asked for more
+    /// than it can.
     pub(crate) failures: u64,
     /// The words of one of them.
     pub(crate) failure: Option<String>,
@@ -30,9 +31,11 @@ pub(crate) struct Sample {
 /// A minute, in microseconds.
 const LATENCY_MAX_US: u64 = 60_000_000;
 
-/// A histogram of microseconds, precise to a thousandth. Longer ones, recorded as saturating, count as the longest.
+/// A histogram of microseconds, precise to a thousandth. Longer ones, recorded as saturating, count
+/// as the longest.
 pub(crate) fn histogram() -> Histogram<u64> {
-    // One without bounds would take the first that is longer than a few milliseconds for next to nothing.
+    // One without bounds would take the first that is longer than a few milliseconds for next to
+    // nothing.
     Histogram::new_with_bounds(1, LATENCY_MAX_US, 3).expect("the bounds are sound")
 }
 
@@ -74,7 +77,8 @@ mod tests {
         let expected = Latency { p50_us: 500, p99_us: 990, p999_us: 999, max_us: 1000 };
         assert_eq!(Latency::of(&histogram), expected);
     }
-    /// A histogram that grows by itself does not when it is told to saturate: milliseconds became 2 µs.
+    /// A histogram that grows by itself does not when it is told to saturate: milliseconds became 2
+    /// µs.
     #[test]
     fn long_latencies_are_not_taken_for_short_ones() {
         for us in [5_000, 1_000_000, 59_000_000] {

@@ -1,7 +1,8 @@
 //! Counters that many clients raise: too many operations for a search, but arithmetic will do.
 //!
-//! Every acknowledged INCR is in the final value, and nothing but INCRs that were acknowledged or uncertain: the value
-//! is from *acknowledged* to *acknowledged + uncertain*. No two INCRs made the same number.
+//! Every acknowledged INCR is in the final value, and nothing but INCRs that were acknowledged or
+//! uncertain: the value is from *acknowledged* to *acknowledged + uncertain*. No two INCRs made the
+//! same number.
 
 use std::collections::HashMap;
 

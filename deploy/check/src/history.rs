@@ -22,7 +22,8 @@ pub struct Operation<C, A> {
     pub outcome: Outcome<A>,
 }
 
-/// The time in which an operation took effect, if it did: not before `called`, not after `returned`.
+/// The time in which an operation took effect, if it did: not before `called`, not after
+/// `returned`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     pub called: u64,

@@ -1,13 +1,13 @@
-//! The search for an order: Wing and Gong ("Testing and verifying concurrent objects", 1993) with the memoisation of
-//! Lowe ("Testing for linearizability", 2017).
+//! The search for an order: Wing and Gong ("Testing and verifying concurrent objects", 1993) with
+//! the memoisation of Lowe ("Testing for linearizability", 2017).
 //!
-//! A configuration is the set of operations that have taken effect, and the state that they made. From each, any
-//! operation may come next that was called before every missing answer came. A configuration reached twice is explored
-//! once.
+//! A configuration is the set of operations that have taken effect, and the state that they made.
+//! From each, any operation may come next that was called before every missing answer came. A
+//! configuration reached twice is explored once.
 //!
-//! Two things keep unknown outcomes from doubling the work each. One that would change nothing is not taken: it may as
-//! well never happen. And of several interchangeable ones the earliest called is taken first: wherever a later one fits,
-//! it fits.
+//! Two things keep unknown outcomes from doubling the work each. One that would change nothing is
+//! not taken: it may as well never happen. And of several interchangeable ones the earliest called
+//! is taken first: wherever a later one fits, it fits.
 
 use std::collections::HashSet;
 use std::hash::Hash;
@@ -25,9 +25,9 @@ pub trait Model {
     /// Whether the two do the same to every state, whenever they were called.
     fn interchangeable(&self, one: &Self::Command, other: &Self::Command) -> bool;
 
-    /// Every state that `command`, taking effect within `span`, can leave behind `state` with this `answer`; `None`
-    /// stands for any answer. Several if time may or may not have changed the state before; none if the answer is
-    /// impossible here.
+    /// Every state that `command`, taking effect within `span`, can leave behind `state` with this
+    /// `answer`; `None` stands for any answer. Several if time may or may not have changed the
+    /// state before; none if the answer is impossible here.
     fn step(
         &self,
         state: &Self::State,
@@ -40,9 +40,11 @@ pub trait Model {
 /// What a history of one key shows. Operations are named by their place in the history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// In this order everything is explained. Unknown outcomes that are not in it need never have happened.
+    /// In this order everything is explained. Unknown outcomes that are not in it need never have
+    /// happened.
     Linearizable { order: Vec<usize> },
-    /// No order explains all answers. This one explains the most; one of `next` had to follow, and none can.
+    /// No order explains all answers. This one explains the most; one of `next` had to follow, and
+    /// none can.
     Violation { order: Vec<usize>, next: Vec<usize> },
     /// The search was given up. Never to be taken for a pass.
     Undecided { visited: usize },
@@ -59,8 +61,9 @@ pub fn check<M: Model>(model: &M, history: &[Operation<M::Command, M::Answer>], 
     Search::new(model, history).run(budget)
 }
 
-/// The operations that have taken effect. `Search::required` and `Search::open` are sorted by call, so those that are
-/// required form a prefix of nearly all, and a few beyond it: small to hash, however long the history.
+/// The operations that have taken effect. `Search::required` and `Search::open` are sorted by call,
+/// so those that are required form a prefix of nearly all, and a few beyond it: small to hash,
+/// however long the history.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Done {
     /// The first `prefix` required ones, but not the next,
@@ -158,7 +161,8 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// What may come next, the likeliest last, where the stack takes it from: answered ones in order of call.
+    /// What may come next, the likeliest last, where the stack takes it from: answered ones in
+    /// order of call.
     fn candidates(&self, done: &Done) -> impl Iterator<Item = Pick> + use<M> {
         let mut required = Vec::new();
         let mut horizon = u64::MAX;
@@ -168,7 +172,8 @@ impl<'a, M: Model> Search<'a, M> {
                 break;
             }
             if done.ahead.binary_search(&i).is_err() {
-                // An answer that came before the rest was called leaves nothing of the rest as a candidate.
+                // An answer that came before the rest was called leaves nothing of the rest as a
+                // candidate.
                 horizon = horizon.min(span.returned);
                 required.push(i);
             }
@@ -219,7 +224,8 @@ mod tests {
 
     use super::*;
 
-    /// A register of numbers, to test the search by itself: writes return nothing, reads what they saw.
+    /// A register of numbers, to test the search by itself: writes return nothing, reads what they
+    /// saw.
     struct Register;
 
     #[derive(Clone, Debug, PartialEq)]
@@ -317,7 +323,8 @@ mod tests {
 
     #[test]
     fn a_search_beyond_its_budget_is_undecided() {
-        // Twenty different unknown writes make a million sets, and no read of a value that nobody wrote.
+        // Twenty different unknown writes make a million sets, and no read of a value that nobody
+        // wrote.
         let mut history: Vec<_> = (1..=20).map(|v| Operation::uncertain(Access::Write(v), 0)).collect();
         history.push(read(99, 1, 2));
         assert_eq!(check(&Register, &history, 1000), Verdict::Undecided { visited: 1000 });
@@ -343,7 +350,8 @@ mod tests {
         assert!(matches!(check(&Register, &history, 40_000), Verdict::Violation { .. }));
     }
 
-    /// Whether any order of any choice of open operations explains the answers: no memory, no cleverness.
+    /// Whether any order of any choice of open operations explains the answers: no memory, no
+    /// cleverness.
     fn brute_force(history: &[Operation<Access, u32>], done: u32, state: u32) -> bool {
         let left = || (0..history.len()).filter(|i| done & (1 << i) == 0);
         let answered = |i: &usize| history[*i].answer().is_some();

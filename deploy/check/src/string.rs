@@ -1,10 +1,12 @@
 //! One key that holds a string or nothing, with expiry: the commands that the fault tests send.
 //! A collection counts as the string of its elements (see [`Edit`]).
 //!
-//! Times to live are in the unit of the history's clock. An expiry is judged by a clock that the checker does not see, the owner's; so it knows a
-//! range: a time to live that was set between call and return ends between *call + ttl* and *return + ttl*, give or take
-//! the [tolerance](StringModel::tolerance). An operation that can only fall before that range must see the value, one
-//! that can only fall behind it must not, one within may do either; but what has been seen to be gone stays gone.
+//! Times to live are in the unit of the history's clock. An expiry is judged by a clock that the
+//! checker does not see, the owner's; so it knows a range: a time to live that was set between call
+//! and return ends between *call + ttl* and *return + ttl*, give or take the
+//! [tolerance](StringModel::tolerance). An operation that can only fall before that range must see
+//! the value, one that can only fall behind it must not, one within may do either; but what has
+//! been seen to be gone stays gone.
 
 use std::sync::Arc;
 

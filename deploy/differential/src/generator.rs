@@ -160,7 +160,8 @@ const JUNK: &[&[u8]] = &[
     b"1e3",
 ];
 
-/// Where values may be larger, none is made as large as they may be: in a cluster that takes seconds.
+/// Where values may be larger, none is made as large as they may be: in a cluster that takes
+/// seconds.
 const FILLED_BYTES_MAX: usize = 1024 * 1024;
 
 /// An argument out of this many commands is wrong on purpose.
@@ -338,7 +339,8 @@ impl Generator {
         }
     }
 
-    /// A time from now on. Hardly ever the same twice, because GT and LT would compare two readings of the clock.
+    /// A time from now on. Hardly ever the same twice, because GT and LT would compare two readings
+    /// of the clock.
     fn relative(&mut self, least: u64, others: &[&str]) -> Vec<u8> {
         match self.rng.random_range(0..3) {
             0 => self.pick(others).into(),

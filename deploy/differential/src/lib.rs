@@ -6,10 +6,11 @@
 //!              └─▶ Tercet: over an engine in memory, or a cluster ──▶ reply ─┘
 //! ```
 //!
-//! The commands ([`grammar`]) are all that work on keys and values, with arguments that are often wrong: few keys, so
-//! that commands meet each other's values; numbers at the ends of their ranges; options that exclude one another. Where
-//! Tercet departs on purpose, [`differences`] says so and why; nothing else may differ. From time to time everything
-//! that both hold is compared, and both begin again empty.
+//! The commands ([`grammar`]) are all that work on keys and values, with arguments that are often
+//! wrong: few keys, so that commands meet each other's values; numbers at the ends of their ranges;
+//! options that exclude one another. Where Tercet departs on purpose, [`differences`] says so and
+//! why; nothing else may differ. From time to time everything that both hold is compared, and both
+//! begin again empty.
 //!
 //! Commands are sent alone, in pipelines, between MULTI and EXEC, and from scripts, over RESP2 and
 //! RESP3. [`cases`] checks recorded replies instead, and needs no Redis.

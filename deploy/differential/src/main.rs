@@ -22,10 +22,12 @@ struct Arguments {
     /// Where the dice start; the same seed draws the same commands. Random if not given
     #[arg(long)]
     seed: Option<u64>,
-    /// A running Tercet, without keys and without a password, instead of one over an engine in memory
+    /// A running Tercet, without keys and without a password, instead of one over an engine in
+    /// memory
     #[arg(long, value_name = "IP:PORT")]
     tercet: Option<SocketAddr>,
-    /// Run the recorded cases in this file instead, and print the share that passes per Redis version
+    /// Run the recorded cases in this file instead, and print the share that passes per Redis
+    /// version
     #[arg(long, value_name = "FILE", conflicts_with_all = ["commands", "seed"])]
     cases: Option<PathBuf>,
 }

@@ -1,4 +1,5 @@
-//! Each command with the same words to Redis and to Tercet. The random runs go deeper into fewer commands.
+//! Each command with the same words to Redis and to Tercet. The random runs go deeper into fewer
+//! commands.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 

@@ -31,7 +31,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FAULT,…", value_delimiter = ',', hide_possible_values = true,
           value_parser = PossibleValuesParser::new(KINDS.iter().map(|kind| kind.name)))]
     pub(crate) only: Vec<String>,
-    /// Decides what clients send, and which fault comes when and where [default: a new one each time]
+    /// Decides what clients send, and which fault comes when and where [default: a new one each
+    /// time]
     #[arg(long, value_name = "N")]
     pub(crate) seed: Option<u64>,
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=1000))]
@@ -44,7 +45,8 @@ pub(crate) struct Args {
     /// Write the results there, too
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
-    /// Where histories and logs go if something is violated [default: tercet-faults in the temporary directory]
+    /// Where histories and logs go if something is violated [default: tercet-faults in the
+    /// temporary directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) evidence: Option<PathBuf>,
     /// The program under test [default: the one of this workspace, built first if cargo runs this]

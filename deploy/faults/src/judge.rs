@@ -1,4 +1,5 @@
-//! Holds what clients were told against itself: is there an order that explains it, and is the end what it must be?
+//! Holds what clients were told against itself: is there an order that explains it, and is the end
+//! what it must be?
 
 use std::fmt::Write;
 
@@ -7,7 +8,8 @@ use tercet_check::{Answer, Command, CounterFault, DEFAULT_BUDGET, Outcome, Strin
 use crate::load::{CounterRecord, Event, KeyRecord, Record};
 use crate::violation::{Class, Violation};
 
-/// Expiry has the resolution of a millisecond and is judged by the clock of the same machine. Microseconds.
+/// Expiry has the resolution of a millisecond and is judged by the clock of the same machine.
+/// Microseconds.
 const MODEL: StringModel = StringModel { tolerance: 20_000 };
 
 /// Everything that is wrong with what clients saw.

@@ -6,8 +6,9 @@
 //!            └─ faults: one kind, round by round ────────▶ heal ────▶ replicas: equal in SQL?
 //! ```
 //!
-//! Each kind of fault ([`faults::KINDS`]) gets a fresh cluster and the same time. A seed decides what clients send and
-//! which fault comes when; the machine decides the rest, so a run cannot be replayed to the letter.
+//! Each kind of fault ([`faults::KINDS`]) gets a fresh cluster and the same time. A seed decides
+//! what clients send and which fault comes when; the machine decides the rest, so a run cannot be
+//! replayed to the letter.
 
 mod cli;
 mod cluster;

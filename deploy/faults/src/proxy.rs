@@ -5,11 +5,13 @@
 //!   frontend ◀── [heartbeats] ◀── worker     from the worker: answers, heartbeats
 //! ```
 //!
-//! Each direction has its own switch. In a real network TCP sends again what was lost, so nothing is dropped from the
-//! middle of a stream: bytes that meet a cut are held, and so is the news that the other side has closed. When the cut
-//! ends, they arrive late, or, if the fault wants it so, their connection is found dead.
+//! Each direction has its own switch. In a real network TCP sends again what was lost, so nothing
+//! is dropped from the middle of a stream: bytes that meet a cut are held, and so is the news that
+//! the other side has closed. When the cut ends, they arrive late, or, if the fault wants it so,
+//! their connection is found dead.
 //!
-//! What workers say to each other is not cut on its way out, only towards the worker that is cut off.
+//! What workers say to each other is not cut on its way out, only towards the worker that is cut
+//! off.
 
 use std::net::SocketAddr;
 use std::time::Duration;

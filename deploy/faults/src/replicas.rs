@@ -1,11 +1,12 @@
 //! Are the three copies of every key equal, row by row, in SQL?
 //!
-//! The highest ballot that any of a key's replicas holds is what all of them must hold, to the byte. For a tombstone some
-//! may have collected it already: absent is as good. A row below its partition's flush counts as absent (worker/SCHEMA.md).
-//! What a worker has in its redo log is not in the table yet, so it is waited for.
+//! The highest ballot that any of a key's replicas holds is what all of them must hold, to the
+//! byte. For a tombstone some may have collected it already: absent is as good. A row below its
+//! partition's flush counts as absent (worker/SCHEMA.md). What a worker has in its redo log is not
+//! in the table yet, so it is waited for.
 //!
-//! Which workers are the replicas is what the newest ring configuration says that any of their databases holds. What
-//! others have left over does not count.
+//! Which workers are the replicas is what the newest ring configuration says that any of their
+//! databases holds. What others have left over does not count.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

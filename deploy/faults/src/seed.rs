@@ -1,4 +1,5 @@
-//! One number from which everything that is drawn follows: what each client sends, which fault comes when, and where.
+//! One number from which everything that is drawn follows: what each client sends, which fault
+//! comes when, and where.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -8,7 +9,8 @@ use rand::rngs::StdRng;
 #[derive(Clone, Debug)]
 pub(crate) struct Seed {
     seed: u64,
-    /// The kind of fault: each has draws of its own, so that one can be repeated without the others.
+    /// The kind of fault: each has draws of its own, so that one can be repeated without the
+    /// others.
     kind: &'static str,
 }
 

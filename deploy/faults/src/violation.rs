@@ -7,7 +7,8 @@ use serde::Serialize;
 pub(crate) enum Class {
     /// What had been acknowledged is not there in the end.
     Lost,
-    /// No order of its operations explains what clients saw of a key, or an answer that its command never gives.
+    /// No order of its operations explains what clients saw of a key, or an answer that its command
+    /// never gives.
     Wrong,
     /// The search for such an order was given up.
     Undecided,

@@ -20,7 +20,8 @@ pub const VALUE_BYTES_MAX: usize = 64 * 1024;
 /// Time stands still here, for answers that can be repeated: 2023-11-14T22:13:20Z.
 pub const NOW: UnixMillis = UnixMillis(1_700_000_000_000);
 
-/// A store that runs data commands. Keep it between inputs and [`Store::clear`] it: a runtime is dear.
+/// A store that runs data commands. Keep it between inputs and [`Store::clear`] it: a runtime is
+/// dear.
 pub struct Store {
     pub engine: Arc<MemoryEngine>,
     pub coordinator: Coordinator,

@@ -1,9 +1,10 @@
 //! Every data command: parsed and run on an engine in memory.
 //!
-//! No panic, a sound reply, no value over the limit, an error changes nothing, and a read-only command neither.
+//! No panic, a sound reply, no value over the limit, an error changes nothing, and a read-only
+//! command neither.
 //!
-//! Input: lines in the syntax of inline commands. A first word that names no data command picks one by its bytes, so
-//! that little of the input is wasted on unknown names.
+//! Input: lines in the syntax of inline commands. A first word that names no data command picks one
+//! by its bytes, so that little of the input is wasted on unknown names.
 
 #![no_main]
 

@@ -1,8 +1,9 @@
-//! A whole connection: scanner, table, pipeline, session commands, encoder, over an engine in memory.
+//! A whole connection: scanner, table, pipeline, session commands, encoder, over an engine in
+//! memory.
 //!
-//! It always ends, every byte it sends is part of a sound reply, and how commands are pipelined makes no
-//! difference: where no command asks for the time, chance or the server's own state, the stream sent in one piece gets
-//! the bytes that it gets when sent in small ones.
+//! It always ends, every byte it sends is part of a sound reply, and how commands are pipelined
+//! makes no difference: where no command asks for the time, chance or the server's own state, the
+//! stream sent in one piece gets the bytes that it gets when sent in small ones.
 //!
 //! Input: one byte of switches, then the stream.
 

@@ -1,4 +1,5 @@
-//! Glob patterns: as the definition has it on small inputs, and no blow-up on large ones (libFuzzer's time-out).
+//! Glob patterns: as the definition has it on small inputs, and no blow-up on large ones
+//! (libFuzzer's time-out).
 //!
 //! Input: one byte of switches, the pattern, a line end, the text.
 

@@ -1,6 +1,8 @@
-//! RESTORE's payloads: any bytes in a sound envelope. What is taken can be read, dumped and restored again.
+//! RESTORE's payloads: any bytes in a sound envelope. What is taken can be read, dumped and
+//! restored again.
 //!
-//! Input: one byte of switches, then the payload without (or, by a switch, with) version and checksum.
+//! Input: one byte of switches, then the payload without (or, by a switch, with) version and
+//! checksum.
 
 #![no_main]
 

@@ -1,10 +1,11 @@
-//! REST behind the HTTP parser: routes, keys in paths, query strings, conditions, cursors, JSON bodies.
+//! REST behind the HTTP parser: routes, keys in paths, query strings, conditions, cursors, JSON
+//! bodies.
 //!
-//! No request makes a server error. A key in a path is what a plain decoder makes of it, can be read back under the
-//! same path, and is gone after DELETE.
+//! No request makes a server error. A key in a path is what a plain decoder makes of it, can be
+//! read back under the same path, and is gone after DELETE.
 //!
-//! Input: one byte for the method, the target, a line end, an `If-Match`, a line end, an `If-None-Match`, a line end,
-//! the body.
+//! Input: one byte for the method, the target, a line end, an `If-Match`, a line end, an
+//! `If-None-Match`, a line end, the body.
 
 #![no_main]
 

@@ -1,5 +1,6 @@
-//! The RESP scanner: limits are kept, where the network cuts the stream makes no difference, what is announced is not
-//! allocated, and flat arrays of bulk strings read as the redis-protocol crate reads them.
+//! The RESP scanner: limits are kept, where the network cuts the stream makes no difference, what
+//! is announced is not allocated, and flat arrays of bulk strings read as the redis-protocol crate
+//! reads them.
 //!
 //! Input: one byte of limits, one that seeds the cuts, then the stream.
 
@@ -59,8 +60,8 @@ fn cut(mut stream: &[u8], seed: u8) -> Vec<&[u8]> {
     pieces
 }
 
-/// Reads whole flat arrays off the stream with the oracle, for as long as both should agree. Where one is over a
-/// limit, the scanner must have stopped.
+/// Reads whole flat arrays off the stream with the oracle, for as long as both should agree. Where
+/// one is over a limit, the scanner must have stopped.
 fn check_against_oracle(mut stream: &[u8], whole: &Outcome, limits: &Limits) {
     let mut commands = whole.0.iter();
     while let Some(len) = flat_array(stream) {
@@ -95,8 +96,8 @@ fn fits(items: &[Vec<u8>], limits: &Limits) -> bool {
     known && longest <= limits.bulk_bytes_max && weight <= limits.command_bytes_max
 }
 
-/// The length of the array of bulk strings at the start, in canonical numbers and whole. The oracle recurses into
-/// nested arrays, and takes more than commands: it must only see what passes here.
+/// The length of the array of bulk strings at the start, in canonical numbers and whole. The oracle
+/// recurses into nested arrays, and takes more than commands: it must only see what passes here.
 fn flat_array(stream: &[u8]) -> Option<usize> {
     let (count, mut at) = header(stream, 0, b'*')?;
     if count > 64 {

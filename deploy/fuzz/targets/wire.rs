@@ -1,5 +1,5 @@
-//! Messages between frontend and workers: any bytes → protobuf → domain, no panic; and what is valid survives
-//! domain → protobuf → bytes → protobuf → domain unchanged.
+//! Messages between frontend and workers: any bytes → protobuf → domain, no panic; and what is
+//! valid survives domain → protobuf → bytes → protobuf → domain unchanged.
 //!
 //! Input: one byte that picks the message, then its bytes.
 

@@ -14,7 +14,8 @@ const CALL_DEADLINE: Duration = Duration::from_secs(120);
 pub struct Binary(PathBuf);
 
 impl Binary {
-    /// The named program; else the one of this workspace, which is built if it was cargo that started us.
+    /// The named program; else the one of this workspace, which is built if it was cargo that
+    /// started us.
     pub async fn locate(explicit: Option<PathBuf>) -> anyhow::Result<Self> {
         if let Some(path) = explicit {
             let path = path.canonicalize().with_context(|| format!("--tercet {}", path.display()))?;

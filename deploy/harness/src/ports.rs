@@ -5,7 +5,8 @@ use std::net::{SocketAddr, TcpListener};
 use anyhow::Context;
 use rand::RngExt;
 
-/// Below the range that outgoing connections take, so that the port is still free when a part starts again.
+/// Below the range that outgoing connections take, so that the port is still free when a part
+/// starts again.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 const ATTEMPTS: usize = 100;
 

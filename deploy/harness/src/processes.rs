@@ -1,4 +1,5 @@
-//! Processes as /proc shows them. A signal is only ever sent to those of our own cluster's directory.
+//! Processes as /proc shows them. A signal is only ever sent to those of our own cluster's
+//! directory.
 
 use std::path::{Path, PathBuf};
 

@@ -125,7 +125,8 @@ impl Up {
         serde_json::from_str(&text).context("reading tercet node list --json")
     }
 
-    /// Waits until the cluster has an active frontend and a standby, and returns them in this order.
+    /// Waits until the cluster has an active frontend and a standby, and returns them in this
+    /// order.
     pub async fn active_and_standby(&self) -> anyhow::Result<[Frontend; 2]> {
         let look = async || {
             let status = self.tercet(&["status", "--json"]).await.ok()?;
@@ -154,7 +155,8 @@ impl Up {
         Ok(())
     }
 
-    /// Ends at once whatever still names or uses the directory, which is ours; what hangs would not notice our end.
+    /// Ends at once whatever still names or uses the directory, which is ours; what hangs would not
+    /// notice our end.
     pub fn kill(&self) {
         processes::signal(&processes::of_cluster(self.dir()), Signal::SIGKILL);
     }

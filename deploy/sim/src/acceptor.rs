@@ -1,5 +1,5 @@
-//! A worker's part in deciding configurations, as its engine does it: one step of the register at a time, durable before it
-//! is answered, and the replica takes what is known to be decided.
+//! A worker's part in deciding configurations, as its engine does it: one step of the register at a
+//! time, durable before it is answered, and the replica takes what is known to be decided.
 //!
 //! ```text
 //!   ask ─▶ real RegisterState::step ─▶ begun ── durable (KeepRegister) ── told (RegisterKept) ─▶ answer
@@ -16,8 +16,9 @@ use tercet_worker::store::{MemoryStore, RingRegister, Store};
 
 use crate::calls::Parcel;
 
-/// All states that a disk was given, by number. A store keeps bytes; to encode 1024 rows would take longer than all that
-/// it is for, so the bytes are the number of the state in this list. What is lost or set back with the disk is the number.
+/// All states that a disk was given, by number. A store keeps bytes; to encode 1024 rows would take
+/// longer than all that it is for, so the bytes are the number of the state in this list. What is
+/// lost or set back with the disk is the number.
 #[derive(Clone, Default)]
 pub(crate) struct Archive(Vec<RegisterState>);
 
@@ -80,7 +81,8 @@ impl Acceptor {
         self.keeping.is_some()
     }
 
-    /// Goes on with what waits, up to a step that has to be kept. `uuid`: whose data it is; others are meant by other calls.
+    /// Goes on with what waits, up to a step that has to be kept. `uuid`: whose data it is; others
+    /// are meant by other calls.
     pub(crate) fn go_on(&mut self, uuid: &str, answers: &mut Vec<(Parcel, RegisterState)>) {
         while self.keeping.is_none() {
             let Some(parcel) = self.waiting.pop_front() else { return };
@@ -95,7 +97,8 @@ impl Acceptor {
         }
     }
 
-    /// The step becomes durable, and the store says so; or `fails`: it says that it did not, which need not be true.
+    /// The step becomes durable, and the store says so; or `fails`: it says that it did not, which
+    /// need not be true.
     pub(crate) fn keep(&mut self, store: &MemoryStore, archive: &mut Archive, fails: Option<bool>) {
         let Some(keeping) = &mut self.keeping else { return };
         let kept = fails != Some(false)

@@ -1,14 +1,15 @@
-//! Ring changes (`docs/protocol.md#ring-changes`), from joint epoch to new epoch. All frontends drive them,
-//! also at once.
+//! Ring changes (`docs/protocol.md#ring-changes`), from joint epoch to new epoch. All frontends
+//! drive them, also at once.
 //!
 //! ```text
 //!   wish, or plan ─▶ hold ─▶ propose joint ─▶ in force ─▶ copy (the real procedure) ─▶ propose new ─▶ in force
 //!                                                          └─ fails ─▶ again, or propose the old set in a new epoch
 //! ```
 //!
-//! What comes next is, by the schedule, a table that is made by hand (any replica of a partition for any worker, the partitions
-//! each by itself) or what the real [`ring_change`] plans for workers that leave, stay, die and come back. Whether it comes
-//! is for the register to say: another frontend may have proposed something else, and each acts on what is in force for it.
+//! What comes next is, by the schedule, a table that is made by hand (any replica of a partition
+//! for any worker, the partitions each by itself) or what the real [`ring_change`] plans for
+//! workers that leave, stay, die and come back. Whether it comes is for the register to say:
+//! another frontend may have proposed something else, and each acts on what is in force for it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +34,8 @@ const COPIES_MAX: u32 = 6;
 const WHIMS: u64 = 2;
 
 impl World {
-    /// Somebody wants the ring changed, at one frontend or at all of them: then each is to do something else.
+    /// Somebody wants the ring changed, at one frontend or at all of them: then each is to do
+    /// something else.
     pub(crate) fn wish(&mut self) {
         let everywhere = self.random.percent(self.plan.rivals);
         let one = self.random.index(self.frontends.len());
@@ -90,7 +92,8 @@ impl World {
         }
     }
 
-    /// Nothing is to be changed any more: no partition changes hands, and none belongs to whose data is lost.
+    /// Nothing is to be changed any more: no partition changes hands, and none belongs to whose
+    /// data is lost.
     pub(crate) fn is_whole(&self, configuration: &Configuration) -> bool {
         let lost = |worker: &&Worker| worker.is_gone || worker.set_back.is_some();
         let mut lost = self.workers.iter().filter(lost);

@@ -1,5 +1,5 @@
-//! What one life of a frontend knows of workers and of configurations: the real registry and the real rules, with what the
-//! shell of the real membership (`embedded`) does between them.
+//! What one life of a frontend knows of workers and of configurations: the real registry and the
+//! real rules, with what the shell of the real membership (`embedded`) does between them.
 //!
 //! ```text
 //!  beats ─▶ registry ─▶ rules ─▶ due(): decide, recall, renew, remember ─▶ network ─▶ workers
@@ -7,7 +7,8 @@
 //!               └──────────┴──▶ is_member(slot), in_force() ─▶ the core, and its links
 //! ```
 //!
-//! A worker is known by its id there, and by its slot here: the slot is in the address that it announces.
+//! A worker is known by its id there, and by its slot here: the slot is in the address that it
+//! announces.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,8 @@ pub(crate) fn slot_of(address: &str) -> Option<usize> {
     address.strip_prefix("slot-")?.split('.').next()?.parse().ok()
 }
 
-/// A stream of heartbeats from one start of a worker: the connection's generation, and the worker's life.
+/// A stream of heartbeats from one start of a worker: the connection's generation, and the worker's
+/// life.
 pub(crate) type BeatStream = (u32, u64);
 
 /// See the module.
@@ -52,7 +54,8 @@ pub(crate) struct Council {
 }
 
 impl Council {
-    /// `pulse` is the time between two heartbeats; the other waits are to it as in the real membership.
+    /// `pulse` is the time between two heartbeats; the other waits are to it as in the real
+    /// membership.
     pub(crate) fn new(
         me: Incarnation,
         first: Arc<RingConfig>,
@@ -76,7 +79,8 @@ impl Council {
         }
     }
 
-    /// A heartbeat: the first one of a stream registers. A worker that is refused begins another stream with its next one.
+    /// A heartbeat: the first one of a stream registers. A worker that is refused begins another
+    /// stream with its next one.
     pub(crate) fn hear(&mut self, slot: usize, stream: BeatStream, beat: Beat, now: Time) {
         let (at, wall) = (Duration::from_micros(now), UnixMillis((now / 1_000).cast_signed()));
         self.stale = true;

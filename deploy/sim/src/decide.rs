@@ -1,13 +1,14 @@
-//! How configurations come to be decided, and who learns of them: councils and workers, and the network between them.
+//! How configurations come to be decided, and who learns of them: councils and workers, and the
+//! network between them.
 //!
 //! ```text
 //!  pulse ─▶ beats ─┐
 //!  answers ────────┴▶ attend: look ─▶ adopt what is in force ─▶ calls ─▶ network ─▶ worker ─▶ network ─▶ answer
 //! ```
 //!
-//! Frontends act on the configuration that their own proposer has in force, workers on the newest that their register knows to
-//! be decided. What anybody takes for decided is held against what anybody else did, all the time: of one number
-//! there is one configuration.
+//! Frontends act on the configuration that their own proposer has in force, workers on the newest
+//! that their register knows to be decided. What anybody takes for decided is held against what
+//! anybody else did, all the time: of one number there is one configuration.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ use crate::network::Stream;
 use crate::ring::Configuration;
 use crate::world::{Event, World};
 
-/// All configurations that anybody took for decided, by number: each copy that was met, for to compare two takes long.
+/// All configurations that anybody took for decided, by number: each copy that was met, for to
+/// compare two takes long.
 #[derive(Default)]
 pub(crate) struct Ledger(BTreeMap<u64, Vec<Arc<RingConfig>>>);
 
@@ -174,7 +176,8 @@ impl World {
         self.agenda.plan(at, Event::Call(parcel));
     }
 
-    /// A call reaches whoever is at the worker's address; what is meant for another life of it is refused.
+    /// A call reaches whoever is at the worker's address; what is meant for another life of it is
+    /// refused.
     pub(crate) fn deliver_call(&mut self, parcel: Parcel) {
         let slot = parcel.stream.worker;
         let worker = &mut self.workers[slot];

@@ -1,5 +1,5 @@
-//! A frontend process: a council that says which configuration is in force, a core once there is one, its links, and the queue of
-//! what replicas missed.
+//! A frontend process: a council that says which configuration is in force, a core once there is
+//! one, its links, and the queue of what replicas missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

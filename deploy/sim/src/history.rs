@@ -90,7 +90,8 @@ impl Record {
         (0..self.issued.len()).filter(|&i| open(&self.issued[i])).collect()
     }
 
-    /// What clients saw of a key. `flushes`: those of its partition, by what `same_partition` says of keys.
+    /// What clients saw of a key. `flushes`: those of its partition, by what `same_partition` says
+    /// of keys.
     pub(crate) fn history(
         &self,
         key: usize,

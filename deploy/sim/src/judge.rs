@@ -13,7 +13,8 @@ use crate::agenda::MILLISECOND;
 use crate::model::{Answer, Command, Register};
 use crate::world::World;
 
-/// Configurations that the search for an order may visit. Schedules are small enough that it never comes near.
+/// Configurations that the search for an order may visit. Schedules are small enough that it never
+/// comes near.
 pub(crate) const BUDGET: usize = 2_000_000;
 
 impl World {
@@ -40,9 +41,10 @@ impl World {
         }
     }
 
-    /// Among chosen versions of a key, clock order equals ballot order: strictly, unless an owner between them has pruned, or a
-    /// ring change lies between them, whose copy may have given a left-over of the older epoch to a majority after the owner
-    /// had learnt what was chosen. Then at least the older one has not seen the newer.
+    /// Among chosen versions of a key, clock order equals ballot order: strictly, unless an owner
+    /// between them has pruned, or a ring change lies between them, whose copy may have given a
+    /// left-over of the older epoch to a majority after the owner had learnt what was chosen. Then
+    /// at least the older one has not seen the newer.
     pub(crate) fn check_clocks(&mut self) {
         let mut versions = std::mem::take(&mut self.record.versions);
         versions.sort_by_key(|version| (version.key, version.ballot));

@@ -1,4 +1,5 @@
-//! Tercet in a box: the real coordinator and the real replica under a scheduler that a seed drives, and the real ring changes.
+//! Tercet in a box: the real coordinator and the real replica under a scheduler that a seed drives,
+//! and the real ring changes.
 //!
 //! ```text
 //!   clients ─▶ frontends (coordinator core) ─▶ network ─▶ workers (replica over a store in memory)
@@ -7,12 +8,14 @@
 //!                                                              order, unknown outcomes, orphans that land late
 //! ```
 //!
-//! Nobody is told which ring there is. A frontend that starts finds it out from the workers, several of them change it at
-//! once, and each acts on what is in force as far as it knows (`council`, `decide`, `change`).
+//! Nobody is told which ring there is. A frontend that starts finds it out from the workers,
+//! several of them change it at once, and each acts on what is in force as far as it knows
+//! (`council`, `decide`, `change`).
 //!
-//! No thread, no runtime, no real time: futures are polled by hand, and the next event comes from an
-//! [agenda](agenda::Agenda) in simulated microseconds. So a million schedules run in minutes, and each replays from its
-//! seed. Clients' histories go through the checker of `tercet-check`; the disks are looked at too.
+//! No thread, no runtime, no real time: futures are polled by hand, and the next event comes from
+//! an [agenda](agenda::Agenda) in simulated microseconds. So a million schedules run in minutes,
+//! and each replays from its seed. Clients' histories go through the checker of `tercet-check`; the
+//! disks are looked at too.
 
 mod acceptor;
 pub mod agenda;

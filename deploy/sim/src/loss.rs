@@ -1,15 +1,16 @@
 //! Lost disks and old backups.
 //!
-//! A worker whose disk is lost comes back under its id over an empty one, as a new member in another slot.
-//! One whose disk is *set back* comes back as itself, with promises and votes forgotten. A frontend finds
-//! that out by what other workers remember of it, and tells it to take another identity. See
-//! `docs/protocol.md#lost-data`.
+//! A worker whose disk is lost comes back under its id over an empty one, as a new member in
+//! another slot. One whose disk is *set back* comes back as itself, with promises and votes
+//! forgotten. A frontend finds that out by what other workers remember of it, and tells it to take
+//! another identity. See `docs/protocol.md#lost-data`.
 //!
-//! **What is taken for given.** One disk at a time, and only where everybody knows the newest configuration: two of three
-//! would be all that some writes have. A disk is set back only by more than what the others have not been told yet: what is
-//! younger is not recognised, by design. And whoever could tell that the others are sound stays until the lost one is replaced,
-//! for of three workers, one that was started again under a frontend that was, too, is not known to be. Members that hold nothing
-//! count there like any other.
+//! **What is taken for given.** One disk at a time, and only where everybody knows the newest
+//! configuration: two of three would be all that some writes have. A disk is set back only by more
+//! than what the others have not been told yet: what is younger is not recognised, by design. And
+//! whoever could tell that the others are sound stays until the lost one is replaced, for of three
+//! workers, one that was started again under a frontend that was, too, is not known to be. Members
+//! that hold nothing count there like any other.
 
 use std::collections::BTreeSet;
 
@@ -93,7 +94,8 @@ impl World {
         (0..self.workers.len()).filter(member).collect()
     }
 
-    /// A frontend has let all members but this one vote, and can tell that they are sound for as long as it lives.
+    /// A frontend has let all members but this one vote, and can tell that they are sound for as
+    /// long as it lives.
     fn knows_others(&self, nth: usize, slot: usize, newest: &Configuration) -> bool {
         let Some(council) = &self.frontends[nth].council else { return false };
         self.members(newest).into_iter().all(|other| other == slot || council.is_member(other))
@@ -110,8 +112,8 @@ impl World {
         (0..self.frontends.len()).any(|other| other != nth && self.knows_others(other, lost, &newest))
     }
 
-    /// A majority of the others remembers more than the worker will come to over its old data before anybody looks. (It may
-    /// be told the configurations that it has missed, before.)
+    /// A majority of the others remembers more than the worker will come to over its old data
+    /// before anybody looks. (It may be told the configurations that it has missed, before.)
     fn is_recognised(&self, slot: usize, backup: &Backup, newest: &Configuration) -> bool {
         let worker = &self.workers[slot].voter;
         let told = newest.ring.epoch.0.saturating_sub(backup.number) + 2;

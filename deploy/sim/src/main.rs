@@ -14,7 +14,8 @@ const LINE_EVERY: Duration = Duration::from_secs(10);
 /// After so many violations there is something to look at.
 const VIOLATIONS_MAX: usize = 10;
 
-/// Runs seeded schedules of the real coordinator and replica through a simulated network, and judges every history.
+/// Runs seeded schedules of the real coordinator and replica through a simulated network, and
+/// judges every history.
 #[derive(Parser)]
 #[command(name = "tercet-sim", version)]
 struct Arguments {
@@ -71,7 +72,8 @@ fn main() -> ExitCode {
     conclude(&run(campaign, mutant, true))
 }
 
-/// Runs a campaign with a rule broken, or none, showing progress and, if wanted, each violation as it is found.
+/// Runs a campaign with a rule broken, or none, showing progress and, if wanted, each violation as
+/// it is found.
 fn run(campaign: Campaign, mutant: Option<Mutant>, show_violations: bool) -> Totals {
     let mut progress = Progress::new(campaign.seeds);
     let mut shown = 0;

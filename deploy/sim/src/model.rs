@@ -1,8 +1,8 @@
 //! What a key does, one operation at a time: the model against which histories are judged.
 //!
-//! Every operation but SET and FLUSH answers what it saw, which is more than its Redis command tells and leaves the
-//! search less to guess. Values are numbers, so that INCR and APPEND (of a digit) always succeed, and SETs write numbers
-//! that nothing else makes.
+//! Every operation but SET and FLUSH answers what it saw, which is more than its Redis command
+//! tells and leaves the search less to guess. Values are numbers, so that INCR and APPEND (of a
+//! digit) always succeed, and SETs write numbers that nothing else makes.
 
 use tercet_check::{Model, Span};
 
@@ -43,7 +43,8 @@ impl Command {
         matches!(self, Self::Set { .. } | Self::Flush)
     }
 
-    /// What it makes of a live value: the new one, and whether that keeps the old one's end. `Err`: it changes nothing.
+    /// What it makes of a live value: the new one, and whether that keeps the old one's end. `Err`:
+    /// it changes nothing.
     pub(crate) fn apply(self, before: Option<u128>) -> Result<Option<u128>, Unchanged> {
         match (self, before) {
             (Self::Get, _) | (Self::SetNx { .. }, Some(_)) | (Self::Del | Self::Expire { .. }, None) => {

@@ -55,8 +55,9 @@ impl World {
         if lost {
             return;
         }
-        // A stream carries nothing twice, and for what a client wants put that counts: one copy refused and the other stored
-        // would be told as not applied. Frontends themselves send such things again, where no answer came.
+        // A stream carries nothing twice, and for what a client wants put that counts: one copy
+        // refused and the other stored would be told as not applied. Frontends themselves send such
+        // things again, where no answer came.
         let once = matches!(
             request,
             ReplicaRequest::Put { .. }

@@ -1,7 +1,8 @@
-//! What a seed decides before anything happens: how large the cluster is, how fast things go, what goes wrong.
+//! What a seed decides before anything happens: how large the cluster is, how fast things go, what
+//! goes wrong.
 //!
-//! Schedules that do a bit of everything all look alike. So each seed leaves most kinds of trouble out and turns the
-//! rest up ("swarm testing", Groce et al. 2012).
+//! Schedules that do a bit of everything all look alike. So each seed leaves most kinds of trouble
+//! out and turns the rest up ("swarm testing", Groce et al. 2012).
 
 use std::time::Duration;
 
@@ -129,7 +130,8 @@ impl Plan {
         self.think_time = random.spread(5 * MILLISECOND, 60 * MILLISECOND);
     }
 
-    /// Several frontends want the ring changed all the time, each in its own way, and little else happens.
+    /// Several frontends want the ring changed all the time, each in its own way, and little else
+    /// happens.
     fn quarrel(&mut self, random: &mut Random) {
         self.troubles = vec![Trouble::RingChange; 4];
         let beside = [Trouble::FrontendCrash, Trouble::WorkerCrash, Trouble::OneWayCut, Trouble::Pause];

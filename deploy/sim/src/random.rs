@@ -1,4 +1,5 @@
-//! splitmix64 (Steele, Lea, Flood 2014): everything that happens in a schedule is a function of its seed.
+//! splitmix64 (Steele, Lea, Flood 2014): everything that happens in a schedule is a function of its
+//! seed.
 
 /// A stream of pseudo-random numbers.
 #[derive(Clone, Debug)]
@@ -30,7 +31,8 @@ impl Random {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
-    /// Many small numbers and a few large ones, from `low` to `high`: an even choice among orders of magnitude.
+    /// Many small numbers and a few large ones, from `low` to `high`: an even choice among orders
+    /// of magnitude.
     pub(crate) fn spread(&mut self, low: u64, high: u64) -> u64 {
         let magnitudes = (high.max(1) / low.max(1)).ilog2() + 1;
         let top = (low.max(1) << self.below(u64::from(magnitudes) + 1)).min(high);

@@ -21,7 +21,8 @@ impl World {
         }
     }
 
-    /// A round of the repair queue, as the shell does it: flushes are sent again, keys are read from all replicas.
+    /// A round of the repair queue, as the shell does it: flushes are sent again, keys are read
+    /// from all replicas.
     pub(crate) fn repair(&mut self, nth: usize) {
         let frontend = &mut self.frontends[nth];
         frontend.repair_planned = false;

@@ -1,11 +1,12 @@
 //! Ring configurations, and how they look from the simulation.
 //!
-//! They are the real ones ([`RingConfig`]), decided by the real register (`decide`), and behind an [`Arc`], for each has all
-//! 1024 partitions. A schedule has keys in the first one or two only. In tables that are made by hand, row n is that of
-//! partition n modulo these, so that who votes is who holds something.
+//! They are the real ones ([`RingConfig`]), decided by the real register (`decide`), and behind an
+//! [`Arc`], for each has all 1024 partitions. A schedule has keys in the first one or two only. In
+//! tables that are made by hand, row n is that of partition n modulo these, so that who votes is
+//! who holds something.
 //!
-//! A worker is known by its *slot*, its place in the list of all; a worker whose data is lost never comes back to its slot, but
-//! under its id in another one.
+//! A worker is known by its *slot*, its place in the list of all; a worker whose data is lost never
+//! comes back to its slot, but under its id in another one.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -82,8 +83,9 @@ fn member(voter: &Voter, virtual_nodes: u32) -> Member {
     Member { uuid: voter.uuid.clone(), ..Member::named(voter.id.clone(), virtual_nodes, "") }
 }
 
-/// What the settings of all frontends say: number 1, of workers whose data nobody knows yet. `placed`: as the real
-/// hash ring has it, which [`tercet_common::ring_change`] then leaves in peace; else anyhow.
+/// What the settings of all frontends say: number 1, of workers whose data nobody knows yet.
+/// `placed`: as the real hash ring has it, which [`tercet_common::ring_change`] then leaves in
+/// peace; else anyhow.
 pub(crate) fn first(
     voters: &[Voter],
     partitions: usize,
@@ -119,8 +121,8 @@ pub(crate) enum Step {
     Abort,
 }
 
-/// A table that is made by hand: `step` of one partition, and of all whose rows are like its. Row by row, for to clone a
-/// table and to change it then would be a third of what a schedule takes.
+/// A table that is made by hand: `step` of one partition, and of all whose rows are like its. Row
+/// by row, for to clone a table and to change it then would be a third of what a schedule takes.
 pub(crate) fn after(ring: &RingConfig, partitions: usize, partition: usize, step: &Step) -> RingConfig {
     let epoch = Epoch(ring.epoch.0 + 1);
     let (mut base, mut newcomer) = (Cow::Borrowed(ring), None);

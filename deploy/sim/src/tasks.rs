@@ -1,5 +1,5 @@
-//! The healing procedures of a frontend, polled by hand: the real code, over [`Peers`] that put requests on the
-//! simulated network.
+//! The healing procedures of a frontend, polled by hand: the real code, over [`Peers`] that put
+//! requests on the simulated network.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

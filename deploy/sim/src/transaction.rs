@@ -1,8 +1,8 @@
 //! The transactions of clients, and the check that they are strictly serializable.
 //!
 //! A transaction is one command for each of several keys, and every command answers what it saw.
-//! That covers transfers, reads of all keys, reading one key to write another, and moving an element
-//! from key to key.
+//! That covers transfers, reads of all keys, reading one key to write another, and moving an
+//! element from key to key.
 
 use tercet_check::{Model, Operation, Outcome, Span, Verdict, check};
 use tercet_common::{Content, Key};

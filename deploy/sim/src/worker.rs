@@ -1,6 +1,8 @@
-//! A worker process over a disk that outlives it: what the engine does, on the agenda of the schedule.
+//! A worker process over a disk that outlives it: what the engine does, on the agenda of the
+//! schedule.
 //!
-//! Store calls have two moments, as with a real database: when they take effect and when the worker hears of it.
+//! Store calls have two moments, as with a real database: when they take effect and when the worker
+//! hears of it.
 //!
 //! ```text
 //!   commit    begun ──── durable (CommitEnds) ── told (CommitTold)      several at once, in any order
@@ -325,7 +327,8 @@ impl Worker {
                     self.planned.push((self.database_down_until - now, Step::Reopen));
                     return;
                 }
-                // As no two starts are at one time, data that was set back comes to no generation that there was.
+                // As no two starts are at one time, data that was set back comes to no generation
+                // that there was.
                 self.disk.skip_generations(now);
                 if let Some(Ok(loaded)) = process.store.open().now_or_never() {
                     process.reopening = false;

@@ -1,7 +1,7 @@
 //! The cluster of one schedule: frontends, workers, the network between them, and the clients.
 //!
-//! One event after the other is taken from the agenda and carried out; whatever follows from it is planned for a time
-//! that the seed decides. Nothing else moves: a seed replays exactly.
+//! One event after the other is taken from the agenda and carried out; whatever follows from it is
+//! planned for a time that the seed decides. Nothing else moves: a seed replays exactly.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -338,7 +338,8 @@ impl World {
         self.frontends[frontend].life == life && self.frontends[frontend].is_running()
     }
 
-    /// Transactions without a client reach the disk. Not behind the back of a worker that has opened it since.
+    /// Transactions without a client reach the disk. Not behind the back of a worker that has
+    /// opened it since.
     fn land_orphans(&mut self, nth: usize) {
         let disk = &self.workers[nth].disk;
         let held = || {

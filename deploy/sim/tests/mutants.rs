@@ -1,10 +1,12 @@
-//! Each rule of the protocol can be broken, and somebody notices: the simulation under a named seed (`tercet-sim --mutant
-//! all` finds them), or a directed test beside the rule where random schedules seldom come to it.
+//! Each rule of the protocol can be broken, and somebody notices: the simulation under a named seed
+//! (`tercet-sim --mutant all` finds them), or a directed test beside the rule where random
+//! schedules seldom come to it.
 
 use tercet_common::mutants::{Mutant, switch};
 use tercet_sim::campaign::run_caught;
 
-/// A seed whose schedule shows the break. What changes elsewhere shifts schedules, so those that follow will do too.
+/// A seed whose schedule shows the break. What changes elsewhere shifts schedules, so those that
+/// follow will do too.
 const KILLERS: &[(Mutant, u64)] = &[
     (Mutant::GetFromOwnerMemory, 0),
     (Mutant::ProofOfOne, 665),
@@ -25,7 +27,8 @@ const KILLERS: &[(Mutant, u64)] = &[
 /// Seeds that are tried where the named one does not show it any more.
 const SEEDS_MAX: u64 = 300;
 
-/// Broken in less than one schedule of a thousand, and noticed by `tests::mutants` in the module of the rule.
+/// Broken in less than one schedule of a thousand, and noticed by `tests::mutants` in the module of
+/// the rule.
 const DIRECTED: &[Mutant] = &[
     Mutant::ForgetPromises,
     Mutant::ExpiryWithoutTombstone,

@@ -1,11 +1,12 @@
-//! Settings of a role: one table row per setting gives its flag, its environment variable, its key in the TOML file
-//! and its help, so the three ways cannot drift apart.
+//! Settings of a role: one table row per setting gives its flag, its environment variable, its key
+//! in the TOML file and its help, so the three ways cannot drift apart.
 //!
-//! For the row `hedge-after`: `--hedge-after 50ms` beats `TERCET_HEDGE_AFTER=50ms` beats `hedge-after = "50ms"` in the
-//! file given by `--config`, beats the default. A secret such as `password` has a twin, `password-file`, in all three,
-//! for secrets that are mounted as files.
+//! For the row `hedge-after`: `--hedge-after 50ms` beats `TERCET_HEDGE_AFTER=50ms` beats
+//! `hedge-after = "50ms"` in the file given by `--config`, beats the default. A secret such as
+//! `password` has a twin, `password-file`, in all three, for secrets that are mounted as files.
 //!
-//! Nothing stops at the first mistake: a [`Reader`] collects [`Problem`]s, and a role starts only when there are none.
+//! Nothing stops at the first mistake: a [`Reader`] collects [`Problem`]s, and a role starts only
+//! when there are none.
 
 pub(crate) mod frontend;
 pub(crate) mod process;
@@ -69,14 +70,15 @@ pub(crate) fn variable(key: &str) -> String {
 pub(crate) trait Environment {
     fn get(&self, name: &str) -> Option<String>;
 
-    /// As [`Self::get`]. An empty variable counts as not set: compose and Helm pass on like that what nobody
-    /// has set.
+    /// As [`Self::get`]. An empty variable counts as not set: compose and Helm pass on like that
+    /// what nobody has set.
     fn set(&self, name: &str) -> Option<String> {
         self.get(name).filter(|value| !value.is_empty())
     }
 }
 
-/// The process's environment. What is not UTF-8 is read with replacement characters, and then refused by its parser.
+/// The process's environment. What is not UTF-8 is read with replacement characters, and then
+/// refused by its parser.
 #[derive(Debug)]
 pub(crate) struct ProcessEnvironment;
 
@@ -156,7 +158,8 @@ impl<R: Role> clap::FromArgMatches for Flags<R> {
     }
 }
 
-/// clap wants names that live as long as the program; there are three secrets, so three small leaks per process.
+/// clap wants names that live as long as the program; there are three secrets, so three small leaks
+/// per process.
 fn twin_key(key: &'static str) -> &'static str {
     match key {
         "password" => "password-file",
@@ -203,7 +206,8 @@ fn forms(key: &str) -> String {
     format!("--{key}, {}, or `{key}` in the file", variable(key))
 }
 
-/// Reads settings from flags, environment and file in that order, and keeps what is wrong with them.
+/// Reads settings from flags, environment and file in that order, and keeps what is wrong with
+/// them.
 pub(crate) struct Reader<'a> {
     flags: BTreeMap<String, String>,
     environment: &'a dyn Environment,

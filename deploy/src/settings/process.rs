@@ -65,8 +65,8 @@ impl Process {
     }
 }
 
-/// On two cores one thread in each process was measured faster than two: fewer wake-ups beat parallelism when the
-/// parts of a cluster share the cores.
+/// On two cores one thread in each process was measured faster than two: fewer wake-ups beat
+/// parallelism when the parts of a cluster share the cores.
 fn default_threads() -> usize {
     match std::thread::available_parallelism().map_or(1, usize::from) {
         0..=2 => 1,

@@ -1,7 +1,7 @@
 //! The user that PostgreSQL runs as.
 //!
-//! PostgreSQL refuses to run as root, so root lends it another user: the owner of an existing database, else `postgres`,
-//! else `nobody`. Anybody else runs it as themselves.
+//! PostgreSQL refuses to run as root, so root lends it another user: the owner of an existing
+//! database, else `postgres`, else `nobody`. Anybody else runs it as themselves.
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};

@@ -36,7 +36,8 @@ use crate::settings::{Environment, ProcessEnvironment};
 /// A database may have to replay much of its log after a crash.
 const DATABASE_START: Duration = Duration::from_secs(300);
 const ROLE_START: Duration = Duration::from_secs(30);
-/// A fast shutdown writes a checkpoint; if that takes too long, the next start can replay the log instead.
+/// A fast shutdown writes a checkpoint; if that takes too long, the next start can replay the log
+/// instead.
 const DATABASE_STOP: &[(Signal, Duration)] =
     &[(Signal::SIGINT, Duration::from_secs(20)), (Signal::SIGQUIT, Duration::from_secs(5))];
 const ROLE_STOP: &[(Signal, Duration)] = &[(Signal::SIGTERM, Duration::from_secs(10))];
@@ -44,8 +45,8 @@ const READY_POLL: Duration = Duration::from_millis(50);
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// After this long without being ready it says what it waits for.
 const READY_PATIENCE: Duration = Duration::from_secs(20);
-/// So long a cluster that is ready waits for parts that are still on their way, such as a database that
-/// replays its log.
+/// So long a cluster that is ready waits for parts that are still on their way, such as a database
+/// that replays its log.
 const STRAGGLER_PATIENCE: Duration = Duration::from_secs(5);
 /// Between two attempts to start a part: the first pause, and the longest.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
@@ -113,7 +114,8 @@ impl Cluster {
     ) -> anyhow::Result<Self> {
         let client = http::Client::with_tls("http:", plan.tls.as_ref().map(|tls| tls.client.clone()))?;
         let exe = std::env::current_exe().context("finding this program")?;
-        // Chosen once: the workers are told, and a frontend that is started again must be found there.
+        // Chosen once: the workers are told, and a frontend that is started again must be found
+        // there.
         let grpc = plan.frontends.iter().map(|_| plan.ports.internal()).collect::<anyhow::Result<_>>()?;
         let ids = plan.manifest.workers.clone();
         let psql = ids.first().map(|id| Server::new(&plan.dir, &plan.run_dir, id).psql());
@@ -140,8 +142,8 @@ impl Cluster {
         self.frontends.iter().chain(workers.iter()).chain(databases.iter()).cloned().collect()
     }
 
-    /// One more worker with a database of its own, started. The frontend hears of it by its heartbeats and gives it its
-    /// share of the ring.
+    /// One more worker with a database of its own, started. The frontend hears of it by its
+    /// heartbeats and gives it its share of the ring.
     async fn add_worker(&self, progress: &Progress) -> anyhow::Result<String> {
         let _one_at_a_time = self.adding.lock().await;
         let (dir, installation, account, id) = {
@@ -179,8 +181,8 @@ impl Cluster {
         Some([database, worker])
     }
 
-    /// Gives a worker an empty database in place of one that is lost or damaged, which is set aside. The ring
-    /// takes the worker for a new one, and gives it its share.
+    /// Gives a worker an empty database in place of one that is lost or damaged, which is set
+    /// aside. The ring takes the worker for a new one, and gives it its share.
     async fn replace(&self, id: &str, progress: &Progress) -> anyhow::Result<String> {
         let _one_at_a_time = self.adding.lock().await;
         let parts = self.node(id).with_context(|| format!("there is no worker {id:?}"))?;
@@ -218,9 +220,9 @@ impl Cluster {
         self.all_parts().iter().map(|part| part.status().log).collect()
     }
 
-    /// Starts every part, a worker once its database is up, and waits until clients can read and write. Parts
-    /// that do not come up are told of, and tried again (see [`super::part`]); the others do without them. An
-    /// error: the frontend has not come up, or no worker has.
+    /// Starts every part, a worker once its database is up, and waits until clients can read and
+    /// write. Parts that do not come up are told of, and tried again (see [`super::part`]); the
+    /// others do without them. An error: the frontend has not come up, or no worker has.
     pub(super) async fn start(
         &self,
         news: &mut mpsc::Receiver<News>,
@@ -283,8 +285,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// What the frontend says of the ring; `None`: it does not answer, or does not know the ring. Who is drained is kept in
-    /// mind, so that he may be missing at the next start.
+    /// What the frontend says of the ring; `None`: it does not answer, or does not know the ring.
+    /// Who is drained is kept in mind, so that he may be missing at the next start.
     pub(super) async fn look(&self, progress: &Progress) -> Option<ClusterStatus> {
         let frontend = self.frontends.iter().map(Handle::status).find(|frontend| frontend.pid.is_some())?;
         let (url, password) = (frontend.address + "/admin/status", self.dir.password());
@@ -344,8 +346,8 @@ impl Cluster {
     }
 }
 
-/// Starts a worker's database, and the worker as soon as that runs. Returns once it is clear what becomes of
-/// it; the texts of what runs.
+/// Starts a worker's database, and the worker as soon as that runs. Returns once it is clear what
+/// becomes of it; the texts of what runs.
 async fn start_node(database: Handle, worker: Handle) -> Vec<String> {
     let first = database.act(Action::Start).await;
     let before = worker.status();
@@ -463,8 +465,9 @@ fn worker(
         flag("metrics-listen", metrics),
         flag("frontends", frontends.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",")),
     ];
-    // Where all workers share few cores, fewer and larger commits are worth more than commits that overlap: on two cores
-    // one writer each was measured 15 to 25 % faster than two (SET, 50 clients, no pipeline).
+    // Where all workers share few cores, fewer and larger commits are worth more than commits that
+    // overlap: on two cores one writer each was measured 15 to 25 % faster than two (SET, 50
+    // clients, no pipeline).
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     if cores <= plan.manifest.workers.len() && ProcessEnvironment.set("TERCET_WRITERS").is_none() {
         args.push(flag("writers", 1));
@@ -500,7 +503,8 @@ fn flag(key: &str, value: impl std::fmt::Display) -> String {
     format!("--{key}={value}")
 }
 
-/// A part that is this program itself. Settings that are not flags here reach it through its TERCET_… variables.
+/// A part that is this program itself. Settings that are not flags here reach it through its
+/// TERCET_… variables.
 fn role(
     plan: &Plan,
     exe: &std::path::Path,

@@ -1,5 +1,5 @@
-//! How `tercet node` talks to the running `tercet up`: one line of JSON each way over a unix socket that only the
-//! cluster's owner may open.
+//! How `tercet node` talks to the running `tercet up`: one line of JSON each way over a unix socket
+//! that only the cluster's owner may open.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
@@ -70,7 +70,8 @@ pub(super) fn listen(path: &Path) -> anyhow::Result<UnixListener> {
         }
         _ => {}
     }
-    // Not chmod afterwards: between the two others could connect. Nothing else runs that creates files.
+    // Not chmod afterwards: between the two others could connect. Nothing else runs that creates
+    // files.
     let before = nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o177));
     let listener = UnixListener::bind(path);
     nix::sys::stat::umask(before);
@@ -84,7 +85,8 @@ pub(super) async fn serve(listener: UnixListener, cluster: Rc<impl Supervised>) 
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                // Out of file descriptors, most likely: nothing gets better by trying again at once.
+                // Out of file descriptors, most likely: nothing gets better by trying again at
+                // once.
                 tracing::warn!(%error, "accepting on the control socket failed");
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 continue;

@@ -14,9 +14,10 @@
 //!      run/            sockets, unless the path does not do for one
 //! ```
 //!
-//! **Whatever a run was doing when it was killed, the next one goes on from there.** A file is replaced
-//! whole: what takes its place is written beside it first. What is left of that is removed by the next run,
-//! once it has the lock. A directory that was in use once is ours, whatever else somebody has put there.
+//! **Whatever a run was doing when it was killed, the next one goes on from there.** A file is
+//! replaced whole: what takes its place is written beside it first. What is left of that is removed
+//! by the next run, once it has the lock. A directory that was in use once is ours, whatever else
+//! somebody has put there.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -211,8 +212,8 @@ impl DataDir {
         read_text(&self.password_file()).ok()
     }
 
-    /// The `tercet up` that runs on this directory: it answers on its socket. A process id would not do, since those
-    /// are used again, and a killed process may linger as a zombie.
+    /// The `tercet up` that runs on this directory: it answers on its socket. A process id would
+    /// not do, since those are used again, and a killed process may linger as a zombie.
     pub(crate) fn running(&self) -> Option<Running> {
         let mut run =
             self.last_run().filter(|run| std::os::unix::net::UnixStream::connect(&run.control).is_ok())?;
@@ -294,8 +295,8 @@ impl DataDir {
         }
     }
 
-    /// Removes what [`Self::write`] had not finished when a run was killed. Only we write into these
-    /// directories.
+    /// Removes what [`Self::write`] had not finished when a run was killed. Only we write into
+    /// these directories.
     fn clear_unfinished(&self) -> anyhow::Result<()> {
         for dir in [&self.root, &self.root.join("secrets"), &self.config()] {
             for entry in std::fs::read_dir(dir).with_context(|| format!("reading {}", dir.display()))? {
@@ -347,12 +348,14 @@ impl DataDir {
         manifest.map(Some).with_context(|| format!("reading {}", path.display()))
     }
 
-    /// Says durably what the directory is. Before the first time it is not in use: its databases may be incomplete.
+    /// Says durably what the directory is. Before the first time it is not in use: its databases
+    /// may be incomplete.
     pub(super) fn set_manifest(&self, manifest: &Manifest) -> anyhow::Result<()> {
         self.write("tercet.json", &serde_json::to_vec_pretty(manifest)?, 0o644)
     }
 
-    /// The workers to start: those that the directory has. `tercet node add` makes them more, `tercet drain` fewer.
+    /// The workers to start: those that the directory has. `tercet node add` makes them more,
+    /// `tercet drain` fewer.
     pub(super) fn agree_on_workers(
         &self,
         manifest: Option<&Manifest>,
@@ -394,8 +397,8 @@ impl DataDir {
         self.write("secrets/cluster-secret", secret.as_bytes(), 0o600)
     }
 
-    /// Replaces a file of ours: whole or not at all, durably. Only for who has taken the directory: the next
-    /// to write the same file writes over what one left that was killed.
+    /// Replaces a file of ours: whole or not at all, durably. Only for who has taken the directory:
+    /// the next to write the same file writes over what one left that was killed.
     pub(super) fn write(&self, name: &str, content: &[u8], mode: u32) -> anyhow::Result<()> {
         let path = self.root.join(name);
         let unfinished = self.root.join(format!("{name}{UNFINISHED}"));
@@ -413,8 +416,8 @@ impl DataDir {
         inner().with_context(|| format!("writing {}", path.display()))
     }
 
-    /// Moves the database of a worker out of the way, under a name that says when. Where it is then; `None`:
-    /// there was none.
+    /// Moves the database of a worker out of the way, under a name that says when. Where it is
+    /// then; `None`: there was none.
     pub(super) fn set_aside(&self, worker: &str) -> anyhow::Result<Option<PathBuf>> {
         let database = self.databases().join(worker);
         if !database.exists() {
@@ -433,16 +436,16 @@ impl DataDir {
     }
 }
 
-/// Whether a file has the name of one that is being written. Before they were named for what they become,
-/// they had names like `.tmpqniPk6`.
+/// Whether a file has the name of one that is being written. Before they were named for what they
+/// become, they had names like `.tmpqniPk6`.
 fn is_unfinished(name: &str) -> bool {
     let is_drawn = |rest: &str| rest.len() == 6 && rest.bytes().all(|byte| byte.is_ascii_alphanumeric());
     name.strip_suffix(UNFINISHED).is_some_and(|of| !of.is_empty())
         || name.strip_prefix(".tmp").is_some_and(is_drawn)
 }
 
-/// The time as part of a name, as in `2026-12-19T23.51.09Z`: the colons of ISO 8601 would need quoting here
-/// and there.
+/// The time as part of a name, as in `2026-12-19T23.51.09Z`: the colons of ISO 8601 would need
+/// quoting here and there.
 fn now() -> String {
     let now = OffsetDateTime::now_utc();
     let ((year, month, day), (hour, minute, second)) = (now.to_calendar_date(), now.to_hms());

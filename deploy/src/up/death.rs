@@ -1,22 +1,24 @@
 //! Children that do not outlive the supervisor.
 //!
-//! Linux can send a process a signal when its parent dies, whatever the parent died of. The signal is tied to the
-//! *thread* that spawned the child, so the supervisor spawns from its main thread only. Elsewhere the roles notice that
-//! their standard input ended, and a PostgreSQL that is left behind is stopped by the next start.
+//! Linux can send a process a signal when its parent dies, whatever the parent died of. The signal
+//! is tied to the *thread* that spawned the child, so the supervisor spawns from its main thread
+//! only. Elsewhere the roles notice that their standard input ended, and a PostgreSQL that is left
+//! behind is stopped by the next start.
 
 #![allow(unsafe_code)] // `pre_exec` is unsafe: the closure runs between fork and exec. The project's one exemption.
 
 use nix::sys::signal::{SigHandler, Signal};
 use tokio::process::Command;
 
-/// Makes the kernel send `signal` to the child when the calling thread ends. Call it last: changing the user clears the
-/// request, and `Command` changes the user before it runs the closure.
+/// Makes the kernel send `signal` to the child when the calling thread ends. Call it last: changing
+/// the user clears the request, and `Command` changes the user before it runs the closure.
 #[cfg(target_os = "linux")]
 pub(super) fn with_parent(command: &mut Command, signal: Signal) {
     let parent = nix::unistd::getpid();
     let request = move || {
-        // Shells start background jobs with SIGQUIT ignored, and a PostgreSQL that has not set its handler yet would lose the
-        // one signal that it gets. Nobody can ignore SIGKILL, nor ask for its default.
+        // Shells start background jobs with SIGQUIT ignored, and a PostgreSQL that has not set its
+        // handler yet would lose the one signal that it gets. Nobody can ignore SIGKILL, nor ask
+        // for its default.
         if signal != Signal::SIGKILL {
             // SAFETY: the default action is no function that could be called at a bad time.
             unsafe { nix::sys::signal::signal(signal, SigHandler::SigDfl)? };
@@ -28,8 +30,8 @@ pub(super) fn with_parent(command: &mut Command, signal: Signal) {
         }
         Ok(())
     };
-    // SAFETY: the closure makes three system calls, sigaction, prctl and getppid, all async-signal-safe. It allocates nothing: an
-    // `io::Error` from an errno is a plain number.
+    // SAFETY: the closure makes three system calls, sigaction, prctl and getppid, all
+    // async-signal-safe. It allocates nothing: an `io::Error` from an errno is a plain number.
     unsafe { command.pre_exec(request) };
 }
 

@@ -9,12 +9,14 @@ use std::path::Path;
 const BYTES_MAX: u64 = 16 * 1024 * 1024;
 const TAIL_BYTES: u64 = 8 * 1024;
 
-/// Opens a log for appending, so that truncating it (see [`bound`]) makes its writers go on at the start.
+/// Opens a log for appending, so that truncating it (see [`bound`]) makes its writers go on at the
+/// start.
 pub(super) fn open(path: &Path) -> std::io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
-/// Copies a log that has grown too large aside and empties it. A line that is written meanwhile may be lost.
+/// Copies a log that has grown too large aside and empties it. A line that is written meanwhile may
+/// be lost.
 pub(super) fn bound(path: &Path) -> std::io::Result<()> {
     bound_to(path, BYTES_MAX)
 }
@@ -43,8 +45,8 @@ pub(super) fn tail(path: &Path, lines: usize) -> Vec<String> {
     all[all.len().saturating_sub(lines)..].iter().map(|line| (*line).to_owned()).collect()
 }
 
-/// Why a part ended, by its last lines: the first that PostgreSQL calls fatal, or else the last that says
-/// anything.
+/// Why a part ended, by its last lines: the first that PostgreSQL calls fatal, or else the last
+/// that says anything.
 pub(super) fn reason(tail: &[String]) -> Option<String> {
     let fatal = |line: &String| {
         let (_, why) = ["PANIC:", "FATAL:"].iter().find_map(|mark| line.split_once(mark))?;

@@ -6,11 +6,13 @@
 //!            └─ frontend …       tercet frontend
 //! ```
 //!
-//! Everything runs on the main thread: one small event loop with a task per part. That is not only simple, it is needed:
-//! the kernel ends a child when the *thread* that spawned it ends (see [`death`]).
+//! Everything runs on the main thread: one small event loop with a task per part. That is not only
+//! simple, it is needed: the kernel ends a child when the *thread* that spawned it ends (see
+//! [`death`]).
 //!
-//! Children are process groups of their own, so Ctrl-C on the terminal reaches the supervisor alone, which then stops
-//! frontend, workers and databases in that order, each with a deadline. A second Ctrl-C cuts the deadlines short.
+//! Children are process groups of their own, so Ctrl-C on the terminal reaches the supervisor
+//! alone, which then stops frontend, workers and databases in that order, each with a deadline. A
+//! second Ctrl-C cuts the deadlines short.
 
 mod account;
 mod cluster;
@@ -231,8 +233,8 @@ async fn prepare(
     let major = existing.clone().find_map(|id| create::major_of(&dir.databases().join(id)).ok());
     let major = major.or(manifest.as_ref().map(|manifest| manifest.postgres_major));
     if manifest.is_some() {
-        // What a directory in use lacks is lost. The others do without it until somebody puts it back, or
-        // wants an empty one in its place: `tercet node replace`.
+        // What a directory in use lacks is lost. The others do without it until somebody puts it
+        // back, or wants an empty one in its place: `tercet node replace`.
         missing.clear();
     }
     let installation = installation(args.postgres_bin.as_deref(), &dir.programs(), major, progress).await?;
@@ -305,7 +307,8 @@ async fn watch_over(
     }
 }
 
-/// Tells of a ring change: when it begins, how far it is where that can be shown, and when it is over.
+/// Tells of a ring change: when it begins, how far it is where that can be shown, and when it is
+/// over.
 fn show_change(change: Option<ChangeStatus>, shown: &mut Option<String>, progress: &Progress) {
     match (change, shown.take()) {
         (Some(change), before) => {
@@ -360,7 +363,8 @@ impl Call {
     }
 }
 
-/// Where sockets are: in the data directory, or in a private directory under /tmp if its path does not do.
+/// Where sockets are: in the data directory, or in a private directory under /tmp if its path does
+/// not do.
 #[derive(Debug)]
 struct RunDir {
     path: PathBuf,

@@ -8,11 +8,13 @@
 //!       exited, killed ◀────  exited
 //! ```
 //!
-//! A part that did not start, or that gave up or crashed, is started again after pauses that grow, until it
-//! runs or somebody stops or kills it. One that was ended with `tercet node` or SIGTERM stays so.
+//! A part that did not start, or that gave up or crashed, is started again after pauses that grow,
+//! until it runs or somebody stops or kills it. One that was ended with `tercet node` or SIGTERM
+//! stays so.
 //!
-//! The task owns the child. Others ask it through a bounded channel, one action after the other, and read its state from
-//! a watch. All tasks run on the main thread, from which every child is spawned (see [`super::death`]).
+//! The task owns the child. Others ask it through a bounded channel, one action after the other,
+//! and read its state from a watch. All tasks run on the main thread, from which every child is
+//! spawned (see [`super::death`]).
 
 use std::path::PathBuf;
 use std::process::ExitStatus;
@@ -342,8 +344,8 @@ impl Part {
         let _ = self.news.try_send(news);
     }
 
-    /// It has no process. `spoke`: it had one, whose last words are in the log. Told only if it is another
-    /// story than last time.
+    /// It has no process. `spoke`: it had one, whose last words are in the log. Told only if it is
+    /// another story than last time.
     fn failed(&mut self, how: String, spoke: bool, goes_on: bool) -> Failure {
         let tail = if spoke { logs::tail(&self.spec.log, TAIL_LINES) } else { Vec::new() };
         let detail = logs::reason(&tail).map_or_else(|| how.clone(), |reason| format!("{how}: {reason}"));
@@ -404,7 +406,8 @@ impl Part {
             }
             Err(why) => {
                 let spoke = self.process.is_some();
-                // It either exited or says nothing; in both cases what is left of it must not linger.
+                // It either exited or says nothing; in both cases what is left of it must not
+                // linger.
                 self.end_at_once().await;
                 let goes_on = !self.hurry.is_cancelled();
                 Err(self.failed(format!("did not start: {why}"), spoke, goes_on).told())
@@ -531,7 +534,8 @@ fn send(pid: u32, signal: Signal) {
     }
 }
 
-/// Whether it has given up or crashed. SIGKILL counts, because the kernel sends it when memory runs out.
+/// Whether it has given up or crashed. SIGKILL counts, because the kernel sends it when memory runs
+/// out.
 fn has_failed(exit: ExitStatus) -> bool {
     use std::os::unix::process::ExitStatusExt;
     const CRASHES: [Signal; 6] =

@@ -7,24 +7,27 @@ use anyhow::{Context, bail};
 use rand::RngExt;
 use tokio::net::TcpSocket;
 
-/// Below the range from which Linux (32768) and others (49152) take the ports of outgoing connections: a port chosen
-/// here is not taken by one of them while the part that it is for is not running.
+/// Below the range from which Linux (32768) and others (49152) take the ports of outgoing
+/// connections: a port chosen here is not taken by one of them while the part that it is for is not
+/// running.
 const CHOSEN: std::ops::RangeInclusive<u16> = 20_000..=32_000;
 const ATTEMPTS: usize = 200;
 
 /// Chooses ports, and keeps them as long as it lives.
 ///
-/// A part listens on its port seconds after it was chosen, and again whenever it is started again; meanwhile another
-/// cluster that starts on this machine must not choose it too. So the supervisor keeps a socket bound to it that never
-/// listens and, once it is bound, allows reuse. Linux then lets the part, which allows reuse as well, listen there, but
-/// refuses the port to whoever looks for a free one. Elsewhere reuse means something else, and ports are not kept.
+/// A part listens on its port seconds after it was chosen, and again whenever it is started again;
+/// meanwhile another cluster that starts on this machine must not choose it too. So the supervisor
+/// keeps a socket bound to it that never listens and, once it is bound, allows reuse. Linux then
+/// lets the part, which allows reuse as well, listen there, but refuses the port to whoever looks
+/// for a free one. Elsewhere reuse means something else, and ports are not kept.
 #[derive(Debug, Default)]
 pub(super) struct Ports {
     kept: Vec<TcpSocket>,
 }
 
 impl Ports {
-    /// The address that clients will connect to: port 0 becomes a free port, a taken one an explanation.
+    /// The address that clients will connect to: port 0 becomes a free port, a taken one an
+    /// explanation.
     pub(super) fn for_clients(&mut self, address: SocketAddr, flag: &str) -> anyhow::Result<SocketAddr> {
         if address.port() == 0 {
             return self.free(address.ip());
@@ -45,7 +48,8 @@ impl Ports {
         }
     }
 
-    /// The RESP and REST addresses of `count` frontends. Each has the ports after the previous one's.
+    /// The RESP and REST addresses of `count` frontends. Each has the ports after the previous
+    /// one's.
     pub(super) fn for_frontends(
         &mut self,
         resp: SocketAddr,
@@ -110,7 +114,8 @@ mod tests {
         assert!(TcpListener::bind(address).is_ok());
     }
 
-    /// Two clusters that started at once could choose the same port; the later part then found it taken.
+    /// Two clusters that started at once could choose the same port; the later part then found it
+    /// taken.
     #[cfg(target_os = "linux")]
     #[test]
     fn a_chosen_port_is_kept_for_its_part_and_from_others() {

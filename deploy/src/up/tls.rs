@@ -1,4 +1,5 @@
-//! `tercet up --tls`: certificates for the local cluster, and the flags that hand them to its parts.
+//! `tercet up --tls`: certificates for the local cluster, and the flags that hand them to its
+//! parts.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf, absolute};

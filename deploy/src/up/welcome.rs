@@ -98,7 +98,8 @@ pub(super) fn dial(address: SocketAddr) -> SocketAddr {
     }
 }
 
-/// How the user can call this program from where they are: by the name they used if the shell finds it, else by path.
+/// How the user can call this program from where they are: by the name they used if the shell finds
+/// it, else by path.
 pub(super) fn call(invoked_as: Option<&str>, exe: &Path, cwd: Option<&Path>) -> String {
     match invoked_as {
         Some(name) if !name.contains('/') => name.to_owned(),

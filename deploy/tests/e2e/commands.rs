@@ -9,13 +9,15 @@
 //! eventually GET k => nil          asked until it is so
 //! ```
 //!
-//! Replies: `OK` a simple string, `(ERR …)` an error, `1` an integer, `"…"` a bulk string, `nil`, `nil-array`, `[…]`,
-//! and in RESP3 `{…: …}`, `set[…]`, `double …`, `true`. In them `<any>` stands for anything, `<1..9>` for a number in
-//! that range. A section's title may end in `(RESP3)`; `(not Redis)` marks where Tercet differs from Redis on purpose.
+//! Replies: `OK` a simple string, `(ERR …)` an error, `1` an integer, `"…"` a bulk string, `nil`,
+//! `nil-array`, `[…]`, and in RESP3 `{…: …}`, `set[…]`, `double …`, `true`. In them `<any>` stands
+//! for anything, `<1..9>` for a number in that range. A section's title may end in `(RESP3)`;
+//! `(not Redis)` marks where Tercet differs from Redis on purpose.
 //!
-//! Every section is run twice: command by command, and sent in one piece, which must give the same replies in the same
-//! order. The replies are those of a Redis 7. `TERCET_TEST_REDIS=IP:PORT` runs the scripts, all but what is marked,
-//! against the Redis there instead, so that they can be held against the real thing.
+//! Every section is run twice: command by command, and sent in one piece, which must give the same
+//! replies in the same order. The replies are those of a Redis 7. `TERCET_TEST_REDIS=IP:PORT` runs
+//! the scripts, all but what is marked, against the Redis there instead, so that they can be held
+//! against the real thing.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;

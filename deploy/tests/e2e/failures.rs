@@ -89,7 +89,8 @@ async fn fifty_clients_count_to_fifty_thousand_while_a_worker_dies() {
     assert_eq!(watcher.get::<_, i64>("count").await.unwrap(), 50_000);
 }
 
-/// At its end the frontend once hung up on its workers first, and what clients had under way was never answered.
+/// At its end the frontend once hung up on its workers first, and what clients had under way was
+/// never answered.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_under_way_when_the_frontend_stops_is_answered() {
     let cluster = alone().await;

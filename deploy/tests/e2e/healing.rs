@@ -1,5 +1,5 @@
-//! The cluster heals itself: dead workers are replaced, returning ones are let in again, workers come and go on order,
-//! and nothing that was acknowledged is lost meanwhile.
+//! The cluster heals itself: dead workers are replaced, returning ones are let in again, workers
+//! come and go on order, and nothing that was acknowledged is lost meanwhile.
 
 use redis::AsyncCommands;
 use serde_json::Value;
@@ -19,7 +19,8 @@ async fn listing(cluster: &Cluster, worker: &str) -> Option<Value> {
     (answer.status == 200).then(|| answer.json())
 }
 
-/// Until the ring is at rest with these members, each partition has all its replicas, and nobody is missing.
+/// Until the ring is at rest with these members, each partition has all its replicas, and nobody is
+/// missing.
 async fn wait_for_ring(cluster: &Cluster, members: &[&str]) {
     cluster
         .wait_for_status(&format!("the ring is {members:?}"), |status| {
@@ -46,7 +47,8 @@ async fn wait_for_three_copies(cluster: &Cluster, keys: &[(String, String)], wor
     .await;
 }
 
-/// The story that the original project tells of its proactive re-replication, and what comes after it.
+/// The story that the original project tells of its proactive re-replication, and what comes after
+/// it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_worker_is_replaced_and_a_second_failure_costs_nothing() {
     let _turn = turn().await;
@@ -139,7 +141,8 @@ async fn workers_come_and_go_on_order_and_clients_notice_nothing() {
     }
     wait_for_three_copies(&cluster, &keys, &["w1", "w3", "w4"]).await;
 
-    // It is let in again when it may stay, over what it still has. The ring has forgotten it and its order by then.
+    // It is let in again when it may stay, over what it still has. The ring has forgotten it and
+    // its order by then.
     cluster
         .wait_for_status("w2 is out of the ring", |status| {
             status.workers.iter().all(|w| w.id.as_str() != "w2" || w.role == Role::Spare)
@@ -177,7 +180,8 @@ async fn a_frontend_that_restarts_reads_the_ring_back_from_the_workers() {
     cluster.stop().await;
 }
 
-/// A worker that comes back over an empty database is somebody else: it votes only once it has copied.
+/// A worker that comes back over an empty database is somebody else: it votes only once it has
+/// copied.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_disk_is_noticed_and_filled_again() {
     let _turn = turn().await;

@@ -1,5 +1,5 @@
-//! Bytes that no client would send, and clients that do not behave: a clear error, the connection's fate as in Redis,
-//! nobody else disturbed, and no memory for what was merely announced.
+//! Bytes that no client would send, and clients that do not behave: a clear error, the connection's
+//! fate as in Redis, nobody else disturbed, and no memory for what was merely announced.
 
 use std::net::SocketAddr;
 
@@ -11,11 +11,12 @@ use crate::support::resp::{Client, Reply, encode};
 use crate::support::{Cluster, alone, eventually, in_time, processes, shared};
 
 const MIB: u64 = 1024 * 1024;
-/// What the frontend's memory may grow by under each of the loads here: a multiple of its bounds for one connection,
-/// a fraction of what a frontend without bounds would take.
+/// What the frontend's memory may grow by under each of the loads here: a multiple of its bounds
+/// for one connection, a fraction of what a frontend without bounds would take.
 const GROWTH_MAX: u64 = 160 * MIB;
 
-/// What is sent; the error that comes back before the connection is closed, or `None`: closed without a word.
+/// What is sent; the error that comes back before the connection is closed, or `None`: closed
+/// without a word.
 async fn expect_fate(cluster: &Cluster, bytes: &[u8], error: Option<&str>) {
     let mut client = cluster.client().await;
     // The server may hang up before it has taken all.
@@ -82,7 +83,8 @@ async fn empty_frames_are_nothing() {
     assert_eq!(client.reply().await.to_string(), "PONG");
 }
 
-/// A browser that was made to post to the Redis port (cross-protocol scripting) must not get a command through.
+/// A browser that was made to post to the Redis port (cross-protocol scripting) must not get a
+/// command through.
 #[tokio::test(flavor = "multi_thread")]
 async fn http_on_the_resp_port_is_cut_off() {
     let cluster = shared().await;
@@ -180,7 +182,8 @@ async fn expensive_arguments_do_not_stop_the_others() {
     client.call(&["DEL", &key, "{lcs}a", "{lcs}b"]).await;
 }
 
-/// Bytes drawn at random, with enough structure to get past the first byte. The seed is fixed, so a failure repeats.
+/// Bytes drawn at random, with enough structure to get past the first byte. The seed is fixed, so a
+/// failure repeats.
 #[tokio::test(flavor = "multi_thread")]
 async fn random_bytes_end_in_answers_or_a_closed_connection() {
     const PIECES: &[&[u8]] = &[

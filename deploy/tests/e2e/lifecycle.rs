@@ -250,7 +250,8 @@ async fn protected_mode_keeps_strangers_out() {
     assert_eq!(local.command("SET k v").await, Reply::ok());
 }
 
-/// An address of this machine that is not loopback. No packet is sent: connecting a UDP socket only looks up the route.
+/// An address of this machine that is not loopback. No packet is sent: connecting a UDP socket only
+/// looks up the route.
 fn own_address() -> Option<std::net::IpAddr> {
     let socket = std::net::UdpSocket::bind("0.0.0.0:0").ok()?;
     socket.connect("192.0.2.1:9").ok()?;

@@ -1,4 +1,5 @@
-//! SCAN and KEYS over real workers: keys come, go and expire, a worker dies, and nothing that lives through it is missed.
+//! SCAN and KEYS over real workers: keys come, go and expire, a worker dies, and nothing that lives
+//! through it is missed.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,5 @@
-//! What a live cluster exports is what `tercet_common::metrics` defines, all of it and nothing else.
+//! What a live cluster exports is what `tercet_common::metrics` defines, all of it and nothing
+//! else.
 
 use std::collections::BTreeSet;
 

@@ -188,8 +188,8 @@ async fn a_write_without_its_third_replica_says_so() {
     cluster.wait_until_whole().await;
 }
 
-/// Two of four workers dead: a key that lost its quorum is refused with 503 and is never "not found"; all others are
-/// served.
+/// Two of four workers dead: a key that lost its quorum is refused with 503 and is never "not
+/// found"; all others are served.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_read_is_never_not_found() {
     const KEYS: u64 = 40;

@@ -20,7 +20,8 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// `tercet up` that nobody waits for, started as shells start jobs in the background: with SIGQUIT ignored.
+/// `tercet up` that nobody waits for, started as shells start jobs in the background: with SIGQUIT
+/// ignored.
 fn begin(dir: &Path, args: &[&str]) -> Child {
     let up = command(&["up"]);
     let mut job = Command::new("sh");
@@ -133,8 +134,8 @@ async fn what_a_power_cut_leaves_keeps_nobody_from_starting() {
     cluster.stop().await;
 }
 
-/// Of three workers one has lost its data, then another's is damaged. The others serve; on order it is made
-/// good.
+/// Of three workers one has lost its data, then another's is damaged. The others serve; on order it
+/// is made good.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_of_three_start_without_the_third_whose_data_is_gone() {
     let _turn = turn().await;

@@ -1,7 +1,7 @@
 //! Redis's own tools, as people use them on the first day.
 //!
-//! They are no part of the build; where they are not installed these tests say so and do nothing (`.ci/run` installs
-//! them).
+//! They are no part of the build; where they are not installed these tests say so and do nothing
+//! (`.ci/run` installs them).
 
 use std::net::SocketAddr;
 use std::process::{Output, Stdio};

@@ -131,8 +131,8 @@ pub fn wrong_arity(name: &str) -> CommandError {
     CommandError::text(format!("ERR wrong number of arguments for '{name}' command"))
 }
 
-/// Surplus arguments of a subcommand that Redis lets through its table and refuses itself. Both words in capitals, as
-/// most clients send them.
+/// Surplus arguments of a subcommand that Redis lets through its table and refuses itself. Both
+/// words in capitals, as most clients send them.
 pub fn wrong_subcommand_arity(container: &str, subcommand: &str) -> CommandError {
     CommandError::text(format!(
         "ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {container} HELP."
@@ -142,7 +142,8 @@ pub fn wrong_subcommand_arity(container: &str, subcommand: &str) -> CommandError
 /// How much of what a client sent an error quotes.
 pub const QUOTED_BYTES_MAX: usize = 128;
 
-/// A client's word as errors quote it: as C prints it, to the first NUL, and not more than its start.
+/// A client's word as errors quote it: as C prints it, to the first NUL, and not more than its
+/// start.
 pub fn quoted(word: &[u8]) -> Cow<'_, str> {
     quoted_to(word, QUOTED_BYTES_MAX)
 }

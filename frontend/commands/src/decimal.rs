@@ -1,15 +1,16 @@
 //! Numbers of INCRBYFLOAT: exact decimal addition with 17 digits behind the point.
 //!
-//! Redis adds in 80-bit binary floating point and prints 17 decimal places, which needs luck to make 10.5 + 0.1 read
-//! 10.6 and shows noise once the integer part grows. Decimal digits give what people expect in every case where Redis
-//! does, and no noise in the others.
+//! Redis adds in 80-bit binary floating point and prints 17 decimal places, which needs luck to
+//! make 10.5 + 0.1 read 10.6 and shows noise once the integer part grows. Decimal digits give what
+//! people expect in every case where Redis does, and no noise in the others.
 
 use std::cmp::Ordering;
 use std::fmt;
 
 /// Digits behind the point. More are rounded, as Redis's `%.17Lf` does.
 const PLACES: usize = 17;
-/// The range of Redis's `long double`, in powers of ten: largest and smallest number that differ from infinity and zero.
+/// The range of Redis's `long double`, in powers of ten: largest and smallest number that differ
+/// from infinity and zero.
 const EXPONENT_MAX: i64 = 4_932;
 const EXPONENT_MIN: i64 = -4_950;
 /// The same in powers of two.
@@ -25,7 +26,8 @@ pub enum Parsed {
     Infinite,
 }
 
-/// Sign and digits, the least significant first, in units of 10^-17, without leading zeros. Zero has no digits.
+/// Sign and digits, the least significant first, in units of 10^-17, without leading zeros. Zero
+/// has no digits.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Decimal {
     negative: bool,
@@ -60,8 +62,8 @@ impl Parsed {
     }
 }
 
-/// The digits of a number without leading zeros, how many of all stand behind the point, and the exponent, which begins with
-/// `mark` in either case.
+/// The digits of a number without leading zeros, how many of all stand behind the point, and the
+/// exponent, which begins with `mark` in either case.
 pub(crate) fn scan(text: &[u8], radix: u32, mark: u8) -> Option<(Vec<u8>, i64, i64)> {
     let (mantissa, exponent) = match text.iter().position(|b| b.to_ascii_lowercase() == mark) {
         Some(at) => (&text[..at], parse_exponent(&text[at + 1..])?),
@@ -95,7 +97,8 @@ fn parse_exponent(text: &[u8]) -> Option<i64> {
 }
 
 impl Decimal {
-    /// `digits` (the most significant first, without leading zeros) times 10^`exponent`; `None` if out of range.
+    /// `digits` (the most significant first, without leading zeros) times 10^`exponent`; `None` if
+    /// out of range.
     fn scaled(negative: bool, mut digits: Vec<u8>, exponent: i64) -> Option<Self> {
         if digits.is_empty() {
             return Some(Self::default());
@@ -120,8 +123,8 @@ impl Decimal {
         Some(Self::new(negative, digits))
     }
 
-    /// `digits` (the most significant first, without leading zeros) times 2^`exponent`, rounded to the 64 bits that Redis
-    /// keeps; `None` if out of range.
+    /// `digits` (the most significant first, without leading zeros) times 2^`exponent`, rounded to
+    /// the 64 bits that Redis keeps; `None` if out of range.
     fn from_hexadecimal(negative: bool, digits: &[u8], exponent: i64) -> Option<Self> {
         // 31 digits are more than can count; of the others it matters whether there is anything.
         let (head, tail) = digits.split_at(digits.len().min(31));

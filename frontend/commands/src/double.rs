@@ -7,8 +7,8 @@ const WHOLE_MAX: f64 = (1_u64 << 62) as f64;
 /// Fractions below this are written with an exponent.
 const PLAIN_MIN: f64 = 1e-6;
 
-/// A whole word in C's grammar for numbers: `-1`, `.5`, `3.0e3`, `0x1.8p3`, `+inf`. `None` for anything else,
-/// for NaN, and for what is too large or too small for a double.
+/// A whole word in C's grammar for numbers: `-1`, `.5`, `3.0e3`, `0x1.8p3`, `+inf`. `None` for
+/// anything else, for NaN, and for what is too large or too small for a double.
 pub fn parse(text: &[u8]) -> Option<f64> {
     let value = parse_clamped(text)?;
     let mark = if hexadecimal_digits(text).is_some() { b'p' } else { b'e' };
@@ -50,8 +50,8 @@ fn parse_hexadecimal(text: &[u8]) -> Option<f64> {
     Some(whole as f64 * 2_f64.powi(half) * 2_f64.powi(exponent - half))
 }
 
-/// The shortest digits that read back as the same number, laid out as by Redis 7.2: `3`, `0.1`, `1e+20`,
-/// `inf`.
+/// The shortest digits that read back as the same number, laid out as by Redis 7.2: `3`, `0.1`,
+/// `1e+20`, `inf`.
 pub fn format(value: f64) -> String {
     let magnitude = value.abs();
     if value.is_nan() {

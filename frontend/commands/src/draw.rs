@@ -15,9 +15,9 @@ pub(crate) fn next_count(args: &mut Args) -> Result<i64, CommandError> {
     if count == i64::MIN { Err(CommandError::text(refused)) } else { Ok(count) }
 }
 
-/// Draws `count` different ones of `len` members, or all in their order if there are no more; with a negative
-/// count just so many, each out of all. `at` gives the member at a place and its length in bytes, for the
-/// limit on what is drawn repeatedly.
+/// Draws `count` different ones of `len` members, or all in their order if there are no more; with
+/// a negative count just so many, each out of all. `at` gives the member at a place and its length
+/// in bytes, for the limit on what is drawn repeatedly.
 pub(crate) fn draw<T>(
     view: &mut View<'_>,
     count: i64,
@@ -38,13 +38,14 @@ pub(crate) fn draw<T>(
     Ok(drawn)
 }
 
-/// `count` different numbers below `end` in random order, or all in ascending order if there are no more.
+/// `count` different numbers below `end` in random order, or all in ascending order if there are no
+/// more.
 pub(crate) fn places(random: &mut Random, count: usize, end: usize) -> Vec<usize> {
     if count >= end {
         return (0..end).collect();
     }
-    // The first steps of a shuffle of all numbers (Fisher and Yates), of which only those out of place are
-    // kept.
+    // The first steps of a shuffle of all numbers (Fisher and Yates), of which only those out of
+    // place are kept.
     let mut moved = HashMap::new();
     let step = |nth| {
         let chosen = nth + random.below(end - nth);

@@ -1,8 +1,10 @@
-//! Redis's glob patterns (KEYS, SCAN MATCH, CONFIG GET, COMMAND LIST): `*`, `?`, `[a-z]`, `[^a-z]`, `\x`.
+//! Redis's glob patterns (KEYS, SCAN MATCH, CONFIG GET, COMMAND LIST): `*`, `?`, `[a-z]`, `[^a-z]`,
+//! `\x`.
 //!
-//! Every token but `*` matches exactly one byte, so on a mismatch it is enough to let the *last* star take one byte
-//! more: what an earlier star could still give is covered by the last one. One point to go back to therefore bounds
-//! the work by `pattern × text`, where the usual recursion is exponential in the number of stars.
+//! Every token but `*` matches exactly one byte, so on a mismatch it is enough to let the *last*
+//! star take one byte more: what an earlier star could still give is covered by the last one. One
+//! point to go back to therefore bounds the work by `pattern × text`, where the usual recursion is
+//! exponential in the number of stars.
 
 /// Whether `text` matches `pattern`, byte by byte; `ignore_case` folds ASCII letters.
 ///

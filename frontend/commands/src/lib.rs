@@ -1,8 +1,9 @@
 //! Data commands as functions.
 //!
-//! A data command parses its arguments into a [`Call`], which names the keys that it needs. Given a [`View`] of these keys it
-//! answers with a reply and leaves its changes in the view. It knows no coordinator, no futures and no wire format; the time and
-//! random numbers are part of the view. So RESP, REST, transactions and scripts all run the same function:
+//! A data command parses its arguments into a [`Call`], which names the keys that it needs. Given a
+//! [`View`] of these keys it answers with a reply and leaves its changes in the view. It knows no
+//! coordinator, no futures and no wire format; the time and random numbers are part of the view. So
+//! RESP, REST, transactions and scripts all run the same function:
 //!
 //! ```text
 //! words ─parse─▶ Call { keys, run } ─┐
@@ -10,11 +11,11 @@
 //! values of the keys ─────▶ View ────┘
 //! ```
 //!
-//! A function may be run several times for one command, and only the last run counts: it decides from its arguments and the
-//! view alone.
+//! A function may be run several times for one command, and only the last run counts: it decides
+//! from its arguments and the view alone.
 //!
-//! To add a command: a file in the directory of its group with its row ([`Command`]), its parser, its function and scripts
-//! that test it ([`testing`]); then the row's name in the group's list.
+//! To add a command: a file in the directory of its group with its row ([`Command`]), its parser,
+//! its function and scripts that test it ([`testing`]); then the row's name in the group's list.
 
 mod args;
 pub mod bits;

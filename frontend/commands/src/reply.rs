@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use tercet_common::Key;
 
-/// A reply in the terms of RESP3. Who writes it for a RESP2 client narrows it: maps and sets become arrays, doubles bulk strings,
-/// booleans integers, nulls the null bulk string.
+/// A reply in the terms of RESP3. Who writes it for a RESP2 client narrows it: maps and sets become
+/// arrays, doubles bulk strings, booleans integers, nulls the null bulk string.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
     /// `+OK`
@@ -21,7 +21,8 @@ pub enum Reply {
     NullArray,
     Array(Vec<Reply>),
     Map(Vec<(Reply, Reply)>),
-    /// An array of pairs in RESP3, and a flat array in RESP2: members with scores, fields with values.
+    /// An array of pairs in RESP3, and a flat array in RESP2: members with scores, fields with
+    /// values.
     Pairs(Vec<(Reply, Reply)>),
     /// A map in RESP3, and an array of two-element arrays in RESP2: streams with their entries.
     MapOrPairs(Vec<(Reply, Reply)>),
@@ -70,7 +71,8 @@ pub enum CommandError {
     /// Redis's own text, with its prefix (`ERR …`, `WRONGTYPE …`).
     #[error("{0}")]
     Text(Cow<'static, str>),
-    /// The function needs keys that its call does not name. To be run again with these in its view, to read.
+    /// The function needs keys that its call does not name. To be run again with these in its view,
+    /// to read.
     #[error("ERR more keys are needed")]
     Undeclared(Vec<Key>),
 }

@@ -11,7 +11,8 @@ pub struct Spec<R: 'static> {
     pub arity: i16,
     pub flags: &'static [Flag],
     pub keys: Keys,
-    /// As COMMAND DOCS has it: `string`, `bitmap`, `hash`, `sorted-set`, `generic`, `connection`, `server` …
+    /// As COMMAND DOCS has it: `string`, `bitmap`, `hash`, `sorted-set`, `generic`, `connection`,
+    /// `server` …
     pub group: &'static str,
     pub summary: &'static str,
     pub since: &'static str,
@@ -43,8 +44,9 @@ impl<R: Copy> Spec<R> {
     }
 }
 
-/// Parses a data command. It gets the arguments behind the command's name (and the subcommand's), at least as many as the row's
-/// arity demands. A wrong argument is found here, before any key is looked at.
+/// Parses a data command. It gets the arguments behind the command's name (and the subcommand's),
+/// at least as many as the row's arity demands. A wrong argument is found here, before any key is
+/// looked at.
 pub type Parse = fn(Args) -> Result<Call, CommandError>;
 
 /// The row of a data command.
@@ -73,7 +75,8 @@ pub enum Flag {
     NoMandatoryKeys,
 }
 
-/// Positions of the keys among the arguments, the command's name at 0. `last` may count from the end (-1 is the last).
+/// Positions of the keys among the arguments, the command's name at 0. `last` may count from the
+/// end (-1 is the last).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Keys {
     pub first: i16,

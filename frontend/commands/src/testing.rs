@@ -9,8 +9,9 @@
 //! mget k other            => [nil, nil]
 //! ```
 //!
-//! Replies read `+simple`, `-ERR text`, `:1`, `"bulk"`, `nil`, `nil-array`, `[array]`, `{map: value}`, `(pairs: 1)`,
-//! `<map or pairs: 1>`, `,1.5`, `#true`. Time stands still but for `@advance MILLISECONDS`.
+//! Replies read `+simple`, `-ERR text`, `:1`, `"bulk"`, `nil`, `nil-array`, `[array]`,
+//! `{map: value}`, `(pairs: 1)`, `<map or pairs: 1>`, `,1.5`, `#true`. Time stands still but for
+//! `@advance MILLISECONDS`.
 
 use std::collections::BTreeMap;
 
@@ -135,7 +136,8 @@ fn resolve(words: &[Bytes]) -> Result<(&'static Command, Vec<Bytes>), CommandErr
     if fits { Ok((command, args)) } else { Err(wrong_arity(&name)) }
 }
 
-/// Splits a command at white space. `"…"` is one word, in which `\xNN`, `\r`, `\n`, `\t`, `\"`, `\\` are bytes.
+/// Splits a command at white space. `"…"` is one word, in which `\xNN`, `\r`, `\n`, `\t`, `\"`,
+/// `\\` are bytes.
 pub fn words(line: &str) -> Vec<Bytes> {
     let mut words = Vec::new();
     let mut rest = line.trim();

@@ -1,7 +1,7 @@
 //! Times to live as clients write them: `EX 10`, `PXAT 1700000000000`, `KEEPTTL`, `PERSIST`.
 //!
-//! A relative time stays relative until the coordinator decides the write and says what `now` is; a repeated decision
-//! then counts from the repetition.
+//! A relative time stays relative until the coordinator decides the write and says what `now` is; a
+//! repeated decision then counts from the repetition.
 
 use bytes::Bytes;
 use tercet_common::UnixMillis;
@@ -104,7 +104,8 @@ pub(crate) const DEADLINES: [(&str, Unit, Base); 4] = [
 ];
 
 impl TtlOption {
-    /// Takes a keyword without a number (`KEEPTTL` or `PERSIST`, whichever the command has) if it comes next.
+    /// Takes a keyword without a number (`KEEPTTL` or `PERSIST`, whichever the command has) if it
+    /// comes next.
     pub fn take_word(&mut self, args: &mut Args, word: &str, option: Self) -> Result<bool, CommandError> {
         if !args.take_keyword(word) {
             return Ok(false);

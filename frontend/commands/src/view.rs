@@ -66,7 +66,8 @@ enum Shown {
 }
 
 impl Slot {
-    /// The live value of a key; `None` where there is none, or where the command overwrites it without a look.
+    /// The live value of a key; `None` where there is none, or where the command overwrites it
+    /// without a look.
     pub fn whole(key: Key, mut entry: Option<Entry>) -> Self {
         let edits_before = entry.as_mut().map_or(0, |entry| edit_count(&mut entry.value));
         let is_new = entry.is_none();
@@ -85,7 +86,8 @@ impl Slot {
         Self { key, entry: None, part, is_written: false, is_new: false, edits_before: 0, has_event: false }
     }
 
-    /// What the command made of the key. Empty collections and values whose time has passed are deleted.
+    /// What the command made of the key. Empty collections and values whose time has passed are
+    /// deleted.
     pub fn into_change(self, now: UnixMillis) -> Change {
         let Some(mut entry) = self.entry else {
             return if self.is_written { Change::Delete } else { Change::Keep };
@@ -126,7 +128,8 @@ impl Default for Limits {
     }
 }
 
-/// Random numbers out of a seed (xorshift64*): good enough to draw members, and the same in every run with this seed.
+/// Random numbers out of a seed (xorshift64*): good enough to draw members, and the same in every
+/// run with this seed.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
@@ -236,7 +239,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Bytes of a string by inclusive places, as GETRANGE counts them: -1 is the last. Missing ones are left out.
+    /// Bytes of a string by inclusive places, as GETRANGE counts them: -1 is the last. Missing ones
+    /// are left out.
     pub fn slice(&self, at: usize, start: i64, end: i64) -> Result<Bytes, CommandError> {
         let Some(outline) = self.outline(at) else { return Ok(Bytes::new()) };
         if outline.data_type != DataType::String {
@@ -253,8 +257,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The value of a key that the call does not name. If it is not here, the command ends with the error and is run again.
-    /// Who needs many asks for them at once, by [`Self::need`].
+    /// The value of a key that the call does not name. If it is not here, the command ends with the
+    /// error and is run again. Who needs many asks for them at once, by [`Self::need`].
     pub fn find(&self, key: &Key) -> Result<Option<&Entry>, CommandError> {
         let is_there = |entry: &&Entry| !entry.value.is_gone(self.now);
         if let Some(slot) = self.slots.iter().find(|slot| slot.key == *key) {
@@ -322,7 +326,8 @@ macro_rules! collections {
                 }
             }
 
-            /// To be changed in place. A key without a value gets an empty one, which vanishes if it stays empty.
+            /// To be changed in place. A key without a value gets an empty one, which vanishes if
+            /// it stays empty.
             pub fn $get_mut(&mut self, at: usize) -> Result<&mut $kind, CommandError> {
                 let now = self.now;
                 let empty = || Entry { value: Value::$kind($kind::default()), expires_at: None };

@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use super::{Args, CommandError, double, parse_i64};
 
-/// A command that answers null where its keys have nothing to give, and that may wait until they have.
+/// A command that answers null where its keys have nothing to give, and that may wait until they
+/// have.
 ///
 /// Where nobody can wait (in a transaction, in a script) null is the answer.
 #[derive(Clone, PartialEq, Eq, Debug)]

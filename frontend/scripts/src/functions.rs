@@ -79,8 +79,8 @@ impl Head {
 }
 
 impl Sandbox {
-    /// Runs the text of a library, which registers its functions. The error is Redis's text, with its prefix. The host is asked
-    /// only whether to go on.
+    /// Runs the text of a library, which registers its functions. The error is Redis's text, with
+    /// its prefix. The host is asked only whether to go on.
     pub fn load(&mut self, text: Bytes, host: Arc<Mutex<dyn Host>>) -> Result<Library, String> {
         let Head { name, code_at } = Head::read(&text)?;
         let chunk = self
@@ -111,7 +111,8 @@ impl Sandbox {
         }
     }
 
-    /// Calls a function of a library. See [`Self::eval`]. The library is loaded anew: nothing that its functions share lasts.
+    /// Calls a function of a library. See [`Self::eval`]. The library is loaded anew: nothing that
+    /// its functions share lasts.
     pub fn call(
         &mut self,
         library: &Library,

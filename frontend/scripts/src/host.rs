@@ -8,7 +8,8 @@ pub trait Host: Send {
     /// Runs a command. What the script must not catch is a [`Stop`]: it ends there.
     fn call(&mut self, words: Vec<Bytes>) -> Result<Reply, Stop>;
 
-    /// Whether the caller may run a command (`redis.acl_check_cmd`). `None` for a command that does not exist.
+    /// Whether the caller may run a command (`redis.acl_check_cmd`). `None` for a command that does
+    /// not exist.
     fn may_call(&mut self, words: &[Bytes]) -> Option<bool>;
 
     /// Something for the server's log.

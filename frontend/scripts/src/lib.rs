@@ -1,7 +1,8 @@
 //! Lua scripts of clients, as Redis 7.2 runs them.
 //!
-//! A [`Sandbox`] runs one script after the other. It knows no keys and no network: what a script may do to the world is a
-//! [`Host`]. The same script with the same arguments, seed and replies does the same, so that a script can be begun again.
+//! A [`Sandbox`] runs one script after the other. It knows no keys and no network: what a script
+//! may do to the world is a [`Host`]. The same script with the same arguments, seed and replies
+//! does the same, so that a script can be begun again.
 //!
 //! ```text
 //! text ─▶ Script ──▶ Sandbox::eval ──▶ Outcome
@@ -10,8 +11,8 @@
 //!          command     Host
 //! ```
 //!
-//! What a script cannot do: reach files, the system or another run; load bytecode; hold more memory than its [`Limits`]; compute
-//! on when its host says stop.
+//! What a script cannot do: reach files, the system or another run; load bytecode; hold more memory
+//! than its [`Limits`]; compute on when its host says stop.
 
 mod functions;
 mod host;

@@ -1,7 +1,7 @@
 //! Errors that scripts can catch, and the arguments of functions written in Rust.
 //!
-//! Lua knows such an error only as a userdata of mlua. [`thrown`] makes of it what the original function would have thrown;
-//! whatever hands errors to scripts goes through it.
+//! Lua knows such an error only as a userdata of mlua. [`thrown`] makes of it what the original
+//! function would have thrown; whatever hands errors to scripts goes through it.
 
 use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
 

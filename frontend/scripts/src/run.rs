@@ -46,7 +46,8 @@ pub(crate) fn with_run<R>(lua: &Lua, f: impl FnOnce(&mut Run) -> R) -> Result<R,
     Ok(f(&mut run))
 }
 
-/// To be asked before a function makes a text of this length: Lua counts it only when it is finished.
+/// To be asked before a function makes a text of this length: Lua counts it only when it is
+/// finished.
 pub(crate) fn check_text(lua: &Lua, len: usize) -> Result<(), Raise> {
     let max = with_run(lua, |run| run.limits.memory_bytes_max)?;
     if len <= max {
@@ -76,7 +77,8 @@ fn look(lua: &Lua, _: &Debug<'_>) -> mlua::Result<VmState> {
     }
 }
 
-/// Fails where the script is to end; functions that may compute for long ask this from time to time.
+/// Fails where the script is to end; functions that may compute for long ask this from time to
+/// time.
 pub(crate) fn check(lua: &Lua) -> mlua::Result<()> {
     let is_stopped = lua.app_data_mut::<Run>().is_some_and(|mut run| {
         if run.stopped.is_none() {
@@ -96,8 +98,8 @@ pub(crate) fn stop(lua: &Lua, why: Stop) -> Error {
     unwind(lua)
 }
 
-/// From here on every single instruction fails, so that no `pcall` around the current one helps. Callers of a coroutine
-/// keep their own count until it is up; then the same happens to them.
+/// From here on every single instruction fails, so that no `pcall` around the current one helps.
+/// Callers of a coroutine keep their own count until it is up; then the same happens to them.
 fn unwind(lua: &Lua) -> Error {
     match lua.set_global_hook(HookTriggers::new().every_nth_instruction(1), look) {
         Ok(()) => Error::runtime("the script was stopped"),

@@ -24,7 +24,8 @@ const IDLE_MEMORY_MAX: usize = 8 * 1024 * 1024;
 /// What a script must not exceed.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// All that it holds in Lua at a time. At least as much again may be in its reply and in texts that a function makes.
+    /// All that it holds in Lua at a time. At least as much again may be in its reply and in texts
+    /// that a function makes.
     pub memory_bytes_max: usize,
     /// Running out of memory ends the run with [`Stop::Outgrown`] instead of raising an error that
     /// the script could catch, and the host is asked more often whether to go on.
@@ -149,8 +150,8 @@ impl Sandbox {
         })
     }
 
-    /// Runs a script. `seed` is where its random numbers start: with the same seed and the same replies of the host, it does
-    /// the same.
+    /// Runs a script. `seed` is where its random numbers start: with the same seed and the same
+    /// replies of the host, it does the same.
     pub fn eval(
         &mut self,
         script: &Script,
@@ -175,7 +176,8 @@ impl Sandbox {
         Ok(table)
     }
 
-    /// Carries out `start`, whose answer is true with a value, or false with what [`explain`] says of an error.
+    /// Carries out `start`, whose answer is true with a value, or false with what [`explain`] says
+    /// of an error.
     pub(crate) fn run(
         &mut self,
         name: &str,

@@ -1,8 +1,8 @@
 //! The surface between the gateways and the engine below.
 //!
-//! A gateway holds a [`Coordinator`] and thinks in "read this key, compute, put this version". It never sees ballots
-//! being made, quorums being counted or gRPC. The engine is the real one or, in tests of the gateways,
-//! [`super::memory::MemoryEngine`].
+//! A gateway holds a [`Coordinator`] and thinks in "read this key, compute, put this version". It
+//! never sees ballots being made, quorums being counted or gRPC. The engine is the real one or, in
+//! tests of the gateways, [`super::memory::MemoryEngine`].
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -56,7 +56,8 @@ pub enum OpError {
     /// The value is larger than the configured limit.
     #[error("value of {len} bytes is larger than the limit of {max} bytes")]
     ValueTooLarge { len: usize, max: usize },
-    /// The key is in another database than 0, and some worker knows of that one only. It will once it is updated.
+    /// The key is in another database than 0, and some worker knows of that one only. It will once
+    /// it is updated.
     #[error("a worker is from a release that knows only database 0; update it first")]
     OldWorkers,
     /// A collection would have more elements than it may.
@@ -77,7 +78,8 @@ pub enum ReadLevel {
 /// What a read-modify-write decides.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Leave the key as it is. The answer is still linearizable: the engine confirms the base before it replies.
+    /// Leave the key as it is. The answer is still linearizable: the engine confirms the base
+    /// before it replies.
     Keep,
     Write(Content),
 }
@@ -105,11 +107,12 @@ pub struct Found {
 
 /// A read-modify-write of one key, or a blind write.
 pub trait Update: Send {
-    /// Decides the key's next content. `current` is the live version: never a tombstone, never an expired one.
+    /// Decides the key's next content. `current` is the live version: never a tombstone, never an
+    /// expired one.
     ///
-    /// May be called several times (after a takeover or ring change the operation is applied afresh), so it must
-    /// decide from its arguments alone. The last call is the one that counts. Runs inside the coordinator: it must
-    /// not block, and its cost should be linear in the value.
+    /// May be called several times (after a takeover or ring change the operation is applied
+    /// afresh), so it must decide from its arguments alone. The last call is the one that counts.
+    /// Runs inside the coordinator: it must not block, and its cost should be linear in the value.
     fn apply(&mut self, current: Option<&Row>, now: UnixMillis) -> Change;
 
     /// Whether it needs the value's bytes. If not, a large value may be passed as
@@ -118,8 +121,8 @@ pub trait Update: Send {
         true
     }
 
-    /// Whether it carries out what a transaction has decided. Expiry and limits were judged then, so
-    /// it is shown an expired version too, and what it writes is stored as it is.
+    /// Whether it carries out what a transaction has decided. Expiry and limits were judged then,
+    /// so it is shown an expired version too, and what it writes is stored as it is.
     fn is_replay(&self) -> bool {
         false
     }
@@ -229,12 +232,14 @@ pub trait Engine: Send + Sync + 'static {
     }
     /// Locks keys, each named once, for a transaction, and reads what it needs of them.
     fn begin(&self, keys: Vec<Key>, need: Need) -> BoxFuture<'static, Result<Locked, OpError>>;
-    /// Deletes all keys of database 0. One chosen flush per partition; not atomic across partitions.
+    /// Deletes all keys of database 0. One chosen flush per partition; not atomic across
+    /// partitions.
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>>;
-    /// A page of the keys at or after `from`. Weak: a key that lives through the whole scan is seen at least once.
+    /// A page of the keys at or after `from`. Weak: a key that lives through the whole scan is seen
+    /// at least once.
     fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>>;
-    /// A page of about `limit` live keys at or after `from`. It may come short, even empty, although more follow. Weak in
-    /// the same way.
+    /// A page of about `limit` live keys at or after `from`. It may come short, even empty,
+    /// although more follow. Weak in the same way.
     fn keys(
         &self,
         from: RowId,
@@ -242,7 +247,8 @@ pub trait Engine: Send + Sync + 'static {
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>>;
     fn count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>>;
-    /// A page of what one worker itself holds of a database, whether current or not: live rows with data.
+    /// A page of what one worker itself holds of a database, whether current or not: live rows with
+    /// data.
     fn worker_page(
         &self,
         worker: &str,
@@ -271,7 +277,8 @@ pub trait Engine: Send + Sync + 'static {
     fn databases(&self) -> u16 {
         Database::CLIENTS_DEFAULT
     }
-    /// Whether a worker of the ring is from a release that knows no collections. It would refuse every row that has one.
+    /// Whether a worker of the ring is from a release that knows no collections. It would refuse
+    /// every row that has one.
     fn stores_only_strings(&self) -> bool {
         false
     }
@@ -283,7 +290,8 @@ pub trait Engine: Send + Sync + 'static {
     }
 }
 
-/// The gateways' handle. Cheap to clone. Futures may be dropped at any time: a write that was submitted goes on.
+/// The gateways' handle. Cheap to clone. Futures may be dropped at any time: a write that was
+/// submitted goes on.
 #[derive(Clone)]
 pub struct Coordinator {
     pub(super) engine: Arc<Renumbered>,
@@ -363,7 +371,8 @@ impl Coordinator {
         &*self.engine
     }
 
-    /// The live version of a key. The operation is submitted when this is called, not when the future is polled.
+    /// The live version of a key. The operation is submitted when this is called, not when the
+    /// future is polled.
     pub fn read(&self, key: Key, level: ReadLevel) -> Answer<Option<Found>> {
         self.submit_read(key, level, true)
     }
@@ -379,8 +388,8 @@ impl Coordinator {
         Answer { rx, lost: OpError::ReadUnavailable }
     }
 
-    /// The live version of a key; a large value may come without its bytes ([`Content::Large`]), which [`Self::bytes`] has.
-    /// Submitted at once, as [`Self::read`].
+    /// The live version of a key; a large value may come without its bytes ([`Content::Large`]),
+    /// which [`Self::bytes`] has. Submitted at once, as [`Self::read`].
     pub fn outline(&self, key: Key) -> Answer<Option<Found>> {
         self.submit_read(key, ReadLevel::Quorum, false)
     }
@@ -390,7 +399,8 @@ impl Coordinator {
         self.engine.bytes(row, range).await
     }
 
-    /// As [`Self::update`], for a change that does not depend on the value's bytes: a large value may be shown without them.
+    /// As [`Self::update`], for a change that does not depend on the value's bytes: a large value
+    /// may be shown without them.
     pub fn update_outline<T, F>(&self, key: Key, f: F) -> Answer<(Written, T)>
     where
         T: Send + 'static,
@@ -415,7 +425,8 @@ impl Coordinator {
         async move { answer.await.map(|(written, ())| written) }
     }
 
-    /// A linearizable read-modify-write; see [`Update::apply`] for what `f` may do. Submitted at once.
+    /// A linearizable read-modify-write; see [`Update::apply`] for what `f` may do. Submitted at
+    /// once.
     pub fn update<T, F>(&self, key: Key, f: F) -> impl Future<Output = Result<T, OpError>> + Send + use<T, F>
     where
         T: Send + 'static,

@@ -1,4 +1,5 @@
-//! Moves the bytes of large values between this frontend and the workers, piece by piece (`tercet_common::body`).
+//! Moves the bytes of large values between this frontend and the workers, piece by piece
+//! (`tercet_common::body`).
 //!
 //! Each piece is a separate call with a short deadline. So a transfer times out only if it stalls,
 //! small requests pass between pieces, and an abandoned transfer stops within one piece. Uploads go

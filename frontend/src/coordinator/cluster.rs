@@ -462,8 +462,8 @@ impl Cluster {
 
     /// Runs the cores' timers, for as long as it is polled.
     ///
-    /// Timers that are late because this process was held up wait until the replies that came meanwhile have had their
-    /// turn: otherwise an overload here would look like dead workers.
+    /// Timers that are late because this process was held up wait until the replies that came
+    /// meanwhile have had their turn: otherwise an overload here would look like dead workers.
     pub async fn run_timers(&self) {
         let mut due = Instant::now() + TICK;
         loop {

@@ -1,7 +1,7 @@
 //! Deleting all keys of databases.
 //!
-//! Partitions are flushed for database 0 alone (`docs/protocol.md#flushes`). The keys of other databases are listed, and
-//! deleted each for itself.
+//! Partitions are flushed for database 0 alone (`docs/protocol.md#flushes`). The keys of other
+//! databases are listed, and deleted each for itself.
 
 use std::time::Instant;
 
@@ -16,8 +16,8 @@ const PAGE_KEYS: usize = 10_000;
 const AT_ONCE: usize = 1_000;
 
 impl Coordinator {
-    /// Deletes all keys that these databases have when it begins. Others may see some keys gone and others not yet. After an
-    /// error some may be left.
+    /// Deletes all keys that these databases have when it begins. Others may see some keys gone and
+    /// others not yet. After an error some may be left.
     pub async fn flush(&self, databases: Databases) -> Result<(), OpError> {
         let ticket = self.snapshots().ticket();
         if !databases.first.is_hidden() {

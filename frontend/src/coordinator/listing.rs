@@ -130,7 +130,8 @@ struct Merged {
     next: Option<RowId>,
 }
 
-/// What lies past the end of the shortest unfinished page is not known yet, so the merged page ends there.
+/// What lies past the end of the shortest unfinished page is not known yet, so the merged page ends
+/// there.
 fn merge<'a>(pages: Vec<(usize, WorkerPage)>, assignment: impl Fn(PartitionId) -> &'a Assignment) -> Merged {
     let next = pages.iter().filter_map(|(_, page)| page.next).min();
     let end = next.map(|next| (next.partition, next.hash));

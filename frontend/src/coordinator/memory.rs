@@ -1,7 +1,7 @@
 //! An engine of one map, for tests of the gateways.
 //!
-//! It keeps the contract of [`super::api::Engine`] (order per key, expiry, scans in hash order) without replicas. Time
-//! can be moved by hand.
+//! It keeps the contract of [`super::api::Engine`] (order per key, expiry, scans in hash order)
+//! without replicas. Time can be moved by hand.
 
 mod locks;
 

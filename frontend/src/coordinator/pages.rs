@@ -108,7 +108,8 @@ impl View {
     }
 }
 
-/// Whether these workers have a quorum of the replicas of every partition from `from` on among them.
+/// Whether these workers have a quorum of the replicas of every partition from `from` on among
+/// them.
 fn covers(ring: &RingState, from: PartitionId, workers: &[bool]) -> bool {
     PartitionId::all().skip(from.index()).all(|id| {
         let row = ring.config.assignment(id);

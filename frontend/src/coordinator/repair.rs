@@ -1,10 +1,11 @@
 //! The repair queue: what workers missed, and its repair once they are back.
 //!
-//! A put that a quorum acknowledged while a replica was down, or whose third acknowledgement never came,
-//! leaves its key here. When the worker can be asked again, each key is read from all replicas, and the read
-//! repairs the one that lags: see `docs/protocol.md#repair`. The queue saves work but nothing relies on it:
-//! it is bounded, and it ends with the frontend. What it had no room for is found by comparing replicas, and
-//! what a read cannot repair by reading the other workers' journals. It counts both ([`Standing`]).
+//! A put that a quorum acknowledged while a replica was down, or whose third acknowledgement never
+//! came, leaves its key here. When the worker can be asked again, each key is read from all
+//! replicas, and the read repairs the one that lags: see `docs/protocol.md#repair`. The queue saves
+//! work but nothing relies on it: it is bounded, and it ends with the frontend. What it had no room
+//! for is found by comparing replicas, and what a read cannot repair by reading the other workers'
+//! journals. It counts both ([`Standing`]).
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -133,7 +134,8 @@ impl RepairQueue {
         }
     }
 
-    /// Forgets what waits for workers that are no replicas any more: a ring change has copied it to others.
+    /// Forgets what waits for workers that are no replicas any more: a ring change has copied it to
+    /// others.
     pub fn retain(&self, is_member: impl Fn(WorkerIx) -> bool) {
         for (worker, queue) in self.0.read().iter().enumerate() {
             let mut backlog = queue.backlog.lock();

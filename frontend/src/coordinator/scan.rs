@@ -1,9 +1,10 @@
 //! Scans that want rows, not only keys: what has expired, what one worker holds; and counts.
 //!
-//! Every worker that can be reached gives its page of the same range, and the pages are merged. A key that a quorum
-//! acknowledged is on two of its three replicas; as long as at most one replica of each partition is out of reach, at least
-//! one page has it. For each key the highest ballot wins, tombstones included, so a stale copy does not show a deleted key. Weak
-//! all the same: pages are read one after the other, and while clients write.
+//! Every worker that can be reached gives its page of the same range, and the pages are merged. A
+//! key that a quorum acknowledged is on two of its three replicas; as long as at most one replica
+//! of each partition is out of reach, at least one page has it. For each key the highest ballot
+//! wins, tombstones included, so a stale copy does not show a deleted key. Weak all the same: pages
+//! are read one after the other, and while clients write.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -28,7 +29,8 @@ pub(super) async fn scan(cluster: &Cluster, from: RowId, filter: ScanFilter) -> 
     let request = v1::ScanRequest {
         with_data: filter.with_data,
         expired_by_ms: filter.expired_by.map(|at| at.0),
-        // A tombstone must be seen to outvote a stale value. Expired rows are judged by a read of each.
+        // A tombstone must be seen to outvote a stale value. Expired rows are judged by a read of
+        // each.
         with_tombstones: filter.expired_by.is_none(),
         first_database: filter.databases.first.get().into(),
         last_database: filter.databases.last.get().into(),
@@ -45,8 +47,8 @@ pub(super) async fn scan(cluster: &Cluster, from: RowId, filter: ScanFilter) -> 
     Ok(merge(pages.into_iter().map(|(_, page)| page).collect(), filter, UnixMillis::now()))
 }
 
-/// Merges pages of the same range. What lies past the end of the shortest unfinished page is not known yet, so the
-/// merged page ends there.
+/// Merges pages of the same range. What lies past the end of the shortest unfinished page is not
+/// known yet, so the merged page ends there.
 fn merge(pages: Vec<ScanPage>, filter: ScanFilter, now: UnixMillis) -> ScanPage {
     let next = pages.iter().filter_map(|page| page.next).min();
     let mut newest: BTreeMap<RowId, Row> = BTreeMap::new();

@@ -73,8 +73,8 @@ pub struct HealingStatus {
     pub missed_keys: usize,
     /// Partitions that wait to be compared because of a fault.
     pub suspect_partitions: usize,
-    /// Age of the oldest comparison of all partitions; `None`: some was not compared since this frontend started, or since
-    /// one of its replicas did.
+    /// Age of the oldest comparison of all partitions; `None`: some was not compared since this
+    /// frontend started, or since one of its replicas did.
     pub oldest_compare_seconds: Option<u64>,
 }
 

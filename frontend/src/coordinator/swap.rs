@@ -46,8 +46,8 @@ impl Coordinator {
         told.await.unwrap_or(Err(OpError::Uncertain))
     }
 
-    /// Uses a transaction: unlike an uncertain put, it cannot take effect after the next frontend has
-    /// read the key.
+    /// Uses a transaction: unlike an uncertain put, it cannot take effect after the next frontend
+    /// has read the key.
     async fn store_numbering(&self, numbering: &Numbering) -> Result<(), OpError> {
         let change = Change::Write(Content::string(numbering.encode(), None));
         let committed =

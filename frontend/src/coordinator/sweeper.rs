@@ -1,7 +1,7 @@
 //! Removes expired keys that nobody reads.
 //!
-//! Workers only list rows whose time has passed. Whether they are expired is for the owner to say, and an
-//! ordinary read makes it do so: it answers "expired" once a tombstone is acknowledged. See
+//! Workers only list rows whose time has passed. Whether they are expired is for the owner to say,
+//! and an ordinary read makes it do so: it answers "expired" once a tombstone is acknowledged. See
 //! `docs/protocol.md#expiry`.
 
 use std::time::Duration;

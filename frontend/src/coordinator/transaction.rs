@@ -26,7 +26,8 @@ pub enum CommitError {
     /// Surely nothing was applied, and somebody else may have written: begin again.
     #[error("the keys may have changed meanwhile; nothing was applied")]
     Again,
-    /// As for a write of one key: after an error other than [`OpError::Uncertain`], nothing was applied.
+    /// As for a write of one key: after an error other than [`OpError::Uncertain`], nothing was
+    /// applied.
     #[error(transparent)]
     Failed(#[from] OpError),
 }
@@ -61,8 +62,9 @@ pub trait Locks: Send {
     /// Locks more keys and reads them whole. After an error the transaction cannot be committed.
     fn extend(&mut self, keys: Vec<Key>) -> BoxFuture<'static, Result<Versions, CommitError>>;
 
-    /// Makes all changes or none, each to one of the locked keys and to none twice, then frees them. It begins when this is
-    /// called, and goes on if nobody awaits it. Without changes it proves that what was read stood at one moment.
+    /// Makes all changes or none, each to one of the locked keys and to none twice, then frees
+    /// them. It begins when this is called, and goes on if nobody awaits it. Without changes it
+    /// proves that what was read stood at one moment.
     ///
     /// The engine ends the announcement, because only it knows the order of commits.
     fn commit(
@@ -72,8 +74,8 @@ pub trait Locks: Send {
     ) -> BoxFuture<'static, Result<(), CommitError>>;
 }
 
-/// Keys that are locked for one command, and their versions. Other commands on them wait. Dropping it
-/// without a commit changes nothing and frees the keys.
+/// Keys that are locked for one command, and their versions. Other commands on them wait. Dropping
+/// it without a commit changes nothing and frees the keys.
 pub struct Transaction {
     now: UnixMillis,
     rows: HashMap<Key, Option<Arc<Row>>>,
@@ -99,8 +101,8 @@ impl Transaction {
         self.rows.get(key)?.as_ref()
     }
 
-    /// Locks more keys and reads them whole. `false`: waiting for them could deadlock, so the caller
-    /// has to drop this transaction and begin again with all its keys.
+    /// Locks more keys and reads them whole. `false`: waiting for them could deadlock, so the
+    /// caller has to drop this transaction and begin again with all its keys.
     pub async fn extend(&mut self, mut keys: Vec<Key>) -> Result<bool, OpError> {
         keys.retain(|key| !self.holds(key));
         keys.sort_unstable();
@@ -120,12 +122,14 @@ impl Transaction {
         self
     }
 
-    /// Makes all changes or none. Of several changes to one key the last one counts. Without any it proves that what was read
-    /// stood at one moment; only then may it be answered. Begins when this is called, and goes on if the future is dropped.
+    /// Makes all changes or none. Of several changes to one key the last one counts. Without any it
+    /// proves that what was read stood at one moment; only then may it be answered. Begins when
+    /// this is called, and goes on if the future is dropped.
     ///
     /// # Panics
     ///
-    /// If a key is to be changed that is not locked: whoever finds out late which keys it needs has to begin again.
+    /// If a key is to be changed that is not locked: whoever finds out late which keys it needs has
+    /// to begin again.
     pub fn commit(
         mut self,
         changes: Vec<(Key, Change)>,

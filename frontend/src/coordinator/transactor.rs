@@ -219,8 +219,8 @@ impl Cluster {
         }
     }
 
-    /// Whether a quorum of the log's replicas is from the first release. They refuse to read it, and
-    /// have refused every put of it, so none was committed.
+    /// Whether a quorum of the log's replicas is from the first release. They refuse to read it,
+    /// and have refused every put of it, so none was committed.
     fn old_workers_hold_log(&self, formed: &Formed) -> bool {
         let members = self.membership.members_now();
         let features =

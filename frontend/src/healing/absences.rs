@@ -1,12 +1,14 @@
 //! Decides whether, and how soon, to compare the partitions of a worker that is reachable again.
 //!
-//! The repair queue remembers the keys that a worker misses, and its peers' journals name those that it missed before this
-//! frontend started. Comparing everything means reading all that three workers hold, which slows clients down. So it is done
-//! at once only if the worker lacks keys that nobody can name, because the queue had no room for them.
+//! The repair queue remembers the keys that a worker misses, and its peers' journals name those
+//! that it missed before this frontend started. Comparing everything means reading all that three
+//! workers hold, which slows clients down. So it is done at once only if the worker lacks keys that
+//! nobody can name, because the queue had no room for them.
 //!
-//! A worker that has restarted should lack nothing else. It is compared all the same, at low priority: its disk may have been
-//! set back by too little to be noticed. A worker that is only slow, and out of reach for a tenth of a second now and then, is
-//! not compared, which would slow it down further.
+//! A worker that has restarted should lack nothing else. It is compared all the same, at low
+//! priority: its disk may have been set back by too little to be noticed. A worker that is only
+//! slow, and out of reach for a tenth of a second now and then, is not compared, which would slow
+//! it down further.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Collects tombstones: deletes the rows of deleted keys. See `docs/protocol.md#tombstones`.
 //!
-//! A tombstone keeps every older version of its key from coming back. It may go once no older version is left, neither
-//! in a replica nor on its way to one:
+//! A tombstone keeps every older version of its key from coming back. It may go once no older
+//! version is left, neither in a replica nor on its way to one:
 //!
 //! - All replicas of a **stable** epoch hold it at exactly that ballot. A replica with no row and a
 //!   floor at or above the ballot has already collected it, so the next run finishes an interrupted

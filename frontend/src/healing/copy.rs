@@ -1,7 +1,8 @@
 //! Copies one partition to a newcomer. See `docs/protocol.md#copies`.
 //!
-//! The worker may be empty, or hold what it had when it was a replica before: rows that were replaced or deleted since,
-//! rows that were never chosen, and mostly rows that are still right. Afterwards it holds exactly
+//! The worker may be empty, or hold what it had when it was a replica before: rows that were
+//! replaced or deleted since, rows that were never chosen, and mostly rows that are still right.
+//! Afterwards it holds exactly
 //!
 //! - for each key, the highest version among a **majority** of the old replicas. Each is read after
 //!   its fence, so every chosen version is found even if one source lacks it; and
@@ -55,8 +56,8 @@ pub struct CopyJob {
 /// Runs the copy. `done` records progress even after an error, and `progress` is called whenever it
 /// changes.
 ///
-/// Replaces a source that fails by another old replica, as long as a majority is left. May be dropped at any time and
-/// run again: what the newcomer has by then is not sent again.
+/// Replaces a source that fails by another old replica, as long as a majority is left. May be
+/// dropped at any time and run again: what the newcomer has by then is not sent again.
 pub async fn copy<P: Peers>(
     peers: &P,
     job: &CopyJob,

@@ -1,18 +1,20 @@
 //! Moves workers' positions in their peers' journals without reading a journal.
 //!
-//! A put is sent to all replicas at once. So when the frontend sees a peer's journal at seq `s`, every put up to `s` has been
-//! sent to the target as well. After the longest time that a put may take, the target has either stored it or is known to
-//! have missed it. Once everything it missed is repaired, the target has all that the journal says up to `s`.
+//! A put is sent to all replicas at once. So when the frontend sees a peer's journal at seq `s`,
+//! every put up to `s` has been sent to the target as well. After the longest time that a put may
+//! take, the target has either stored it or is known to have missed it. Once everything it missed
+//! is repaired, the target has all that the journal says up to `s`.
 //!
 //! ```text
 //!  t: w1 is at 4711      t + life      the repair queue is worked off → the target's position for w1 is 4711
 //! ```
 //!
-//! The repair queue knows most of the keys that a target has missed, and repairs them once the target can be asked. That is far
-//! cheaper than reading journals, which name millions of keys under load. A delta sync reads them only for what the queue cannot
-//! know: writes that earlier frontends had under way, puts with an unknown outcome, and keys that the queue had no room for. It
-//! waits until all of these are in the journals, and reads those of the peers that can be asked. A peer that comes back later is
-//! compared as a whole, at low priority (see [`super::absences`]).
+//! The repair queue knows most of the keys that a target has missed, and repairs them once the
+//! target can be asked. That is far cheaper than reading journals, which name millions of keys
+//! under load. A delta sync reads them only for what the queue cannot know: writes that earlier
+//! frontends had under way, puts with an unknown outcome, and keys that the queue had no room for.
+//! It waits until all of these are in the journals, and reads those of the peers that can be asked.
+//! A peer that comes back later is compared as a whole, at low priority (see [`super::absences`]).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,8 +49,9 @@ pub struct Positions {
 }
 
 impl Positions {
-    /// `put_life`: the longest time from the start of a put until each replica has committed it or is known to have missed it.
-    /// `report_age`: the greatest age of a live worker's last heartbeat.
+    /// `put_life`: the longest time from the start of a put until each replica has committed it or
+    /// is known to have missed it. `report_age`: the greatest age of a live worker's last
+    /// heartbeat.
     pub fn new(put_life: Duration, report_age: Duration) -> Self {
         Self { put_life, report_age, targets: BTreeMap::new() }
     }
@@ -88,7 +91,8 @@ impl Positions {
         }
     }
 
-    /// The target may have missed writes that the queue does not know. Its peers commit them by `ended`, if at all.
+    /// The target may have missed writes that the queue does not know. Its peers commit them by
+    /// `ended`, if at all.
     pub fn lost_track(&mut self, target: WorkerIx, ended: Duration) {
         if let Some(target) = self.targets.get_mut(&target) {
             target.shown = target.shown.max(ended + self.report_age);
@@ -113,15 +117,16 @@ impl Positions {
         self.targets.get(&target).and_then(|target| target.due).is_some_and(|due| due <= now)
     }
 
-    /// A delta sync with all peers, begun at `began`, has ended. If something was not in the journals by then, another one is due.
+    /// A delta sync with all peers, begun at `began`, has ended. If something was not in the
+    /// journals by then, another one is due.
     pub fn synced(&mut self, target: WorkerIx, began: Duration) {
         if let Some(target) = self.targets.get_mut(&target) {
             target.due = (began < target.shown).then_some(target.shown);
         }
     }
 
-    /// Positions that were confirmed since the last call, for the targets to store. One that gets lost does no harm: later ones
-    /// replace it.
+    /// Positions that were confirmed since the last call, for the targets to store. One that gets
+    /// lost does no harm: later ones replace it.
     pub fn take_confirmed(&mut self) -> Vec<(WorkerIx, Vec<Position>)> {
         let positions = |(worker, target): (&WorkerIx, &mut Target)| {
             let confirmed = std::mem::take(&mut target.confirmed).into_iter();

@@ -95,17 +95,19 @@ impl Ended {
     }
 }
 
-/// A partition that has lost a replica is one failure away from losing its quorum. Its copies may use this many times the
-/// usual number of tasks ...
+/// A partition that has lost a replica is one failure away from losing its quorum. Its copies may
+/// use this many times the usual number of tasks ...
 const URGENT: usize = 2;
 /// ... while a copy that a person has ordered can wait: it gets the usual number divided by this.
 const PLANNED: usize = 2;
-/// After the scrub of a partition with a restarted replica, the next scrub waits this many times as long as that one took.
+/// After the scrub of a partition with a restarted replica, the next scrub waits this many times as
+/// long as that one took.
 const PAUSE_FACTOR: u32 = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Tuning {
-    /// The most tasks at once, in all and for each worker. [`URGENT`] and [`PLANNED`] change it for copies.
+    /// The most tasks at once, in all and for each worker. [`URGENT`] and [`PLANNED`] change it for
+    /// copies.
     pub at_once: usize,
     pub at_once_per_worker: usize,
     /// Time between two scrubs. Scrubbing the whole ring takes 1024 times as long.
@@ -207,8 +209,8 @@ impl Schedule {
         self.wait(Kind::Touched, Work::Compare { partition });
     }
 
-    /// A comparison has met keys that were being written. The partition is compared again after a pause, so that it does not
-    /// keep other partitions waiting.
+    /// A comparison has met keys that were being written. The partition is compared again after a
+    /// pause, so that it does not keep other partitions waiting.
     pub fn unsettled(&mut self, partition: PartitionId, now: Duration) {
         let later = Waiting { failures: 0, not_before: now + self.tuning.retry_after };
         self.waiting.entry((Kind::Touched, Work::Compare { partition })).or_insert(later);
@@ -219,7 +221,8 @@ impl Schedule {
         self.partitions_of(worker).into_iter().for_each(|partition| self.touched(partition));
     }
 
-    /// The worker has started again. It should lack nothing, so its partitions are only scrubbed sooner.
+    /// The worker has started again. It should lack nothing, so its partitions are only scrubbed
+    /// sooner.
     pub fn started(&mut self, worker: WorkerIx) {
         for partition in self.partitions_of(worker) {
             let place = &mut self.places[partition.index()];
@@ -256,7 +259,8 @@ impl Schedule {
         self.waiting.entry((kind, work)).or_default();
     }
 
-    /// The next task, if one may begin now. `usable` says whether a worker can be asked; it is called for each waiting task.
+    /// The next task, if one may begin now. `usable` says whether a worker can be asked; it is
+    /// called for each waiting task.
     pub fn next(&mut self, now: Duration, usable: impl Fn(WorkerIx) -> bool) -> Option<Task> {
         if self.under_way >= URGENT * self.tuning.at_once {
             return None;
@@ -317,7 +321,8 @@ impl Schedule {
             return None;
         }
         let works = PartitionId::all().map(|partition| Work::Compare { partition });
-        // A failed comparison waits among the other tasks; the scrub goes on with the next partition.
+        // A failed comparison waits among the other tasks; the scrub goes on with the next
+        // partition.
         let in_turn = works.filter(|work| !self.waiting.contains_key(&(Kind::Touched, *work)));
         let startable = in_turn.filter(|work| self.may_begin(*work, usable));
         startable.min_by_key(|work| work.partition().map(|partition| self.places[partition.index()].compared))

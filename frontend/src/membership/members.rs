@@ -57,7 +57,8 @@ pub enum Standing {
     Lost,
 }
 
-/// All workers at one moment, sorted by id: the members of the configuration, seen or not, and the spares.
+/// All workers at one moment, sorted by id: the members of the configuration, seen or not, and the
+/// spares.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct MembersView {
     pub workers: Vec<WorkerView>,

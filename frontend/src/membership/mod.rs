@@ -153,7 +153,8 @@ pub struct MembershipHandle {
 }
 
 /// Opens the gRPC listener and begins to form the cluster of `config.workers`. Returns at once: see
-/// [`MembershipHandle::ring`] and [`MembershipHandle::formation`]. The listener serves `routes` too.
+/// [`MembershipHandle::ring`] and [`MembershipHandle::formation`]. The listener serves `routes`
+/// too.
 pub async fn start(
     config: &Config,
     incarnation: Incarnation,
@@ -233,8 +234,9 @@ impl MembershipHandle {
         self.embedded.formation()
     }
 
-    /// All workers, with a new view after every beat, registration and change of a verdict. Ages are those of the
-    /// moment the view was taken; for current ones see [`MembershipHandle::members_now`].
+    /// All workers, with a new view after every beat, registration and change of a verdict. Ages
+    /// are those of the moment the view was taken; for current ones see
+    /// [`MembershipHandle::members_now`].
     pub fn subscribe(&self) -> watch::Receiver<Arc<MembersView>> {
         self.shared.view.subscribe()
     }

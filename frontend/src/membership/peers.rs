@@ -20,8 +20,8 @@ use tonic::{Request, Response, Status};
 use super::members::Registered;
 use crate::config::Secret;
 
-/// The largest answer, in bytes: two configurations of [`tercet_common::ring::MEMBERS_MAX`] members, of up to 200 bytes
-/// each, and 1024 rows of up to 50.
+/// The largest answer, in bytes: two configurations of [`tercet_common::ring::MEMBERS_MAX`]
+/// members, of up to 200 bytes each, and 1024 rows of up to 50.
 const ANSWER_BYTES_MAX: usize = 512 * 1024;
 
 pub(super) struct Peers {

@@ -1,8 +1,9 @@
 //! The Controller service: heartbeat streams of workers.
 //!
-//! A stream is driven by its reader: the next reply is produced from the next beat, so a worker that does not read its
-//! replies stops being read, and nothing is queued. Limits come first: the secret before the stream, the message size
-//! in the decoder, every field in [`Beat::from_wire`], a deadline on every wait.
+//! A stream is driven by its reader: the next reply is produced from the next beat, so a worker
+//! that does not read its replies stops being read, and nothing is queued. Limits come first: the
+//! secret before the stream, the message size in the decoder, every field in [`Beat::from_wire`], a
+//! deadline on every wait.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use super::members::{RegisterError, Session, Standing, WORKERS_MAX};
 use super::shared::Shared;
 use crate::config::Secret;
 
-/// Heartbeat streams at a time: two per worker, so that a reconnect does not wait for the end of the old one.
+/// Heartbeat streams at a time: two per worker, so that a reconnect does not wait for the end of
+/// the old one.
 const STREAMS_MAX: usize = 2 * WORKERS_MAX;
 
 pub(super) struct ControllerService {

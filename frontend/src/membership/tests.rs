@@ -1,4 +1,5 @@
-//! Membership with real sockets: workers that beat when the test says so, and that keep the register.
+//! Membership with real sockets: workers that beat when the test says so, and that keep the
+//! register.
 
 mod real;
 

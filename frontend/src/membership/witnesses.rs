@@ -474,7 +474,8 @@ mod tests {
         assert_eq!(judge(&mut witnesses, &mark("w1", 5, 50), Some(&config)), Soundness::Sound);
         witnesses.saw(&mark("w1", 5, 50), false);
         assert!(!witnesses.wants_recall(&voter("w2")), "all that is wanted is known");
-        // Another frontend lets it vote up to seq 80, and tells the others. Its disk is set back to seq 60.
+        // Another frontend lets it vote up to seq 80, and tells the others. Its disk is set back to
+        // seq 60.
         witnesses.asks(voter("w3"));
         witnesses.started(&voter("w1"));
         let set_back = mark("w1", 6, 60);

@@ -1,4 +1,5 @@
-//! A link to one worker: bidirectional streams that carry batches, kept up for as long as the frontend lives.
+//! A link to one worker: bidirectional streams that carry batches, kept up for as long as the
+//! frontend lives.
 //!
 //! ```text
 //! core ── push ──▶ lane ─── everything that may go, one batch ──▶ stream ──▶ worker
@@ -363,7 +364,8 @@ impl Link {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW);
-        // A connection per lane: a large value must not hold up the small ones in the socket either.
+        // A connection per lane: a large value must not hold up the small ones in the socket
+        // either.
         let small = endpoint.connect_with_connector(grpc::connector(tls.cloned())).await?;
         let bulk = endpoint.connect_with_connector(grpc::connector(tls.cloned())).await?;
         *self.channel.lock() = Some(bulk.clone());

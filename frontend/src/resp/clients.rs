@@ -1,4 +1,5 @@
-//! The connected clients: what CLIENT LIST shows, and the way to reach a connection from outside its task.
+//! The connected clients: what CLIENT LIST shows, and the way to reach a connection from outside
+//! its task.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,15 +1,16 @@
 //! One connection: bytes in, commands started, replies in order, bytes out.
 //!
-//! The connection is one future that is polled by hand rather than a `select!` of halves: a step reads only when
-//! there is nothing to start, starts only when the pipeline has room, and writes only when no more replies are
-//! ready, so a batch of replies costs one system call. Between polls an idle connection owns no buffers: input is
-//! read into a buffer of the thread and only what is incomplete is kept.
+//! The connection is one future that is polled by hand rather than a `select!` of halves: a step
+//! reads only when there is nothing to start, starts only when the pipeline has room, and writes
+//! only when no more replies are ready, so a batch of replies costs one system call. Between polls
+//! an idle connection owns no buffers: input is read into a buffer of the thread and only what is
+//! incomplete is kept.
 //!
-//! Bounds: what may be in flight ([`Pipeline`]), what all large values together may take ([`Line`]), what may wait to be
-//! sent and for how long ([`Output`]), what all clients together may have sent of commands that are not complete or
-//! wait for room ([`PARTIAL_BYTES_MAX`]). Where a bound is reached
-//! the next stage back stops, down to the socket, and TCP slows the client; only the last bound ends connections, for
-//! commands that wait for their own rest would wait for ever.
+//! Bounds: what may be in flight ([`Pipeline`]), what all large values together may take
+//! ([`Line`]), what may wait to be sent and for how long ([`Output`]), what all clients together
+//! may have sent of commands that are not complete or wait for room ([`PARTIAL_BYTES_MAX`]). Where
+//! a bound is reached the next stage back stops, down to the socket, and TCP slows the client; only
+//! the last bound ends connections, for commands that wait for their own rest would wait for ever.
 
 mod moving;
 
@@ -59,8 +60,9 @@ pub const PARTIAL_BYTES_MAX: usize = 1024 * 1024 * 1024;
 pub const PARTIAL_BYTES_FREE: usize = 1024 * 1024;
 /// Steps without a pause; then other connections of the thread have their turn.
 const STEPS_MAX: usize = 8;
-/// After a protocol error the connection is closed for writing, and what still arrives is thrown away for this long:
-/// closing at once would reset the connection, and the error might never be read.
+/// After a protocol error the connection is closed for writing, and what still arrives is thrown
+/// away for this long: closing at once would reset the connection, and the error might never be
+/// read.
 const LINGER: Duration = Duration::from_secs(1);
 
 const TOO_MUCH: &str = "BUSY too many bytes of incomplete commands are held; nothing was done";
@@ -100,7 +102,8 @@ struct Held {
     words: Vec<Bytes>,
     /// Set once it has been computed.
     footprint: Option<Footprint>,
-    /// Until when it is paused, or waits for room for its value; otherwise it waits for the pipeline.
+    /// Until when it is paused, or waits for room for its value; otherwise it waits for the
+    /// pipeline.
     until: Option<Instant>,
     /// Its size, if it waits for room.
     large: usize,
@@ -171,7 +174,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self
     }
 
-    /// Serves the connection until it ends. Dropping the future abandons it: what was started goes on, unanswered.
+    /// Serves the connection until it ends. Dropping the future abandons it: what was started goes
+    /// on, unanswered.
     pub async fn run(mut self) -> End {
         std::future::poll_fn(|cx| self.poll(cx)).await
     }
@@ -745,8 +749,8 @@ pub(crate) fn read_into<S: AsyncRead + Unpin>(
     })
 }
 
-/// The start of an HTTP request, or its second line: somebody makes a browser speak to a store (cross-protocol
-/// scripting). As in Redis it is not answered.
+/// The start of an HTTP request, or its second line: somebody makes a browser speak to a store
+/// (cross-protocol scripting). As in Redis it is not answered.
 fn speaks_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
 }

@@ -1,8 +1,9 @@
 //! From replies to bytes, in RESP2 or RESP3.
 //!
-//! What nearly every reply consists of (`+OK`, integers, bulk strings, nulls, array headers) is written without an
-//! allocation. Errors, booleans and verbatim strings go through the redis-protocol crate; so do not its maps, which are
-//! hash maps and would shuffle the fields of INFO-like answers.
+//! What nearly every reply consists of (`+OK`, integers, bulk strings, nulls, array headers) is
+//! written without an allocation. Errors, booleans and verbatim strings go through the
+//! redis-protocol crate; so do not its maps, which are hash maps and would shuffle the fields of
+//! INFO-like answers.
 
 use bytes::{BufMut, BytesMut};
 use redis_protocol::resp2::encode as resp2;
@@ -78,8 +79,8 @@ pub(super) fn encode_push_of_strings(items: &[&[u8]], version: Version, out: &mu
     items.iter().for_each(|item| bulk(item, out));
 }
 
-/// An error line is the same in both versions. Texts may quote what a client sent, so CR and LF are taken out here,
-/// once for all.
+/// An error line is the same in both versions. Texts may quote what a client sent, so CR and LF are
+/// taken out here, once for all.
 fn error(text: &str, out: &mut BytesMut) {
     let clean = if text.contains(['\r', '\n']) {
         std::borrow::Cow::Owned(text.replace(['\r', '\n'], " "))

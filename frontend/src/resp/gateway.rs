@@ -30,7 +30,8 @@ pub const REDIS_VERSION: &str = "7.2.4";
 /// How old the cluster's state in INFO may be.
 const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// A command of several values (MSET) may be this many times as long as the longest value, and at most 1 GiB.
+/// A command of several values (MSET) may be this many times as long as the longest value, and at
+/// most 1 GiB.
 const VALUES_PER_COMMAND: usize = 4;
 
 pub struct Gateway {
@@ -106,8 +107,8 @@ impl Gateway {
         Limits { authenticated, bulk_bytes_max, command_bytes_max }
     }
 
-    /// The cluster as it was at most [`STATUS_AGE_MAX`] ago. To look at it costs a walk over all partitions, and many
-    /// clients begin with INFO.
+    /// The cluster as it was at most [`STATUS_AGE_MAX`] ago. To look at it costs a walk over all
+    /// partitions, and many clients begin with INFO.
     pub fn recent_status(&self, now: Instant) -> Arc<ClusterStatus> {
         let mut kept = self.status.lock();
         match &*kept {
@@ -154,7 +155,8 @@ impl Gateway {
         }
     }
 
-    /// Whether to warn of HTTP on the RESP port now: as in Redis, once a minute, for every page load makes many.
+    /// Whether to warn of HTTP on the RESP port now: as in Redis, once a minute, for every page
+    /// load makes many.
     pub fn may_warn_of_http(&self) -> bool {
         let (now, last) = (unix_seconds(), self.http_warned_at.load(Ordering::Relaxed));
         let claim =

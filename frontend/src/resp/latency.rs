@@ -24,7 +24,8 @@ pub struct Series {
     pub worst_millis: i64,
 }
 
-/// Redis's latency monitor for the events `command` and `fast-command`. Off while the threshold is 0.
+/// Redis's latency monitor for the events `command` and `fast-command`. Off while the threshold
+/// is 0.
 #[derive(Default)]
 pub struct Monitor {
     threshold_ms: AtomicI64,
@@ -94,7 +95,8 @@ impl Histogram {
         self.0.iter().map(|bin| bin.load(Ordering::Relaxed)).sum()
     }
 
-    /// The upper bound, in microseconds, of the bin in which this share (0 to 1) of the durations ends.
+    /// The upper bound, in microseconds, of the bin in which this share (0 to 1) of the durations
+    /// ends.
     pub fn percentile(&self, share: f64) -> u64 {
         let rank = ((self.count() as f64 * share).ceil() as u64).max(1);
         let mut seen = 0;
@@ -107,7 +109,8 @@ impl Histogram {
         0
     }
 
-    /// Upper bounds that are powers of two, with the number of durations up to each, where the number grows.
+    /// Upper bounds that are powers of two, with the number of durations up to each, where the
+    /// number grows.
     pub fn cumulative(&self) -> Vec<(u64, u64)> {
         let (mut seen, mut shown, mut out) = (0, 0, Vec::new());
         for (at, bin) in self.0.iter().enumerate() {

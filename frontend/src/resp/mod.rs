@@ -6,8 +6,8 @@
 //!    └─bytes── encode ◀─reply, in order── pipeline ◀┘
 //! ```
 //!
-//! `server` accepts, `connection` runs one client, `gateway` is what they share. Commands live in `command`, a file
-//! each or a file per family, and see no bytes of the protocol.
+//! `server` accepts, `connection` runs one client, `gateway` is what they share. Commands live in
+//! `command`, a file each or a file per family, and see no bytes of the protocol.
 
 mod access;
 pub mod acl;

@@ -46,7 +46,8 @@ impl Queue {
 
 /// Watched keys with their versions.
 ///
-/// Shared with the WATCH that looks them up: the next command of the connection begins when that has ended.
+/// Shared with the WATCH that looks them up: the next command of the connection begins when that
+/// has ended.
 #[derive(Clone, Default)]
 pub struct Watching(Arc<Mutex<Watches>>);
 

@@ -10,8 +10,8 @@ use tokio::io::AsyncWrite;
 
 /// While more than this waits to be sent, no reply is added and no command is read.
 pub const OUTPUT_BYTES_MAX: usize = 1024 * 1024;
-/// A client must take [`OUTPUT_BYTES_MAX`], or all there is, within this time. So a slow line may fetch large values,
-/// and a client that takes a byte now and then may not stay.
+/// A client must take [`OUTPUT_BYTES_MAX`], or all there is, within this time. So a slow line may
+/// fetch large values, and a client that takes a byte now and then may not stay.
 pub const SLOW_READER_DEADLINE: Duration = Duration::from_secs(60);
 
 /// See the module.

@@ -1,8 +1,9 @@
 //! The commands of one connection that are under way, in the order of their arrival.
 //!
-//! Replies leave in this order, so only the front one is ever waited for. Nothing is lost by that: a data command has
-//! submitted its operation when it is started, and the coordinator works on all of them at once. A data command on one
-//! key must be one operation: a second one, submitted later, could be overtaken.
+//! Replies leave in this order, so only the front one is ever waited for. Nothing is lost by that:
+//! a data command has submitted its operation when it is started, and the coordinator works on all
+//! of them at once. A data command on one key must be one operation: a second one, submitted later,
+//! could be overtaken.
 //!
 //! ```text
 //! SET a ─┐ overlap: one key each; the engine keeps the order of writes, and of reads behind a write
@@ -12,9 +13,10 @@
 //! SCAN ──┘ a barrier: waits for all before it, and all after it wait
 //! ```
 //!
-//! The number in flight is bounded by a window that shrinks when replies are large, so that a thousand GETs of large
-//! values do not pile up before a client that does not read; and when they are late, so that under overload commands
-//! wait in their sockets, where nobody's deadline runs yet, rather than in the coordinator.
+//! The number in flight is bounded by a window that shrinks when replies are large, so that a
+//! thousand GETs of large values do not pile up before a client that does not read; and when they
+//! are late, so that under overload commands wait in their sockets, where nobody's deadline runs
+//! yet, rather than in the coordinator.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
@@ -39,7 +41,8 @@ const WINDOW_START: usize = 8;
 const SMALL_REPLY_BYTES: usize = 16 * 1024;
 /// What all replies in flight should take together if they are like the last one.
 const REPLIES_BYTES_TARGET: usize = 16 * 1024 * 1024;
-/// A reply that takes longer is late. A distant quorum does not need as long, and clients wait for several times more.
+/// A reply that takes longer is late. A distant quorum does not need as long, and clients wait for
+/// several times more.
 const LATE: Duration = Duration::from_millis(500);
 /// Late replies leave a window of so many: enough where it is not the load that makes them late.
 const LATE_WINDOW_MIN: usize = 32;
@@ -371,7 +374,8 @@ mod tests {
         assert_eq!(pipeline.window, 1_000);
     }
 
-    /// Under a flood, a hundred thousand commands were taken in, and those that waited longest ended as uncertain.
+    /// Under a flood, a hundred thousand commands were taken in, and those that waited longest
+    /// ended as uncertain.
     #[test]
     fn late_replies_narrow_the_window_to_what_is_of_use() {
         let mut pipeline = Pipeline::new(1_000);

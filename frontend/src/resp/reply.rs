@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-/// A reply in RESP3 terms. The encoder narrows it for RESP2 clients: maps and sets become arrays, doubles bulk
-/// strings, booleans integers, nulls the null bulk string.
+/// A reply in RESP3 terms. The encoder narrows it for RESP2 clients: maps and sets become arrays,
+/// doubles bulk strings, booleans integers, nulls the null bulk string.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
     /// `+OK`

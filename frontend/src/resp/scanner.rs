@@ -1,10 +1,11 @@
 //! From bytes to commands.
 //!
-//! Clients send flat arrays of bulk strings, or lines of text ("inline commands", for people with telnet); nothing else
-//! is a command (RESP specification, "Sending commands to a Redis server"). The scanner accepts exactly these two. It
-//! cannot nest, keeps its place between reads (no byte is looked at twice), allocates for what has arrived and never
-//! for what was merely announced, and refuses what is over a limit before buffering it. Limits and error texts are
-//! those of Redis 7.2; three departures are stricter: length lines and bulk strings must end in CRLF, a command has a
+//! Clients send flat arrays of bulk strings, or lines of text ("inline commands", for people with
+//! telnet); nothing else is a command (RESP specification, "Sending commands to a Redis server").
+//! The scanner accepts exactly these two. It cannot nest, keeps its place between reads (no byte is
+//! looked at twice), allocates for what has arrived and never for what was merely announced, and
+//! refuses what is over a limit before buffering it. Limits and error texts are those of Redis 7.2;
+//! three departures are stricter: length lines and bulk strings must end in CRLF, a command has a
 //! total bound, and at most a million arguments (Redis: 2^31 - 1).
 //!
 //! ```text
@@ -25,11 +26,12 @@ pub const ARGS_MAX: usize = 1024 * 1024;
 pub const UNAUTHENTICATED_ARGS_MAX: usize = 10;
 /// The longest argument before AUTH.
 pub const UNAUTHENTICATED_BULK_BYTES_MAX: usize = 16 * 1024;
-/// Arguments from this size on share the read buffer; smaller ones are copied, so that a key that lives on for a while
-/// does not keep a whole buffer alive.
+/// Arguments from this size on share the read buffer; smaller ones are copied, so that a key that
+/// lives on for a while does not keep a whole buffer alive.
 const SHARED_BULK_BYTES_MIN: usize = 64 * 1024;
-/// Arguments up to this size are copied into a chunk that they share: most commands are made of nothing else, and an
-/// allocation for each word would cost more than all the rest of scanning. Whoever keeps such a word for long keeps a chunk.
+/// Arguments up to this size are copied into a chunk that they share: most commands are made of
+/// nothing else, and an allocation for each word would cost more than all the rest of scanning.
+/// Whoever keeps such a word for long keeps a chunk.
 const SMALL_BULK_BYTES_MAX: usize = 128;
 const CHUNK_BYTES: usize = 512;
 /// The most arguments that room is made for before they have come.
@@ -110,7 +112,8 @@ impl Default for Scanner {
 }
 
 impl Scanner {
-    /// The next command (its name first, never empty), taken off the buffer; `None`: more bytes are needed.
+    /// The next command (its name first, never empty), taken off the buffer; `None`: more bytes are
+    /// needed.
     ///
     /// After an error the stream is lost: do not call again.
     pub fn next(&mut self, buf: &mut BytesMut, limits: &Limits) -> Result<Option<Vec<Bytes>>, ProtocolError> {
@@ -324,7 +327,8 @@ mod tests {
         out
     }
 
-    /// Small arguments share chunks, others have buffers of their own; a chunk ends in the middle of a command.
+    /// Small arguments share chunks, others have buffers of their own; a chunk ends in the middle
+    /// of a command.
     #[test]
     fn arguments_around_the_size_of_a_chunk_come_out_as_they_went_in() {
         let sizes =

@@ -136,8 +136,8 @@ pub(crate) fn admit(gateway: &Gateway, peer: &Peer) -> Result<(), &'static [u8]>
     Err(text)
 }
 
-/// Why a client is not let in: the text for it and the label for the metric. Protected mode looks at where the client
-/// comes from, as Redis does, so the host itself is served on any bind.
+/// Why a client is not let in: the text for it and the label for the metric. Protected mode looks
+/// at where the client comes from, as Redis does, so the host itself is served on any bind.
 fn refusal(gateway: &Gateway, remote: IpAddr) -> Option<(&'static [u8], &'static str)> {
     if gateway.clients.len() >= gateway.clients_max.load(Ordering::Relaxed) {
         return Some((TOO_MANY_CLIENTS, "limit"));

@@ -15,7 +15,8 @@ const ARG_BYTES_MAX: usize = 128;
 /// What `slowlog-max-len` may be set to.
 pub const LEN_MAX: i64 = 1_000_000;
 
-/// The words of a command that is under way, for an entry that may be made of it. Shares their bytes.
+/// The words of a command that is under way, for an entry that may be made of it. Shares their
+/// bytes.
 #[derive(Debug, Clone, Default)]
 pub struct Words {
     kept: SmallVec<[Bytes; 3]>,

@@ -201,7 +201,8 @@ impl Stats {
         }
     }
 
-    /// Counts `keyspace_hits` and `keyspace_misses` of a read that succeeded, as far as its answer tells them.
+    /// Counts `keyspace_hits` and `keyspace_misses` of a read that succeeded, as far as its answer
+    /// tells them.
     pub fn count_lookups(&self, entry: &Entry, reply: &Reply, keys: usize) {
         if keys == 0 || !entry.has(Flag::ReadOnly) {
             return;
@@ -234,7 +235,8 @@ impl Stats {
         self.client_bytes_out.increment(bytes as u64);
     }
 
-    /// Called about once a second: INFO's `instantaneous_*` are the rates between the last two calls.
+    /// Called about once a second: INFO's `instantaneous_*` are the rates between the last two
+    /// calls.
     pub fn sample(&self, now: Instant) {
         let mut last = self.rate.lock();
         let seconds = now.saturating_duration_since(last.at).as_secs_f64().max(0.001);

@@ -1,11 +1,12 @@
 //! Who may ask: protected mode, logins, and what browsers must not be made to do.
 //!
-//! A store on `127.0.0.1` without a password is still within reach of every web page that its user opens.
-//! Three things keep pages out: there are no CORS headers, so a page cannot read answers of another origin;
-//! writes that a browser sends for another site are refused (Fetch Metadata, or else `Origin`); and a
-//! loopback listener answers only to an address or `localhost` in `Host`, so that a hostile name that
-//! resolves to 127.0.0.1 gains nothing (DNS rebinding). A Bearer token needs none of that, because no
-//! browser adds it by itself. Browsers do repeat Basic credentials, so only our own pages may write with them.
+//! A store on `127.0.0.1` without a password is still within reach of every web page that its user
+//! opens. Three things keep pages out: there are no CORS headers, so a page cannot read answers of
+//! another origin; writes that a browser sends for another site are refused (Fetch Metadata, or
+//! else `Origin`); and a loopback listener answers only to an address or `localhost` in `Host`, so
+//! that a hostile name that resolves to 127.0.0.1 gains nothing (DNS rebinding). A Bearer token
+//! needs none of that, because no browser adds it by itself. Browsers do repeat Basic credentials,
+//! so only our own pages may write with them.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -44,7 +45,8 @@ impl Access {
         }
     }
 
-    /// Tries to read the stored users, unless that has been done. [`Self::admit`] copes with a failure.
+    /// Tries to read the stored users, unless that has been done. [`Self::admit`] copes with a
+    /// failure.
     pub(super) async fn prepare(&self, endpoint: Endpoint) {
         if !self.users.is_loaded() && !endpoint.is_open() {
             let _ = Box::pin(self.users.load_for(is_diagnostic(endpoint))).await;
@@ -197,8 +199,8 @@ fn may_be_a_link(headers: &HeaderMap) -> bool {
     (is_browser || headers.contains_key("sec-fetch-site")) && authorization(headers, b"bearer ").is_none()
 }
 
-/// Browsers send `Sec-Fetch-Site` to loopback addresses and `Origin` with every write; other clients send
-/// neither.
+/// Browsers send `Sec-Fetch-Site` to loopback addresses and `Origin` with every write; other
+/// clients send neither.
 fn is_cross_site(headers: &HeaderMap, host: Option<&str>) -> bool {
     if let Some(site) = headers.get("sec-fetch-site") {
         return site == "cross-site";

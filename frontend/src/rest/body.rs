@@ -74,8 +74,9 @@ pub(super) struct Received {
     pub(super) reserved: Reserved,
 }
 
-/// Reads a body of at most `bytes_max`. A declared length above that is refused before the first byte is read
-/// (and before `100 Continue` is sent); memory is reserved as bytes arrive, not as they are promised.
+/// Reads a body of at most `bytes_max`. A declared length above that is refused before the first
+/// byte is read (and before `100 Continue` is sent); memory is reserved as bytes arrive, not as
+/// they are promised.
 pub(super) async fn receive(
     mut body: Body,
     bytes_max: usize,
@@ -120,7 +121,8 @@ pub(super) fn respond(content_type: HeaderValue, body: Bytes, held: Reserved) ->
     response
 }
 
-/// A body of pieces whose whole length is known, so that a large value is not copied to be framed by text.
+/// A body of pieces whose whole length is known, so that a large value is not copied to be framed
+/// by text.
 pub(super) struct Pieces {
     pieces: VecDeque<Bytes>,
     left: u64,

@@ -58,7 +58,8 @@ impl FromRequestParts<Arc<App>> for Caller {
 }
 
 impl Caller {
-    /// Fails unless the caller may run `command` (as the command table names it), on `key` if it has one.
+    /// Fails unless the caller may run `command` (as the command table names it), on `key` if it
+    /// has one.
     pub(super) fn permit(&self, command: &'static str, key: Option<&Key>) -> Result<(), Problem> {
         if key.is_some_and(|key| key.database().is_hidden()) {
             return Err(Problem::new(Kind::Forbidden, "this key is Tercet's own"));

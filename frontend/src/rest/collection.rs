@@ -18,7 +18,8 @@ use tercet_common::{Content, Row, UnixMillis, Value};
 use super::json::as_text;
 use crate::coordinator::api::data_of;
 
-/// What a client is shown of a live row: a string as it is, a collection as JSON. A damaged value is shown as it is stored.
+/// What a client is shown of a live row: a string as it is, a collection as JSON. A damaged value
+/// is shown as it is stored.
 pub(super) fn shown(row: &Row, now: UnixMillis) -> Bytes {
     let value = match &row.content {
         Content::Value { data_type, data, .. } => Value::decode(*data_type, data).ok(),

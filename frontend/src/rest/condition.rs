@@ -1,10 +1,10 @@
 //! ETags and conditional requests (RFC 9110, 8.8.3 and 13).
 //!
-//! Under `/api/kv` a version's ETag is its ballot, never used twice for one key. It is weak, because
-//! answers name the replica that they come from, and so differ in their bytes. What it says of the value is
-//! exact, though; so `If-Match` takes it all the same, where RFC 9110 wants a strong one. Writes hand their
-//! conditions to the coordinator, which judges them against the version that the write would replace, so
-//! nothing gets between.
+//! Under `/api/kv` a version's ETag is its ballot, never used twice for one key. It is weak,
+//! because answers name the replica that they come from, and so differ in their bytes. What it says
+//! of the value is exact, though; so `If-Match` takes it all the same, where RFC 9110 wants a
+//! strong one. Writes hand their conditions to the coordinator, which judges them against the
+//! version that the write would replace, so nothing gets between.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use tercet_common::{Ballot, VectorClock};
@@ -47,7 +47,8 @@ pub(super) enum Verdict {
 }
 
 impl Conditions {
-    /// A condition that cannot be understood is refused: to ignore it would make the write unconditional.
+    /// A condition that cannot be understood is refused: to ignore it would make the write
+    /// unconditional.
     pub(super) fn of(headers: &HeaderMap) -> Result<Self, Problem> {
         Ok(Self {
             if_match: parse(headers, header::IF_MATCH)?,

@@ -64,10 +64,11 @@ use self::v1::media_types::{self, RecordWrites};
 use crate::coordinator::{Coordinator, OpError};
 use crate::resp::gateway::Gateway;
 
-/// How much longer than the coordinator a request waits, so that the coordinator's own, better informed
-/// answer at its deadline is the one that clients see.
+/// How much longer than the coordinator a request waits, so that the coordinator's own, better
+/// informed answer at its deadline is the one that clients see.
 const ANSWER_MARGIN: Duration = Duration::from_secs(1);
-/// Clients' lines are slower than the cluster: how much longer than an operation a body may take, its length apart.
+/// Clients' lines are slower than the cluster: how much longer than an operation a body may take,
+/// its length apart.
 const BODY_PATIENCE: u32 = 2;
 
 /// What handlers share.

@@ -70,8 +70,8 @@ impl Endpoint {
     }
 }
 
-/// How a request ended, as the label `outcome` names it. A response carries it among its extensions; one
-/// without is [`Outcome::Ok`].
+/// How a request ended, as the label `outcome` names it. A response carries it among its
+/// extensions; one without is [`Outcome::Ok`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
     Ok,
@@ -106,7 +106,8 @@ impl Outcome {
 /// The handles of all endpoints, made once.
 pub(super) struct RequestMetrics {
     endpoints: [EndpointMetrics; Endpoint::ALL.len()],
-    /// For the status page: requests other than its own, and those that the cluster could not serve.
+    /// For the status page: requests other than its own, and those that the cluster could not
+    /// serve.
     pub(super) answered: AtomicU64,
     pub(super) failed: AtomicU64,
 }

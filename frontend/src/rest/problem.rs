@@ -1,4 +1,5 @@
-//! Errors as RFC 9457 problem documents: one table of kinds, one mapping from the coordinator's errors.
+//! Errors as RFC 9457 problem documents: one table of kinds, one mapping from the coordinator's
+//! errors.
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, Uri, header};

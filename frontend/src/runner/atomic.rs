@@ -132,8 +132,8 @@ impl Atomic {
         self.transaction = None;
     }
 
-    /// Whether what was read and changed counts. If not, all has to be done again from [`Self::begin`] on;
-    /// nothing was changed.
+    /// Whether what was read and changed counts. If not, all has to be done again from
+    /// [`Self::begin`] on; nothing was changed.
     pub async fn end(&mut self, mut draft: Draft) -> Result<bool, Failure> {
         let transaction = self.transaction.take();
         if !draft.missing().is_empty() {
@@ -191,9 +191,11 @@ fn check_workers(coordinator: &Coordinator, changes: &[(Key, Change)]) -> Result
     }
 }
 
-/// Lets `work` run calls on a draft of these keys, and commits what it did, an error of its own or not.
+/// Lets `work` run calls on a draft of these keys, and commits what it did, an error of its own or
+/// not.
 ///
-/// It runs again from the start if need be, so it must decide from its arguments and the draft alone.
+/// It runs again from the start if need be, so it must decide from its arguments and the draft
+/// alone.
 pub async fn transact<T: Send + 'static>(
     coordinator: Coordinator,
     mut keys: Keys,

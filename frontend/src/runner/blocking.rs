@@ -1,7 +1,7 @@
 //! Calls whose client may wait until their keys have something to give: BLPOP, XREAD BLOCK.
 //!
-//! Such a call is run like any other, and again whenever it may get something, until it has an answer.
-//! Nothing is taken for somebody who has gone.
+//! Such a call is run like any other, and again whenever it may get something, until it has an
+//! answer. Nothing is taken for somebody who has gone.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use crate::waiters::Presence;
 
 const GONE: CommandError = CommandError::Text(std::borrow::Cow::Borrowed("ERR the client has gone"));
 
-/// Waits until the call has an answer, its time has passed, or `ended` gives another answer. Dropping the
-/// reply ends the wait.
+/// Waits until the call has an answer, its time has passed, or `ended` gives another answer.
+/// Dropping the reply ends the wait.
 pub fn start(
     coordinator: &Coordinator,
     call: Call,

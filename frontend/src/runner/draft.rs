@@ -1,8 +1,9 @@
-//! What calls make of some keys while they run one after the other, each seeing the changes of those before
-//! it.
+//! What calls make of some keys while they run one after the other, each seeing the changes of
+//! those before it.
 //!
-//! MULTI, commands over several keys and scripts all run on a draft. It knows no coordinator: who has one
-//! gives it rows as of one moment, and puts what comes out, all or nothing ([`super::atomic`]).
+//! MULTI, commands over several keys and scripts all run on a draft. It knows no coordinator: who
+//! has one gives it rows as of one moment, and puts what comes out, all or nothing
+//! ([`super::atomic`]).
 
 use std::sync::Arc;
 
@@ -108,7 +109,8 @@ impl Draft {
         Ok(reply)
     }
 
-    /// Keys that calls wanted and that are not here. If there are any, nothing of this draft counts.
+    /// Keys that calls wanted and that are not here. If there are any, nothing of this draft
+    /// counts.
     pub fn missing(&self) -> &[Key] {
         &self.missing
     }

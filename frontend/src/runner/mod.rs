@@ -33,8 +33,8 @@ use crate::coordinator::{Answer, Coordinator, Found, ReadLevel, Written};
 use crate::hub::Announcement;
 use crate::waiters::News;
 
-/// Keys that one command may name. All its operations are submitted together, so this is also what one command can
-/// put into the coordinator's queues; the coordinator's own limit lies above it.
+/// Keys that one command may name. All its operations are submitted together, so this is also what
+/// one command can put into the coordinator's queues; the coordinator's own limit lies above it.
 const KEYS_MAX: usize = 65_536;
 
 const OLD_WORKERS: CommandError = CommandError::Text(std::borrow::Cow::Borrowed(
@@ -49,8 +49,8 @@ thread_local! {
     static RANDOM: RefCell<Random> = RefCell::new(Random::new(rand::random()));
 }
 
-/// Starts a call. Its first operation is submitted when this returns (not only when the reply is polled), so that pipelined
-/// commands on one key keep their order.
+/// Starts a call. Its first operation is submitted when this returns (not only when the reply is
+/// polled), so that pipelined commands on one key keep their order.
 pub fn start(coordinator: &Coordinator, call: Call) -> Result<Pending, CommandError> {
     check_key_count(call.keys.len())?;
     if call.only_reads() {

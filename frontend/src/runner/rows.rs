@@ -10,7 +10,8 @@ use tercet_common::{Content, DataType, Row, Value};
 
 use crate::coordinator::Change;
 
-/// What a call is shown of one of its keys. `bytes`: those of a large string that it needs, see [`slice`].
+/// What a call is shown of one of its keys. `bytes`: those of a large string that it needs, see
+/// [`slice`].
 pub(super) fn slot(used: &KeyUse, row: Option<&Row>, bytes: Option<&Bytes>) -> Result<Slot, CommandError> {
     let key = used.key.clone();
     let Some((row, outline)) = row.and_then(|row| Some((row, outline(row)?))) else {

@@ -221,7 +221,8 @@ fn several_keys_change_together() {
     assert_eq!(run(&coordinator, get(&["a", "b", "c"])), Ok(Reply::array(values)));
 }
 
-/// Each call sees what those before it have done, and a key that nobody has named is locked in another round.
+/// Each call sees what those before it have done, and a key that nobody has named is locked in
+/// another round.
 #[test]
 fn calls_share_a_draft_that_grows_by_what_they_need() {
     let coordinator = Coordinator::new(MemoryEngine::new());

@@ -24,7 +24,8 @@ use crate::runner::{Failure, expiry};
 use crate::{Config, resp};
 
 const UPKEEP: Duration = Duration::from_secs(1);
-/// How long the third copies of the last writes may take. A comparison finds those that don't make it.
+/// How long the third copies of the last writes may take. A comparison finds those that don't make
+/// it.
 const LAST_COPIES_PATIENCE: Duration = Duration::from_secs(1);
 const SETTLE_POLL: Duration = Duration::from_millis(1);
 const RETRY: Duration = Duration::from_millis(20);

@@ -47,7 +47,8 @@ enum Route {
     Relay(Arc<Uplink>),
     /// They wait, because the active frontend is changing.
     Wait,
-    /// No active frontend is in reach. These gateways answer diagnostics, and the rest with LOADING.
+    /// No active frontend is in reach. These gateways answer diagnostics, and the rest with
+    /// LOADING.
     Loading(Arc<Gateways>),
 }
 

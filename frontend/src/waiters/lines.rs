@@ -1,7 +1,7 @@
 //! Who waits for which keys, in the order in which they came.
 //!
-//! Events go in, tickets of those who are called come out. Whoever is called tries to take something, and
-//! says when that is under way ([`Lines::submitted`]) and how it ended.
+//! Events go in, tickets of those who are called come out. Whoever is called tries to take
+//! something, and says when that is under way ([`Lines::submitted`]) and how it ended.
 //!
 //! ```text
 //! join ─▶ called ─ submitted ─▶ trying ─┬─ served ─▶ gone
@@ -9,10 +9,11 @@
 //!            └── a gift ── idle ◀───────┘ nothing was left
 //! ```
 //!
-//! Each gift calls one, the first who is idle; but only when whoever was called before has submitted, so that
-//! the keys' own order serves them in turn. Who takes a part of a gift changes the key and so gives the rest.
-//! Who comes looks once for itself, but not before those for whom there is a gift. Who reads entries of a
-//! stream takes nothing away, and all of these are called at once.
+//! Each gift calls one, the first who is idle; but only when whoever was called before has
+//! submitted, so that the keys' own order serves them in turn. Who takes a part of a gift changes
+//! the key and so gives the rest. Who comes looks once for itself, but not before those for whom
+//! there is a gift. Who reads entries of a stream takes nothing away, and all of these are called
+//! at once.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -33,8 +34,8 @@ pub(super) type Called = SmallVec<[Ticket; 2]>;
 pub enum Gift {
     Items,
     Members,
-    /// The stream's last id, and how many groups it has: without a change of these there is nothing new to
-    /// read.
+    /// The stream's last id, and how many groups it has: without a change of these there is nothing
+    /// new to read.
     Entries(StreamId, usize),
     /// There is no such value any more, which consumers of a stream want to hear.
     Nothing,
@@ -197,8 +198,8 @@ impl Lines {
     /// Somebody goes, served or not.
     pub(super) fn leave(&mut self, ticket: Ticket, is_served: bool) -> Called {
         let Some(waiter) = self.waiters.get(&ticket) else { return Called::new() };
-        // What was meant for somebody who goes without is for the next. So is what a consumer leaves of a
-        // stream: it gives nothing by taking a part.
+        // What was meant for somebody who goes without is for the next. So is what a consumer
+        // leaves of a stream: it gives nothing by taking a part.
         let takes_turn = !waiter.is_idle;
         let passes_on = takes_turn && (!is_served || matches!(waiter.awaited, Awaited::GroupEntries(_)));
         self.each_line(ticket, |line| {
@@ -246,8 +247,8 @@ impl Lines {
         called
     }
 
-    /// Somebody who is called looks at all its keys, so it is called for every line where it would be the
-    /// next.
+    /// Somebody who is called looks at all its keys, so it is called for every line where it would
+    /// be the next.
     fn call(&mut self, ticket: Ticket) {
         self.each_line(ticket, |line| {
             if line.awaited == Awaited::Entries {

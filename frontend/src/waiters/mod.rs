@@ -1,7 +1,7 @@
 //! Clients that wait until a key has something for them (BLPOP, XREAD BLOCK).
 //!
-//! All writes of this frontend tell of what they may have given ([`News`]). While nobody waits that costs one
-//! load.
+//! All writes of this frontend tell of what they may have given ([`News`]). While nobody waits that
+//! costs one load.
 
 mod lines;
 

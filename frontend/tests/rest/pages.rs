@@ -78,7 +78,8 @@ async fn without_a_recorder_there_are_no_metrics() {
     start().await.get("/metrics").await.problem(404, "unknown-path");
 }
 
-/// The recorder is the process's, so other tests of this binary count into it too: the test looks for growth.
+/// The recorder is the process's, so other tests of this binary count into it too: the test looks
+/// for growth.
 #[tokio::test]
 async fn requests_are_measured() {
     let handle = tercet_common::metrics::install().unwrap();

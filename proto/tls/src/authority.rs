@@ -69,8 +69,8 @@ impl Authority {
         self.issue(&self.hosts, name, params, days)
     }
 
-    /// Writes or replaces `NAME.crt` and `NAME.key` for an application. Returns the files with which
-    /// it connects.
+    /// Writes or replaces `NAME.crt` and `NAME.key` for an application. Returns the files with
+    /// which it connects.
     pub fn issue_client(&self, name: &str, days: u16) -> Result<Files, FileError> {
         self.issue(&self.clients, name, CertificateParams::default(), days)
     }
@@ -112,8 +112,8 @@ fn named(mut params: CertificateParams, name: &str, days: u16) -> CertificatePar
     params
 }
 
-/// Opens or creates one authority. The key is written first and determines the rest, so the next run
-/// completes an interrupted one.
+/// Opens or creates one authority. The key is written first and determines the rest, so the next
+/// run completes an interrupted one.
 fn issuer(dir: &Path, name: &str) -> Result<Issuer<'static, KeyPair>, FileError> {
     let paths = paths(dir, name);
     let failed = |error| FileError::new(&paths.key, error);

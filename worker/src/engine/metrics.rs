@@ -1,4 +1,5 @@
-//! The engine's metric handles, looked up once. What concerns the database itself is measured by the store.
+//! The engine's metric handles, looked up once. What concerns the database itself is measured by
+//! the store.
 
 use metrics::{Counter, Gauge, Histogram};
 use tercet_common::ReplicaReply;

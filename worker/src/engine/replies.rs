@@ -1,7 +1,8 @@
 //! Answers on their way to one stream.
 //!
-//! The engine pushes whatever became ready; the stream's sender takes all that is there as one batch. While the
-//! transport is busy, answers gather, so batches grow with the load and no timer is needed.
+//! The engine pushes whatever became ready; the stream's sender takes all that is there as one
+//! batch. While the transport is busy, answers gather, so batches grow with the load and no timer
+//! is needed.
 
 use std::collections::VecDeque;
 
@@ -196,7 +197,8 @@ mod tests {
         assert_eq!(queue.expect(1), 0);
     }
 
-    /// A refusal costs the caller nothing, so a caller that takes no answers could pile them up without end.
+    /// A refusal costs the caller nothing, so a caller that takes no answers could pile them up
+    /// without end.
     #[test]
     fn refusals_that_nobody_takes_fill_the_queue_too() {
         let queue = ReplyQueue::default();

@@ -40,7 +40,8 @@ impl Traces {
         }
     }
 
-    /// Starts a span for each traced put that this batch stores, by itself or merged into a later one.
+    /// Starts a span for each traced put that this batch stores, by itself or merged into a later
+    /// one.
     pub(super) fn commit(&self, batch: &CommitBatch) -> Commit {
         let is_stored = |(place, ballot): (Place, Ballot)| {
             let found = batch.rows.binary_search_by_key(&place, |write| write.place);

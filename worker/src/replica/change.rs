@@ -8,7 +8,8 @@
 //! - A change enters the barrier like a write and waits at it like a prepare. So prepares wait for
 //!   changes, and the changes of one partition run one at a time, in order.
 //! - A change with no durable effect is not sent to the store. It succeeds when its turn comes.
-//! - What a change touched is dropped from the cache, and a commit that raced it does not fill the cache.
+//! - What a change touched is dropped from the cache, and a commit that raced it does not fill the
+//!   cache.
 //! - While a copy is beginning, flushes are refused: the copy sets the flush ballot and must not
 //!   undo a later one.
 //! - Once a copy has finished, no further copy is accepted in that epoch.
@@ -107,8 +108,8 @@ impl ChangeQueue {
 }
 
 impl Replica {
-    /// The next change; `None` when none may start. Several may be under way, each on another partition. Call
-    /// [`Self::on_change`] when it has ended.
+    /// The next change; `None` when none may start. Several may be under way, each on another
+    /// partition. Call [`Self::on_change`] when it has ended.
     pub fn next_change(&mut self) -> Option<(ChangeId, PartitionChange)> {
         while self.work().change {
             let change = self.changes.waiting.pop_front()?;

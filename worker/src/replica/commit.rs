@@ -272,8 +272,8 @@ impl Replica {
         }
     }
 
-    /// The next transaction; `None` when nothing waits. Several may be under way. Call [`Self::on_commit`] when it
-    /// has ended.
+    /// The next transaction; `None` when nothing waits. Several may be under way. Call
+    /// [`Self::on_commit`] when it has ended.
     pub fn next_commit(&mut self) -> Option<(CommitId, CommitBatch)> {
         if !self.work().commit {
             return None;

@@ -12,21 +12,24 @@
 //!              └─────────┘ ──▶ next_change    ─▶ database ─▶ on_change
 //! ```
 //!
-//! The golden rule: *refused* means not applied, and never will be; *stored* means durable; everything else
-//! is *unknown*. The rules in short; their reasons are in `docs/protocol.md#ballots-and-promises`:
+//! The golden rule: *refused* means not applied, and never will be; *stored* means durable;
+//! everything else is *unknown*. The rules in short; their reasons are in
+//! `docs/protocol.md#ballots-and-promises`:
 //!
 //! - A promise binds from its arrival. It is answered once it is durable **and** every earlier
 //!   write has ended; otherwise a write that had passed its check could commit after the answer.
 //! - A write raises the promise to its own term, in the same transaction.
-//! - The cache changes only after COMMIT, and a read fills it only if no commit ended in its partition meanwhile.
+//! - The cache changes only after COMMIT, and a read fills it only if no commit ended in its
+//!   partition meanwhile.
 //! - A partition is served only in the epoch that the current configuration gives it. Holding a
 //!   configuration binds like a promise of that epoch.
 //! - A newcomer shows nothing of its own from before its epoch until the copy has passed it.
 //! - A commit with an unknown outcome closes the replica. Nothing is served until the store is
 //!   reopened, which ends any leftover transaction.
 //!
-//! Example: `a@1.1.7` waits for its commit when `prepare(term 2)` arrives. From now on term 1 is refused. When `a` is
-//! committed and the promise is durable, the prepare is answered with a vector that includes `a`.
+//! Example: `a@1.1.7` waits for its commit when `prepare(term 2)` arrives. From now on term 1 is
+//! refused. When `a` is committed and the promise is durable, the prepare is answered with a vector
+//! that includes `a`.
 
 mod barrier;
 mod cache;

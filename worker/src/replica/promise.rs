@@ -151,8 +151,8 @@ impl Replica {
         }
     }
 
-    /// The promises to persist now, sorted; `None` while a call is under way or nothing waits for one. Call
-    /// [`Self::on_promises`] when it has ended.
+    /// The promises to persist now, sorted; `None` while a call is under way or nothing waits for
+    /// one. Call [`Self::on_promises`] when it has ended.
     pub fn next_promises(&mut self) -> Option<Vec<(PartitionId, Promise)>> {
         if !self.work().promises {
             return None;

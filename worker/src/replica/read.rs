@@ -62,8 +62,8 @@ impl Replica {
         self.answer(ticket, reply);
     }
 
-    /// The next batch of keys to read, in any order; `None` when no one waits. Call [`Self::on_read`] when it has
-    /// ended.
+    /// The next batch of keys to read, in any order; `None` when no one waits. Call
+    /// [`Self::on_read`] when it has ended.
     pub fn next_read(&mut self) -> Option<(ReadId, Vec<(PartitionId, KeyHash)>)> {
         if !self.work().read {
             return None;

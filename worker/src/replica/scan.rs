@@ -88,7 +88,8 @@ enum About {
 }
 
 impl Replica {
-    /// The next scan; `None` when none waits. Several may be under way. Call [`Self::on_scan`] when it has ended.
+    /// The next scan; `None` when none waits. Several may be under way. Call [`Self::on_scan`] when
+    /// it has ended.
     pub fn next_scan(&mut self) -> Option<(ScanId, ScanJob)> {
         if !self.work().scan {
             return None;

@@ -11,8 +11,8 @@ const STRETCHES_MAX: usize = 4 * SUMMARY_ROWS_MAX / SYNC_ENTRIES_MAX;
 
 /// Folds the stretches that [`Self::wants`] asks for, one after the other, into a [`Summary`].
 ///
-/// The checksum is the first 64 bits (big-endian) of BLAKE3 over each row's hash and ballot, the ballot as its four
-/// numbers (epoch, n, incarnation, seq) of eight bytes, big-endian.
+/// The checksum is the first 64 bits (big-endian) of BLAKE3 over each row's hash and ballot, the
+/// ballot as its four numbers (epoch, n, incarnation, seq) of eight bytes, big-endian.
 pub struct SummaryFold {
     hasher: blake3::Hasher,
     rows: usize,

@@ -1,4 +1,5 @@
-//! One test per rule, each of which fails when the rule is broken; at the end random schedules against a model.
+//! One test per rule, each of which fails when the rule is broken; at the end random schedules
+//! against a model.
 
 use bytes::Bytes;
 use smallvec::smallvec;

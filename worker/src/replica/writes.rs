@@ -122,7 +122,8 @@ impl WriteQueue {
         self.bytes -= writer.weight;
     }
 
-    /// Queues an accepted write. Hands the writer back when another key of the same hash waits: it cannot be merged.
+    /// Queues an accepted write. Hands the writer back when another key of the same hash waits: it
+    /// cannot be merged.
     pub(super) fn push(
         &mut self,
         row_id: RowId,
@@ -173,7 +174,8 @@ impl WriteQueue {
         }
     }
 
-    /// The next batch: all that waits, oldest first, up to the bounds. One row alone may be above `bytes_max`.
+    /// The next batch: all that waits, oldest first, up to the bounds. One row alone may be above
+    /// `bytes_max`.
     pub(super) fn take(&mut self, rows_max: usize, bytes_max: usize) -> Taken {
         let mut keys = Vec::with_capacity(self.ready.len().min(rows_max));
         let mut bytes = 0;

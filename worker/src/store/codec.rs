@@ -1,8 +1,10 @@
-//! The binary formats inside `bytea` columns, format version 1. `SCHEMA.md` describes them for people.
+//! The binary formats inside `bytea` columns, format version 1. `SCHEMA.md` describes them for
+//! people.
 //!
-//! A clock is 16 bytes per entry, incarnation and counter, big-endian. The advances of a commit, one record per
-//! partition, sit in every journal row and are packed tighter: a table of incarnations, then numbers of one to ten
-//! bytes each (LEB128) that point into it. So are the rows of the redo log.
+//! A clock is 16 bytes per entry, incarnation and counter, big-endian. The advances of a commit,
+//! one record per partition, sit in every journal row and are packed tighter: a table of
+//! incarnations, then numbers of one to ten bytes each (LEB128) that point into it. So are the rows
+//! of the redo log.
 
 use bytes::Bytes;
 use tercet_common::{

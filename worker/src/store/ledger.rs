@@ -76,7 +76,8 @@ pub(super) struct Checkpoint {
 }
 
 impl Ledger {
-    /// From what [`super::Store::open`] read. `replayed` are the partitions that the journal moved past the checkpoint.
+    /// From what [`super::Store::open`] read. `replayed` are the partitions that the journal moved
+    /// past the checkpoint.
     pub(super) fn new(
         last_seq: u64,
         checkpoint_seq: u64,

@@ -91,7 +91,8 @@ pub struct Peeked {
 pub struct Snapshot(Durable);
 
 impl MemoryDisk {
-    /// An empty disk; the name becomes the worker's uuid. Cheap: nothing is allocated for what is not there.
+    /// An empty disk; the name becomes the worker's uuid. Cheap: nothing is allocated for what is
+    /// not there.
     pub fn new(worker_uuid: impl Into<String>) -> Self {
         Self::with_partitions(worker_uuid, usize::from(PARTITIONS))
     }
@@ -122,13 +123,14 @@ impl MemoryDisk {
         Snapshot(self.0.data.lock().durable.clone())
     }
 
-    /// Sets the disk back to an old backup. A store that is open is lost, and what was under way never happens.
+    /// Sets the disk back to an old backup. A store that is open is lost, and what was under way
+    /// never happens.
     pub fn restore(&self, snapshot: &Snapshot) {
         self.replace(|_| snapshot.0.clone());
     }
 
-    /// Puts an empty disk in its place, whose data has a uuid of its own. A store that is open is lost, and what was under
-    /// way never happens.
+    /// Puts an empty disk in its place, whose data has a uuid of its own. A store that is open is
+    /// lost, and what was under way never happens.
     pub fn wipe(&self) {
         self.replace(|data| Durable::new(data.draw_uuid()));
     }
@@ -173,7 +175,8 @@ impl MemoryDisk {
         }
     }
 
-    /// Ends one waiting commit, in whatever order the caller likes; `false` when there is none of that seq.
+    /// Ends one waiting commit, in whatever order the caller likes; `false` when there is none of
+    /// that seq.
     pub fn release(&self, seq: u64) -> bool {
         let mut data = self.0.data.lock();
         let Some((batch, answer)) = data.held.remove(&seq) else { return false };

@@ -1,8 +1,9 @@
 //! What a worker needs of its database.
 //!
-//! One suite of tests holds every implementation to this contract: PostgreSQL, and memory for the simulation. The
-//! rules of the protocol (promises, who may write) are decided above, in the replica core; a store only compares
-//! ballots, so that a late commit cannot overwrite a newer version.
+//! One suite of tests holds every implementation to this contract: PostgreSQL, and memory for the
+//! simulation. The rules of the protocol (promises, who may write) are decided above, in the
+//! replica core; a store only compares ballots, so that a late commit cannot overwrite a newer
+//! version.
 
 mod codec;
 #[cfg(feature = "fuzzing")]
@@ -149,7 +150,8 @@ pub(crate) fn place_of(row: &Row) -> Place {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionChange {
     pub partition: PartitionId,
-    /// Rows of this partition, sorted by hash, each once. A row is written only over a lower ballot.
+    /// Rows of this partition, sorted by hash, each once. A row is written only over a lower
+    /// ballot.
     pub rows: Vec<Row>,
     /// Rows to delete if they have exactly this ballot. That happens before `rows` are written, so
     /// a lower ballot may replace an evicted one. Sorted by hash, without duplicates.
@@ -247,7 +249,8 @@ impl ScanOptions {
     }
 }
 
-/// A page may come short, even empty, and still have a `next`: the rows that it may look at are bounded too.
+/// A page may come short, even empty, and still have a `next`: the rows that it may look at are
+/// bounded too.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Page {
     /// Rows below their partition's flush are left out.
@@ -415,8 +418,8 @@ pub struct Disk {
 /// Why a store could not do something.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// The connection to the database is gone or was never there. From a call other than [`Store::open`]: the store is
-    /// lost, or was about to be; open it again.
+    /// The connection to the database is gone or was never there. From a call other
+    /// than [`Store::open`]: the store is lost, or was about to be; open it again.
     #[error("the database cannot be reached: {0}")]
     Unreachable(String),
     /// Did not end in time.
@@ -435,17 +438,19 @@ pub enum StoreError {
 
 /// A worker's database. All calls may run concurrently, except [`Store::open`], which runs alone.
 pub trait Store: Send + Sync + 'static {
-    /// Makes the store usable, at start and after it was lost: connects, checks settings and schema, becomes the only
-    /// writer, ends this database's other backends and waits until they are gone, so that no orphaned commit lands
-    /// later, and loads what the worker keeps in memory.
+    /// Makes the store usable, at start and after it was lost: connects, checks settings and
+    /// schema, becomes the only writer, ends this database's other backends and waits until they
+    /// are gone, so that no orphaned commit lands later, and loads what the worker keeps in memory.
     fn open(&self) -> BoxFuture<'_, Result<Loaded, StoreError>>;
-    /// One durable transaction with one journal row. Several may be under way; they may end in any order. Every other call
-    /// sees what is committed, wherever the store keeps it.
+    /// One durable transaction with one journal row. Several may be under way; they may end in any
+    /// order. Every other call sees what is committed, wherever the store keeps it.
     ///
-    /// Not cancel-safe: a future that is dropped before it ends counts as [`CommitOutcome::Unknown`].
+    /// Not cancel-safe: a future that is dropped before it ends counts as
+    /// [`CommitOutcome::Unknown`].
     fn commit(&self, batch: CommitBatch) -> BoxFuture<'_, CommitOutcome>;
-    /// The committed rows of these keys, in order. Those below their partition's flush may still be there, or not.
-    /// Where the values are large, the answer may end early, after at least one key: ask for the rest again.
+    /// The committed rows of these keys, in order. Those below their partition's flush may still be
+    /// there, or not. Where the values are large, the answer may end early, after at least one key:
+    /// ask for the rest again.
     fn read(&self, keys: Vec<(PartitionId, KeyHash)>) -> BoxFuture<'_, Result<Vec<Option<Row>>, StoreError>>;
     fn scan(&self, from: RowId, options: ScanOptions) -> BoxFuture<'_, Result<Page, StoreError>>;
     /// The live keys at or after `from`. Where many others were deleted, an answer may come short.
@@ -456,18 +461,22 @@ pub trait Store: Send + Sync + 'static {
         partitions: Vec<PartitionId>,
         now: UnixMillis,
     ) -> BoxFuture<'_, Result<Counts, StoreError>>;
-    /// Like [`Store::commit`], beside the group commits, with a journal row that names the hashes of `rows` and `evict`.
+    /// Like [`Store::commit`], beside the group commits, with a journal row that names the hashes
+    /// of `rows` and `evict`.
     ///
-    /// Not cancel-safe: a future that is dropped before it ends counts as [`CommitOutcome::Unknown`].
+    /// Not cancel-safe: a future that is dropped before it ends counts as
+    /// [`CommitOutcome::Unknown`].
     fn change(&self, change: PartitionChange) -> BoxFuture<'_, CommitOutcome>;
-    /// The ballots of up to `limit` rows of a partition from the hash `from` on, tombstones too. Reads no values.
+    /// The ballots of up to `limit` rows of a partition from the hash `from` on, tombstones too.
+    /// Reads no values.
     fn digest(
         &self,
         partition: PartitionId,
         from: KeyHash,
         limit: usize,
     ) -> BoxFuture<'_, Result<Stretch, StoreError>>;
-    /// The ballots of those of these hashes that are there and not below the flush, in the order of hashes, each once.
+    /// The ballots of those of these hashes that are there and not below the flush, in the order of
+    /// hashes, each once.
     fn look(
         &self,
         partition: PartitionId,
@@ -506,8 +515,8 @@ pub trait Store: Send + Sync + 'static {
         at: PieceOf,
         range: Range<usize>,
     ) -> BoxFuture<'_, Result<Option<Bytes>, StoreError>>;
-    /// The body with the file that holds all of it here, whichever of the key's files that is. A row
-    /// may name it and grow from it; growing discards whatever follows it in that file.
+    /// The body with the file that holds all of it here, whichever of the key's files that is. A
+    /// row may name it and grow from it; growing discards whatever follows it in that file.
     fn find_body(&self, place: Place, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>>;
     /// Deletes unreferenced body files, except those whose root is in `kept`, and returns how many.
     /// `kept` must include every body that a row may come to refer to meanwhile.
@@ -517,8 +526,8 @@ pub trait Store: Send + Sync + 'static {
     fn keep_conflict(&self, conflict: Conflict) -> BoxFuture<'_, Result<bool, StoreError>>;
     /// Runs a commit probe: a real commit on a reserved connection.
     fn probe_commit(&self) -> BoxFuture<'_, Result<(), StoreError>>;
-    /// Persists promises on the reserved connection, past the queue of group commits, with a journal row that names no
-    /// key. After an error they may be durable or not.
+    /// Persists promises on the reserved connection, past the queue of group commits, with a
+    /// journal row that names no key. After an error they may be durable or not.
     fn keep_promises(&self, promises: Vec<(PartitionId, Promise)>) -> BoxFuture<'_, Result<(), StoreError>>;
     /// Returns when the store is lost, even if idle, or at once if it is not open. Cancel-safe.
     fn lost(&self) -> BoxFuture<'_, ()>;

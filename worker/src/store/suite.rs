@@ -542,7 +542,8 @@ pub(crate) async fn vectors_and_highest_ballots_survive_a_restart(fixture: &dyn 
     let partition = row("{t}", 0, "").key.partition();
     assert_eq!(loaded.partitions[partition.index()], Default::default());
     let other = promise(1, 2, 77).ballot(1);
-    // A left-over of a deposed owner, overwritten by a version that has not seen it; and a row that comes late.
+    // A left-over of a deposed owner, overwritten by a version that has not seen it; and a row that
+    // comes late.
     put(&*store, [row("{t}a", 40, "left over")]).await;
     let unaware = VectorClock::new().with_dot(Incarnation(77), 1);
     put(&*store, [Row { ballot: other, clock: unaware, ..row("{t}a", 0, "v") }]).await;
@@ -569,7 +570,8 @@ pub(crate) async fn the_boot_generation_grows(fixture: &dyn Fixture) {
 pub(crate) async fn concurrent_commits_of_the_same_keys_all_end(fixture: &dyn Fixture) {
     let (store, _) = opened(fixture).await;
     let partition = row("{t}", 0, "").key.partition();
-    // Overlapping stretches of the same keys, higher and lower ballots at once, promises with some of them.
+    // Overlapping stretches of the same keys, higher and lower ballots at once, promises with some
+    // of them.
     let commits = (1..=40u64).map(|seq| {
         let keys = (seq % 5)..(seq % 5 + 20);
         let promises = if seq % 3 == 0 { vec![(partition, promise(1, seq, 1))] } else { Vec::new() };
@@ -798,7 +800,8 @@ pub(crate) async fn a_change_sets_the_flush_exactly_and_raises_the_rest(fixture:
     changed(&*store, PartitionChange { floor: ballot(6), promise: promise(1, 1, 1), ..change([], &[]) })
         .await;
     changed(&*store, PartitionChange { copied: Epoch(4), ..change([], &[]) }).await;
-    // Rows between the old flush and the new one are there to stay, also when all that is due has been deleted.
+    // Rows between the old flush and the new one are there to stay, also when all that is due has
+    // been deleted.
     let installed = [row("{t}installed", 15, "v"), row("{t}gone", 9, "v")];
     changed(&*store, change(installed, &[])).await;
     for _ in 0..2 {
@@ -848,7 +851,8 @@ pub(crate) async fn a_change_is_refused_whole(fixture: &dyn Fixture) {
 
 pub(crate) async fn changes_and_commits_at_once_all_end(fixture: &dyn Fixture) {
     let (store, _) = opened(fixture).await;
-    // The same keys in all of them, written, evicted where they are not and where they are, and flushed.
+    // The same keys in all of them, written, evicted where they are not and where they are, and
+    // flushed.
     let key = |n: u64| format!("{{t}}{n}");
     let works = (1..=40u64).map(|seq| {
         let store = &store;

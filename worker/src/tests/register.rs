@@ -9,7 +9,8 @@ use tonic::{Code, Status};
 use super::*;
 use crate::store::MemoryDisk;
 
-/// Of `members`, each as id and uuid, one replica per partition, all of them since the first number.
+/// Of `members`, each as id and uuid, one replica per partition, all of them since the first
+/// number.
 fn config(number: u64, members: &[(&str, &str)]) -> Arc<RingConfig> {
     let member = |(id, uuid): &(&str, &str)| Member {
         uuid: (*uuid).to_owned(),

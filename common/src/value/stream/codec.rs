@@ -1,7 +1,7 @@
 //! The elements of a stream.
 //!
-//! A name is a tag with numbers and ids, a number taking 8 bytes and an id 16, big-endian; so is the data,
-//! which may end in a text:
+//! A name is a tag with numbers and ids, a number taking 8 bytes and an id 16, big-endian; so is
+//! the data, which may end in a text:
 //!
 //! ```text
 //! name                 data
@@ -12,9 +12,9 @@
 //! 4 group id           consumer, delivered at, deliveries
 //! ```
 //!
-//! Groups and consumers go by number, so that a pending entry is small however long their names are. Times
-//! are milliseconds since 1970. -1 stands for "entries read" that are not known, and for a consumer that was
-//! never active.
+//! Groups and consumers go by number, so that a pending entry is small however long their names
+//! are. Times are milliseconds since 1970. -1 stands for "entries read" that are not known, and for
+//! a consumer that was never active.
 //!
 //! The tags sort in dependency order: a group before its consumers, a consumer before its pending
 //! entries.

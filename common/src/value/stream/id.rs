@@ -4,7 +4,8 @@ use std::fmt;
 
 use crate::UnixMillis;
 
-/// A time in milliseconds since 1970, and a number for entries of one millisecond. Written `ms-seq`.
+/// A time in milliseconds since 1970, and a number for entries of one millisecond. Written
+/// `ms-seq`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct StreamId {
     pub ms: u64,

@@ -1,7 +1,7 @@
 //! Streams: entries by id, and groups of consumers who share them out.
 //!
-//! Everything lies in flat sorted sequences, so a command on a huge stream reads and changes a few items
-//! only, and touches as few elements (see [`codec`] for their form).
+//! Everything lies in flat sorted sequences, so a command on a huge stream reads and changes a few
+//! items only, and touches as few elements (see [`codec`] for their form).
 
 mod codec;
 mod entry;
@@ -91,7 +91,8 @@ impl Stream {
         self.entries.range(self.count_before(*ids.start())..end).map(StreamEntry::unpack)
     }
 
-    /// Adds an entry at the end. `false`, and nothing changes, if its id is not higher than all before.
+    /// Adds an entry at the end. `false`, and nothing changes, if its id is not higher than all
+    /// before.
     pub fn add(&mut self, entry: StreamEntry) -> bool {
         let is_next = entry.id > self.counters.last_id;
         if is_next {

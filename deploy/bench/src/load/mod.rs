@@ -1,8 +1,9 @@
 //! Load for whatever speaks RESP: the closed loop of [`Load`], and the open loop of [`open`].
 //!
-//! All connections of a closed loop share one thread: on few cores, one that is always busy costs less than several that
-//! wake each other. Each keeps a fixed number of commands under way and sends the next when an answer comes, so a slow
-//! server is asked less; how it would fare when the world does not wait, only the open loop can tell.
+//! All connections of a closed loop share one thread: on few cores, one that is always busy costs
+//! less than several that wake each other. Each keeps a fixed number of commands under way and
+//! sends the next when an answer comes, so a slow server is asked less; how it would fare when the
+//! world does not wait, only the open loop can tell.
 
 mod client;
 pub(crate) mod http;
@@ -137,7 +138,8 @@ impl Load {
         self.begun.len()
     }
 
-    /// Ends the last section and the clients; the samples of all sections, the first being section 1.
+    /// Ends the last section and the clients; the samples of all sections, the first being
+    /// section 1.
     pub(crate) async fn finish(mut self) -> anyhow::Result<Vec<Sample>> {
         self.begun.push((Instant::now(), self.shared.done.load(Ordering::Relaxed)));
         self.shared.section.store(OVER, Ordering::Relaxed);

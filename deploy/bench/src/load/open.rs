@@ -1,14 +1,17 @@
-//! The open loop: commands are sent when their time has come, whether or not earlier ones were answered.
+//! The open loop: commands are sent when their time has come, whether or not earlier ones were
+//! answered.
 //!
-//! That is how the world outside behaves, and a closed loop does not: it waits out every stall of the server and so asks
-//! nothing in just the moments that are worst ("coordinated omission", Gil Tene, *How NOT to Measure Latency*). Here a
-//! latency counts from the moment at which the command was *due*, so that whoever would have come during a stall is
-//! counted with the time that they would have waited.
+//! That is how the world outside behaves, and a closed loop does not: it waits out every stall of
+//! the server and so asks nothing in just the moments that are worst ("coordinated omission", Gil
+//! Tene, *How NOT to Measure Latency*). Here a latency counts from the moment at which the command
+//! was *due*, so that whoever would have come during a stall is counted with the time that they
+//! would have waited.
 //!
-//! The times are fixed beforehand: of `C` connections, the k-th command of connection `i` is due `(k·C + i) / rate` after
-//! the start. So whoever reads the k-th answer knows when it was due, and nobody has to be told. One thread does nothing
-//! but send: a timer of the runtime is a millisecond coarse, a sleeping thread some 60 µs, which count as latency. What a
-//! server does not take yet is only written once it does, so that a flood costs the generator no memory.
+//! The times are fixed beforehand: of `C` connections, the k-th command of connection `i` is due
+//! `(k·C + i) / rate` after the start. So whoever reads the k-th answer knows when it was due, and
+//! nobody has to be told. One thread does nothing but send: a timer of the runtime is a millisecond
+//! coarse, a sleeping thread some 60 µs, which count as latency. What a server does not take yet is
+//! only written once it does, so that a flood costs the generator no memory.
 
 use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
@@ -33,8 +36,8 @@ use crate::sample::{Latency, Sample, Span};
 const SEND_BYTES: usize = 16 << 10;
 /// Between two looks at whether something is due.
 const NAP_MAX: Duration = Duration::from_millis(5);
-/// Between two looks at whether a server takes more. What it has not read yet lasts it for longer, and who looks all the
-/// time takes the processor away from it.
+/// Between two looks at whether a server takes more. What it has not read yet lasts it for longer,
+/// and who looks all the time takes the processor away from it.
 const RETRY: Duration = Duration::from_millis(10);
 /// So that everything is set up when the first command is due.
 const LEAD: Duration = Duration::from_millis(50);
@@ -219,7 +222,8 @@ impl Sender {
         Self { number, to, written: 0, bytes: Vec::new(), sent: 0, key: Vec::new() }
     }
 
-    /// Sends its commands below the number `due`; `false`: the server does not take all of them now.
+    /// Sends its commands below the number `due`; `false`: the server does not take all of them
+    /// now.
     fn send(
         &mut self,
         schedule: &Schedule,

@@ -1,4 +1,5 @@
-//! The part of RESP that the generators speak: commands as arrays of bulk strings, and the replies to SET, GET and INCR.
+//! The part of RESP that the generators speak: commands as arrays of bulk strings, and the replies
+//! to SET, GET and INCR.
 //!
 //! A reply's value is skipped, never copied: the generators must cost less than what they measure.
 

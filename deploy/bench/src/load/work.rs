@@ -10,7 +10,8 @@ use super::http::Request;
 use super::transaction::{Transaction, scan_multi};
 use super::wire::{Malformed, Scan, decimal, encode, scan};
 
-/// Keys in the store, unless it is told otherwise, or their values would take more than [`DATA_BYTES_MAX`].
+/// Keys in the store, unless it is told otherwise, or their values would take more than
+/// [`DATA_BYTES_MAX`].
 pub(crate) const KEYS: u64 = 100_000;
 /// Of all values of one size, before they are replicated.
 const DATA_BYTES_MAX: u64 = 128 << 20;
@@ -144,7 +145,8 @@ impl Work {
         Self { keys: if most < keys { most } else { keys }, ..self }
     }
 
-    /// Keys of different sizes have different names, so that every value read is of the size that is meant.
+    /// Keys of different sizes have different names, so that every value read is of the size that
+    /// is meant.
     pub(crate) fn prefix(value_bytes: usize) -> String {
         format!("v{value_bytes}:")
     }

@@ -1,4 +1,5 @@
-//! Small commands while one client writes and reads a large value without a break, against the same without it.
+//! Small commands while one client writes and reads a large value without a break, against the same
+//! without it.
 
 use std::net::SocketAddr;
 use std::time::Duration;

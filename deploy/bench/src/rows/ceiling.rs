@@ -1,5 +1,5 @@
-//! How far Tercet is from the ceiling: what three bare PostgreSQL do with the same rows in batches of the same size, and
-//! in large ones.
+//! How far Tercet is from the ceiling: what three bare PostgreSQL do with the same rows in batches
+//! of the same size, and in large ones.
 
 use super::{Bench, CLIENTS, Report, Settings};
 use crate::figure::Figure;

@@ -1,6 +1,8 @@
-//! The same work on several systems, in turn: A B C A B C …, so that whatever the machine does meanwhile, it does to all.
+//! The same work on several systems, in turn: A B C A B C …, so that whatever the machine does
+//! meanwhile, it does to all.
 //!
-//! The systems that wait for their turn run on and cost little; what they still had to write is done by the warm-up.
+//! The systems that wait for their turn run on and cost little; what they still had to write is
+//! done by the warm-up.
 
 use super::{Bench, Measure, Report, Rival};
 use crate::figure::Figure;

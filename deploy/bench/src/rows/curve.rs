@@ -1,5 +1,5 @@
-//! Latency of SET against load, in an open loop: first the peak of a closed loop, then half of it in each round, and in
-//! the end a curve up to what is more than the peak.
+//! Latency of SET against load, in an open loop: first the peak of a closed loop, then half of it
+//! in each round, and in the end a curve up to what is more than the peak.
 
 use anyhow::Context;
 

@@ -1,5 +1,6 @@
-//! SET after one of four workers was killed, against SET before: the time begins with the kill, so that it holds what
-//! clients pay until the death is believed, and the copying of what the dead worker held.
+//! SET after one of four workers was killed, against SET before: the time begins with the kill, so
+//! that it holds what clients pay until the death is believed, and the copying of what the dead
+//! worker held.
 
 use anyhow::ensure;
 

@@ -1,7 +1,9 @@
-//! How the cost of a command changes with the number of workers, of keys and of clients, and with the size of values.
+//! How the cost of a command changes with the number of workers, of keys and of clients, and with
+//! the size of values.
 //!
-//! A rate says what a machine can do; what a command costs says why, and is what carries over to other machines: the
-//! processor time of the frontend, of all workers together and of all their PostgreSQL, for one command.
+//! A rate says what a machine can do; what a command costs says why, and is what carries over to
+//! other machines: the processor time of the frontend, of all workers together and of all their
+//! PostgreSQL, for one command.
 
 use std::time::Duration;
 

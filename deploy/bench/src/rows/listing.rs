@@ -1,4 +1,5 @@
-//! What listings cost one client: SCAN against GET, whole listings in keys a second, and FLUSHALL against SET.
+//! What listings cost one client: SCAN against GET, whole listings in keys a second, and FLUSHALL
+//! against SET.
 
 use std::time::{Duration, Instant};
 

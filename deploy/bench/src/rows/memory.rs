@@ -1,4 +1,5 @@
-//! What clients cost the frontend in memory: many that do nothing, and some that ask on and on and never read.
+//! What clients cost the frontend in memory: many that do nothing, and some that ask on and on and
+//! never read.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -104,7 +105,8 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// A cluster that has done some work: what a frontend takes once and for all is not what its clients cost.
+    /// A cluster that has done some work: what a frontend takes once and for all is not what its
+    /// clients cost.
     async fn warm_tercet(&self) -> anyhow::Result<(Tercet, Pids)> {
         let tercet = Tercet::start(self.place, WORKERS).await?;
         tercet.check_durable().await?;

@@ -1,9 +1,11 @@
-//! What clients keep of their throughput while replicas are given what they lack, and how fast that goes.
+//! What clients keep of their throughput while replicas are given what they lack, and how fast that
+//! goes.
 //!
-//! Each round has a cluster of its own: keys are stored, a load of SET and GET finds its pace, and then the ring is
-//! changed under it, or a worker comes back that was away for less than it takes to be believed dead. What counts is the
-//! time from the begin of the change to its end, as the frontend reports it, when every partition has all its replicas
-//! again; or from the worker's return until it has all that it missed.
+//! Each round has a cluster of its own: keys are stored, a load of SET and GET finds its pace, and
+//! then the ring is changed under it, or a worker comes back that was away for less than it takes
+//! to be believed dead. What counts is the time from the begin of the change to its end, as the
+//! frontend reports it, when every partition has all its replicas again; or from the worker's
+//! return until it has all that it missed.
 
 use std::time::Duration;
 

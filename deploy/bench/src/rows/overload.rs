@@ -1,8 +1,9 @@
-//! What is left of the throughput when far more is asked for than can be done, and how soon it is calm afterwards.
+//! What is left of the throughput when far more is asked for than can be done, and how soon it is
+//! calm afterwards.
 //!
-//! The peak is that of a closed loop with pipelines: an open loop over many connections is one too, as soon as answers
-//! take longer. At the end of the flood its clients hang up, as people would; then a gentle load is offered, second by
-//! second, until its median is what it was before.
+//! The peak is that of a closed loop with pipelines: an open loop over many connections is one too,
+//! as soon as answers take longer. At the end of the flood its clients hang up, as people would;
+//! then a gentle load is offered, second by second, until its median is what it was before.
 
 use std::time::{Duration, Instant};
 
@@ -47,7 +48,8 @@ impl Bench<'_> {
                 let before = gentle(tercet, work, rate, span).await?;
                 let before = median_ms(&before).context("a gentle load was answered")?;
                 let all = Work { clients: FLOOD_CLIENTS, ..work };
-                // Its begin is a part of it, and who has asked for too much does not wait for the rest.
+                // Its begin is a part of it, and who has asked for too much does not wait for the
+                // rest.
                 let span = Span { warm_up: Duration::ZERO, ..span };
                 let offer = Offer { rate: rate * flood.times, span, patience: Duration::ZERO };
                 let outcome = open::measure(tercet.resp(), all, offer).await?;

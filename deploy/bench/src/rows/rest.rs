@@ -7,7 +7,8 @@ use crate::load::work::{Command, VALUE_BYTES, Work};
 use crate::sample::Sample;
 use crate::systems::tercet::Tercet;
 
-/// Values with a type come last, because a PUT that removes a type costs as much as one that sets it.
+/// Values with a type come last, because a PUT that removes a type costs as much as one that sets
+/// it.
 const PAIRS: [(Request, Command); 3] =
     [(Request::Get, Command::Get), (Request::Put, Command::Set), (Request::TypedPut, Command::Set)];
 

@@ -1,8 +1,9 @@
-//! Three bare PostgreSQL that are fed batches of rows: the ceiling for three copies of which two must be durable, as
-//! there is nothing around them. No protocol, no network but loopback, no checks, no journal; one connection each.
+//! Three bare PostgreSQL that are fed batches of rows: the ceiling for three copies of which two
+//! must be durable, as there is nothing around them. No protocol, no network but loopback, no
+//! checks, no journal; one connection each.
 //!
-//! The table is a worker's, without what a put does not touch. It stays as it is when the worker's changes, so that
-//! ceilings of different days can be compared.
+//! The table is a worker's, without what a put does not touch. It stays as it is when the worker's
+//! changes, so that ceilings of different days can be compared.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ use crate::sample::{self, Latency, Sample, Span};
 const COPIES: usize = 3;
 /// Commits that a batch waits for.
 const QUORUM: usize = 2;
-/// Batches that are sent and that no quorum has committed, so that no server waits for the next one.
+/// Batches that are sent and that no quorum has committed, so that no server waits for the next
+/// one.
 const UNDER_WAY: usize = 2;
 /// Batches that a server may be behind the quorum.
 const BEHIND: usize = 8;
@@ -185,7 +187,8 @@ async fn store_all(
     Ok(())
 }
 
-/// Rows as a worker sends them to its database: an array per column, sorted by (partition, hash), each key once.
+/// Rows as a worker sends them to its database: an array per column, sorted by (partition, hash),
+/// each key once.
 #[derive(Debug)]
 struct Batch {
     partition: Vec<i16>,

@@ -1,7 +1,9 @@
-//! etcd with three members: puts are on the disks of two of them before they are acknowledged, reads are linearizable.
+//! etcd with three members: puts are on the disks of two of them before they are acknowledged,
+//! reads are linearizable.
 //!
-//! It is asked over gRPC, as its own clients do, with a connection per client and the clients spread over the members.
-//! The messages are those of etcd's `rpc.proto`, as far as they are used here.
+//! It is asked over gRPC, as its own clients do, with a connection per client and the clients
+//! spread over the members. The messages are those of etcd's `rpc.proto`, as far as they are used
+//! here.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;

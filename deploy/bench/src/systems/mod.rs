@@ -1,9 +1,10 @@
-//! What is measured: Tercet, and what people would use instead. Each system is started here, in a directory of its own,
-//! and ends with its handle.
+//! What is measured: Tercet, and what people would use instead. Each system is started here, in a
+//! directory of its own, and ends with its handle.
 //!
-//! Every system must be durable: what it acknowledges is on the disk, of as many machines as it was told. That is asked
-//! of the running servers before and after each measurement ([`System::check_durable`]); a system that has been
-//! configured to be faster than that is not measured.
+//! Every system must be durable: what it acknowledges is on the disk, of as many machines as it was
+//! told. That is asked of the running servers before and after each measurement
+//! ([`System::check_durable`]); a system that has been configured to be faster than that is not
+//! measured.
 
 mod account;
 pub(crate) mod bare;
@@ -38,7 +39,8 @@ pub(crate) enum Kind {
     Tercet4,
     /// Three workers, three copies.
     Tercet3,
-    /// A primary and two standbys, one of which must have the commit on its disk before it is acknowledged.
+    /// A primary and two standbys, one of which must have the commit on its disk before it is
+    /// acknowledged.
     Trio,
     /// One PostgreSQL.
     Postgres,

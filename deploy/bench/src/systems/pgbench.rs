@@ -28,7 +28,8 @@ pub(super) fn script(work: &Work) -> anyhow::Result<String> {
             let value = match chunks {
                 1 => ":v0".to_owned(),
                 _ => {
-                    // One argument per chunk: the whole value must travel, as it does to the others.
+                    // One argument per chunk: the whole value must travel, as it does to the
+                    // others.
                     let names: Vec<String> = (0..chunks).map(|n| format!(":v{n}::text")).collect();
                     format!("concat({})", names.join(", "))
                 }

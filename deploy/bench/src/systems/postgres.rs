@@ -1,7 +1,9 @@
-//! PostgreSQL as people would use it instead: one server, or a primary whose commits wait for one of two standbys.
+//! PostgreSQL as people would use it instead: one server, or a primary whose commits wait for one
+//! of two standbys.
 //!
-//! Settings that decide speed but not durability are those that `tercet up` gives its own servers; clients come over TCP,
-//! as to the other systems. It is driven by pgbench, with prepared statements and a thread per core.
+//! Settings that decide speed but not durability are those that `tercet up` gives its own servers;
+//! clients come over TCP, as to the other systems. It is driven by pgbench, with prepared
+//! statements and a thread per core.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -27,7 +29,8 @@ const START_DEADLINE: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
 /// On top of the time that it is told to run.
 const PGBENCH_DEADLINE: Duration = Duration::from_secs(60);
-/// Durability is not touched: fsync, full_page_writes and synchronous_commit stay as they are by default, on.
+/// Durability is not touched: fsync, full_page_writes and synchronous_commit stay as they are by
+/// default, on.
 const SETTINGS: &[&str] = &[
     "max_connections=200",
     "shared_buffers=1GB", // no less than Tercet's own have
@@ -122,8 +125,8 @@ impl Postgres {
         self.account.own(&secret, 0o600)?;
         let mut initdb = self.program("initdb");
         initdb.arg("--pgdata").arg(data).arg("--pwfile").arg(&secret).arg(format!("--username={USER}"));
-        // As `tercet up` makes its databases, but for who may connect. To be let in must not cost much: pgbench's clients
-        // come anew for each measurement.
+        // As `tercet up` makes its databases, but for who may connect. To be let in must not cost
+        // much: pgbench's clients come anew for each measurement.
         initdb.args(["--encoding=UTF8", "--locale=C", "--data-checksums", "--auth=md5"]);
         self.account.run(&mut initdb);
         finish(&mut initdb, START_DEADLINE).await?;

@@ -45,8 +45,9 @@ impl Tercet {
         let http = http::builder().timeout(HTTP_TIMEOUT).build()?;
         let tercet = Self { up, http, filled: Vec::new() };
         tercet.wait(WHOLE_DEADLINE, "it is whole", Status::is_whole).await?;
-        // A frontend that has just started does not know what workers have missed, and looks at all they have. What is written
-        // meanwhile is looked at, too, and would count as work of clients.
+        // A frontend that has just started does not know what workers have missed, and looks at all
+        // they have. What is written meanwhile is looked at, too, and would count as work of
+        // clients.
         let rests = |metrics: &Metrics| metrics.delta_syncs() >= f64::from(workers) && metrics.is_at_rest();
         tercet.wait_for_metrics(WHOLE_DEADLINE, "it has looked at all replicas", rests).await?;
         Ok(tercet)
@@ -126,7 +127,8 @@ impl Tercet {
         .await
     }
 
-    /// Every worker's PostgreSQL. A worker ends foreign connections when it starts, so it must have started.
+    /// Every worker's PostgreSQL. A worker ends foreign connections when it starts, so it must have
+    /// started.
     async fn databases(&self) -> anyhow::Result<Vec<(String, tokio_postgres::Config)>> {
         let parts = self.up.parts().await?.into_iter();
         let databases = parts.filter(|part| part.kind == "database" && part.pid.is_some()).map(|part| {
@@ -158,8 +160,8 @@ impl Tercet {
         Ok(sum as f64 / databases.len() as f64)
     }
 
-    /// Waits until all that was written is in its tables, and compared where that was due: workers put that off while there is
-    /// more to write, and it would slow down whoever has the next turn.
+    /// Waits until all that was written is in its tables, and compared where that was due: workers
+    /// put that off while there is more to write, and it would slow down whoever has the next turn.
     pub(crate) async fn rest(&self) -> anyhow::Result<()> {
         self.wait_for_metrics(REST_DEADLINE, "nothing left to compare", Metrics::is_at_rest).await?;
         for (id, config) in self.databases().await? {

@@ -5,7 +5,8 @@ use std::time::Duration;
 use anyhow::Context;
 use tercet_harness::up::Part;
 
-/// `USER_HZ`, in which /proc counts processor time: the same on every machine that Linux runs on today.
+/// `USER_HZ`, in which /proc counts processor time: the same on every machine that Linux runs on
+/// today.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Which processes are to be looked at.

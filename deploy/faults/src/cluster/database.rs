@@ -33,7 +33,8 @@ pub(crate) struct Database {
 }
 
 impl Database {
-    /// A connection for reading while the worker is settled: when it starts or connects again, it ends all others.
+    /// A connection for reading while the worker is settled: when it starts or connects again, it
+    /// ends all others.
     pub(crate) async fn connect(&self) -> anyhow::Result<tokio_postgres::Client> {
         let mut config = tokio_postgres::Config::new();
         config.host_path(&self.socket_dir).port(5432).user("tercet").dbname("postgres");

@@ -1,8 +1,8 @@
 //! A worker that reaches its frontend, and is reached, through a [`Link`] only.
 //!
-//! `tercet up` starts a worker with addresses of its own choice. So that worker is stopped, and one with the same
-//! arguments is started in its place: it listens on a port that the link knows, tells the frontend the link's address
-//! instead, and sends its heartbeats to the link.
+//! `tercet up` starts a worker with addresses of its own choice. So that worker is stopped, and one
+//! with the same arguments is started in its place: it listens on a port that the link knows, tells
+//! the frontend the link's address instead, and sends its heartbeats to the link.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

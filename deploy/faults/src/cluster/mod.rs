@@ -1,4 +1,5 @@
-//! The cluster under test, run as a person would run it: `tercet up`, `tercet node`, `tercet status`.
+//! The cluster under test, run as a person would run it: `tercet up`, `tercet node`,
+//! `tercet status`.
 
 pub(crate) mod database;
 mod guest;
@@ -244,7 +245,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Why the cluster is not whole; `None` if every worker is alive and asked, and every key has all its replicas.
+    /// Why the cluster is not whole; `None` if every worker is alive and asked, and every key has
+    /// all its replicas.
     async fn flaw(&self) -> Option<String> {
         let dir = self.up.dir().display().to_string();
         // Its exit status tells whether the cluster is ready; the answer tells more.
@@ -254,7 +256,8 @@ impl Cluster {
         status.map_or_else(unanswered, |status| status.flaw(&self.retired))
     }
 
-    /// Until the cluster is whole; how long it took. Parts that ended by themselves are started, as a supervisor would.
+    /// Until the cluster is whole; how long it took. Parts that ended by themselves are started, as
+    /// a supervisor would.
     pub(crate) async fn wait_until_whole(&mut self, patience: Duration) -> anyhow::Result<Duration> {
         let begun = Instant::now();
         let mut looked = Instant::now();
@@ -269,7 +272,8 @@ impl Cluster {
         }
     }
 
-    /// Undoes whatever a fault that failed half-way may have left: everything runs, nothing hangs, every link flows.
+    /// Undoes whatever a fault that failed half-way may have left: everything runs, nothing hangs,
+    /// every link flows.
     pub(crate) async fn heal(&mut self) -> anyhow::Result<()> {
         processes::signal(&processes::of_cluster(self.up.dir()), Signal::SIGCONT);
         self.network.iter().for_each(|network| network.heal(false));

@@ -1,4 +1,5 @@
-//! What this program reads of `tercet status --json`. What an older version does not tell is as it was then.
+//! What this program reads of `tercet status --json`. What an older version does not tell is as it
+//! was then.
 
 use std::collections::BTreeSet;
 
@@ -42,12 +43,13 @@ fn member() -> String {
 }
 
 impl Status {
-    /// Why the cluster is not whole; `None` if every worker but the retired is alive, asked and has its share of the ring,
-    /// and every key has all its replicas, none of them on the move.
+    /// Why the cluster is not whole; `None` if every worker but the retired is alive, asked and has
+    /// its share of the ring, and every key has all its replicas, none of them on the move.
     ///
-    /// A worker that has come back from the dead again and again is made to wait before it gets its share, longer each
-    /// time. That is as it should be: all keys have their replicas on others. What it is called meanwhile depends on how far
-    /// the ring had let it go: it is spare, or a member that holds nothing, or its id stands for data that it lost.
+    /// A worker that has come back from the dead again and again is made to wait before it gets its
+    /// share, longer each time. That is as it should be: all keys have their replicas on others.
+    /// What it is called meanwhile depends on how far the ring had let it go: it is spare, or a
+    /// member that holds nothing, or its id stands for data that it lost.
     pub(super) fn flaw(&self, retired: &BTreeSet<String>) -> Option<String> {
         let damps = self.ring.waiting.as_deref().is_some_and(|why| why.contains("has come back"));
         for worker in self.workers.iter().filter(|worker| !retired.contains(&worker.id)) {

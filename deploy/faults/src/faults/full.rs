@@ -1,7 +1,7 @@
 //! A disk without a free byte: a file takes all that is left on a worker's small file system.
 //!
-//! PostgreSQL goes on with that as long as it has segments of its write-ahead log to write over. Where they are used up, it
-//! cannot commit and ends, and cannot start again before there is room.
+//! PostgreSQL goes on with that as long as it has segments of its write-ahead log to write over.
+//! Where they are used up, it cannot commit and ends, and cannot start again before there is room.
 
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
@@ -51,7 +51,8 @@ fn fill(path: &std::path::Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Has PostgreSQL use up the segments that it keeps for later, until it ends for want of another one.
+/// Has PostgreSQL use up the segments that it keeps for later, until it ends for want of another
+/// one.
 async fn use_up_segments(client: &tokio_postgres::Client) -> anyhow::Result<()> {
     for _ in 0..SEGMENTS_MAX {
         if client.batch_execute(END_SEGMENT).await.is_err() {

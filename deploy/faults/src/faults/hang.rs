@@ -1,4 +1,5 @@
-//! SIGSTOP: a part is there, keeps its connections, and does nothing; later it goes on as if no time had passed.
+//! SIGSTOP: a part is there, keeps its connections, and does nothing; later it goes on as if no
+//! time had passed.
 
 use nix::sys::signal::Signal;
 use rand::rngs::StdRng;

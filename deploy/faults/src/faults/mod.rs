@@ -1,6 +1,7 @@
 //! The kinds of fault, as one table: what each does and how it is undone.
 //!
-//! A kind draws a fault for every round: which worker, which way. To add one, write its file and its line here.
+//! A kind draws a fault for every round: which worker, which way. To add one, write its file and
+//! its line here.
 
 mod active;
 mod data;
@@ -58,7 +59,8 @@ pub(crate) struct Kind {
     pub(crate) does: &'static str,
     pub(crate) undone: &'static str,
     pub(crate) needs: Needs,
-    /// A worker loses data. The three copies must be equal again before another worker may lose any.
+    /// A worker loses data. The three copies must be equal again before another worker may lose
+    /// any.
     pub(crate) loses_data: bool,
     /// Commands may fail meanwhile. A fault of a single worker is the cluster's own business.
     pub(crate) fails_commands: bool,

@@ -9,7 +9,8 @@ use rand::seq::IndexedRandom;
 use super::{Act, Fault, KINDS, Kind, Needs};
 use crate::cluster::Cluster;
 
-/// The second comes this long after the first, at most: at once, or while others take notice of the first.
+/// The second comes this long after the first, at most: at once, or while others take notice of the
+/// first.
 const GAP_MS: u64 = 8_000;
 
 struct Pair {

@@ -1,4 +1,5 @@
-//! All power is cut: every process dies at once. The next start may have to do without a worker's data.
+//! All power is cut: every process dies at once. The next start may have to do without a worker's
+//! data.
 
 use rand::rngs::StdRng;
 

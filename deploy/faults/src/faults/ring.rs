@@ -1,4 +1,5 @@
-//! Changes of the ring on purpose. That a dead worker is replaced needs no kind of its own: other faults cause it.
+//! Changes of the ring on purpose. That a dead worker is replaced needs no kind of its own: other
+//! faults cause it.
 
 use rand::rngs::StdRng;
 

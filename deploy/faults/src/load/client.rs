@@ -15,7 +15,8 @@ use super::keys::{COUNTERS, Keys, Step};
 use super::tally::{Stall, Tally};
 use super::wire::{Ended, decode, encode};
 
-/// Far above what the frontend allows a command, so that only a hung or cut-off frontend is given up.
+/// Far above what the frontend allows a command, so that only a hung or cut-off frontend is given
+/// up.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(8);
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// After a refusal or a failed connection.

@@ -1,10 +1,12 @@
 //! The keys that clients work on, and what they noted of each.
 //!
-//! - **counters**: raised by all clients at once, the hottest keys. Too many operations for a search; arithmetic judges
-//!   them ([`tercet_check::Counter`]).
-//! - **hot** keys: each shared by a few clients, with all commands mixed. A key is put aside after some hundred operations
-//!   and another takes its place, so that each history can be searched; what it holds is still checked at the end.
-//! - **cold** keys: each client's own, touched now and then for the whole run. Those of the first client hold large values.
+//! - **counters**: raised by all clients at once, the hottest keys. Too many operations for a
+//!   search; arithmetic judges them ([`tercet_check::Counter`]).
+//! - **hot** keys: each shared by a few clients, with all commands mixed. A key is put aside after
+//!   some hundred operations and another takes its place, so that each history can be searched;
+//!   what it holds is still checked at the end.
+//! - **cold** keys: each client's own, touched now and then for the whole run. Those of the first
+//!   client hold large values.
 //! - **collections**: one of each type for the clients of each hot key, and replaced like hot keys.
 
 use std::sync::Arc;

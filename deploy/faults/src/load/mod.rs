@@ -1,7 +1,9 @@
-//! Clients under way while parts die, and a record of every command: when it was called, when it returned, how it ended.
+//! Clients under way while parts die, and a record of every command: when it was called, when it
+//! returned, how it ended.
 //!
-//! What an answer means: with a result, it is so from now on; NOREPLICAS, BUSY, LOADING (and CLUSTERDOWN for a read): it
-//! has not happened and never will; UNCERTAIN, or a lost connection: it may have happened, or may yet.
+//! What an answer means: with a result, it is so from now on; NOREPLICAS, BUSY, LOADING (and
+//! CLUSTERDOWN for a read): it has not happened and never will; UNCERTAIN, or a lost connection: it
+//! may have happened, or may yet.
 
 mod bank;
 mod client;

@@ -1,5 +1,5 @@
-//! Values of many megabytes. What a client writes to some keys is followed by padding, which its answers are freed of again: so
-//! histories stay short, and every byte is checked all the same.
+//! Values of many megabytes. What a client writes to some keys is followed by padding, which its
+//! answers are freed of again: so histories stay short, and every byte is checked all the same.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -35,7 +35,8 @@ pub(super) fn add<'a>(value: &'a [u8], key: &str) -> Cow<'a, [u8]> {
     }
 }
 
-/// The value without its padding; what was appended to it stays. `None`: the padding is not what was written.
+/// The value without its padding; what was appended to it stays. `None`: the padding is not what
+/// was written.
 pub(super) fn remove<'a>(bytes: &'a [u8], key: &str) -> Option<Cow<'a, [u8]>> {
     let Some(at) = bytes.iter().position(|byte| !byte.is_ascii()) else { return Some(bytes.into()) };
     let (value, rest) = bytes.split_at(at);

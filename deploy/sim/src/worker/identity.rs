@@ -1,4 +1,5 @@
-//! Who a worker is in the eyes of others: what it says of itself, what it remembers of them, and how it becomes another one.
+//! Who a worker is in the eyes of others: what it says of itself, what it remembers of them, and
+//! how it becomes another one.
 
 use futures_util::FutureExt;
 use tercet_common::ring_proposer::Voter;
@@ -12,14 +13,16 @@ use super::{Worker, new_disk};
 use crate::calls::Parcel;
 
 impl Worker {
-    /// An old backup takes the place of the disk of a worker that is down. `successor`: see [`Worker::set_back`].
+    /// An old backup takes the place of the disk of a worker that is down. `successor`: see
+    /// [`Worker::set_back`].
     pub(crate) fn restore(&mut self, backup: &Snapshot, successor: usize, name: &str, partitions: usize) {
         let disk = new_disk(name, partitions);
         disk.restore(backup);
         self.set_back = Some((std::mem::replace(&mut self.disk, disk), successor));
     }
 
-    /// The worker takes another identity, which is its new name among workers: who asked for it meant somebody who is gone now.
+    /// The worker takes another identity, which is its new name among workers: who asked for it
+    /// meant somebody who is gone now.
     pub(crate) fn renew(&mut self) -> Option<String> {
         self.process.as_ref()?.store.renew_identity().now_or_never()?.ok()
     }

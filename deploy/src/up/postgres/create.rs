@@ -1,8 +1,9 @@
 //! Making the workers' databases.
 //!
-//! `initdb` runs once, into a template that is copied: four of them at once would take longer on few cores. Each copy
-//! is synced to the disk before it gets its name, so a directory that has its name is complete. That all copies carry one
-//! system identifier matters to replication between PostgreSQLs only, which Tercet does not use.
+//! `initdb` runs once, into a template that is copied: four of them at once would take longer on
+//! few cores. Each copy is synced to the disk before it gets its name, so a directory that has its
+//! name is complete. That all copies carry one system identifier matters to replication between
+//! PostgreSQLs only, which Tercet does not use.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -33,8 +34,8 @@ pub(in crate::up) fn missing(dir: &DataDir, workers: &[String]) -> anyhow::Resul
     Ok(workers.iter().filter(|id| !dir.databases().join(id).join("PG_VERSION").exists()).cloned().collect())
 }
 
-/// Makes the databases of `workers`. What stands in their places is set aside: the result says where. Must
-/// run on the thread that outlives all others (see [`death`]).
+/// Makes the databases of `workers`. What stands in their places is set aside: the result says
+/// where. Must run on the thread that outlives all others (see [`death`]).
 pub(in crate::up) async fn create(
     dir: &DataDir,
     installation: &Installation,
@@ -50,11 +51,13 @@ pub(in crate::up) async fn create(
         "--username",
         SUPERUSER,
         "--encoding=UTF8",
-        // Keys are bytes and never sorted by a language's rules; C is also the fastest and never changes.
+        // Keys are bytes and never sorted by a language's rules; C is also the fastest and never
+        // changes.
         "--locale=C",
         "--auth-local=peer",
         "--auth-host=reject",
-        // Notices a disk that hands back something else than was written; peers then have the right copy.
+        // Notices a disk that hands back something else than was written; peers then have the right
+        // copy.
         "--data-checksums",
         // The copies are synced below; the template itself is thrown away.
         "--no-sync",
@@ -66,7 +69,8 @@ pub(in crate::up) async fn create(
         let copy = incomplete(id);
         account.create_private_dir(&copy)?;
         let mut cp = Command::new("cp");
-        // As the databases' owner, so that the copies are its own. `/.`: the content, into the directory that is there.
+        // As the databases' owner, so that the copies are its own. `/.`: the content, into the
+        // directory that is there.
         cp.args(["-R", "-p"]).arg(template.join(".")).arg(&copy);
         prepare(&mut cp, account);
         let mut sync = program(installation, account, "initdb");

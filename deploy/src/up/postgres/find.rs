@@ -1,7 +1,8 @@
 //! Finding PostgreSQL's programs on the machine.
 //!
-//! Every place is looked at and the newest version wins, because Debian keeps several beside each other and a
-//! `postgres` on the PATH may be an old one. Data, once made, needs the major version that made it.
+//! Every place is looked at and the newest version wins, because Debian keeps several beside each
+//! other and a `postgres` on the PATH may be an old one. Data, once made, needs the major version
+//! that made it.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -65,8 +66,8 @@ pub(in crate::up) enum NotFound {
     NotThere(PathBuf),
 }
 
-/// Looks at the machine. `explicit`, if given, is the only place; `fetched` is where earlier downloads went; `major` is
-/// that of existing data.
+/// Looks at the machine. `explicit`, if given, is the only place; `fetched` is where earlier
+/// downloads went; `major` is that of existing data.
 pub(in crate::up) fn find(
     explicit: Option<&Path>,
     fetched: &Path,

@@ -1,4 +1,5 @@
-//! PostgreSQL as a part of the local cluster: finding its programs, fetching them, making databases, running them.
+//! PostgreSQL as a part of the local cluster: finding its programs, fetching them, making
+//! databases, running them.
 
 pub(super) mod create;
 pub(super) mod fetch;

@@ -51,9 +51,9 @@ pub(in crate::up) fn is_ready(database: &Path, pid: u32) -> bool {
     pid_file(database).is_some_and(|file| u32::try_from(file.pid) == Ok(pid) && file.ready)
 }
 
-/// Makes way for a start: a server that outlived its supervisor is stopped, and lock files are removed that
-/// no server holds any longer but PostgreSQL would respect. Says what it did. An error: there is no data, or
-/// somebody else serves it.
+/// Makes way for a start: a server that outlived its supervisor is stopped, and lock files are
+/// removed that no server holds any longer but PostgreSQL would respect. Says what it did. An
+/// error: there is no data, or somebody else serves it.
 pub(in crate::up) async fn make_way(place: &Place) -> anyhow::Result<Option<String>> {
     let database = place.data.as_path();
     // An empty directory is what is left where a disk was not mounted.
@@ -94,10 +94,10 @@ pub(in crate::up) async fn make_way(place: &Place) -> anyhow::Result<Option<Stri
     )
 }
 
-/// Removes those lock files of a server that is gone which PostgreSQL would take for those of one that runs:
-/// their process id belongs to somebody else by now, as is usual after a reboot and in a new container; or
-/// they name nobody, since the power failed before they were written. One that names a dead process is
-/// PostgreSQL's own business, which looks at shared memory, too.
+/// Removes those lock files of a server that is gone which PostgreSQL would take for those of one
+/// that runs: their process id belongs to somebody else by now, as is usual after a reboot and in a
+/// new container; or they name nobody, since the power failed before they were written. One that
+/// names a dead process is PostgreSQL's own business, which looks at shared memory, too.
 fn remove_stale(locks: &[PathBuf]) -> anyhow::Result<Option<String>> {
     let mut removed = Vec::new();
     for lock in locks {
@@ -121,7 +121,8 @@ fn remove_stale(locks: &[PathBuf]) -> anyhow::Result<Option<String>> {
     Ok((!removed.is_empty()).then(|| format!("removed the stale {}", removed.join(" and "))))
 }
 
-/// Kills the server and everything under it. Its children are process groups of their own, so they are looked for.
+/// Kills the server and everything under it. Its children are process groups of their own, so they
+/// are looked for.
 pub(in crate::up) fn kill_all(database: &Path, postmaster: u32) {
     let Ok(postmaster) = i32::try_from(postmaster) else { return };
     // Stopped, it starts no more children between the look and the kill.
@@ -131,7 +132,8 @@ pub(in crate::up) fn kill_all(database: &Path, postmaster: u32) {
     all.into_iter().filter(|pid| *pid != postmaster).for_each(|pid| send(pid, Signal::SIGKILL));
 }
 
-/// Waits, for a bounded time, until nothing of the server is left, so that a new one finds its shared memory free.
+/// Waits, for a bounded time, until nothing of the server is left, so that a new one finds its
+/// shared memory free.
 pub(in crate::up) async fn gone(database: &Path) -> bool {
     let deadline = Instant::now() + IMMEDIATE_SHUTDOWN;
     while Instant::now() < deadline {
@@ -163,7 +165,8 @@ fn is_postgres(pid: i32) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim().starts_with("postgres"))
 }
 
-/// The postmaster, if `ps` says that it is one of this directory. Its children end by themselves once it is gone.
+/// The postmaster, if `ps` says that it is one of this directory. Its children end by themselves
+/// once it is gone.
 #[cfg(not(target_os = "linux"))]
 fn processes(database: &Path, postmaster: Option<i32>) -> Vec<i32> {
     let Some(pid) = postmaster.or_else(|| Some(pid_file(database)?.pid)) else { return Vec::new() };

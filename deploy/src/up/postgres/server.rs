@@ -1,11 +1,12 @@
 //! A worker's PostgreSQL: its configuration and how it is started.
 //!
-//! **Who may connect.** There is no TCP listener. The socket is in a directory that only PostgreSQL's own user (and root)
-//! may enter, and `peer` authentication asks the kernel who is calling: only the user that runs the workers becomes the
-//! database's superuser. So no password exists that could leak, and other users of the machine are kept out twice.
+//! **Who may connect.** There is no TCP listener. The socket is in a directory that only
+//! PostgreSQL's own user (and root) may enter, and `peer` authentication asks the kernel who is
+//! calling: only the user that runs the workers becomes the database's superuser. So no password
+//! exists that could leak, and other users of the machine are kept out twice.
 //!
-//! **Who may write the configuration.** It lies in our own directory rather than in the database's, so that root never
-//! writes where another user could have planted a link.
+//! **Who may write the configuration.** It lies in our own directory rather than in the database's,
+//! so that root never writes where another user could have planted a link.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -26,7 +27,8 @@ pub(super) const SUPERUSER: &str = "tercet";
 const DATABASE: &str = "postgres";
 /// Only part of the socket's name: there is no TCP.
 const PORT: u16 = 5432;
-/// The longest path of a unix socket, without the closing zero (`sockaddr_un`: 108 on Linux, 104 on macOS).
+/// The longest path of a unix socket, without the closing zero (`sockaddr_un`: 108 on Linux, 104 on
+/// macOS).
 const SOCKET_PATH_MAX: usize = if cfg!(target_os = "linux") { 107 } else { 103 };
 
 /// Where things of one worker's PostgreSQL are.
@@ -59,8 +61,8 @@ impl Server {
         socket_dir.join(format!(".s.PGSQL.{PORT}"))
     }
 
-    /// Whether a worker's socket can be in a run directory: the system bounds its path, and clients take a
-    /// comma for the end of a host's name.
+    /// Whether a worker's socket can be in a run directory: the system bounds its path, and clients
+    /// take a comma for the end of a host's name.
     pub(in crate::up) fn fits(run_dir: &Path, worker: &str) -> bool {
         let socket = Self::socket_in(&run_dir.join(worker));
         socket.as_os_str().len() <= SOCKET_PATH_MAX && !socket.to_string_lossy().contains(',')
@@ -108,15 +110,15 @@ impl Server {
         scrub(&mut command);
         account.run(&mut command);
         command.stdin(Stdio::null()).process_group(0).current_dir("/");
-        // An immediate shutdown: the supervisor is dead, nobody is left to wait for a checkpoint. It is safe: the next
-        // start replays the log.
+        // An immediate shutdown: the supervisor is dead, nobody is left to wait for a checkpoint.
+        // It is safe: the next start replays the log.
         death::with_parent(&mut command, Signal::SIGQUIT);
         command
     }
 }
 
-/// A directory as the only one of a list in PostgreSQL's configuration: quoted as an item, and then as the
-/// value, where backslashes escape, too.
+/// A directory as the only one of a list in PostgreSQL's configuration: quoted as an item, and then
+/// as the value, where backslashes escape, too.
 fn listed(path: &Path) -> String {
     let item = format!("\"{}\"", path.display().to_string().replace('"', "\"\""));
     format!("'{}'", item.replace('\\', "\\\\").replace('\'', "''"))
@@ -127,8 +129,9 @@ fn quoted(path: &Path) -> String {
     format!("'{}'", path.display().to_string().replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
-/// PostgreSQL's buffers in MiB, by the bytes of memory there are: an eighth of it for four servers. They are taken only as far
-/// as there are data. New keys fall everywhere in the index; where it does not fit, each reads a page and writes another.
+/// PostgreSQL's buffers in MiB, by the bytes of memory there are: an eighth of it for four servers.
+/// They are taken only as far as there are data. New keys fall everywhere in the index; where it
+/// does not fit, each reads a page and writes another.
 fn shared_buffers_mib(memory: Option<u64>) -> u64 {
     const SHARE: u64 = 32;
     const MIB: u64 = 1 << 20;
@@ -146,8 +149,8 @@ fn memory_bytes() -> Option<u64> {
     Some(limit.map_or(total, |limit: u64| limit.min(total)))
 }
 
-/// The server's settings. What makes a commit durable (fsync, synchronous_commit, full_page_writes) is not touched: the
-/// worker refuses a server without it.
+/// The server's settings. What makes a commit durable (fsync, synchronous_commit, full_page_writes)
+/// is not touched: the worker refuses a server without it.
 fn settings(socket_dir: &Path, shared_buffers_mib: u64) -> String {
     let socket_dir = listed(socket_dir);
     format!(

@@ -20,7 +20,8 @@ use super::{DEADLINE, POLL, eventually, in_time, processes, within};
 const STOP_DEADLINE: Duration = Duration::from_secs(60);
 /// A ring change in a build for tests, on a machine that does much else, takes its time.
 const RING_DEADLINE: Duration = Duration::from_secs(180);
-/// A status looks at every partition: asked for all the time, in a build for tests, it takes the frontend from its clients.
+/// A status looks at every partition: asked for all the time, in a build for tests, it takes the
+/// frontend from its clients.
 const STATUS_POLL: Duration = Duration::from_millis(500);
 /// Free ports on loopback, whatever else runs.
 const FREE_PORTS: [&str; 2] = ["--resp=127.0.0.1:0", "--rest=127.0.0.1:0"];
@@ -106,7 +107,8 @@ impl Cluster {
         }
     }
 
-    /// `tercet up` with exactly these arguments and variables, up to its `ready` line. The error is what it printed.
+    /// `tercet up` with exactly these arguments and variables, up to its `ready` line. The error is
+    /// what it printed.
     pub(crate) async fn try_start(args: &[&str], env: &[(&str, &str)]) -> Result<Self, String> {
         let mut command = command(&["up"]);
         command.args(args).envs(env.iter().copied());

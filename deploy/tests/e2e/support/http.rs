@@ -78,7 +78,8 @@ impl Rest {
     }
 }
 
-/// What an acknowledgement of the original API says: the replicas that were waited for, and the one that was not.
+/// What an acknowledgement of the original API says: the replicas that were waited for, and the one
+/// that was not.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Acknowledgement {
     pub(crate) synchronous: Vec<String>,

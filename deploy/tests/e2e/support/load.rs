@@ -1,12 +1,12 @@
 //! Clients under way while parts die, and a memory of what they were told.
 //!
-//! Each client works in turn on keys of its own (SET, GET, APPEND, DEL), whose value it therefore always knows, and on
-//! counters shared by all (INCR). What an answer allows:
+//! Each client works in turn on keys of its own (SET, GET, APPEND, DEL), whose value it therefore
+//! always knows, and on counters shared by all (INCR). What an answer allows:
 //!
 //! - acknowledged: the key has that value from now on, and a counter's number is nobody else's;
 //! - refused (NOREPLICAS, BUSY, LOADING; CLUSTERDOWN for a read): nothing has changed;
-//! - unknown (UNCERTAIN, or the connection was lost): the write may have happened or may happen later, until the next
-//!   acknowledged write to the key.
+//! - unknown (UNCERTAIN, or the connection was lost): the write may have happened or may happen
+//!   later, until the next acknowledged write to the key.
 //!
 //! A read that shows anything else is a failure, at once and at the end.
 
@@ -91,7 +91,8 @@ impl Load {
         Self { clients: tasks, stop, acknowledged }
     }
 
-    /// Until `more` further commands have been acknowledged: the load goes on while and after something happens.
+    /// Until `more` further commands have been acknowledged: the load goes on while and after
+    /// something happens.
     pub(crate) async fn proceed(&mut self, more: u64) {
         let goal = self.acknowledged.load(Ordering::Relaxed) + more;
         eventually("the load proceeds", async || {

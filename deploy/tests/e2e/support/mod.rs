@@ -18,7 +18,8 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 /// How often something is asked for that will come.
 pub(crate) const POLL: Duration = Duration::from_millis(20);
 
-/// The one place where tests wait: asks until there is an answer, and tells what it waited for if there is none.
+/// The one place where tests wait: asks until there is an answer, and tells what it waited for if
+/// there is none.
 pub(crate) async fn eventually<T>(what: &str, ask: impl AsyncFnMut() -> Option<T>) -> T {
     within(DEADLINE, POLL, || what, ask).await
 }

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-/// Processes that belong to a data directory: they name it, or work in it (PostgreSQL's do, whatever they are called).
+/// Processes that belong to a data directory: they name it, or work in it (PostgreSQL's do,
+/// whatever they are called).
 #[cfg(target_os = "linux")]
 pub(crate) fn of_directory(dir: &Path) -> Vec<String> {
     let own = std::process::id();

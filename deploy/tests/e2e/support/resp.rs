@@ -1,4 +1,5 @@
-//! A client that speaks raw RESP2 and RESP3, so that tests see what is on the wire and can send what no library would.
+//! A client that speaks raw RESP2 and RESP3, so that tests see what is on the wire and can send
+//! what no library would.
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -1,8 +1,9 @@
 //! One cluster for all tests that need a usual one: four workers, nothing special.
 //!
-//! Tests that mind their own keys run side by side ([`shared`]). A test that empties the store, counts keys or kills
-//! parts is the only one while it runs ([`alone`]), and leaves the cluster whole. If it fails before it could, the
-//! cluster is thrown away and the next test gets a new one. The cluster ends with the last test that uses it.
+//! Tests that mind their own keys run side by side ([`shared`]). A test that empties the store,
+//! counts keys or kills parts is the only one while it runs ([`alone`]), and leaves the cluster
+//! whole. If it fails before it could, the cluster is thrown away and the next test gets a new one.
+//! The cluster ends with the last test that uses it.
 
 use std::ops::Deref;
 use std::sync::{Arc, Weak};
@@ -38,7 +39,8 @@ pub(crate) async fn alone() -> Alone {
     Alone { cluster: Some(cluster().await), _turn: turn }
 }
 
-/// The machine, to oneself: for tests with clusters of their own that keep it busy. No other cluster's test runs meanwhile.
+/// The machine, to oneself: for tests with clusters of their own that keep it busy. No other
+/// cluster's test runs meanwhile.
 pub(crate) async fn turn() -> RwLockWriteGuard<'static, ()> {
     TURN.write().await
 }
@@ -72,9 +74,11 @@ impl Deref for Alone {
 impl Drop for Alone {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            // Here and not at the cluster's end: it may be in the hands of one who waits for the turn.
+            // Here and not at the cluster's end: it may be in the hands of one who waits for the
+            // turn.
             self.print_logs();
-            // Others wait for the turn, so the slot is free, or taken by one that finds the old cluster still good.
+            // Others wait for the turn, so the slot is free, or taken by one that finds the old
+            // cluster still good.
             if let Ok(mut slot) = CLUSTER.try_lock() {
                 *slot = Weak::new();
             }

@@ -1,5 +1,5 @@
-//! `BITFIELD key [GET type offset | [OVERFLOW WRAP | SAT | FAIL] (SET type offset value | INCRBY type offset increment) …]`
-//! and `BITFIELD_RO key [GET type offset …]`
+//! `BITFIELD key [GET type offset | [OVERFLOW WRAP | SAT | FAIL] (SET type offset value | INCRBY
+//! type offset increment) …]` and `BITFIELD_RO key [GET type offset …]`
 
 use tercet_common::Key;
 

@@ -95,7 +95,8 @@ fn fits(len: usize, max: i64) -> bool {
     i64::try_from(len).is_ok_and(|len| len <= max)
 }
 
-/// What an item takes in a listpack: a head, the bytes unless it is an integer, and its length once more.
+/// What an item takes in a listpack: a head, the bytes unless it is an integer, and its length once
+/// more.
 fn listpack_bytes(item: &[u8]) -> usize {
     let entry = match parse_i64(item) {
         Some(0..=127) => 1,

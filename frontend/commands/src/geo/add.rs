@@ -34,8 +34,8 @@ fn geoadd(mut args: Args) -> Result<Call, CommandError> {
     let mut members = Vec::with_capacity(args.len() / 3);
     while !args.is_empty() {
         let point = Point::parse(&mut args)?;
-        // A cell's number has 54 bits at most, and where it has more than 53 the last ones are zeros or
-        // rounded off.
+        // A cell's number has 54 bits at most, and where it has more than 53 the last ones are
+        // zeros or rounded off.
         let score = Score::new(cell::encode(point) as f64).unwrap_or_default();
         members.push((args.next_bytes()?, score));
     }

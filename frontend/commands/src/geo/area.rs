@@ -35,9 +35,9 @@ impl Area {
         }
     }
 
-    /// The cells in which to look: the one around the center, and those of its eight neighbours that the area
-    /// reaches. They are as small as they can be for that. Their order is that of Redis, whose unsorted replies
-    /// differ only where it takes larger cells than it needs.
+    /// The cells in which to look: the one around the center, and those of its eight neighbours
+    /// that the area reaches. They are as small as they can be for that. Their order is that of
+    /// Redis, whose unsorted replies differ only where it takes larger cells than it needs.
     pub(super) fn cells(&self) -> Vec<Cell> {
         let (half_width, half_height) = match self.shape {
             Shape::Circle { radius } => (radius, radius),

@@ -1,15 +1,15 @@
 //! The map as a grid: a point's score is the number of the cell that it lies in.
 //!
-//! The map is halved 26 times from west to east and 26 times from south to north. Each time says one bit, 1
-//! for the eastern or northern half; the bits are interleaved, the coarse ones first:
+//! The map is halved 26 times from west to east and 26 times from south to north. Each time says
+//! one bit, 1 for the eastern or northern half; the bits are interleaved, the coarse ones first:
 //!
 //! ```text
 //!   longitude  1 0 1 …
 //!   latitude    0 1 1 …     cell 10 01 11 …
 //! ```
 //!
-//! So each square of a coarser grid is one stretch of scores. Points on the eastern and northern edge of the
-//! map lie in a row and a column of their own, one past the last.
+//! So each square of a coarser grid is one stretch of scores. Points on the eastern and northern
+//! edge of the map lie in a row and a column of their own, one past the last.
 
 use std::ops::Range;
 
@@ -49,8 +49,8 @@ pub(super) fn decode(score: u64) -> Point {
     }
 }
 
-/// The point as a geohash, the notation of geohash.org: 5 bits a letter, on a map that goes to the poles. The
-/// last letter, for which there are no bits left, is a zero.
+/// The point as a geohash, the notation of geohash.org: 5 bits a letter, on a map that goes to the
+/// poles. The last letter, for which there are no bits left, is a zero.
 pub(super) fn geohash(point: Point) -> String {
     const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
     let column = index(point.longitude, LONGITUDE_MAX, STEPS);

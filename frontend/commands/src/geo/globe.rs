@@ -44,8 +44,8 @@ pub(super) fn degrees_north(distance: f64) -> f64 {
     (distance / RADIUS).to_degrees()
 }
 
-/// Degrees of longitude that a distance in meters spans at most, at any latitude up to this one of the
-/// map; never more than 180.
+/// Degrees of longitude that a distance in meters spans at most, at any latitude up to this one of
+/// the map; never more than 180.
 pub(super) fn degrees_east(distance: f64, latitude: f64) -> f64 {
     let half_angle = distance / RADIUS / 2.0;
     let sine = half_angle.min(std::f64::consts::FRAC_PI_2).sin() / latitude.to_radians().cos();

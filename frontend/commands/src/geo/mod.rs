@@ -1,4 +1,5 @@
-//! Places on the globe, as members of a sorted set: the score of each is the number of its cell ([`cell`]).
+//! Places on the globe, as members of a sorted set: the score of each is the number of its cell
+//! ([`cell`]).
 
 mod add;
 mod area;

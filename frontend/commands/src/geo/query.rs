@@ -43,8 +43,9 @@ pub(super) struct Query {
     pub store_distance: bool,
 }
 
-/// The arguments behind the source key. Redis looks at the key before it looks at these, and members may be
-/// among them: so this is called with the set. Without one it finds the same mistakes, but those in members.
+/// The arguments behind the source key. Redis looks at the key before it looks at these, and
+/// members may be among them: so this is called with the set. Without one it finds the same
+/// mistakes, but those in members.
 pub(super) fn parse(
     command: &str,
     form: Form,

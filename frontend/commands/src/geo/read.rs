@@ -1,4 +1,5 @@
-//! `GEOPOS key [member ...]`, `GEODIST key member1 member2 [M | KM | FT | MI]`, `GEOHASH key [member ...]`
+//! `GEOPOS key [member ...]`, `GEODIST key member1 member2 [M | KM | FT | MI]`,
+//! `GEOHASH key [member ...]`
 
 use super::cell;
 use super::globe::{Point, Unit};

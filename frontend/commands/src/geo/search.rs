@@ -89,8 +89,8 @@ fn search(mut args: Args, command: &'static str, form: Form) -> Result<Call, Com
     let mut destination = (form == Form::SearchStore).then(|| args.next_key()).transpose()?;
     let source = args.next_key()?;
     let words = args.rest();
-    // What is wrong with the arguments is said when the key has been looked at. Only which keys there are is
-    // needed here.
+    // What is wrong with the arguments is said when the key has been looked at. Only which keys
+    // there are is needed here.
     if let Ok(query) = parse(command, form, Args::new(command, words.clone()), None) {
         destination = destination.or(query.destination);
     }

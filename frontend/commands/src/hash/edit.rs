@@ -1,4 +1,5 @@
-//! `HSET key field value [field value …]`, `HMSET`, `HSETNX key field value`, `HDEL key field [field …]`
+//! `HSET key field value [field value …]`, `HMSET`, `HSETNX key field value`,
+//! `HDEL key field [field …]`
 
 use bytes::Bytes;
 use tercet_common::value::Field;

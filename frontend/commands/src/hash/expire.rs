@@ -1,6 +1,5 @@
-//! `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field …]`, and `HPEXPIRE`, `HEXPIREAT`,
-//! `HPEXPIREAT`;
-//! `HPERSIST key FIELDS numfields field [field …]`
+//! `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field
+//! …]`, and `HPEXPIRE`, `HEXPIREAT`, `HPEXPIREAT`; `HPERSIST key FIELDS numfields field [field …]`
 
 use bytes::Bytes;
 use tercet_common::UnixMillis;

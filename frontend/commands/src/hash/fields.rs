@@ -1,4 +1,5 @@
-//! What the commands for fields that expire have in common: `FIELDS numfields field [field …]` and times.
+//! What the commands for fields that expire have in common: `FIELDS numfields field [field …]` and
+//! times.
 
 use bytes::Bytes;
 use tercet_common::UnixMillis;

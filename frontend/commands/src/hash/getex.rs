@@ -1,5 +1,5 @@
-//! `HGETEX key [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | PERSIST] FIELDS
-//! numfields field [field …]`, `HGETDEL key FIELDS numfields field [field …]`
+//! `HGETEX key [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds |
+//! PERSIST] FIELDS numfields field [field …]`, `HGETDEL key FIELDS numfields field [field …]`
 
 use bytes::Bytes;
 use tercet_common::value::Field;

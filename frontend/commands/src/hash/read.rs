@@ -1,6 +1,5 @@
-//! `HGET key field`, `HMGET key field [field …]`, `HGETALL key`, `HKEYS key`, `HVALS key`, `HLEN key`,
-//! `HSTRLEN key field`,
-//! `HEXISTS key field`
+//! `HGET key field`, `HMGET key field [field …]`, `HGETALL key`, `HKEYS key`, `HVALS key`,
+//! `HLEN key`, `HSTRLEN key field`, `HEXISTS key field`
 
 use bytes::Bytes;
 use tercet_common::value::Field;

@@ -1,5 +1,5 @@
-//! `HSETEX key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds |
-//! KEEPTTL] FIELDS numfields field value [field value …]`
+//! `HSETEX key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT
+//! unix-milliseconds | KEEPTTL] FIELDS numfields field value [field value …]`
 
 use bytes::Bytes;
 use tercet_common::value::Field;

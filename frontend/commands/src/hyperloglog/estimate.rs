@@ -1,7 +1,8 @@
 //! From an element to its register, and from all registers to a number.
 //!
-//! An element's hash picks a register, which keeps the longest run of zeros seen in the rest of such a hash (plus one). The
-//! estimate is that of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017), as in Redis.
+//! An element's hash picks a register, which keeps the longest run of zeros seen in the rest of
+//! such a hash (plus one). The estimate is that of Otmar Ertl, "New cardinality estimation
+//! algorithms for HyperLogLog sketches" (2017), as in Redis.
 
 /// Bits of a hash that pick the register.
 const INDEX_BITS: u32 = 14;

@@ -30,7 +30,8 @@ const ELEMENTS: u64 = 100_000;
 /// Several times the standard error of 1.04 / √16384.
 const ERROR_MAX: f64 = 0.05;
 
-/// Adds elements to a sketch and to plain registers, which must agree with each other and with the truth.
+/// Adds elements to a sketch and to plain registers, which must agree with each other and with the
+/// truth.
 fn test() -> Result<(), String> {
     let (mut sketch, mut plain) = (Sketch::new(), vec![0; REGISTERS]);
     let mut checkpoint = 1;

@@ -75,8 +75,8 @@ pub(super) enum Raised {
     NoRoom,
 }
 
-/// Gives a register at least this rank, in valid runs that may take up to `max` bytes. Runs are split and joined as Redis does
-/// it, so that the same additions leave the same bytes.
+/// Gives a register at least this rank, in valid runs that may take up to `max` bytes. Runs are
+/// split and joined as Redis does it, so that the same additions leave the same bytes.
 pub(super) fn raise(packed: &mut Vec<u8>, register: usize, rank: u8, max: usize) -> Raised {
     if rank > RANK_MAX {
         return Raised::NoRoom;

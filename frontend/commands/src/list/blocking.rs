@@ -1,6 +1,6 @@
-//! `BLPOP key [key …] timeout`, `BRPOP key [key …] timeout`,
-//! `BLMPOP timeout numkeys key [key …] <LEFT | RIGHT> [COUNT count]`,
-//! `BLMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout`, `BRPOPLPUSH source destination timeout`
+//! `BLPOP key [key …] timeout`, `BRPOP key [key …] timeout`, `BLMPOP timeout numkeys key [key …]
+//! <LEFT | RIGHT> [COUNT count]`, `BLMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT>
+//! timeout`, `BRPOPLPUSH source destination timeout`
 
 use super::pop::{lmpop, pop_first};
 use super::{End, lmove};

@@ -31,7 +31,8 @@ pub(super) const RPOPLPUSH: Command = Command {
     ..LMOVE
 };
 
-/// `ends`: from and to which end, where the arguments do not say so. `waits`: the last one says how long.
+/// `ends`: from and to which end, where the arguments do not say so. `waits`: the last one says how
+/// long.
 pub(super) fn call(mut args: Args, ends: Option<(End, End)>, waits: bool) -> Result<Call, CommandError> {
     let (source, destination) = (args.next_key()?, args.next_key()?);
     let (from, to) = match ends {

@@ -1,4 +1,5 @@
-//! `LPOP key [count]`, `RPOP key [count]`, `LMPOP numkeys key [key ...] <LEFT | RIGHT> [COUNT count]`
+//! `LPOP key [count]`, `RPOP key [count]`,
+//! `LMPOP numkeys key [key ...] <LEFT | RIGHT> [COUNT count]`
 
 use bytes::Bytes;
 
@@ -83,8 +84,8 @@ pub(super) fn lmpop(mut args: Args) -> Result<Call, CommandError> {
     }))
 }
 
-/// Pops up to `count` items from the first key that has any, and says which key it was. Those behind it may
-/// be of any type.
+/// Pops up to `count` items from the first key that has any, and says which key it was. Those
+/// behind it may be of any type.
 pub(super) fn pop_first(
     view: &mut View<'_>,
     end: End,

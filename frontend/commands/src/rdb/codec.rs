@@ -70,7 +70,8 @@ pub(super) fn decimal(number: i64) -> Bytes {
     Bytes::from(number.to_string())
 }
 
-/// Reads a value out of hostile bytes. What comes out is never larger than the limit, however well it was compressed.
+/// Reads a value out of hostile bytes. What comes out is never larger than the limit, however well
+/// it was compressed.
 pub(super) struct Reader<'a> {
     pub bytes: Cursor<'a>,
     /// How many bytes may still come out.

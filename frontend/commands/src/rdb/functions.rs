@@ -1,4 +1,5 @@
-//! What FUNCTION DUMP answers and FUNCTION RESTORE takes: the texts of libraries, in the envelope of DUMP.
+//! What FUNCTION DUMP answers and FUNCTION RESTORE takes: the texts of libraries, in the envelope
+//! of DUMP.
 
 use bytes::Bytes;
 
@@ -21,7 +22,8 @@ pub fn dump_functions<'a>(texts: impl IntoIterator<Item = &'a Bytes>) -> Bytes {
     seal(payload, VERSION)
 }
 
-/// The texts of the libraries in a payload of at most `bytes_max` bytes, unpacked. The error is Redis's text with its prefix.
+/// The texts of the libraries in a payload of at most `bytes_max` bytes, unpacked. The error is
+/// Redis's text with its prefix.
 pub fn restore_functions(payload: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, String> {
     let in_words = |error: RestoreError| format!("ERR {error}");
     let mut input = Reader::new(open(payload).map_err(in_words)?, bytes_max);

@@ -1,4 +1,5 @@
-//! Values in the form of Redis's snapshots (RDB), and what DUMP answers and RESTORE takes: such a value in an envelope.
+//! Values in the form of Redis's snapshots (RDB), and what DUMP answers and RESTORE takes: such a
+//! value in an envelope.
 //!
 //! ```text
 //! ┌──────┬────────────────┬───────────────┬────────────────┐
@@ -7,9 +8,9 @@
 //! └──────┴────────────────┴───────────────┴────────────────┘
 //! ```
 //!
-//! Redis has had many ways to write each type of value. All that Redis 4 to 7.4 write are read ([`read`]); the plainest is
-//! written ([`write`]), which the most versions read. The format is described in "RDB file format" (rdb.fnordig.de) and by
-//! Redis's `rdb.h`.
+//! Redis has had many ways to write each type of value. All that Redis 4 to 7.4 write are read
+//! ([`read`]); the plainest is written ([`write`]), which the most versions read. The format is
+//! described in "RDB file format" (rdb.fnordig.de) and by Redis's `rdb.h`.
 
 mod codec;
 pub mod file;

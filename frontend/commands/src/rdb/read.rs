@@ -147,7 +147,8 @@ fn hash(items: Vec<Bytes>) -> Result<Hash, RestoreError> {
     Ok(hash)
 }
 
-/// The earliest expiry comes first; a field has the distance to it plus one, or 0 if it does not expire.
+/// The earliest expiry comes first; a field has the distance to it plus one, or 0 if it does not
+/// expire.
 fn plain_expiring_hash(input: &mut Reader<'_>) -> Result<Hash, RestoreError> {
     let mut hash = Hash::default();
     let earliest = input.bytes.integer::<8>()?;
@@ -165,7 +166,8 @@ fn plain_expiring_hash(input: &mut Reader<'_>) -> Result<Hash, RestoreError> {
     Ok(hash)
 }
 
-/// A listpack of names, values and expiries, these 0 for fields that do not expire. The earliest expiry comes first.
+/// A listpack of names, values and expiries, these 0 for fields that do not expire. The earliest
+/// expiry comes first.
 fn expiring_hash(input: &mut Reader<'_>) -> Result<Hash, RestoreError> {
     let mut hash = Hash::default();
     let _earliest = input.bytes.integer::<8>()?;

@@ -56,7 +56,8 @@ fn damaged_values_are_refused() {
         b"\x06\x00",
         b"\x07\x00",
         b"\xff\x00",
-        // Empty collections, more items than there are, members that come twice, a score that is no number.
+        // Empty collections, more items than there are, members that come twice, a score that is no
+        // number.
         b"\x01\x00",
         b"\x04\x00",
         b"\x01\x81\xff\xff\xff\xff\xff\xff\xff\xff\x01a",

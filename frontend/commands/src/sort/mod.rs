@@ -1,5 +1,5 @@
-//! `SORT key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] [STORE
-//! destination]`, and `SORT_RO` without `STORE`.
+//! `SORT key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]
+//! [STORE destination]`, and `SORT_RO` without `STORE`.
 
 mod order;
 mod pattern;
@@ -147,7 +147,8 @@ impl Options {
             _ => return Err(CommandError::WRONG_TYPE),
         };
         let window = self.window(items.len());
-        // Where all items are in the result, the keys for GET are asked for together with those for BY.
+        // Where all items are in the result, the keys for GET are asked for together with those for
+        // BY.
         let get = if window.len() == items.len() { &self.get[..] } else { &[] };
         need(view, &items, [&order.by].into_iter().chain(get))?;
         order.sort(view, items, window, self.descending)

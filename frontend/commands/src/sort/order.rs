@@ -29,7 +29,8 @@ enum Weight {
 }
 
 impl Order {
-    /// The items at the places of `window`, once all are in order. Costs O(n + m log m) for m of n items.
+    /// The items at the places of `window`, once all are in order. Costs O(n + m log m) for m of n
+    /// items.
     pub(super) fn sort(
         &self,
         view: &View<'_>,

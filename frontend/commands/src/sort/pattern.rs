@@ -12,8 +12,8 @@ pub(super) enum Pattern {
     Item,
     /// Without `*`: nothing, for every item.
     Nothing,
-    /// `before*after`: the string at this key, with the item in the place of `*`. `before*after->field`: this
-    /// field of the hash.
+    /// `before*after`: the string at this key, with the item in the place of `*`.
+    /// `before*after->field`: this field of the hash.
     Key { before: Bytes, after: Bytes, field: Option<Bytes> },
 }
 
@@ -39,7 +39,8 @@ impl Pattern {
         matches!(self, Self::Key { .. })
     }
 
-    /// The key to look at for an item of what is sorted. `None` also where it would be too long to exist.
+    /// The key to look at for an item of what is sorted. `None` also where it would be too long to
+    /// exist.
     pub(super) fn key(&self, sorted: &Key, item: &Bytes) -> Option<Key> {
         let Self::Key { before, after, .. } = self else { return None };
         let is_short = before.len() + item.len() + after.len() <= KEY_BYTES_MAX;

@@ -47,7 +47,8 @@ impl Bounds {
         }
     }
 
-    /// The ranks meant. `is_reverse`: ranks are counted from the highest member, as they are with ZREVRANGE.
+    /// The ranks meant. `is_reverse`: ranks are counted from the highest member, as they are with
+    /// ZREVRANGE.
     pub(super) fn ranks(&self, set: &SortedSet, is_reverse: bool) -> Range<usize> {
         match self {
             Self::Ranks(start, end) => {

@@ -62,7 +62,8 @@ fn parse_score(text: &[u8]) -> Result<Score, CommandError> {
     double::parse(text).and_then(Score::new).ok_or(CommandError::NOT_A_FLOAT)
 }
 
-/// Replaces what the key at `at` holds. The reply is the number of members; without any the key is deleted.
+/// Replaces what the key at `at` holds. The reply is the number of members; without any the key is
+/// deleted.
 pub(crate) fn store(view: &mut View<'_>, at: usize, set: SortedSet, event: &'static str) -> Reply {
     let reply = Reply::length(set.len());
     if set.is_empty() {

@@ -1,4 +1,5 @@
-//! `ZPOPMIN key [count]`, `ZPOPMAX key [count]`, `ZMPOP numkeys key [key ...] MIN | MAX [COUNT count]`
+//! `ZPOPMIN key [count]`, `ZPOPMAX key [count]`,
+//! `ZMPOP numkeys key [key ...] MIN | MAX [COUNT count]`
 
 use std::ops::Range;
 
@@ -74,8 +75,8 @@ fn pop_from(set: &mut SortedSet, end: End, count: usize) -> Popped {
     }
 }
 
-/// Pops up to `count` members off the first of these keys that has any, and says which key it was. Keys
-/// behind it are not looked at.
+/// Pops up to `count` members off the first of these keys that has any, and says which key it was.
+/// Keys behind it are not looked at.
 pub(super) fn pop_first(
     view: &mut View<'_>,
     places: Range<usize>,

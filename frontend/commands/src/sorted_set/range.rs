@@ -1,5 +1,6 @@
-//! `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`, the older commands that
-//! each do a part of it, and `ZRANGESTORE destination source …`
+//! `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]
+//! [WITHSCORES]`, the older commands that each do a part of it, and `ZRANGESTORE destination source
+//! …`
 
 use std::ops::Range;
 
@@ -87,7 +88,8 @@ struct Query {
 }
 
 impl Query {
-    /// `by` and `is_reverse` are what the command's name says; what it leaves open, the client may say.
+    /// `by` and `is_reverse` are what the command's name says; what it leaves open, the client may
+    /// say.
     fn parse(
         args: &mut Args,
         by: Option<By>,

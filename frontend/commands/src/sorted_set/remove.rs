@@ -1,5 +1,5 @@
-//! `ZREM key member [member ...]`, `ZREMRANGEBYRANK key start stop`, `ZREMRANGEBYSCORE key min max`,
-//! `ZREMRANGEBYLEX key min max`
+//! `ZREM key member [member ...]`, `ZREMRANGEBYRANK key start stop`,
+//! `ZREMRANGEBYSCORE key min max`, `ZREMRANGEBYLEX key min max`
 
 use super::bounds::{Bounds, By};
 use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};

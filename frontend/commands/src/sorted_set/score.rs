@@ -1,4 +1,5 @@
-//! `ZSCORE key member`, `ZMSCORE key member [member ...]`, `ZRANK key member [WITHSCORE]`, `ZREVRANK`
+//! `ZSCORE key member`, `ZMSCORE key member [member ...]`, `ZRANK key member [WITHSCORE]`,
+//! `ZREVRANK`
 
 use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, wrong_arity};
 

@@ -1,12 +1,13 @@
 //! How far a group has read.
 //!
-//! A stream counts the entries that were ever added, a group those up to the last one that it delivered. The
-//! difference is the group's lag. Deleted entries spoil the count where they lie ahead of the group; it is
-//! known again at either end of the stream.
+//! A stream counts the entries that were ever added, a group those up to the last one that it
+//! delivered. The difference is the group's lag. Deleted entries spoil the count where they lie
+//! ahead of the group; it is known again at either end of the stream.
 
 use tercet_common::value::{Group, Stream, StreamId};
 
-/// How many entries are left for a group, if that is known. A client may set counters that make it negative.
+/// How many entries are left for a group, if that is known. A client may set counters that make it
+/// negative.
 pub(super) fn lag(stream: &Stream, group: &Group) -> Option<i64> {
     let added = stream.counters().entries_added;
     if added == 0 || stream.is_empty() {

@@ -117,8 +117,8 @@ impl Reading {
         read
     }
 
-    /// Finds out what `$` and `+` mean. Fails where a key holds something else, a group is missing or an id
-    /// is wrong.
+    /// Finds out what `$` and `+` mean. Fails where a key holds something else, a group is missing
+    /// or an id is wrong.
     fn settle(&mut self, view: &View<'_>) -> Result<(), CommandError> {
         for wanted in &mut self.streams {
             let stream = view.stream(wanted.at)?;

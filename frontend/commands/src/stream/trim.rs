@@ -5,7 +5,8 @@ use tercet_common::value::{Stream, StreamId};
 use super::id;
 use crate::{Args, CommandError};
 
-/// `~` cuts off whole chunks of so many entries: with its default settings, Redis keeps as many together.
+/// `~` cuts off whole chunks of so many entries: with its default settings, Redis keeps as many
+/// together.
 const CHUNK_LEN: usize = 100;
 /// How many entries `~` cuts off at most unless LIMIT says so.
 const LIMIT_DEFAULT: usize = 100 * CHUNK_LEN;

@@ -1,5 +1,5 @@
-//! `XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-ms] [RETRYCOUNT count]
-//! [FORCE] [JUSTID] [LASTID id]`
+//! `XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-ms] [RETRYCOUNT
+//! count] [FORCE] [JUSTID] [LASTID id]`
 
 use bytes::Bytes;
 use tercet_common::UnixMillis;

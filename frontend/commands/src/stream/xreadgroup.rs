@@ -29,8 +29,8 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     Reading::parse(&mut args, true).map(Reading::into_call)
 }
 
-/// Entries of one stream for a consumer, who is made if need be. `None`: there are no new ones. The group
-/// exists.
+/// Entries of one stream for a consumer, who is made if need be. `None`: there are no new ones. The
+/// group exists.
 pub(super) fn entries(
     stream: &mut Stream,
     member: &Member,

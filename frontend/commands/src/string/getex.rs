@@ -1,4 +1,5 @@
-//! `GETEX key [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | PERSIST]`
+//! `GETEX key [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds |
+//! PERSIST]`
 
 use crate::ttl::TtlOption;
 use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};

@@ -1,7 +1,9 @@
-//! `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]`: the longest common subsequence of two strings.
+//! `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]`: the longest common subsequence
+//! of two strings.
 //!
-//! The textbook table (Cormen et al., "Introduction to Algorithms", section on longest common subsequences) of
-//! `(len1 + 1) × (len2 + 1)` numbers, walked back from its end. Its size is bounded before it is allocated.
+//! The textbook table (Cormen et al., "Introduction to Algorithms", section on longest common
+//! subsequences) of `(len1 + 1) × (len2 + 1)` numbers, walked back from its end. Its size is
+//! bounded before it is allocated.
 
 use crate::{Args, Call, Command, CommandError, Flag, KeyUse, Keys, Reply};
 
@@ -117,7 +119,8 @@ impl Run {
     }
 }
 
-/// The common subsequence as runs of neighbours, the last one first. Where two are equally long, Redis's choice.
+/// The common subsequence as runs of neighbours, the last one first. Where two are equally long,
+/// Redis's choice.
 fn common_runs(a: &[u8], b: &[u8]) -> Vec<Run> {
     let width = b.len() + 1;
     let mut table = vec![0_u32; (a.len() + 1) * width];

@@ -1,4 +1,5 @@
-//! `SET key value [NX | XX] [GET] [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | KEEPTTL]`
+//! `SET key value [NX | XX] [GET] [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT
+//! unix-milliseconds | KEEPTTL]`
 
 use bytes::Bytes;
 use tercet_common::Value;

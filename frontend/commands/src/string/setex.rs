@@ -1,4 +1,5 @@
-//! `SETEX key seconds value`, `PSETEX key milliseconds value`, `SETNX key value`: SET's older spellings.
+//! `SETEX key seconds value`, `PSETEX key milliseconds value`, `SETNX key value`: SET's older
+//! spellings.
 
 use super::set::put;
 use crate::ttl::{Base, Deadline, Unit};

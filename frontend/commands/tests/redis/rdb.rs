@@ -1,4 +1,5 @@
-//! Values of all types and encodings, dumped there and restored here, then dumped here and restored there.
+//! Values of all types and encodings, dumped there and restored here, then dumped here and restored
+//! there.
 
 use bytes::Bytes;
 use crc::{CRC_64_REDIS, Crc};

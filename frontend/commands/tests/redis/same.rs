@@ -5,8 +5,8 @@ use tercet_commands::{Random, Reply, double};
 
 use crate::server::Server;
 
-/// Runs as many `steps` of random commands here and there. `draw` puts something else in the place of a template's
-/// word; it is told the step.
+/// Runs as many `steps` of random commands here and there. `draw` puts something else in the place
+/// of a template's word; it is told the step.
 #[track_caller]
 pub(crate) fn check(templates: &[&str], steps: usize, draw: fn(&mut Random, &str, usize) -> String) {
     let Some(mut redis) = Server::start() else { return };

@@ -2,7 +2,8 @@ use tercet_commands::Random;
 
 use crate::same::{check, one_of};
 
-/// Words in capitals are drawn anew each time. All members are integers: others have no order in Redis 7.0.
+/// Words in capitals are drawn anew each time. All members are integers: others have no order in
+/// Redis 7.0.
 const COMMANDS: &[&str] = &[
     "sadd KEY MEMBER MEMBER MEMBER MEMBER",
     "sadd KEY MEMBER MEMBER",

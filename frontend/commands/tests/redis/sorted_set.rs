@@ -52,8 +52,8 @@ const PLACES: &[&str] = &[
     "zrange z 0 -1 withscores",
 ];
 
-/// No score is a fraction that needs more digits in Redis 7.0 than in 7.2, or -0, which Redis shows as such
-/// in some replies.
+/// No score is a fraction that needs more digits in Redis 7.0 than in 7.2, or -0, which Redis shows
+/// as such in some replies.
 fn draw(random: &mut Random, word: &str, _: usize) -> String {
     match word {
         "KEY" => one_of(random, &["x", "y", "z"]),

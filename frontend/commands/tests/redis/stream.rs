@@ -2,8 +2,8 @@ use tercet_commands::Random;
 
 use crate::same::{check, one_of};
 
-/// Words in capitals are drawn anew each time. Left out is what differs between versions of Redis (counters of
-/// groups, consumers who got nothing) and what depends on the clock.
+/// Words in capitals are drawn anew each time. Left out is what differs between versions of Redis
+/// (counters of groups, consumers who got nothing) and what depends on the clock.
 const COMMANDS: &[&str] = &[
     "xadd KEY NEXT f v",
     "xadd KEY NEXT f v g w",

@@ -65,8 +65,8 @@ fn set_metatable(args: &Args<'_>) -> Result<Table, Raise> {
     Ok(table.clone())
 }
 
-/// `load` and `loadstring`: source text only, never bytecode. Takes the source or a function that gives it piece by piece,
-/// the chunk's name, and its environment.
+/// `load` and `loadstring`: source text only, never bytecode. Takes the source or a function that
+/// gives it piece by piece, the chunk's name, and its environment.
 fn compile(args: &Args<'_>) -> Result<(Value, Value), Raise> {
     let mut source = Vec::new();
     match args.get(1) {

@@ -40,7 +40,8 @@ pub(crate) fn table(lua: &Lua) -> mlua::Result<Table> {
     Ok(table)
 }
 
-/// The lowest digits, eight unless told otherwise; upper case where the number of digits is negative.
+/// The lowest digits, eight unless told otherwise; upper case where the number of digits is
+/// negative.
 fn to_hex(args: &Args<'_>) -> Result<String, Raise> {
     let value = bits(args, 1)?;
     let digits = if args.len() < 2 { 8 } else { bits(args, 2)?.cast_signed() };

@@ -68,8 +68,8 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// A length: in the first byte below `short`, else behind one of three codes for 1, 2 and 4 bytes (the first may be 0: there
-    /// is none).
+    /// A length: in the first byte below `short`, else behind one of three codes for 1, 2 and 4
+    /// bytes (the first may be 0: there is none).
     fn head(&mut self, len: usize, short: usize, base: u8, codes: &[u8; 3]) {
         let len_4 = u32::try_from(len).unwrap_or(u32::MAX);
         match len {
@@ -229,7 +229,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Puts a value where it belongs, and so on with each collection that it completes; the outermost comes back.
+    /// Puts a value where it belongs, and so on with each collection that it completes; the
+    /// outermost comes back.
     fn settle(&self, open: &mut Vec<Open>, mut value: Value) -> Result<Option<Value>, Raise> {
         loop {
             let Some(last) = open.last_mut() else { return Ok(Some(value)) };

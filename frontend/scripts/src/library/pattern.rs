@@ -1,4 +1,5 @@
-//! Lua's patterns, as `lstrlib.c` matches them, but with an end: a match may take exponential time and a deep recursion there.
+//! Lua's patterns, as `lstrlib.c` matches them, but with an end: a match may take exponential time
+//! and a deep recursion there.
 
 use std::ops::Range;
 

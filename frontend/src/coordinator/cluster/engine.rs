@@ -157,7 +157,8 @@ impl Cluster {
         }
     }
 
-    /// One flush per partition, all at once. An error means that some partitions may still hold their keys.
+    /// One flush per partition, all at once. An error means that some partitions may still hold
+    /// their keys.
     async fn flush_all(&self) -> Result<(), OpError> {
         let Some(formed) = self.formed() else { return Err(OpError::Loading) };
         let paused = Arc::new(self.transactor.pause().await?);

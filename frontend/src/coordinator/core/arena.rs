@@ -1,4 +1,5 @@
-//! A slab whose ids are never reused for another item, so that a late answer cannot reach the wrong one.
+//! A slab whose ids are never reused for another item, so that a late answer cannot reach the wrong
+//! one.
 
 /// `generation << 32 | index`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

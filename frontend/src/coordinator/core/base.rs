@@ -186,7 +186,8 @@ impl Core {
         let mut batch = base.batch;
         let sent = || batch.sent.iter().chain(&batch.abandoned);
         if batch.sent.contains(&highest.ballot) {
-            // The put did arrive somewhere and nothing came after it: make it chosen, and acknowledge.
+            // The put did arrive somewhere and nothing came after it: make it chosen, and
+            // acknowledge.
             let Some(row) = highest.row else {
                 self.fail_batch(id, batch, OpError::Uncertain);
                 return self.advance(id);
@@ -203,7 +204,8 @@ impl Core {
         if !again && sent().next().is_some() && sent().any(|ballot| highest.ballot >= *ballot) {
             return self.judge_uncertain(id, batch);
         }
-        // Below all that was sent: a quorum has promised a higher term, so those puts can never be chosen as they are.
+        // Below all that was sent: a quorum has promised a higher term, so those puts can never be
+        // chosen as they are.
         let unsent = std::mem::take(&mut batch.sent);
         batch.abandoned.extend(unsent);
         self.apply(id, batch, highest.row, Origin::Replicas { chosen, ballot: highest.ballot, holder });

@@ -162,7 +162,8 @@ impl Core {
         self.complete_read(read.op, read.since, Ok(found));
     }
 
-    /// A replica that holds the version and has helped to prove that it was the last when the read came.
+    /// A replica that holds the version and has helped to prove that it was the last when the read
+    /// came.
     pub(super) fn proof(&self, read: &CachedRead, answered: &[WorkerIx]) -> Option<WorkerId> {
         let partition = self.partition(read.partition)?;
         if partition.generation() != read.cached.generation

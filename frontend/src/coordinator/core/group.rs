@@ -11,8 +11,8 @@ use super::{Core, WorkerIx};
 /// Replicas in preference order.
 pub type Replicas = SmallVec<[WorkerIx; 3]>;
 
-/// A partition's replicas in one epoch. While they change the epoch is joint: a quorum is then a majority of
-/// `replicas` and a majority of `next`. See `docs/protocol.md#ring-changes`.
+/// A partition's replicas in one epoch. While they change the epoch is joint: a quorum is then a
+/// majority of `replicas` and a majority of `next`. See `docs/protocol.md#ring-changes`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Group {
     pub epoch: Epoch,

@@ -90,7 +90,8 @@ impl Core {
         if let (true, Target::KeyQueue(id, _)) = (is_sent, target)
             && let Some(Phase::Put(put)) = self.queues.get_mut(id).map(|queue| &mut queue.phase)
         {
-            // Two copies of it may be on their way, of which one may be refused and the other stored.
+            // Two copies of it may be on their way, of which one may be refused and the other
+            // stored.
             put.touched = true;
             put.caught_up.push(worker);
             let delivery = put.replicas.iter_mut().find(|(w, d)| *w == worker && *d != Delivery::Stored);

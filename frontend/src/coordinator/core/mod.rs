@@ -144,11 +144,13 @@ impl Tuning {
     }
 }
 
-/// How long lost or refused requests wait before they are sent again; doubles up to the replica timeout.
+/// How long lost or refused requests wait before they are sent again; doubles up to the replica
+/// timeout.
 const RESEND_AFTER: Duration = Duration::from_millis(20);
 /// The most operations that share one put.
 const COMBINE_LEN_MAX: usize = 1_024;
-/// Bytes of values that combined operations may produce on the way; bounds the work of APPEND storms.
+/// Bytes of values that combined operations may produce on the way; bounds the work of APPEND
+/// storms.
 const COMBINE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The slowest expected storage rate. A worker's unanswered bytes extend its timeout accordingly.
 const STORED_BYTES_PER_SECOND: usize = 16 * 1024 * 1024;
@@ -414,7 +416,8 @@ pub struct Core {
 }
 
 impl Core {
-    /// A core for the given partitions, each with its replicas. `me` must never have been used before.
+    /// A core for the given partitions, each with its replicas. `me` must never have been used
+    /// before.
     pub fn new(
         me: Incarnation,
         tuning: Tuning,
@@ -824,9 +827,9 @@ impl Core {
         self.out.completions.push(Completion::Read { done: op.done, result, whole: op.whole, since });
     }
 
-    /// Ballots and clocks must not contradict each other (`docs/protocol.md#vector-clocks`). Where they do,
-    /// the worker with the lower version is sent the higher one as it is, and keeps both for people to look
-    /// at.
+    /// Ballots and clocks must not contradict each other (`docs/protocol.md#vector-clocks`). Where
+    /// they do, the worker with the lower version is sent the higher one as it is, and keeps both
+    /// for people to look at.
     fn check_clocks(&mut self, epoch: Epoch, answers: &[(WorkerIx, Held)]) {
         let rows = || answers.iter().filter_map(|(worker, held)| Some((*worker, held.row.as_ref()?)));
         let pairs = rows().flat_map(|(_, higher)| rows().map(move |(worker, lower)| (worker, lower, higher)));

@@ -28,7 +28,8 @@ pub(super) struct Partition {
     /// The versions that the owner has seen: the replicas' vectors at the take-over, and minority
     /// versions met since.
     pub(super) context: VectorClock,
-    /// The highest term seen in any epoch; the next one goes above it. (Within an epoch it must, or a rival would refuse it.)
+    /// The highest term seen in any epoch; the next one goes above it. (Within an epoch it must, or
+    /// a rival would refuse it.)
     seen: Term,
     /// The last term in which this frontend owned the partition.
     owned_in: Term,
@@ -187,7 +188,8 @@ impl Core {
         self.ensure_owned(id);
     }
 
-    /// Takes the partition over now if it is not owned; also while a failed attempt waits for its time.
+    /// Takes the partition over now if it is not owned; also while a failed attempt waits for its
+    /// time.
     pub fn take_over(&mut self, id: PartitionId) {
         if self.partition(id).is_some_and(|p| matches!(p.ownership, Ownership::None)) {
             self.prepare(id);
@@ -245,7 +247,8 @@ impl Core {
         let Some(partition) = self.partition_mut(id) else { return };
         let rivals = match &answer {
             Answer::Reply(ReplicaReply::Refused(Refusal::Promise { promised })) => Some(*promised),
-            // A replica that was repaired may hold what a quorum has chosen in a term that it never promised.
+            // A replica that was repaired may hold what a quorum has chosen in a term that it never
+            // promised.
             Answer::Reply(ReplicaReply::Prepared { highest, .. }) => Some(highest.promise()),
             Answer::Reply(_) | Answer::Lost => None,
         };

@@ -191,9 +191,9 @@ impl Core {
         }
         batch.open = open.and_then(|row| row.content.open().cloned());
         match origin {
-            // Nothing changed, and a quorum holds this very version: it is the answer, as for a read
-            // (`docs/protocol.md#puts`). Not after an earlier attempt that did change something: only a put
-            // above that one keeps it from coming back.
+            // Nothing changed, and a quorum holds this very version: it is the answer, as for a
+            // read (`docs/protocol.md#puts`). Not after an earlier attempt that did change
+            // something: only a put above that one keeps it from coming back.
             Origin::Replicas { chosen: true, ballot, holder }
                 if !must_put && (!expired || mutants::on(Mutant::ExpiryWithoutTombstone)) =>
             {
@@ -410,7 +410,8 @@ impl Core {
         Some(put)
     }
 
-    /// The put failed. If it may still land, the partition gets a new term before anything else is read or written.
+    /// The put failed. If it may still land, the partition gets a new term before anything else is
+    /// read or written.
     pub(super) fn fail_put(&mut self, id: Id, error: OpError) {
         let Some(put) = self.abandon_put(id) else { return };
         let Some(queue) = self.queues.get_mut(id) else { return };

@@ -118,7 +118,8 @@ impl Core {
             if let Some(read) = self.reads.get_mut(id) {
                 read.round += 1;
                 read.asked.clear();
-                // The copy of a ring change may have spread a version that a transaction did not see.
+                // The copy of a ring change may have spread a version that a transaction did not
+                // see.
                 if read.op.level == ReadLevel::Quorum && self.pins.contains_key(&read.op.key) {
                     self.confirm(id);
                     continue;
@@ -132,7 +133,8 @@ impl Core {
         self.timers.set(self.now + delay, Timer::Read(id));
     }
 
-    /// Asks the next replica in preference order: one not asked yet or, with `again`, one whose call failed.
+    /// Asks the next replica in preference order: one not asked yet or, with `again`, one whose
+    /// call failed.
     fn ask(&mut self, id: Id, digest: bool, again: bool) -> bool {
         let Some(read) = self.reads.get(id) else { return false };
         let state_of = |w: WorkerIx| read.asked.iter().find(|a| a.worker == w).map(|a| &a.state);
@@ -231,7 +233,8 @@ impl Core {
     fn agreed(&mut self, id: Id, row: Option<Row>, source: WorkerIx, stale: &[(WorkerIx, Ballot)]) {
         let expired = row.as_ref().is_some_and(|row| row.content.is_expired(self.wall));
         if expired && !mutants::on(Mutant::ExpiryWithoutTombstone) {
-            // "Expired" is answered only once its tombstone is acknowledged, so that no other clock revives it.
+            // "Expired" is answered only once its tombstone is acknowledged, so that no other clock
+            // revives it.
             return self.confirm(id);
         }
         let Some(read) = self.reads.remove(id) else { return };

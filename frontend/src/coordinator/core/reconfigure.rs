@@ -7,15 +7,17 @@
 //! Holding and draining are only optimisations: [`Core::reconfigure`] is safe at any moment. A new
 //! epoch voids terms and cached versions, and answers never count across epochs. So
 //!
-//! - a put that is caught under way is as good as deposed: get-for-write in the new epoch tells what became of it;
+//! - a put that is caught under way is as good as deposed: get-for-write in the new epoch tells
+//!   what became of it;
 //! - bases and reads under way begin again;
-//! - a flush that may have reached somebody is uncertain; one that has not goes under a ballot of the new epoch;
+//! - a flush that may have reached somebody is uncertain; one that has not goes under a ballot of
+//!   the new epoch;
 //! - queues wait, each operation until its deadline;
 //! - calls of the old epoch run to their end and count for no quorum, but a failed put is still
 //!   reported as missed.
 //!
-//! A worker that learns of the epoch first refuses with `Epoch`. Such refusals end puts and take-overs as a higher promise
-//! would; take-overs are then tried again until `reconfigure` comes.
+//! A worker that learns of the epoch first refuses with `Epoch`. Such refusals end puts and
+//! take-overs as a higher promise would; take-overs are then tried again until `reconfigure` comes.
 
 use std::time::Duration;
 
@@ -27,7 +29,8 @@ use super::key_queue::{Batch, KeyQueue, Phase, Queued};
 use super::timer::Timer;
 use super::{Core, FlushDone, WorkerIx};
 
-/// A hold ends by itself after this long, so that a ring change that is given up cannot stop writes for good.
+/// A hold ends by itself after this long, so that a ring change that is given up cannot stop writes
+/// for good.
 const HOLD_MAX: Duration = Duration::from_secs(1);
 
 impl Core {
@@ -65,13 +68,14 @@ impl Core {
         }
     }
 
-    /// No put and no flush of the partition is under way, except that the last replica's answer may be outstanding where a
-    /// quorum has acknowledged.
+    /// No put and no flush of the partition is under way, except that the last replica's answer may
+    /// be outstanding where a quorum has acknowledged.
     pub fn is_drained(&self, id: PartitionId) -> bool {
         self.partition(id).is_none_or(|p| p.puts == 0 && !p.is_flush_sent())
     }
 
-    /// The promise under which this core owns the partition now: in a joint epoch it says that the fence stands.
+    /// The promise under which this core owns the partition now: in a joint epoch it says that the
+    /// fence stands.
     pub fn promise_of(&self, id: PartitionId) -> Option<Promise> {
         self.partition(id).and_then(|p| p.promise())
     }
@@ -103,15 +107,16 @@ impl Core {
         self.queues.iter().map(|(_, queue)| queue).filter(reads).map(|queue| queue.key.hash()).collect()
     }
 
-    /// Puts the highest version of a key, also a tombstone, again under a fresh ballot: for rows that a replica refuses for
-    /// its floor. `Ok`: a quorum has it, or there is no version at all.
+    /// Puts the highest version of a key, also a tombstone, again under a fresh ballot: for rows
+    /// that a replica refuses for its floor. `Ok`: a quorum has it, or there is no version at all.
     pub fn rewrite(&mut self, key: Key, done: FlushDone) {
         let deadline = self.now + self.tuning.request_timeout;
         self.enqueue(Queued::rewrite(key, done, self.now, deadline));
     }
 
-    /// The partition's replicas changed. Ignored unless the epoch is higher than the present one; see the module for the
-    /// rest. The partition is taken over at once if it was owned, or somebody waits for it.
+    /// The partition's replicas changed. Ignored unless the epoch is higher than the present one;
+    /// see the module for the rest. The partition is taken over at once if it was owned, or
+    /// somebody waits for it.
     pub fn reconfigure(&mut self, id: PartitionId, group: Group) {
         let Some(partition) = self.partition_mut(id) else { return };
         if group.epoch <= partition.group.epoch {

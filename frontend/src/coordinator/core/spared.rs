@@ -1,5 +1,5 @@
-//! Flushes of partitions that are empty already. They put nothing, once it is proven that nobody else has written
-//! there: see `docs/protocol.md#flushes`.
+//! Flushes of partitions that are empty already. They put nothing, once it is proven that nobody
+//! else has written there: see `docs/protocol.md#flushes`.
 
 use std::time::Duration;
 
@@ -61,7 +61,8 @@ impl Core {
         None
     }
 
-    /// Answers the flushes for which these workers prove that the owner is not deposed, and returns the others.
+    /// Answers the flushes for which these workers prove that the owner is not deposed, and returns
+    /// the others.
     pub(super) fn judge_spared(&mut self, flushes: Vec<Spared>, answered: &[WorkerIx]) -> Vec<Spared> {
         let is_proven = |flush: &Spared| {
             let same = self.partition(flush.partition).is_some_and(|p| p.generation() == flush.generation);

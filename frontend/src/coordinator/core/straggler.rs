@@ -14,8 +14,8 @@ const BATCH: Duration = Duration::from_millis(5);
 /// chance, small enough to react quickly.
 const LEAD_TO_REPLACE: u32 = 64;
 
-/// Finds the worker that is late more often than all others together, if there is one (Boyer and Moore, "MJRTY: A Fast
-/// Majority Vote Algorithm", 1991).
+/// Finds the worker that is late more often than all others together, if there is one (Boyer and
+/// Moore, "MJRTY: A Fast Majority Vote Algorithm", 1991).
 #[derive(Default)]
 pub(super) struct Straggler {
     worker: WorkerIx,

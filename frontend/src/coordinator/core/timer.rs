@@ -1,4 +1,5 @@
-//! Deadlines. Nearly all are those of calls, which come in order: a queue serves them. A heap serves the rest.
+//! Deadlines. Nearly all are those of calls, which come in order: a queue serves them. A heap
+//! serves the rest.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};

@@ -36,7 +36,8 @@ const TICK: Duration = Duration::from_millis(250);
 /// for do not wait behind all the others.
 const STARTING_BATCH: usize = 128;
 const STARTING_TICK: Duration = Duration::from_millis(20);
-/// While partitions are being copied, a configuration completes at least this share of those that are left ...
+/// While partitions are being copied, a configuration completes at least this share of those that
+/// are left ...
 const COMPLETE_SHARE: usize = 4;
 /// ... or whatever is copied after this long.
 const COMPLETE_EVERY: Duration = Duration::from_secs(5);

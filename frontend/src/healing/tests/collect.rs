@@ -170,8 +170,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    /// A key whose deletion all replicas held never shows an older version again: not by late or repeated puts, not by
-    /// comparison, not by collections that fail half-way.
+    /// A key whose deletion all replicas held never shows an older version again: not by late or
+    /// repeated puts, not by comparison, not by collections that fail half-way.
     #[test]
     fn nothing_that_was_deleted_comes_back(steps in steps(), page in 1_usize..4) {
         let (world, group) = world();

@@ -92,8 +92,8 @@ fn what_the_newcomer_has_at_the_same_ballot_is_not_sent_again() {
     assert_eq!(shown(&world).len(), 100);
 }
 
-/// The newcomer was a replica before. Key 1 was deleted since and its tombstone collected; of key 2 it has a version
-/// that was never chosen.
+/// The newcomer was a replica before. Key 1 was deleted since and its tombstone collected; of key 2
+/// it has a version that was never chosen.
 #[test]
 pub(super) fn the_dead_stay_dead() {
     let world = world(&[
@@ -250,8 +250,8 @@ fn content(seq: u64) -> Content {
 }
 
 proptest! {
-    /// Whatever the four held before, and whatever is written to some of them meanwhile, the newcomer ends with exactly
-    /// the merged snapshot, and above it what it accepted itself.
+    /// Whatever the four held before, and whatever is written to some of them meanwhile, the
+    /// newcomer ends with exactly the merged snapshot, and above it what it accepted itself.
     #[test]
     fn the_newcomer_ends_with_the_merged_snapshot_and_its_own(
         before in histories(),

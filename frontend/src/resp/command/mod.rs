@@ -1,11 +1,13 @@
-//! The commands: one file each (or one per family of thin variants), one row each in [`table::TABLE`].
+//! The commands: one file each (or one per family of thin variants), one row each in
+//! [`table::TABLE`].
 //!
-//! Most data commands are functions of the crate `tercet_commands`; here are those that need more than the values of
-//! their keys: the coordinator, the connection or the server.
+//! Most data commands are functions of the crate `tercet_commands`; here are those that need more
+//! than the values of their keys: the coordinator, the connection or the server.
 //!
-//! A row says what can be said without code: name, arity, flags, where the keys are, the help text. Arity checks,
-//! routing of pipelines, metric labels, COMMAND and the documentation derive from it. The handler parses its
-//! arguments first and acts after, so a bad argument never has a side effect.
+//! A row says what can be said without code: name, arity, flags, where the keys are, the help text.
+//! Arity checks, routing of pipelines, metric labels, COMMAND and the documentation derive from it.
+//! The handler parses its arguments first and acts after, so a bad argument never has a side
+//! effect.
 
 pub mod connection;
 pub mod generic;
@@ -30,10 +32,11 @@ use crate::runner::Pending;
 /// A row of the table.
 pub type Spec = tercet_commands::Spec<Handler>;
 
-/// A data command that is no function: parses, submits to the coordinator, and yields what is left to wait for.
+/// A data command that is no function: parses, submits to the coordinator, and yields what is left
+/// to wait for.
 ///
-/// It must have submitted its first coordinator operation when it returns (not only when the future is polled), so
-/// that pipelined commands on one key keep their order.
+/// It must have submitted its first coordinator operation when it returns (not only when the future
+/// is polled), so that pipelined commands on one key keep their order.
 pub type DataHandler = fn(&Coordinator, Args) -> Result<Pending, CommandError>;
 
 /// Who runs a command.
@@ -52,8 +55,8 @@ pub type SessionHandler = fn(&mut SessionContext<'_>, Args) -> Result<Pending, C
 
 /// What a [`SessionHandler`] may touch.
 ///
-/// Changes to the session hold from the next command on: every command of this kind runs alone in its connection's
-/// pipeline.
+/// Changes to the session hold from the next command on: every command of this kind runs alone in
+/// its connection's pipeline.
 pub struct SessionContext<'a> {
     pub gateway: &'a Arc<Gateway>,
     pub session: &'a mut Session,

@@ -1,7 +1,7 @@
 //! Scripts for the tests of commands that need the coordinator.
 //!
-//! They are written as in [`tercet_commands::testing`]. `@fail busy` makes the engine refuse, `@fail none` ends that.
-//! `@select 1` goes on in database 1.
+//! They are written as in [`tercet_commands::testing`]. `@fail busy` makes the engine refuse,
+//! `@fail none` ends that. `@select 1` goes on in database 1.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Pub/Sub, and when keyspace events are sent. `deploy/differential` compares their names with Redis.
+//! Pub/Sub, and when keyspace events are sent. `deploy/differential` compares their names with
+//! Redis.
 
 use super::support::{TestClient, TestServer, frame};
 use crate::coordinator::OpError;

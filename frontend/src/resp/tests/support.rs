@@ -1,4 +1,5 @@
-//! A gateway over an engine in memory, whose operations can be held back, and a client of raw bytes.
+//! A gateway over an engine in memory, whose operations can be held back, and a client of raw
+//! bytes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -6,13 +6,14 @@
 //!    └──── the next page, once the chunks of this one are taken
 //! ```
 //!
-//! The listing is a stream pulled by the client's socket: no more than one page and one chunk are in memory,
-//! however many keys there are and however slowly the client reads. It is weak, as every scan: a pair that is
-//! there all the time is listed once; one that comes or goes meanwhile may or may not be.
+//! The listing is a stream pulled by the client's socket: no more than one page and one chunk are
+//! in memory, however many keys there are and however slowly the client reads. It is weak, as every
+//! scan: a pair that is there all the time is listed once; one that comes or goes meanwhile may or
+//! may not be.
 //!
-//! The first page is fetched before the answer begins, so an unknown worker is a 404. A failure later breaks
-//! the connection off: the last chunk never comes, the object is not closed, and the socket is reset, which is
-//! all that a client of HTTP/1.0 has to go by.
+//! The first page is fetched before the answer begins, so an unknown worker is a 404. A failure
+//! later breaks the connection off: the last chunk never comes, the object is not closed, and the
+//! socket is reset, which is all that a client of HTTP/1.0 has to go by.
 
 mod encode;
 
@@ -40,7 +41,8 @@ use crate::coordinator::{RowId, ScanPage, WorkerReadError};
 
 /// Listings that may run at once. Each holds a page of at most the size that a worker sends.
 pub(super) const LISTINGS_MAX: usize = 4;
-/// Rows asked of a worker at a time while streaming. The worker stops earlier where values are large.
+/// Rows asked of a worker at a time while streaming. The worker stops earlier where values are
+/// large.
 const PAGE_ROWS: usize = 500;
 /// Rows that a client may ask for in one page.
 const LIMIT_MAX: usize = 10_000;

@@ -94,8 +94,8 @@ fn a_write_of_the_epoch_before_ends_as_usual_and_is_waited_for() {
     assert!(rig.replica.next_scan().is_some());
 }
 
-/// A put of the new epoch makes it durable, but that says nothing of older puts: a digest taken now would miss what
-/// the older epoch still acknowledges.
+/// A put of the new epoch makes it durable, but that says nothing of older puts: a digest taken now
+/// would miss what the older epoch still acknowledges.
 #[test]
 fn a_digest_waits_for_an_older_put_even_where_its_epoch_is_durable_already() {
     let mut rig = Rig::new();

@@ -1,6 +1,6 @@
-//! Random schedules of a newcomer that copies while it is written to, then collects tombstones as a replica, over a model
-//! of the database whose transactions end in any order, and some time before the replica hears of it. The seed is
-//! printed on failure.
+//! Random schedules of a newcomer that copies while it is written to, then collects tombstones as a
+//! replica, over a model of the database whose transactions end in any order, and some time before
+//! the replica hears of it. The seed is printed on failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 

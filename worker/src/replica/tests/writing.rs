@@ -142,7 +142,8 @@ pub(super) fn an_unknown_outcome_is_never_a_refusal() {
     };
     rig.replica.on_commit(id, lost());
     let unknown = ReplicaReply::Unknown;
-    // The parked one was never sent, so it is refused; the other transaction says for itself how it ended.
+    // The parked one was never sent, so it is refused; the other transaction says for itself how it
+    // ended.
     assert_eq!(
         rig.answers(),
         [(1, unknown.clone()), (2, unknown.clone()), (3, unknown), (5, refused(Refusal::Unavailable))]

@@ -25,8 +25,8 @@ use super::error::{is_clean_abort, statement_error};
 use super::flight::InFlight;
 use super::redo;
 
-/// `$1` partition, `$2` hashes, `$3` to `$6` the ballots. One index look-up per hash, whatever the planner believes of the
-/// table; the rows are locked already, so they stay where they are found.
+/// `$1` partition, `$2` hashes, `$3` to `$6` the ballots. One index look-up per hash, whatever the
+/// planner believes of the table; the rows are locked already, so they stay where they are found.
 pub(super) static EVICT: LazyLock<String> = LazyLock::new(|| {
     format!(
         "DELETE FROM tercet.entry WHERE ctid = ANY (ARRAY(SELECT e.ctid \
@@ -41,14 +41,15 @@ pub(super) static EVICT: LazyLock<String> = LazyLock::new(|| {
 
 static WRITE_AGAIN: LazyLock<String> = LazyLock::new(upsert_rows);
 
-/// A change that evicts nothing needs no order between statements: one statement, one round trip, as a group commit.
+/// A change that evicts nothing needs no order between statements: one statement, one round trip,
+/// as a group commit.
 pub(super) static CHANGE_AT_ONCE: LazyLock<String> = LazyLock::new(|| {
     let placed = Part { name: "placed", sql: SET_PARTITION.to_owned(), params: 16 };
     together(&[Part::journal(), Part::rows(), placed])
 });
 
-/// `$1` partition, `$2` to `$4` the promise, `$5` to `$8` the floor, `$9` whether the flush is set, to `$10` to `$13`
-/// with the clock `$14`; `$15` the epoch of a finished copy; `$16` the seq.
+/// `$1` partition, `$2` to `$4` the promise, `$5` to `$8` the floor, `$9` whether the flush is set,
+/// to `$10` to `$13` with the clock `$14`; `$15` the epoch of a finished copy; `$16` the seq.
 const SET_PARTITION: &str = "UPDATE tercet.partition SET \
        promised = GREATEST(promised, ROW($2::bigint, $3::bigint, $4::bigint)::tercet.promise), \
        floor = GREATEST(floor, ROW($5::bigint, $6::bigint, $7::bigint, $8::bigint)::tercet.ballot), \
@@ -98,7 +99,8 @@ async fn run(session: &Session, change: &PartitionChange) -> Result<CommitOutcom
     let rows = match statements.run(session, &client, &flight).await {
         Ok(rows) => rows,
         Err(error) => {
-            // COMMIT was not sent, so nothing of it can happen. The transaction ends with its connection.
+            // COMMIT was not sent, so nothing of it can happen. The transaction ends with its
+            // connection.
             flight.aborted();
             drop(Object::take(client));
             return Err(error);

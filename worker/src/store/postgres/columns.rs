@@ -1,7 +1,8 @@
 //! Converts between Tercet's rows and PostgreSQL's columns.
 //!
-//! PostgreSQL has no unsigned numbers: everything that a ballot counts must fit 63 bits, which is checked on the way in.
-//! Batches travel as one array per column; values are borrowed, not copied, until the driver writes them out.
+//! PostgreSQL has no unsigned numbers: everything that a ballot counts must fit 63 bits, which is
+//! checked on the way in. Batches travel as one array per column; values are borrowed, not copied,
+//! until the driver writes them out.
 
 use bytes::{Bytes, BytesMut};
 use tercet_common::body::{Growth, INLINE_BYTES_MAX};
@@ -138,7 +139,8 @@ pub(super) fn row_at(row: &Stored, column: usize, value: Option<&[u8]>) -> Resul
     })
 }
 
-/// `entry.body`: the name of the file and the length of the value; the body's own name, if it is another one.
+/// `entry.body`: the name of the file and the length of the value; the body's own name, if it is
+/// another one.
 fn encode_body(body: Body) -> Vec<u8> {
     let id = id_column(body.id).0;
     let own = if body.id == body.root { &[][..] } else { &id };
@@ -342,8 +344,8 @@ impl<'a> RowColumns<'a> {
         Ok(self)
     }
 
-    /// `$1` to `$13`: partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value, expires_at, database,
-    /// body.
+    /// `$1` to `$13`: partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value,
+    /// expires_at, database, body.
     pub(super) fn params(&self) -> Vec<&(dyn ToSql + Sync)> {
         let Ballots { epoch, n, incarnation, seq } = &self.ballot;
         vec![
@@ -364,7 +366,8 @@ impl<'a> RowColumns<'a> {
     }
 }
 
-/// What a batch raises on partitions, as arrays: each partition once, ascending. Zeros raise nothing.
+/// What a batch raises on partitions, as arrays: each partition once, ascending. Zeros raise
+/// nothing.
 pub(super) struct PartitionColumns {
     pub(super) id: Vec<i16>,
     promise: Ballots,
@@ -403,7 +406,8 @@ impl PartitionColumns {
         Ok(columns)
     }
 
-    /// In order: id; epoch, n, incarnation of the promise; epoch, n, incarnation, seq of the flush; flush_clock.
+    /// In order: id; epoch, n, incarnation of the promise; epoch, n, incarnation, seq of the flush;
+    /// flush_clock.
     pub(super) fn params(&self) -> Vec<&(dyn ToSql + Sync)> {
         let (promise, flush) = (&self.promise, &self.flush);
         vec![

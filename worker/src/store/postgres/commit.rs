@@ -6,8 +6,8 @@
 //! ballot of the same key. The statement returns NULL if all were written, or else the hashes of
 //! those that were. A second query then finds what blocked the others; only late repairs need it.
 //!
-//! Concurrent commits do not deadlock: all lock rows in one order (entries by partition and hash, then partitions by
-//! id), because arrays are unnested in order and the entries come first.
+//! Concurrent commits do not deadlock: all lock rows in one order (entries by partition and hash,
+//! then partitions by id), because arrays are unnested in order and the entries come first.
 
 use std::collections::HashSet;
 use std::sync::LazyLock;
@@ -29,7 +29,8 @@ use super::connect::within;
 use super::error::{is_clean_abort, statement_error};
 use super::flight::InFlight;
 
-/// The weight up to which a row may go to the redo log. To write the bytes of large values twice costs more than it saves.
+/// The weight up to which a row may go to the redo log. To write the bytes of large values twice
+/// costs more than it saves.
 const REDO_ROW_BYTES_MAX: usize = 2 * 1024;
 
 /// A part of a statement that commits: a statement with parameters of its own, from `$1` on.
@@ -124,8 +125,8 @@ fn commit_statement(rows: bool, redo: bool, raised: bool, tails: bool) -> &'stat
 pub(super) static COMMIT_ROWS: LazyLock<String> =
     LazyLock::new(|| together(&[Part::journal(), Part::rows()]));
 
-/// Upserts rows, each only over a lower ballot of the same key, and answers the hashes of those that were written. Its
-/// parameters are [`RowColumns::params`].
+/// Upserts rows, each only over a lower ballot of the same key, and answers the hashes of those
+/// that were written. Its parameters are [`RowColumns::params`].
 pub(super) fn upsert_rows() -> String {
     "INSERT INTO tercet.entry AS e \
        (partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value, expires_at, database, body) \

@@ -87,7 +87,8 @@ impl Target {
     }
 }
 
-/// Whether the store may still be used. Once lost it stays lost; [`super::super::Store::open`] makes a new one.
+/// Whether the store may still be used. Once lost it stays lost; [`super::super::Store::open`]
+/// makes a new one.
 #[derive(Clone)]
 pub(super) struct Lost {
     lost: watch::Sender<bool>,
@@ -154,7 +155,8 @@ fn session_settings(role: Role, statement_timeout: Duration) -> String {
         ("search_path", "pg_catalog".to_owned()),
         ("default_transaction_isolation", "read committed".to_owned()),
         ("jit", "off".to_owned()),
-        // Our statements have one good plan each, whatever the parameters: planning them once is enough.
+        // Our statements have one good plan each, whatever the parameters: planning them once is
+        // enough.
         ("plan_cache_mode", "force_generic_plan".to_owned()),
     ];
     match role {
@@ -178,8 +180,8 @@ fn session_settings(role: Role, statement_timeout: Duration) -> String {
         settings.push(("wal_compression", "lz4".to_owned()));
     }
     let values: Vec<_> = settings.iter().map(|(name, value)| format!("('{name}', '{value}')")).collect();
-    // lz4 came with version 15 and is left out of some builds; only superusers may ask for it. `remote_apply` waits for
-    // standbys longer than `on`, and is kept.
+    // lz4 came with version 15 and is left out of some builds; only superusers may ask for it.
+    // `remote_apply` waits for standbys longer than `on`, and is kept.
     format!(
         "SELECT pg_catalog.set_config(s.name, v.value, false) \
          FROM (VALUES {}) AS v (name, value) JOIN pg_catalog.pg_settings AS s ON s.name = v.name \
@@ -190,7 +192,8 @@ fn session_settings(role: Role, statement_timeout: Duration) -> String {
     )
 }
 
-/// Connects, without any settings. `ended` runs when the connection is gone, with the reason unless it was in order.
+/// Connects, without any settings. `ended` runs when the connection is gone, with the reason unless
+/// it was in order.
 pub(super) async fn connect(
     target: &Target,
     ended: impl FnOnce(Option<Error>) + Send + 'static,

@@ -109,7 +109,8 @@ async fn journaled(
     }
 }
 
-/// One statement on the control connection. No answer in time means that the connection cannot be relied on.
+/// One statement on the control connection. No answer in time means that the connection cannot be
+/// relied on.
 async fn on_control<T>(
     session: &Session,
     statement: impl Future<Output = Result<T, tokio_postgres::Error>>,

@@ -30,8 +30,8 @@ pub(super) async fn data_directory(
     Ok(row.map(|row| row.get::<_, String>(0).into()))
 }
 
-/// Space for a server with its data in `directory`. Its write-ahead log may have a disk of its own; the fuller one counts, as
-/// a server without either cannot commit.
+/// Space for a server with its data in `directory`. Its write-ahead log may have a disk of its own;
+/// the fuller one counts, as a server without either cannot commit.
 pub(super) fn space(directory: &Path) -> Option<Disk> {
     let log = space_at(&directory.join("pg_wal"));
     space_at(directory).into_iter().chain(log).min_by_key(|disk| disk.free_bytes)

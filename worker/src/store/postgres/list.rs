@@ -1,7 +1,7 @@
 //! Listings of live keys, in the order of (partition, hash).
 //!
-//! They walk the primary key, and deleted rows on the way are skipped by the database. An index of live rows alone
-//! would spare that, but every new key and every deletion would have to pay for it.
+//! They walk the primary key, and deleted rows on the way are skipped by the database. An index of
+//! live rows alone would spare that, but every new key and every deletion would have to pay for it.
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -31,8 +31,8 @@ pub(super) static LIST: LazyLock<String> = LazyLock::new(|| list_statement("true
 /// In any other one: by an index that has none of database 0.
 pub(super) static LIST_NUMBERED: LazyLock<String> = LazyLock::new(|| list_statement("e.database <> 0"));
 
-/// `$1` partition and `$2` hash to begin at, `$3` last partition, `$4` rows, `$5` database, `$6` type and `$7` how the
-/// key begins (NULL: any), `$8` milestones.
+/// `$1` partition and `$2` hash to begin at, `$3` last partition, `$4` rows, `$5` database, `$6`
+/// type and `$7` how the key begins (NULL: any), `$8` milestones.
 ///
 /// `$8` of every 256 unwanted rows are returned anyway, as **milestones**. They count towards the
 /// limit, so the statement ends soon even if everything is deleted, and its last row shows where to

@@ -16,8 +16,8 @@ use super::columns::{Ballots, signed, smallint, unsigned};
 use super::connect::within;
 use super::{purge, redo};
 
-/// Commits between two checkpoints. A restart replays at most about this many journal rows; a checkpoint writes to most
-/// partitions, and commits wait for a processor meanwhile.
+/// Commits between two checkpoints. A restart replays at most about this many journal rows; a
+/// checkpoint writes to most partitions, and commits wait for a processor meanwhile.
 pub(super) const CHECKPOINT_EVERY: u64 = 16_384;
 /// Advances between two checkpoints. A commit has one per partition that it wrote to, so large
 /// commits have hundreds.
@@ -27,7 +27,8 @@ pub(super) const JOURNAL_ROWS_KEPT: u64 = 100_000;
 /// The most journal rows that one statement deletes.
 const PRUNE_ROWS_MAX: i64 = 1_000;
 
-/// The insertion always turns into the update, as in `RAISE_PARTITIONS`; here too it is there for the order of locks.
+/// The insertion always turns into the update, as in `RAISE_PARTITIONS`; here too it is there for
+/// the order of locks.
 const CHECKPOINT: &str = "WITH sums AS ( \
        INSERT INTO tercet.partition AS p (id, vector, highest) \
        SELECT u.id, u.vector, ROW(u.e, u.n, u.i, u.s)::tercet.ballot \

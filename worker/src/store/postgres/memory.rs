@@ -10,7 +10,8 @@ use super::columns::{signed, unsigned};
 use super::connect::within;
 use super::read::query;
 
-/// `$1` peers, `$2` seqs; `$3` workers, `$4` uuids, `$5` boot generations, `$6` journal seqs. In one order, for the locks.
+/// `$1` peers, `$2` seqs; `$3` workers, `$4` uuids, `$5` boot generations, `$6` journal seqs. In
+/// one order, for the locks.
 const REMEMBER: &str = "WITH positions AS ( \
        INSERT INTO tercet.peer_position AS p (peer, seq) \
        SELECT u.peer, max(u.seq) FROM unnest($1::text[], $2::bigint[]) AS u (peer, seq) GROUP BY u.peer ORDER BY u.peer \

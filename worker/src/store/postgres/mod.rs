@@ -1,4 +1,5 @@
-//! The store over PostgreSQL 13 or later. The schema is in `worker/migrations` and explained in `worker/SCHEMA.md`.
+//! The store over PostgreSQL 13 or later. The schema is in `worker/migrations` and explained in
+//! `worker/SCHEMA.md`.
 //!
 //! ```text
 //! control   one connection: the advisory lock, promises, the register, proofs of life; its end is the store's end
@@ -6,11 +7,12 @@
 //! readers   a pool, read-only: rows by key, scans, counts, digests, the journal
 //! ```
 //!
-//! **When the store is lost.** A commit whose answer never came may have happened, and may still happen as long as a
-//! backend of ours lives. From then on every call answers `Unreachable`, until [`Store::open`] has ended all backends
-//! and read what is durable. The same when the control connection ends, because the lock is gone with it. A reader's or
-//! an idle writer's connection that ends is no loss: the pool makes another, which first checks that the database is
-//! still this worker's.
+//! **When the store is lost.** A commit whose answer never came may have happened, and may still
+//! happen as long as a backend of ours lives. From then on every call answers `Unreachable`, until
+//! [`Store::open`] has ended all backends and read what is durable. The same when the control
+//! connection ends, because the lock is gone with it. A reader's or an idle writer's connection
+//! that ends is no loss: the pool makes another, which first checks that the database is still this
+//! worker's.
 
 mod bodies;
 mod change;
@@ -116,8 +118,8 @@ struct Session {
     repairs: Semaphore,
     /// Flushed rows are to be deleted.
     purge_due: Notify,
-    /// Held by a statement that deletes flushed rows, and by a change that may lower a flush. For no longer than one
-    /// transaction.
+    /// Held by a statement that deletes flushed rows, and by a change that may lower a flush. For
+    /// no longer than one transaction.
     purge_turn: tokio::sync::Mutex<()>,
     /// Rows that are in the redo log and not in the table yet.
     memtable: Mutex<Memtable>,

@@ -52,7 +52,8 @@ pub(super) async fn check_server(client: &Client, patience: Duration) -> Result<
     }
     for (name, column) in [("fsync", 2), ("full_page_writes", 3), ("synchronous_commit", 4)] {
         let value: &str = row.get(column);
-        // `remote_apply` is `on` and more; `local` and `remote_write` do less than a standby was configured for.
+        // `remote_apply` is `on` and more; `local` and `remote_write` do less than a standby was
+        // configured for.
         if value != "on" && !(name == "synchronous_commit" && value == "remote_apply") {
             return refuse(format!("{name} is {value} and must be on, or acknowledged writes could be lost"));
         }
@@ -96,8 +97,9 @@ pub(super) async fn lock(
     }
 }
 
-/// Ends every other backend of this role or of any worker in this database, and waits until they are gone, and with
-/// them their transactions. Sessions of other roles are left alone: no commit of a worker comes from them.
+/// Ends every other backend of this role or of any worker in this database, and waits until they
+/// are gone, and with them their transactions. Sessions of other roles are left alone: no commit of
+/// a worker comes from them.
 pub(super) async fn end_other_backends(client: &Client, patience: Duration) -> Result<(), StoreError> {
     const END: &str = "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity \
          WHERE datname = current_database() AND pid <> pg_backend_pid() \

@@ -18,7 +18,8 @@ use super::Session;
 use super::columns::{HashColumn, smallint};
 use super::connect::within;
 
-/// Rows that one statement looks at. How long that takes depends on their values, so the number adapts.
+/// Rows that one statement looks at. How long that takes depends on their values, so the number
+/// adapts.
 const STRETCH_ROWS_MAX: i64 = 2_000;
 const STRETCH_ROWS_AT_FIRST: i64 = 50;
 /// A commit may have to wait for a statement that deletes its key.
@@ -28,9 +29,11 @@ const PAUSE_FACTOR: u32 = 4;
 /// After a failure.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
-/// `$1` partition, `$2` the hash to begin behind, `$3` rows. The flush is the durable one: it may have been lowered.
+/// `$1` partition, `$2` the hash to begin behind, `$3` rows. The flush is the durable one: it may
+/// have been lowered.
 ///
-/// Locks rows in the order of commits. A row that a commit overwrites meanwhile is judged by what it has become.
+/// Locks rows in the order of commits. A row that a commit overwrites meanwhile is judged by what
+/// it has become.
 const PURGE: &str = "WITH p AS MATERIALIZED ( \
        SELECT (flush).epoch, (flush).n, (flush).incarnation, (flush).seq FROM tercet.partition WHERE id = $1::smallint \
      ), stretch AS MATERIALIZED ( \
@@ -68,8 +71,8 @@ impl Purge {
         }
     }
 
-    /// Takes note of a commit, and says whether there is something to delete now. A row may have been accepted before a
-    /// flush and be committed after it.
+    /// Takes note of a commit, and says whether there is something to delete now. A row may have
+    /// been accepted before a flush and be committed after it.
     pub(super) fn committed(&mut self, batch: &CommitBatch) -> bool {
         for (partition, ballot, _) in &batch.flushes {
             let flush = &mut self.flush[partition.index()];
@@ -147,7 +150,8 @@ async fn purge(session: &Session, partition: PartitionId) -> Result<u64, StoreEr
     let mut rows_max = STRETCH_ROWS_AT_FIRST;
     loop {
         let params: [&(dyn ToSql + Sync); 3] = [&id, &behind, &rows_max];
-        // A statement that began before the flush was lowered must have ended before rows below it come in.
+        // A statement that began before the flush was lowered must have ended before rows below it
+        // come in.
         let turn = session.purge_turn.lock().await;
         let client = session.writers.get().await?;
         let began = Instant::now();

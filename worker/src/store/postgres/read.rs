@@ -28,8 +28,8 @@ const AT_ONCE_BYTES_MAX: i32 = 32 * 1024;
 const LARGE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Rows of one page.
 const SCAN_ROWS_MAX: usize = 10_000;
-/// Rows that one page may look at for each that it may return. A page over a stretch of tombstones comes back short or
-/// empty, but soon, and says where to go on.
+/// Rows that one page may look at for each that it may return. A page over a stretch of tombstones
+/// comes back short or empty, but soon, and says where to go on.
 const EXAMINED_PER_ROW: usize = 4;
 const EXAMINED_MIN: usize = 1_000;
 
@@ -61,9 +61,9 @@ fn walk(and: &str) -> String {
     )
 }
 
-/// Partition by partition through the partial index, so that nothing is touched that has not expired. The join keeps
-/// the order of the series and stops at the limit. `OFFSET 0` keeps the planner from walking the primary key instead,
-/// which has the order that is wanted, and every row.
+/// Partition by partition through the partial index, so that nothing is touched that has not
+/// expired. The join keeps the order of the series and stops at the limit. `OFFSET 0` keeps the
+/// planner from walking the primary key instead, which has the order that is wanted, and every row.
 pub(super) static SCAN_EXPIRED: LazyLock<String> = LazyLock::new(|| {
     scan_statement(
         "SELECT e.* FROM generate_series($1::smallint::int, $3::smallint::int) AS g (id) \
@@ -83,12 +83,14 @@ static COUNT: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// One statement examines a bounded stretch of rows, weighs the wanted ones, and sends values for those that fit. The
-/// weights come from lengths alone, which PostgreSQL knows without reading a large value. The last row that it answers
-/// may be one too many: it tells where the next page begins.
+/// One statement examines a bounded stretch of rows, weighs the wanted ones, and sends values for
+/// those that fit. The weights come from lengths alone, which PostgreSQL knows without reading a
+/// large value. The last row that it answers may be one too many: it tells where the next page
+/// begins.
 ///
-/// `$1` partition and `$2` hash to begin at, `$3` last partition, `$4` rows to examine, `$5` limit, `$6` bytes,
-/// `$7` with data, `$8` expired by, `$9` with tombstones, `$10` and `$11` first and last database.
+/// `$1` partition and `$2` hash to begin at, `$3` last partition, `$4` rows to examine, `$5` limit,
+/// `$6` bytes, `$7` with data, `$8` expired by, `$9` with tombstones, `$10` and `$11` first and
+/// last database.
 fn scan_statement(stretch: &str) -> String {
     const WANTED: &str =
         "(e.kind <> 0 OR $9::boolean) AND e.database BETWEEN $10::smallint AND $11::smallint";
@@ -239,7 +241,8 @@ pub(super) async fn count(
     counted.iter().map(count).collect()
 }
 
-/// Runs a query, on another connection if the first one turns out to be dead: reading twice does no harm.
+/// Runs a query, on another connection if the first one turns out to be dead: reading twice does no
+/// harm.
 pub(super) async fn query(
     session: &Session,
     sql: &str,

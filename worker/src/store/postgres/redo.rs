@@ -57,8 +57,8 @@ pub(super) struct Settle {
     settled: oneshot::Sender<Result<(), StoreError>>,
 }
 
-/// Returns once the table has all that is committed of these partitions, and nothing older is on its way there.
-/// Cancel-safe.
+/// Returns once the table has all that is committed of these partitions, and nothing older is on
+/// its way there. Cancel-safe.
 pub(super) async fn settle(session: &Session, partitions: &[PartitionId]) -> Result<(), StoreError> {
     let unsettled: Vec<_> = {
         let memtable = session.memtable.lock();

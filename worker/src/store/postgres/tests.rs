@@ -431,7 +431,8 @@ async fn what_a_flush_hides_is_deleted_in_the_end() {
     stored_become(2).await;
 }
 
-/// The order of things: flushed rows are being deleted; the flush is lowered; a row between the two flushes comes in.
+/// The order of things: flushed rows are being deleted; the flush is lowered; a row between the two
+/// flushes comes in.
 #[tokio::test]
 async fn rows_below_a_flush_that_was_lowered_stay() {
     let (database, admin) = database().await;
@@ -619,8 +620,8 @@ async fn large_values_come_as_many_at_once_as_there_is_room_for() {
     assert!(read(33).await == wanted[33..]);
 }
 
-/// Between a commit and the second look at it, another commit may have gone over its rows. They were stored all the same,
-/// and may have been read.
+/// Between a commit and the second look at it, another commit may have gone over its rows. They
+/// were stored all the same, and may have been read.
 #[tokio::test]
 async fn a_row_that_was_written_counts_as_stored_whatever_came_after() {
     let (database, _) = database().await;
@@ -922,7 +923,8 @@ async fn a_row_that_goes_to_the_table_at_once_takes_the_place_of_the_one_in_the_
     assert_eq!(read_one(&store, "b").await, Some(row("b", 5, "v")));
 }
 
-/// Against the store in memory, which has no log: whatever is asked, at any time, and after any crash.
+/// Against the store in memory, which has no log: whatever is asked, at any time, and after any
+/// crash.
 #[tokio::test]
 async fn the_log_makes_no_difference_to_anybody() {
     use rand::{RngExt, SeedableRng};

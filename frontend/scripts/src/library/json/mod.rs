@@ -14,7 +14,8 @@ use crate::run::with_run;
 pub(crate) struct JsonOptions {
     /// Write sparse arrays as objects instead of failing.
     sparse_convert: bool,
-    /// An array is sparse if its highest index is above `sparse_safe` and above this many times its elements; 0: never.
+    /// An array is sparse if its highest index is above `sparse_safe` and above this many times its
+    /// elements; 0: never.
     sparse_ratio: i64,
     sparse_safe: i64,
     encode_max_depth: i64,

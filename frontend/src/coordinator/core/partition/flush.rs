@@ -1,5 +1,5 @@
-//! Flushing a partition: hold new puts, wait for those in flight, then put one flush ballot. Requests
-//! that arrive before it is sent share it. The rules: `docs/protocol.md#flushes`.
+//! Flushing a partition: hold new puts, wait for those in flight, then put one flush ballot.
+//! Requests that arrive before it is sent share it. The rules: `docs/protocol.md#flushes`.
 
 use std::time::Duration;
 
@@ -45,8 +45,8 @@ impl Partition {
 }
 
 impl Core {
-    /// Flush: hold new puts, let those under way end, put one flush ballot. A second flush that arrives before it is
-    /// sent shares it.
+    /// Flush: hold new puts, let those under way end, put one flush ballot. A second flush that
+    /// arrives before it is sent shares it.
     pub(in crate::coordinator::core) fn start_flush(&mut self, id: PartitionId, done: FlushDone) {
         let since = self.now;
         let deadline = since + self.tuning.request_timeout;
@@ -166,8 +166,8 @@ impl Core {
         } else if sent.tracker.unreachable() {
             let over = sent.ballot.promise();
             if flush.touched {
-                // Somebody may hold it, or have seen it: a second flush ballot would delete what was written
-                // since. See `docs/protocol.md#flushes`.
+                // Somebody may hold it, or have seen it: a second flush ballot would delete what
+                // was written since. See `docs/protocol.md#flushes`.
                 return self.end_flush(id, Err(OpError::Uncertain));
             }
             if sent.pending > 0 {

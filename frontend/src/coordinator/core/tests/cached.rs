@@ -105,7 +105,8 @@ pub(super) fn a_deposed_owner_does_not_answer_what_it_remembers() {
     assert_eq!(seen(&get).as_deref(), Some("new"));
 }
 
-/// A put of the earlier owner comes in at a replica that missed the take-over, after it was read there.
+/// A put of the earlier owner comes in at a replica that missed the take-over, after it was read
+/// there.
 #[test]
 pub(super) fn what_those_said_who_did_not_promise_is_not_remembered() {
     let mut world = World::caching(2);
@@ -162,14 +163,15 @@ fn what_a_worker_said_before_its_link_broke_proves_nothing() {
     assert!(tried > 0);
 }
 
-/// A put is acknowledged although others that were accepted before have not ended, unlike a prepare. They may be of an
-/// earlier owner, and be chosen only then.
+/// A put is acknowledged although others that were accepted before have not ended, unlike a
+/// prepare. They may be of an earlier owner, and be chosen only then.
 #[test]
 fn who_acknowledged_a_put_has_not_thereby_ended_older_ones() {
     let mut world = World::caching(2);
     world.set(0, KEY, "old");
     world.run_all();
-    // The second accepts it and takes its time, the third stores it, and on the way to the first it is lost.
+    // The second accepts it and takes its time, the third stores it, and on the way to the first it
+    // is lost.
     let put = world.set(0, KEY, "new");
     let call = world.wire.iter().find_map(|packet| match packet {
         Packet::Request { worker: 1, call, request: ReplicaRequest::Put { row }, .. } => {

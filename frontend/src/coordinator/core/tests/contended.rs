@@ -164,8 +164,8 @@ pub(super) fn what_waits_behind_a_flush_does_not_build_on_what_it_deleted() {
     assert_eq!(*made.lock().unwrap(), 1);
 }
 
-/// The first frontend's put of "new" is stored by one replica and refused by the others; what it sends under its next
-/// term is refused as busy by all.
+/// The first frontend's put of "new" is stored by one replica and refused by the others; what it
+/// sends under its next term is refused as busy by all.
 fn put_that_is_left_at(holder: u16) -> World {
     let mut world = World::new(2);
     world.set(0, KEY, "old");
@@ -216,7 +216,8 @@ fn an_operation_that_changes_nothing_after_all_buries_its_first_attempt() {
     world.run_until(|packet| {
         matches!(packet, Packet::Request { frontend: 0, request: ReplicaRequest::Put { .. }, .. })
     });
-    // ... whose put only the first replica stores, as a third frontend has taken over at the others.
+    // ... whose put only the first replica stores, as a third frontend has taken over at the
+    // others.
     let held = std::mem::take(&mut world.wire);
     world.set(2, OTHER, "x");
     world.pass(Duration::from_millis(300), to(0));
@@ -307,7 +308,8 @@ fn a_flush_hears_its_answers_although_the_partition_is_taken_over_again() {
     assert_eq!(world.cores[0].in_flight(), (0, 0, 0));
 }
 
-/// Found by the simulation: nothing was left of the put, and the increment was applied a second time.
+/// Found by the simulation: nothing was left of the put, and the increment was applied a second
+/// time.
 #[test]
 pub(super) fn a_put_whose_successor_may_be_collected_is_not_applied_again() {
     let mut world = World::new(2);

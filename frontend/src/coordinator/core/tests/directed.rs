@@ -42,7 +42,8 @@ fn it_is_known_who_has_not_answered_a_write() {
     assert_eq!(world.cores[0].being_written().count(), 0);
 }
 
-/// Fifty clients who stored a mebibyte each at a slow disk once made three healthy workers count as dead.
+/// Fifty clients who stored a mebibyte each at a slow disk once made three healthy workers count as
+/// dead.
 #[test]
 fn who_has_much_to_store_has_more_time() {
     let mut world = World::new(1);
@@ -72,7 +73,8 @@ fn a_dead_replica_costs_no_error() {
     assert_eq!(get.take().unwrap().unwrap().unwrap().source.as_str(), "w2");
 }
 
-/// Two answers are enough, so that one replica may gather its copies in large commits: one that is too slow anyway.
+/// Two answers are enough, so that one replica may gather its copies in large commits: one that is
+/// too slow anyway.
 #[test]
 fn a_put_leaves_the_slowest_replica_its_time() {
     let mut world = World::new(1);
@@ -108,7 +110,8 @@ fn a_hung_replica_costs_no_more_than_the_hedge() {
     assert_eq!(text(&get.take().unwrap().unwrap().unwrap().row), "v");
 }
 
-/// Large reads once made a line so long that calls were given up and asked again, until healthy workers counted as dead.
+/// Large reads once made a line so long that calls were given up and asked again, until healthy
+/// workers counted as dead.
 #[test]
 fn a_call_in_the_line_of_a_worker_that_answers_is_not_given_up() {
     let mut world = World::new(1);
@@ -130,7 +133,8 @@ fn a_call_in_the_line_of_a_worker_that_answers_is_not_given_up() {
     world.run_all();
     assert_eq!(text(&slow.take().unwrap().unwrap().unwrap().row), "v");
 
-    // A worker that answers nothing is given up as before, and one that never comes to this call in the end.
+    // A worker that answers nothing is given up as before, and one that never comes to this call in
+    // the end.
     world.get(0, "slow");
     world.wire.clear();
     world.pass(TUNING.replica_timeout * 2, |_| true);

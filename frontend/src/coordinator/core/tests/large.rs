@@ -121,7 +121,8 @@ fn a_change_of_the_bytes_fetches_them_and_one_of_the_expiry_moves_nothing() {
     assert_eq!(apart.value(0, "k").unwrap(), "ab");
 }
 
-/// The owner learns that it was deposed, and takes the partition back, while the bytes of a base are still on their way.
+/// The owner learns that it was deposed, and takes the partition back, while the bytes of a base
+/// are still on their way.
 #[test]
 pub(super) fn a_base_that_was_overtaken_on_the_way_is_read_again() {
     let mut apart = Apart::new(2);

@@ -1,5 +1,6 @@
-//! A linearizability checker for one key: Wing and Gong's search with Lowe's memoisation ("Testing for
-//! linearizability", 2017). An operation with an unknown outcome may take effect at any time after its call, or never.
+//! A linearizability checker for one key: Wing and Gong's search with Lowe's memoisation ("Testing
+//! for linearizability", 2017). An operation with an unknown outcome may take effect at any time
+//! after its call, or never.
 
 use std::collections::HashSet;
 

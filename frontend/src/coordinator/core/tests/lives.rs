@@ -1,4 +1,5 @@
-//! One frontend after the other, each a new incarnation, over the same replicas; and what the clocks of puts tell then.
+//! One frontend after the other, each a new incarnation, over the same replicas; and what the
+//! clocks of puts tell then.
 
 use std::time::Duration;
 
@@ -64,8 +65,9 @@ fn pass(world: &mut World) {
     world.with(0, |core| core.passed(partition, promise));
 }
 
-/// Each life of a frontend added an entry to the clock of its partitions for good, until clocks were longer than what the
-/// wire takes: no frontend could write to, or take over, any partition ever again.
+/// Each life of a frontend added an entry to the clock of its partitions for good, until clocks
+/// were longer than what the wire takes: no frontend could write to, or take over, any partition
+/// ever again.
 #[test]
 fn any_number_of_frontend_lives_can_write() {
     let mut world = World::new(1);
@@ -130,7 +132,8 @@ fn a_comparison_under_an_older_promise_prunes_nothing() {
     assert_eq!(write(&mut world).clock.entries().len(), 2);
 }
 
-/// An owner that takes over again starts from what the replicas say: what a rival pruned stays away.
+/// An owner that takes over again starts from what the replicas say: what a rival pruned stays
+/// away.
 #[test]
 fn what_others_have_pruned_does_not_come_back() {
     let mut world = World::new(2);
@@ -167,7 +170,8 @@ fn held(n: u64, incarnation: u64, seq: u64, seen: &[(u64, u64)]) -> Row {
     Row { key: key("k"), ballot, clock, content: Content::string(seq.to_string(), None) }
 }
 
-/// What a read-modify-write counts that finds these versions, and the rows that it sends to their holders as they are.
+/// What a read-modify-write counts that finds these versions, and the rows that it sends to their
+/// holders as they are.
 fn conflicts(rows: [Option<Row>; 2]) -> (u64, Vec<(u16, Ballot)>) {
     let mut world = World::new(1);
     restart(&mut world, 9);
@@ -214,8 +218,8 @@ fn left_overs_and_pruned_clocks_are_no_conflict() {
     assert_eq!(conflicts([Some(newer.clone()), Some(newer)]), (0, vec![]));
 }
 
-/// A replica that was given a chosen row of a higher term before it heard of that term has nothing to say to a lower one:
-/// whose puts would seem to have seen what comes after them.
+/// A replica that was given a chosen row of a higher term before it heard of that term has nothing
+/// to say to a lower one: whose puts would seem to have seen what comes after them.
 #[test]
 fn a_term_is_not_taken_from_a_replica_that_holds_something_higher() {
     let mut world = World::new(1);

@@ -1,4 +1,5 @@
-//! The core against modelled replicas: directed cases, and random schedules whose histories are checked.
+//! The core against modelled replicas: directed cases, and random schedules whose histories are
+//! checked.
 
 mod cached;
 mod contended;

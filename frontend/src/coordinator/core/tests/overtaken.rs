@@ -11,8 +11,9 @@ use crate::coordinator::api::{Change, Found, OpError};
 
 const KEY: &str = "k";
 
-/// The first frontend reads while one replica alone holds a put of the second: it must make that one chosen before it
-/// answers. Its put is held back until the third frontend has written; what that wrote is returned.
+/// The first frontend reads while one replica alone holds a put of the second: it must make that
+/// one chosen before it answers. Its put is held back until the third frontend has written; what
+/// that wrote is returned.
 fn read_that_is_overtaken(by: Content) -> (World, Answer<Option<Found>>, Ballot) {
     let mut world = World::new(3);
     world.set(0, KEY, "v");
@@ -98,7 +99,8 @@ pub(super) fn only_what_changed_something_is_uncertain_when_a_put_was_written_ov
     assert_eq!(kept.take().unwrap().unwrap().ballot, written);
 }
 
-/// Found by the simulation: an operation answered the version of an attempt that everybody had refused.
+/// Found by the simulation: an operation answered the version of an attempt that everybody had
+/// refused.
 #[test]
 fn an_operation_whose_rewrite_was_refused_answers_the_version_that_stands() {
     const OTHER: &str = "{k}2";
@@ -124,7 +126,8 @@ fn an_operation_whose_rewrite_was_refused_answers_the_version_that_stands() {
     assert_eq!(text(&world.replicas[1].rows[&key("{k}1")]), "new");
 }
 
-/// Found by the simulation: a read ran out of time while frontends that nobody asked for anything took its partition away.
+/// Found by the simulation: a read ran out of time while frontends that nobody asked for anything
+/// took its partition away.
 #[test]
 fn a_frontend_without_work_leaves_a_partition_to_its_rival() {
     let mut world = World::new(1);
@@ -145,7 +148,8 @@ fn a_frontend_without_work_leaves_a_partition_to_its_rival() {
     assert!(set.take().unwrap().is_ok());
 }
 
-/// A frontend whose only operation ran out of time between two attempts to take the partition over from a rival.
+/// A frontend whose only operation ran out of time between two attempts to take the partition over
+/// from a rival.
 fn gave_up() -> World {
     let mut world = World::new(1);
     let promised = Promise { epoch: Epoch(1), term: Term { n: 9, incarnation: Incarnation(200) } };
@@ -157,7 +161,8 @@ fn gave_up() -> World {
     world
 }
 
-/// Found by the simulation: it went on alone, and took the partition away from the one that was asked.
+/// Found by the simulation: it went on alone, and took the partition away from the one that was
+/// asked.
 #[test]
 fn a_frontend_whose_operations_gave_up_leaves_the_partition_to_its_rival() {
     let mut world = gave_up();
@@ -170,7 +175,8 @@ fn a_frontend_whose_operations_gave_up_leaves_the_partition_to_its_rival() {
     assert_eq!(world.cores[0].next_timer(), None);
 }
 
-/// Found by the simulation: a read sat out the pause that operations before it had earned, until it ran out of time.
+/// Found by the simulation: a read sat out the pause that operations before it had earned, until it
+/// ran out of time.
 #[test]
 fn who_comes_after_others_gave_up_takes_the_partition_at_once() {
     let mut world = gave_up();

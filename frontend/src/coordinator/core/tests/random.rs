@@ -1,5 +1,6 @@
-//! Random schedules: three frontends that all believe they own the partition of two keys, flushes, expiry, loss,
-//! duplication, reordering, time-outs, cut links. Every history must be linearizable, whatever happened.
+//! Random schedules: three frontends that all believe they own the partition of two keys, flushes,
+//! expiry, loss, duplication, reordering, time-outs, cut links. Every history must be linearizable,
+//! whatever happened.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -52,8 +53,8 @@ enum Pending {
 }
 
 impl Pending {
-    /// What is known of the operation: `None` while it is under way, else its kind with the answer, and whether it did
-    /// happen (`Some(false)`: perhaps; `None`: not).
+    /// What is known of the operation: `None` while it is under way, else its kind with the answer,
+    /// and whether it did happen (`Some(false)`: perhaps; `None`: not).
     fn outcome(&self) -> Option<(Kind, Option<bool>)> {
         Some(match self {
             Self::Write(kind, answer, made) => {
@@ -146,7 +147,8 @@ fn schedule(seed: u64) -> [Vec<Event>; KEYS.len()] {
     play(seed, World::with_workers(FRONTENDS, 3, memory(seed)), None)
 }
 
-/// The same while the partition changes hands, again and again; with the number of changes that began.
+/// The same while the partition changes hands, again and again; with the number of changes that
+/// began.
 fn schedule_with_ring_changes(seed: u64) -> ([Vec<Event>; KEYS.len()], usize) {
     let mut world = World::with_workers(FRONTENDS, 5, memory(seed));
     let mut ring = Ring::new(&mut world, &KEYS);
@@ -268,7 +270,8 @@ fn finish(world: &mut World, seed: u64) {
 #[test]
 fn random_schedules_are_linearizable() {
     const SEEDS: u64 = 1_500;
-    /// Seeds that once failed. 19,893: a put of which one copy was stored and a later copy refused was called not applied.
+    /// Seeds that once failed. 19,893: a put of which one copy was stored and a later copy refused
+    /// was called not applied.
     const ONCE_FAILED: [u64; 1] = [19_893];
     let mut answered = 0;
     for seed in (0..SEEDS).chain(ONCE_FAILED) {

@@ -344,7 +344,8 @@ fn a_flush_that_everybody_refuses_for_its_epoch_goes_in_the_next() {
     assert_eq!(flushed.lock().unwrap().take(), Some(Ok(())));
 }
 
-/// Once the answers outstanding were counted in one of the two sets only, and the flush was sent under a second ballot.
+/// Once the answers outstanding were counted in one of the two sets only, and the flush was sent
+/// under a second ballot.
 #[test]
 fn a_flush_that_one_replica_of_a_joint_epoch_may_yet_store_is_uncertain() {
     let mut world = world(1);
@@ -368,7 +369,8 @@ fn a_put_of_an_earlier_epoch_that_did_not_arrive_is_missed() {
     let mut world = world(1);
     let set = world.set(0, K, "new");
     world.run_until(to(&[2]));
-    // The third replica's request is on the wire when the configuration comes, and is refused for its epoch.
+    // The third replica's request is on the wire when the configuration comes, and is refused for
+    // its epoch.
     let third = world.wire.remove(0);
     world.run_all();
     assert!(set.take().unwrap().is_ok());
@@ -399,13 +401,15 @@ fn repair_of_a_newcomer(answer: Refusal) -> Vec<(WorkerIx, Missed)> {
     std::mem::take(&mut world.cores[0].out.missed)
 }
 
-/// It refuses repairs of keys that its copy has not passed yet. They were tried again until then, five times a second.
+/// It refuses repairs of keys that its copy has not passed yet. They were tried again until then,
+/// five times a second.
 #[test]
 fn a_newcomer_waits_for_its_copy_and_not_for_repairs() {
     assert_eq!(repair_of_a_newcomer(Refusal::Unavailable), []);
 }
 
-/// Its copy may have passed the key before the put that it missed. The repair was tried once, and then forgotten.
+/// Its copy may have passed the key before the put that it missed. The repair was tried once, and
+/// then forgotten.
 #[test]
 fn a_newcomer_that_is_busy_is_given_what_it_lacks_later() {
     assert_eq!(repair_of_a_newcomer(Refusal::Busy), [(3, Missed::Key(key(K)))]);

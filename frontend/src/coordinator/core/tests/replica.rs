@@ -99,7 +99,8 @@ impl Replica {
         }
     }
 
-    /// The first step of a copy: its own flush from before the joint epoch gives way to that of the sources.
+    /// The first step of a copy: its own flush from before the joint epoch gives way to that of the
+    /// sources.
     pub(super) fn copy_flush(&mut self, partition: PartitionId, from: &Snapshot) {
         let Some(joining) = self.joining.get_mut(&partition) else { return };
         joining.flush = true;
@@ -108,7 +109,8 @@ impl Replica {
         follow(self.vectors.entry(partition).or_default(), from.vector.0, &from.vector.1);
     }
 
-    /// The copy passes a key: what it holds of it from before the joint epoch gives way to what the sources hold.
+    /// The copy passes a key: what it holds of it from before the joint epoch gives way to what the
+    /// sources hold.
     pub(super) fn copy_key(&mut self, key: &Key, from: &Snapshot) {
         let Some(joining) = self.joining.get_mut(&key.partition()) else { return };
         joining.keys.insert(key.clone());

@@ -1,5 +1,5 @@
-//! Ring changes of one partition, step by step and at random: who learns of a configuration when, copies, and changes that
-//! are given up.
+//! Ring changes of one partition, step by step and at random: who learns of a configuration when,
+//! copies, and changes that are given up.
 
 use tercet_common::quorum::majority;
 use tercet_common::{Epoch, Key, PartitionId};

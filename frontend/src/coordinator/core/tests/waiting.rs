@@ -1,4 +1,5 @@
-//! Whatever keeps a write from its partition for a while costs it time, and no error before its deadline.
+//! Whatever keeps a write from its partition for a while costs it time, and no error before its
+//! deadline.
 
 use std::time::Duration;
 

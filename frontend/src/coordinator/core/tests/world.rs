@@ -43,7 +43,8 @@ pub(super) struct World {
 }
 
 impl World {
-    /// Replicas 0, 1, 2 hold every partition. Nobody remembers anything, so that the replicas are asked.
+    /// Replicas 0, 1, 2 hold every partition. Nobody remembers anything, so that the replicas are
+    /// asked.
     pub(super) fn new(frontends: usize) -> Self {
         Self::with_workers(frontends, 3, 0)
     }
@@ -198,7 +199,8 @@ pub(super) fn number(row: &Row) -> i64 {
     text(row).parse().unwrap()
 }
 
-/// What an operation came to; empty while it is under way. Giving it twice is a failure of the core.
+/// What an operation came to; empty while it is under way. Giving it twice is a failure of the
+/// core.
 pub(super) struct Answer<T>(Arc<Mutex<Option<Result<T, OpError>>>>);
 
 impl<T> Default for Answer<T> {

@@ -159,8 +159,8 @@ impl Transactions {
         self.finish(cores, id, Err(error));
     }
 
-    /// Adds the changes to the log and releases the locks. The next transactions may build on them at
-    /// once: every put of the log that makes theirs durable does the same for these.
+    /// Adds the changes to the log and releases the locks. The next transactions may build on them
+    /// at once: every put of the log that makes theirs durable does the same for these.
     fn append(&mut self, id: TransactionId, staged: Vec<Staged>) {
         let deadline = self.deadline();
         let Some(transaction) = self.open.get_mut(&id) else { return };
@@ -180,8 +180,8 @@ impl Transactions {
         self.unlock(id, keys);
     }
 
-    /// Ends a transaction without changes. What it saw may be answered once that is durable, and once
-    /// it is proven that no other frontend had taken the keys over.
+    /// Ends a transaction without changes. What it saw may be answered once that is durable, and
+    /// once it is proven that no other frontend had taken the keys over.
     fn prove(&mut self, cores: &mut impl Cores, id: TransactionId) {
         let deadline = self.deadline();
         let Some(transaction) = self.open.get_mut(&id) else { return };

@@ -123,8 +123,8 @@ impl Transactions {
         self.run_if_ready(cores, id);
     }
 
-    /// Gives the key to the first transaction in its queue, reading it if need be. Unpins a key that
-    /// is no longer needed.
+    /// Gives the key to the first transaction in its queue, reading it if need be. Unpins a key
+    /// that is no longer needed.
     pub(super) fn grant(&mut self, cores: &mut impl Cores, key: &Key) {
         let Some(entry) = self.entries.get_mut(key).filter(|entry| !entry.is_granted) else { return };
         let Some(&id) = entry.queue.front() else {

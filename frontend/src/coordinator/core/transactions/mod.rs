@@ -7,8 +7,8 @@
 //! apply    steps are put to their keys ─▶ the next put of the log omits them ─▶ keys are unpinned
 //! ```
 //!
-//! This is a write-ahead log on top of the single-key registers of the [`Core`]s. It relies on there
-//! being one active frontend. The rules and their reasons: `docs/protocol.md#transactions`.
+//! This is a write-ahead log on top of the single-key registers of the [`Core`]s. It relies on
+//! there being one active frontend. The rules and their reasons: `docs/protocol.md#transactions`.
 //!
 //! Requests and the outcomes of register operations both arrive as [`Event`]s. The shell collects
 //! them and passes them to [`Transactions::turn`]; commits of one turn share a put.
@@ -196,7 +196,8 @@ pub struct Transactions {
 }
 
 impl Transactions {
-    /// Recovery begins with the first turn. The cores must serve no client until [`Self::is_ready`].
+    /// Recovery begins with the first turn. The cores must serve no client until
+    /// [`Self::is_ready`].
     pub fn new(me: Incarnation, tuning: &Tuning, limits: LogLimits, inbox: Inbox) -> Self {
         Self {
             me,

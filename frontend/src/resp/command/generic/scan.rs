@@ -1,8 +1,9 @@
 //! `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 //!
-//! A cursor is a place in the order of the engine's listings, so nothing that a server keeps is needed between two
-//! calls, and a cursor stays good through restarts and ring changes. It also holds the number of the scan, under which
-//! keys may have been read ahead: see `coordinator/ahead.rs`.
+//! A cursor is a place in the order of the engine's listings, so nothing that a server keeps is
+//! needed between two calls, and a cursor stays good through restarts and ring changes. It also
+//! holds the number of the scan, under which keys may have been read ahead: see
+//! `coordinator/ahead.rs`.
 //!
 //! ```text
 //!  51      42 41                     12 11         0
@@ -11,9 +12,10 @@
 //! └──────────┴─────────────────────────┴────────────┘
 //! ```
 //!
-//! 52 bits, because JavaScript clients keep it in a double. A page therefore ends between two hashes that differ in
-//! their first 30 bits; keys that share them are always on one page. Cursors of older releases hold 42 bits of the hash
-//! and no number: they lead to the same place, or a few keys before it.
+//! 52 bits, because JavaScript clients keep it in a double. A page therefore ends between two
+//! hashes that differ in their first 30 bits; keys that share them are always on one page. Cursors
+//! of older releases hold 42 bits of the hash and no number: they lead to the same place, or a few
+//! keys before it.
 
 use std::time::{Duration, Instant};
 
@@ -189,7 +191,8 @@ struct Scan {
     options: Options,
     filter: KeyFilter,
     ahead: Option<Ahead>,
-    /// Of the last key that was looked at; before the first one, of the cursor. The answer's cursor must be behind it.
+    /// Of the last key that was looked at; before the first one, of the cursor. The answer's cursor
+    /// must be behind it.
     last: Place,
     found: Vec<Reply>,
 }
@@ -205,7 +208,8 @@ impl Scan {
         Ok(())
     }
 
-    /// Takes what the client wants of what was read, and says where it goes on; `None`: it takes more reading to know.
+    /// Takes what the client wants of what was read, and says where it goes on; `None`: it takes
+    /// more reading to know.
     fn take(&mut self, now: Instant) -> Option<Place> {
         let ahead = self.ahead.as_mut()?;
         while let Some(next) = ahead.peek() {

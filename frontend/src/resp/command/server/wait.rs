@@ -1,8 +1,8 @@
-//! `WAIT numreplicas timeout`, `WAITAOF numlocal numreplicas timeout`: what the words of Redis replication
-//! mean over a quorum.
+//! `WAIT numreplicas timeout`, `WAITAOF numlocal numreplicas timeout`: what the words of Redis
+//! replication mean over a quorum.
 //!
-//! A write is acknowledged when a quorum has committed it, so that many copies are there already. The last
-//! one follows soon, or once its worker is back.
+//! A write is acknowledged when a quorum has committed it, so that many copies are there already.
+//! The last one follows soon, or once its worker is back.
 
 use std::time::Duration;
 

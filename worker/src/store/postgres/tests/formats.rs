@@ -95,7 +95,8 @@ async fn data_with_collections_and_bodies_is_opened_whole() {
     assert_eq!(store.read_piece(last, 0..1).await, Ok(Some("x".into())));
 }
 
-/// A key is found in its own database only. Collections of this format lie whole, however large they are.
+/// A key is found in its own database only. Collections of this format lie whole, however large
+/// they are.
 #[tokio::test]
 async fn data_with_databases_is_opened_whole() {
     let data = include_str!("../../../../testdata/format_1_databases.sql");

@@ -6,7 +6,8 @@ use super::super::ROW;
 use crate::resp::command::{Handler, SessionContext, Spec};
 use crate::runner::Pending;
 
-/// The longest name, library name or version. Redis has no limit; what a client may store here has one.
+/// The longest name, library name or version. Redis has no limit; what a client may store here has
+/// one.
 const LABEL_BYTES_MAX: usize = 1_024;
 
 pub(super) const SETNAME: Spec = Spec {

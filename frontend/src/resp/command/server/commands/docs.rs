@@ -1,5 +1,5 @@
-//! COMMAND DOCS. redis-cli asks for it at start and asserts its shape: names and texts are bulk strings, the documents
-//! maps (flat arrays in RESP2).
+//! COMMAND DOCS. redis-cli asks for it at start and asserts its shape: names and texts are bulk
+//! strings, the documents maps (flat arrays in RESP2).
 
 use tercet_commands::{Args, CommandError, Reply};
 

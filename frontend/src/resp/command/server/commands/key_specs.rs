@@ -1,9 +1,10 @@
-//! Where a command's keys are and what becomes of them, as COMMAND INFO and GETKEYSANDFLAGS tell it.
+//! Where a command's keys are and what becomes of them, as COMMAND INFO and GETKEYSANDFLAGS tell
+//! it.
 //!
-//! Most of it follows from a row. What cannot (whether old values are read, whether keys end, commands that treat their
-//! first key unlike the others, keys whose place only other arguments tell) stands here, in the words of Redis's key
-//! specifications: RO, RW, OW (overwritten whatever it holds), RM; and `access`, `update`, `insert`, `delete` for what
-//! happens to the value.
+//! Most of it follows from a row. What cannot (whether old values are read, whether keys end,
+//! commands that treat their first key unlike the others, keys whose place only other arguments
+//! tell) stands here, in the words of Redis's key specifications: RO, RW, OW (overwritten whatever
+//! it holds), RM; and `access`, `update`, `insert`, `delete` for what happens to the value.
 
 use bytes::Bytes;
 use tercet_commands::{Access, Flag, Keys, Reply};
@@ -29,7 +30,8 @@ const CREATE: Flags = &["OW", "insert"];
 /// The arguments tell which of the others.
 const VARIABLE: Flags = &["RW", "access", "update", "variable_flags"];
 
-/// Where Redis says that a command has keys: where to begin to look, and which keys there are from there.
+/// Where Redis says that a command has keys: where to begin to look, and which keys there are from
+/// there.
 struct KeySpec {
     notes: Option<&'static str>,
     flags: Flags,
@@ -46,7 +48,8 @@ enum Begin {
 }
 
 enum Find {
-    /// `last` counts from the first key, or from the end where it is negative. Of what is left, one part in `limit` is keys.
+    /// `last` counts from the first key, or from the end where it is negative. Of what is left, one
+    /// part in `limit` is keys.
     Range {
         last: i16,
         step: i16,

@@ -1,5 +1,5 @@
-//! The sections and their fields. Fields are what monitoring tools and client libraries look for, where there is a true
-//! answer; `tercet_*` fields are our own.
+//! The sections and their fields. Fields are what monitoring tools and client libraries look for,
+//! where there is a true answer; `tercet_*` fields are our own.
 
 use std::fmt::{Display, Write};
 use std::sync::Arc;
