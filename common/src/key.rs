@@ -44,12 +44,12 @@ impl Database {
     pub const HIDDEN: Self = Self(Self::CLIENTS_MAX);
     /// The log of transactions that are committed and not yet applied.
     pub const TRANSACTIONS: Self = Self::HIDDEN;
-    /// Values that are too large for that log.
-    pub const ATTACHMENTS: Self = Self(Self::CLIENTS_MAX + 8);
     /// Lua scripts and function libraries.
     pub const SCRIPTS: Self = Self(Self::CLIENTS_MAX + 1);
     /// What all frontends must agree on, such as users.
     pub const SHARED: Self = Self(Self::CLIENTS_MAX + 2);
+    /// Values that are too large for the transaction log.
+    pub const ATTACHMENTS: Self = Self(Self::CLIENTS_MAX + 3);
     /// The `Content-Type` of values that were stored over REST.
     pub const MEDIA_TYPES: Self = Self(Self::CLIENTS_MAX + 8);
     /// The highest number. PostgreSQL's `smallint` holds it.
@@ -295,5 +295,17 @@ mod tests {
         assert_eq!(PartitionId::new(PARTITIONS), None);
         assert_eq!(PartitionId::all().count(), usize::from(PARTITIONS));
         assert!(usize::from((SLOTS - 1) / (SLOTS / PARTITIONS)) < usize::from(PARTITIONS));
+    }
+
+    #[test]
+    fn hidden_databases_keep_their_numbers() {
+        let hidden = [
+            Database::TRANSACTIONS,
+            Database::SCRIPTS,
+            Database::SHARED,
+            Database::ATTACHMENTS,
+            Database::MEDIA_TYPES,
+        ];
+        assert_eq!(hidden.map(Database::get), [16_384, 16_385, 16_386, 16_387, 16_392]);
     }
 }
