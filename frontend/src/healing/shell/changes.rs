@@ -188,6 +188,11 @@ impl Driver {
 
     /// Runs the planner once and acts on its decision.
     fn step(&mut self) {
+        // A take-over that nobody waits for is given up when its quorum is out of reach for a
+        // moment, and delta sync begins only once all partitions are owned.
+        if self.not_taken.is_empty() && !self.healer.owned_all {
+            self.not_taken = PartitionId::all().collect();
+        }
         self.healer.look(&self.membership.members_now());
         if self.deciding.is_some() {
             return;

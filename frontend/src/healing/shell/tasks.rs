@@ -46,7 +46,7 @@ pub(super) struct Tasks {
     positions: Positions,
     /// This frontend has owned all partitions, so no further put of an earlier frontend can be
     /// chosen.
-    owned_all: bool,
+    pub(super) owned_all: bool,
     running: JoinSet<Finished>,
     /// Running tasks by tokio id, to identify one that panics.
     names: HashMap<tokio::task::Id, Task>,
