@@ -60,15 +60,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Serves a local client, beginning with bytes that were already read or are still to be
     /// written. After [`End::Moved`], both arguments hold what the next gateway has to begin with.
-    pub(crate) async fn run_local(mut self, handover: &mut Handover, output: &mut Output) -> End {
+    pub(crate) fn run_local(
+        mut self,
+        handover: &mut Handover,
+        output: &mut Output,
+    ) -> impl Future<Output = End> {
         self.input = std::mem::take(handover).input;
         std::mem::swap(&mut self.output, output);
-        let end = std::future::poll_fn(|cx| self.poll(cx)).await;
-        if let End::Moved = end {
-            *handover = self.handover();
-            std::mem::swap(&mut self.output, output);
-        }
-        end
+        // An async function would hold two copies of the connection.
+        std::future::poll_fn(move |cx| {
+            self.poll(cx).map(|end| {
+                if let End::Moved = end {
+                    *handover = self.handover();
+                    std::mem::swap(&mut self.output, output);
+                }
+                end
+            })
+        })
     }
 
     /// Serves a client of a standby. After [`End::Moved`], the returned output and checkpoint are
