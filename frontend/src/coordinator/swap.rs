@@ -11,6 +11,8 @@ use super::core::transactions::names;
 use super::numbering::Numbering;
 use super::transaction::CommitError;
 
+/// How long a swap waits for the one before it.
+const TURN_WAIT: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The numbering that the hidden key holds.
@@ -26,7 +28,9 @@ impl Coordinator {
     pub async fn swap(&self, one: Database, other: Database) -> Result<(), OpError> {
         let (coordinator, (tell, told)) = (self.clone(), oneshot::channel());
         tokio::spawn(async move {
-            let _turn = coordinator.engine.swapping.lock().await;
+            let Ok(_turn) = tokio::time::timeout(TURN_WAIT, coordinator.engine.swapping.lock()).await else {
+                return drop(tell.send(Err(OpError::Busy)));
+            };
             let next = coordinator.numbering().swapped(one, other);
             let stored = coordinator.store_numbering(&next).await;
             let is_uncertain = stored == Err(OpError::Uncertain);

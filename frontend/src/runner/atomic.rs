@@ -263,13 +263,16 @@ pub(super) async fn call(coordinator: Coordinator, mut call: Call, more: Vec<Key
 /// What keys hold at one moment.
 pub(super) async fn look(coordinator: Coordinator, keys: Keys, order: Vec<Key>) -> Result<Rows, Failure> {
     let mut atomic = Atomic::new(coordinator, keys)?;
+    let as_read = |failure| match failure {
+        Failure::Op(OpError::NoQuorum { .. } | OpError::NotTaken | OpError::Uncertain) => {
+            OpError::ReadUnavailable.into()
+        }
+        failure => failure,
+    };
     loop {
-        let draft = atomic.begin().await.map_err(|failure| match failure {
-            Failure::Op(OpError::NoQuorum { .. } | OpError::NotTaken) => OpError::ReadUnavailable.into(),
-            failure => failure,
-        })?;
+        let draft = atomic.begin().await.map_err(as_read)?;
         let rows = order.iter().map(|key| draft.row(key).cloned()).collect();
-        if atomic.end(draft).await? {
+        if atomic.end(draft).await.map_err(as_read)? {
             return Ok(rows);
         }
     }

@@ -185,6 +185,39 @@ fn a_pause_waits_for_steps_that_are_not_applied() {
 }
 
 #[test]
+fn a_parked_read_gets_its_turn_however_the_next_transaction_takes_the_key() {
+    for is_declared in [true, false] {
+        let mut all = Tenures::new();
+        all.loses = |row, _| is_log(row) && row.content.data_len() == 0;
+        all.set_both(0, "new");
+        let parked = all.world.get(0, "a");
+        let lock = |name| Lock { id: 99, keys: vec![key(name)], need: Need::Whole, granted: Box::new(drop) };
+        let events = if is_declared {
+            vec![Event::Begin(lock("a"))]
+        } else {
+            vec![Event::Begin(lock("b")), Event::Extend(lock("a"))]
+        };
+        for event in events.into_iter().chain([Event::Abort(99)]) {
+            all.frontends[0].1.lock().push(event);
+            all.run(0);
+        }
+        assert_eq!(text(&parked.take().unwrap().unwrap().unwrap().row), "new");
+    }
+}
+
+#[test]
+fn a_key_that_takes_no_puts_takes_no_more_steps() {
+    let mut all = Tenures::new();
+    all.loses = |row, _| row.key == key("b");
+    all.set_both(0, "new").take().unwrap().unwrap();
+    all.world.pass(TUNING.request_timeout * 2, |packet| {
+        matches!(packet, Packet::Request { request: ReplicaRequest::Put { .. }, .. })
+    });
+    assert!(all.set_both(0, "newer").take().unwrap().is_err());
+    assert_eq!(all.texts(0), ["new", "new"]);
+}
+
+#[test]
 fn edits_are_not_replayed_onto_a_leftover() {
     fn set_of(members: &[&str]) -> Set {
         members.iter().map(|member| member.repeat(2_500).into()).collect()

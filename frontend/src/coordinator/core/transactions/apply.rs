@@ -112,7 +112,11 @@ impl Transactions {
 
     /// The latest commit that is applied, along with all before it.
     pub(super) fn applied_upto(&self) -> CommitSeq {
-        let first = |key| Some(self.entries.get(key)?.steps.front()?.0);
-        self.log.keys.iter().filter_map(first).min().map_or(self.log.last, |first| first - 1)
+        self.oldest_steps().min().map_or(self.log.last, |oldest| oldest - 1)
+    }
+
+    /// For each logged key, the commit of its oldest step.
+    pub(super) fn oldest_steps(&self) -> impl DoubleEndedIterator<Item = CommitSeq> {
+        self.log.keys.iter().filter_map(|key| Some(self.entries.get(key)?.steps.front()?.0))
     }
 }

@@ -40,17 +40,16 @@ impl Transactions {
         self.barriers.awaiting_applied.push_back((self.deadline(), self.log.durable, done));
     }
 
-    /// Begins the waiting transactions, unless there is a pause or the log is full.
+    /// Begins the waiting transactions, unless there is a pause. While the log is full they run one
+    /// at a time, so that steps which cannot be applied do not stop all others.
     pub(super) fn admit(&mut self, cores: &mut impl Cores) {
-        let is_open =
-            self.is_ready() && self.barriers.pauses == 0 && self.log.bytes <= self.limits.backlog_max;
-        let now = self.now;
-        while let Some((deadline, lock)) =
-            self.barriers.held_back.pop_front_if(|(deadline, _)| is_open || now >= *deadline)
-        {
-            match is_open {
-                true => self.begin(cores, lock, deadline),
-                false => (lock.granted)(Err(OpError::Busy.into())),
+        loop {
+            let has_room = self.log.bytes <= self.limits.backlog_max || self.open.is_empty();
+            let (is_open, now) = (self.is_ready() && self.barriers.pauses == 0 && has_room, self.now);
+            match self.barriers.held_back.pop_front_if(|(deadline, _)| is_open || now >= *deadline) {
+                Some((deadline, lock)) if is_open => self.begin(cores, lock, deadline),
+                Some((_, lock)) => (lock.granted)(Err(OpError::Busy.into())),
+                None => return,
             }
         }
     }
@@ -63,16 +62,13 @@ impl Transactions {
         {
             done(if is_quiet { Ok(()) } else { Err(OpError::Busy) });
         }
-        if self.barriers.awaiting_applied.is_empty() {
-            return;
-        }
-        let applied = self.applied_upto();
-        while let Some((_, seq, done)) = self
-            .barriers
-            .awaiting_applied
-            .pop_front_if(|(deadline, seq, _)| *seq <= applied || now >= *deadline)
-        {
-            done(if seq <= applied { Ok(()) } else { Err(OpError::ReadUnavailable) });
+        while let Some(&(deadline, seq, _)) = self.barriers.awaiting_applied.front() {
+            // From the back, where a step that is not applied is found soonest.
+            let is_applied = self.oldest_steps().rev().all(|oldest| oldest > seq);
+            match self.barriers.awaiting_applied.pop_front_if(|_| is_applied || now >= deadline) {
+                Some((.., done)) => done(if is_applied { Ok(()) } else { Err(OpError::ReadUnavailable) }),
+                None => return,
+            }
         }
     }
 }

@@ -78,7 +78,8 @@ impl Transactions {
                 }
             })?;
         }
-        let share = (self.limits.backlog_max / changes.len()).max(ALWAYS_INLINE_BYTES);
+        let share =
+            (self.limits.backlog_max.saturating_sub(self.log.bytes) / changes.len()).max(ALWAYS_INLINE_BYTES);
         let inline_max =
             if self.log.is_stored { self.limits.inline_value_max.min(share) } else { usize::MAX };
         changes.into_iter().map(|(key, content)| self.stage(cores, key, content, inline_max)).collect()
@@ -94,6 +95,10 @@ impl Transactions {
     ) -> Result<Staged, OpError> {
         let mut content = if content.is_live(self.wall) { content } else { Content::Tombstone };
         let entry = self.entries.get(&key).ok_or(OpError::NotTaken)?;
+        if entry.has_failed && !entry.steps.is_empty() {
+            // More steps that cannot be applied would only fill the log.
+            return Err(cores.with(key.partition(), |core| core.no_quorum(key.partition())));
+        }
         let base = entry.version.as_ref().and_then(Option::as_deref);
         let edits = content.settle(base.map(|base| &base.content));
         let is_large = content.data_len() > self.limits.whole_collection_max;

@@ -34,15 +34,18 @@ impl Entry {
 impl Transactions {
     pub(super) fn begin(&mut self, cores: &mut impl Cores, lock: Lock, deadline: Duration) {
         let Lock { id, keys, need, granted } = lock;
-        for key in &keys {
-            // Otherwise a steady stream of transactions would starve the parked operations.
-            if self.entries.contains_key(key) {
-                for op in cores.with(key.partition(), |core| core.take_parked(key)) {
-                    self.begin_single(cores, op);
-                }
+        keys.iter().for_each(|key| self.adopt_parked(cores, key));
+        self.enqueue(cores, id, keys, need, deadline, Caller::Lock(granted));
+    }
+
+    /// Queues the operations that are parked at a key. A steady stream of transactions would keep the
+    /// key pinned, and starve them.
+    fn adopt_parked(&mut self, cores: &mut impl Cores, key: &Key) {
+        if self.entries.contains_key(key) {
+            for op in cores.with(key.partition(), |core| core.take_parked(key)) {
+                self.begin_single(cores, op);
             }
         }
-        self.enqueue(cores, id, keys, need, deadline, Caller::Lock(granted));
     }
 
     fn begin_single(&mut self, cores: &mut impl Cores, op: Queued) {
@@ -107,6 +110,7 @@ impl Transactions {
         (transaction.need, transaction.deadline, transaction.caller) =
             (need, deadline, Caller::Lock(granted));
         for key in &keys {
+            self.adopt_parked(cores, key);
             self.pin(cores, key);
             let Some(entry) = self.entries.get_mut(key) else { continue };
             let first = entry.queue.front().and_then(|first| self.open.get_mut(first));
@@ -134,11 +138,16 @@ impl Transactions {
             }
             return;
         };
-        let Some(Transaction { phase: Phase::Locking { missing, .. }, need, .. }) = self.open.get_mut(&id)
+        let Some(Transaction { phase: Phase::Locking { missing, .. }, need, caller, .. }) =
+            self.open.get_mut(&id)
         else {
             return;
         };
         let (need, whole) = (*need, *need == Need::Whole);
+        // WATCH remembers the ballot that it reads, and a version gets its real one when it is applied.
+        if need == Need::Outline && matches!(caller, Caller::Single(_)) && !entry.steps.is_empty() {
+            return;
+        }
         if !entry.satisfies(need) {
             // The register is up to date only once all steps are applied.
             if entry.is_working || !entry.steps.is_empty() {

@@ -107,7 +107,7 @@ pub struct LogLimits {
     pub whole_collection_max: usize,
     /// A larger value is stored as an attachment.
     pub inline_value_max: usize,
-    /// New transactions wait while the log is larger.
+    /// Transactions run one at a time while the log is larger.
     pub backlog_max: usize,
 }
 
