@@ -55,7 +55,8 @@ pub(crate) struct Role {
     /// The newest claim that the workers or another frontend have told of, and the one before it.
     claim: Option<Claim>,
     previous: Option<Claim>,
-    release: Option<Release>,
+    /// The last hand-over, and the name of the standby that was chosen for it.
+    release: Option<(Release, String)>,
     inheritance: Option<Inheritance>,
     deposed_at: Option<Duration>,
     /// Since when the route has been [`Route::Wait`].
@@ -234,7 +235,7 @@ impl Role {
         let listeners = gateways.listeners() as u64;
         self.inheritance = Some(Inheritance { listeners, ..gateways.inheritance(self.resp_address()) });
         let incarnation = self.instance.cluster.me.0;
-        self.release = Some(Release { incarnation, successor: successor.incarnation });
+        self.release = Some((Release { incarnation, successor: successor.incarnation }, successor.name));
         self.waiting_since = Some(Instant::now());
         Some(())
     }
@@ -356,11 +357,12 @@ impl Role {
 
     fn hear(&mut self, report: Report) {
         self.hear_of(report.claim.clone());
-        if let Some(release) = &mut self.release
-            && release.successor == report.incarnation
-            && report.is_stopping
+        if let Some((release, name)) = &mut self.release
+            && *name == report.name
+            && self.phase == Phase::Standby
         {
-            release.successor = ANYBODY;
+            // A standby that has only just begun to relay was chosen under its previous incarnation.
+            release.successor = if report.is_stopping { ANYBODY } else { report.incarnation };
             self.publish();
         }
         let has_room = self.standbys.len() < REPORTS_MAX || self.standbys.contains_key(&report.name);
@@ -460,7 +462,7 @@ impl Role {
             },
             is_stopping: self.is_stopping,
             claim: self.claim.clone(),
-            release: self.release,
+            release: self.release.as_ref().map(|(release, _)| *release),
             inheritance: self.inheritance.clone(),
         };
         self.shared.report.send_if_modified(|published| {
