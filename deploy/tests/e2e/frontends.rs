@@ -38,7 +38,8 @@ async fn a_standby_serves_and_takes_over() {
     // As the kernel kills a process when memory runs out.
     kill(Pid::from_raw(cluster.part_pid("frontend").await), Signal::SIGKILL).unwrap();
     assert_eq!(client.command("GET b").await, Reply::bulk("1"));
-    assert!(run(&cluster, &["status"]).await.contains("frontend2 is active"));
+    let says_so = async || run(&cluster, &["status"]).await.contains("frontend2 is active").then_some(());
+    eventually("the status names the successor", says_so).await;
     fail_back(&cluster).await;
     assert!(run(&cluster, &["status"]).await.contains("frontend running; restarted once"));
     let metrics = rest.get("/metrics").await;
