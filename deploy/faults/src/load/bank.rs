@@ -141,8 +141,12 @@ async fn send(connection: &mut MultiplexedConnection, task: Task) -> RedisResult
 /// Sends a transaction and returns EXEC's reply. [`Pipeline::atomic`] would hide its error code.
 async fn exec(connection: &mut MultiplexedConnection, multi: &mut Pipeline) -> RedisResult<Vec<Option<i64>>> {
     let count = multi.cmd("EXEC").len();
-    let reply = connection.req_packed_commands(multi, 0, count).await?.pop().unwrap_or(redis::Value::Nil);
-    Ok(redis::from_redis_value(reply.extract_error()?)?)
+    let mut reply = redis::Value::Nil;
+    // If a command is refused instead of queued, its error says more than EXECABORT.
+    for next in connection.req_packed_commands(multi, 0, count).await? {
+        reply = next.extract_error()?;
+    }
+    Ok(redis::from_redis_value(reply)?)
 }
 
 /// Reads all keys once the tellers have stopped, and checks the books against them.
