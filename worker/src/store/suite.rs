@@ -450,12 +450,16 @@ pub(crate) async fn a_listing_shows_what_is_live_and_nothing_else(fixture: &dyn 
     put(&*store, rows.clone()).await;
     let flushes = vec![(rows[0].key.partition(), ballot(5), VectorClock::new())];
     outcomes(&*store, CommitBatch { flushes, ..CommitBatch::default() }).await;
-    assert_eq!(all_keys(&*store, live_at(99)).await, listed(&rows[1..]));
+    assert_eq!(all_keys(&*store, live_at(100)).await, listed(&rows[1..]));
     let expired = [&rows[1..3], &rows[5..]].concat();
-    assert_eq!(all_keys(&*store, live_at(100)).await, listed(&expired), "gone from the millisecond it names");
+    assert_eq!(
+        all_keys(&*store, live_at(101)).await,
+        listed(&expired),
+        "gone after the millisecond it names"
+    );
     let filtered = async |prefix: &'static str, data_type| {
         let filter = KeyFilter { prefix: prefix.into(), data_type, ..KeyFilter::default() };
-        all_keys(&*store, ListOptions { filter, ..live_at(100) }).await
+        all_keys(&*store, ListOptions { filter, ..live_at(101) }).await
     };
     assert_eq!(filtered("{t}", None).await, listed(&rows[1..3]));
     assert_eq!(filtered("", Some(DataType::Hash)).await, listed(&rows[2..3]));
@@ -464,7 +468,7 @@ pub(crate) async fn a_listing_shows_what_is_live_and_nothing_else(fixture: &dyn 
     assert_eq!(all_keys(&*store, only).await, []);
     put(&*store, [tombstone("{t}a", 6), row("{t}c", 6, "again")]).await;
     let changed = [hash("{t}b", 5), row("{t}c", 6, "again"), row("{u}a", 1, "v")];
-    assert_eq!(all_keys(&*store, live_at(100)).await, listed(&changed));
+    assert_eq!(all_keys(&*store, live_at(101)).await, listed(&changed));
 }
 
 pub(crate) async fn a_listing_is_bounded_and_misses_nothing(fixture: &dyn Fixture) {
