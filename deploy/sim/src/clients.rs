@@ -148,9 +148,9 @@ impl World {
             (_, Purpose::Client(client)) => self.let_think(client),
             _ => {}
         }
+        // What went through the transaction log has no ballot of its own yet.
         if let Ok(Told { version: Some((ballot, clock)), answer }) = result
-// What went through the transaction log has no ballot of its own yet.
-&& ballot.epoch > tercet_common::Epoch(0)
+            && ballot.epoch > tercet_common::Epoch(0)
         {
             self.check_durable(operation, key, ballot, answer);
             // Where a flush stands for the answer there is no version of the key.
@@ -171,7 +171,12 @@ impl World {
         // As the frontend sees it: there may be a newer configuration, of which it has not heard.
         let frontend = &self.frontends[self.record.issued[operation].frontend];
         let Some(configuration) = &frontend.configuration else { return };
-        let group = &configuration.groups[sim_key.partition.index()];
+        let mut group = configuration.groups[sim_key.partition.index()].clone();
+        // A pinned key keeps its acknowledged version when a ring change begins. The newcomer gets
+        // that version from the copy, like any other of an earlier epoch.
+        if self.plan.transactions && ballot.epoch < group.epoch {
+            group.next = None;
+        }
         let holds = |worker: WorkerIx| {
             let mut held = self.workers[usize::from(worker)]
                 .disks()
@@ -179,7 +184,6 @@ impl World {
             held.any(|held| held.ballot >= ballot || held.floor >= ballot)
         };
         if !group.is_quorum(holds) {
-            let group = group.clone();
             self.violate(format!(
                 "#{operation} was told {answer:?} at {ballot}, which no quorum of {group:?} holds"
             ));
