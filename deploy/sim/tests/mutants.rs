@@ -9,7 +9,7 @@ use tercet_sim::campaign::run_caught;
 /// follow will do too.
 const KILLERS: &[(Mutant, u64)] = &[
     (Mutant::GetFromOwnerMemory, 0),
-    (Mutant::ProofOfOne, 665),
+    (Mutant::ProofOfOne, 1_224),
     (Mutant::GetUnrewritten, 8),
     (Mutant::NoJointQuorums, 272),
     (Mutant::RetryUncertain, 8),
@@ -17,7 +17,7 @@ const KILLERS: &[(Mutant, u64)] = &[
     (Mutant::PrepareWithoutBarrier, 16),
     (Mutant::OrphansNotEnded, 62),
     (Mutant::AnswerBeforeCommit, 0),
-    (Mutant::MemoryOverGenerations, 1_517),
+    (Mutant::MemoryOverGenerations, 313),
     (Mutant::FlushWithoutHold, 469),
     (Mutant::UnansweredAsRefused, 9),
     (Mutant::VoteWithoutPromises, 3),
