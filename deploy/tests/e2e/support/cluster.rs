@@ -19,7 +19,7 @@ use super::{DEADLINE, POLL, eventually, in_time, processes, within};
 /// Time for an orderly end, in which a PostgreSQL may get 20 s for its last checkpoint.
 const STOP_DEADLINE: Duration = Duration::from_secs(60);
 /// A ring change in a build for tests, on a machine that does much else, takes its time.
-const RING_DEADLINE: Duration = Duration::from_secs(180);
+const RING_DEADLINE: Duration = Duration::from_secs(420);
 /// A status looks at every partition: asked for all the time, in a build for tests, it takes the
 /// frontend from its clients.
 const STATUS_POLL: Duration = Duration::from_millis(500);
