@@ -89,11 +89,15 @@ impl Formed {
         })
     }
 
+    /// The (partition, worker) pairs with unanswered writes.
+    pub(super) fn being_written(&self) -> HashSet<(PartitionId, WorkerIx)> {
+        self.shards.iter().flat_map(|shard| shard.core.lock().being_written().collect::<Vec<_>>()).collect()
+    }
+
     /// The (partition, worker) pairs with unanswered or missed writes.
     pub(super) fn behind(&self) -> HashSet<(PartitionId, WorkerIx)> {
-        let unanswered = |shard: &Shard| shard.core.lock().being_written().collect::<Vec<_>>();
         // Read the cores first, because a failed write moves from them to the repair queue.
-        let mut behind: HashSet<_> = self.shards.iter().flat_map(unanswered).collect();
+        let mut behind = self.being_written();
         behind.extend(self.repairs.missed());
         behind
     }

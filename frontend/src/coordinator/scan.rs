@@ -84,13 +84,13 @@ async fn page(link: Arc<Link>, request: v1::ScanRequest) -> Result<ScanPage, Str
 pub(super) async fn count(cluster: &Cluster) -> Result<KeyCounts, OpError> {
     let formed = cluster.formed().ok_or(OpError::Loading)?;
     let view = View::of(formed);
-    let behind = formed.behind();
+    let (being_written, behind) = (formed.being_written(), formed.behind());
     let now_ms = UnixMillis::now().0;
     let mut total = KeyCounts::new();
     let mut left: Vec<PartitionId> = PartitionId::all().collect();
     for patience in [cluster.config.replica_timeout * 2, PAGE_TIMEOUT] {
         let mut up = view.up();
-        while let Some(shares) = share_out(&view.ring, &left, &up, &behind) {
+        while let Some(shares) = share_out(&view.ring, &left, &up, &being_written, &behind) {
             let counts = shares.into_iter().map(async |(ix, share)| {
                 (ix, count_at(&view.links[ix], &share, now_ms, patience).await, share)
             });
@@ -115,20 +115,24 @@ pub(super) async fn count(cluster: &Cluster) -> Result<KeyCounts, OpError> {
     Err(OpError::ReadUnavailable)
 }
 
-/// Assigns each partition to a worker, avoiding those in `behind`. `None` if a partition has no
-/// replica that is up.
+/// Assigns each partition to a worker, avoiding those in `behind`. If all are, it avoids those in
+/// `being_written`: a queued repair is often obsolete, an unanswered write is not. `None` if a
+/// partition has no replica that is up.
 fn share_out(
     ring: &RingState,
     partitions: &[PartitionId],
     up: &[bool],
+    being_written: &HashSet<(PartitionId, WorkerIx)>,
     behind: &HashSet<(PartitionId, WorkerIx)>,
 ) -> Option<BTreeMap<usize, Vec<PartitionId>>> {
     let mut shares: BTreeMap<usize, Vec<PartitionId>> = BTreeMap::new();
     for id in partitions {
         let replicas = ring.config.assignment(*id).replicas.iter().map(|ix| usize::from(*ix));
-        let mut counters = replicas.filter(|ix| up[*ix]);
-        let current = counters.clone().find(|ix| !behind.contains(&(*id, ring.workers[*ix])));
-        shares.entry(current.or_else(|| counters.next())?).or_default().push(*id);
+        let counter = replicas.filter(|ix| up[*ix]).min_by_key(|ix| {
+            let replica = (*id, ring.workers[*ix]);
+            (behind.contains(&replica), being_written.contains(&replica))
+        });
+        shares.entry(counter?).or_default().push(*id);
     }
     Some(shares)
 }
@@ -192,11 +196,17 @@ mod tests {
         let ring = RingState { config: Arc::new(config), workers: vec![10, 11, 12, 13] };
         let id = PartitionId::all().next().unwrap();
         let replicas = ring.config.assignment(id).replicas.clone();
-        let counter = |up: [bool; 4], behind: &[usize]| {
-            let behind = behind.iter().map(|nth| (id, ring.workers[usize::from(replicas[*nth])])).collect();
-            share_out(&ring, &[id], &up, &behind).map(|shares| *shares.first_key_value().unwrap().0)
+        let pairs = |nths: &[usize]| -> HashSet<_> {
+            nths.iter().map(|nth| (id, ring.workers[usize::from(replicas[*nth])])).collect()
         };
+        let chosen = |up: [bool; 4], being_written: &[usize], behind: &[usize]| {
+            let shares = share_out(&ring, &[id], &up, &pairs(being_written), &pairs(behind));
+            shares.map(|shares| *shares.first_key_value().unwrap().0)
+        };
+        let counter = |up: [bool; 4], behind: &[usize]| chosen(up, &[], behind);
         let nth = |n: usize| Some(usize::from(replicas[n]));
+        assert_eq!(chosen([true; 4], &[0], &[0, 1, 2]), nth(1), "repairs are queued for all");
+        assert_eq!(chosen([true; 4], &[0], &[0, 1]), nth(2));
         assert_eq!(counter([true; 4], &[]), nth(0));
         assert_eq!(counter([true; 4], &[0]), nth(1));
         assert_eq!(counter([true; 4], &[0, 1, 2]), nth(0), "weak, but counted");
