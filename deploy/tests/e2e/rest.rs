@@ -128,7 +128,8 @@ async fn a_worker_lists_what_it_holds() {
     assert_eq!(copies.len(), KEYS + 1, "the pairs, and the one that is no text");
     assert!(copies.values().all(|n| (2..=3).contains(n)), "{copies:?}");
 
-    // In pages, too.
+    // In pages, too. Third copies must not arrive between the two listings.
+    assert_eq!(client.command("WAIT 2 0").await, Reply::Integer(2));
     let mut path = "/api/kv/worker/w1?limit=100".to_owned();
     let mut paged = 0;
     loop {

@@ -89,6 +89,8 @@ impl Engine for ClusterEngine {
     ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>> {
         let (cluster, worker) = (self.0.clone(), worker.to_owned());
         Box::pin(async move {
+            // What a worker holds is worth showing even while a transaction cannot be applied.
+            let _ = cluster.transactor.applied().await;
             crate::coordinator::scan::worker_page(&cluster, worker, from, limit, database).await
         })
     }
