@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use tercet_common::{BodyId, Content, ReplicaRequest};
-use tokio::sync::Semaphore;
+use tercet_common::{BodyId, Content, PARTITIONS, ReplicaRequest};
+use tokio::sync::{RwLock, RwLockWriteGuard, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
@@ -38,6 +38,8 @@ pub(super) struct Bodies {
     /// The bodies that pending requests refer to, by caller and request id.
     named: Mutex<HashMap<(u64, u64), Vec<Name>>>,
     named_len: AtomicUsize,
+    /// For each partition: written while a body is deleted, and read while one is looked up for a row.
+    deleting: Vec<RwLock<()>>,
 }
 
 impl Default for Bodies {
@@ -47,6 +49,7 @@ impl Default for Bodies {
             seen: Mutex::default(),
             named: Mutex::default(),
             named_len: AtomicUsize::new(0),
+            deleting: (0..PARTITIONS).map(|_| RwLock::default()).collect(),
         }
     }
 }
@@ -68,12 +71,24 @@ impl Bodies {
         self.named_len.store(named.len(), Ordering::Relaxed);
     }
 
-    /// The bodies that must not be deleted now.
-    fn spared(&self) -> Vec<Name> {
-        let mut seen = self.seen.lock();
-        seen.retain(|_, at| at.elapsed() < SPARED);
-        let named = self.named.lock();
-        seen.keys().copied().chain(named.values().flatten().copied()).collect()
+    fn forget_old_uses(&self, now: Instant) {
+        self.seen.lock().retain(|_, at| now.saturating_duration_since(*at) < SPARED);
+    }
+
+    /// Allows deleting a body for as long as the guard lives; `None` if it is in use. Ask right before
+    /// each deletion: a whole upload and its put can pass while earlier bodies are being deleted.
+    async fn may_delete(&self, name @ (place, _): Name) -> Option<RwLockWriteGuard<'_, ()>> {
+        let guard = self.deleting[place.0.index()].write().await;
+        let is_used = self.seen.lock().contains_key(&name)
+            || self.named.lock().values().any(|names| names.contains(&name));
+        (!is_used).then_some(guard)
+    }
+
+    /// Keeps bodies until the request is answered.
+    fn name(&self, request: (u64, u64), names: Vec<Name>) {
+        let mut named = self.named.lock();
+        named.insert(request, names);
+        self.named_len.store(named.len(), Ordering::Relaxed);
     }
 }
 
@@ -104,26 +119,27 @@ impl Engine {
         mut request: ReplicaRequest,
         arrival: impl FnOnce(ReplicaRequest) -> Arrival,
     ) -> Result<bool, StoreError> {
-        let mut names = Vec::new();
+        let (mut names, mut first_found_at) = (Vec::new(), None);
         {
             let _gate = self.pass()?;
             for row in request.rows_mut() {
                 let place = place_of(row);
                 let Content::Large { body, .. } = &mut row.content else { continue };
-                // Protect both the sender's file and the body's own, since it may be in either.
-                self.bodies.see((place, body.root));
-                self.bodies.see((place, body.id));
+                let _no_deletion = self.bodies.deleting[place.0.index()].read().await;
                 let Some(held) = self.store.find_body(place, *body).await? else { return Ok(false) };
                 *body = held;
+                self.bodies.see((place, held.root));
+                first_found_at.get_or_insert_with(Instant::now);
                 names.push((place, held.root));
             }
         }
         let arrival = arrival(request);
         let ticket = arrival.ticket();
-        let mut named = self.bodies.named.lock();
-        named.insert((ticket.caller, ticket.id), names);
-        self.bodies.named_len.store(named.len(), Ordering::Relaxed);
-        drop(named);
+        if first_found_at.is_some_and(|at| at.elapsed() >= SPARED / 2) {
+            // The first bodies are about to lose their protection.
+            return Err(StoreError::Failed("looking up large values took too long".to_owned()));
+        }
+        self.bodies.name((ticket.caller, ticket.id), names);
         self.submit(vec![arrival]);
         Ok(true)
     }
@@ -133,14 +149,45 @@ impl Engine {
         let mut pause = SEARCH_EVERY;
         while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
             let began = Instant::now();
-            if let Ok(_gate) = self.pass() {
-                match self.store.drop_bodies(self.bodies.spared()).await {
-                    Ok(0) => {}
-                    Ok(bodies) => debug!(bodies, "deleted unreferenced large values"),
-                    Err(error) => debug!(%error, "replaced values could not be deleted; will try again"),
-                }
+            if let Err(error) = self.drop_bodies().await {
+                debug!(%error, "replaced values could not be deleted; will try again");
             }
             pause = SEARCH_EVERY.max(began.elapsed() * PAUSE_FACTOR);
         }
+    }
+
+    async fn drop_bodies(&self) -> Result<(), StoreError> {
+        let _gate = self.pass()?;
+        self.bodies.forget_old_uses(Instant::now());
+        for (place, root) in self.store.loose_bodies().await? {
+            if let Some(_deleting) = self.bodies.may_delete((place, root)).await {
+                self.store.drop_body(place, root).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_common::{Incarnation, KeyHash, PartitionId};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_body_is_kept_whenever_its_use_begins() {
+        let bodies = Bodies::default();
+        let place = (PartitionId::MIN, KeyHash([0; 16]));
+        let [unused, uploaded, named] = [1, 2, 3].map(|seq| (place, BodyId::new(Incarnation(1), seq)));
+        let deleting = bodies.may_delete(unused).await.unwrap();
+        assert!(bodies.deleting[0].try_read().is_err(), "no row can find a body that is being deleted");
+        bodies.see(uploaded);
+        bodies.name((1, 1), vec![named]);
+        drop(deleting);
+        assert!(bodies.may_delete(uploaded).await.is_none());
+
+        bodies.forget_old_uses(Instant::now() + SPARED);
+        assert!(bodies.may_delete(uploaded).await.is_some());
+        assert!(bodies.may_delete(named).await.is_none(), "its put has not been answered");
     }
 }

@@ -601,8 +601,17 @@ impl Store for MemoryStore {
         Box::pin(async move { self.with(|data| Ok(data.durable.find_body(place, body))) })
     }
 
-    fn drop_bodies(&self, kept: Vec<(Place, BodyId)>) -> BoxFuture<'_, Result<u64, StoreError>> {
-        Box::pin(async move { self.with(|data| Ok(data.durable.drop_bodies(&kept))) })
+    fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<(Place, BodyId)>, StoreError>> {
+        Box::pin(async move { self.with(|data| Ok(data.durable.loose_bodies())) })
+    }
+
+    fn drop_body(&self, place: Place, root: BodyId) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            self.with(|data| {
+                data.durable.drop_body((place, root));
+                Ok(())
+            })
+        })
     }
 
     fn keep_conflict(&self, conflict: Conflict) -> BoxFuture<'_, Result<bool, StoreError>> {

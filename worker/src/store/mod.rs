@@ -505,7 +505,7 @@ pub trait Store: Send + Sync + 'static {
         partitions: Vec<PartitionId>,
         limit: usize,
     ) -> BoxFuture<'_, Result<u64, StoreError>>;
-    /// Durably stores a piece of a body. Idempotent. [`Store::drop_bodies`] may delete it until a
+    /// Durably stores a piece of a body. Idempotent. [`Store::drop_body`] may delete it until a
     /// row refers to the body.
     fn keep_piece(&self, at: PieceOf, data: Bytes) -> BoxFuture<'_, Result<(), StoreError>>;
     /// Reads part of a piece, or `None` if it is absent. An inline value can be read as the body
@@ -518,9 +518,11 @@ pub trait Store: Send + Sync + 'static {
     /// The body with the file that holds all of it here, whichever of the key's files that is. A
     /// row may name it and grow from it; growing discards whatever follows it in that file.
     fn find_body(&self, place: Place, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>>;
-    /// Deletes unreferenced body files, except those whose root is in `kept`, and returns how many.
-    /// `kept` must include every body that a row may come to refer to meanwhile.
-    fn drop_bodies(&self, kept: Vec<(Place, BodyId)>) -> BoxFuture<'_, Result<u64, StoreError>>;
+    /// The body files that no row refers to, by their roots.
+    fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<(Place, BodyId)>, StoreError>>;
+    /// Deletes a body file unless a stored row refers to it. The caller must make sure that no such
+    /// row is committed meanwhile.
+    fn drop_body(&self, place: Place, root: BodyId) -> BoxFuture<'_, Result<(), StoreError>>;
     /// Saves both versions for inspection; the protocol never reads them. Returns `false` if they
     /// are already saved or the limit is reached.
     fn keep_conflict(&self, conflict: Conflict) -> BoxFuture<'_, Result<bool, StoreError>>;

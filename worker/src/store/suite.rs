@@ -1087,6 +1087,15 @@ pub(crate) async fn conflicts_are_kept_once_and_not_without_end(fixture: &dyn Fi
     assert_eq!(all_pages(&*store, everything()).await, [], "none of it is data");
 }
 
+/// Returns how many there were.
+async fn drop_loose_bodies(store: &dyn Store) -> usize {
+    let loose = store.loose_bodies().await.unwrap();
+    for (place, root) in &loose {
+        store.drop_body(*place, *root).await.unwrap();
+    }
+    loose.len()
+}
+
 fn large(key: &str, seq: u64, body: Body) -> Row {
     let content = Content::Large { data_type: DataType::String, body, expires_at: None };
     Row { content, ..row(key, seq, "") }
@@ -1109,17 +1118,14 @@ pub(crate) async fn bodies_lie_in_pieces_until_no_row_names_them(fixture: &dyn F
     assert_eq!(read_one(&*store, "k").await, Some(large("k", 5, body(1))));
     assert_eq!(store.read_piece(at(1, 1), 1..3).await.unwrap().unwrap(), "bc");
     assert_eq!(store.read_piece(at(1, 0), 0..PIECE_BYTES).await.unwrap(), Some(first));
-    assert_eq!(
-        store.drop_bodies(vec![(place, body(2).id)]).await.unwrap(),
-        0,
-        "one is named, the other kept"
-    );
-    assert_eq!(store.drop_bodies(Vec::new()).await.unwrap(), 1);
+    store.drop_body(place, body(1).root).await.unwrap();
+    assert_eq!(store.find_body(place, body(1)).await, Ok(Some(body(1))), "a row refers to it");
+    assert_eq!(drop_loose_bodies(&*store).await, 1);
     assert_eq!(store.read_piece(at(2, 1), 0..3).await.unwrap(), None);
     put(&*store, [tombstone("k", 6)]).await;
     // A small row may take a while to its table, and the body lives as long.
     store.count(vec![place.0], UnixMillis(0)).await.unwrap();
-    assert_eq!(store.drop_bodies(Vec::new()).await.unwrap(), 1);
+    assert_eq!(drop_loose_bodies(&*store).await, 1);
     assert_eq!(store.find_body(place, body(1)).await, Ok(None));
 }
 
@@ -1176,7 +1182,7 @@ pub(crate) async fn a_body_grows_at_the_end_of_its_file(fixture: &dyn Fixture) {
     let stranger = Body { id: id(9), ..second };
     assert_eq!(store.read_piece(PieceOf { place, body: stranger, nth: 1 }, 0..7).await, Ok(None));
     assert_eq!(store.find_body(place, stranger).await, Ok(None));
-    assert_eq!(store.drop_bodies(Vec::new()).await, Ok(0));
+    assert_eq!(drop_loose_bodies(&*store).await, 0);
     // Neither edit was chosen. The key goes back to the first body, and grows in another way.
     put(&*store, [large("k", 20, root)]).await;
     let fork = PieceOf { place, body: grow(21, root, b"UVWXYZ!").await, nth: 1 };
@@ -1193,7 +1199,7 @@ pub(crate) async fn a_body_grows_at_the_end_of_its_file(fixture: &dyn Fixture) {
     store.keep_piece(PieceOf { place, body: copy, nth: 1 }, Bytes::from_static(b"abcdefg")).await.unwrap();
     assert_eq!(store.find_body(place, second).await, Ok(Some(copy)));
     put(&*store, [large("k", 22, copy)]).await;
-    assert_eq!(store.drop_bodies(Vec::new()).await, Ok(1));
+    assert_eq!(drop_loose_bodies(&*store).await, 1);
     assert_eq!(store.read_piece(fork, 0..2).await, Ok(None));
     let last = grow(23, copy, b"!").await;
     assert_eq!(

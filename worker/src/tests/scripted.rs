@@ -253,8 +253,12 @@ impl Store for ScriptedStore {
         async { Err(unscripted()) }.boxed()
     }
 
-    fn drop_bodies(&self, _: Vec<(Place, BodyId)>) -> BoxFuture<'_, Result<u64, StoreError>> {
-        async { Ok(0) }.boxed()
+    fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<(Place, BodyId)>, StoreError>> {
+        async { Ok(Vec::new()) }.boxed()
+    }
+
+    fn drop_body(&self, _: Place, _: BodyId) -> BoxFuture<'_, Result<(), StoreError>> {
+        async { Err(unscripted()) }.boxed()
     }
 
     fn keep_conflict(&self, _: Conflict) -> BoxFuture<'_, Result<bool, StoreError>> {

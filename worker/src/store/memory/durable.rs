@@ -129,15 +129,19 @@ impl Durable {
         }
     }
 
-    pub(super) fn drop_bodies(&mut self, kept: &[(Place, BodyId)]) -> u64 {
-        let before = self.pieces.len();
-        let rows = &self.rows;
-        let is_named = |(place, id): &(Place, BodyId)| {
-            rows.get(place).and_then(|row| row.content.body()).is_some_and(|body| body.root == *id)
-        };
-        self.pieces.retain(|at, _| kept.contains(at) || is_named(at));
-        self.tails.retain(|at, _| self.pieces.contains_key(at));
-        (before - self.pieces.len()) as u64
+    fn is_loose(&self, (place, root): (Place, BodyId)) -> bool {
+        self.rows.get(&place).and_then(|row| row.content.body()).is_none_or(|body| body.root != root)
+    }
+
+    pub(super) fn loose_bodies(&self) -> Vec<(Place, BodyId)> {
+        self.pieces.keys().copied().filter(|file| self.is_loose(*file)).collect()
+    }
+
+    pub(super) fn drop_body(&mut self, file: (Place, BodyId)) {
+        if self.is_loose(file) {
+            self.pieces.remove(&file);
+            self.tails.remove(&file);
+        }
     }
 
     pub(super) fn partition_records(&self, first: usize) -> Vec<PartitionRecord> {

@@ -10,6 +10,7 @@ use super::super::{PieceOf, Place, StoreError};
 use super::Session;
 use super::columns::{HashColumn, partition_id, signed, smallint};
 use super::connect::within;
+use super::error::{is_clean_abort, statement_error};
 use super::read::query;
 
 /// All copies of a piece are identical, so a duplicate is ignored.
@@ -57,9 +58,12 @@ pub(super) const LOOSE: &str = "SELECT p.partition, p.key_hash, p.body \
      WHERE NOT EXISTS (SELECT FROM tercet.entry AS e \
        WHERE e.partition = p.partition AND e.key_hash = p.key_hash AND substr(e.body, 1, 16) = p.body)";
 
-const DROP: &str = "WITH tails AS ( \
-       DELETE FROM tercet.tail WHERE partition = $1 AND key_hash = $2 AND root = $3 \
-     ) DELETE FROM tercet.piece WHERE partition = $1::smallint AND key_hash = $2::bytea AND body = $3::bytea";
+const DROP: &str = "WITH named AS ( \
+       SELECT FROM tercet.entry \
+       WHERE partition = $1::smallint AND key_hash = $2::bytea AND substr(body, 1, 16) = $3::bytea \
+     ), tails AS ( \
+       DELETE FROM tercet.tail WHERE partition = $1 AND key_hash = $2 AND root = $3 AND NOT EXISTS (TABLE named) \
+     ) DELETE FROM tercet.piece WHERE partition = $1 AND key_hash = $2 AND body = $3 AND NOT EXISTS (TABLE named)";
 
 /// A body's name as it is stored: incarnation and seq.
 pub(super) fn id_column(id: BodyId) -> HashColumn {
@@ -149,19 +153,27 @@ pub(super) async fn find(session: &Session, place: Place, body: Body) -> Result<
     Ok(found.first().map(|file| Body { root: id_of(file.get(0)), ..body }))
 }
 
-pub(super) async fn drop_loose(session: &Session, kept: &[(Place, BodyId)]) -> Result<u64, StoreError> {
-    let mut dropped = 0;
-    for loose in query(session, LOOSE, &[]).await? {
-        let (partition, hash, id): (i16, HashColumn, HashColumn) = (loose.get(0), loose.get(1), loose.get(2));
-        let place = (partition_id(partition)?, KeyHash(hash.0));
-        if kept.iter().any(|(at, body)| *at == place && id_column(*body) == id) {
-            continue;
-        }
-        // One body at a time: commits need the connections, and the disk.
-        let _repair = session.repairs.acquire().await;
-        let client = session.writers.get().await?;
-        within(session.patience, client.execute(DROP, &[&partition, &hash, &id])).await?;
-        dropped += 1;
-    }
-    Ok(dropped)
+pub(super) async fn loose(session: &Session) -> Result<Vec<(Place, BodyId)>, StoreError> {
+    let name = |file: &tokio_postgres::Row| {
+        let hash: HashColumn = file.get(1);
+        Ok(((partition_id(file.get(0))?, KeyHash(hash.0)), id_of(file.get(2))))
+    };
+    query(session, LOOSE, &[]).await?.iter().map(name).collect()
+}
+
+pub(super) async fn delete(session: &Session, place: Place, root: BodyId) -> Result<(), StoreError> {
+    let (partition, hash, root) = (smallint(place.0), HashColumn(place.1.0), id_column(root));
+    // Commits need the connections, and the disk.
+    let _repair = session.repairs.acquire().await;
+    let client = session.writers.get().await?;
+    let params: [&(dyn ToSql + Sync); 3] = [&partition, &hash, &root];
+    let error = match tokio::time::timeout(session.patience, client.execute(DROP, &params)).await {
+        Ok(Ok(_)) => return Ok(()),
+        Ok(Err(error)) if is_clean_abort(&error) => return Err(statement_error(&error)),
+        Ok(Err(error)) => statement_error(&error),
+        Err(_) => StoreError::Timeout(format!("no answer within {:?}", session.patience)),
+    };
+    // It might yet commit, after a put has found the body. Reopening the database ends it.
+    session.lost.lose(&error.to_string());
+    Err(error)
 }

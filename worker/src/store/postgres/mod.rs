@@ -355,8 +355,12 @@ impl Store for PostgresStore {
         Box::pin(async move { bodies::find(&*self.session()?, place, body).await })
     }
 
-    fn drop_bodies(&self, kept: Vec<(Place, BodyId)>) -> BoxFuture<'_, Result<u64, StoreError>> {
-        Box::pin(async move { bodies::drop_loose(&*self.session()?, &kept).await })
+    fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<(Place, BodyId)>, StoreError>> {
+        Box::pin(async move { bodies::loose(&*self.session()?).await })
+    }
+
+    fn drop_body(&self, place: Place, root: BodyId) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move { bodies::delete(&*self.session()?, place, root).await })
     }
 
     fn keep_conflict(&self, conflict: Conflict) -> BoxFuture<'_, Result<bool, StoreError>> {
