@@ -379,12 +379,8 @@ impl Coordinator {
 
     fn submit_read(&self, key: Key, level: ReadLevel, whole: bool) -> Answer<Option<Found>> {
         let (tx, rx) = oneshot::channel();
-        let done = Box::new(move |result| {
-            // The caller may have stopped waiting.
-            let _ = tx.send(result);
-        });
         crate::trace::uses(&key);
-        self.engine.submit(Op::Read(ReadOp { key, level, whole, done }));
+        self.engine.read(key, level, whole, tx);
         Answer { rx, lost: OpError::ReadUnavailable }
     }
 

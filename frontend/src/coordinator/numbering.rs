@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{RecursiveRwLock, RecursiveRwLockReadGuard};
 use tercet_common::{Database, Databases, Key};
@@ -79,7 +80,13 @@ impl Numbering {
 /// The numbering in force at a frontend. Clones share it. The lock is recursive because the
 /// callback of one operation may start another.
 #[derive(Clone, Default)]
-pub struct CurrentNumbering(Arc<RecursiveRwLock<Numbering>>);
+pub struct CurrentNumbering(Arc<Current>);
+
+#[derive(Default)]
+struct Current {
+    numbering: RecursiveRwLock<Numbering>,
+    changes: AtomicU64,
+}
 
 impl CurrentNumbering {
     pub fn get(&self) -> Numbering {
@@ -88,11 +95,18 @@ impl CurrentNumbering {
 
     /// Keeps the numbering from changing while the guard lives.
     pub fn hold(&self) -> RecursiveRwLockReadGuard<'_, Numbering> {
-        self.0.read()
+        self.0.numbering.read()
     }
 
     pub fn set(&self, numbering: Numbering) {
-        *self.0.write() = numbering;
+        let mut current = self.0.numbering.write();
+        self.0.changes.fetch_add(1, Ordering::SeqCst);
+        *current = numbering;
+    }
+
+    /// How often it has been set.
+    pub fn changes(&self) -> u64 {
+        self.0.changes.load(Ordering::SeqCst)
     }
 }
 

@@ -8,10 +8,11 @@ use bytes::Bytes;
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use tercet_common::{Content, Database, Key, KeyFilter, Row};
+use tokio::sync::oneshot;
 
 use super::api::{
-    DrainError, Engine, Found, KeyCounts, KeyPage, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage,
-    WorkerReadError, WriteOp,
+    DrainError, Engine, Found, KeyCounts, KeyPage, Op, OpError, ReadLevel, ReadOp, RowId, ScanFilter,
+    ScanPage, WorkerReadError, WriteOp,
 };
 use super::inspect::Inspect;
 use super::numbering::{CurrentNumbering, Numbering};
@@ -30,6 +31,24 @@ pub(super) struct Renumbered {
 impl Renumbered {
     pub(super) fn new(numbering: CurrentNumbering, stored: Arc<dyn Engine>) -> Self {
         Self { stored, numbering, swapping: Default::default() }
+    }
+
+    /// Reads a key, and again if databases were swapped meanwhile: the first read may have seen a
+    /// later write to what is another database by then.
+    pub(super) fn read(
+        self: &Arc<Self>,
+        key: Key,
+        level: ReadLevel,
+        whole: bool,
+        answer: oneshot::Sender<Result<Option<Found>, OpError>>,
+    ) {
+        let (this, changes, again) = (Arc::downgrade(self), self.numbering.changes(), key.clone());
+        let done = Box::new(move |result| match this.upgrade() {
+            Some(this) if this.numbering.changes() != changes => this.read(again, level, whole, answer),
+            // The caller may have stopped waiting.
+            _ => drop(answer.send(result)),
+        });
+        self.submit(Op::Read(ReadOp { key, level, whole, done }));
     }
 }
 
@@ -131,6 +150,10 @@ impl Engine for Renumbered {
 
     fn drain(&self, worker: &str, leaving: bool) -> BoxFuture<'static, Result<(), DrainError>> {
         self.stored.drain(worker, leaving)
+    }
+
+    fn numbering(&self) -> CurrentNumbering {
+        self.numbering.clone()
     }
 
     fn status(&self) -> ClusterStatus {

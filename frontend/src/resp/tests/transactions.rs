@@ -230,3 +230,19 @@ async fn a_watched_key_that_comes_and_goes_has_changed() {
     ";
     TestServer::new().connect().play(dialogue).await;
 }
+
+#[tokio::test]
+async fn a_read_that_overlaps_a_swap_sees_nothing_of_the_other_database() {
+    let server = TestServer::new();
+    let (mut reader, mut writer) = (server.connect(), server.connect());
+    let before = server.engine.submitted();
+    server.engine.hold();
+    reader.send("GET k\r\n").await;
+    server.engine.until_submitted(before + 1).await;
+    // Transactions pass the gate.
+    for line in ["SWAPDB 0 1", "SELECT 1", "MSET k other j other"] {
+        writer.ok(line).await;
+    }
+    server.engine.release();
+    assert_eq!(reader.next_answer().await, "nil");
+}

@@ -15,8 +15,7 @@ pub(super) const SWAPDB: Spec = Spec {
     summary: "Swaps two Redis databases.",
     since: "4.0.0",
     complexity: "O(1)",
-    notes: "No key moves, so in SQL rows keep their old number. A read of one key that overlaps the swap may \
-            see a later write to the database that it started in.",
+    notes: "No key moves, so in SQL rows keep their old number.",
     subcommands: &[],
     run: Some(Handler::Data(run)),
 };
