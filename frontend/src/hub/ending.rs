@@ -1,7 +1,7 @@
 //! Hashes by the time at which their expired fields are to be removed.
 //!
 //! Workers do not look into values, so the sweeper cannot find these keys. Every command that meets
-//! such a hash reports it here, for [`crate::runner::expiry`]. A hash is due when its last field
+//! such a hash reports it here, for [`crate::runner::reaper`]. A hash is due when its last field
 //! expires, or with each field while clients may be waiting for an event or an invalidation.
 
 use std::collections::BTreeSet;
@@ -42,6 +42,10 @@ impl EndingHashes {
         schedule.by_key.insert(key.clone(), end);
         schedule.by_time.insert((end, key));
         true
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.lock().by_key.is_empty()
     }
 
     /// Takes out a key whose time is over.

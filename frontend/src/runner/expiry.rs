@@ -1,20 +1,13 @@
-//! Changes expiries without fetching large values, and removes expired hash fields.
+//! Changes expiries without fetching large values.
 
-use std::time::Duration;
-
-use futures_util::{StreamExt, stream};
-use tercet_commands::{Call, Change, hash};
-use tercet_common::{Content, Row, UnixMillis};
+use tercet_commands::{Call, Change};
+use tercet_common::{Content, Row};
 
 use super::{Pending, limits, rows, update};
 use crate::coordinator::announced::Sight;
 use crate::coordinator::{self, Coordinator};
 use crate::hub::Announcement;
 use crate::waiters::News;
-
-const REAP_INTERVAL: Duration = Duration::from_millis(100);
-const REAPED_AT_ONCE: usize = 128;
-const RETRY_MILLIS: i64 = 5_000;
 
 /// Starts a call that [only changes an expiry](Call::is_expiry_only). It is shown an empty string
 /// in place of a large value, and the new expiry is then given to the real one.
@@ -35,41 +28,20 @@ pub(super) fn change(coordinator: &Coordinator, mut call: Call) -> Pending {
     Pending::Written(coordinator.write_announced(key, Sight::Outline, decide))
 }
 
-/// Removes the expired fields of the hashes that are due, for as long as it is polled.
-pub async fn reap_hashes(coordinator: Coordinator) {
-    loop {
-        tokio::time::sleep(REAP_INTERVAL).await;
-        reap(&coordinator, UnixMillis::now()).await;
-    }
-}
-
-pub(crate) async fn reap(coordinator: &Coordinator, now: UnixMillis) {
-    let ending = coordinator.hub().ending_hashes();
-    let due = stream::iter(std::iter::from_fn(|| ending.pop_due(now)));
-    let deletions = due.for_each_concurrent(REAPED_AT_ONCE, |key| async move {
-        // If the hash lives on, this call reports its new end, as every call does.
-        if super::change(coordinator, hash::remove_expired_fields(key.clone())).await.is_err() {
-            ending.note(&key, UnixMillis(now.0 + RETRY_MILLIS));
-            coordinator.hub().tracking().invalidate(&[key], None);
-        }
-    });
-    deletions.await;
-}
-
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use tercet_commands::Reply;
-    use tercet_common::{Body, BodyId, DataType, Incarnation, Key};
+    use tercet_common::{Body, BodyId, DataType, Incarnation, Key, UnixMillis};
 
     use super::*;
     use crate::coordinator::memory::MemoryEngine;
 
-    async fn run(coordinator: &Coordinator, line: &str) -> Reply {
+    pub(crate) async fn run(coordinator: &Coordinator, line: &str) -> Reply {
         let call = tercet_commands::testing::call(line);
         crate::runner::start(coordinator, call).unwrap().await.unwrap()
     }
 
-    async fn content(coordinator: &Coordinator, key: &'static str) -> Option<Content> {
+    pub(crate) async fn content(coordinator: &Coordinator, key: &'static str) -> Option<Content> {
         coordinator.get(Key::new(key).unwrap()).await.unwrap().map(|row| row.content.clone())
     }
 
@@ -90,29 +62,6 @@ mod tests {
             ] {
                 assert_eq!(run(&coordinator, line).await, Reply::Integer(changed), "{line}");
                 assert_eq!(content(&coordinator, "k").await, after, "{line}");
-            }
-        }
-    }
-
-    #[tokio::test]
-    async fn a_hash_vanishes_with_its_last_field() {
-        let engine = MemoryEngine::new();
-        let coordinator = Coordinator::new(engine.clone());
-        engine.set_now(UnixMillis(1));
-        let keys = ["ends", "prolonged", "stays"];
-        for key in keys {
-            run(&coordinator, &format!("hsetex {key} pxat 10 fields 1 f v")).await;
-        }
-        run(&coordinator, "hpexpireat prolonged 20 fields 1 f").await;
-        run(&coordinator, "hset stays g v").await;
-        // Reads go by the real clock. They do not wait for the deletion.
-        assert_eq!(run(&coordinator, "exists ends").await, Reply::Integer(0));
-        assert_eq!(run(&coordinator, "ttl ends").await, Reply::Integer(-2));
-        for (now, gone) in [(10, 0), (11, 1), (21, 2)] {
-            engine.set_now(UnixMillis(now));
-            reap(&coordinator, UnixMillis(now)).await;
-            for (nth, key) in keys.into_iter().enumerate() {
-                assert_eq!(content(&coordinator, key).await.is_none(), nth < gone, "{key} at {now}");
             }
         }
     }

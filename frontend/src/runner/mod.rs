@@ -14,6 +14,7 @@ pub mod expiry;
 mod look;
 mod pending;
 pub mod program;
+pub mod reaper;
 pub(crate) mod rows;
 #[cfg(test)]
 mod tests;

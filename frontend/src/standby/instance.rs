@@ -20,7 +20,7 @@ use crate::resp::command::server::{changed_parameters, restore_parameter};
 use crate::resp::command::table::TABLE;
 use crate::resp::gateway::Gateway;
 use crate::rest::api::Api;
-use crate::runner::{Failure, expiry};
+use crate::runner::{Failure, reaper};
 use crate::{Config, resp};
 
 const UPKEEP: Duration = Duration::from_secs(1);
@@ -153,7 +153,7 @@ impl Instance {
                 changes::run(&cluster, ring, &membership, &tasks, &stopped),
                 sweeper::run(coordinator.clone(), cluster.config.sweep_interval),
                 repair::run(&cluster, coordinator.clone()),
-                expiry::reap_hashes(coordinator.clone()),
+                reaper::run(coordinator.clone()),
                 async {
                     while cluster.delete_old_attachments(&coordinator).await.is_err() {
                         sleep(UPKEEP).await;

@@ -3,7 +3,7 @@
 use tercet_common::UnixMillis;
 
 use super::support::{TestClient, TestServer, frame};
-use crate::runner::expiry;
+use crate::runner::reaper;
 
 fn invalidation(keys: &str) -> String {
     format!(">2\r\n$10\r\ninvalidate\r\n{}", frame('*', keys))
@@ -115,7 +115,7 @@ async fn an_expiring_hash_field_invalidates_its_key_and_causes_an_event() {
         reader.ask("HEXISTS h b", ":1\r\n").await;
         let now = UnixMillis(UnixMillis::now().0 + seconds * 1_000);
         server.engine.inner.set_now(now);
-        expiry::reap(&server.gateway.coordinator, now).await;
+        reaper::reap(&server.gateway.coordinator, now).await;
         reader.expect(invalidation("h") + &frame('>', "message __keyspace@0__:h hexpired")).await;
     }
     reader.expect(frame('>', "message __keyspace@0__:h del")).await;
