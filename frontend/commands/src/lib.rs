@@ -57,7 +57,7 @@ pub use self::reply::{CommandError, Reply};
 pub use self::server::{Message, Notice, Server, Usage};
 pub use self::spec::{Command, Flag, Keys, Parse, Spec};
 pub use self::view::{Change, Entry, Limits, Outline, Random, Slot, View};
-pub use self::wait::{Awaited, Wait};
+pub use self::wait::{Awaited, Bookmark, Wait};
 
 /// The rows of all groups.
 pub static GROUPS: &[&[Command]] = &[

@@ -1,8 +1,10 @@
 //! What blocking commands wait for, and how long.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tercet_common::value::StreamId;
 
 use super::{Args, CommandError, double, parse_i64};
 
@@ -17,7 +19,19 @@ pub struct Wait {
     pub awaited: Awaited,
     /// So many of the call's first keys may give it something.
     pub keys: usize,
+    /// Only XREAD has one.
+    pub bookmark: Option<Bookmark>,
 }
+
+impl Wait {
+    pub(crate) fn new(patience: Option<Duration>, awaited: Awaited, keys: usize) -> Self {
+        Self { patience, awaited, keys, bookmark: None }
+    }
+}
+
+/// For each stream, the id after which a blocked reader wants entries. The call's first run sets
+/// it, which fixes what `$` means. Set it earlier to continue a wait that began elsewhere.
+pub type Bookmark = Arc<OnceLock<Vec<StreamId>>>;
 
 /// Who waits for the same at one key is served in the order in which they came.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

@@ -34,6 +34,7 @@ use super::command::{Handler, SessionContext};
 use super::encode::encode;
 use super::failover::HOLD;
 use super::gateway::{Gateway, unix_seconds};
+use super::handover::Blocked;
 use super::monitor;
 use super::multi::Queue;
 use super::output::{Output, SLOW_READER_DEADLINE};
@@ -540,7 +541,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let mut answer = match entry.spec.run {
             Some(Handler::Call(parse)) => parse(args).and_then(|mut call| {
                 keys = call.keys.len();
-                if let Some(wait) = call.wait.take() {
+                if let Some(mut wait) = call.wait.take() {
+                    self.moving.blocked =
+                        Some(Blocked::begin(&mut wait, self.session.interrupted.take(), now));
                     course = Course::Waited;
                     let call = self.session.guard(entry, blocking_words, call);
                     let unblocked = self.session.client.clone().unblocked();
@@ -584,7 +587,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             queue.is_broken = true;
         }
         if let Some(relay) = &mut self.relay {
-            relay.ledger.refused();
+            relay.ledger.session_changed();
         }
         self.answer(entry, now, Course::Rejected, Err(error.into()));
     }

@@ -12,6 +12,7 @@ use super::clients::{Client, Labels};
 use super::command::table::Entry;
 use super::encode::Version;
 use super::gateway::Gateway;
+use super::handover::Interrupted;
 use super::multi::{Queue, Watching};
 use crate::hub::Caller;
 use crate::hub::tracking::Mode;
@@ -76,6 +77,8 @@ pub struct Session {
     pub sync: SyncOptions,
     /// The bytes of SYNC, which are sent as they are.
     pub download: Option<mpsc::Receiver<Vec<u8>>>,
+    /// The next command was blocked at another gateway.
+    pub(super) interrupted: Option<Interrupted>,
     version: Version,
 }
 
@@ -102,6 +105,7 @@ impl Session {
             caching: false,
             sync: SyncOptions::default(),
             download: None,
+            interrupted: None,
             version: Version::default(),
         }
     }
@@ -153,6 +157,7 @@ impl Session {
 
     /// Call it when a command has been started or refused. Returns whether its reply is dropped.
     pub fn end_command(&mut self, entry: Option<&Entry>) -> bool {
+        self.interrupted = None;
         if self.caching && self.multi.is_none() {
             self.caching = entry.is_some_and(|entry| entry.name.starts_with("client|"));
         }

@@ -24,7 +24,7 @@ pub fn start(
     wait: Wait,
     ended: impl Future<Output = Result<Reply, Failure>> + Send + 'static,
 ) -> Pending {
-    let Wait { patience, awaited, keys } = wait;
+    let Wait { patience, awaited, keys, .. } = wait;
     let keys = call.keys.iter().take(keys).map(|used| used.key.clone());
     let waiter = coordinator.waiters().join(keys, awaited);
     let (coordinator, call) = (coordinator.clone(), Arc::new(Mutex::new(call)));

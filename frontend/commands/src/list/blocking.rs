@@ -69,7 +69,7 @@ pub(super) const BRPOPLPUSH: Command = Command {
 fn pop(mut args: Args, end: End) -> Result<Call, CommandError> {
     let keys = (1..args.len()).map(|_| args.next_key()).collect::<Result<Vec<_>, _>>()?;
     let patience = next_seconds(&mut args)?;
-    let wait = Wait { patience, awaited: Awaited::Items, keys: keys.len() };
+    let wait = Wait::new(patience, Awaited::Items, keys.len());
     let pop = Call::new(keys.into_iter().map(KeyUse::update), move |view| {
         let popped = pop_first(view, end, 1)?;
         let popped = popped.and_then(|(at, mut items)| Some((at, items.pop()?)));
@@ -85,7 +85,7 @@ fn multi_pop(mut args: Args) -> Result<Call, CommandError> {
     let timeout = args.next_bytes()?;
     let call = lmpop(args)?;
     let patience = next_seconds(&mut Args::new(BLMPOP.name, vec![timeout]))?;
-    let wait = Wait { patience, awaited: Awaited::Items, keys: call.keys.len() };
+    let wait = Wait::new(patience, Awaited::Items, call.keys.len());
     Ok(call.waiting(wait))
 }
 

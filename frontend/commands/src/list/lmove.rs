@@ -45,7 +45,7 @@ pub(super) fn call(mut args: Args, ends: Option<(End, End)>, waits: bool) -> Res
         Ok(Reply::bulk_or_null(move_item(view, from, to)?))
     });
     Ok(match patience {
-        Some(patience) => call.waiting(Wait { patience, awaited: Awaited::Items, keys: 1 }),
+        Some(patience) => call.waiting(Wait::new(patience, Awaited::Items, 1)),
         None => call,
     })
 }

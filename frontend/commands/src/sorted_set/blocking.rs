@@ -45,7 +45,7 @@ pub(super) const BZMPOP: Command = Command {
 fn pop(mut args: Args, end: End) -> Result<Call, CommandError> {
     let keys = (1..args.len()).map(|_| args.next_key()).collect::<Result<Vec<_>, _>>()?;
     let patience = next_seconds(&mut args)?;
-    let wait = Wait { patience, awaited: Awaited::Members, keys: keys.len() };
+    let wait = Wait::new(patience, Awaited::Members, keys.len());
     let pop = Call::new(keys.into_iter().map(KeyUse::update), move |view| {
         let places = view.places();
         let popped = pop_first(view, places, end, 1)?;
@@ -62,7 +62,7 @@ fn pop_many(mut args: Args) -> Result<Call, CommandError> {
     let timeout = args.next_bytes()?;
     let call = multi_pop(args)?;
     let patience = next_seconds(&mut Args::new(BZMPOP.name, vec![timeout]))?;
-    let wait = Wait { patience, awaited: Awaited::Members, keys: call.keys.len() };
+    let wait = Wait::new(patience, Awaited::Members, call.keys.len());
     Ok(call.waiting(wait))
 }
 

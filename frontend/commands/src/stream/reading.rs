@@ -6,7 +6,7 @@ use tercet_common::value::{Stream, StreamId};
 
 use super::{id, xread, xreadgroup};
 use crate::wait::next_millis;
-use crate::{Args, Awaited, Call, CommandError, KeyUse, Reply, View, Wait, quoted};
+use crate::{Args, Awaited, Bookmark, Call, CommandError, KeyUse, Reply, View, Wait, quoted};
 
 /// A parsed XREAD or XREADGROUP.
 #[derive(Clone, Debug)]
@@ -97,21 +97,24 @@ impl Reading {
             streams.push(Wanted { at, from: From::parse(id, grouped) });
         }
         let awaited = member.as_ref().map_or(Awaited::Entries, |to| Awaited::GroupEntries(to.group.clone()));
-        let wait = block.map(|patience| Wait { patience, awaited, keys: keys.len() });
+        let wait = block.map(|patience| Wait {
+            patience,
+            awaited,
+            keys: keys.len(),
+            bookmark: (!grouped).then(Bookmark::default),
+        });
         Ok(Self { keys, wait, count, member, streams })
     }
 
     pub(super) fn into_call(self) -> Call {
         let key_use = if self.member.is_some() { KeyUse::update } else { KeyUse::read };
         let keys: Vec<KeyUse> = self.keys.iter().cloned().map(key_use).collect();
-        // Who waits goes on from where the first look was.
-        let (wait, mut settled) = (self.wait.clone(), None);
+        let wait = self.wait.clone();
         let mut read = Call::new(keys, move |view| {
-            let mut reading = settled.take().unwrap_or_else(|| self.clone());
+            let mut reading = self.clone();
             reading.settle(view)?;
-            let found = reading.look(view)?;
-            settled = self.wait.is_some().then_some(reading);
-            Ok(found.unwrap_or(Reply::NullArray))
+            reading.follow_bookmark();
+            Ok(reading.look(view)?.unwrap_or(Reply::NullArray))
         });
         read.wait = wait;
         read
@@ -136,6 +139,16 @@ impl Reading {
             });
         }
         Ok(())
+    }
+
+    /// A reader that waits keeps the positions of its first look.
+    fn follow_bookmark(&mut self) {
+        let Some(Wait { bookmark: Some(bookmark), .. }) = &self.wait else { return };
+        let position = |wanted: &Wanted| if let Ok(From::After(id)) = wanted.from { Some(id) } else { None };
+        let positions = bookmark.get_or_init(|| self.streams.iter().map_while(position).collect());
+        for (wanted, id) in self.streams.iter_mut().zip(positions) {
+            wanted.from = Ok(From::After(*id));
+        }
     }
 
     /// The streams that have something, with their entries. `None`: none has.

@@ -89,7 +89,12 @@ mod tests {
     fn who_waits_gets_what_comes_after_the_first_look() {
         let mut store = Store::default();
         let mut call = parse(Args::new("xread", crate::testing::words("block 1500 streams s $"))).unwrap();
-        let wait = Wait { patience: Some(Duration::from_millis(1_500)), awaited: Awaited::Entries, keys: 1 };
+        let wait = Wait {
+            patience: Some(Duration::from_millis(1_500)),
+            awaited: Awaited::Entries,
+            keys: 1,
+            bookmark: Some(Default::default()),
+        };
         assert_eq!(call.wait, Some(wait));
         let mut look = |store: &Store| {
             let key = call.keys[0].key.clone();

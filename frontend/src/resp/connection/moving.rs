@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use tercet_commands::Reply;
@@ -14,7 +15,9 @@ use crate::coordinator::OpError;
 use crate::resp::clients::{Peer, Unblock};
 use crate::resp::command::Handler;
 use crate::resp::gateway::Gateway;
-use crate::resp::handover::{self, Arrival, Checkpoint, Handover, Ledger, Relayed, SavedSession, Verdict};
+use crate::resp::handover::{
+    self, Arrival, Blocked, Checkpoint, Handover, Ledger, Relayed, SavedSession, Verdict,
+};
 use crate::resp::output::Output;
 use crate::resp::pipeline::{Call, Course};
 use crate::resp::scanner::write_command;
@@ -30,6 +33,7 @@ pub(super) struct Moving {
     pub(super) verdict: Option<Verdict>,
     /// A command that was started here and had no effect. It runs again at the next gateway.
     taken_back: Option<Vec<Bytes>>,
+    pub(super) blocked: Option<Blocked>,
 }
 
 pub(super) struct Relay<S> {
@@ -146,6 +150,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// started after it. Returns whether it did.
     pub(super) fn take_back(&mut self, call: &Call, answer: &Result<Reply, Failure>) -> bool {
         use OpError::{Loading, NoQuorum, NotTaken, ReadUnavailable};
+        let blocked = self.moving.blocked.take_if(|_| call.course == Course::Waited);
+        if let Some(relay) = self.relay.as_mut().filter(|_| blocked.is_some()) {
+            // The saved session gains an interrupted wait, or may lose one.
+            relay.ledger.session_changed();
+        }
         let Err(Failure::Op(Loading | NoQuorum { .. } | NotTaken | ReadUnavailable)) = answer else {
             return false;
         };
@@ -163,6 +172,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.session.reply_mode = ReplyMode::SkipNext;
         }
         self.moving.taken_back = Some(words.to_vec());
+        self.session.interrupted = blocked.map(|blocked| blocked.interrupt(Instant::now()));
         true
     }
 

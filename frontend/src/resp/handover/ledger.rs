@@ -75,8 +75,8 @@ impl Ledger {
         }
     }
 
-    /// A refusal can change the session too: it breaks a transaction.
-    pub(in crate::resp) fn refused(&mut self) {
+    /// For changes that [`Self::runs`] cannot foresee, such as a refusal that breaks a transaction.
+    pub(in crate::resp) fn session_changed(&mut self) {
         self.is_dirty = true;
     }
 

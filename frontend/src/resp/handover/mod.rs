@@ -5,6 +5,7 @@
 //! each of its clients, and updates it with the [`Checkpoint`]s that come with the replies, so it
 //! needs nothing from an active frontend that has crashed.
 
+mod blocked;
 mod ledger;
 mod saved;
 mod verdict;
@@ -13,6 +14,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes, BytesMut};
 
+pub(super) use self::blocked::{Blocked, Interrupted};
 pub(super) use self::ledger::Ledger;
 pub(super) use self::saved::{SavedSession, subscriptions};
 pub(crate) use self::verdict::Verdict;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 use tercet_common::Database;
 
-use super::Subscriptions;
+use super::{Interrupted, Subscriptions};
 use crate::hub::channels::Kind;
 use crate::hub::inbox::{Inbox, Push};
 use crate::hub::tracking::{Mode, Prefixes, Tracker};
@@ -63,6 +63,8 @@ pub(in crate::resp) struct SavedSession {
     is_multi_broken: Option<bool>,
     #[prost(message, optional, tag = "16")]
     tracking: Option<SavedTracking>,
+    #[prost(message, optional, tag = "17")]
+    interrupted: Option<Interrupted>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -100,6 +102,7 @@ impl SavedSession {
             is_monitor: hub.monitors().contains(client.id),
             is_watching: session.watching.is_active(),
             is_multi_broken: session.multi.as_ref().map(|queue| queue.is_broken),
+            interrupted: session.interrupted.clone(),
             tracking: tracker.map(|tracker| SavedTracking {
                 mode: index(&TRACKING_MODES, tracker.mode),
                 redirect: tracker.redirect.as_ref().map(|target| target.id),
@@ -137,6 +140,7 @@ impl SavedSession {
         if let Some(is_broken) = self.is_multi_broken {
             session.multi.insert(Queue::default()).is_broken = is_broken;
         }
+        session.interrupted = self.interrupted;
         if self.is_watching {
             session.watching.assume_changed();
         }

@@ -77,6 +77,11 @@ impl Rig {
     }
 
     async fn change(&mut self, change: Change) {
+        self.change_after(change, None).await;
+    }
+
+    /// The successor runs the command `first` before any client reaches it.
+    async fn change_after(&mut self, change: Change, first: Option<&str>) {
         let (Planned(place) | Crash(place)) = change;
         let next = self.gateways();
         if let Some(old) = self.active.replace(next.clone()) {
@@ -93,6 +98,9 @@ impl Rig {
             next.resp.failover.await_listeners(old.listeners());
         }
         next.resp.users.load().await.unwrap();
+        if let Some(call) = first.map(tercet_commands::testing::call) {
+            crate::runner::start(&next.resp.coordinator, call).unwrap().await.unwrap();
+        }
         let mut route = Route::Local(next);
         if let There = place {
             let there = Shared::new(Arc::new(config())).0;
@@ -225,6 +233,25 @@ async fn a_blocked_command_moves_with_a_planned_change() {
     rig.connect().play("RPUSH q x y => 2").await;
     client.expect(frame('*', "q x") + "-ERR unknown").await;
     rig.connect().play("LLEN q => 1").await;
+}
+
+#[tokio::test]
+async fn a_blocked_reader_misses_no_entry_and_gets_none_twice() {
+    let mut rig = Rig::new(There).await;
+    let mut client = rig.connect();
+    for (id, change) in (1..).zip(TOUR) {
+        let add = format!("xadd s {id} f v");
+        if let Crash(_) = change {
+            rig.change(change).await;
+        }
+        client.send("XREAD BLOCK 0 STREAMS s $\r\n").await;
+        while !rig.connect().answer("INFO clients").await.contains("blocked_clients:1") {}
+        match change {
+            Planned(_) => rig.change_after(change, Some(&add)).await,
+            Crash(_) => drop(rig.connect().answer(&add).await),
+        }
+        assert_eq!(client.next_answer().await, format!("[[s [[{id}-0 [f v]]]]]"), "{change:?}");
+    }
 }
 
 /// Changes fall anywhere in the input, inside commands and transactions too.
