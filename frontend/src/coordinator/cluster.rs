@@ -30,6 +30,7 @@ pub use self::engine::ClusterEngine;
 use super::api::{Op, OpError};
 use super::asks::Asks;
 use super::bodies::Bodies;
+use super::core::transactions::names;
 use super::core::{CallId, Completion, Core, Counts, Ended, Group, Outgoing, SideEffects, Tuning, WorkerIx};
 use super::gather::{self, Survey};
 use super::healing::Healing;
@@ -717,6 +718,10 @@ impl Events for Cluster {
 
     fn available(&self, worker: WorkerIx, available: bool) {
         self.each_core(|core| core.peer(worker, available));
+        if available && !self.is_recovered() {
+            // Recovery begins before the links are up, and all clients would wait for its backoff.
+            self.with_partition(names::PARTITION, |core| core.take_over(names::PARTITION));
+        }
     }
 
     fn left(&self, last: JournalMark) {
