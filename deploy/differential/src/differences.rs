@@ -145,6 +145,22 @@ pub const DELIBERATE: &[Difference] = &[
             e.word(1) == "create" && e.command.len() > 8 && has_error(e.redis, "ERR unknown subcommand or")
         },
     },
+    Difference {
+        about: "ZSCAN of a large sorted set: how scores are written",
+        reason: "with the fewest digits, as everywhere else; Redis writes 17 here",
+        explains: |e| e.name() == "zscan" && nearly_same_scores(e.redis, e.tercet),
+    },
+    Difference {
+        about: "SORT of elements with a zero byte",
+        reason: "looks at all bytes; Redis stops at the zero",
+        explains: |e| {
+            let Reply::Array(sorted) = e.redis else { return false };
+            e.name().starts_with("sort")
+                && sorted.iter().any(|element| matches!(element, Reply::Bulk(bytes) if bytes.contains(&0)))
+                && (matches!(e.tercet, Reply::Array(ours) if same_members(sorted, ours))
+                    || has_error(e.tercet, "ERR One or more scores"))
+        },
+    },
 ];
 
 const RADIX_TREE: [&str; 2] = ["radix-tree-keys", "radix-tree-nodes"];

@@ -177,7 +177,7 @@ impl Run {
         loop {
             let command = self.draw(|name| !blocks(name));
             let name = command[0].to_ascii_lowercase();
-            if !takes_steps(&name) {
+            if !takes_steps(&name) && !name.starts_with(b"sort") {
                 pipelined.push(command);
                 if self.generator.one_in(PIPELINE_ENDS_ONE_IN) {
                     return self.pipelined(pipelined);
@@ -191,6 +191,7 @@ impl Run {
                 b"scan" => self.scan(command, 1, 1),
                 b"sscan" => self.scan(command, 2, 1),
                 b"hscan" | b"zscan" => self.scan(command, 2, 2),
+                b"sort" | b"sort_ro" => self.sort(command),
                 b"spop" => self.pop(command),
                 b"dump" => self.dump(command),
                 _ => self.count(command),
@@ -317,6 +318,13 @@ impl Run {
             scan_on(&mut self.tercet, &command, cursor_at, width, first.1)?,
         );
         self.compare(command, &whole)
+    }
+
+    /// Redis's SORT checks `errno` without clearing it, and so fails after any command with a number
+    /// that was out of range. Parsing a valid number clears it.
+    fn sort(&mut self, command: Command) -> anyhow::Result<bool> {
+        self.redis.call(&["ZADD", "no such key", "XX", "1.5", "member"])?;
+        self.same(command)
     }
 
     /// SPOP chooses at random. Afterwards each store must be able to remove what only the other
