@@ -46,7 +46,7 @@ use crate::membership::MembershipHandle;
 use crate::replica::link::{Events, Link};
 
 /// There is one core per runtime thread, up to this many. More would only add rounds of proofs.
-const CORES_MAX: usize = 4;
+pub(super) const CORES_MAX: usize = 4;
 /// Timers are looked at this often while any is set.
 const TICK: Duration = Duration::from_millis(5);
 
@@ -523,6 +523,17 @@ impl Cluster {
                 self.with_core(formed, shard, &mut event);
             }
         }
+    }
+
+    /// Feeds one core without moving its clock. What it decides waits for the next
+    /// [`Self::with_core`], which the caller must see to.
+    pub(super) fn with_core_deferred<T>(
+        &self,
+        formed: &Formed,
+        shard: usize,
+        event: impl FnOnce(&mut Core) -> T,
+    ) -> T {
+        event(&mut formed.shards[shard].core.lock())
     }
 
     /// Feeds one core and carries out what it decides.

@@ -10,7 +10,7 @@ use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, Row, UnixMil
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::api::{Coordinator, OpError, RowId};
-use super::cluster::{Cluster, Formed};
+use super::cluster::{CORES_MAX, Cluster, Formed};
 use super::core::transactions::{Cores, Event, Lock, LogLimits, TransactionId, Transactions, names};
 use super::core::{Core, FlushDone};
 use super::transaction::{CommitError, Locked, Locks, Need, Versions};
@@ -18,6 +18,8 @@ use crate::hub::Announcement;
 
 /// The most events of one turn; other tasks run between turns.
 const TURN_EVENTS_MAX: usize = 4_096;
+/// Within a turn, a core's decisions are carried out once in this many events.
+const EVENTS_PER_FLUSH: usize = 256;
 const RETRY_AFTER: std::time::Duration = std::time::Duration::from_millis(100);
 /// Attachments listed at once.
 const PAGE_KEYS: usize = 1_000;
@@ -158,11 +160,30 @@ impl Drop for Held {
     }
 }
 
-struct Shards<'a>(&'a Cluster, &'a Formed);
+/// The cores for one turn. Each key takes several small events, which share the cost of reading the
+/// clocks and waking the links.
+struct Shards<'a> {
+    cluster: &'a Cluster,
+    formed: &'a Formed,
+    events: [usize; CORES_MAX],
+}
 
 impl Cores for Shards<'_> {
     fn with<T>(&mut self, partition: PartitionId, event: impl FnOnce(&mut Core) -> T) -> T {
-        self.0.with_core(self.1, self.0.shard_of(partition), event)
+        let shard = self.cluster.shard_of(partition);
+        self.events[shard] += 1;
+        match self.events[shard] % EVENTS_PER_FLUSH {
+            1 => self.cluster.with_core(self.formed, shard, event),
+            _ => self.cluster.with_core_deferred(self.formed, shard, event),
+        }
+    }
+}
+
+impl Drop for Shards<'_> {
+    fn drop(&mut self) {
+        for shard in (0..CORES_MAX).filter(|shard| self.events[*shard] > 1) {
+            self.cluster.with_core(self.formed, shard, |_| ());
+        }
     }
 }
 
@@ -206,7 +227,12 @@ impl Cluster {
                 transactions.assume_no_log();
             }
             let now = self.origin.elapsed();
-            transactions.turn(&mut Shards(self, formed), now, UnixMillis::now(), events.drain(..));
+            transactions.turn(
+                &mut Shards { cluster: self, formed, events: [0; CORES_MAX] },
+                now,
+                UnixMillis::now(),
+                events.drain(..),
+            );
             let due = transactions.next_timer().map(|at| tokio::time::Instant::from(self.origin + at));
             if let Some(due) = due.filter(|due| *due != timer.deadline()) {
                 timer.as_mut().reset(due);
