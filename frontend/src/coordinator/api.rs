@@ -230,6 +230,11 @@ pub trait Engine: Send + Sync + 'static {
         let bytes = bytes.slice(range.start.min(bytes.len())..range.end.min(bytes.len()));
         Box::pin(async move { Ok(Some(bytes)) })
     }
+    /// Whether this frontend remembers that there is no such key, and is not writing it. Unlike a
+    /// read, this asks no worker, and so does not prove that the frontend is still the active one.
+    fn remembers_absence(&self, _: &Key) -> bool {
+        false
+    }
     /// Locks keys, each named once, for a transaction, and reads what it needs of them.
     fn begin(&self, keys: Vec<Key>, need: Need) -> BoxFuture<'static, Result<Locked, OpError>>;
     /// Deletes all keys of database 0. One chosen flush per partition; not atomic across

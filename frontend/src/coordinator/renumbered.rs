@@ -95,6 +95,10 @@ impl Engine for Renumbered {
         self.stored.bytes(within(row, database), range)
     }
 
+    fn remembers_absence(&self, key: &Key) -> bool {
+        self.stored.remembers_absence(&self.numbering.hold().stored_key(key.clone()))
+    }
+
     fn begin(&self, keys: Vec<Key>, need: Need) -> BoxFuture<'static, Result<Locked, OpError>> {
         let (used, current) = (self.numbering.get(), self.numbering.clone());
         let locked = self.stored.begin(stored_keys(&used, keys), need);

@@ -37,6 +37,11 @@ impl Engine for ClusterEngine {
         Box::pin(async move { cluster.bytes(&row, range).await })
     }
 
+    fn remembers_absence(&self, key: &Key) -> bool {
+        let shard = self.0.shard_of(key.partition());
+        self.0.serving([key]).is_ok_and(|formed| formed.shards[shard].core.lock().remembers_absence(key))
+    }
+
     fn begin(&self, keys: Vec<Key>, need: Need) -> BoxFuture<'static, Result<Locked, OpError>> {
         let refusal = match self.0.serving(&keys) {
             Ok(_) if self.0.load() + keys.len() > self.0.config.operations_max => OpError::Busy,

@@ -75,6 +75,11 @@ impl Core {
         }
     }
 
+    /// Whether the owner cache says that there is no such key, and nothing is under way for it.
+    pub fn remembers_absence(&mut self, key: &Key) -> bool {
+        !self.is_in_use(key) && self.peek(key, false) == Some(None)
+    }
+
     /// A row for content that is not in the register yet, under a ballot that no put will have.
     pub(super) fn provisional_row(&mut self, key: Key, content: Content) -> Row {
         let seq = self.next_seq();

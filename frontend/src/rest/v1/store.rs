@@ -1,9 +1,12 @@
 //! Gets, puts and deletes of whole values, alone or as one transaction. Writes run the same
 //! functions as the commands of Redis clients.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use futures_util::FutureExt;
 use tercet_commands::{Args, Call, CommandError, Part, Reply};
-use tercet_common::Key;
+use tercet_common::{Key, Row};
 
 use super::item::{Item, JSON_TAG_SUFFIX};
 use super::media_types::{self, record_key};
@@ -153,6 +156,15 @@ fn call(app: &App, command: &'static str, key: &Key, mut arguments: Words) -> Re
     parse(Args::new(command, arguments).within(runner::limits(&app.coordinator)).in_database(key.database()))
 }
 
+/// Starts reading a record, unless the frontend remembers that there is none. That needs no proof:
+/// a record is written along with its value, and the caller goes on to read or write the value.
+fn read_record(app: &App, record: &Key) -> impl Future<Output = Result<Option<Arc<Row>>, OpError>> + use<> {
+    match app.coordinator.engine().remembers_absence(record) {
+        true => std::future::ready(Ok(None)).left_future(),
+        false => app.coordinator.get(record.clone()).right_future(),
+    }
+}
+
 /// Runs one operation, without a transaction over two keys where that gives the same result.
 pub(super) async fn one(caller: &Caller, mut operation: Operation) -> Result<Done, Problem> {
     let app = &caller.app;
@@ -162,7 +174,7 @@ pub(super) async fn one(caller: &Caller, mut operation: Operation) -> Result<Don
         Action::Get => {
             let overlapped = app.record_writes.watch(&operation.key);
             let value = app.coordinator.get(operation.key.clone());
-            let record = app.coordinator.get(operation.record.clone());
+            let record = read_record(app, &operation.record);
             let (value, record) = (value.await?, record.await?);
             if !overlapped() {
                 let Some(entry) = rows::entry(value.as_deref())? else { return Ok(Done::Absent) };
@@ -173,7 +185,7 @@ pub(super) async fn one(caller: &Caller, mut operation: Operation) -> Result<Don
         Action::Put { .. } | Action::Delete => {
             // A record that appears after this look is for other bytes, or for an equal value that
             // may as well have been written last.
-            if app.coordinator.get(operation.record.clone()).await?.is_none() {
+            if read_record(app, &operation.record).await?.is_none() {
                 operation.record_call = None;
                 return Ok(transact(app, vec![operation]).await?.remove(0));
             }
