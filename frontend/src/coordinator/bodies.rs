@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use super::api::{Found, OpError, ReadLevel, RowId, ScanPage};
 use super::cluster::Cluster;
 use super::core::{Cargo, Completion, Group, Lacking, Moved, ReadDone, Replicas, Transfer, WorkerIx};
+use super::pace::Pace;
 
 /// Pieces of one transfer on their way to or from one worker.
 const PIECES_AHEAD: usize = 3;
@@ -42,6 +43,8 @@ const REREADS_MAX: usize = 16;
 pub(super) struct Bodies {
     room: Arc<Semaphore>,
     pieces_fetched: AtomicU64,
+    /// Operations of any size that have been answered.
+    answered: AtomicU64,
     /// Bodies being copied to workers that lack them. A growing collection gets one copy at a time.
     providing: Mutex<HashSet<(WorkerIx, Key, Option<BodyId>)>>,
     /// Collections being fetched and decoded, so that concurrent readers wait instead of repeating
@@ -56,6 +59,7 @@ impl Bodies {
         Self {
             room,
             pieces_fetched: AtomicU64::new(0),
+            answered: AtomicU64::new(0),
             providing: Mutex::default(),
             opening: Mutex::default(),
             cluster,
@@ -78,6 +82,12 @@ impl Bodies {
         }
     }
 
+    /// Collections and the transaction log move at full speed, because small commands wait for them.
+    fn pace(&self, key: &Key, body: Body) -> Pace<'_> {
+        static NOBODY: AtomicU64 = AtomicU64::new(0);
+        Pace::new(if body.id.is_log() || key.database().is_hidden() { &NOBODY } else { &self.answered })
+    }
+
     /// Starts what a core asks for. Each task ends by itself.
     pub(super) fn start(&self, transfers: Vec<Transfer>, lacking: Vec<Lacking>) {
         let Some(cluster) = self.cluster.upgrade() else { return };
@@ -93,6 +103,7 @@ impl Bodies {
 
     /// Delivers a completion, first fetching the value's bytes if the read needs them.
     pub(super) fn deliver(&self, completion: Completion) {
+        self.answered.fetch_add(1, Ordering::Relaxed);
         match (completion, self.cluster.upgrade()) {
             (Completion::Read { done, result: Ok(Some(found)), whole: true, .. }, Some(cluster))
                 if found.row.content.body().is_some() =>
@@ -208,7 +219,8 @@ impl Cluster {
     /// Sends a worker all pieces of a body, from `data` or else from other replicas. Returns
     /// whether that succeeded.
     async fn give(&self, worker: WorkerIx, key: &Key, body: Body, data: Option<Bytes>) -> bool {
-        let piece = |nth| self.give_piece(worker, key, body, nth, data.as_ref());
+        let pace = self.bodies.pace(key, body);
+        let piece = |nth| pace.run(self.give_piece(worker, key, body, nth, data.as_ref()));
         let mut pieces = stream::iter(0..body.pieces()).map(piece).buffer_unordered(PIECES_AHEAD);
         while let Some(given) = pieces.next().await {
             if !given {
@@ -261,10 +273,11 @@ impl Cluster {
         let room = self.bodies.reserve(range.len(), self.config.request_timeout).await?;
         let first = u32::try_from(range.start / PIECE_BYTES).unwrap_or(u32::MAX);
         let end = u32::try_from(range.end.div_ceil(PIECE_BYTES)).unwrap_or(u32::MAX);
+        let pace = self.bodies.pace(key, body);
         let pieces = stream::iter(first..end).map(|nth| {
             let piece = piece_bytes(body, nth);
             let wanted = range.start.max(piece.start)..range.end.min(piece.end);
-            self.fetch_piece(key, body, nth, wanted.start - piece.start..wanted.end - piece.start)
+            pace.run(self.fetch_piece(key, body, nth, wanted.start - piece.start..wanted.end - piece.start))
         });
         let mut pieces = std::pin::pin!(pieces.buffered(PIECES_AHEAD));
         let mut bytes = Vec::with_capacity(range.len());

@@ -18,6 +18,7 @@ mod instruments;
 mod listing;
 pub mod memory;
 pub mod numbering;
+mod pace;
 mod pages;
 mod renumbered;
 pub mod repair;
