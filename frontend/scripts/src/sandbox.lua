@@ -19,8 +19,12 @@ local function refuse()
   error(READ_ONLY, 2)
 end
 
+local function no_such_global(name)
+  return "Script attempted to access nonexistent global variable '" .. tostring(name) .. "'"
+end
+
 local function missing(_, name)
-  error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+  error(no_such_global(name), 2)
 end
 
 local function view_of(library)
@@ -113,14 +117,21 @@ function libraries.table.insert(list, at, ...)
   return raw_insert(list, at, ...)
 end
 
-setmetatable(base, {__index = missing})
+-- What the globals of this run hold.
+local values
+
+-- A run gets its view of a library when it first asks, as most scripts use `redis` alone.
+setmetatable(base, {__index = function(_, name)
+  if not views[name] then
+    error(no_such_global(name), 2)
+  end
+  values[name] = setmetatable({}, views[name])
+  return values[name]
+end})
 local behind = {__index = base}
 
 local function values_of_run(KEYS, ARGV)
-  local values = setmetatable({KEYS = KEYS, ARGV = ARGV, _G = globals}, behind)
-  for name, view in next, views do
-    values[name] = setmetatable({}, view)
-  end
+  values = setmetatable({KEYS = KEYS, ARGV = ARGV, _G = globals}, behind)
   return values
 end
 
