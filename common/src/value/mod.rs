@@ -42,7 +42,8 @@ pub enum Value {
     List(List),
     Set(Set),
     SortedSet(SortedSet),
-    Stream(Stream),
+    /// Boxed, because every command moves a value around, and a stream is by far the largest.
+    Stream(Box<Stream>),
 }
 
 impl Value {
@@ -65,7 +66,7 @@ impl Value {
             Self::List(list) => elements::encode(list),
             Self::Set(set) => elements::encode(set),
             Self::SortedSet(set) => elements::encode(set),
-            Self::Stream(stream) => elements::encode(stream),
+            Self::Stream(stream) => elements::encode(&**stream),
         }
     }
 
@@ -86,7 +87,7 @@ impl Value {
             DataType::List => Self::List(List::replay(edits)?),
             DataType::Set => Self::Set(Set::replay(edits)?),
             DataType::SortedSet => Self::SortedSet(SortedSet::replay(edits)?),
-            DataType::Stream => Self::Stream(Stream::replay(edits)?),
+            DataType::Stream => Self::Stream(Stream::replay(edits)?.into()),
         })
     }
 

@@ -34,14 +34,19 @@ impl Eq for Open {}
 
 /// Evaluates an expression for any type of collection.
 macro_rules! with_collection {
-    ($value:expr, $collection:ident => $does:expr, $string:pat => $else:expr) => {
+    (&mut $value:expr, $($arms:tt)*) => { with_collection!(as_mut: &mut $value, $($arms)*) };
+    (&$value:expr, $($arms:tt)*) => { with_collection!(as_ref: &$value, $($arms)*) };
+    ($unbox:ident: $value:expr, $collection:ident => $does:expr, $string:pat => $else:expr) => {
         match $value {
             Value::String($string) => $else,
             Value::Hash($collection) => $does,
             Value::List($collection) => $does,
             Value::Set($collection) => $does,
             Value::SortedSet($collection) => $does,
-            Value::Stream($collection) => $does,
+            Value::Stream(boxed) => {
+                let $collection = boxed.$unbox();
+                $does
+            }
         }
     };
 }

@@ -65,7 +65,7 @@ fn stream_pieces<'a>(key: &'a [u8], stream: &'a Stream) -> Commands<'a> {
     let mut groups = stream.clone();
     groups.trim(groups.len());
     groups.set_counters(Stream::default().counters());
-    let groups = on("RESTORE", key, (0, &rdb::dump(&Value::Stream(groups))[..]));
+    let groups = on("RESTORE", key, (0, &rdb::dump(&Value::Stream(groups.into()))[..]));
     let entries = stream.range(StreamId::MIN..=StreamId::MAX).map(|entry| {
         on("XADD", key, (entry.id.to_string(), entry.words().map(Vec::from).collect::<Vec<_>>()))
     });

@@ -13,7 +13,7 @@ type Run = Box<dyn FnMut(&mut View<'_>) -> Result<Reply, CommandError> + Send>;
 pub struct Call {
     pub keys: SmallVec<[KeyUse; 1]>,
     /// The client may wait until its keys have something to give.
-    pub wait: Option<Wait>,
+    pub wait: Option<Box<Wait>>,
     /// It may compute for long (LCS): who runs it sees to it that others need not wait.
     pub is_slow: bool,
     /// It has one key, and neither reads nor changes anything of it but the expiry.
@@ -75,7 +75,6 @@ impl Call {
     ) -> Self {
         Self {
             keys: keys.into_iter().collect(),
-
             wait: None,
             is_slow: false,
             is_expiry_only: false,
@@ -130,7 +129,7 @@ impl Call {
 
     /// See [`Self::wait`].
     pub fn waiting(self, wait: Wait) -> Self {
-        Self { wait: Some(wait), ..self }
+        Self { wait: Some(Box::new(wait)), ..self }
     }
 
     /// Whether no key can change.

@@ -34,7 +34,6 @@ pub struct Outline {
 
 /// What is to become of a key.
 #[derive(Clone, PartialEq, Debug)]
-#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation per write")]
 pub enum Change {
     Keep,
     /// A collection knows its edits ([`Collection::take_edits`]) since it was put into the view.
@@ -168,7 +167,6 @@ impl<'a> View<'a> {
     pub fn new(slots: &'a mut [Slot], now: UnixMillis, random: &'a mut Random, limits: Limits) -> Self {
         Self {
             slots,
-
             others: None,
             now,
             random,
@@ -330,7 +328,7 @@ macro_rules! collections {
             /// it stays empty.
             pub fn $get_mut(&mut self, at: usize) -> Result<&mut $kind, CommandError> {
                 let now = self.now;
-                let empty = || Entry { value: Value::$kind($kind::default()), expires_at: None };
+                let empty = || Entry { value: Value::$kind(Default::default()), expires_at: None };
                 let slot = self.slot_mut(at);
                 let entry = slot.entry.get_or_insert_with(empty);
                 // Neither the type nor the expiry of what is gone says anything about what comes.

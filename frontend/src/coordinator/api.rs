@@ -300,13 +300,19 @@ pub trait Engine: Send + Sync + 'static {
 #[derive(Clone)]
 pub struct Coordinator {
     pub(super) engine: Arc<Renumbered>,
+    shared: Arc<Shared>,
+    hub: Hub,
+    /// The room that this handle's writes hold until they end.
+    taken: Option<Taken>,
+}
+
+/// Behind one pointer, because every read clones the handle.
+#[derive(Default)]
+struct Shared {
     room: Room,
     snapshots: Snapshots,
     ahead: ReadAhead,
     waiters: Waiters,
-    hub: Hub,
-    /// The room that this handle's writes hold until they end.
-    taken: Option<Taken>,
 }
 
 impl Coordinator {
@@ -314,31 +320,28 @@ impl Coordinator {
         Self {
             hub: engine.hub(),
             engine: Arc::new(Renumbered::new(engine.numbering(), engine)),
-            room: Room::default(),
-            snapshots: Snapshots::default(),
-            ahead: ReadAhead::default(),
-            waiters: Waiters::default(),
+            shared: Arc::default(),
             taken: None,
         }
     }
 
     /// Where commands with large values wait before they are begun.
     pub fn room(&self) -> &Room {
-        &self.room
+        &self.shared.room
     }
 
     pub fn snapshots(&self) -> &Snapshots {
-        &self.snapshots
+        &self.shared.snapshots
     }
 
     /// What was read ahead of scans.
     pub fn ahead(&self) -> &ReadAhead {
-        &self.ahead
+        &self.shared.ahead
     }
 
     /// Clients that wait for keys to be written.
     pub fn waiters(&self) -> &Waiters {
-        &self.waiters
+        &self.shared.waiters
     }
 
     /// Subscribers, client-side caches and monitors.

@@ -547,7 +547,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     course = Course::Waited;
                     let call = self.session.guard(entry, blocking_words, call);
                     let unblocked = self.session.client.clone().unblocked();
-                    return Ok(runner::blocking::start(coordinator, call, wait, unblocked));
+                    return Ok(runner::blocking::start(coordinator, call, *wait, unblocked));
                 }
                 if call.only_reads() {
                     footprint.look_only();

@@ -130,6 +130,8 @@ pub struct Pipeline {
     bytes: usize,
     window: usize,
     window_max: usize,
+    /// The most commands that were in flight since it was last empty.
+    peak: usize,
 }
 
 impl Pipeline {
@@ -142,6 +144,7 @@ impl Pipeline {
             bytes: 0,
             window: WINDOW_START,
             window_max: window_max.max(1),
+            peak: 0,
         }
     }
 
@@ -209,6 +212,12 @@ impl Pipeline {
     }
 
     pub fn push(&mut self, slot: Slot) {
+        if self.slots.is_empty() {
+            // Clients tend to repeat their pipelines, and growing step by step copies every slot.
+            self.slots.reserve_exact(self.peak);
+            self.uses.reserve(std::mem::take(&mut self.peak));
+        }
+        self.peak = self.peak.max(self.slots.len() + 1);
         match &slot.footprint {
             Footprint::Barrier => self.barrier = true,
             Footprint::Read(key) => self.uses.entry(*key).or_default().reads += 1,

@@ -1,16 +1,15 @@
 //! Calls that change nothing, once their keys have been read.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use smallvec::SmallVec;
-use tercet_commands::{Call, CommandError, Limits, Reply, Slot, View};
-use tercet_common::UnixMillis;
+use tercet_commands::{Call, CommandError, Reply, Slot, View};
+use tercet_common::{Row, UnixMillis};
 use tokio::sync::Semaphore;
 
-use super::{Failure, RANDOM, Rows, look_up, rows};
-use crate::coordinator::Coordinator;
-use crate::hub::Hub;
+use super::{Failure, Pending, RANDOM, Rows, atomic, limits, look_up, rows};
+use crate::coordinator::{Answer, Coordinator, Found};
 
 /// Slow calls that run at the same time.
 const SLOW_MAX: usize = 2;
@@ -30,69 +29,77 @@ pub(crate) async fn aside<T: Send + 'static>(
     Ok(tokio::task::spawn_blocking(run).await.map_err(|_| given_up())?)
 }
 
-/// A call and all that it is shown.
-pub(super) struct Look {
+/// A call that waits for its only key. Hundreds are under way at once, so this is kept much smaller
+/// than the future of [`answer`], which most of them never need.
+pub struct SingleRead {
+    pub(super) found: Answer<Option<Found>>,
     pub(super) call: Call,
-    rows: Rows,
-    /// What the call needs of the bytes of a large string.
-    pub(super) bytes: Option<Bytes>,
-    limits: Limits,
+    pub(super) coordinator: Coordinator,
 }
 
-impl Look {
-    pub(super) fn new(call: Call, rows: Rows, limits: Limits) -> Self {
-        Self { call, rows, bytes: None, limits }
-    }
-
-    /// Which bytes of a large string are still to be fetched.
-    pub(super) fn missing_bytes(&self) -> Option<Range<usize>> {
-        match (&self.call.keys[..], self.rows.first()) {
-            ([used], Some(Some(row))) if row.content.body().is_some() => rows::slice(used, row),
-            _ => None,
+impl SingleRead {
+    /// Goes on with the row that was found.
+    pub(super) fn proceed(mut self, row: Option<Arc<Row>>) -> Result<Pending, CommandError> {
+        let rows = [row];
+        if self.call.is_slow || missing_bytes(&self.call, &rows).is_some() {
+            return Ok(Pending::later(answer(self.coordinator, self.call, rows.into())));
+        }
+        match run(&self.coordinator, &mut self.call, &rows, None) {
+            Err(CommandError::Undeclared(missing)) => {
+                Ok(Pending::later(atomic::call(self.coordinator, self.call, missing)))
+            }
+            reply => reply.map(Pending::Ready),
         }
     }
+}
 
-    pub(super) async fn fetch_bytes(
-        mut self,
-        coordinator: &Coordinator,
-        mut range: Range<usize>,
-    ) -> Result<Self, Failure> {
-        loop {
-            let Some(Some(row)) = self.rows.first().cloned() else { return Ok(self) };
-            self.bytes = coordinator.bytes(row, range).await?;
-            if self.bytes.is_some() {
-                return Ok(self);
-            }
-            // Another version stands by now.
-            self.rows[0] = look_up(coordinator, &self.call.keys[0]).await?.map(|found| found.row);
-            match self.missing_bytes() {
-                Some(other) => range = other,
-                None => return Ok(self),
-            }
+/// Runs a call on the rows of its keys, fetching whatever else it needs.
+pub(super) async fn answer(
+    coordinator: Coordinator,
+    mut call: Call,
+    mut rows: Rows,
+) -> Result<Reply, Failure> {
+    let mut bytes = None;
+    while let Some((row, range)) = missing_bytes(&call, &rows).filter(|_| bytes.is_none()) {
+        bytes = coordinator.bytes(row, range).await?;
+        if bytes.is_none() {
+            // The value has been replaced.
+            rows[0] = look_up(&coordinator, &call.keys[0]).await?.map(|found| found.row);
         }
     }
-
-    pub(super) fn run(&mut self, hub: &Hub) -> Result<Reply, CommandError> {
-        let shown = self.call.keys.iter().zip(&self.rows);
-        let slots = shown.map(|(used, row)| rows::slot(used, row.as_deref(), self.bytes.as_ref()));
-        let mut slots = slots.collect::<Result<SmallVec<[Slot; 1]>, _>>()?;
-        RANDOM.with_borrow_mut(|random| {
-            let view = View::new(&mut slots, UnixMillis::now(), random, self.limits);
-            let mut view = view.with_server(hub);
-            let reply = self.call.run(&mut view)?;
-            hub.send(view.into_notices());
-            Ok(reply)
-        })
+    let is_slow = call.is_slow;
+    let work = move || (run(&coordinator, &mut call, &rows, bytes.as_ref()), coordinator, call);
+    let (reply, coordinator, call) = if is_slow { aside(work).await? } else { work() };
+    match reply {
+        Err(CommandError::Undeclared(missing)) => Box::pin(atomic::call(coordinator, call, missing)).await,
+        reply => Ok(reply?),
     }
+}
 
-    pub(super) async fn run_aside(
-        mut self,
-        hub: Hub,
-    ) -> Result<(Self, Result<Reply, CommandError>), Failure> {
-        let run = move || {
-            let reply = self.run(&hub);
-            (self, reply)
-        };
-        aside(run).await
+/// The part of a large string that has to be fetched for the call.
+pub(super) fn missing_bytes(call: &Call, rows: &[Option<Arc<Row>>]) -> Option<(Arc<Row>, Range<usize>)> {
+    match (&call.keys[..], rows) {
+        ([used], [Some(row)]) if row.content.body().is_some() => Some((row.clone(), rows::slice(used, row)?)),
+        _ => None,
     }
+}
+
+pub(super) fn run(
+    coordinator: &Coordinator,
+    call: &mut Call,
+    rows: &[Option<Arc<Row>>],
+    bytes: Option<&Bytes>,
+) -> Result<Reply, CommandError> {
+    let slot = |at: usize| rows::slot(&call.keys[at], rows[at].as_deref(), bytes);
+    let slots: &mut [Slot] = match rows.len() {
+        1 => &mut [slot(0)?],
+        count => &mut (0..count).map(slot).collect::<Result<Vec<_>, _>>()?,
+    };
+    RANDOM.with_borrow_mut(|random| {
+        let mut view =
+            View::new(slots, UnixMillis::now(), random, limits(coordinator)).with_server(coordinator.hub());
+        let reply = call.run(&mut view)?;
+        coordinator.hub().send(view.into_notices());
+        Ok(reply)
+    })
 }

@@ -22,11 +22,11 @@ mod tests;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use tercet_commands::{Access, Call, Change, CommandError, Entry, KeyUse, Limits, Part, Random, Reply, View};
 use tercet_common::{DataType, Row, UnixMillis};
 
-use self::look::Look;
+use self::look::SingleRead;
 pub(crate) use self::look::aside;
 pub use self::pending::{Failure, Pending};
 use crate::coordinator::announced::Sight;
@@ -77,19 +77,17 @@ pub fn limits(coordinator: &Coordinator) -> Limits {
 
 fn read(coordinator: &Coordinator, call: Call) -> Pending {
     if call.keys.is_empty() {
-        return answer(coordinator, call, std::future::ready(Ok(Rows::new())));
+        return Pending::later(look::answer(coordinator.clone(), call, Rows::new()));
     }
     coordinator.hub().track(&call);
     if let [used] = &call.keys[..] {
         let found = look_up(coordinator, used);
-        return answer(coordinator, call, async move { Ok(smallvec![found.await?.map(|found| found.row)]) });
-    }
-    if call.keys.is_empty() {
-        return answer(coordinator, call, async { Ok(Rows::new()) });
+        return Pending::Read(Box::new(SingleRead { found, call, coordinator: coordinator.clone() }));
     }
     let order = call.keys.iter().map(|used| used.key.clone()).collect();
     let found = atomic::ahead(atomic::look(coordinator.clone(), atomic::Keys::of([&call]), order));
-    answer(coordinator, call, found)
+    let coordinator = coordinator.clone();
+    Pending::later(async move { look::answer(coordinator, call, found.await?).await })
 }
 
 /// Where a call does not need the whole of a value, the bytes of a large one stay where they are.
@@ -98,34 +96,6 @@ fn look_up(coordinator: &Coordinator, used: &KeyUse) -> Answer<Option<Found>> {
         Part::Whole => coordinator.read(used.key.clone(), ReadLevel::Quorum),
         Part::Outline | Part::Slice { .. } => coordinator.outline(used.key.clone()),
     }
-}
-
-fn answer(
-    coordinator: &Coordinator,
-    call: Call,
-    found: impl Future<Output = Result<Rows, Failure>> + Send + 'static,
-) -> Pending {
-    let coordinator = coordinator.clone();
-    Pending::later(async move {
-        let limits = limits(&coordinator);
-        let mut look = Look::new(call, found.await?, limits);
-        if let Some(range) = look.missing_bytes() {
-            look = Box::pin(look.fetch_bytes(&coordinator, range)).await?;
-        }
-        let reply = if look.call.is_slow {
-            let (back, reply) = look.run_aside(coordinator.hub().clone()).await?;
-            look = back;
-            reply
-        } else {
-            look.run(coordinator.hub())
-        };
-        match reply {
-            Err(CommandError::Undeclared(missing)) => {
-                Box::pin(atomic::call(coordinator, look.call, missing)).await
-            }
-            reply => Ok(reply?),
-        }
-    })
 }
 
 fn change(coordinator: &Coordinator, mut call: Call) -> Pending {

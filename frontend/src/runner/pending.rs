@@ -2,17 +2,18 @@
 
 use std::borrow::Cow;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use futures_util::future::BoxFuture;
 use tercet_commands::{CommandError, Reply};
 
-use super::WrittenReply;
+use super::{SingleRead, WrittenReply};
 use crate::coordinator::{Answer, OpError};
 
 /// A command that has been parsed and started.
 pub enum Pending {
     Ready(Reply),
+    Read(Box<SingleRead>),
     /// A write of one key, with the reply that its function gave.
     Written(Answer<WrittenReply>),
     Later(BoxFuture<'static, Result<Reply, Failure>>),
@@ -29,10 +30,17 @@ impl Future for Pending {
     type Output = Result<Reply, Failure>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        match self.get_mut() {
-            Self::Ready(reply) => Poll::Ready(Ok(std::mem::replace(reply, Reply::Null))),
-            Self::Written(answer) => Pin::new(answer).poll(cx).map(|written| Ok(written?.1?)),
-            Self::Later(future) => future.as_mut().poll(cx),
+        let this = self.get_mut();
+        loop {
+            let found = match this {
+                Self::Ready(reply) => return Poll::Ready(Ok(std::mem::replace(reply, Reply::Null))),
+                Self::Written(answer) => return Pin::new(answer).poll(cx).map(|written| Ok(written?.1?)),
+                Self::Later(future) => return future.as_mut().poll(cx),
+                Self::Read(read) => ready!(Pin::new(&mut read.found).poll(cx))?,
+            };
+            if let Self::Read(read) = std::mem::replace(this, Self::Ready(Reply::Null)) {
+                *this = read.proceed(found.map(|found| found.row))?;
+            }
         }
     }
 }

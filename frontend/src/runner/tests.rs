@@ -141,12 +141,10 @@ fn of_a_large_string_only_the_part_is_fetched_that_a_call_wants() {
         let length = view.outline(0).map_or(0, |outline| outline.len);
         Ok(Reply::array([Reply::length(length), Reply::Bulk(view.slice(0, -3, -2)?)]))
     });
-    let slicing = |part| Look::new(call.seeing(part), smallvec![Some(Arc::new(row))], Limits::default());
-    let mut look = slicing(Part::Slice { start: -3, end: -2 });
-    assert_eq!(look.missing_bytes(), Some(4_999_997..4_999_999));
-    look.bytes = Some(Bytes::from_static(b"ab"));
+    let (mut call, rows) = (call.seeing(Part::Slice { start: -3, end: -2 }), [Some(Arc::new(row))]);
+    assert_eq!(look::missing_bytes(&call, &rows).unwrap().1, 4_999_997..4_999_999);
     assert_eq!(
-        look.run(&crate::hub::Hub::default()),
+        look::run(&engine().1, &mut call, &rows, Some(&Bytes::from_static(b"ab"))),
         Ok(Reply::array([Reply::Integer(5_000_000), Reply::bulk("ab")]))
     );
 }

@@ -32,7 +32,7 @@ pub(super) fn value(kind: u8, input: &mut Reader<'_>) -> Result<Value, RestoreEr
         }
         kind::HASH_METADATA => Value::Hash(plain_expiring_hash(input)?),
         kind::HASH_LISTPACK_EX => Value::Hash(expiring_hash(input)?),
-        kind::STREAM | kind::STREAM_2 | kind::STREAM_3 => Value::Stream(stream::read(kind, input)?),
+        kind::STREAM | kind::STREAM_2 | kind::STREAM_3 => Value::Stream(stream::read(kind, input)?.into()),
         _ => return Err(RestoreError::Format),
     })
 }

@@ -99,7 +99,7 @@ fn fields_that_a_stream_stores_once_count_each_time() {
         |nth| StreamEntry::new(StreamId { ms: nth, seq: 0 }, &["f".repeat(1_000).into(), Bytes::new()]);
     let mut stream = Stream::default();
     assert!((1..=50).all(|nth| stream.add(entry(nth))));
-    let payload = dump(&Value::Stream(stream));
+    let payload = dump(&Value::Stream(stream.into()));
     assert!(payload.len() < 40_000);
     assert!(restore(&payload, &Limits { value_bytes_max: 100_000, ..Limits::default() }).is_ok());
     let refused = restore(&payload, &Limits { value_bytes_max: 40_000, ..Limits::default() });
@@ -157,7 +157,7 @@ fn consumers_of_redis_7_2_know_when_they_got_something() {
         b"\x00",
     ];
     let body = [&[21; 1][..], &[0; 9], &groups.concat()].concat();
-    assert_eq!(restored(&body, MAX), Ok(Value::Stream(stream)));
+    assert_eq!(restored(&body, MAX), Ok(Value::Stream(stream.into())));
 }
 
 fn insert(hash: &mut Hash, name: &'static str, expires_at: Option<UnixMillis>) {
@@ -227,7 +227,7 @@ fn stream_of(entries: Vec<(u8, Vec<[Bytes; 2]>)>) -> Value {
             stream.remove(id);
         }
     }
-    Value::Stream(stream)
+    Value::Stream(stream.into())
 }
 
 proptest! {

@@ -116,7 +116,7 @@ impl Reading {
             reading.follow_bookmark();
             Ok(reading.look(view)?.unwrap_or(Reply::NullArray))
         });
-        read.wait = wait;
+        read.wait = wait.map(Box::new);
         read
     }
 

@@ -95,7 +95,7 @@ mod tests {
             keys: 1,
             bookmark: Some(Default::default()),
         };
-        assert_eq!(call.wait, Some(wait));
+        assert_eq!(call.wait, Some(Box::new(wait)));
         let mut look = |store: &Store| {
             let key = call.keys[0].key.clone();
             let mut slots = [Slot::whole(key.clone(), store.entries.get(&key).cloned())];

@@ -182,8 +182,8 @@ impl Core {
             // A partition that has no quorum anyway does not need this worker.
             let lost = |(group, id, promise): &(&Group, PartitionId, Promise)| {
                 let stands = |w: WorkerIx| self.proofs.stands(w, *id, *promise);
-                group.is_quorum(|w| workers.contains(&w) && stands(w))
-                    && !group.is_quorum(|w| others(w) && stands(w))
+                !group.is_quorum(|w| others(w) && stands(w))
+                    && group.is_quorum(|w| workers.contains(&w) && stands(w))
             };
             if groups.iter().any(lost) {
                 at += 1;
