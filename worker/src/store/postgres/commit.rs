@@ -14,7 +14,7 @@ use std::sync::LazyLock;
 use std::time::Instant;
 
 use deadpool_postgres::{Client, Object};
-use tercet_common::Ballot;
+use tercet_common::{Ballot, Database};
 use tokio_postgres::Statement;
 use tokio_postgres::types::ToSql;
 
@@ -219,7 +219,10 @@ impl<'a> Routes<'a> {
         for write in &batch.rows {
             let Write { place, row, known, .. } = write;
             ballot_numbers(row.ballot)?;
-            if *known && has_room && row.weight() <= REDO_ROW_BYTES_MAX && row.content.body().is_none() {
+            // The transaction log is replaced long before it would be written a second time.
+            let is_worth_it =
+                row.weight() <= REDO_ROW_BYTES_MAX || row.key.database() == Database::TRANSACTIONS;
+            if *known && has_room && is_worth_it && row.content.body().is_none() {
                 routes.redo.push(write);
                 routes.outcomes.push(Some(RowOutcome::Stored));
                 continue;
