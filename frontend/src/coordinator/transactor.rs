@@ -177,6 +177,10 @@ impl Cores for Shards<'_> {
             _ => self.cluster.with_core_deferred(self.formed, shard, event),
         }
     }
+
+    fn announce(&mut self, partition: PartitionId, event: impl FnOnce(&mut Core)) {
+        self.cluster.with_partition(partition, event);
+    }
 }
 
 impl Drop for Shards<'_> {

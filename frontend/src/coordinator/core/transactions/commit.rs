@@ -242,7 +242,7 @@ impl Transactions {
         let Some(Transaction { keys, caller, phase, expired, .. }) = self.open.remove(&id) else { return };
         self.unlock(id, keys);
         for key in expired.into_iter().filter(|_| matches!(phase, Phase::Ending { wrote: true, .. })) {
-            cores.with(key.partition(), |core| match outcome {
+            cores.announce(key.partition(), |core| match outcome {
                 Ok(()) => core.out.side_effects.expired.push(key),
                 Err(_) => core.out.side_effects.doubtful.push(key),
             });
@@ -250,7 +250,7 @@ impl Transactions {
         match (caller, outcome) {
             (Caller::Commit(done), outcome) => done(outcome),
             (Caller::Lock(granted), Err(error)) => granted(Err(error)),
-            (Caller::Single(op), outcome) => cores.with(op.key.partition(), |core| {
+            (Caller::Single(op), outcome) => cores.announce(op.key.partition(), |core| {
                 let by_log =
                     self.log.written.clone().filter(|_| matches!(phase, Phase::Ending { wrote: true, .. }));
                 let outcome = match outcome {

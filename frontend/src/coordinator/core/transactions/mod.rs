@@ -45,6 +45,12 @@ const TICK: Duration = Duration::from_millis(20);
 /// Gives access to the core that serves a partition.
 pub trait Cores {
     fn with<T>(&mut self, partition: PartitionId, event: impl FnOnce(&mut Core) -> T) -> T;
+
+    /// Like [`Self::with`], but the side effects are announced before it returns, and not just by
+    /// the end of the turn.
+    fn announce(&mut self, partition: PartitionId, event: impl FnOnce(&mut Core)) {
+        self.with(partition, event);
+    }
 }
 
 impl Cores for Core {
