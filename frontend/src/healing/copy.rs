@@ -295,13 +295,15 @@ impl<P: Peers> Run<'_, P> {
                         return Err(HealError::Malformed { worker });
                     }
                     at += 1;
+                    // Bodies count too. They are sent first, and not kept for long without their rows.
+                    let weight = row.weight() + row.content.body().map_or(0, |body| body.len as usize);
                     if !rows.is_empty()
-                        && (rows.len() >= INSTALL_ROWS_MAX || bytes + row.weight() > INSTALL_BYTES_MAX)
+                        && (rows.len() >= INSTALL_ROWS_MAX || bytes + weight > INSTALL_BYTES_MAX)
                     {
                         self.install(std::mem::take(&mut rows), Vec::new(), None).await?;
                         bytes = 0;
                     }
-                    bytes += row.weight();
+                    bytes += weight;
                     rows.push(row);
                 }
             }

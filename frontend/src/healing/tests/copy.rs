@@ -1,7 +1,9 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use tercet_common::{Ballot, Content, Database, Epoch, KeyHash, Row, SyncRequest};
+use tercet_common::{
+    Ballot, Body, BodyId, Content, DataType, Database, Epoch, Incarnation, KeyHash, Row, SyncRequest,
+};
 
 use super::world::*;
 use crate::coordinator::core::WorkerIx;
@@ -226,15 +228,21 @@ fn a_lost_newcomer_and_a_newer_epoch_end_the_copy() {
 
 #[test]
 fn messages_are_bounded_in_bytes() {
-    let big = "x".repeat(INSTALL_BYTES_MAX / 3);
-    let rows: Vec<_> = (0..9)
-        .flat_map(|n| [0, 1].map(|worker| (worker, row(n, old(n as u64 + 1), value(big.clone())))))
-        .collect();
+    let len = INSTALL_BYTES_MAX / 3;
+    let body = Body::new(BodyId::new(Incarnation(1), 1), len as u64);
+    copy_in_bounded_messages(&value("x".repeat(len)));
+    copy_in_bounded_messages(&Content::Large { data_type: DataType::String, body, expires_at: None });
+}
+
+fn copy_in_bounded_messages(big: &Content) {
+    let rows: Vec<_> =
+        (0..9).flat_map(|n| [0, 1].map(|worker| (worker, row(n, old(n as u64 + 1), big.clone())))).collect();
     let world = world(&rows);
     world.0.lock().page = 100;
     world.before_each(|_, _, request| {
         if let SyncRequest::Install { rows, .. } = request {
             assert!(rows.iter().map(Row::weight).sum::<usize>() <= INSTALL_BYTES_MAX);
+            assert!(rows.iter().map(|row| row.content.data_len()).sum::<usize>() <= INSTALL_BYTES_MAX);
         }
     });
     assert_eq!(copied(&world).unwrap().rows, 9);
