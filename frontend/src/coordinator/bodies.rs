@@ -18,7 +18,8 @@ use tercet_common::body::PIECE_BYTES;
 use tercet_common::value::Open;
 use tercet_common::{Body, BodyId, DataType, Key, Row};
 use tercet_proto::v1;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::api::{Found, OpError, ReadLevel, RowId, ScanPage};
@@ -35,6 +36,8 @@ const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_millis(500);
 /// The memory for all fetched values that are still in use, in KiB.
 const FETCHED_KIB_MAX: usize = 256 * 1024;
+/// The memory for values that a quorum has and a slower replica is still being sent, in KiB.
+const LAGGING_KIB_MAX: usize = 128 * 1024;
 /// Large values of one page of a listing; one alone may be larger.
 const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// How often a read begins again because the value was replaced while it was fetched.
@@ -42,15 +45,27 @@ const REREADS_MAX: usize = 16;
 
 pub(super) struct Bodies {
     room: Arc<Semaphore>,
+    lagging: Arc<Semaphore>,
     pieces_fetched: AtomicU64,
     /// Operations of any size that have been answered.
     answered: AtomicU64,
-    /// Bodies being copied to workers that lack them. A growing collection gets one copy at a time.
-    providing: Mutex<HashSet<(WorkerIx, Key, Option<BodyId>)>>,
+    uploads: Mutex<HashSet<UploadName>>,
     /// Collections being fetched and decoded, so that concurrent readers wait instead of repeating
     /// it.
     opening: Mutex<HashMap<Key, Arc<tokio::sync::Mutex<()>>>>,
     cluster: Weak<Cluster>,
+}
+
+/// Without a body for a growing collection, which gets one copy at a time.
+type UploadName = (WorkerIx, Key, Option<BodyId>);
+
+/// Says that a worker is being sent a body, until it is dropped.
+struct Upload<'a>(&'a Bodies, UploadName);
+
+impl Drop for Upload<'_> {
+    fn drop(&mut self) {
+        self.0.uploads.lock().remove(&self.1);
+    }
 }
 
 impl Bodies {
@@ -58,9 +73,10 @@ impl Bodies {
         let room = Arc::new(Semaphore::new(FETCHED_KIB_MAX));
         Self {
             room,
+            lagging: Arc::new(Semaphore::new(LAGGING_KIB_MAX)),
             pieces_fetched: AtomicU64::new(0),
             answered: AtomicU64::new(0),
-            providing: Mutex::default(),
+            uploads: Mutex::default(),
             opening: Mutex::default(),
             cluster,
         }
@@ -86,6 +102,12 @@ impl Bodies {
     fn pace(&self, key: &Key, body: Body) -> Pace<'_> {
         static NOBODY: AtomicU64 = AtomicU64::new(0);
         Pace::new(if body.id.is_log() || key.database().is_hidden() { &NOBODY } else { &self.answered })
+    }
+
+    /// `None` if the same upload is under way.
+    fn begin_upload(&self, worker: WorkerIx, key: &Key, body: Body) -> Option<Upload<'_>> {
+        let name = (worker, key.clone(), (!body.id.is_log()).then_some(body.id));
+        self.uploads.lock().insert(name.clone()).then(|| Upload(self, name))
     }
 
     /// Starts what a core asks for. Each task ends by itself.
@@ -192,28 +214,29 @@ impl Cluster {
     }
 
     /// Uploads a body. Returns `true` once a quorum has it; slower uploads continue in the
-    /// background.
+    /// background if there is memory for them, and are otherwise left to repair.
     async fn bring(self: Arc<Self>, key: &Key, body: Body, data: Bytes, group: &Group) -> bool {
-        let workers = group.everyone();
-        let (tell, mut told) = mpsc::channel(workers.len());
-        for worker in workers {
-            let (cluster, key, data, tell) = (self.clone(), key.clone(), data.clone(), tell.clone());
+        let upload = |worker| {
+            let (cluster, key, data) = (self.clone(), key.clone(), data.clone());
+            async move {
+                let _upload = cluster.bodies.begin_upload(worker, &key, body);
+                cluster.give(worker, &key, body, Some(data)).await.then_some(worker)
+            }
+        };
+        let mut uploads: JoinSet<_> = group.everyone().into_iter().map(upload).collect();
+        let mut have = Replicas::new();
+        while !group.is_quorum(|w| have.contains(&w)) {
+            let Some(ended) = uploads.join_next().await else { return false };
+            have.extend(ended.ok().flatten());
+        }
+        let units = data.len().div_ceil(1024).min(LAGGING_KIB_MAX) as u32;
+        if let Ok(room) = self.bodies.lagging.clone().try_acquire_many_owned(units) {
             tokio::spawn(async move {
-                if cluster.give(worker, &key, body, Some(data)).await {
-                    // The quorum may already be complete.
-                    let _ = tell.send(worker).await;
-                }
+                while uploads.join_next().await.is_some() {}
+                drop(room);
             });
         }
-        drop(tell);
-        let mut have = Replicas::new();
-        while let Some(worker) = told.recv().await {
-            have.push(worker);
-            if group.is_quorum(|w| have.contains(&w)) {
-                return true;
-            }
-        }
-        false
+        true
     }
 
     /// Sends a worker all pieces of a body, from `data` or else from other replicas. Returns
@@ -329,13 +352,8 @@ impl Cluster {
 
     /// Copies a missing body to a worker from other replicas. The row must be resent afterwards.
     pub(crate) async fn provide(&self, worker: WorkerIx, key: &Key, body: Body) -> bool {
-        let name = (worker, key.clone(), (!body.id.is_log()).then_some(body.id));
-        if !self.bodies.providing.lock().insert(name.clone()) {
-            return false;
-        }
-        let given = self.give(worker, key, body, None).await;
-        self.bodies.providing.lock().remove(&name);
-        given
+        let Some(_upload) = self.bodies.begin_upload(worker, key, body) else { return false };
+        self.give(worker, key, body, None).await
     }
 
     /// Fetches the value's bytes and answers the read. Reads again if the value was replaced
@@ -461,6 +479,17 @@ fn with_bytes(row: &Row, data: Bytes) -> Row {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_upload_keeps_others_out_only_while_it_lasts() {
+        let (bodies, key) = (Bodies::new(Weak::new()), Key::new("k").unwrap());
+        let body = Body::new(BodyId::new(tercet_common::Incarnation(1), 1), 1);
+        let begin = |worker| bodies.begin_upload(worker, &key, body);
+        let first = begin(0).unwrap();
+        assert!(begin(0).is_none() && begin(1).is_some());
+        drop(first);
+        assert!(begin(0).is_some());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_fetch_waits_for_memory_while_others_make_progress() {
