@@ -230,6 +230,10 @@ pub trait Engine: Send + Sync + 'static {
         let bytes = bytes.slice(range.start.min(bytes.len())..range.end.min(bytes.len()));
         Box::pin(async move { Ok(Some(bytes)) })
     }
+    /// Rises while large values move to or from workers.
+    fn pieces_moved(&self) -> u64 {
+        0
+    }
     /// Whether this frontend remembers that there is no such key, and is not writing it. Unlike a
     /// read, this asks no worker, and so does not prove that the frontend is still the active one.
     fn remembers_absence(&self, _: &Key) -> bool {

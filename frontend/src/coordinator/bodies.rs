@@ -26,6 +26,7 @@ use super::api::{Found, OpError, ReadLevel, RowId, ScanPage};
 use super::cluster::Cluster;
 use super::core::{Cargo, Completion, Group, Lacking, Moved, ReadDone, Replicas, Transfer, WorkerIx};
 use super::pace::Pace;
+use super::stall::unless_stalled;
 
 /// Pieces of one transfer on their way to or from one worker.
 const PIECES_AHEAD: usize = 3;
@@ -47,6 +48,7 @@ pub(super) struct Bodies {
     room: Arc<Semaphore>,
     lagging: Arc<Semaphore>,
     pieces_fetched: AtomicU64,
+    pieces_given: AtomicU64,
     /// Operations of any size that have been answered.
     answered: AtomicU64,
     uploads: Mutex<HashSet<UploadName>>,
@@ -75,6 +77,7 @@ impl Bodies {
             room,
             lagging: Arc::new(Semaphore::new(LAGGING_KIB_MAX)),
             pieces_fetched: AtomicU64::new(0),
+            pieces_given: AtomicU64::new(0),
             answered: AtomicU64::new(0),
             uploads: Mutex::default(),
             opening: Mutex::default(),
@@ -85,17 +88,13 @@ impl Bodies {
     /// Waits in line for memory, for as long as the fetches ahead make progress.
     async fn reserve(&self, bytes: usize, patience: Duration) -> Result<OwnedSemaphorePermit, Missing> {
         let units = bytes.div_ceil(1024).min(FETCHED_KIB_MAX) as u32;
-        let mut room = std::pin::pin!(self.room.clone().acquire_many_owned(units));
-        loop {
-            let fetched = self.pieces_fetched.load(Ordering::Relaxed);
-            match tokio::time::timeout(patience, &mut room).await {
-                Ok(room) => return room.map_err(|_| Missing::Full),
-                Err(_) if self.pieces_fetched.load(Ordering::Relaxed) == fetched => {
-                    return Err(Missing::Full);
-                }
-                Err(_) => {}
-            }
-        }
+        let room = self.room.clone().acquire_many_owned(units);
+        let fetched = || self.pieces_fetched.load(Ordering::Relaxed);
+        unless_stalled(patience, fetched, room).await.and_then(Result::ok).ok_or(Missing::Full)
+    }
+
+    pub(super) fn pieces_moved(&self) -> u64 {
+        self.pieces_fetched.load(Ordering::Relaxed) + self.pieces_given.load(Ordering::Relaxed)
     }
 
     /// Collections and the transaction log move at full speed, because small commands wait for them.
@@ -249,6 +248,7 @@ impl Cluster {
             if !given {
                 return false;
             }
+            self.bodies.pieces_given.fetch_add(1, Ordering::Relaxed);
         }
         true
     }

@@ -25,6 +25,7 @@ pub mod repair;
 pub mod room;
 pub(crate) mod roster;
 mod scan;
+pub mod stall;
 mod swap;
 
 pub mod status;

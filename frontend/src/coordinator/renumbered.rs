@@ -95,6 +95,10 @@ impl Engine for Renumbered {
         self.stored.bytes(within(row, database), range)
     }
 
+    fn pieces_moved(&self) -> u64 {
+        self.stored.pieces_moved()
+    }
+
     fn remembers_absence(&self, key: &Key) -> bool {
         self.stored.remembers_absence(&self.numbering.hold().stored_key(key.clone()))
     }

@@ -96,7 +96,7 @@ pub(super) async fn delete(caller: Caller, target: Uri, headers: HeaderMap) -> R
     let key = app.key(KV, &target)?;
     caller.permit("del", Some(&key))?;
     let conditions = Conditions::of(&headers)?;
-    let written = app.coordinator.write(key, false, move |current, _| {
+    let written = app.coordinator.update_outline(key, move |current, _| {
         match (conditions.judge(current.map(|row| row.ballot)), current) {
             (Verdict::Proceed, Some(_)) => (Change::Write(Content::Tombstone), Ok(())),
             (_, None) => (Change::Keep, Err(Problem::key_not_found())),

@@ -49,7 +49,6 @@ use http::Uri;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tercet_common::{Database, Key};
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use self::access::Access;
@@ -61,6 +60,7 @@ use self::routes::router;
 pub use self::server::serve;
 pub(crate) use self::server::serve_with;
 use self::v1::media_types::{self, RecordWrites};
+use crate::coordinator::stall::unless_stalled;
 use crate::coordinator::{Coordinator, OpError};
 use crate::resp::gateway::Gateway;
 
@@ -170,12 +170,10 @@ impl App {
         Ok(self.coordinator.with_room(self.in_time(room, OpError::Busy).await?))
     }
 
-    /// Waits for the coordinator, which has its own deadline and should never be later than this.
-    async fn in_time<T>(
-        &self,
-        answer: impl Future<Output = Result<T, OpError>>,
-        late: OpError,
-    ) -> Result<T, OpError> {
-        timeout(self.answer_time, answer).await.unwrap_or(Err(late))
+    /// Waits for the coordinator, which has its own deadline. Only large values may take longer.
+    async fn in_time<T, E>(&self, answer: impl Future<Output = Result<T, E>>, late: E) -> Result<T, E> {
+        unless_stalled(self.answer_time, || self.coordinator.engine().pieces_moved(), answer)
+            .await
+            .unwrap_or(Err(late))
     }
 }

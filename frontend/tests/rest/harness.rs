@@ -40,6 +40,8 @@ pub(crate) struct TestEngine {
     /// Operations are kept here and never answered.
     pub(crate) silent: Mutex<Option<Vec<Op>>>,
     pub(crate) value_bytes_max: usize,
+    /// A transfer makes progress this many times, and then the silent operations are answered.
+    pub(crate) pieces_left: Mutex<u64>,
 }
 
 impl Engine for TestEngine {
@@ -48,6 +50,15 @@ impl Engine for TestEngine {
             Some(kept) => kept.push(op),
             None => self.memory.submit(op),
         }
+    }
+
+    fn pieces_moved(&self) -> u64 {
+        let mut left = self.pieces_left.lock();
+        if *left == 1 {
+            self.silent.lock().take().into_iter().flatten().for_each(|op| self.memory.submit(op));
+        }
+        *left = left.saturating_sub(1);
+        u64::MAX - *left
     }
 
     fn begin(&self, keys: Vec<Key>, need: Need) -> BoxFuture<'static, Result<Locked, OpError>> {
@@ -155,6 +166,7 @@ pub(crate) async fn start_with(
         memory,
         pages: AtomicUsize::new(0),
         pages_fail_from: AtomicUsize::new(usize::MAX),
+        pieces_left: Mutex::new(0),
         silent: Mutex::new(None),
         value_bytes_max: config.value_bytes_max,
     });

@@ -140,6 +140,15 @@ async fn an_engine_that_never_answers_ends_in_the_right_problem() {
 }
 
 #[tokio::test]
+async fn a_request_outlasts_its_deadline_while_a_large_value_moves() {
+    let quick = |config: &mut tercet_frontend::Config| config.request_timeout = std::time::Duration::ZERO;
+    let gateway = crate::harness::start_with("127.0.0.1:0", quick, None).await;
+    *gateway.engine.silent.lock() = Some(Vec::new());
+    *gateway.engine.pieces_left.lock() = 3;
+    assert_eq!(gateway.get("/api/kv/k").await.status, 404);
+}
+
+#[tokio::test]
 async fn a_conditional_write_needs_the_version_it_names() {
     let gateway = start().await;
     let tag = gateway.post("/api/kv/k", "one").await.header("etag").unwrap().to_owned();

@@ -37,6 +37,10 @@ impl Engine for ClusterEngine {
         Box::pin(async move { cluster.bytes(&row, range).await })
     }
 
+    fn pieces_moved(&self) -> u64 {
+        self.0.bodies.pieces_moved()
+    }
+
     fn remembers_absence(&self, key: &Key) -> bool {
         let shard = self.0.shard_of(key.partition());
         self.0.serving([key]).is_ok_and(|formed| formed.shards[shard].core.lock().remembers_absence(key))

@@ -17,8 +17,6 @@
 
 mod encode;
 
-use std::time::Duration;
-
 use axum::BoxError;
 use axum::body::Body;
 use axum::extract::Path;
@@ -30,7 +28,6 @@ use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 use serde::Deserialize;
 use tercet_common::{Database, KeyHash, PartitionId, Row};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::timeout;
 use utoipa::IntoParams;
 
 use self::encode::Format;
@@ -99,7 +96,7 @@ pub(super) async fn list(
         Problem::new(Kind::TooManyListings, format!("{LISTINGS_MAX} listings are running already"))
     })?;
 
-    let source = Source { caller: caller.clone(), id, database, page_time: app.answer_time };
+    let source = Source { caller: caller.clone(), id, database };
     let first = source.page(from, limit.unwrap_or(PAGE_ROWS)).await?;
     let mut response = match limit {
         Some(limit) => one_page(first, limit, &source, format)?,
@@ -153,15 +150,13 @@ struct Source {
     caller: Caller,
     id: String,
     database: Database,
-    /// What one page may take.
-    page_time: Duration,
 }
 
 impl Source {
     async fn page(&self, from: RowId, limit: usize) -> Result<ScanPage, WorkerReadError> {
         let page = self.caller.app.coordinator.worker_page(&self.id, from, limit, self.database);
-        let late = |_| WorkerReadError::Failed(self.id.clone(), "no page came in time".to_owned());
-        let mut page = timeout(self.page_time, page).await.map_err(late)??;
+        let late = WorkerReadError::Failed(self.id.clone(), "no page came in time".to_owned());
+        let mut page = self.caller.app.in_time(page, late).await?;
         page.rows.retain(|row| self.caller.may("get", Some(&row.key)));
         Ok(page)
     }

@@ -1,0 +1,19 @@
+//! A timeout for work that may involve large values, and so has no fixed duration.
+
+use std::time::Duration;
+
+/// Awaits `work`, unless `progress` stays the same for a whole period of `patience`.
+pub async fn unless_stalled<F: Future>(
+    patience: Duration,
+    progress: impl Fn() -> u64,
+    work: F,
+) -> Option<F::Output> {
+    let mut work = std::pin::pin!(work);
+    loop {
+        let before = progress();
+        match tokio::time::timeout(patience, &mut work).await {
+            Err(_) if progress() != before => {}
+            ended => return ended.ok(),
+        }
+    }
+}
