@@ -14,8 +14,8 @@ use std::sync::LazyLock;
 use bytes::{Bytes, BytesMut};
 use libfuzzer_sys::{Corpus, fuzz_target};
 use tercet_commands::{Flag, Reply};
-use tercet_common::PartitionId;
-use tercet_frontend::coordinator::{ScanFilter, ScanPage, RowId};
+use tercet_common::{DataType, PartitionId};
+use tercet_frontend::coordinator::{RowId, ScanFilter, ScanPage};
 use tercet_frontend::resp::command::table::{Entry, TABLE};
 use tercet_frontend::resp::scanner::{Limits, Scanner};
 use tercet_fuzz::store::{Store, VALUE_BYTES_MAX};
@@ -55,7 +55,7 @@ fn run(store: &Store, input: &[u8]) -> Corpus {
             "{} {words:?} answered {reply:?} and changed the store",
             entry.name
         );
-        for row in &after.rows {
+        for row in after.rows.iter().filter(|row| row.content.data_type() == Some(DataType::String)) {
             assert!(row.content.data_len() <= VALUE_BYTES_MAX, "{} made a value too large", entry.name);
         }
     }

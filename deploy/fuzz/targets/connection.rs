@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use libfuzzer_sys::{Corpus, fuzz_target};
+use tercet_commands::Flag;
 use tercet_frontend::Config;
 use tercet_frontend::config::Secret;
 use tercet_frontend::resp::clients::Peer;
@@ -77,8 +78,9 @@ impl Seen {
             seen.repeatable &=
                 !words[0].eq_ignore_ascii_case(b"post") && !words[0].eq_ignore_ascii_case(b"host:");
             let Ok(entry) = TABLE.resolve(&words) else { continue };
-            seen.waits |= matches!(entry.name, "client|pause" | "debug|sleep");
-            seen.repeatable &= entry.is_data() && entry.name != "randomkey";
+            seen.waits |= matches!(entry.name, "client|pause" | "debug|sleep" | "eval" | "eval_ro");
+            seen.repeatable &= entry.is_data() && !entry.has(Flag::Blocking);
+            seen.repeatable &= !["rand", "spop", "swapdb"].iter().any(|part| entry.name.contains(part));
         }
         seen
     }

@@ -8,7 +8,6 @@
 
 use std::cell::LazyCell;
 
-use bytes::Bytes;
 use crc::{CRC_64_REDIS, Crc, Table};
 use libfuzzer_sys::fuzz_target;
 use tercet_commands::Reply;
@@ -34,17 +33,17 @@ fuzz_target!(|input: &[u8]| {
             assert_eq!(store.call(&[b"EXISTS", b"k"]), Reply::Integer(0));
             return;
         }
-        let value = bulk(store.call(&[b"GET", b"k"]));
-        assert!(value.len() <= VALUE_BYTES_MAX);
-        let dumped = bulk(store.call(&[b"DUMP", b"k"]));
+        let value = read(store);
+        assert!(!matches!(&value[0], Reply::Bulk(string) if string.len() > VALUE_BYTES_MAX));
+        // A hash may have only expired fields.
+        let Reply::Bulk(dumped) = store.call(&[b"DUMP", b"k"]) else { return };
         assert_eq!(store.call(&[b"RESTORE", b"k", b"0", &dumped, b"REPLACE"]), Reply::OK);
-        assert_eq!(bulk(store.call(&[b"GET", b"k"])), value);
+        assert_eq!(read(store), value);
     });
 });
 
-fn bulk(reply: Reply) -> Bytes {
-    match reply {
-        Reply::Bulk(bytes) => bytes,
-        other => panic!("a bulk string, not {other:?}"),
-    }
+/// The key as each type; all but one of the replies are WRONGTYPE.
+fn read(store: &Store) -> [Reply; 6] {
+    ["GET k", "HGETALL k", "LRANGE k 0 -1", "SMEMBERS k", "ZRANGE k 0 -1 WITHSCORES", "XRANGE k - +"]
+        .map(|line| store.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()))
 }

@@ -20,7 +20,7 @@ fuzz_target!(|input: &[u8]| {
         1 => reply(bytes),
         2 => value::<v1::Row, Row>(bytes, |row| row.clone().into()),
         3 => value::<v1::RingConfiguration, RingConfig>(bytes, |config| config.into()),
-        4 => value::<v1::VectorClock, VectorClock>(bytes, |clock| clock.into()),
+        4 => value::<tercet_proto::clock::VectorClock, VectorClock>(bytes, |clock| clock.into()),
         5 => value::<v1::Ballot, Ballot>(bytes, |ballot| (*ballot).into()),
         _ => {
             value::<v1::Promise, Promise>(bytes, |promise| (*promise).into());
