@@ -3,8 +3,8 @@
 
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 
-/// Where to listen. Without a host, or with `*`, that is on every interface, as other servers have
-/// it; a name is looked up at once. The error says what was expected.
+/// Parses a listen address. No host, or `*`, means every interface, as in other servers. A host
+/// name is resolved immediately. The error says what was expected.
 pub(crate) fn listen(text: &str) -> Result<SocketAddr, String> {
     if let Ok(address) = text.parse() {
         return Ok(address);
@@ -17,15 +17,15 @@ pub(crate) fn listen(text: &str) -> Result<SocketAddr, String> {
     let port = port.ok_or_else(expected)?;
     match host {
         "" | "*" => Ok((Ipv4Addr::UNSPECIFIED, port).into()),
-        // Every machine's own, whatever its resolver says.
+        // Always loopback, whatever the resolver says.
         "localhost" => Ok((Ipv4Addr::LOCALHOST, port).into()),
         name if is_name(name) => look_up(name, port),
         _ => Err(expected()),
     }
 }
 
-/// Where to connect: `host:port`, whose name is resolved when it is dialled. Without a host that is
-/// this machine.
+/// Parses a `host:port` to connect to. The name is resolved when connecting. No host means this
+/// machine.
 pub(crate) fn dial(text: &str) -> Result<String, String> {
     let (host, digits) = text.rsplit_once(':').unwrap_or(("", text));
     match port(digits).filter(|port| *port > 0) {
@@ -35,8 +35,8 @@ pub(crate) fn dial(text: &str) -> Result<String, String> {
     }
 }
 
-/// What others are told to dial for somebody who listens there: what the text lacks, a host or a
-/// port, is that of `listen`.
+/// Parses the address that a process advertises to others. A missing host or port is taken from
+/// `listen`.
 pub(crate) fn advertised(text: &str, listen: SocketAddr) -> Result<String, String> {
     let (host, digits) = match text.rsplit_once(':') {
         _ if text.ends_with(']') => (text, None),
@@ -61,7 +61,7 @@ fn port(digits: &str) -> Option<u16> {
     digits.parse().ok().filter(|_| digits.bytes().all(|digit| digit.is_ascii_digit()))
 }
 
-/// A name, or an address in numbers.
+/// Whether the text is a host name or an IP address.
 fn is_host(text: &str) -> bool {
     is_name(text) || text.starts_with('[') && text.ends_with(']')
 }

@@ -85,7 +85,7 @@ Examples:
   tercet status --json | jq .partitions
   TERCET_PASSWORD=secret tercet status --rest https://kv.example.org")]
     Status(StatusArgs),
-    /// Have a worker hand over all that it holds, so that it can be taken away
+    /// Move a worker's data to the others, so that it can be removed
     #[command(
         long_about = "Has a worker hand over all that it holds to the others, and says when that is done: then it can be \
                       stopped. Clients notice nothing. A worker is not let go when fewer would be \
@@ -215,7 +215,7 @@ pub(crate) struct PasswordArgs {
     /// --password-file is better
     #[arg(long, value_name = "SECRET", env = "TERCET_PASSWORD", hide_env_values = true)]
     pub(crate) password: Option<String>,
-    /// File that holds it
+    /// File that holds the password
     #[arg(long, value_name = "FILE", env = "TERCET_PASSWORD_FILE", conflicts_with = "password")]
     pub(crate) password_file: Option<PathBuf>,
 }
@@ -228,14 +228,14 @@ pub(crate) struct NodeArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeAction {
-    /// Show the parts and how they are
+    /// Show the parts and their states
     List {
         #[command(flatten)]
         place: PlaceArgs,
     },
-    /// End a part in order (SIGTERM; PostgreSQL: a fast shutdown)
+    /// Stop a part gracefully (SIGTERM; PostgreSQL: a fast shutdown)
     Stop(NodeTarget),
-    /// End a part at once (SIGKILL)
+    /// Kill a part (SIGKILL)
     Kill(NodeTarget),
     /// Start a part that is stopped, killed or has exited
     Start(NodeTarget),
@@ -263,7 +263,7 @@ pub(crate) struct NodeTarget {
     pub(crate) place: PlaceArgs,
 }
 
-/// Which frontend is asked.
+/// Selects the frontend to talk to.
 #[derive(Args, Debug)]
 pub(crate) struct FrontendAt {
     /// The frontend's REST address [default: that of the local cluster, else http://127.0.0.1:8080]
@@ -289,7 +289,7 @@ pub(crate) struct DrainArgs {
     /// Do not wait until it has handed over
     #[arg(long)]
     pub(crate) no_wait: bool,
-    /// Let it stay after all
+    /// Cancel the drain and keep the worker
     #[arg(long)]
     pub(crate) cancel: bool,
 }
@@ -304,7 +304,7 @@ pub(crate) struct StatusArgs {
 pub(crate) struct FrontendArgs {
     #[command(flatten)]
     pub(crate) flags: Flags<FrontendRole>,
-    /// End when standard input ends, as `tercet up` wants it
+    /// Exit when standard input closes (used by `tercet up`)
     #[arg(long, hide = true)]
     pub(crate) exit_with_parent: bool,
 }
@@ -313,7 +313,7 @@ pub(crate) struct FrontendArgs {
 pub(crate) struct WorkerArgs {
     #[command(flatten)]
     pub(crate) flags: Flags<WorkerRole>,
-    /// End when standard input ends, as `tercet up` wants it
+    /// Exit when standard input closes (used by `tercet up`)
     #[arg(long, hide = true)]
     pub(crate) exit_with_parent: bool,
 }
@@ -330,8 +330,7 @@ pub(crate) struct HealthcheckArgs {
     pub(crate) tls: ClientTlsArgs,
 }
 
-/// Reads the command line and what stands for it in the environment. Says what is wrong with it,
-/// and ends, as clap does.
+/// Parses the command line and its environment variables. On an error, prints it and exits.
 pub(crate) fn parse() -> Cli {
     parse_from(std::env::args_os())
 }
@@ -341,7 +340,7 @@ fn parse_from<A: Into<std::ffi::OsString> + Clone>(args: impl IntoIterator<Item 
     Cli::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| error.format(&mut Cli::command()).exit())
 }
 
-/// An empty variable counts as not set: compose and Helm pass on like that what nobody has set.
+/// Treats empty variables as unset, because Compose and Helm pass unset variables as empty ones.
 fn without_empty_variables(command: clap::Command) -> clap::Command {
     let is_empty = |arg: &Arg| arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
     let without = |arg: Arg| if is_empty(&arg) { arg.env(Resettable::Reset) } else { arg };

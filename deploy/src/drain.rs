@@ -1,4 +1,4 @@
-//! `tercet drain`: has a worker hand over what it holds, and waits until it has.
+//! `tercet drain`: tells a worker to hand over its partitions, and waits until it has.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use crate::progress::Progress;
 use crate::up::control::{Request, ask};
 use crate::up::datadir::DataDir;
 
-/// How often the status is looked at.
+/// How often the status is polled.
 const POLL: Duration = Duration::from_millis(500);
-/// Looks in vain, one after the other, before it gives up: half a minute.
+/// Give up after this many failed polls in a row, which is half a minute.
 const SILENT_MAX: u32 = 60;
 
 pub(crate) fn run(args: &DrainArgs) -> anyhow::Result<ExitCode> {
@@ -37,8 +37,8 @@ pub(crate) fn run(args: &DrainArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// The supervisor of a local cluster keeps in mind who is drained before that one's data is
-/// removed. It looks by itself too, now and then, so a failure is nothing to tell of.
+/// Asks a local cluster's supervisor to record the drained worker before its data is removed.
+/// Failures are ignored, because the supervisor also polls the ring.
 fn tell_supervisor(at: &FrontendAt) {
     let local = at.rest.is_none().then(|| DataDir::locate(at.place.data_dir.as_deref()));
     if let Some(running) = local.and_then(Result::ok).and_then(|dir| dir.running()) {
@@ -51,7 +51,7 @@ fn unusable(error: &anyhow::Error) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(crate::UNUSABLE))
 }
 
-/// The outer error: nobody answered; the inner one: somebody refused.
+/// The outer error means that the frontend did not answer, the inner one that it refused.
 async fn drain(args: &DrainArgs, frontend: &Frontend) -> anyhow::Result<anyhow::Result<String>> {
     let worker = &args.worker;
     let path = format!("/admin/workers/{worker}/drain");
@@ -69,8 +69,7 @@ async fn drain(args: &DrainArgs, frontend: &Frontend) -> anyhow::Result<anyhow::
     let (mut newest, mut silent) = (0, 0);
     loop {
         let status = match frontend.status().await {
-            // A frontend that starts again does not know the ring yet; one that ends does not
-            // answer.
+            // A restarted frontend does not know the ring yet, and a stopping one does not answer.
             Ok(status) if status.epoch >= newest.max(1) => status,
             Err(error) if silent >= SILENT_MAX => return Err(error),
             _ => {
@@ -100,7 +99,7 @@ async fn drain(args: &DrainArgs, frontend: &Frontend) -> anyhow::Result<anyhow::
     }
 }
 
-/// Partitions that it is a replica of; `None`: it is no member.
+/// How many partitions the worker is a replica of; `None` if it is not a ring member.
 fn holds(status: &ClusterStatus, worker: &str) -> Option<usize> {
     status.workers.iter().find(|w| w.id.as_str() == worker).map(|w| w.partitions)
 }

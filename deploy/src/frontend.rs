@@ -1,4 +1,4 @@
-//! A frontend as the commands that ask one see it: where it is, and how its answers are to be read.
+//! The REST client of the admin commands: finds a frontend and interprets its responses.
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ pub(crate) struct Frontend {
 }
 
 impl Frontend {
-    /// Without `--rest` the local cluster is meant, if there is one; its directory then knows
-    /// address and password.
+    /// Without `--rest`, uses the local cluster if there is one, and reads the address and password
+    /// from its data directory.
     pub(crate) fn find(at: &FrontendAt) -> anyhow::Result<Self> {
         let local = match at.rest {
             Some(_) => None,
@@ -48,7 +48,7 @@ impl Frontend {
         Ok(Self { base, user: at.user.clone(), password, tls })
     }
 
-    /// Any answer; an error: there was none.
+    /// Returns the response whatever its status. Fails only if none arrived.
     pub(crate) async fn send(&self, method: reqwest::Method, path: &str) -> anyhow::Result<(u16, Vec<u8>)> {
         let url = format!("{}{path}", self.base);
         let client = http::Client::with_tls(&url, self.tls.clone())?;
@@ -66,7 +66,7 @@ impl Frontend {
         answer.with_context(|| format!("no frontend answers at {url}"))
     }
 
-    /// What an answer that is no success says.
+    /// Turns an unsuccessful response into an error.
     pub(crate) fn refusal(&self, path: &str, status: u16, body: &[u8]) -> anyhow::Error {
         let url = format!("{}{path}", self.base);
         match status {
@@ -86,8 +86,8 @@ impl Frontend {
         }
     }
 
-    /// The cluster's status, and the text it came as. Errors as in [`Self::send`] and
-    /// [`Self::refusal`].
+    /// The cluster's status, parsed and raw. The outer error comes from [`Self::send`], the inner
+    /// one from [`Self::refusal`].
     pub(crate) async fn cluster_status(&self) -> anyhow::Result<anyhow::Result<(ClusterStatus, String)>> {
         let (status, body) = self.send(reqwest::Method::GET, STATUS).await?;
         if status != 200 {

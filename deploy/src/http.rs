@@ -10,7 +10,7 @@ use crate::address;
 /// A status page is kilobytes; more than this is not one.
 const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Makes `ring` the TLS provider of the process. Before any client is built; again is harmless.
+/// Makes `ring` the process's TLS provider. Call it before building a client. Idempotent.
 pub(crate) fn install_tls() {
     // An error means that one is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -24,8 +24,8 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// For `https:` with the machine's certificates. For plain HTTP, which is our own parts,
-    /// without a proxy and without certificates, which a bare container may not even have.
+    /// `https:` uses the system's certificates. Plain HTTP goes to our own processes, so it
+    /// bypasses proxies and loads no certificates, which a minimal container may lack.
     pub(crate) fn new(url: &str) -> anyhow::Result<Self> {
         install_tls();
         let mut builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
@@ -51,7 +51,7 @@ impl Client {
         builder.tls_backend_preconfigured(tls.client_config()).build().context("building the HTTP client")
     }
 
-    /// Asks `url`; the answer's status and body, whatever the status.
+    /// Sends a GET and returns the status and body, even for an error status.
     pub(crate) async fn get(
         &self,
         url: &str,
@@ -61,7 +61,7 @@ impl Client {
         self.send(reqwest::Method::GET, url, bearer, timeout).await
     }
 
-    /// The same with another method, without a body.
+    /// Like [`Self::get`], with any method. The request has no body.
     pub(crate) async fn send(
         &self,
         method: reqwest::Method,
@@ -87,7 +87,7 @@ impl Client {
     }
 }
 
-/// The innermost cause says it best: "Connection refused", not "error sending request".
+/// Keeps only the root cause: "Connection refused" says more than "error sending request".
 fn plain(error: &reqwest::Error) -> anyhow::Error {
     let mut cause: &dyn std::error::Error = error;
     while let Some(inner) = cause.source() {

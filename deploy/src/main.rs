@@ -21,8 +21,8 @@
 //!   databases in that order and exits with 0. With `--resp 127.0.0.1:0 --rest 127.0.0.1:0` it
 //!   picks free ports. Workers that do not come up are told of and tried again while the others
 //!   serve. It exits with 1 if the frontend does not come up, or no worker.
-//! - However it ends, by SIGKILL too, its parts end with it (on Linux; elsewhere a PostgreSQL may
-//!   be left behind, which the next start stops).
+//! - However it exits, even by SIGKILL, its parts exit with it. On systems other than Linux a
+//!   PostgreSQL may be left running; the next start stops it.
 //! - `tercet node … ID` takes `w1`, `w2`, … (workers), `w1-db`, … (their PostgreSQLs) and
 //!   `frontend`, `frontend2`, …; `stop` and `kill` return once the part is gone, `start` once it
 //!   runs. `node list --json` prints
@@ -32,7 +32,7 @@
 //!   not; 2: not reached.
 //! - With `--json` standard output holds only JSON. Errors stay text, on standard error.
 //! - Logs are in `DATA/logs/ID.log`.
-//! - Exit codes: 0 done, 1 failed or not ready, 2 wrong usage, settings, or nobody there.
+//! - Exit codes: 0 success, 1 failed or not ready, 2 bad usage, bad settings or unreachable.
 
 mod address;
 mod certs;
@@ -66,16 +66,16 @@ use clap::CommandFactory;
 use crate::cli::{Cli, Command};
 use crate::settings::{Problems, ProcessEnvironment};
 
-/// Commands and rows are many small allocations that are freed by another task than made them.
+/// Commands and rows make many small allocations, which one task allocates and another frees.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Failed, or not ready.
 const FAILED: u8 = 1;
-/// Wrong usage or settings (as clap has it), or nobody answers.
+/// Bad usage or settings (clap's exit code for that), or the server is unreachable.
 const UNUSABLE: u8 = 2;
 
-/// The context of errors that end in [`UNUSABLE`].
+/// Error context that selects the exit code [`UNUSABLE`].
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use the cluster")]
 struct Unreached;

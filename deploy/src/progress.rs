@@ -1,8 +1,7 @@
 //! What `tercet up` and `tercet drain` print: a spinner with the current step on a terminal, plain
 //! lines elsewhere.
 //!
-//! A reader that goes away (`tercet up | head`) does not take the cluster with it, so failed writes
-//! are ignored.
+//! Write errors are ignored, so that a closed pipe (`tercet up | head`) does not stop the cluster.
 
 use std::cell::RefCell;
 use std::io::IsTerminal;
@@ -19,9 +18,9 @@ const CHANGE: &str = "{msg} {wide_bar} {percent} %";
 
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
-    /// `None` where standard output is no terminal.
+    /// `None` if standard output is not a terminal.
     spinner: Option<ProgressBar>,
-    /// The last news that were told as a line.
+    /// The last update that was printed as a line.
     told: Rc<RefCell<String>>,
 }
 
@@ -36,7 +35,7 @@ impl Progress {
         Self { spinner, told: Rc::default() }
     }
 
-    /// What is being done now.
+    /// Shows the current step.
     pub(crate) fn step(&self, text: &str) {
         match self.bar(STEP) {
             Some(bar) => bar.set_message(text.to_owned()),
@@ -44,7 +43,7 @@ impl Progress {
         }
     }
 
-    /// As [`Self::step`], for what is asked again and again: a line only when it has changed.
+    /// Like [`Self::step`], for a polled status: prints a line only when the text has changed.
     pub(crate) fn news(&self, text: &str) {
         if self.spinner.is_some() || *self.told.borrow() != text {
             text.clone_into(&mut self.told.borrow_mut());
@@ -52,8 +51,7 @@ impl Progress {
         }
     }
 
-    /// How far a ring change has come: a bar on a terminal, else a line whenever it has come
-    /// further.
+    /// Shows a ring change's progress: as a bar on a terminal, otherwise as a line per advance.
     pub(crate) fn change(&self, change: &ChangeStatus) {
         let text = format!("{}: {} of {} partitions copied", change.what, change.copied, change.copies);
         match self.bar(CHANGE) {
@@ -66,12 +64,12 @@ impl Progress {
         }
     }
 
-    /// Whether there is a terminal, on which what moves can be shown.
+    /// Whether the output is a terminal, and so can show animations.
     pub(crate) fn is_live(&self) -> bool {
         self.spinner.is_some()
     }
 
-    /// The bar, begun again if it was finished.
+    /// The bar, restarted if it had finished.
     fn bar(&self, template: &str) -> Option<&ProgressBar> {
         let bar = self.spinner.as_ref()?;
         if bar.is_finished() {
@@ -81,7 +79,7 @@ impl Progress {
         Some(bar)
     }
 
-    /// Something that is to stay on the screen.
+    /// Prints a line that stays on the screen.
     pub(crate) fn say(&self, text: &str) {
         match &self.spinner {
             Some(bar) => bar.suspend(|| output::message(text)),

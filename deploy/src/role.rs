@@ -43,8 +43,8 @@ pub(crate) fn worker(
     })
 }
 
-/// A worker of which one task has panicked would hold writes that are never answered, or answer
-/// what it no longer knows. Dead, it is a case that everybody knows how to handle.
+/// Exits the process when any task panics. Otherwise the worker could leave writes unanswered or
+/// answer from broken state, whereas the cluster knows how to handle a dead worker.
 fn end_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -98,7 +98,7 @@ where
         tracing::info!(role, version = env!("CARGO_PKG_VERSION"), threads = process.threads, "starting");
         Box::pin(body(Some(handle), shutdown)).await
     });
-    // What is still running after its own shutdown deadline is not worth waiting for.
+    // Do not wait for tasks that have outlived their shutdown deadline.
     runtime.shutdown_background();
     match &ended {
         Ok(()) => tracing::info!(role, "stopped"),
@@ -107,18 +107,17 @@ where
     ended
 }
 
-/// One thread needs nothing of what several need to share their work, and that costs a tenth of a
-/// command.
+/// Uses the current-thread runtime for one thread: the multi-threaded scheduler's work sharing
+/// takes a tenth of a command's cost.
 fn runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
     use tokio::runtime::Builder;
     let mut builder = if threads > 1 { Builder::new_multi_thread() } else { Builder::new_current_thread() };
-    // Of no effect on the latter.
+    // The current-thread runtime ignores `worker_threads`.
     builder.worker_threads(threads).enable_all().build()
 }
 
-/// Every client takes a file descriptor, and the usual soft limit is 1024, far below `clients-max`.
-/// The hard limit is the machine's word on what a process may take (Redis raises its own in the
-/// same way).
+/// Raises the soft limit on open files towards the hard limit, as Redis does. Every client takes a
+/// descriptor, and the usual soft limit of 1024 is far below `clients-max`.
 fn raise_file_limit() {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
@@ -128,7 +127,7 @@ fn raise_file_limit() {
     }
 }
 
-/// SIGTERM and SIGINT ask for an orderly end.
+/// Starts a graceful shutdown on SIGTERM or SIGINT.
 fn cancel_on_signals(shutdown: &CancellationToken) -> anyhow::Result<()> {
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
         let mut stream = signal(kind).context("watching for signals")?;
@@ -142,9 +141,9 @@ fn cancel_on_signals(shutdown: &CancellationToken) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `tercet up` holds the other end of standard input and never writes: the end of it means that
-/// `up` is gone, however it went. A thread, because a blocked read of standard input would keep the
-/// runtime from ending.
+/// Shuts down at EOF on standard input. `tercet up` holds the pipe open and never writes, so EOF
+/// means that it has exited. Uses a thread, because a blocked read would keep the runtime from
+/// shutting down.
 fn cancel_at_end_of_input(shutdown: CancellationToken) -> anyhow::Result<()> {
     std::thread::Builder::new()
         .name("parent-watch".to_owned())

@@ -1,10 +1,9 @@
-//! What whoever started this program has decided about signals.
+//! Signal dispositions inherited from the parent process.
 
 use nix::sys::signal::Signal;
 
-/// Whether a signal was ignored when the program started, as `nohup` does with SIGHUP. To listen
-/// for it would end that. Elsewhere than on Linux nobody tells without a call that could change it:
-/// there the answer is no.
+/// Whether the signal was ignored at startup, as SIGHUP is under `nohup`. Installing a handler
+/// would undo that. Always false outside Linux, where the only way to ask could also change it.
 pub(crate) fn is_ignored(signal: Signal) -> bool {
     has(&std::fs::read_to_string("/proc/self/status").unwrap_or_default(), signal)
 }

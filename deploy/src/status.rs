@@ -17,7 +17,7 @@ pub(crate) fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
         Ok((status, raw)) => {
             let text =
                 if crate::output::is_json() { raw } else { render(&status) + &missing(&args.frontend) };
-            // A reader that went away (`| head`) is no failure.
+            // A closed pipe (`| head`) is not an error.
             let _ = std::io::Write::write_all(&mut std::io::stdout(), text.trim_end().as_bytes());
             let _ = std::io::Write::write_all(&mut std::io::stdout(), b"\n");
             Ok(ExitCode::from(if status.ready { 0 } else { crate::FAILED }))
@@ -183,7 +183,7 @@ fn next_failure(status: &ClusterStatus) -> String {
 
 fn role(role: Role, health: Health) -> &'static str {
     match role {
-        // Nobody to fall back on.
+        // A dead spare cannot replace anyone, so do not list it as a spare.
         Role::Spare if health == Health::Dead => "gone",
         Role::Member => "member",
         Role::Joining => "joining",

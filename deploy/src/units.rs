@@ -28,7 +28,7 @@ pub(crate) fn bytes(text: &str) -> Result<usize, String> {
     scaled(text, BYTE_UNITS, true).and_then(|n| usize::try_from(n).ok()).ok_or_else(expected)
 }
 
-/// A decimal number times its unit; `None` where it is no such thing or does not fit.
+/// Multiplies a decimal number by its unit; `None` if the text is malformed or overflows.
 fn scaled(text: &str, units: &[(&str, u64)], plain: bool) -> Option<u64> {
     let text = text.trim();
     let split = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());

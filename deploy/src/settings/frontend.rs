@@ -183,7 +183,7 @@ pub(crate) fn read(
     r.finish((!missing).then_some((c, process)))
 }
 
-/// What no setting can say alone.
+/// Checks constraints that involve several settings.
 fn relations(r: &mut Reader<'_>, c: &Config) {
     if !c.grpc_listen.ip().is_loopback() && c.cluster_secret.is_none() {
         r.problem(format!(
@@ -347,7 +347,7 @@ mod tests {
         assert_eq!(config.workers[0].virtual_nodes, 7);
         assert_eq!(config.workers[0].zone, "x");
         let after = format!("{config:#?}");
-        // Top-level fields of the pretty print: each one changed.
+        // Every top-level field of the pretty-printed configuration must have changed.
         let fields = |text: &str| -> Vec<String> {
             // Nested lines belong to their field.
             let text = text.replace("\n     ", "");

@@ -18,7 +18,7 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 
-/// A configuration or secret file larger than this is taken for a mistake.
+/// A larger configuration or secret file is assumed to be a mistake.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 const FILE_SUFFIX: &str = "-file";
 
@@ -29,7 +29,8 @@ pub(crate) struct Setting {
     pub(crate) key: &'static str,
     /// What the value is, for `--help`.
     pub(crate) value: &'static str,
-    /// As a person would write it; empty: none. A test holds it to the library's default.
+    /// As a user would write it; empty if there is none. A test compares it with the library's
+    /// default.
     pub(crate) default: &'static str,
     pub(crate) help: &'static str,
     pub(crate) secret: bool,
@@ -51,9 +52,9 @@ impl Setting {
     }
 }
 
-/// What a role can be told.
+/// The settings that a role accepts.
 pub(crate) trait Role {
-    /// Its own settings; those of [`process`] come on top.
+    /// The role's own settings, in addition to those in [`process`].
     const SETTINGS: &'static [Setting];
 }
 
@@ -70,8 +71,8 @@ pub(crate) fn variable(key: &str) -> String {
 pub(crate) trait Environment {
     fn get(&self, name: &str) -> Option<String>;
 
-    /// As [`Self::get`]. An empty variable counts as not set: compose and Helm pass on like that
-    /// what nobody has set.
+    /// Like [`Self::get`], but treats an empty variable as unset, because Compose and Helm pass
+    /// unset variables as empty ones.
     fn set(&self, name: &str) -> Option<String> {
         self.get(name).filter(|value| !value.is_empty())
     }
@@ -94,7 +95,7 @@ impl Environment for BTreeMap<&str, &str> {
     }
 }
 
-/// The flags of a role, as text: they are judged together with the environment and the file.
+/// A role's flags, unparsed. They are validated together with the environment and the file.
 #[derive(Clone, Debug)]
 pub(crate) struct Flags<R> {
     values: BTreeMap<String, String>,
@@ -158,8 +159,8 @@ impl<R: Role> clap::FromArgMatches for Flags<R> {
     }
 }
 
-/// clap wants names that live as long as the program; there are three secrets, so three small leaks
-/// per process.
+/// The `-file` key of a secret. clap needs `'static` names, so the key of a secret that is not
+/// listed here is leaked.
 fn twin_key(key: &'static str) -> &'static str {
     match key {
         "password" => "password-file",
@@ -187,7 +188,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// All of them, one a line.
+/// All problems found, displayed one per line.
 #[derive(Debug, thiserror::Error)]
 pub(crate) struct Problems(Vec<Problem>);
 
@@ -206,8 +207,7 @@ fn forms(key: &str) -> String {
     format!("--{key}, {}, or `{key}` in the file", variable(key))
 }
 
-/// Reads settings from flags, environment and file in that order, and keeps what is wrong with
-/// them.
+/// Reads settings from flags, environment and file, in that order, and collects the problems.
 pub(crate) struct Reader<'a> {
     flags: BTreeMap<String, String>,
     environment: &'a dyn Environment,
@@ -265,7 +265,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The value of `key`, if it is set anywhere and makes sense.
+    /// The value of `key`, if it is set and valid.
     pub(crate) fn get<T>(&mut self, key: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
         let (origin, text) = [Origin::Flag, Origin::Environment, Origin::File]
             .into_iter()
@@ -302,7 +302,7 @@ impl<'a> Reader<'a> {
         value
     }
 
-    /// A secret, given itself or by its file. Both in one place is a contradiction.
+    /// Reads a secret, given directly or as a file. One source must not give both.
     pub(crate) fn secret(&mut self, key: &str) -> Option<String> {
         let twin = format!("{key}{FILE_SUFFIX}");
         for origin in [Origin::Flag, Origin::Environment, Origin::File] {
@@ -330,7 +330,7 @@ impl<'a> Reader<'a> {
         None
     }
 
-    /// `value`, unless something was wrong.
+    /// Returns `value` if no problem was found.
     pub(crate) fn finish<T>(self, value: Option<T>) -> Result<T, Problems> {
         match value {
             Some(value) if self.problems.is_empty() => Ok(value),
@@ -364,7 +364,7 @@ fn toml_text(value: &toml::Value) -> Option<String> {
     }
 }
 
-/// The items of a comma-separated list; none twice, none empty.
+/// Parses a comma-separated list. Duplicate and empty items are errors.
 pub(crate) fn list<T: PartialEq>(
     text: &str,
     parse: impl Fn(&str) -> Result<T, String>,
@@ -388,7 +388,7 @@ pub(crate) fn yes_no(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Text without a bound would end up in logs, metrics and on the wire.
+/// Parses a name. Its length is limited because it appears in logs, metrics and messages.
 pub(crate) fn name(text: &str) -> Result<String, String> {
     let ok = text.len() <= 64
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-'));

@@ -1,4 +1,4 @@
-//! What every role can be told about its own process.
+//! The process settings that all roles share.
 
 use super::{Reader, Setting, count};
 

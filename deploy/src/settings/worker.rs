@@ -93,7 +93,7 @@ pub(crate) fn read(
     let mut r = Reader::new(flags, environment);
     let id = r.required("id", |text| WorkerId::new(text).map_err(|e| e.to_string()));
     let postgres = r.required("postgres", not_empty);
-    // The rest is read even if one of these is missing, so that all problems are told at once.
+    // Keep reading even if one of these is missing, to report all problems at once.
     let missing = id.is_none() || postgres.is_none();
     let stand_in = || WorkerId::new("w").map_err(|error| error.to_string());
     let Ok(id) = id.map_or_else(stand_in, Ok) else { return r.finish(None) };
@@ -126,7 +126,7 @@ pub(crate) fn read(
     r.finish((!missing).then_some((c, process)))
 }
 
-/// What no setting can say alone.
+/// Checks constraints that involve several settings.
 fn relations(r: &mut Reader<'_>, c: &Config) {
     if !c.grpc_listen.ip().is_loopback() && c.cluster_secret.is_none() {
         r.problem(format!(

@@ -1,7 +1,7 @@
 //! The user that PostgreSQL runs as.
 //!
-//! PostgreSQL refuses to run as root, so root lends it another user: the owner of an existing
-//! database, else `postgres`, else `nobody`. Anybody else runs it as themselves.
+//! PostgreSQL refuses to run as root, so under root it runs as the owner of an existing database,
+//! else as `postgres`, else as `nobody`. Other users run it as themselves.
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -66,7 +66,7 @@ impl Account {
         Ok(Self { lent: Some(Lent { name: user.name, uid: user.uid, gid: user.gid }), own_name })
     }
 
-    /// The user that is lent, for the output.
+    /// The name of the user that PostgreSQL runs as in place of root.
     pub(super) fn lent_name(&self) -> Option<&str> {
         self.lent.as_ref().map(|lent| lent.name.as_str())
     }
@@ -93,7 +93,7 @@ impl Account {
         Ok(())
     }
 
-    /// Says who keeps the account from reaching `path`.
+    /// Fails, naming the directory in the way, if the account cannot reach `path`.
     pub(super) fn check_passage(&self, path: &Path) -> anyhow::Result<()> {
         let Some(lent) = &self.lent else { return Ok(()) };
         let path = path.canonicalize().with_context(|| format!("finding {}", path.display()))?;
@@ -110,7 +110,7 @@ impl Account {
     }
 }
 
-/// The first directory on the way that a user without further groups may not pass.
+/// The first directory on the path that the user cannot enter, ignoring supplementary groups.
 fn blocked_at(path: &Path, uid: Uid, gid: Gid) -> anyhow::Result<Option<(PathBuf, u32)>> {
     let mut ancestors: Vec<&Path> = path.ancestors().collect();
     ancestors.reverse();

@@ -43,22 +43,22 @@ const DATABASE_STOP: &[(Signal, Duration)] =
 const ROLE_STOP: &[(Signal, Duration)] = &[(Signal::SIGTERM, Duration::from_secs(10))];
 const READY_POLL: Duration = Duration::from_millis(50);
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
-/// After this long without being ready it says what it waits for.
+/// If the cluster is not ready after this long, print what it is waiting for.
 const READY_PATIENCE: Duration = Duration::from_secs(20);
-/// So long a cluster that is ready waits for parts that are still on their way, such as a database
-/// that replays its log.
+/// How long a ready cluster waits for parts that are still starting, such as a database that is
+/// replaying its log.
 const STRAGGLER_PATIENCE: Duration = Duration::from_secs(5);
-/// Between two attempts to start a part: the first pause, and the longest.
+/// The initial and maximum backoff between attempts to start a part.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// All that the parts are made from.
+/// Everything needed to create the parts.
 pub(super) struct Plan {
     pub(super) dir: DataDir,
     pub(super) run_dir: PathBuf,
     pub(super) account: Account,
     pub(super) installation: Installation,
     pub(super) manifest: Manifest,
-    /// Where further ones come from.
+    /// Allocates further ports.
     pub(super) ports: Ports,
     /// The RESP and REST address of each frontend.
     pub(super) frontends: Vec<[SocketAddr; 2]>,
@@ -67,7 +67,7 @@ pub(super) struct Plan {
 }
 
 pub(super) struct Cluster {
-    /// Those of workers that were added come behind.
+    /// Workers that are added later go at the end.
     databases: RefCell<Vec<Handle>>,
     workers: RefCell<Vec<Handle>>,
     frontends: Vec<Handle>,
@@ -79,7 +79,7 @@ pub(super) struct Cluster {
     adding: tokio::sync::Mutex<()>,
 }
 
-/// What further parts are made with.
+/// Creates parts, including those added later.
 struct Maker {
     plan: Plan,
     exe: PathBuf,
@@ -106,7 +106,7 @@ impl Maker {
 }
 
 impl Cluster {
-    /// Makes the parts, starts none.
+    /// Creates the parts without starting them.
     pub(super) fn new(
         mut plan: Plan,
         hurry: &CancellationToken,
@@ -114,8 +114,8 @@ impl Cluster {
     ) -> anyhow::Result<Self> {
         let client = http::Client::with_tls("http:", plan.tls.as_ref().map(|tls| tls.client.clone()))?;
         let exe = std::env::current_exe().context("finding this program")?;
-        // Chosen once: the workers are told, and a frontend that is started again must be found
-        // there.
+        // Chosen once: workers are given these addresses, so a restarted frontend must reuse its
+        // own.
         let grpc = plan.frontends.iter().map(|_| plan.ports.internal()).collect::<anyhow::Result<_>>()?;
         let ids = plan.manifest.workers.clone();
         let psql = ids.first().map(|id| Server::new(&plan.dir, &plan.run_dir, id).psql());
@@ -142,8 +142,8 @@ impl Cluster {
         self.frontends.iter().chain(workers.iter()).chain(databases.iter()).cloned().collect()
     }
 
-    /// One more worker with a database of its own, started. The frontend hears of it by its
-    /// heartbeats and gives it its share of the ring.
+    /// Adds and starts a worker with its own database. The frontend discovers it from its
+    /// heartbeats and gives it a share of the ring.
     async fn add_worker(&self, progress: &Progress) -> anyhow::Result<String> {
         let _one_at_a_time = self.adding.lock().await;
         let (dir, installation, account, id) = {
@@ -181,12 +181,12 @@ impl Cluster {
         Some([database, worker])
     }
 
-    /// Gives a worker an empty database in place of one that is lost or damaged, which is set
-    /// aside. The ring takes the worker for a new one, and gives it its share.
+    /// Moves a worker's lost or damaged database aside and gives it an empty one. The worker joins
+    /// the ring as a new member and gets its share.
     async fn replace(&self, id: &str, progress: &Progress) -> anyhow::Result<String> {
         let _one_at_a_time = self.adding.lock().await;
         let parts = self.node(id).with_context(|| format!("there is no worker {id:?}"))?;
-        // What still works is not given up by a slip of the pen.
+        // A typo must not discard a working database.
         if parts[0].status().pid.is_some() {
             bail!(
                 "{id}-db runs: if its data is to be replaced all the same, stop it first with `tercet node stop {id}-db`"
@@ -211,7 +211,7 @@ impl Cluster {
         ))
     }
 
-    /// How a person looks into the first worker's database.
+    /// The psql command line for the first worker's database.
     pub(super) fn psql(&self) -> String {
         self.psql.clone()
     }
@@ -220,9 +220,9 @@ impl Cluster {
         self.all_parts().iter().map(|part| part.status().log).collect()
     }
 
-    /// Starts every part, a worker once its database is up, and waits until clients can read and
-    /// write. Parts that do not come up are told of, and tried again (see [`super::part`]); the
-    /// others do without them. An error: the frontend has not come up, or no worker has.
+    /// Starts all parts, each worker after its database, and waits until clients can read and
+    /// write. Parts that fail are reported and retried (see [`super::part`]) while the others
+    /// serve. Fails if the frontend or all workers fail to start.
     pub(super) async fn start(
         &self,
         news: &mut mpsc::Receiver<News>,
@@ -240,7 +240,7 @@ impl Cluster {
         }
         let mut failed = BTreeSet::new();
         let mut ready = pin!(self.wait_until_ready(&self.frontends[0], progress));
-        // Once it is ready.
+        // The deadline for stragglers, set once the cluster is ready.
         let mut patience = None;
         while patience.is_none() || !starts.is_empty() {
             tokio::select! {
@@ -260,7 +260,7 @@ impl Cluster {
                 }
                 Some(outcome) = starts.join_next() => {
                     let texts: Vec<String> = outcome.context("starting a part")?;
-                    // Only what is out of the ordinary is worth a line.
+                    // Print only the unusual starts.
                     texts.iter().filter(|text| text.contains('(')).for_each(|text| progress.say(text));
                     if starts.is_empty() && patience.is_none() {
                         progress.step("waiting until every key has a quorum");
@@ -270,7 +270,7 @@ impl Cluster {
                     patience = Some(tokio::time::Instant::now() + STRAGGLER_PATIENCE);
                 }
                 () = until(patience) => {
-                    // They go on without anybody waiting for them.
+                    // The remaining starts continue in the background.
                     starts.detach_all();
                 }
             }
@@ -285,8 +285,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// What the frontend says of the ring; `None`: it does not answer, or does not know the ring.
-    /// Who is drained is kept in mind, so that he may be missing at the next start.
+    /// Fetches the cluster status; `None` if the frontend does not answer or does not know the
+    /// ring. Records drained workers, so that the next start does not need them.
     pub(super) async fn look(&self, progress: &Progress) -> Option<ClusterStatus> {
         let frontend = self.frontends.iter().map(Handle::status).find(|frontend| frontend.pid.is_some())?;
         let (url, password) = (frontend.address + "/admin/status", self.dir.password());
@@ -327,7 +327,7 @@ impl Cluster {
         }
     }
 
-    /// Clients' door first, data last.
+    /// Stops the frontends first and the databases last.
     pub(super) async fn stop(&self, progress: &Progress) {
         let (databases, workers) = (self.databases.borrow().clone(), self.workers.borrow().clone());
         for group in [self.frontends.clone(), workers, databases] {
@@ -346,8 +346,8 @@ impl Cluster {
     }
 }
 
-/// Starts a worker's database, and the worker as soon as that runs. Returns once it is clear what
-/// becomes of it; the texts of what runs.
+/// Starts a worker's database, then the worker as soon as the database runs. Returns once the first
+/// outcome is known, with a message for each part that is running.
 async fn start_node(database: Handle, worker: Handle) -> Vec<String> {
     let first = database.act(Action::Start).await;
     let before = worker.status();
@@ -356,9 +356,9 @@ async fn start_node(database: Handle, worker: Handle) -> Vec<String> {
         Err(_) => {
             tokio::task::spawn_local(async move {
                 database.until_it_runs().await;
-                // Unless somebody has decided something else about it meanwhile.
+                // Skip it if the user has started or stopped the worker meanwhile.
                 if worker.status().since == before.since {
-                    // A failure is told by the part.
+                    // The part reports its own failure.
                     let _ = worker.act(Action::Start).await;
                 }
             });
@@ -379,7 +379,7 @@ async fn until(moment: Option<tokio::time::Instant>) {
     }
 }
 
-/// Whether the ring tells of a drained worker, or of one that stays after all.
+/// Updates the manifest's drained workers from the ring. Returns whether anything changed.
 fn note_drained(manifest: &mut Manifest, status: &ClusterStatus) -> bool {
     let mut news = false;
     for worker in &status.workers {
@@ -503,8 +503,7 @@ fn flag(key: &str, value: impl std::fmt::Display) -> String {
     format!("--{key}={value}")
 }
 
-/// A part that is this program itself. Settings that are not flags here reach it through its
-/// TERCET_… variables.
+/// A part that runs this same binary. It inherits any other settings from TERCET_… variables.
 fn role(
     plan: &Plan,
     exe: &std::path::Path,

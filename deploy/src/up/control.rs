@@ -19,9 +19,9 @@ use super::part::{Action, Handle, PartStatus};
 const REQUEST_BYTES_MAX: u64 = 4 * 1024;
 const ANSWER_BYTES_MAX: u64 = 1024 * 1024;
 const CONNECTIONS_MAX: usize = 16;
-/// A caller says what it wants at once.
+/// Callers send their request right after connecting.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
-/// The slowest action is a database's start after a crash (five minutes), then its end.
+/// Covers the slowest action: starting a database after a crash (five minutes), then stopping it.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(400);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,13 +32,13 @@ pub(crate) enum Request {
         action: Action,
         id: String,
     },
-    /// One more worker with a database.
+    /// Add a worker and its database.
     Add,
     /// An empty database for a worker whose own is lost or damaged.
     Replace {
         id: String,
     },
-    /// To look at the ring at once: a worker has been drained, or is to stay.
+    /// Poll the ring now, because a worker was drained or its drain was cancelled.
     Look,
 }
 
@@ -52,13 +52,13 @@ pub(crate) enum Answer {
 
 pub(super) type LocalBoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
-/// What the socket's callers may ask for. Outcomes are sentences either way.
+/// The operations that the control socket offers. Results and errors are messages for the user.
 pub(super) trait Supervised: 'static {
     fn parts(&self) -> Vec<Handle>;
     fn add_worker(&self) -> LocalBoxFuture<'_, Result<String, String>>;
     fn replace<'a>(&'a self, worker: &'a str) -> LocalBoxFuture<'a, Result<String, String>>;
     fn look(&self) -> LocalBoxFuture<'_, ()>;
-    /// Tells the supervisor's own terminal what was done.
+    /// Prints what was done on the supervisor's terminal.
     fn said(&self, text: &str);
 }
 
@@ -70,8 +70,8 @@ pub(super) fn listen(path: &Path) -> anyhow::Result<UnixListener> {
         }
         _ => {}
     }
-    // Not chmod afterwards: between the two others could connect. Nothing else runs that creates
-    // files.
+    // Use the umask, since others could connect between a bind and a chmod. Nothing else creates
+    // files at this point.
     let before = nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o177));
     let listener = UnixListener::bind(path);
     nix::sys::stat::umask(before);
@@ -85,8 +85,7 @@ pub(super) async fn serve(listener: UnixListener, cluster: Rc<impl Supervised>) 
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                // Out of file descriptors, most likely: nothing gets better by trying again at
-                // once.
+                // Probably out of file descriptors, so an immediate retry would not help.
                 tracing::warn!(%error, "accepting on the control socket failed");
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 continue;
@@ -108,7 +107,7 @@ async fn converse(mut stream: UnixStream, cluster: &impl Supervised) -> anyhow::
     let mut reader = tokio::io::BufReader::new(read.take(REQUEST_BYTES_MAX));
     tokio::time::timeout(REQUEST_DEADLINE, reader.read_line(&mut line)).await??;
     if line.is_empty() {
-        // Only looked whether somebody is here.
+        // The caller only checked that the supervisor is running.
         return Ok(());
     }
     let answer = match serde_json::from_str(&line) {

@@ -14,10 +14,9 @@
 //!      run/            sockets, unless the path does not do for one
 //! ```
 //!
-//! **Whatever a run was doing when it was killed, the next one goes on from there.** A file is
-//! replaced whole: what takes its place is written beside it first. What is left of that is removed
-//! by the next run, once it has the lock. A directory that was in use once is ours, whatever else
-//! somebody has put there.
+//! **A run may be killed at any point, and the next one recovers.** Files are replaced atomically
+//! through a temporary file next to them. The next run removes leftover temporary files once it
+//! holds the lock. A directory that we have used before is accepted even if it holds foreign files.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -35,12 +34,12 @@ use super::account::create_dir;
 
 /// Raised when an older `tercet` could not read the directory any more.
 const FORMAT: u32 = 2;
-/// Told how many workers there were, which are w1 to that number.
+/// The old format, which stored only a worker count. The workers are w1 up to that number.
 const FORMAT_NUMBERED: u32 = 1;
 pub(crate) const WORKERS_DEFAULT: u16 = 4;
 const SECRET_CHARS: usize = 43; // 256 bits
 const FILE_BYTES_MAX: u64 = 64 * 1024;
-/// All that we put there, beside what [`DataDir::write`] has not finished.
+/// Every entry that we create, except the temporary files of [`DataDir::write`].
 const ENTRIES: &[&str] = &[
     "tercet.json",
     "lock",
@@ -53,7 +52,7 @@ const ENTRIES: &[&str] = &[
     "logs",
     "run",
 ];
-/// Behind the name of a file that is being written.
+/// The suffix of a file that is being written.
 const UNFINISHED: &str = ".new";
 /// Between a worker's name and the time at which its database was set aside.
 const SET_ASIDE: &str = ".set-aside-";
@@ -64,20 +63,20 @@ pub(crate) struct DataDir {
     root: PathBuf,
 }
 
-/// What the directory is.
+/// Describes the cluster in the directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     format: u32,
-    /// Those to start. Each has its database here.
+    /// The workers to start. Each has its database here.
     pub(crate) workers: Vec<String>,
-    /// Those that have handed over what they held. Their databases may be here still.
+    /// Workers that have handed over their partitions. Their databases may still be here.
     pub(crate) drained: Vec<String>,
     pub(super) postgres_major: u32,
     pub(crate) cluster_id: String,
 }
 
 impl Manifest {
-    /// Of a new cluster.
+    /// The manifest of a new cluster.
     pub(super) fn new(workers: Vec<String>, postgres_major: u32) -> Self {
         let random = Alphanumeric.sample_string(&mut rand::rng(), 12);
         let cluster_id = format!("local-{random}");
@@ -91,12 +90,12 @@ impl Manifest {
         format!("w{}", last.unwrap_or_default().saturating_add(1))
     }
 
-    /// A worker holds nothing any more. Whether that is news.
+    /// Marks a worker as drained. Returns whether the manifest changed.
     pub(super) fn drained(&mut self, id: &str) -> bool {
         Self::moved(&mut self.workers, &mut self.drained, id)
     }
 
-    /// A worker that was drained stays after all. Whether that is news.
+    /// Marks a drained worker as in use again. Returns whether the manifest changed.
     pub(super) fn stays(&mut self, id: &str) -> bool {
         Self::moved(&mut self.drained, &mut self.workers, id)
     }
@@ -104,7 +103,7 @@ impl Manifest {
     fn moved(from: &mut Vec<String>, to: &mut Vec<String>, id: &str) -> bool {
         let Some(at) = from.iter().position(|known| known == id) else { return false };
         to.push(from.remove(at));
-        // w10 comes behind w9.
+        // Sort w10 after w9.
         to.sort_by(|a, b| (a.len(), a).cmp(&(b.len(), b)));
         true
     }
@@ -125,7 +124,7 @@ fn answers(address: SocketAddr) -> std::io::Result<()> {
     stream.peek(&mut [0]).map(drop)
 }
 
-/// How to reach the `tercet up` that runs on it.
+/// How to reach the `tercet up` that is using the directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Running {
     pub(crate) pid: i32,
@@ -140,7 +139,7 @@ pub(crate) struct Running {
     pub(crate) tls: Option<tercet_tls::Files>,
 }
 
-/// The right to use the directory; given back when dropped or when the process ends.
+/// An exclusive lock on the directory, released on drop or when the process exits.
 #[derive(Debug)]
 pub(super) struct Lock {
     _file: Flock<File>,
@@ -157,7 +156,7 @@ impl DataDir {
         Ok(Self { root })
     }
 
-    /// The named directory, or the user's own.
+    /// The given directory, or the user's default one.
     pub(crate) fn locate(explicit: Option<&Path>) -> anyhow::Result<Self> {
         match explicit {
             Some(root) => Self::at(root),
@@ -212,8 +211,8 @@ impl DataDir {
         read_text(&self.password_file()).ok()
     }
 
-    /// The `tercet up` that runs on this directory: it answers on its socket. A process id would
-    /// not do, since those are used again, and a killed process may linger as a zombie.
+    /// The `tercet up` that is using this directory, if it answers on its socket. Checking the pid
+    /// is not enough: pids are reused, and a killed process may linger as a zombie.
     pub(crate) fn running(&self) -> Option<Running> {
         let mut run =
             self.last_run().filter(|run| std::os::unix::net::UnixStream::connect(&run.control).is_ok())?;
@@ -226,7 +225,7 @@ impl DataDir {
         Some(run)
     }
 
-    /// What an earlier run left, alive or not.
+    /// The record of the latest run, whether or not it is still alive.
     pub(super) fn last_run(&self) -> Option<Running> {
         serde_json::from_str(&read_text(&self.root.join("running.json")).ok()?).ok()
     }
@@ -239,9 +238,9 @@ impl DataDir {
         let _ = std::fs::remove_file(self.root.join("running.json"));
     }
 
-    /// Refuses a directory that somebody else uses for something.
+    /// Refuses a directory that is used for something else.
     pub(super) fn check_that_it_is_ours(&self) -> anyhow::Result<()> {
-        // The lock is made last of what a first run makes before it begins.
+        // The lock file is the last thing that a first run creates while setting up.
         let was_in_use = self.root.join("lock").is_file() && self.databases().is_dir();
         if was_in_use || !self.root.exists() {
             return Ok(());
@@ -260,7 +259,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Creates the directory if need be and takes it; refuses one that is not ours or is in use.
+    /// Creates the directory if needed and locks it. Fails if it is not ours or is in use.
     pub(super) fn take(&self, mode: u32) -> anyhow::Result<Lock> {
         self.check_that_it_is_ours()?;
         create_dir(&self.root, mode)?;
@@ -295,8 +294,8 @@ impl DataDir {
         }
     }
 
-    /// Removes what [`Self::write`] had not finished when a run was killed. Only we write into
-    /// these directories.
+    /// Removes the temporary files that a killed run left in [`Self::write`]. Nothing else writes
+    /// to these directories.
     fn clear_unfinished(&self) -> anyhow::Result<()> {
         for dir in [&self.root, &self.root.join("secrets"), &self.config()] {
             for entry in std::fs::read_dir(dir).with_context(|| format!("reading {}", dir.display()))? {
@@ -310,7 +309,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// What the directory is; `None`: not in use yet.
+    /// Reads the manifest; `None` if the directory is not initialised yet.
     pub(super) fn manifest(&self) -> anyhow::Result<Option<Manifest>> {
         let path = self.root.join("tercet.json");
         let text = match read_text(&path) {
@@ -348,14 +347,14 @@ impl DataDir {
         manifest.map(Some).with_context(|| format!("reading {}", path.display()))
     }
 
-    /// Says durably what the directory is. Before the first time it is not in use: its databases
-    /// may be incomplete.
+    /// Writes the manifest durably. Until the first call the directory counts as uninitialised, and
+    /// its databases may be incomplete.
     pub(super) fn set_manifest(&self, manifest: &Manifest) -> anyhow::Result<()> {
         self.write("tercet.json", &serde_json::to_vec_pretty(manifest)?, 0o644)
     }
 
-    /// The workers to start: those that the directory has. `tercet node add` makes them more,
-    /// `tercet drain` fewer.
+    /// The workers to start. An existing directory keeps its own, which only `tercet node add` and
+    /// `tercet drain` change.
     pub(super) fn agree_on_workers(
         &self,
         manifest: Option<&Manifest>,
@@ -388,7 +387,7 @@ impl DataDir {
         }
     }
 
-    /// Draws the secret that the parts share, once.
+    /// Generates the cluster secret unless it exists.
     pub(super) fn ensure_cluster_secret(&self) -> anyhow::Result<()> {
         if read_text(&self.cluster_secret_file()).is_ok_and(|secret| !secret.trim().is_empty()) {
             return Ok(());
@@ -397,13 +396,13 @@ impl DataDir {
         self.write("secrets/cluster-secret", secret.as_bytes(), 0o600)
     }
 
-    /// Replaces a file of ours: whole or not at all, durably. Only for who has taken the directory:
-    /// the next to write the same file writes over what one left that was killed.
+    /// Replaces a file atomically and durably. The caller must hold the lock, because every write
+    /// of a file reuses the same temporary name.
     pub(super) fn write(&self, name: &str, content: &[u8], mode: u32) -> anyhow::Result<()> {
         let path = self.root.join(name);
         let unfinished = self.root.join(format!("{name}{UNFINISHED}"));
         let inner = || -> std::io::Result<()> {
-            // Closed before the first byte is in it, whatever mode the one that was left has.
+            // Restrict the permissions before writing: a leftover file may have any mode.
             let mut file =
                 File::options().create(true).truncate(true).write(true).mode(0o600).open(&unfinished)?;
             file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
@@ -416,8 +415,8 @@ impl DataDir {
         inner().with_context(|| format!("writing {}", path.display()))
     }
 
-    /// Moves the database of a worker out of the way, under a name that says when. Where it is
-    /// then; `None`: there was none.
+    /// Renames a worker's database to a timestamped name. Returns the new path, or `None` if there
+    /// was no database.
     pub(super) fn set_aside(&self, worker: &str) -> anyhow::Result<Option<PathBuf>> {
         let database = self.databases().join(worker);
         if !database.exists() {
@@ -436,16 +435,15 @@ impl DataDir {
     }
 }
 
-/// Whether a file has the name of one that is being written. Before they were named for what they
-/// become, they had names like `.tmpqniPk6`.
+/// Whether this is one of our temporary files. Older versions used random names like `.tmpqniPk6`.
 fn is_unfinished(name: &str) -> bool {
     let is_drawn = |rest: &str| rest.len() == 6 && rest.bytes().all(|byte| byte.is_ascii_alphanumeric());
     name.strip_suffix(UNFINISHED).is_some_and(|of| !of.is_empty())
         || name.strip_prefix(".tmp").is_some_and(is_drawn)
 }
 
-/// The time as part of a name, as in `2026-12-19T23.51.09Z`: the colons of ISO 8601 would need
-/// quoting here and there.
+/// A timestamp for file names, such as `2026-12-19T23.51.09Z`. It avoids ISO 8601's colons, which
+/// some tools need quoted.
 fn now() -> String {
     let now = OffsetDateTime::now_utc();
     let ((year, month, day), (hour, minute, second)) = (now.to_calendar_date(), now.to_hms());
@@ -506,7 +504,8 @@ mod tests {
         assert_eq!(std::fs::read_dir(dir.root()).unwrap().count(), 1);
     }
 
-    /// Killed while it wrote any of its files, and after somebody has left something there.
+    /// The run was killed while writing each of its files, and the directory also holds foreign
+    /// ones.
     #[test]
     fn what_a_killed_run_left_is_cleared_and_what_others_left_is_not() {
         let (_temp, dir) = dir();

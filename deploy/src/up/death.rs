@@ -16,11 +16,10 @@ use tokio::process::Command;
 pub(super) fn with_parent(command: &mut Command, signal: Signal) {
     let parent = nix::unistd::getpid();
     let request = move || {
-        // Shells start background jobs with SIGQUIT ignored, and a PostgreSQL that has not set its
-        // handler yet would lose the one signal that it gets. Nobody can ignore SIGKILL, nor ask
-        // for its default.
+        // Shells start background jobs with SIGQUIT ignored, so a PostgreSQL that has not installed
+        // its handler yet would miss its only signal. SIGKILL can be neither ignored nor reset.
         if signal != Signal::SIGKILL {
-            // SAFETY: the default action is no function that could be called at a bad time.
+            // SAFETY: the default action installs no handler that could run at an unsafe time.
             unsafe { nix::sys::signal::signal(signal, SigHandler::SigDfl)? };
         }
         nix::sys::prctl::set_pdeathsig(signal)?;

@@ -9,8 +9,7 @@ use std::path::Path;
 const BYTES_MAX: u64 = 16 * 1024 * 1024;
 const TAIL_BYTES: u64 = 8 * 1024;
 
-/// Opens a log for appending, so that truncating it (see [`bound`]) makes its writers go on at the
-/// start.
+/// Opens a log in append mode, so that writers continue at the start after [`bound`] truncates it.
 pub(super) fn open(path: &Path) -> std::io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
@@ -45,8 +44,8 @@ pub(super) fn tail(path: &Path, lines: usize) -> Vec<String> {
     all[all.len().saturating_sub(lines)..].iter().map(|line| (*line).to_owned()).collect()
 }
 
-/// Why a part ended, by its last lines: the first that PostgreSQL calls fatal, or else the last
-/// that says anything.
+/// Picks the log line that best explains an exit: PostgreSQL's first fatal one, or else the last
+/// non-empty one.
 pub(super) fn reason(tail: &[String]) -> Option<String> {
     let fatal = |line: &String| {
         let (_, why) = ["PANIC:", "FATAL:"].iter().find_map(|mark| line.split_once(mark))?;

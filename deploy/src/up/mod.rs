@@ -6,9 +6,8 @@
 //!            └─ frontend …       tercet frontend
 //! ```
 //!
-//! Everything runs on the main thread: one small event loop with a task per part. That is not only
-//! simple, it is needed: the kernel ends a child when the *thread* that spawned it ends (see
-//! [`death`]).
+//! Everything runs on the main thread, in one event loop with a task per part. This is required,
+//! because the kernel signals a child when the *thread* that spawned it exits (see [`death`]).
 //!
 //! Children are process groups of their own, so Ctrl-C on the terminal reaches the supervisor
 //! alone, which then stops frontend, workers and databases in that order, each with a deadline. A
@@ -56,18 +55,18 @@ use crate::cli::{PasswordArgs, UpArgs};
 use crate::progress::Progress;
 use crate::signals;
 
-/// News of parts that may wait to be printed.
+/// The capacity of the queue of part events to print.
 const NEWS: usize = 64;
-/// How often log files are looked at.
+/// How often the sizes of log files are checked.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
-/// How often the frontend is asked what the ring does.
+/// How often the frontend is polled for the ring's status.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a run that was killed may take to let go of the clients' ports.
 const PORTS_PATIENCE: Duration = Duration::from_secs(3);
 const PORTS_POLL: Duration = Duration::from_millis(20);
 
-/// Runs a cluster until SIGINT, SIGTERM or SIGHUP. What `nohup` has had ignored stays so.
+/// Runs a cluster until SIGINT, SIGTERM or SIGHUP. A signal that `nohup` ignores stays ignored.
 pub(crate) fn run(args: UpArgs) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let local = tokio::task::LocalSet::new();
@@ -77,7 +76,7 @@ pub(crate) fn run(args: UpArgs) -> anyhow::Result<ExitCode> {
     result.map(|()| ExitCode::SUCCESS)
 }
 
-/// First signal: stop in order. Second: at once.
+/// The first signal starts a graceful shutdown, and the second forces it.
 #[derive(Clone, Debug, Default)]
 struct Interrupt {
     stop: CancellationToken,
@@ -108,7 +107,7 @@ async fn up(args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
     let interrupt = Interrupt::default();
     interrupt.watch()?;
 
-    // Everything that can be refused is refused before anything is started.
+    // Validate everything before starting anything.
     let password = args.password.read()?;
     if args.resp == args.rest && args.resp.port() != 0 {
         bail!("--resp and --rest are both {}: RESP and REST need a port each", args.resp);
@@ -202,7 +201,7 @@ async fn up(args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
     started
 }
 
-/// The parts of a run that was killed end by themselves, a moment later.
+/// Waits for the parts of a killed run, which exit by themselves a moment after it.
 async fn outlast_a_killed_run(dir: &DataDir, addresses: [SocketAddr; 2]) {
     let was_killed = dir.last_run().is_some() && dir.running().is_none();
     let is_taken = |address: &SocketAddr| {
@@ -215,7 +214,7 @@ async fn outlast_a_killed_run(dir: &DataDir, addresses: [SocketAddr; 2]) {
     }
 }
 
-/// Finds PostgreSQL and makes what databases are missing.
+/// Finds PostgreSQL and creates the missing databases.
 async fn prepare(
     args: &UpArgs,
     dir: &DataDir,
@@ -229,12 +228,12 @@ async fn prepare(
     }
     let mut missing = create::missing(dir, workers)?;
     let existing = workers.iter().filter(|id| !missing.contains(id));
-    // One that cannot be read is damaged, and there are others.
+    // Skip unreadable databases: they are damaged, and any other gives the version.
     let major = existing.clone().find_map(|id| create::major_of(&dir.databases().join(id)).ok());
     let major = major.or(manifest.as_ref().map(|manifest| manifest.postgres_major));
     if manifest.is_some() {
-        // What a directory in use lacks is lost. The others do without it until somebody puts it
-        // back, or wants an empty one in its place: `tercet node replace`.
+        // In an initialised directory, a missing database is lost. The cluster runs without it
+        // until the user restores it or asks for an empty one with `tercet node replace`.
         missing.clear();
     }
     let installation = installation(args.postgres_bin.as_deref(), &dir.programs(), major, progress).await?;
@@ -258,7 +257,7 @@ async fn prepare(
     Ok((installation, manifest))
 }
 
-/// PostgreSQL on the machine, or else fetched.
+/// Finds PostgreSQL on this machine, or downloads it.
 async fn installation(
     explicit: Option<&Path>,
     programs: &Path,
@@ -277,7 +276,7 @@ async fn installation(
     }
 }
 
-/// Until somebody wants it to end. What parts do by themselves is told.
+/// Reports events from the parts until a shutdown is requested.
 async fn watch_over(
     cluster: &Cluster,
     interrupt: &Interrupt,
@@ -307,8 +306,7 @@ async fn watch_over(
     }
 }
 
-/// Tells of a ring change: when it begins, how far it is where that can be shown, and when it is
-/// over.
+/// Prints the start and end of a ring change, and on a terminal its progress.
 fn show_change(change: Option<ChangeStatus>, shown: &mut Option<String>, progress: &Progress) {
     match (change, shown.take()) {
         (Some(change), before) => {
@@ -363,8 +361,8 @@ impl Call {
     }
 }
 
-/// Where sockets are: in the data directory, or in a private directory under /tmp if its path does
-/// not do.
+/// The socket directory: inside the data directory, or a private one under /tmp if that path is
+/// unusable for sockets.
 #[derive(Debug)]
 struct RunDir {
     path: PathBuf,
@@ -374,7 +372,7 @@ struct RunDir {
 
 impl RunDir {
     fn choose(dir: &DataDir, account: &Account, workers: &[String]) -> anyhow::Result<Self> {
-        // A run that was killed could not remove its own.
+        // Remove the socket directory of a killed run.
         if let Some(last) = dir.last_run().filter(|last| last.run_dir != dir.run_dir()) {
             let ours = last.run_dir.parent() == Some(Path::new("/tmp"))
                 && last

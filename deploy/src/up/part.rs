@@ -8,9 +8,8 @@
 //!       exited, killed ◀────  exited
 //! ```
 //!
-//! A part that did not start, or that gave up or crashed, is started again after pauses that grow,
-//! until it runs or somebody stops or kills it. One that was ended with `tercet node` or SIGTERM
-//! stays so.
+//! A part that fails to start, exits with an error or crashes is restarted with backoff, until it
+//! runs or the user stops or kills it. A part stopped with `tercet node` or SIGTERM stays stopped.
 //!
 //! The task owns the child. Others ask it through a bounded channel, one action after the other,
 //! and read its state from a watch. All tasks run on the main thread, from which every child is
@@ -32,13 +31,13 @@ use super::logs;
 use super::postgres::postmaster::{self, Place};
 use crate::http;
 
-/// Actions that may wait for a part.
+/// The capacity of a part's action queue.
 const QUEUE: usize = 8;
 const POLL: Duration = Duration::from_millis(20);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A part that has run for so long had overcome what went wrong before.
+/// A part that has run this long counts as recovered from earlier failures.
 const SETTLED: Duration = Duration::from_secs(60);
-/// How much of its log explains why a part ended.
+/// How many log lines to show when a part exits.
 const TAIL_LINES: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,7 +66,7 @@ pub(crate) enum State {
     Stopping,
     Stopped,
     Killed,
-    /// By itself.
+    /// Exited without being asked to.
     Exited,
 }
 
@@ -110,7 +109,7 @@ impl PartStatus {
         now_ms().saturating_sub(self.since)
     }
 
-    /// Its state, and what is behind it, for people.
+    /// The state and its cause, for display.
     pub(crate) fn told(&self) -> String {
         let mut text = self.state.name().to_owned();
         if let Some(detail) = &self.detail {
@@ -142,12 +141,12 @@ pub(crate) enum Action {
     Kill,
 }
 
-/// How a part shows that it runs.
+/// How to tell that a part is running.
 #[derive(Clone, Debug)]
 pub(super) enum Probe {
     /// `postmaster.pid` says so.
     Database(Place),
-    /// Anything answers there.
+    /// The URL gives any HTTP response.
     Http(http::Client, String),
 }
 
@@ -169,19 +168,19 @@ pub(super) struct Spec {
     /// The command; its output goes to the log.
     pub(super) command: Box<dyn Fn() -> Command>,
     pub(super) probe: Probe,
-    /// A start that shows nothing for so long has failed.
+    /// A start fails if the probe has not succeeded within this time.
     pub(super) start_deadline: Duration,
-    /// Signals of an orderly end, each with the time that it gets; then comes SIGKILL.
+    /// The signals of a graceful shutdown, each with its timeout. SIGKILL follows the last.
     pub(super) stop: &'static [(Signal, Duration)],
-    /// Between attempts to start it.
+    /// The backoff between start attempts.
     pub(super) pauses: BackoffPolicy,
 }
 
-/// Something that nobody asked for.
+/// A state change that the user did not request.
 #[derive(Debug)]
 pub(super) enum News {
     Failed(Failure),
-    /// It runs, after attempts that failed.
+    /// The part is running after failed attempts.
     Recovered {
         id: String,
         text: String,
@@ -195,9 +194,9 @@ pub(super) struct Failure {
     pub(super) kind: Kind,
     pub(super) how: String,
     pub(super) log: PathBuf,
-    /// The end of what it said; empty: it did not come to say anything.
+    /// The end of its log; empty if it logged nothing.
     pub(super) tail: Vec<String>,
-    /// It is started again, and again.
+    /// Whether the supervisor keeps restarting it.
     pub(super) goes_on: bool,
 }
 
@@ -214,18 +213,18 @@ impl Failure {
     }
 }
 
-/// What went wrong with a part lately.
+/// A part's recent failures.
 #[derive(Debug)]
 struct Trouble {
-    /// Before the next attempts.
+    /// The backoff for the next attempts.
     pauses: Backoff,
-    /// The last failure as it was told; empty: it has run since.
+    /// The last failure reported; empty if the part has run since.
     told: String,
 }
 
 type Reply = oneshot::Sender<Result<String, String>>;
 
-/// The way to a part's task.
+/// A handle to a part's task.
 #[derive(Clone, Debug)]
 pub(super) struct Handle {
     id: String,
@@ -264,14 +263,14 @@ impl Handle {
         self.status.borrow().clone()
     }
 
-    /// Waits until it runs, perhaps in vain.
+    /// Waits until the part runs, which may be never.
     pub(super) async fn until_it_runs(&self) {
         let mut status = self.status.clone();
-        // An error: nobody looks after it any longer, and nobody will wait for long.
+        // An error means that the part's task has ended, so the caller is about to end too.
         let _ = status.wait_for(|status| status.state == State::Running).await;
     }
 
-    /// Has the task act and waits for the outcome: a sentence either way.
+    /// Runs an action on the part's task. The result and the error are messages for the user.
     pub(super) async fn act(&self, action: Action) -> Result<String, String> {
         let (reply, outcome) = oneshot::channel();
         let ended = || format!("{} is no longer looked after", self.id);
@@ -283,7 +282,7 @@ impl Handle {
 struct Process {
     child: Child,
     pid: u32,
-    /// Its end tells a role that the supervisor is gone; never written to.
+    /// Never written to. EOF on this pipe tells the child that the supervisor is gone.
     _stdin: Option<ChildStdin>,
 }
 
@@ -339,13 +338,14 @@ impl Part {
         }
     }
 
-    /// A full queue means that nobody reads any more; the state says it too.
+    /// Drops the event if the queue is full: nobody is reading, and the part's state shows it
+    /// anyway.
     fn tell(&self, news: News) {
         let _ = self.news.try_send(news);
     }
 
-    /// It has no process. `spoke`: it had one, whose last words are in the log. Told only if it is
-    /// another story than last time.
+    /// Records that the part has failed and has no process. `spoke` means that a process ran and
+    /// wrote to the log. The failure is reported only if it differs from the previous one.
     fn failed(&mut self, how: String, spoke: bool, goes_on: bool) -> Failure {
         let tail = if spoke { logs::tail(&self.spec.log, TAIL_LINES) } else { Vec::new() };
         let detail = logs::reason(&tail).map_or_else(|| how.clone(), |reason| format!("{how}: {reason}"));
@@ -406,8 +406,7 @@ impl Part {
             }
             Err(why) => {
                 let spoke = self.process.is_some();
-                // It either exited or says nothing; in both cases what is left of it must not
-                // linger.
+                // It has exited or does not respond. Either way, kill any remaining processes.
                 self.end_at_once().await;
                 let goes_on = !self.hurry.is_cancelled();
                 Err(self.failed(format!("did not start: {why}"), spoke, goes_on).told())
@@ -415,7 +414,7 @@ impl Part {
         }
     }
 
-    /// The error says why it does not run.
+    /// Tries once to start the part.
     async fn attempt(&mut self) -> Result<String, String> {
         let noted = match &self.spec.probe {
             Probe::Database(place) => {
@@ -442,7 +441,7 @@ impl Part {
         Ok(pid)
     }
 
-    /// Until the probe answers; the error says why it will not.
+    /// Waits until the probe succeeds, or returns why it will not.
     async fn wait_until_running(&mut self, pid: u32) -> Result<(), String> {
         let Some(process) = &mut self.process else { return Err("it has no process".to_owned()) };
         let probe = async {
@@ -508,7 +507,7 @@ impl Part {
         Ok(format!("{id} killed (process {pid})"))
     }
 
-    /// SIGKILL, and until nothing is left.
+    /// Sends SIGKILL and waits until all of the part's processes are gone.
     async fn end_at_once(&mut self) {
         let Some(mut process) = self.process.take() else { return };
         match &self.spec.probe {
@@ -527,15 +526,15 @@ impl Part {
     }
 }
 
-/// To a child that has not been waited for: its process id cannot be another's yet.
+/// The child must not have been reaped yet, so that its pid cannot have been reused.
 fn send(pid: u32, signal: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().filter(|pid| *pid > 1) {
         let _ = kill(Pid::from_raw(pid), signal);
     }
 }
 
-/// Whether it has given up or crashed. SIGKILL counts, because the kernel sends it when memory runs
-/// out.
+/// Whether the process exited with an error or crashed. SIGKILL counts, because the OOM killer
+/// sends it.
 fn has_failed(exit: ExitStatus) -> bool {
     use std::os::unix::process::ExitStatusExt;
     const CRASHES: [Signal; 6] =
@@ -567,7 +566,7 @@ mod tests {
 
     const STOP: &[(Signal, Duration)] = &[(Signal::SIGTERM, Duration::from_secs(60))];
 
-    /// Says that it runs the way PostgreSQL does, then does `then`.
+    /// A script that reports readiness as PostgreSQL does, then runs `then`.
     fn running(then: &str) -> String {
         format!("printf '%s\\n\\n\\n\\n\\n\\n\\nready\\n' $$ > postmaster.pid; {then}")
     }
@@ -660,7 +659,7 @@ mod tests {
         with(&script, async |part, _, mut news| {
             assert!(part.act(Action::Start).await.is_err());
             assert!(matches!(news.recv().await, Some(News::Failed(Failure { goes_on: true, .. }))));
-            // What failed for the same reason is not told again.
+            // A repeat of the same failure is not reported.
             assert!(
                 matches!(news.recv().await, Some(News::Recovered { text, .. }) if text.contains("runs as"))
             );

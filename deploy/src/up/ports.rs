@@ -1,4 +1,4 @@
-//! Ports: are the clients' free, and which may the parts use among themselves.
+//! Checks that the client ports are free, and allocates the internal ones.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
@@ -7,27 +7,26 @@ use anyhow::{Context, bail};
 use rand::RngExt;
 use tokio::net::TcpSocket;
 
-/// Below the range from which Linux (32768) and others (49152) take the ports of outgoing
-/// connections: a port chosen here is not taken by one of them while the part that it is for is not
-/// running.
+/// Below the ephemeral port range (from 32768 on Linux, 49152 elsewhere), so that an outgoing
+/// connection cannot take a part's port while the part is down.
 const CHOSEN: std::ops::RangeInclusive<u16> = 20_000..=32_000;
 const ATTEMPTS: usize = 200;
 
-/// Chooses ports, and keeps them as long as it lives.
+/// Allocates ports, and reserves them until it is dropped.
 ///
-/// A part listens on its port seconds after it was chosen, and again whenever it is started again;
-/// meanwhile another cluster that starts on this machine must not choose it too. So the supervisor
-/// keeps a socket bound to it that never listens and, once it is bound, allows reuse. Linux then
-/// lets the part, which allows reuse as well, listen there, but refuses the port to whoever looks
-/// for a free one. Elsewhere reuse means something else, and ports are not kept.
+/// A part binds its port seconds after allocation, and again on every restart. Another cluster on
+/// this machine must not pick the port in between. So the supervisor binds a socket to it, then
+/// sets `SO_REUSEADDR`, and never listens. Linux lets the part, which also sets that option, listen
+/// there, while a search for a free port finds it taken. On other systems the option works
+/// differently, and ports are not reserved.
 #[derive(Debug, Default)]
 pub(super) struct Ports {
     kept: Vec<TcpSocket>,
 }
 
 impl Ports {
-    /// The address that clients will connect to: port 0 becomes a free port, a taken one an
-    /// explanation.
+    /// Resolves a client address. Port 0 becomes a free port, and a port in use is an error with
+    /// advice.
     pub(super) fn for_clients(&mut self, address: SocketAddr, flag: &str) -> anyhow::Result<SocketAddr> {
         if address.port() == 0 {
             return self.free(address.ip());

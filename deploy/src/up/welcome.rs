@@ -7,7 +7,7 @@ use std::time::Duration;
 
 const WIDTH: usize = 78;
 
-/// How the user calls us about this cluster.
+/// How the user invokes `tercet` for this cluster.
 #[derive(Debug)]
 pub(super) struct Call {
     pub(super) program: String,
@@ -25,7 +25,7 @@ fn ready_line(took: Duration, resp: SocketAddr, rest: SocketAddr, data_dir: &Pat
     format!("ready in={:.1}s resp={resp} rest={rest} data-dir={}", took.as_secs_f64(), data_dir.display())
 }
 
-/// Lines to copy. Rules above and below but none at the sides, which would be copied as well.
+/// Commands for the user to copy. The box has no side borders, which would be copied with them.
 pub(super) fn welcome(
     resp: SocketAddr,
     rest: SocketAddr,
@@ -111,7 +111,7 @@ pub(super) fn call(invoked_as: Option<&str>, exe: &Path, cwd: Option<&Path>) -> 
     }
 }
 
-/// For a POSIX shell.
+/// Quotes for a POSIX shell.
 pub(super) fn quote(text: &str) -> String {
     let plain = |c: char| c.is_alphanumeric() || "/._-+:@%,=".contains(c);
     if !text.is_empty() && text.chars().all(plain) {

@@ -34,8 +34,8 @@ pub(in crate::up) fn missing(dir: &DataDir, workers: &[String]) -> anyhow::Resul
     Ok(workers.iter().filter(|id| !dir.databases().join(id).join("PG_VERSION").exists()).cloned().collect())
 }
 
-/// Makes the databases of `workers`. What stands in their places is set aside: the result says
-/// where. Must run on the thread that outlives all others (see [`death`]).
+/// Creates the databases of `workers`. Anything in their place is moved aside, and the new paths
+/// are returned. Must run on the thread that outlives all others (see [`death`]).
 pub(in crate::up) async fn create(
     dir: &DataDir,
     installation: &Installation,
@@ -56,8 +56,7 @@ pub(in crate::up) async fn create(
         "--locale=C",
         "--auth-local=peer",
         "--auth-host=reject",
-        // Notices a disk that hands back something else than was written; peers then have the right
-        // copy.
+        // Detects disk corruption. The other replicas then still have a good copy.
         "--data-checksums",
         // The copies are synced below; the template itself is thrown away.
         "--no-sync",
@@ -69,8 +68,8 @@ pub(in crate::up) async fn create(
         let copy = incomplete(id);
         account.create_private_dir(&copy)?;
         let mut cp = Command::new("cp");
-        // As the databases' owner, so that the copies are its own. `/.`: the content, into the
-        // directory that is there.
+        // Run as the databases' owner, who must own the copies. `/.` copies the contents into the
+        // existing directory.
         cp.args(["-R", "-p"]).arg(template.join(".")).arg(&copy);
         prepare(&mut cp, account);
         let mut sync = program(installation, account, "initdb");
@@ -96,7 +95,7 @@ pub(in crate::up) async fn create(
     Ok(aside)
 }
 
-/// A program of PostgreSQL, as the account that runs it.
+/// A command that runs one of PostgreSQL's programs as `account`.
 pub(super) fn program(installation: &Installation, account: &Account, name: &str) -> Command {
     let mut command = Command::new(installation.program(name));
     prepare(&mut command, account);
@@ -104,7 +103,7 @@ pub(super) fn program(installation: &Installation, account: &Account, name: &str
 }
 
 pub(super) fn prepare(command: &mut Command, account: &Account) {
-    // PGDATA and its like would lead it astray, and messages are to be in one language.
+    // Clear PGDATA and similar variables, and fix the language of messages.
     scrub(command);
     account.run(command);
     command

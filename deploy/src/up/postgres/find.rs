@@ -1,8 +1,8 @@
 //! Finding PostgreSQL's programs on the machine.
 //!
-//! Every place is looked at and the newest version wins, because Debian keeps several beside each
-//! other and a `postgres` on the PATH may be an old one. Data, once made, needs the major version
-//! that made it.
+//! All known locations are searched and the newest version wins, because Debian installs versions
+//! side by side and the `postgres` on the PATH may be old. Existing data needs the major version
+//! that created it.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -50,7 +50,7 @@ impl Installation {
     }
 }
 
-/// Why no installation will do.
+/// Why no usable installation was found.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::up) enum NotFound {
     #[error("there is no PostgreSQL on this machine")]
@@ -66,8 +66,8 @@ pub(in crate::up) enum NotFound {
     NotThere(PathBuf),
 }
 
-/// Looks at the machine. `explicit`, if given, is the only place; `fetched` is where earlier
-/// downloads went; `major` is that of existing data.
+/// Searches this machine, or only `explicit` if it is given. `fetched` holds earlier downloads, and
+/// `major` is the version of the existing data.
 pub(in crate::up) fn find(
     explicit: Option<&Path>,
     fetched: &Path,
@@ -85,7 +85,7 @@ pub(in crate::up) fn find(
     choose(found, major)
 }
 
-/// All places worth a look, each once.
+/// The directories to search, without duplicates.
 fn candidates(
     pg_config: Option<PathBuf>,
     path: impl Iterator<Item = PathBuf>,
@@ -104,7 +104,7 @@ fn candidates(
     all
 }
 
-/// The newest that fits; the first of equals.
+/// The newest compatible installation; the first one on a tie.
 fn choose(found: Vec<Installation>, major: Option<u32>) -> Result<Installation, NotFound> {
     let Some(newest) = found.iter().map(|i| i.version).max() else { return Err(NotFound::Nowhere) };
     let fits = |version: Version| match major {

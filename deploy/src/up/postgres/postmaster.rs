@@ -1,4 +1,4 @@
-//! PostgreSQL's processes: is one up, did one stay behind, end them all.
+//! PostgreSQL's processes: checks readiness, finds leftovers and kills them.
 
 use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
@@ -16,16 +16,16 @@ const POLL: Duration = Duration::from_millis(20);
 const FAST_SHUTDOWN: Duration = Duration::from_secs(30);
 const IMMEDIATE_SHUTDOWN: Duration = Duration::from_secs(5);
 
-/// Where a server keeps its data, and what says that it runs.
+/// A server's data directory and socket.
 #[derive(Clone, Debug)]
 pub(in crate::up) struct Place {
     pub(in crate::up) data: PathBuf,
-    /// Beside it is a lock file of the same name and `.lock`.
+    /// Its lock file has the same path plus `.lock`.
     pub(in crate::up) socket: PathBuf,
 }
 
 impl Place {
-    /// Each names in its first line the process that holds it.
+    /// The lock files. The first line of each is the holder's pid.
     fn locks(&self) -> [PathBuf; 2] {
         [self.data.join("postmaster.pid"), self.socket.with_added_extension("lock")]
     }
@@ -51,9 +51,9 @@ pub(in crate::up) fn is_ready(database: &Path, pid: u32) -> bool {
     pid_file(database).is_some_and(|file| u32::try_from(file.pid) == Ok(pid) && file.ready)
 }
 
-/// Makes way for a start: a server that outlived its supervisor is stopped, and lock files are
-/// removed that no server holds any longer but PostgreSQL would respect. Says what it did. An
-/// error: there is no data, or somebody else serves it.
+/// Prepares for a start: stops a server that outlived its supervisor, and removes stale lock files
+/// that PostgreSQL would still respect. Returns what it did. Fails if there is no database, or
+/// another server is using it.
 pub(in crate::up) async fn make_way(place: &Place) -> anyhow::Result<Option<String>> {
     let database = place.data.as_path();
     // An empty directory is what is left where a disk was not mounted.
@@ -73,7 +73,7 @@ pub(in crate::up) async fn make_way(place: &Place) -> anyhow::Result<Option<Stri
     for (signal, patience) in steps {
         match postmaster {
             Some(pid) => send(pid, signal),
-            // Its postmaster is gone; they are on their way out.
+            // The postmaster is gone, so these backends are exiting anyway.
             None => processes(database, None).into_iter().for_each(|pid| send(pid, Signal::SIGQUIT)),
         }
         let deadline = Instant::now() + patience;
@@ -94,10 +94,10 @@ pub(in crate::up) async fn make_way(place: &Place) -> anyhow::Result<Option<Stri
     )
 }
 
-/// Removes those lock files of a server that is gone which PostgreSQL would take for those of one
-/// that runs: their process id belongs to somebody else by now, as is usual after a reboot and in a
-/// new container; or they name nobody, since the power failed before they were written. One that
-/// names a dead process is PostgreSQL's own business, which looks at shared memory, too.
+/// Removes stale lock files that PostgreSQL would mistake for live ones: those whose pid was
+/// reused, as is usual after a reboot or in a new container, and those left without a pid by a
+/// power cut. A file that names a dead process is left to PostgreSQL, which also checks shared
+/// memory.
 fn remove_stale(locks: &[PathBuf]) -> anyhow::Result<Option<String>> {
     let mut removed = Vec::new();
     for lock in locks {
@@ -121,11 +121,11 @@ fn remove_stale(locks: &[PathBuf]) -> anyhow::Result<Option<String>> {
     Ok((!removed.is_empty()).then(|| format!("removed the stale {}", removed.join(" and "))))
 }
 
-/// Kills the server and everything under it. Its children are process groups of their own, so they
-/// are looked for.
+/// Kills the postmaster and its children. Each child has its own process group, so they must be
+/// found one by one.
 pub(in crate::up) fn kill_all(database: &Path, postmaster: u32) {
     let Ok(postmaster) = i32::try_from(postmaster) else { return };
-    // Stopped, it starts no more children between the look and the kill.
+    // Pause it, so that it cannot fork between the search and the kill.
     send(postmaster, Signal::SIGSTOP);
     let all = processes(database, Some(postmaster));
     send(postmaster, Signal::SIGKILL);
@@ -145,7 +145,7 @@ pub(in crate::up) async fn gone(database: &Path) -> bool {
     false
 }
 
-/// The processes that work in the database's directory: every process of a PostgreSQL does.
+/// Finds the server's processes by their working directory, which is always the data directory.
 #[cfg(target_os = "linux")]
 fn processes(database: &Path, _postmaster: Option<i32>) -> Vec<i32> {
     let Ok(database) = database.canonicalize() else { return Vec::new() };
@@ -186,7 +186,7 @@ fn alive(pid: i32) -> bool {
 }
 
 fn send(pid: i32, signal: Signal) {
-    // It may be gone by now, which is what is wanted.
+    // It is fine if the process has already exited.
     let _ = kill(Pid::from_raw(pid), signal);
 }
 
@@ -233,7 +233,7 @@ mod tests {
         }
     }
 
-    /// In another container, say, which has the same files.
+    /// For example, a server in another container that shares the files.
     #[tokio::test]
     async fn locks_stay_while_somebody_answers() {
         let dir = database(&format!("{}\n", std::process::id()));

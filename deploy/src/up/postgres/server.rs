@@ -31,7 +31,7 @@ const PORT: u16 = 5432;
 /// macOS).
 const SOCKET_PATH_MAX: usize = if cfg!(target_os = "linux") { 107 } else { 103 };
 
-/// Where things of one worker's PostgreSQL are.
+/// The paths of one worker's PostgreSQL.
 #[derive(Clone, Debug)]
 pub(in crate::up) struct Server {
     pub(in crate::up) data: PathBuf,
@@ -61,25 +61,25 @@ impl Server {
         socket_dir.join(format!(".s.PGSQL.{PORT}"))
     }
 
-    /// Whether a worker's socket can be in a run directory: the system bounds its path, and clients
-    /// take a comma for the end of a host's name.
+    /// Whether `run_dir` can hold a worker's socket. Socket paths have a length limit, and clients
+    /// treat a comma as a separator between hosts.
     pub(in crate::up) fn fits(run_dir: &Path, worker: &str) -> bool {
         let socket = Self::socket_in(&run_dir.join(worker));
         socket.as_os_str().len() <= SOCKET_PATH_MAX && !socket.to_string_lossy().contains(',')
     }
 
-    /// What a worker connects with.
+    /// The worker's connection string.
     pub(in crate::up) fn connection(&self) -> String {
         format!("host={} port={PORT} user={SUPERUSER} dbname={DATABASE}", quoted(&self.socket_dir))
     }
 
-    /// What a person connects with.
+    /// The psql command line for this database.
     pub(in crate::up) fn psql(&self) -> String {
         let socket_dir = welcome::quote(&self.socket_dir.display().to_string());
         format!("psql -h {socket_dir} -U {SUPERUSER} {DATABASE}")
     }
 
-    /// Writes the configuration, as it is at every start.
+    /// Writes the configuration. Called at every start.
     pub(in crate::up) fn configure(&self, dir: &DataDir, account: &Account) -> anyhow::Result<()> {
         account.create_private_dir(&self.socket_dir)?;
         let relative = |path: &Path| {
@@ -117,8 +117,8 @@ impl Server {
     }
 }
 
-/// A directory as the only one of a list in PostgreSQL's configuration: quoted as an item, and then
-/// as the value, where backslashes escape, too.
+/// Quotes a directory as a one-item list in PostgreSQL's configuration: first as a list item, then
+/// as a string value, in which backslashes are escapes too.
 fn listed(path: &Path) -> String {
     let item = format!("\"{}\"", path.display().to_string().replace('"', "\"\""));
     format!("'{}'", item.replace('\\', "\\\\").replace('\'', "''"))
@@ -129,16 +129,16 @@ fn quoted(path: &Path) -> String {
     format!("'{}'", path.display().to_string().replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
-/// PostgreSQL's buffers in MiB, by the bytes of memory there are: an eighth of it for four servers.
-/// They are taken only as far as there are data. New keys fall everywhere in the index; where it
-/// does not fit, each reads a page and writes another.
+/// `shared_buffers` in MiB, given the memory in bytes. Four servers together get an eighth, and use
+/// it only as the data grows. New keys land all over the index, so if the index does not fit, each
+/// one reads a page and writes another.
 fn shared_buffers_mib(memory: Option<u64>) -> u64 {
     const SHARE: u64 = 32;
     const MIB: u64 = 1 << 20;
     (memory.unwrap_or_default() / SHARE / MIB).clamp(128, 1024)
 }
 
-/// What this machine has, or this container may take. `None`: not known.
+/// The machine's memory or the container's limit, if known.
 fn memory_bytes() -> Option<u64> {
     let read = |path| std::fs::read_to_string(path).ok();
     let info = read("/proc/meminfo")?;
