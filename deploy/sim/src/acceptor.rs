@@ -1,5 +1,5 @@
-//! A worker's part in deciding configurations, as its engine does it: one step of the register at a
-//! time, durable before it is answered, and the replica takes what is known to be decided.
+//! A worker's acceptor for ring configurations, modelled on the real engine. It runs one register
+//! step at a time, persists it before answering, and passes decided configurations to the replica.
 //!
 //! ```text
 //!   ask ─▶ real RegisterState::step ─▶ begun ── durable (KeepRegister) ── told (RegisterKept) ─▶ answer
@@ -16,9 +16,8 @@ use tercet_worker::store::{MemoryStore, RingRegister, Store};
 
 use crate::calls::Parcel;
 
-/// All states that a disk was given, by number. A store keeps bytes; to encode 1024 rows would take
-/// longer than all that it is for, so the bytes are the number of the state in this list. What is
-/// lost or set back with the disk is the number.
+/// Every register state written to a disk. Encoding 1024 rows would dominate the run time, so the
+/// store holds only an index into this list. Losing or rolling back the disk affects that index.
 #[derive(Clone, Default)]
 pub(crate) struct Archive(Vec<RegisterState>);
 
@@ -49,7 +48,7 @@ struct Keeping {
     kept: Option<bool>,
 }
 
-/// What a worker process has of the register.
+/// A worker process's in-memory register state.
 #[derive(Default)]
 pub(crate) struct Acceptor {
     state: RegisterState,
@@ -58,7 +57,7 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    /// What the store has kept.
+    /// Loads the register from the store.
     pub(crate) fn load(&mut self, archive: &Archive, kept: &RingRegister) -> Option<Arc<RingConfig>> {
         self.state = archive.find(kept);
         self.state.decided.clone()
@@ -72,7 +71,7 @@ impl Acceptor {
         self.waiting.push_back(parcel);
     }
 
-    /// The store cannot be used: who waits is told nothing.
+    /// Drops the waiting calls unanswered, because the store is unusable.
     pub(crate) fn refuse(&mut self) {
         self.waiting.clear();
     }
@@ -81,8 +80,8 @@ impl Acceptor {
         self.keeping.is_some()
     }
 
-    /// Goes on with what waits, up to a step that has to be kept. `uuid`: whose data it is; others
-    /// are meant by other calls.
+    /// Handles waiting calls until one needs a write to the store. `uuid` identifies this worker's
+    /// data; calls for another uuid are not meant for it.
     pub(crate) fn go_on(&mut self, uuid: &str, answers: &mut Vec<(Parcel, RegisterState)>) {
         while self.keeping.is_none() {
             let Some(parcel) = self.waiting.pop_front() else { return };
@@ -97,8 +96,8 @@ impl Acceptor {
         }
     }
 
-    /// The step becomes durable, and the store says so; or `fails`: it says that it did not, which
-    /// need not be true.
+    /// Persists the pending step. With `fails` set the store reports an error, and the step is
+    /// written anyway if it is `Some(true)`.
     pub(crate) fn keep(&mut self, store: &MemoryStore, archive: &mut Archive, fails: Option<bool>) {
         let Some(keeping) = &mut self.keeping else { return };
         let kept = fails != Some(false)
@@ -106,7 +105,8 @@ impl Acceptor {
         keeping.kept = Some(kept && fails.is_none());
     }
 
-    /// The worker has heard what became of the step. The configuration is news to it.
+    /// Finishes the pending step, and answers it if the write succeeded. Returns the decided
+    /// configuration if it is new to the worker.
     pub(crate) fn kept(&mut self, answers: &mut Vec<(Parcel, RegisterState)>) -> Option<Arc<RingConfig>> {
         let Keeping { parcel, next, .. } =
             self.keeping.take_if(|keeping| keeping.kept.is_some()).filter(Keeping::is_kept)?;

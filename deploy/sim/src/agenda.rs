@@ -1,4 +1,4 @@
-//! What is to happen, in the order of simulated time.
+//! The event queue, ordered by simulated time.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -9,10 +9,10 @@ pub type Time = u64;
 pub const MILLISECOND: Time = 1_000;
 pub const SECOND: Time = 1_000 * MILLISECOND;
 
-/// Of events at the same time the one that was planned first comes first.
+/// Events with the same time run in the order in which they were scheduled.
 pub struct Agenda<E> {
     order: BinaryHeap<Reverse<(Time, u64, usize)>>,
-    /// Large events stay where they are while the heap moves.
+    /// Stored outside the heap, so that large events are not moved around.
     events: Vec<Option<E>>,
     free: Vec<usize>,
     planned: u64,

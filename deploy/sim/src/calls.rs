@@ -1,4 +1,4 @@
-//! What frontends ask of workers as a whole, on its way.
+//! In-flight calls from a frontend to a worker as a whole, rather than to a partition.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use tercet_frontend::membership::council::{Call, Errand};
 
 use crate::network::Stream;
 
-/// A call, with who made it.
+/// A call and its sender.
 #[derive(Clone, Debug)]
 pub(crate) struct Parcel {
     pub stream: Stream,
@@ -22,7 +22,7 @@ impl Parcel {
         &self.errand.call
     }
 
-    /// Whose data, and which start over it, the caller takes it for.
+    /// The uuid and boot generation that the caller expects the worker to have.
     pub(crate) fn life(&self) -> (&str, u64) {
         (&self.errand.to.mark.uuid, self.errand.to.mark.boot_generation)
     }

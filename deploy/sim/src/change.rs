@@ -6,10 +6,11 @@
 //!                                                          └─ fails ─▶ again, or propose the old set in a new epoch
 //! ```
 //!
-//! What comes next is, by the schedule, a table that is made by hand (any replica of a partition
-//! for any worker, the partitions each by itself) or what the real [`ring_change`] plans for
-//! workers that leave, stay, die and come back. Whether it comes is for the register to say:
-//! another frontend may have proposed something else, and each acts on what is in force for it.
+//! Depending on the schedule, the next configuration is either an arbitrary table (any worker may
+//! replace any replica, in each partition independently) or what the real [`ring_change`] plans as
+//! workers leave, stay, die and return. The register decides whether it takes effect, since another
+//! frontend may have proposed something else. Each frontend acts on the configuration that it has
+//! in force.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,12 +31,11 @@ use crate::world::{Event, World};
 
 /// Copies that may fail before the change is given up.
 const COPIES_MAX: u32 = 6;
-/// Of a hundred looks at a joint configuration, those that give it up for no reason.
+/// The chance, in percent, that a check of a joint configuration aborts it for no reason.
 const WHIMS: u64 = 2;
 
 impl World {
-    /// Somebody wants the ring changed, at one frontend or at all of them: then each is to do
-    /// something else.
+    /// Requests a ring change at one frontend, or a different change at each of them.
     pub(crate) fn wish(&mut self) {
         let everywhere = self.random.percent(self.plan.rivals);
         let one = self.random.index(self.frontends.len());
@@ -57,7 +57,7 @@ impl World {
         }
     }
 
-    /// The frontend looks at what it is changing, no later than `at`.
+    /// Schedules the frontend's ring change driver to run no later than `at`.
     pub(crate) fn plan_drive(&mut self, nth: usize, at: Time) {
         let frontend = &mut self.frontends[nth];
         frontend.driver.rests = false;
@@ -92,15 +92,14 @@ impl World {
         }
     }
 
-    /// Nothing is to be changed any more: no partition changes hands, and none belongs to whose
-    /// data is lost.
+    /// Whether no change is needed: no partition is moving or has a replica whose data is lost.
     pub(crate) fn is_whole(&self, configuration: &Configuration) -> bool {
         let lost = |worker: &&Worker| worker.is_gone || worker.set_back.is_some();
         let mut lost = self.workers.iter().filter(lost);
         !configuration.is_joint() && !lost.any(|worker| configuration.is_voter(&worker.voter))
     }
 
-    /// Looks at what became of what was proposed. `true`: nothing yet.
+    /// Checks the outcome of the frontend's proposal. Returns true while it is undecided.
     fn is_deciding(&mut self, nth: usize, configuration: &Configuration) -> bool {
         let now = self.now;
         let frontend = &mut self.frontends[nth];
@@ -138,7 +137,7 @@ impl World {
         for partition in 0..self.plan.partitions {
             let id = self.partition_id(partition);
             let changes = next.assignment(id).epoch != configuration.ring.assignment(id).epoch;
-            // Sparing work, not needed for safety: sometimes nobody is held.
+            // Holding puts only saves work and is not needed for safety, so sometimes skip it.
             if changes && self.random.percent(60) {
                 self.with_core(nth, |core| core.hold(id));
                 held.push(partition);
@@ -151,7 +150,7 @@ impl World {
         self.plan_drive(nth, until);
     }
 
-    /// What the real planner makes of what the frontend sees.
+    /// The real planner's next configuration, given this frontend's view.
     fn next_by_plan(&mut self, nth: usize, configuration: &Configuration) -> Option<RingConfig> {
         let wish = self.frontends[nth].driver.wish.take();
         if let Some(Wish::Mark { worker, leaving }) = wish.filter(|_| !self.calm)
@@ -160,7 +159,7 @@ impl World {
             return Some(change.next);
         }
         let workers = self.sightings(nth);
-        // Partitions without keys take no time, but not always none.
+        // Partitions without keys have nothing to copy, but are sometimes reported late.
         let others = self.calm || self.random.percent(50);
         let frontend = &mut self.frontends[nth];
         let copied = &frontend.driver.copied;
@@ -186,7 +185,7 @@ impl World {
         }
     }
 
-    /// All who have registered at the frontend, as its plan sees them.
+    /// The workers registered at the frontend, as input for the planner.
     fn sightings(&mut self, nth: usize) -> Vec<Sighting> {
         let now = self.now;
         let frontend = &mut self.frontends[nth];
@@ -199,7 +198,7 @@ impl World {
         let (view, at) = (council.view(now), Duration::from_micros(now));
         let mut sightings = frontend.driver.sightings.look(&view, is_connected, at);
         for sighting in &mut sightings {
-            // A schedule is over before a worker that flaps may join.
+            // Turn off flap damping, whose delay would outlast the schedule.
             (sighting.up_for, sighting.returns) = (at, 0);
         }
         sightings
@@ -226,7 +225,7 @@ impl World {
             } else {
                 let lost = group.replicas.iter().position(gone);
                 let wished = wish == Some(Wish::Replace { partition });
-                // Sooner or later somebody sees to it.
+                // A lost replica is always replaced eventually.
                 let wanted = wished || lost.is_some() && (self.calm || self.random.percent(40));
                 wanted.then(|| self.replacement(group.replicas.to_vec(), lost)).flatten()
             };
@@ -244,7 +243,7 @@ impl World {
         None
     }
 
-    /// Somebody who runs takes the place of a replica: of the one that is lost, or of any.
+    /// Picks a running worker to replace the lost replica, or any replica if none is lost.
     fn replacement(&mut self, replicas: Vec<WorkerIx>, lost: Option<usize>) -> Option<Step> {
         let able = |slot: &usize| {
             let worker = &self.workers[*slot];
@@ -259,7 +258,7 @@ impl World {
         Some(Step::Begin { out: lost.unwrap_or(out), newcomer })
     }
 
-    /// What belongs to other epochs is over.
+    /// Forgets the copies of other epochs.
     fn forget_copies(&mut self, nth: usize, configuration: &Configuration) {
         let groups = &configuration.groups;
         let is_current = |(partition, epoch, newcomer): &CopyName| {
@@ -274,7 +273,7 @@ impl World {
         }
     }
 
-    /// Has newcomers copy that nobody has seen copy yet; perhaps another frontend does so, too.
+    /// Starts a copy for each newcomer not known to have copied. Another frontend may do the same.
     fn start_copies(&mut self, nth: usize, configuration: &Configuration) {
         for (partition, group) in configuration.groups.iter().enumerate() {
             for newcomer in newcomers(group) {
@@ -290,7 +289,7 @@ impl World {
                 if !self.calm && self.random.percent(40) {
                     continue;
                 }
-                // Those that can be asked first.
+                // Try usable sources first.
                 let mut old = group.replicas.to_vec();
                 let turn = self.random.index(old.len());
                 old.rotate_left(turn);
@@ -318,7 +317,6 @@ impl World {
     }
 }
 
-/// Those who have to copy.
 fn newcomers(group: &Group) -> impl Iterator<Item = WorkerIx> + '_ {
     group.next.iter().flatten().filter(move |slot| !group.replicas.contains(slot)).copied()
 }

@@ -34,7 +34,7 @@ impl World {
         self.plan_chore();
     }
 
-    /// The partition, if the frontend takes it for stable.
+    /// The partition, if the frontend considers it stable.
     fn stable(&self, frontend: usize, partition: usize) -> Option<Stable> {
         let frontend = &self.frontends[frontend];
         frontend.core.as_ref()?;

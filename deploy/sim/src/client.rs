@@ -1,4 +1,4 @@
-//! Operations on their way through a frontend, and what becomes of them.
+//! Builds the coordinator's operations and collects their results.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -37,11 +37,11 @@ pub(crate) struct Ended {
 
 pub(crate) struct Told {
     pub answer: Answer,
-    /// The version that was read or written; `None` if no row stands for the answer.
+    /// The version that was read or written; `None` if the answer came from no row.
     pub version: Option<(Ballot, VectorClock)>,
 }
 
-/// Where answers go. Clones are the same.
+/// Collects answers. Clones share their state.
 #[derive(Clone, Default)]
 pub(crate) struct Answers(Arc<Mutex<State>>);
 
@@ -91,7 +91,7 @@ impl Answers {
         }
     }
 
-    /// What the coordinator is asked for a flush.
+    /// The callback that records a flush's result.
     pub(crate) fn flushed(&self, operation: usize) -> Box<dyn FnOnce(Result<(), OpError>) + Send> {
         let answers = self.clone();
         Box::new(move |result| {
@@ -99,7 +99,7 @@ impl Answers {
         })
     }
 
-    /// What the coordinator is asked for a command that is no flush.
+    /// The coordinator's operation for any command but a flush.
     pub(crate) fn operation(&self, operation: usize, key: Key, command: Command, level: ReadLevel) -> Op {
         if command == Command::Get {
             let answers = self.clone();

@@ -1,4 +1,4 @@
-//! What clients ask, and what they are told.
+//! Issues the clients' commands and records the replies.
 
 use tercet_check::Outcome;
 use tercet_frontend::coordinator::ReadLevel;
@@ -11,11 +11,11 @@ use crate::history::{Issued, Purpose, Version};
 use crate::model::{Answer, Command};
 use crate::world::{Event, World};
 
-/// A key of which so many writes have an unknown outcome is only read.
+/// A key with this many uncertain writes gets only reads.
 const UNCERTAIN_MAX: usize = 6;
 
 impl World {
-    /// A client that waits for nothing asks for something.
+    /// Issues an idle client's next command.
     pub(crate) fn client_turn(&mut self, client: usize) {
         if self.to_issue == 0 {
             return;
@@ -24,7 +24,7 @@ impl World {
         let others = self.plan.clients.saturating_sub(self.plan.frontends);
         let mut frontend = client.saturating_sub(others) % self.plan.frontends;
         if self.plan.transactions {
-            // Any that takes itself for the active one.
+            // Pick any frontend that believes it is active.
             let first = self.random.index(self.plan.frontends);
             let mut all = (first..self.plan.frontends).chain(0..first);
             frontend = all.find(|nth| self.frontends[*nth].serves()).unwrap_or(first);
@@ -37,7 +37,7 @@ impl World {
         self.to_issue -= 1;
         let key = self.random.index(self.keys.len());
         let drawn = self.draw_command(key, nth as u64);
-        // Each open outcome doubles what the search for an order may have to look at.
+        // Each uncertain outcome doubles the checker's search space.
         let uncertain =
             self.record.uncertain(|o| o.key == key || o.command == Command::Flush || self.plan.transactions);
         if self.plan.transactions && self.random.percent(55) {
@@ -58,7 +58,7 @@ impl World {
         if counter {
             return if random.percent(70) { Command::Incr } else { Command::Get };
         }
-        // No two SETs write the same, and what INCR and APPEND make of it stays apart.
+        // Every SET writes a unique value, and INCR and APPEND cannot make two of them collide.
         let value = u128::from(1_000 + 20 * nth);
         let end = (self.now / MILLISECOND + random.spread(1, 300)) * MILLISECOND;
         let expires = self.plan.expiry && random.percent(40);
@@ -98,7 +98,7 @@ impl World {
             Command::Expire { at } => Command::Expire { at: at.saturating_add_signed(skew) },
             other => other,
         };
-        // A flush would take the counter along.
+        // A flush would delete the counter too.
         let counter = self.plan.counter && self.keys[key].partition == self.keys[0].partition;
         let command = if command == Command::Flush && counter { Command::Get } else { command };
         let life = frontend.life;
@@ -153,7 +153,7 @@ impl World {
             && ballot.epoch > tercet_common::Epoch(0)
         {
             self.check_durable(operation, key, ballot, answer);
-            // Where a flush stands for the answer there is no version of the key.
+            // An answer that comes from a flush ballot has no version of the key.
             if !clock.entries().is_empty() {
                 self.record.versions.push(Version { key, ballot, clock });
             }

@@ -1,5 +1,5 @@
-//! What one life of a frontend knows of workers and of configurations: the real registry and the
-//! real rules, with what the shell of the real membership (`embedded`) does between them.
+//! One frontend incarnation's view of workers and configurations. Uses the real registry and rules,
+//! and reimplements the glue that `embedded` puts between them.
 //!
 //! ```text
 //!  beats ─▶ registry ─▶ rules ─▶ due(): decide, recall, renew, remember ─▶ network ─▶ workers
@@ -7,8 +7,8 @@
 //!               └──────────┴──▶ is_member(slot), in_force() ─▶ the core, and its links
 //! ```
 //!
-//! A worker is known by its id there, and by its slot here: the slot is in the address that it
-//! announces.
+//! The real code identifies a worker by id and the simulation by slot, so the slot is encoded in
+//! the worker's advertised address.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,30 +32,28 @@ pub(crate) fn slot_of(address: &str) -> Option<usize> {
     address.strip_prefix("slot-")?.split('.').next()?.parse().ok()
 }
 
-/// A stream of heartbeats from one start of a worker: the connection's generation, and the worker's
-/// life.
+/// Identifies a heartbeat stream by the connection's generation and the worker's life.
 pub(crate) type BeatStream = (u32, u64);
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Council {
     rules: Rules,
     members: Members,
-    /// Of the configuration that the registry has.
+    /// The number of the registry's configuration.
     number: Epoch,
-    /// All who are registered, as of the last look,
+    /// The registered workers, as of the last refresh.
     workers: Vec<Registered>,
-    /// by slot,
+    /// Indexes into `workers`, by slot.
     places: Vec<Option<usize>>,
-    /// since when the registry has changed.
+    /// Whether the registry has changed since the last refresh.
     stale: bool,
     /// By slot.
     streams: Vec<Option<(BeatStream, Session)>>,
 }
 
 impl Council {
-    /// `pulse` is the time between two heartbeats; the other waits are to it as in the real
-    /// membership.
+    /// `pulse` is the heartbeat interval. The other timeouts scale with it, in their real
+    /// proportions.
     pub(crate) fn new(
         me: Incarnation,
         first: Arc<RingConfig>,
@@ -79,8 +77,8 @@ impl Council {
         }
     }
 
-    /// A heartbeat: the first one of a stream registers. A worker that is refused begins another
-    /// stream with its next one.
+    /// Handles a heartbeat. The first one on a stream registers the worker. A refused worker opens
+    /// a new stream with its next heartbeat.
     pub(crate) fn hear(&mut self, slot: usize, stream: BeatStream, beat: Beat, now: Time) {
         let (at, wall) = (Duration::from_micros(now), UnixMillis((now / 1_000).cast_signed()));
         self.stale = true;
@@ -107,7 +105,7 @@ impl Council {
         self.stale = false;
     }
 
-    /// Looks at who is there, until nothing is news any more.
+    /// Applies the rules to the registered workers until nothing changes any more.
     pub(crate) fn look(&mut self, now: Time) {
         loop {
             if self.stale {
@@ -136,7 +134,7 @@ impl Council {
         self.worker(slot).is_some_and(|worker| worker.standing == Standing::Member)
     }
 
-    /// As [`Self::is_member`], and it is this start of the worker.
+    /// Like [`Self::is_member`], but the boot generation must match too.
     pub(crate) fn is_member_since(&self, slot: usize, generation: u64) -> bool {
         let is_it = |worker: &Registered| worker.mark.boot_generation == generation;
         self.worker(slot).is_some_and(is_it) && self.is_member(slot)
@@ -147,7 +145,7 @@ impl Council {
         self.members.view(Duration::from_micros(now))
     }
 
-    /// As happens now and then.
+    /// Schedules the periodic reminders to members.
     pub(crate) fn remind(&mut self) {
         self.rules.remind();
     }
@@ -157,12 +155,12 @@ impl Council {
         self.rules.due(&self.workers, CALLS_MAX, Duration::from_micros(now))
     }
 
-    /// When it is to look again although nothing is heard.
+    /// When the council must run next if no message arrives.
     pub(crate) fn wakes_at(&self) -> Option<Time> {
         self.rules.wakes_at(true).map(|at| at.as_micros() as Time)
     }
 
-    /// What became of a call; `None`: it failed. `true`: there may be something to do now.
+    /// Handles a call's reply, or `None` if it failed. Returns true if there may be new work.
     pub(crate) fn answered(&mut self, errand: &Errand, reply: Option<Reply>, now: Time) -> bool {
         let taken = self.rules.answered(errand, reply, Duration::from_micros(now));
         if let Taken::Renewed(_) = taken {
@@ -188,7 +186,7 @@ impl Council {
         self.rules.decided()
     }
 
-    /// Nothing is to be decided, and everybody who can be asked knows what was.
+    /// Whether no proposal is pending and all reachable workers know the last decision.
     pub(crate) fn is_at_rest(&self) -> bool {
         self.rules.is_at_rest()
     }

@@ -1,14 +1,13 @@
-//! How configurations come to be decided, and who learns of them: councils and workers, and the
-//! network between them.
+//! Decides and spreads configurations: connects councils to workers over the simulated network.
 //!
 //! ```text
 //!  pulse ─▶ beats ─┐
 //!  answers ────────┴▶ attend: look ─▶ adopt what is in force ─▶ calls ─▶ network ─▶ worker ─▶ network ─▶ answer
 //! ```
 //!
-//! Frontends act on the configuration that their own proposer has in force, workers on the newest
-//! that their register knows to be decided. What anybody takes for decided is held against what
-//! anybody else did, all the time: of one number there is one configuration.
+//! A frontend acts on the configuration that its proposer has in force, and a worker on the newest
+//! one that its register knows to be decided. Every decision is checked against all others: each
+//! number must have only one configuration.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,13 +24,13 @@ use crate::network::Stream;
 use crate::ring::Configuration;
 use crate::world::{Event, World};
 
-/// All configurations that anybody took for decided, by number: each copy that was met, for to
-/// compare two takes long.
+/// Every configuration that any process considered decided, by number. All copies seen are kept,
+/// because comparing two is slow.
 #[derive(Default)]
 pub(crate) struct Ledger(BTreeMap<u64, Vec<Arc<RingConfig>>>);
 
 impl Ledger {
-    /// `false`: another one of this number was decided.
+    /// Records a decision. Returns false if a different configuration has the same number.
     fn note(&mut self, ring: &Arc<RingConfig>) -> bool {
         let copies = self.0.entry(ring.epoch.0).or_default();
         let is_known = copies.iter().any(|copy| Arc::ptr_eq(copy, ring));
@@ -48,7 +47,7 @@ impl Ledger {
 }
 
 impl World {
-    /// The newest configuration that anybody knows, as nobody in the schedule can see it.
+    /// The newest configuration known anywhere. No simulated process has this global view.
     pub(crate) fn newest(&self) -> Option<Configuration> {
         self.ledger.newest().map(|ring| self.configuration(ring))
     }
@@ -64,7 +63,7 @@ impl World {
         }
     }
 
-    /// The frontend looks at what it knows of workers and configurations, no later than `at`.
+    /// Schedules the frontend's council to run no later than `at`.
     pub(crate) fn plan_attend(&mut self, nth: usize, at: Time) {
         let frontend = &mut self.frontends[nth];
         if frontend.is_running() && frontend.attend_at.is_none_or(|planned| at < planned) {
@@ -93,7 +92,7 @@ impl World {
         }
     }
 
-    /// A configuration is in force: the core takes it, the first one or a later one.
+    /// Gives the core a configuration that has come into force, whether the first or a later one.
     fn adopt(&mut self, nth: usize, ring: &Arc<RingConfig>) {
         if self.frontends[nth].number() >= ring.epoch.0 || !self.may_adopt(nth, ring) {
             return;
@@ -119,12 +118,12 @@ impl World {
         self.plan_drive(nth, at);
     }
 
-    /// A worker may be asked for data while its link is up and it is a member over sound data.
+    /// Updates which workers get data requests: members with intact data whose link is up.
     pub(crate) fn look_at_peers(&mut self, nth: usize) {
         for worker in 0..self.workers.len() {
             let now = self.now;
             let frontend = &mut self.frontends[nth];
-            // Whoever connects is told which start of the worker is there.
+            // A new connection learns the worker's boot generation.
             let generation = self.workers[worker].generation();
             let council = frontend.council.as_ref();
             let member = council.is_some_and(|council| council.is_member_since(worker, generation));
@@ -146,7 +145,7 @@ impl World {
             let Some(worker) = slot_of(&errand.to.address) else { continue };
             let frontend = &mut self.frontends[nth];
             if let Some(council) = frontend.council.as_mut().filter(|_| !frontend.links[worker].up) {
-                // Nobody is there.
+                // The worker is unreachable.
                 council.answered(&errand, None, now);
                 continue;
             }
@@ -176,8 +175,8 @@ impl World {
         self.agenda.plan(at, Event::Call(parcel));
     }
 
-    /// A call reaches whoever is at the worker's address; what is meant for another life of it is
-    /// refused.
+    /// Delivers a call to the process at the worker's address, which refuses calls for another
+    /// life.
     pub(crate) fn deliver_call(&mut self, parcel: Parcel) {
         let slot = parcel.stream.worker;
         let worker = &mut self.workers[slot];
@@ -215,7 +214,7 @@ impl World {
         }
     }
 
-    /// Nobody waits for an answer any longer.
+    /// Tells the council that the caller has given up on a call.
     pub(crate) fn call_failed(&mut self, nth: usize, errand: &Errand) {
         let now = self.now;
         let council = self.frontends[nth].council.as_mut();
@@ -238,7 +237,7 @@ impl World {
         self.plan_attend(nth, now);
     }
 
-    /// What a worker has decided by now is on its way, and known.
+    /// Sends the answers of a worker's register, and records its decisions.
     pub(crate) fn send_decided(&mut self, slot: usize) {
         for (parcel, state) in std::mem::take(&mut self.workers[slot].decided) {
             if let Some(ring) = &state.decided {
@@ -248,7 +247,7 @@ impl World {
         }
     }
 
-    /// A heartbeat of a worker comes to a frontend, if it can come.
+    /// Delivers a worker's heartbeat to a frontend, if it can get through.
     pub(crate) fn beat(&mut self, nth: usize, worker: usize) {
         let Some(beat) = self.heartbeat(nth, worker) else { return };
         let now = self.now;
@@ -270,7 +269,7 @@ impl World {
         (!self.is_lost(false)).then_some(beat)
     }
 
-    /// Between two heartbeats of every worker.
+    /// Runs one round of heartbeats from all workers.
     pub(crate) fn pulse(&mut self, nth: usize) {
         for worker in 0..self.workers.len() {
             self.beat(nth, worker);

@@ -10,15 +10,15 @@ use tercet_frontend::membership::sightings::Sightings;
 
 use crate::agenda::Time;
 
-/// A copy: of which partition, in which joint epoch, to whom.
+/// Identifies a copy by partition, joint epoch and destination.
 pub(crate) type CopyName = (usize, Epoch, WorkerIx);
 
-/// What somebody who runs the cluster has come up with.
+/// A change requested by an operator.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Wish {
-    /// A replica of a partition is to be replaced, whatever for.
+    /// Replace one of the partition's replicas, for no particular reason.
     Replace { partition: usize },
-    /// A worker is told to hand over and leave, or to stay after all.
+    /// Drain a worker, or cancel its drain.
     Mark { worker: WorkerId, leaving: bool },
 }
 
@@ -28,26 +28,26 @@ pub(crate) struct Deciding {
     pub next: Arc<RingConfig>,
     /// Partitions whose puts are held meanwhile.
     pub held: Vec<usize>,
-    /// Then it is withdrawn.
+    /// When the proposal is withdrawn.
     pub until: Time,
 }
 
-/// See the module. One for each life of a frontend.
+/// Each frontend incarnation has its own.
 #[derive(Default)]
 pub(crate) struct Driver {
     pub wish: Option<Wish>,
     pub deciding: Option<Deciding>,
-    /// In the configuration in force: copies that have ended well, and that run.
+    /// The copies that have succeeded, and those still running, in the current configuration.
     pub copied: BTreeSet<CopyName>,
     pub running: BTreeSet<CopyName>,
-    /// Copies that have not ended well, or could not begin.
+    /// How many copies failed or could not start.
     pub failed: u32,
-    /// When it looks next.
+    /// When the driver runs next.
     pub look_at: Option<Time>,
-    /// When it looked last, there was nothing to do.
+    /// Whether its last run found nothing to do.
     pub rests: bool,
-    /// The real one.
+    /// The production planner.
     pub planner: Planner,
-    /// The real ones.
+    /// The production record of worker sightings.
     pub sightings: Sightings,
 }

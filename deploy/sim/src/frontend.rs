@@ -20,26 +20,26 @@ use crate::tenure::Tenure;
 /// The stream between a frontend and a worker, as the frontend sees it.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Link {
-    /// Changes when the stream breaks: what an earlier one carried is not answered.
+    /// Changes when the stream breaks. Requests of earlier generations get no answer.
     pub generation: u32,
     pub up: bool,
-    /// Up, and to a member of the ring over sound data: it may be asked for data.
+    /// Whether the worker may get data requests: the link is up, and it is a member with intact
+    /// data.
     pub usable: bool,
-    /// Of the worker, when this stream began.
+    /// The worker's life when this stream was opened.
     pub worker_life: u64,
-    /// Until then nothing gets through to the worker,
+    /// Messages to the worker are dropped until this time.
     pub cut_to: Time,
-    /// or from it.
+    /// Messages from the worker are dropped until this time.
     pub cut_from: Time,
-    /// Until then the frontend takes the worker for dead.
+    /// The frontend considers the worker dead until this time.
     pub suspected_until: Time,
 }
 
-/// See the module.
 pub(crate) struct Frontend {
-    /// There is one while the process runs.
+    /// Present while the process runs.
     pub council: Option<Council>,
-    /// There is one once the cluster has formed, as far as the frontend knows.
+    /// Present once the frontend knows that the cluster has formed.
     pub core: Option<Core>,
     pub tenure: Option<Tenure>,
     /// The configuration whose successor it has claimed last.
@@ -53,7 +53,7 @@ pub(crate) struct Frontend {
     pub skew: i64,
     /// When the next tick is on the agenda.
     pub tick_at: Option<Time>,
-    /// When it looks at its council next.
+    /// When its council runs next.
     pub attend_at: Option<Time>,
     pub driver: Driver,
     pub links: Vec<Link>,
@@ -88,8 +88,8 @@ impl Frontend {
         }
     }
 
-    /// Begins a new life under an incarnation that nobody ever had. `nth` tells frontends apart.
-    /// `first` is what its settings say of the ring, and `pulse` how often workers beat.
+    /// Starts the process with a fresh incarnation. `nth` is the frontend's index, `first` the ring
+    /// from its settings, and `pulse` the heartbeat interval.
     pub(crate) fn start(
         &mut self,
         nth: usize,
@@ -101,13 +101,13 @@ impl Frontend {
         self.life += 1;
         self.began = now;
         (self.tick_at, self.attend_at) = (None, None);
-        // Which of two incarnations is the higher must not tell which is the older.
+        // Scramble the incarnations, so that their order says nothing about their age.
         let rank = self.life.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 60;
         self.incarnation = Incarnation((rank << 16) | (self.life << 4) | (nth as u64 + 1));
         self.council = Some(Council::new(self.incarnation, first, grace, pulse, self.links.len()));
     }
 
-    /// The cluster has formed.
+    /// Creates the core, once the cluster has formed.
     pub(crate) fn form(
         &mut self,
         tuning: Tuning,
@@ -144,7 +144,7 @@ impl Frontend {
         }
     }
 
-    /// Of the configuration that it holds.
+    /// The number of its current configuration, or 0.
     pub(crate) fn number(&self) -> u64 {
         self.configuration.as_ref().map_or(0, |held| held.number())
     }
@@ -166,7 +166,8 @@ impl Frontend {
         }
     }
 
-    /// A ring change has copied to others what waits for workers that have left.
+    /// Drops queued repairs for workers that have left. The ring change has copied that data
+    /// elsewhere.
     pub(crate) fn forget_departed(&mut self) {
         let Some(ring) = &self.configuration else { return };
         self.missed_keys.retain(|(worker, _)| ring.has_member(*worker));

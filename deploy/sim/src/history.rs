@@ -9,7 +9,7 @@ use tercet_frontend::coordinator::core::WorkerIx;
 use crate::agenda::Time;
 use crate::model::{Answer, Command};
 
-/// Who wants to know.
+/// Why an operation was issued.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
     Client(usize),
@@ -26,7 +26,7 @@ pub(crate) enum Purpose {
 pub(crate) struct Issued {
     pub purpose: Purpose,
     pub frontend: usize,
-    /// Of the frontend.
+    /// The frontend's life.
     pub life: u64,
     /// For a flush, any key of its partition.
     pub key: usize,
@@ -37,13 +37,13 @@ pub(crate) struct Issued {
 }
 
 impl Issued {
-    /// Whether its answer must be explained. Repair reads are too many to check.
+    /// Whether the checker sees this operation. There are too many repair reads to check.
     pub(crate) fn counts(&self) -> bool {
         !matches!(self.purpose, Purpose::Repair(_))
     }
 }
 
-/// A version that a client was told of: chosen.
+/// A version that a client has seen, and that is therefore chosen.
 #[derive(Clone, Debug)]
 pub(crate) struct Version {
     pub key: usize,
@@ -55,7 +55,7 @@ pub(crate) struct Version {
 pub(crate) struct Record {
     pub issued: Vec<Issued>,
     pub versions: Vec<Version>,
-    /// Where entries of clocks were given up, and under which promise.
+    /// The partitions and promises under which vector clocks were pruned.
     pub pruned: BTreeSet<(PartitionId, Promise)>,
     unanswered: usize,
 }
@@ -67,7 +67,7 @@ impl Record {
         self.issued.len() - 1
     }
 
-    /// `false`: it had ended before.
+    /// Records an outcome. Returns false if the operation had already ended.
     pub(crate) fn end(&mut self, operation: usize, outcome: Outcome<Answer>) -> bool {
         let before = self.issued[operation].outcome.replace(outcome);
         self.unanswered -= usize::from(before.is_none());
@@ -84,14 +84,14 @@ impl Record {
         self.unanswered
     }
 
-    /// Operations under way at a frontend's life.
+    /// The unfinished operations of one life of a frontend.
     pub(crate) fn open_at(&self, frontend: usize, life: u64) -> Vec<usize> {
         let open = |o: &Issued| o.outcome.is_none() && o.frontend == frontend && o.life == life;
         (0..self.issued.len()).filter(|&i| open(&self.issued[i])).collect()
     }
 
-    /// What clients saw of a key. `flushes`: those of its partition, by what `same_partition` says
-    /// of keys.
+    /// A key's history, including its partition's flushes. `same_partition` selects that
+    /// partition's keys.
     pub(crate) fn history(
         &self,
         key: usize,

@@ -1,4 +1,4 @@
-//! What must be so when all is quiet again.
+//! The invariants that are checked at the end of a schedule.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use crate::world::World;
 pub(crate) const BUDGET: usize = 2_000_000;
 
 impl World {
-    /// Each key's replicas show the same: the same version, or all nothing.
+    /// Checks that each key's replicas all hold the same version, or all hold nothing.
     pub(crate) fn check_converged(&mut self) {
         let Some(configuration) = self.newest() else { return self.violate("the cluster has not formed") };
         for key in self.keys.clone() {
@@ -26,7 +26,7 @@ impl World {
             let peek =
                 |worker: &WorkerIx| self.workers[usize::from(*worker)].disk.peek(key.partition, key.hash);
             let held: Vec<Peeked> = group.replicas.iter().map(peek).collect();
-            // Of a tombstone or a flush, some may have collected it, or never heard of it.
+            // A replica may have collected a tombstone or flush, or never received it.
             let live = |held: &Peeked| held.row.clone().filter(|row| row.content != Content::Tombstone);
             if held
                 .windows(2)
@@ -41,10 +41,11 @@ impl World {
         }
     }
 
-    /// Among chosen versions of a key, clock order equals ballot order: strictly, unless an owner
-    /// between them has pruned, or a ring change lies between them, whose copy may have given a
-    /// left-over of the older epoch to a majority after the owner had learnt what was chosen. Then
-    /// at least the older one has not seen the newer.
+    /// Checks that a key's chosen versions have the same order by vector clock as by ballot. There
+    /// are two exceptions: an owner pruned the clock in between, or a ring change lies in between,
+    /// whose copy may have given a majority a leftover of the older epoch after the owner had
+    /// learned what was chosen. In those cases the older version must only not have seen the newer
+    /// one.
     pub(crate) fn check_clocks(&mut self) {
         let mut versions = std::mem::take(&mut self.record.versions);
         versions.sort_by_key(|version| (version.key, version.ballot));
@@ -70,7 +71,7 @@ impl World {
         }
     }
 
-    /// Some order of each key's operations explains all answers.
+    /// Checks that each key's history is linearizable.
     pub(crate) fn check_histories(&mut self) {
         let model = Register { skew: self.plan.skew + MILLISECOND };
         for key in 0..self.keys.len() {
@@ -102,7 +103,7 @@ impl World {
                     *made.entry(saw.unwrap_or(0) + 1).or_default() += 1;
                 }
                 (Command::Incr, Outcome::Uncertain) => uncertain += 1,
-                // The last one is a read when all was quiet.
+                // The last operation is a read, made after the cluster went quiet.
                 (_, Outcome::Answered { answer: Answer::Saw(saw), .. }) => last = saw.unwrap_or(0),
                 _ => {}
             }

@@ -1,5 +1,5 @@
-//! Tercet in a box: the real coordinator and the real replica under a scheduler that a seed drives,
-//! and the real ring changes.
+//! Deterministic simulation of Tercet: the real coordinator, replica and ring changes under a
+//! seeded scheduler.
 //!
 //! ```text
 //!   clients ─▶ frontends (coordinator core) ─▶ network ─▶ workers (replica over a store in memory)
@@ -8,8 +8,8 @@
 //!                                                              order, unknown outcomes, orphans that land late
 //! ```
 //!
-//! Nobody is told which ring there is. A frontend that starts finds it out from the workers,
-//! several of them change it at once, and each acts on what is in force as far as it knows
+//! No process has a global view of the ring. A starting frontend learns it from the workers,
+//! several frontends change it concurrently, and each acts on the configuration that it knows
 //! (`council`, `decide`, `change`).
 //!
 //! No thread, no runtime, no real time: futures are polled by hand, and the next event comes from

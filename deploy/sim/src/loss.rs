@@ -1,16 +1,16 @@
 //! Lost disks and old backups.
 //!
-//! A worker whose disk is lost comes back under its id over an empty one, as a new member in
-//! another slot. One whose disk is *set back* comes back as itself, with promises and votes
-//! forgotten. A frontend finds that out by what other workers remember of it, and tells it to take
-//! another identity. See `docs/protocol.md#lost-data`.
+//! A worker that loses its disk returns with the same id and an empty disk, as a new member in
+//! another slot. A worker whose disk is *set back* to a backup returns with its old identity,
+//! having forgotten promises and votes. A frontend detects that from the journal marks that other
+//! workers keep, and tells it to take a new identity. See `docs/protocol.md#lost-data`.
 //!
-//! **What is taken for given.** One disk at a time, and only where everybody knows the newest
-//! configuration: two of three would be all that some writes have. A disk is set back only by more
-//! than what the others have not been told yet: what is younger is not recognised, by design. And
-//! whoever could tell that the others are sound stays until the lost one is replaced, for of three
-//! workers, one that was started again under a frontend that was, too, is not known to be. Members
-//! that hold nothing count there like any other.
+//! **Assumptions.** Only one disk is lost at a time, and only when every process knows the newest
+//! configuration, because some writes have just two copies. A rollback always goes back beyond the
+//! journal mark that the witnesses hold; a shorter one is undetectable by design. A frontend that
+//! has verified the other workers stays alive until the lost one is replaced: with three workers, a
+//! restarted frontend could not verify a restarted worker. Members without partitions count like
+//! any other here.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ use crate::ring::Configuration;
 use crate::worker::Worker;
 use crate::world::World;
 
-/// A copy of a disk, and how far it had come.
+/// A copy of a disk, and its position at the time.
 #[derive(Clone)]
 pub(crate) struct Backup {
     snapshot: Snapshot,
@@ -94,8 +94,8 @@ impl World {
         (0..self.workers.len()).filter(member).collect()
     }
 
-    /// A frontend has let all members but this one vote, and can tell that they are sound for as
-    /// long as it lives.
+    /// Whether the frontend has admitted all members but `slot` as voters. It then knows that their
+    /// data is intact for as long as it runs.
     fn knows_others(&self, nth: usize, slot: usize, newest: &Configuration) -> bool {
         let Some(council) = &self.frontends[nth].council else { return false };
         self.members(newest).into_iter().all(|other| other == slot || council.is_member(other))
@@ -112,8 +112,9 @@ impl World {
         (0..self.frontends.len()).any(|other| other != nth && self.knows_others(other, lost, &newest))
     }
 
-    /// A majority of the others remembers more than the worker will come to over its old data
-    /// before anybody looks. (It may be told the configurations that it has missed, before.)
+    /// Whether a rollback to `backup` would be detected: a majority of the other members hold a
+    /// journal mark beyond what the worker can reach before it is checked. Learning the
+    /// configurations that it missed may advance its journal first.
     fn is_recognised(&self, slot: usize, backup: &Backup, newest: &Configuration) -> bool {
         let worker = &self.workers[slot].voter;
         let told = newest.ring.epoch.0.saturating_sub(backup.number) + 2;
@@ -129,7 +130,7 @@ impl World {
         others.iter().filter(|other| remembers(other)).count() >= majority(others.len())
     }
 
-    /// A worker is told that its data is older than what it once said. The uuid that it takes.
+    /// Tells a worker that its data was rolled back. Returns its new uuid.
     pub(crate) fn renew(&mut self, slot: usize) -> Option<String> {
         let Some(successor) = self.workers[slot].set_back.as_ref().map(|(_, successor)| *successor) else {
             self.violate(format!("w{} is told to be another one, but has lost nothing", slot + 1));

@@ -11,7 +11,7 @@ use tercet_sim::{Campaign, Report, Totals, Trace, run_traced};
 
 /// Between two lines of progress where there is no terminal.
 const LINE_EVERY: Duration = Duration::from_secs(10);
-/// After so many violations there is something to look at.
+/// Stop after this many violations, which is enough to debug.
 const VIOLATIONS_MAX: usize = 10;
 
 /// Runs seeded schedules of the real coordinator and replica through a simulated network, and
@@ -89,10 +89,10 @@ fn run(campaign: Campaign, mutant: Option<Mutant>, show_violations: bool) -> Tot
     totals
 }
 
-/// Breaks one rule after the other and says when it is noticed.
+/// Runs each mutant in turn and reports when it is caught.
 #[expect(clippy::print_stdout, reason = "the output of a command")]
 fn kill_all(campaign: Campaign) -> ExitCode {
-    // What they do makes some of them panic; that is told as what it is.
+    // Some mutants panic. That is reported as a violation, so silence the hook.
     std::panic::set_hook(Box::new(|_| ()));
     let mut survivors = 0;
     println!("{:<28} {:>10} {:>12}  first violation", "mutant", "schedules", "seed");

@@ -27,7 +27,7 @@ pub(crate) enum Command {
     Expire {
         at: Time,
     },
-    /// Of all keys of the partition.
+    /// Deletes all keys of the partition.
     Flush,
 }
 
@@ -43,8 +43,7 @@ impl Command {
         matches!(self, Self::Set { .. } | Self::Flush)
     }
 
-    /// What it makes of a live value: the new one, and whether that keeps the old one's end. `Err`:
-    /// it changes nothing.
+    /// The value after this command, or `Err` if the command changes nothing.
     pub(crate) fn apply(self, before: Option<u128>) -> Result<Option<u128>, Unchanged> {
         match (self, before) {
             (Self::Get, _) | (Self::SetNx { .. }, Some(_)) | (Self::Del | Self::Expire { .. }, None) => {
@@ -58,7 +57,7 @@ impl Command {
         }
     }
 
-    /// When what it makes ends, given when the value before ended.
+    /// The expiry after this command, given the previous one.
     pub(crate) fn expiry(self, before: Option<Time>) -> Option<Time> {
         match self {
             Self::Set { expires_at, .. } => expires_at,
@@ -78,7 +77,7 @@ pub(crate) struct Register {
     pub skew: Time,
 }
 
-/// The value, and when it ends.
+/// The value and its expiry.
 pub(crate) type State = Option<(u128, Option<Time>)>;
 
 impl Model for Register {

@@ -20,7 +20,7 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    /// As the caller's number at the worker, which echoes it.
+    /// Packs the stream into the caller id that the worker echoes.
     fn pack(self) -> u64 {
         ((self.frontend as u64) << 56) | (self.life << 32) | u64::from(self.generation)
     }
@@ -55,9 +55,9 @@ impl World {
         if lost {
             return;
         }
-        // A stream carries nothing twice, and for what a client wants put that counts: one copy
-        // refused and the other stored would be told as not applied. Frontends themselves send such
-        // things again, where no answer came.
+        // Real streams never duplicate, and client writes rely on that: if one copy were refused
+        // and the other stored, the client would be told "not applied". Other requests may be
+        // duplicated, since frontends resend them when no answer comes.
         let once = matches!(
             request,
             ReplicaRequest::Put { .. }
@@ -139,7 +139,7 @@ impl World {
         }
     }
 
-    /// Lets a worker go on, sends its answers, and plans what it plans.
+    /// Advances a worker, sends its answers and schedules its next steps.
     pub(crate) fn pump(&mut self, nth: usize) {
         let pace = self.pace();
         let worker = &mut self.workers[nth];
@@ -167,7 +167,7 @@ impl World {
         }
     }
 
-    /// A message does not arrive.
+    /// Decides whether a message is dropped.
     pub(crate) fn is_lost(&mut self, cut: bool) -> bool {
         cut || !self.calm && self.random.permille(self.plan.lost)
     }

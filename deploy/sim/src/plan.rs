@@ -26,7 +26,7 @@ pub(crate) enum Trouble {
     LinkReset,
     /// For a while nothing gets through, in one direction, and nobody is told.
     OneWayCut,
-    /// A frontend takes a worker for dead for a while, as its circuit breaker does.
+    /// A frontend considers a worker dead for a while, as when its breaker opens.
     Suspicion,
     /// A worker's disk has no room for a while.
     DiskFull,
@@ -34,7 +34,7 @@ pub(crate) enum Trouble {
     DatabaseLost,
     /// A worker hears nothing for a while, and then everything at once.
     Pause,
-    /// Somebody wants the ring changed.
+    /// An operator requests a ring change.
     RingChange,
     /// A worker's data is lost, or an old backup takes its place.
     LostDisk,
@@ -60,7 +60,6 @@ impl Trouble {
     ];
 }
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub workers: usize,
@@ -68,18 +67,18 @@ pub(crate) struct Plan {
     pub spares: usize,
     pub frontends: usize,
     pub partitions: usize,
-    /// All in the partitions, in turn.
+    /// Spread over the partitions round-robin.
     pub keys: usize,
     pub clients: usize,
     pub operations: usize,
     /// How long clients wait between their operations, at most.
     pub think_time: Time,
-    /// Of a message: usual and worst.
+    /// The usual and the worst message delay.
     pub delay: (Time, Time),
-    /// Of 1,000 messages.
+    /// Per 1,000 messages.
     pub late: u64,
     pub lost: u64,
-    /// Of 1,000 requests that are no puts.
+    /// Duplicates per 1,000 requests other than puts.
     pub doubled: u64,
     /// Commits of one worker under way at once.
     pub writers: usize,
@@ -88,7 +87,7 @@ pub(crate) struct Plan {
     /// Of 1,000 commits, those that fail or end with an unknown outcome.
     pub failing_commits: u64,
     pub troubles: Vec<Trouble>,
-    /// Between two troubles, at most.
+    /// The longest gap between two faults.
     pub trouble_every: Time,
     pub trouble_lasts: Time,
     /// How far the clock of a frontend may be from the true time.
@@ -101,18 +100,18 @@ pub(crate) struct Plan {
     pub transactions: bool,
     /// Replicas are compared, tombstones collected and journals read all the time.
     pub chores: bool,
-    /// Of 100 commands, those that delete.
+    /// The percentage of commands that delete.
     pub deletes: u64,
     pub expiry: bool,
     /// The real planner says how the ring changes; else any replica is replaced by any worker.
     pub planned: bool,
-    /// Of 100 wishes to change the ring, those that come up at all frontends at once.
+    /// The percentage of ring change requests that go to all frontends at once.
     pub rivals: u64,
-    /// Between two heartbeats.
+    /// The heartbeat interval.
     pub pulse: Time,
     /// How long a majority of the first workers waits for the others.
     pub grace: Time,
-    /// Of a worker, on the real ring.
+    /// Per worker, on the real hash ring.
     pub virtual_nodes: u32,
 }
 
@@ -220,7 +219,7 @@ impl Plan {
             virtual_nodes: random.between(1, 6) as u32,
         };
         if plan.operations == 17 {
-            // Every value goes apart from its row.
+            // Store every value as a body, outside its row.
             plan.tuning.inline_bytes_max = 0;
         }
         match random.below(100) {

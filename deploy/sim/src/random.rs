@@ -8,7 +8,7 @@ pub(crate) struct Random(u64);
 impl Random {
     pub(crate) fn new(seed: u64) -> Self {
         let mut random = Self(seed);
-        // Neighbouring seeds shall not begin alike.
+        // Keep neighbouring seeds from starting with similar numbers.
         random.0 ^= random.next();
         random
     }
@@ -51,7 +51,7 @@ impl Random {
         self.below(100) < percent
     }
 
-    /// In a thousand.
+    /// True with a probability of `permille` in 1,000.
     pub(crate) fn permille(&mut self, permille: u64) -> bool {
         self.below(1_000) < permille
     }

@@ -1,12 +1,12 @@
 //! Ring configurations, and how they look from the simulation.
 //!
-//! They are the real ones ([`RingConfig`]), decided by the real register (`decide`), and behind an
-//! [`Arc`], for each has all 1024 partitions. A schedule has keys in the first one or two only. In
-//! tables that are made by hand, row n is that of partition n modulo these, so that who votes is
-//! who holds something.
+//! These are real [`RingConfig`]s, decided by the real register (`decide`). Each has all 1024
+//! partitions, so they are shared in an [`Arc`]. A schedule has keys only in the first one or two
+//! partitions. Tables that the simulation builds itself repeat the rows of those, so that every
+//! voter holds data.
 //!
-//! A worker is known by its *slot*, its place in the list of all; a worker whose data is lost never
-//! comes back to its slot, but under its id in another one.
+//! A worker is identified by its *slot*, its index in the list of workers. A worker that loses its
+//! data returns with the same id in a new slot.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use tercet_frontend::coordinator::core::{Group, Replicas, WorkerIx};
 
 use crate::random::Random;
 
-/// Of every member.
+/// The cluster id of all members.
 const CLUSTER: &str = "simulated";
 
 /// A configuration, and what it says of the partitions that have keys.
@@ -32,7 +32,7 @@ pub(crate) struct Configuration {
 }
 
 impl Configuration {
-    /// `voters`: who is in which slot.
+    /// `voters` is indexed by slot.
     pub(crate) fn of(ring: Arc<RingConfig>, voters: &[Voter], partitions: usize) -> Self {
         let slots: Vec<WorkerIx> = ring.members.iter().map(|member| slot_of(member, voters)).collect();
         let named = |set: &Indexes| -> Replicas { set.iter().map(|ix| slots[usize::from(*ix)]).collect() };
@@ -54,7 +54,7 @@ impl Configuration {
         self.slots.contains(&slot)
     }
 
-    /// Of the partitions that have keys, or of any other.
+    /// Whether any partition is joint, including those without keys.
     pub(crate) fn is_joint(&self) -> bool {
         self.is_joint
     }
@@ -67,13 +67,13 @@ impl Configuration {
         })
     }
 
-    /// Of some member it is not known whose data it has.
+    /// Whether some member's uuid is still unknown.
     pub(crate) fn is_nameless(&self) -> bool {
         self.ring.members.iter().any(|member| member.uuid.is_empty())
     }
 }
 
-/// A member whose data is not known is the first one of its name.
+/// A member without a uuid maps to the first slot with its id.
 fn slot_of(member: &Member, voters: &[Voter]) -> WorkerIx {
     let slot = voters.iter().position(|voter| member.is(&voter.id, &voter.uuid));
     slot.expect("every member has a slot") as WorkerIx
@@ -83,9 +83,9 @@ fn member(voter: &Voter, virtual_nodes: u32) -> Member {
     Member { uuid: voter.uuid.clone(), ..Member::named(voter.id.clone(), virtual_nodes, "") }
 }
 
-/// What the settings of all frontends say: number 1, of workers whose data nobody knows yet.
-/// `placed`: as the real hash ring has it, which [`tercet_common::ring_change`] then leaves in
-/// peace; else anyhow.
+/// Configuration 1, as given by every frontend's settings, with no uuids yet. With `placed`,
+/// replicas follow the real hash ring, so [`tercet_common::ring_change`] has nothing to move.
+/// Otherwise their placement is arbitrary.
 pub(crate) fn first(
     voters: &[Voter],
     partitions: usize,
@@ -117,12 +117,12 @@ pub(crate) enum Step {
     Begin { out: usize, newcomer: Voter },
     /// The next replicas take over.
     Complete,
-    /// What was begun is given up.
+    /// The change is abandoned.
     Abort,
 }
 
-/// A table that is made by hand: `step` of one partition, and of all whose rows are like its. Row
-/// by row, for to clone a table and to change it then would be a third of what a schedule takes.
+/// Applies `step` to a partition and to all rows that repeat it. Builds the table row by row,
+/// because cloning and then editing it would take a third of a schedule's run time.
 pub(crate) fn after(ring: &RingConfig, partitions: usize, partition: usize, step: &Step) -> RingConfig {
     let epoch = Epoch(ring.epoch.0 + 1);
     let (mut base, mut newcomer) = (Cow::Borrowed(ring), None);
@@ -157,7 +157,7 @@ pub(crate) fn after(ring: &RingConfig, partitions: usize, partition: usize, step
     }
 }
 
-/// Makes a worker a member, and says at which index.
+/// Adds a worker as a member and returns its index.
 fn place(ring: &mut RingConfig, voter: &Voter) -> u16 {
     let before = |member: &Member| (&member.id, &member.uuid) < (&voter.id, &voter.uuid);
     let at = ring.members.partition_point(before) as u16;
@@ -171,7 +171,7 @@ fn place(ring: &mut RingConfig, voter: &Voter) -> u16 {
     at
 }
 
-/// Members that hold nothing and are gone are members no longer.
+/// Removes the members that are gone and hold no partition.
 pub(crate) fn without(ring: &mut RingConfig, gone: impl Fn(&Member) -> bool) {
     for at in (0..ring.members.len()).rev() {
         let ix = at as u16;
@@ -199,7 +199,7 @@ mod tests {
         Voter { id: WorkerId::new(&format!("w{n}")).expect("a name"), uuid: format!("u{n}") }
     }
 
-    /// The real check of a table, such as bytes from outside have to pass.
+    /// Runs the production validation that decoded tables must pass.
     fn is_sound(ring: &RingConfig) -> bool {
         let RingConfig { cluster_id, epoch, replicas, members, partitions, .. } = ring.clone();
         RingConfig::from_table(cluster_id, epoch, replicas, members, partitions).is_ok()

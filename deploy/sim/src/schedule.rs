@@ -11,11 +11,11 @@ use crate::world::World;
 /// Simulated time that the clients of one schedule may take.
 const RUSH_MAX: u64 = 60 * SECOND;
 
-/// What a schedule came to.
+/// The result of a schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     pub seed: u64,
-    /// What must not be.
+    /// The invariant that was violated, if any.
     pub violation: Option<String>,
     pub events: u64,
     pub answered: u64,
@@ -23,7 +23,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Of a schedule of which nothing is known yet.
+    /// An empty report.
     pub(crate) fn of(seed: u64) -> Self {
         Self { seed, violation: None, events: 0, answered: 0, uncertain: 0 }
     }
@@ -34,7 +34,7 @@ pub fn run(seed: u64) -> Report {
     run_traced(seed, Trace::Off).0
 }
 
-/// As [`run`], telling all that happens.
+/// Like [`run`], but traces every event.
 pub fn run_traced(seed: u64, trace: Trace) -> (Report, Trace) {
     let mut world = World::new(seed, trace);
     world.live();
@@ -60,7 +60,8 @@ impl World {
         if self.violation.is_none() {
             self.make_equal();
         }
-        // What was said not to have happened must not turn up now, nor once tombstones are gone.
+        // Writes reported as not applied must not appear, either now or after tombstones are
+        // collected.
         for level in [ReadLevel::All, ReadLevel::Quorum] {
             for frontend in 0..self.lasting_frontends() {
                 for key in 0..self.keys.len() {
@@ -75,7 +76,7 @@ impl World {
             }
         }
         if self.violation.is_none() && self.now < self.quiet_at {
-            // What was still on its way may have left somebody different again.
+            // Messages that were still in flight may have made the replicas differ again.
             self.run(self.quiet_at, |_| false);
             self.settle("in the quiet");
             self.make_equal();
@@ -94,7 +95,7 @@ impl World {
         }
     }
 
-    /// Everything comes to an end, and nothing is left.
+    /// Checks that all outstanding work finishes.
     pub(crate) fn settle(&mut self, when: &str) {
         let until = self.now + self.patience();
         if !self.run(until, Self::is_idle) && self.violation.is_none() {

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use crate::driver::CopyName;
 use crate::world::{Event, World};
 
-/// Set in the numbers of calls that are not the core's.
+/// This bit marks the ids of calls that do not come from the core.
 const ASK: u64 = 1 << CallId::BITS;
 
 pub(crate) fn is_ask(call: CallId) -> bool {
@@ -37,7 +37,7 @@ pub(crate) enum Job {
     Delta(DeltaJob),
 }
 
-/// What it came to.
+/// A procedure's result.
 #[derive(Debug)]
 pub(crate) enum Done {
     Copy { name: CopyName, result: Result<(), HealError> },
@@ -47,7 +47,7 @@ pub(crate) enum Done {
 
 type Answer = Result<ReplicaReply, Unanswered>;
 
-/// What procedures want done.
+/// A procedure's request to the simulation.
 enum Order {
     Ask(WorkerIx, ReplicaRequest, oneshot::Sender<Answer>),
     Rewrite(Key, oneshot::Sender<Result<(), OpError>>),
@@ -58,12 +58,12 @@ enum Order {
 #[derive(Default)]
 struct Papers {
     orders: Vec<Order>,
-    /// By partition, as the core says just now.
+    /// The core's current view, by partition.
     views: Vec<Option<OwnerView>>,
     stables: Vec<Option<Stable>>,
 }
 
-/// What passes between the procedures of a frontend and the world.
+/// State shared between a frontend's procedures and the simulation.
 #[derive(Clone, Default)]
 struct Desk(Arc<Mutex<Papers>>);
 
@@ -153,7 +153,7 @@ impl Tasks {
         self.running.is_empty()
     }
 
-    /// No answer comes over this link any more.
+    /// Fails the requests that were waiting on this link.
     pub(crate) fn link_lost(&mut self, worker: WorkerIx) {
         self.asks.retain(|_, (asked, _)| *asked != worker);
     }
@@ -191,7 +191,7 @@ impl World {
         self.poll_tasks(nth);
     }
 
-    /// Lets procedures go on as far as they can.
+    /// Polls the procedures until none can make progress.
     pub(crate) fn poll_tasks(&mut self, nth: usize) {
         if self.frontends[nth].tasks.running.is_empty()
             || std::mem::replace(&mut self.frontends[nth].tasks.polling, true)
@@ -218,7 +218,7 @@ impl World {
         self.frontends[nth].tasks.polling = false;
     }
 
-    /// Puts on the desk what the core knows.
+    /// Copies the core's current view to the desk.
     fn show_core(&mut self, nth: usize) {
         let frontend = &self.frontends[nth];
         let (Some(core), Some(configuration)) = (&frontend.core, &frontend.configuration) else { return };

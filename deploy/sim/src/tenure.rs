@@ -32,7 +32,7 @@ impl Mailbox {
     }
 }
 
-/// What a frontend has while it takes itself for the active one.
+/// A frontend's state while it believes it is active.
 pub(crate) struct Tenure {
     pub transactions: Transactions,
     pub mailbox: Mailbox,

@@ -1,10 +1,10 @@
-//! What happened, in words.
+//! A readable trace of a schedule.
 
 use tercet_common::{Content, ReplicaReply, ReplicaRequest, Row};
 
 use crate::agenda::{MILLISECOND, Time};
 
-/// Where the words go.
+/// Where the trace goes.
 pub enum Trace {
     Off,
     Print,

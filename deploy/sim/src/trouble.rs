@@ -1,4 +1,4 @@
-//! What goes wrong, and when it ends.
+//! Injects faults and schedules their end.
 
 use tercet_check::Outcome;
 
@@ -59,7 +59,7 @@ impl World {
         self.workers[worker].disk_full = full;
     }
 
-    /// Commits without a client may land until somebody opens the database again.
+    /// Commits that lost their connection may still land until the database is reopened.
     fn plan_orphans(&mut self, worker: usize, lasts: Time) {
         let at = self.now + self.random.below(2 * lasts);
         self.agenda.plan(at, Event::LandOrphans(worker));
@@ -75,7 +75,7 @@ impl World {
         self.tell_of_death(worker);
     }
 
-    /// Those who are connected to a worker that has died see it, sooner or later.
+    /// Schedules when each connected frontend notices a worker's death.
     pub(crate) fn tell_of_death(&mut self, worker: usize) {
         let worker_life = self.workers[worker].life;
         for frontend in 0..self.frontends.len() {
@@ -114,7 +114,7 @@ impl World {
         self.agenda.plan(until, Event::LinkUp { frontend, life, worker });
     }
 
-    /// As a circuit breaker does: what is under way goes on, and nothing new is asked.
+    /// Acts like an open breaker: requests in flight continue, and no new ones are sent.
     fn suspect(&mut self, frontend: usize, worker: usize, until: Time) {
         self.frontends[frontend].links[worker].suspected_until = until;
         self.look_at_peers(frontend);

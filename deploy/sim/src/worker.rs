@@ -1,5 +1,4 @@
-//! A worker process over a disk that outlives it: what the engine does, on the agenda of the
-//! schedule.
+//! A simulated worker process, whose disk outlives it. Does the engine's work as scheduled events.
 //!
 //! Store calls have two moments, as with a real database: when they take effect and when the worker
 //! hears of it.
@@ -47,7 +46,7 @@ const LIMITS: Limits = Limits {
     batch_bytes_max: 16 * 1024,
 };
 
-/// What a worker does next, of itself.
+/// A step that a worker schedules for itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Step {
     CommitEnds(u64),
@@ -60,25 +59,25 @@ pub(crate) enum Step {
     Kept,
     KeepRegister,
     RegisterKept,
-    /// The database connection is gone, and nobody asked for anything.
+    /// The worker notices a lost database connection while idle.
     NoticeLoss,
     Reopen,
     Probe,
 }
 
 impl Step {
-    /// It is the database's, and goes on although the worker is stopped.
+    /// Whether the step runs in the database, and so happens even while the worker is paused.
     pub(crate) fn is_of_database(self) -> bool {
         matches!(self, Self::CommitEnds(_) | Self::Look(_) | Self::Scan(_) | Self::Keep | Self::KeepRegister)
     }
 }
 
-/// How the database treats what it is asked, for now.
+/// The database's current speed and failure rate.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
     pub writers: usize,
     pub commit_time: Time,
-    /// Of 1,000 commits.
+    /// Failures per 1,000 commits.
     pub failing: u64,
 }
 
@@ -94,7 +93,7 @@ struct Scanning {
     outcome: Option<Result<ScanResult, StoreError>>,
 }
 
-/// Whose transaction it is.
+/// What a database transaction belongs to.
 #[derive(Clone, Copy)]
 enum Ending {
     Commit(CommitId),
@@ -107,7 +106,7 @@ struct Keeping {
 }
 
 struct Process {
-    // Before the store: dropped, they leave their commits without a client.
+    // Declared before `store` so that they are dropped first, which orphans their commits.
     commits: BTreeMap<u64, (Ending, BoxFuture<'static, CommitOutcome>)>,
     store: Arc<MemoryStore>,
     replica: Replica,
@@ -120,24 +119,23 @@ struct Process {
     probing: bool,
 }
 
-/// See the module.
 pub(crate) struct Worker {
     pub disk: MemoryDisk,
     /// Steps of earlier lives are void.
     pub life: u64,
     process: Option<Process>,
-    /// Its id, and whose data it has.
+    /// Its id and the uuid of its data.
     pub voter: Voter,
-    /// Of the store, and what its journal came to when it was opened last.
+    /// The store's boot generation and journal seq when it was last opened.
     generation: u64,
     opened_seq: u64,
     /// Part of its disk.
     archive: Archive,
-    /// Its data is lost; whoever comes under its id now is somebody else, in another slot.
+    /// Its data is lost. A worker that returns with its id is a new member, in another slot.
     pub is_gone: bool,
-    /// The slot is kept for somebody.
+    /// The slot is reserved for another worker's successor.
     pub is_reserved: bool,
-    /// Its disk was set back: what was on it before, and the slot that is kept for whom it becomes.
+    /// After a rollback: the disk as it was before, and the slot reserved for the new identity.
     pub set_back: Option<(MemoryDisk, usize)>,
     pub paused_until: Time,
     pub database_down_until: Time,
@@ -213,7 +211,7 @@ impl Worker {
         self.planned.push((0, Step::Reopen));
     }
 
-    /// Commits under way go on without their client.
+    /// Kills the process. Its commits in flight may still land.
     pub(crate) fn kill(&mut self) {
         self.process = None;
         self.life += 1;
@@ -249,7 +247,7 @@ impl Worker {
                 fault.into_iter().for_each(|fault| self.disk.fail_next(fault));
                 self.disk.release(seq);
                 if lost {
-                    // Those beside it have lost their connection too.
+                    // The concurrent commits have lost their connections too.
                     self.planned.extend(process.commits.keys().map(|seq| (told, Step::CommitTold(*seq))));
                 } else {
                     self.planned.push((told, Step::CommitTold(seq)));
@@ -327,8 +325,8 @@ impl Worker {
                     self.planned.push((self.database_down_until - now, Step::Reopen));
                     return;
                 }
-                // As no two starts are at one time, data that was set back comes to no generation
-                // that there was.
+                // No two starts happen at the same time, so a rolled-back disk never repeats a
+                // generation.
                 self.disk.skip_generations(now);
                 if let Some(Ok(loaded)) = process.store.open().now_or_never() {
                     process.reopening = false;
@@ -432,7 +430,7 @@ fn new_disk(name: &str, partitions: usize) -> MemoryDisk {
     disk
 }
 
-/// What a configuration makes of a worker.
+/// A worker's membership in a configuration.
 fn membership(ring: &RingConfig, voter: &Voter) -> Membership {
     Membership::from_config(ring, &voter.id, &voter.uuid)
 }

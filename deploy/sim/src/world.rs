@@ -1,7 +1,7 @@
 //! The cluster of one schedule: frontends, workers, the network between them, and the clients.
 //!
-//! One event after the other is taken from the agenda and carried out; whatever follows from it is
-//! planned for a time that the seed decides. Nothing else moves: a seed replays exactly.
+//! Events run one at a time from the agenda, and schedule their consequences at times that the seed
+//! decides. Nothing else changes state, so a seed replays exactly.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -28,14 +28,14 @@ use crate::ring::first;
 use crate::trace::Trace;
 use crate::worker::{Step, Worker};
 
-/// After so many pulses without trouble, everybody has been heard of again.
+/// After this many heartbeat intervals without faults, every worker has been heard from again.
 const PULSES_TO_STEADY: u64 = 8;
 
 pub(crate) enum Event {
     Client(usize),
     Request {
         stream: Stream,
-        /// The start of the worker that the stream was opened to.
+        /// The worker's life when the stream was opened.
         worker_life: u64,
         call: CallId,
         request: ReplicaRequest,
@@ -86,7 +86,7 @@ pub(crate) enum Event {
         life: u64,
         worker: usize,
     },
-    /// A value's bytes have come to where they were to go.
+    /// A value's bytes have reached their destination.
     Moved {
         frontend: usize,
         life: u64,
@@ -98,12 +98,12 @@ pub(crate) enum Event {
         life: u64,
         lacking: Lacking,
     },
-    /// Heartbeats of all.
+    /// A round of heartbeats from all workers.
     Pulse {
         frontend: usize,
         life: u64,
     },
-    /// What a worker as a whole is asked, and says.
+    /// A call to a worker as a whole, and its answer.
     Call(Parcel),
     Answer(Box<(Parcel, Reply)>),
     CallTimeout {
@@ -111,7 +111,7 @@ pub(crate) enum Event {
         life: u64,
         errand: Arc<Errand>,
     },
-    /// A frontend looks at what it knows of workers and configurations, and at what it is changing.
+    /// A frontend runs its council (`Attend`) or its ring change driver (`Drive`).
     Attend {
         frontend: usize,
         life: u64,
@@ -120,7 +120,7 @@ pub(crate) enum Event {
         frontend: usize,
         life: u64,
     },
-    /// Of a procedure's request.
+    /// A healing procedure's request times out.
     AskTimeout {
         frontend: usize,
         life: u64,
@@ -131,7 +131,6 @@ pub(crate) enum Event {
     Trouble,
 }
 
-/// See the module.
 pub(crate) struct World {
     pub(crate) plan: Plan,
     pub(crate) random: Random,
@@ -139,13 +138,13 @@ pub(crate) struct World {
     pub(crate) agenda: Agenda<Event>,
     pub(crate) keys: Vec<SimKey>,
     pub(crate) names: Vec<WorkerId>,
-    /// What the settings of all frontends say of the ring.
+    /// The initial ring, from the frontends' settings.
     first: Arc<RingConfig>,
-    /// What anybody knows to be decided.
+    /// Every configuration that any process knows to be decided.
     pub(crate) ledger: Ledger,
-    /// Of each worker's disk, perhaps an old copy.
+    /// Each worker's backup, if one was taken.
     pub(crate) backups: Vec<Option<Backup>>,
-    /// Comparisons since this was set have found all equal.
+    /// Whether all comparisons since this was set found the replicas equal.
     pub(crate) equal: bool,
     pub(crate) frontends: Vec<Frontend>,
     pub(crate) workers: Vec<Worker>,
@@ -153,15 +152,15 @@ pub(crate) struct World {
     pub(crate) record: Record,
     /// Operations that clients have not begun yet.
     pub(crate) to_issue: usize,
-    /// Nothing goes wrong any more.
+    /// Whether fault injection has ended.
     pub(crate) calm: bool,
-    /// Then the last message has arrived that was sent before the calm.
+    /// By this time, every message sent before the faults ended has arrived.
     pub(crate) quiet_at: Time,
-    /// Then everybody has been heard of since, by everybody.
+    /// By this time, every frontend has heard from every worker again.
     pub(crate) steady_at: Time,
     pub(crate) events: u64,
     pub(crate) trace: Trace,
-    /// The first thing that must not be.
+    /// The first violation found.
     pub(crate) violation: Option<String>,
 }
 
@@ -238,14 +237,15 @@ impl World {
         }
     }
 
-    /// Says that something is that must not be. The schedule ends.
+    /// Records a violation, which ends the schedule.
     pub(crate) fn violate(&mut self, what: impl Into<String>) {
         let what = what.into();
         self.trace.say(self.now, || format!("VIOLATION {what}"));
         self.violation.get_or_insert(what);
     }
 
-    /// Carries events out until `done`, or `until`, or something is wrong. `false`: not done.
+    /// Runs events until `done` holds, `until` passes or a violation occurs. Returns false if not
+    /// done.
     pub(crate) fn run(&mut self, until: Time, done: impl Fn(&Self) -> bool) -> bool {
         loop {
             if self.violation.is_some() {
@@ -333,13 +333,12 @@ impl World {
         }
     }
 
-    /// The process of a frontend that something was planned for still runs.
+    /// Whether this life of the frontend is still running.
     fn lives(&self, frontend: usize, life: u64) -> bool {
         self.frontends[frontend].life == life && self.frontends[frontend].is_running()
     }
 
-    /// Transactions without a client reach the disk. Not behind the back of a worker that has
-    /// opened it since.
+    /// Lets orphaned commits reach the disk, unless a worker has reopened it since.
     fn land_orphans(&mut self, nth: usize) {
         let disk = &self.workers[nth].disk;
         let held = || {
@@ -395,7 +394,7 @@ impl World {
         if up && link.suspected_until > now {
             return self.agenda.plan(link.suspected_until, Event::LinkUp { frontend, life, worker });
         }
-        // Also if the worker died and came back before anybody saw that it was away.
+        // The link also breaks if the worker restarted before the frontend noticed.
         let broke = link.up && (!up || link.worker_life != worker_life);
         link.worker_life = worker_life;
         link.up = up;
@@ -474,7 +473,7 @@ impl World {
         self.calm = true;
         self.to_issue = 0;
         let now = self.now;
-        // Doubles take twice as long, and who was paused hears them a bit later.
+        // Duplicates take twice as long, and a paused worker receives them slightly later still.
         self.quiet_at = now + 2 * self.plan.delay.1 + 2 * MILLISECOND;
         self.steady_at = now + PULSES_TO_STEADY * self.plan.pulse;
         for worker in 0..self.workers.len() {

@@ -1,12 +1,12 @@
-//! Each rule of the protocol can be broken, and somebody notices: the simulation under a named seed
-//! (`tercet-sim --mutant all` finds them), or a directed test beside the rule where random
-//! schedules seldom come to it.
+//! Checks that breaking any rule of the protocol is caught: by the simulation with a known seed
+//! (`tercet-sim --mutant all` finds them), or, if random schedules rarely reach the rule, by a
+//! directed test next to it.
 
 use tercet_common::mutants::{Mutant, switch};
 use tercet_sim::campaign::run_caught;
 
-/// A seed whose schedule shows the break. What changes elsewhere shifts schedules, so those that
-/// follow will do too.
+/// For each mutant, a seed that catches it. Unrelated changes shift schedules, so the following
+/// seeds are accepted too.
 const KILLERS: &[(Mutant, u64)] = &[
     (Mutant::GetFromOwnerMemory, 0),
     (Mutant::ProofOfOne, 1_224),
@@ -24,11 +24,11 @@ const KILLERS: &[(Mutant, u64)] = &[
     (Mutant::VoteUnbound, 26),
 ];
 
-/// Seeds that are tried where the named one does not show it any more.
+/// How many seeds to try if the listed one no longer catches the mutant.
 const SEEDS_MAX: u64 = 300;
 
-/// Broken in less than one schedule of a thousand, and noticed by `tests::mutants` in the module of
-/// the rule.
+/// Mutants that fewer than one schedule in a thousand catches. `tests::mutants` in each rule's
+/// module covers them.
 const DIRECTED: &[Mutant] = &[
     Mutant::ForgetPromises,
     Mutant::ExpiryWithoutTombstone,

@@ -1,5 +1,5 @@
-//! Who a worker is in the eyes of others: what it says of itself, what it remembers of them, and
-//! how it becomes another one.
+//! A worker's identity: its heartbeat, the journal marks it keeps for others, and taking a new
+//! uuid.
 
 use futures_util::FutureExt;
 use tercet_common::ring_proposer::Voter;
@@ -21,31 +21,30 @@ impl Worker {
         self.set_back = Some((std::mem::replace(&mut self.disk, disk), successor));
     }
 
-    /// The worker takes another identity, which is its new name among workers: who asked for it
-    /// meant somebody who is gone now.
+    /// Gives the worker a new uuid and returns it. The old identity no longer exists.
     pub(crate) fn renew(&mut self) -> Option<String> {
         self.process.as_ref()?.store.renew_identity().now_or_never()?.ok()
     }
 
-    /// Takes over what belongs to the process and the disk of a worker that has become another one.
+    /// Takes over the process state and disk of a worker that has changed its identity.
     pub(crate) fn succeed(&mut self, of: &mut Self, uuid: String) {
         of.kill();
         of.is_gone = true;
         std::mem::swap(&mut self.disk, &mut of.disk);
         std::mem::swap(&mut self.archive, &mut of.archive);
-        // What the lost disk held was acknowledged all the same.
+        // Keep the lost disk, since the writes on it were acknowledged.
         if let Some((lost, _)) = of.set_back.take() {
             of.disk = lost;
         }
         self.voter = Voter { id: of.voter.id.clone(), uuid };
     }
 
-    /// Its disk, and the one that was set back, which all acknowledgements were about.
+    /// Its current disk and the one from before a rollback, which holds the writes it acknowledged.
     pub(crate) fn disks(&self) -> impl Iterator<Item = &MemoryDisk> {
         [&self.disk].into_iter().chain(self.set_back.as_ref().map(|(lost, _)| lost))
     }
 
-    /// What it says of itself to each of so many frontends, while it may use its data.
+    /// The heartbeat that it sends to each frontend; `None` while it cannot use its data.
     pub(crate) fn beat(&self, address: String, frontends: u32, virtual_nodes: u32) -> Option<Beat> {
         let Voter { id, uuid } = &self.voter;
         self.is_open().then(|| Beat {
@@ -62,12 +61,12 @@ impl Worker {
         })
     }
 
-    /// Of its store when that was opened last.
+    /// The boot generation from when its store was last opened.
     pub(crate) fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// Whose data it has, and which start over it this is.
+    /// Its uuid and boot generation.
     pub(crate) fn life_of_data(&self) -> (&str, u64) {
         (&self.voter.uuid, self.generation)
     }
@@ -83,7 +82,7 @@ impl Worker {
         }
     }
 
-    /// What it was told of the others, durably.
+    /// The journal marks that it has stored for other workers.
     pub(crate) fn recall(&self) -> Option<Vec<JournalMark>> {
         let memory = self.process.as_ref()?.store.recall().now_or_never()?.ok()?;
         Some(memory.witnesses)
