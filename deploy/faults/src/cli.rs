@@ -42,7 +42,7 @@ pub(crate) struct Args {
     pub(crate) rate: u32,
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(3..=16))]
     pub(crate) workers: u16,
-    /// Write the results there, too
+    /// Also write the results to this file
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
     /// Where histories and logs go if something is violated [default: tercet-faults in the

@@ -1,5 +1,4 @@
-//! Holds what clients were told against itself: is there an order that explains it, and is the end
-//! what it must be?
+//! Checks that the clients' histories are linearizable and that the final values are right.
 
 use std::fmt::Write;
 
@@ -51,7 +50,7 @@ fn of_key(record: &KeyRecord) -> Option<Violation> {
             violation(Class::Undecided, text, story(&whole, None))
         }
         verdict @ Verdict::Violation { .. } => {
-            // What only the last read contradicts was there once, as far as clients saw.
+            // If only the final read breaks linearizability, an acknowledged write was lost.
             let was_fine = check(&MODEL, &record.history, DEFAULT_BUDGET).is_linearizable();
             let (class, text) = match was_fine {
                 true => (Class::Lost, "the last read contradicts what was acknowledged"),
@@ -68,7 +67,7 @@ pub(crate) fn history_of(record: &Record, key: &str) -> String {
     found.map(|found| story(&found.history, None)).unwrap_or_default()
 }
 
-/// A history as people can follow it, and how far it can be explained.
+/// Formats a history, and shows how much of it can be linearized.
 fn story(history: &[Event], verdict: Option<&Verdict>) -> String {
     let mut by_call: Vec<usize> = (0..history.len()).collect();
     by_call.sort_by_key(|&i| history[i].called);

@@ -39,7 +39,7 @@ use self::run::Settings;
 
 const VIOLATED: u8 = 1;
 const NOT_TRIED: u8 = 2;
-/// What a kind takes beside its faults: a start, healing, checks. For the progress bar.
+/// The time per kind for startup, healing and checks. Used by the progress bar.
 const OVERHEAD_SECONDS: u64 = 20;
 
 #[tokio::main]
@@ -70,7 +70,7 @@ async fn try_all(args: &Args) -> anyhow::Result<ExitCode> {
         settings.seed,
         binary.path().display()
     ));
-    // Both must end the cluster with us.
+    // Either signal must also stop the cluster.
     let mut interrupt = signal(SignalKind::interrupt()).context("watching for signals")?;
     let mut terminate = signal(SignalKind::terminate()).context("watching for signals")?;
     let (mut reports, mut whole) = (Vec::new(), true);

@@ -5,13 +5,11 @@
 //!   frontend ◀── [heartbeats] ◀── worker     from the worker: answers, heartbeats
 //! ```
 //!
-//! Each direction has its own switch. In a real network TCP sends again what was lost, so nothing
-//! is dropped from the middle of a stream: bytes that meet a cut are held, and so is the news that
-//! the other side has closed. When the cut ends, they arrive late, or, if the fault wants it so,
-//! their connection is found dead.
+//! Each direction has its own switch. TCP retransmits, so a real network never drops bytes from the
+//! middle of a stream. A cut therefore holds back data and the peer's close. When it heals, they
+//! arrive late or the connection is reset, depending on the fault.
 //!
-//! What workers say to each other is not cut on its way out, only towards the worker that is cut
-//! off.
+//! Traffic between workers is cut only towards the isolated worker, not from it.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -37,7 +35,7 @@ pub(crate) enum Condition {
 #[derive(Clone, Copy, Debug)]
 struct State {
     condition: Condition,
-    /// Connections that met a cut of an earlier life are dead.
+    /// Counts resets. A connection that was held up by a cut before the latest reset is dead.
     life: u64,
 }
 
@@ -132,7 +130,7 @@ async fn connection(client: TcpStream, target: SocketAddr, there: Direction, bac
     }
     let (client_read, client_write) = client.into_split();
     let (server_read, server_write) = server.into_split();
-    // A direction whose connection is found dead ends the other too.
+    // A reset in one direction closes the other too.
     tokio::select! {
         () = forward(client_read, server_write, to) => {}
         () = forward(server_read, client_write, from) => {}

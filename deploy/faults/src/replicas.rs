@@ -1,12 +1,12 @@
-//! Are the three copies of every key equal, row by row, in SQL?
+//! Checks in SQL, row by row, that the three copies of every key are equal.
 //!
-//! The highest ballot that any of a key's replicas holds is what all of them must hold, to the
-//! byte. For a tombstone some may have collected it already: absent is as good. A row below its
-//! partition's flush counts as absent (worker/SCHEMA.md). What a worker has in its redo log is not
-//! in the table yet, so it is waited for.
+//! Every replica must hold, byte for byte, the version with the highest ballot among them. A
+//! tombstone may be absent, since it may have been collected. A row below its partition's flush
+//! ballot counts as absent (worker/SCHEMA.md). Rows in a worker's redo log are not in the table
+//! yet, so the check waits for them.
 //!
-//! Which workers are the replicas is what the newest ring configuration says that any of their
-//! databases holds. What others have left over does not count.
+//! The replicas are those in the newest ring configuration found in any database. Leftover rows on
+//! other workers are ignored.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,9 +54,9 @@ type Copies = BTreeMap<Id, BTreeMap<String, Row>>;
 pub(crate) struct Comparison {
     /// Keys that any worker holds.
     pub(crate) keys: usize,
-    /// Of all workers.
+    /// The total over all workers.
     pub(crate) rows: usize,
-    /// Since it was begun; it was repeated as long as there were differences and time.
+    /// The total time, including repeats until the copies were equal or time ran out.
     pub(crate) took: Duration,
     pub(crate) differences: Vec<Difference>,
 }
@@ -72,7 +72,7 @@ pub(crate) struct Difference {
 pub(crate) async fn wait_until_equal(cluster: &Cluster, patience: Duration) -> anyhow::Result<Comparison> {
     let begun = Instant::now();
     loop {
-        // A worker that settles ends our connection; then we ask again.
+        // A worker that starts or reconnects terminates our connection, so retry.
         match look(cluster).await {
             Ok((ring, copies)) => {
                 let (differences, took) = (compare(&ring, &copies), begun.elapsed());
@@ -113,14 +113,14 @@ async fn ring(client: &tokio_postgres::Client) -> anyhow::Result<Option<RingConf
     decided(row.try_get(0)?)
 }
 
-/// The newest configuration that a worker knows to be decided, from what it keeps.
+/// Decodes the newest decided configuration from a worker's stored register.
 fn decided(bytes: &[u8]) -> anyhow::Result<Option<RingConfig>> {
     let record = v1::RegisterRecord::decode(bytes)?;
     let config = match (record.decided, record.vote) {
         (Some(config), _) => config,
-        // It voted for the first one, and has not heard.
+        // It voted for the first configuration, but has not learned the outcome.
         (None, Some(_)) => return Ok(None),
-        // From before configurations could change: there is nothing but the configuration.
+        // The format from before ring changes existed: a bare configuration.
         (None, None) => v1::RingConfiguration::decode(bytes)?,
     };
     Ok(Some(config.try_into()?))
@@ -172,7 +172,7 @@ fn compare(ring: &RingConfig, copies: &Copies) -> Vec<Difference> {
     flaws.collect()
 }
 
-/// Old and new ones, while a partition is changing hands.
+/// A partition's replicas: both old and new ones in a joint epoch.
 fn replicas(ring: &RingConfig, partition: PartitionId) -> Vec<&str> {
     let everyone = ring.assignment(partition).everyone();
     everyone.iter().map(|member| ring.members[usize::from(*member)].id.as_str()).collect()

@@ -1,4 +1,4 @@
-//! What a run showed: a table for people, JSON for programs, files for whoever must find out why.
+//! The results of a run: a table, JSON, and evidence files for debugging.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -119,7 +119,7 @@ pub(crate) fn summary(report: &Report) -> Vec<String> {
         .collect()
 }
 
-/// Writes the stories of the violations to `dir`.
+/// Writes the details of the violations to `dir`.
 pub(crate) fn write_stories(dir: &Path, seed: u64, report: &Report) -> std::io::Result<()> {
     use std::io::Write;
     std::fs::create_dir_all(dir)?;

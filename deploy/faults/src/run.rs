@@ -18,11 +18,11 @@ use crate::report::{Report, millis, write_stories};
 use crate::seed::Seed;
 use crate::violation::{Class, Violation};
 
-/// After every fault the cluster must be whole, and in the end all copies equal, within this.
+/// How long the cluster may take to be healthy after a fault, and to have equal copies at the end.
 const HEAL_DEADLINE: Duration = Duration::from_secs(60);
 /// Between two faults, milliseconds.
 const CALM: std::ops::Range<u64> = 1_000..4_000;
-/// Keys whose copies differ that are told one by one.
+/// The most differing keys to report individually.
 const DIFFERENCES_MAX: usize = 50;
 /// Violations whose rows are added to the evidence.
 const LOOKED_UP_MAX: usize = 20;
@@ -94,7 +94,7 @@ async fn attempt(
     cluster.end().await
 }
 
-/// Faults until the time is over.
+/// Injects faults until time is up.
 async fn rounds(
     kind: &Kind,
     settings: &Settings,
@@ -129,7 +129,8 @@ async fn rounds(
             }
         }
         if kind.loses_data {
-            // A second loss before the first is made good may cost the last copy, and rightly so.
+            // Wait for repair first: a second loss before then could legitimately destroy the last
+            // copy.
             let pause = load.pause().await;
             let equal = compare(cluster, progress, report).await;
             drop(pause);

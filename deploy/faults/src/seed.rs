@@ -1,5 +1,4 @@
-//! One number from which everything that is drawn follows: what each client sends, which fault
-//! comes when, and where.
+//! The seed of all random choices: what each client sends, and which fault hits when and where.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -9,8 +8,7 @@ use rand::rngs::StdRng;
 #[derive(Clone, Debug)]
 pub(crate) struct Seed {
     seed: u64,
-    /// The kind of fault: each has draws of its own, so that one can be repeated without the
-    /// others.
+    /// Each kind of fault has its own random sequence, so that it can be rerun alone.
     kind: &'static str,
 }
 
@@ -19,7 +17,7 @@ impl Seed {
         Self { seed, kind }
     }
 
-    /// The source of draws for one purpose.
+    /// A random generator for one purpose.
     pub(crate) fn rng(&self, purpose: &str) -> StdRng {
         let mut hasher = DefaultHasher::new();
         (self.seed, self.kind, purpose).hash(&mut hasher);

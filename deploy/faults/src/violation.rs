@@ -1,16 +1,15 @@
-//! What must not be, and was.
+//! The violations that a run can find.
 
 use serde::Serialize;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Class {
-    /// What had been acknowledged is not there in the end.
+    /// An acknowledged write is missing at the end.
     Lost,
-    /// No order of its operations explains what clients saw of a key, or an answer that its command
-    /// never gives.
+    /// A key's history is not linearizable, or a command got an impossible reply.
     Wrong,
-    /// The search for such an order was given up.
+    /// The linearizability check ran out of budget.
     Undecided,
     /// The copies of a key are not equal.
     Unequal,
@@ -18,7 +17,7 @@ pub(crate) enum Class {
     Failed,
     /// The cluster was not whole in time after a fault.
     Unhealed,
-    /// The fault could not be done or undone: nothing is shown.
+    /// The fault could not be injected or undone, so the run proves nothing.
     Broken,
 }
 
@@ -28,7 +27,7 @@ pub(crate) struct Violation {
     /// The key that it is about, if it is about one.
     pub(crate) key: Option<String>,
     pub(crate) text: String,
-    /// The whole story, for the file of evidence.
+    /// The full details, for the evidence file.
     #[serde(skip)]
     pub(crate) story: String,
 }

@@ -1,4 +1,4 @@
-//! A worker's PostgreSQL: its files, and a look into it.
+//! Access to the files and tables of a worker's PostgreSQL.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use super::processes;
 
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 const STATEMENT_DEADLINE: Duration = Duration::from_secs(60);
-/// As `tercet up` makes its databases.
+/// The options that `tercet up` passes to initdb.
 const INITDB: &[&str] = &[
     "--username=tercet",
     "--encoding=UTF8",
@@ -23,7 +23,7 @@ const INITDB: &[&str] = &[
     "--data-checksums",
 ];
 
-/// Where things of one worker's PostgreSQL are.
+/// The paths of one worker's PostgreSQL.
 #[derive(Clone, Debug)]
 pub(crate) struct Database {
     pub(crate) data: PathBuf,
@@ -33,8 +33,7 @@ pub(crate) struct Database {
 }
 
 impl Database {
-    /// A connection for reading while the worker is settled: when it starts or connects again, it
-    /// ends all others.
+    /// Opens a connection for reading. The worker terminates it whenever it starts or reconnects.
     pub(crate) async fn connect(&self) -> anyhow::Result<tokio_postgres::Client> {
         let mut config = tokio_postgres::Config::new();
         config.host_path(&self.socket_dir).port(5432).user("tercet").dbname("postgres");
@@ -92,7 +91,7 @@ impl Database {
         Ok(())
     }
 
-    /// Removes what is in the directory, not itself: it may be a mount.
+    /// Empties the directory but keeps it, since it may be a mount point.
     fn empty(&self) -> anyhow::Result<()> {
         ensure!(self.pids().is_empty(), "a PostgreSQL still runs in {}", self.data.display());
         for entry in std::fs::read_dir(&self.data)? {
@@ -118,7 +117,7 @@ pub(crate) async fn may_mount() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Lazily, so that it succeeds whatever still uses it.
+/// Unmounts lazily, which succeeds even while the file system is in use.
 pub(crate) fn unmount(place: &Path) {
     let _ = std::process::Command::new("umount").arg("--lazy").arg(place).stderr(Stdio::null()).status();
 }

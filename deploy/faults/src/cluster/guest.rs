@@ -25,7 +25,7 @@ pub(super) struct Guest {
 }
 
 impl Guest {
-    /// For a worker that was started with `args` (its program first). Does not start it.
+    /// Prepares, but does not start, a stand-in for the worker whose command line was `args`.
     pub(super) async fn new(binary: &Binary, args: &[String], log: PathBuf) -> anyhow::Result<Self> {
         let frontend = value(args, "--frontends").context("the worker was not told where the frontend is")?;
         let frontend = frontend.parse().with_context(|| format!("--frontends={frontend}"))?;
@@ -42,7 +42,7 @@ impl Guest {
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
         let log = std::fs::OpenOptions::new().create(true).append(true).open(&self.log)?;
         let mut command = self.binary.command(&self.args);
-        // It ends when its standard input does: with us.
+        // The worker exits when its standard input closes, so it cannot outlive us.
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).process_group(0);
         let mut child = command.spawn().context("starting a worker")?;
         let stdin = child.stdin.take();

@@ -29,10 +29,10 @@ const POLL: Duration = Duration::from_millis(100);
 const SUPERVISION: Duration = Duration::from_secs(3);
 /// So that PostgreSQL's log fits on a small disk.
 const SMALL_LOG: &str = "ALTER SYSTEM SET max_wal_size = '96MB'";
-/// Clients come in here.
+/// The frontend that clients connect to.
 pub(crate) const FRONTEND: &str = "frontend";
 
-/// A running `tercet up` in a temporary directory. Dropped, nothing of it stays behind.
+/// A running `tercet up` in a temporary directory. Dropping it removes its processes and files.
 pub(crate) struct Cluster {
     binary: Binary,
     up: Up,
@@ -97,7 +97,7 @@ impl Cluster {
         self.binary.knows(command).await
     }
 
-    /// Where a PostgreSQL is; it must run.
+    /// Records the paths of a PostgreSQL, which must be running.
     fn learn(&mut self, part: Part) -> anyhow::Result<()> {
         let pid = part.pid.with_context(|| format!("{} does not run", part.id))?;
         let programs = processes::program(pid).and_then(|program| Some(program.parent()?.to_owned()));
@@ -145,7 +145,7 @@ impl Cluster {
         self.up.dir().join("run").join(name)
     }
 
-    /// `tercet` with these arguments, about this cluster.
+    /// Runs `tercet` with these arguments against this cluster.
     pub(crate) async fn tercet(&self, args: &[&str]) -> anyhow::Result<String> {
         self.up.tercet(args).await
     }
@@ -160,7 +160,8 @@ impl Cluster {
         self.up.start_again().await
     }
 
-    /// SIGKILL, to a PostgreSQL with all its backends. One that does not run is dead enough.
+    /// Sends SIGKILL to a part, including a PostgreSQL's backends. Does nothing if it is not
+    /// running.
     pub(crate) async fn kill(&mut self, part: &str) -> anyhow::Result<()> {
         if self.pids(part).await?.is_empty() {
             return Ok(());
@@ -172,7 +173,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// An orderly end.
+    /// Stops a part gracefully.
     pub(crate) async fn stop(&mut self, part: &str) -> anyhow::Result<()> {
         match self.guests.get_mut(part) {
             Some(guest) => guest.kill().await,
@@ -189,7 +190,7 @@ impl Cluster {
         match self.guests.get_mut(part) {
             Some(guest) => guest.start()?,
             None => match self.tercet(&["node", "start", part]).await {
-                // It is tried again by itself, and may have come up just now.
+                // The supervisor also retries, and may have just started it.
                 Err(error) if self.pids(part).await?.is_empty() => return Err(error),
                 _ => {}
             },
@@ -197,7 +198,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A part's processes, of a PostgreSQL all.
+    /// A part's processes, including a PostgreSQL's backends.
     pub(crate) async fn pids(&self, part: &str) -> anyhow::Result<Vec<i32>> {
         if let Some(guest) = self.guests.get(part) {
             return Ok(guest.pid().into_iter().collect());
@@ -245,8 +246,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Why the cluster is not whole; `None` if every worker is alive and asked, and every key has
-    /// all its replicas.
+    /// Why the cluster is unhealthy; `None` if every worker is alive and gets requests, and every
+    /// key has all its replicas.
     async fn flaw(&self) -> Option<String> {
         let dir = self.up.dir().display().to_string();
         // Its exit status tells whether the cluster is ready; the answer tells more.
@@ -256,8 +257,8 @@ impl Cluster {
         status.map_or_else(unanswered, |status| status.flaw(&self.retired))
     }
 
-    /// Until the cluster is whole; how long it took. Parts that ended by themselves are started, as
-    /// a supervisor would.
+    /// Waits until the cluster is healthy, and returns how long that took. Restarts parts that have
+    /// exited, as a supervisor would.
     pub(crate) async fn wait_until_whole(&mut self, patience: Duration) -> anyhow::Result<Duration> {
         let begun = Instant::now();
         let mut looked = Instant::now();
@@ -272,8 +273,7 @@ impl Cluster {
         }
     }
 
-    /// Undoes whatever a fault that failed half-way may have left: everything runs, nothing hangs,
-    /// every link flows.
+    /// Cleans up after a half-applied fault: starts and resumes all parts, and restores all links.
     pub(crate) async fn heal(&mut self) -> anyhow::Result<()> {
         processes::signal(&processes::of_cluster(self.up.dir()), Signal::SIGCONT);
         self.network.iter().for_each(|network| network.heal(false));
@@ -305,7 +305,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends in order.
+    /// Shuts the cluster down gracefully.
     pub(crate) async fn end(mut self) -> anyhow::Result<()> {
         for guest in self.guests.values_mut() {
             guest.kill().await;

@@ -1,5 +1,5 @@
-//! What this program reads of `tercet status --json`. What an older version does not tell is as it
-//! was then.
+//! The fields of `tercet status --json` that the fault tests use. Fields missing in an older
+//! version default to that version's behaviour.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ struct Worker {
     breaker: String,
     #[serde(default = "member")]
     role: String,
-    /// That it is a replica of.
+    /// How many partitions it is a replica of.
     partitions: Option<usize>,
 }
 
@@ -34,7 +34,7 @@ struct Partitions {
 
 #[derive(Clone, Debug, Default, Deserialize)]
 struct Ring {
-    /// Why something that is to be done does not begin.
+    /// Why a pending ring change has not started.
     waiting: Option<String>,
 }
 
@@ -43,20 +43,21 @@ fn member() -> String {
 }
 
 impl Status {
-    /// Why the cluster is not whole; `None` if every worker but the retired is alive, asked and has
-    /// its share of the ring, and every key has all its replicas, none of them on the move.
+    /// Why the cluster is unhealthy. `None` if every worker that is not retired is alive, gets
+    /// requests and has its share of the ring, and every key has all its replicas, none of them
+    /// moving.
     ///
-    /// A worker that has come back from the dead again and again is made to wait before it gets its
-    /// share, longer each time. That is as it should be: all keys have their replicas on others.
-    /// What it is called meanwhile depends on how far the ring had let it go: it is spare, or a
-    /// member that holds nothing, or its id stands for data that it lost.
+    /// A flapping worker waits longer each time before it gets its share back. That counts as
+    /// healthy, because all keys have their replicas elsewhere. Its role meanwhile depends on how
+    /// far its removal had got: it is a spare, a member without partitions, or its id still refers
+    /// to data that it lost.
     pub(super) fn flaw(&self, retired: &BTreeSet<String>) -> Option<String> {
         let damps = self.ring.waiting.as_deref().is_some_and(|why| why.contains("has come back"));
         for worker in self.workers.iter().filter(|worker| !retired.contains(&worker.id)) {
             let Worker { id, health, breaker, role, partitions } = worker;
             let idle = *partitions == Some(0);
             let damped = damps && idle && role != "leaving";
-            // A spare is not asked, and has no link.
+            // A spare gets no requests and has no link.
             let asked = breaker == "closed" || damped && breaker == "disconnected";
             if health != "alive" || !asked {
                 return Some(format!("{id} is {health}, its breaker {breaker}"));

@@ -1,7 +1,7 @@
 //! A disk without a free byte: a file takes all that is left on a worker's small file system.
 //!
-//! PostgreSQL goes on with that as long as it has segments of its write-ahead log to write over.
-//! Where they are used up, it cannot commit and ends, and cannot start again before there is room.
+//! PostgreSQL keeps working while it has WAL segments to reuse. Once they run out it cannot commit
+//! and exits, and it cannot restart until space is freed.
 
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use super::{Act, Fault, any_worker};
 use crate::cluster::Cluster;
 
 const CHUNK: usize = 1024 * 1024;
-/// Ends the present segment, with something in it: an empty one would not end.
+/// Switches to the next WAL segment. Writes a record first, since an empty segment is not switched.
 const END_SEGMENT: &str = "SELECT pg_logical_emit_message(false, 'faults', ''), pg_switch_wal()";
 /// More than fit on a small disk.
 const SEGMENTS_MAX: usize = 100;
@@ -37,7 +37,7 @@ pub(super) fn log(rng: &mut StdRng, workers: &[String]) -> Box<dyn Fault> {
 fn fill(path: &std::path::Path) -> std::io::Result<()> {
     let mut file = std::fs::File::create(path)?;
     let chunk = vec![0; CHUNK];
-    // Then what is left of the last chunk, byte by byte of a page.
+    // Fill the remainder with smaller and smaller writes.
     for size in [CHUNK, 4096, 1] {
         loop {
             match file.write(&chunk[..size]) {
@@ -51,8 +51,7 @@ fn fill(path: &std::path::Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Has PostgreSQL use up the segments that it keeps for later, until it ends for want of another
-/// one.
+/// Makes PostgreSQL use up its spare WAL segments, until it exits because it cannot create one.
 async fn use_up_segments(client: &tokio_postgres::Client) -> anyhow::Result<()> {
     for _ in 0..SEGMENTS_MAX {
         if client.batch_execute(END_SEGMENT).await.is_err() {

@@ -1,5 +1,4 @@
-//! SIGSTOP: a part is there, keeps its connections, and does nothing; later it goes on as if no
-//! time had passed.
+//! SIGSTOP: a part keeps its connections but does nothing, then resumes as if no time had passed.
 
 use nix::sys::signal::Signal;
 use rand::rngs::StdRng;

@@ -1,4 +1,4 @@
-//! SIGKILL: a part is gone without a word.
+//! SIGKILL: a part dies without warning.
 
 use rand::rngs::StdRng;
 

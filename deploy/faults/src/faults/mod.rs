@@ -29,7 +29,7 @@ pub(crate) type Act<'a> = BoxFuture<'a, anyhow::Result<()>>;
 
 /// One fault of one round.
 pub(crate) trait Fault: Send {
-    /// What it does to whom, for the log.
+    /// Describes the fault and its target, for the log.
     fn says(&self) -> String;
     fn inject<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a>;
     /// Undoes it; only after [`Self::inject`].
@@ -50,7 +50,7 @@ pub(crate) enum Needs {
     SmallDisks,
     /// A command of `tercet` that older versions do not have.
     Command(&'static [&'static str]),
-    /// The command is known, and every part is run by `tercet up`, which ends, too.
+    /// `tercet` must have this command, and `tercet up`, which is killed too, must run every part.
     Whole(&'static [&'static str]),
 }
 
@@ -62,7 +62,8 @@ pub(crate) struct Kind {
     /// A worker loses data. The three copies must be equal again before another worker may lose
     /// any.
     pub(crate) loses_data: bool,
-    /// Commands may fail meanwhile. A fault of a single worker is the cluster's own business.
+    /// Whether commands may fail during the fault. A single worker's fault must be invisible to
+    /// clients.
     pub(crate) fails_commands: bool,
     /// Milliseconds until it is undone.
     hold: Range<u64>,
@@ -317,7 +318,7 @@ pub(crate) static KINDS: &[Kind] = &[
 ];
 
 impl Kind {
-    /// What happens to whom in the next round, and for how long.
+    /// Picks the next round's fault and its duration.
     pub(crate) fn draw(&self, rng: &mut StdRng, workers: &[String]) -> (Box<dyn Fault>, Duration) {
         let fault = (self.draw)(rng, workers);
         (fault, Duration::from_millis(rng.random_range(self.hold.clone())))

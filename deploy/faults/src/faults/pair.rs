@@ -9,8 +9,8 @@ use rand::seq::IndexedRandom;
 use super::{Act, Fault, KINDS, Kind, Needs};
 use crate::cluster::Cluster;
 
-/// The second comes this long after the first, at most: at once, or while others take notice of the
-/// first.
+/// The longest gap between the two faults, so that the second hits while the first is being
+/// detected.
 const GAP_MS: u64 = 8_000;
 
 struct Pair {
@@ -32,7 +32,7 @@ pub(super) fn with_lost_data(rng: &mut StdRng, workers: &[String]) -> Box<dyn Fa
     pair(rng, workers, |kind| kind.loses_data)
 }
 
-/// One of the wanted, and one that loses no data.
+/// Pairs a fault that matches `wanted` with one that loses no data.
 fn pair(rng: &mut StdRng, workers: &[String], wanted: fn(&Kind) -> bool) -> Box<dyn Fault> {
     let all: Vec<&Kind> = KINDS.iter().filter(of_workers_and_links).collect();
     let wanted: Vec<&Kind> = all.iter().copied().filter(|kind| wanted(kind)).collect();

@@ -13,7 +13,7 @@ struct Cut {
     workers: Vec<String>,
     towards: Condition,
     from: Condition,
-    /// Connections that met the cut are found dead at its end, instead of delivering late.
+    /// When the cut heals, reset the affected connections instead of delivering their data late.
     reset: bool,
 }
 

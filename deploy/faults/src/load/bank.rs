@@ -50,7 +50,7 @@ enum Task {
     Pop,
 }
 
-/// What tellers were told.
+/// The outcomes that the bank's clients saw.
 #[derive(Default)]
 pub(crate) struct Books {
     transfers: u64,

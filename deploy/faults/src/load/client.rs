@@ -15,8 +15,8 @@ use super::keys::{COUNTERS, Keys, Step};
 use super::tally::{Stall, Tally};
 use super::wire::{Ended, decode, encode};
 
-/// Far above what the frontend allows a command, so that only a hung or cut-off frontend is given
-/// up.
+/// Far above the frontend's request timeout, so it expires only if the frontend hangs or is cut
+/// off.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(8);
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// After a refusal or a failed connection.
@@ -36,7 +36,7 @@ pub(super) struct Shared {
     pub(super) books: tokio::sync::Mutex<super::bank::Books>,
 }
 
-/// What one client knows in the end.
+/// One client's results.
 #[derive(Debug)]
 pub(super) struct Memory {
     pub(super) tally: Tally,
@@ -82,7 +82,7 @@ impl Shared {
     }
 }
 
-/// What a command's end means for the key's history.
+/// Converts a command's result into an outcome for the key's history.
 pub(super) fn outcome(ended: Ended, at: u64) -> Outcome<Answer> {
     match ended {
         Ended::Answered(answer) => Outcome::Answered { answer, at },

@@ -1,4 +1,4 @@
-//! The keys that clients work on, and what they noted of each.
+//! The keys that clients work on, and the history of each.
 //!
 //! - **counters**: raised by all clients at once, the hottest keys. Too many operations for a
 //!   search; arithmetic judges them ([`tercet_check::Counter`]).
@@ -20,18 +20,18 @@ use tercet_check::{Answer, Command, Operation};
 use super::collections::Type;
 
 pub(crate) const COUNTERS: usize = 3;
-/// Clients that share a hot key: what can be concurrent in a history.
+/// How many clients share a hot key. This bounds the concurrency in a history.
 const CLIENTS_PER_HOT_KEY: usize = 5;
 const COLD_KEYS_PER_CLIENT: usize = 20;
-/// After which another key takes the place of a hot one.
+/// A hot key is replaced after this many operations.
 const HOT_OPERATIONS: usize = 300;
 /// The same for a cold one.
 const COLD_OPERATIONS: usize = 2_000;
 
-/// How the keys of large values begin.
+/// The prefix of keys with large values.
 const LARGE: &str = "large:";
 
-/// Whether a key's values go padded to more than a row holds.
+/// Whether a key's values are padded beyond what fits in a row.
 pub(super) fn is_large(key: &str) -> bool {
     key.starts_with(LARGE)
 }
@@ -50,13 +50,13 @@ impl Key {
         self.history.lock().push(event);
     }
 
-    /// What was noted so far, in the order of the answers.
+    /// The history so far, in the order of the replies.
     pub(crate) fn history(&self) -> Vec<Event> {
         self.history.lock().clone()
     }
 }
 
-/// A place that a key holds for a while.
+/// Holds the current key of a series, until it is replaced.
 #[derive(Debug)]
 struct Slot {
     prefix: String,
@@ -148,13 +148,13 @@ impl Keys {
             _ => &self.cold[client * COLD_KEYS_PER_CLIENT + rng.random_range(0..COLD_KEYS_PER_CLIENT)],
         };
         let (key, command) = (self.current(slot), command(client, n, rng));
-        // Nobody counts with a number of a megabyte.
+        // INCR cannot work on a padded value.
         let command = if command == Command::Incr && is_large(&key.name) { Command::Get } else { command };
         Step::On(key, command)
     }
 }
 
-/// Any command; values name their writer, so that a read tells whose it saw.
+/// A random command. Each value names its writer, so a read shows which write it saw.
 fn command(client: usize, n: u64, rng: &mut StdRng) -> Command {
     let value = match rng.random_range(0..3) {
         // INCR takes these.

@@ -1,9 +1,9 @@
-//! Clients under way while parts die, and a record of every command: when it was called, when it
-//! returned, how it ended.
+//! The clients that run during faults. They record each command's call time, return time and
+//! outcome.
 //!
-//! What an answer means: with a result, it is so from now on; NOREPLICAS, BUSY, LOADING (and
-//! CLUSTERDOWN for a read): it has not happened and never will; UNCERTAIN, or a lost connection: it
-//! may have happened, or may yet.
+//! A normal reply means that the command took effect. NOREPLICAS, BUSY and LOADING (and CLUSTERDOWN
+//! for a read) mean that it did not and never will. After UNCERTAIN or a lost connection it may
+//! have taken effect, or may do so later.
 
 mod bank;
 mod client;
@@ -104,7 +104,7 @@ impl Load {
         Pause { _turn: self.shared.gate.write().await }
     }
 
-    /// Ends the clients. [`Finished::read`] tells what they left.
+    /// Stops the clients. Use [`Finished::read`] to read the final values.
     pub(crate) async fn finish(mut self) -> anyhow::Result<Finished> {
         self.shared.stop.store(true, Ordering::Relaxed);
         self.tellers.join_all().await;
@@ -167,7 +167,7 @@ impl Finished {
     }
 }
 
-/// Reads a key, again and again if it must.
+/// Reads a key, with retries.
 async fn read(
     shared: &Shared,
     connection: &mut Option<redis::aio::MultiplexedConnection>,

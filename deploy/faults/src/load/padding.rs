@@ -1,5 +1,5 @@
-//! Values of many megabytes. What a client writes to some keys is followed by padding, which its
-//! answers are freed of again: so histories stay short, and every byte is checked all the same.
+//! Multi-megabyte values. Clients pad what they write to some keys, and strip the padding from
+//! replies. Histories stay short, and every byte is still checked.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -19,7 +19,7 @@ static PADDING: LazyLock<Vec<u8>> = LazyLock::new(|| {
     words.collect::<Vec<_>>().into_flattened()
 });
 
-/// Of a key. The same for all its values, so that lengths can be freed of it, too.
+/// A key's padding. It is the same for all its values, so it can be subtracted from lengths too.
 fn padding(key: &str) -> &'static [u8] {
     if !is_large(key) {
         return &[];
@@ -44,7 +44,7 @@ pub(super) fn remove<'a>(bytes: &'a [u8], key: &str) -> Option<Cow<'a, [u8]>> {
     tail.is_ascii().then(|| [value, tail].concat().into())
 }
 
-/// Of a value's length, what is not padding.
+/// A value's length without its padding.
 pub(super) fn remove_length(length: i64, key: &str) -> i64 {
     let padding = padding(key).len() as i64;
     if length >= padding { length - padding } else { length }

@@ -1,4 +1,4 @@
-//! What a client adds up beside its histories: outcomes, and how long it went unserved.
+//! A client's statistics: counts of outcomes, and how long it went without a reply.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::wire::Ended;
 
-/// Absurd answers that are kept as evidence.
+/// How many impossible replies are kept as evidence.
 const ABSURD_MAX: usize = 20;
 
 #[derive(Clone, Debug, Default)]
@@ -15,7 +15,7 @@ pub(crate) struct Tally {
     pub(crate) acked: u64,
     pub(crate) refused: u64,
     pub(crate) uncertain: u64,
-    /// The words of one that was refused.
+    /// The error text of one refused command.
     pub(crate) refusal: Option<String>,
     pub(crate) absurd: Vec<String>,
     /// The longest time in which one client got no answer to anything.
@@ -69,19 +69,19 @@ impl Stall {
         Self { since: now }
     }
 
-    /// The client did not want anything for so long.
+    /// Excludes time during which the client was idle.
     pub(crate) fn excuse(&mut self, idle: Duration) {
         self.since += idle;
     }
 
-    /// It is served. How long it was not.
+    /// Ends the stall and returns its length.
     pub(crate) fn served(&mut self, now: Instant) -> Duration {
         let stall = self.lasting(now);
         self.since = now;
         stall
     }
 
-    /// How long it has not been served.
+    /// The length of the current stall.
     pub(crate) fn lasting(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.since)
     }

@@ -14,10 +14,10 @@ const SECOND: u64 = 1_000_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ended {
     Answered(Answer),
-    /// Refused before it had any effect, with these words.
+    /// Refused with this error, before it had any effect.
     Refused(String),
     Uncertain,
-    /// As uncertain, and the connection is of no more use.
+    /// The connection was lost, so the outcome is uncertain.
     Lost,
     /// An answer that this command never gives. What it did is unknown.
     Absurd(String),
