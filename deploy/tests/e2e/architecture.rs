@@ -1,4 +1,4 @@
-//! Holds the code to the table of imports in ARCHITECTURE.md.
+//! Checks the code against the table of imports in ARCHITECTURE.md.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Large collections: changed bit by bit, and whole wherever somebody needs the whole.
+//! Large collections that are edited element by element and then read whole.
 
 use std::collections::HashMap;
 
@@ -9,7 +9,7 @@ use crate::support::cluster::directory;
 
 const ELEMENTS: usize = 3_000;
 
-/// What all of it has to be, by the number of changes that each element has seen.
+/// The expected contents, given how often each element has changed.
 struct Expected {
     changes: usize,
 }
@@ -50,7 +50,7 @@ impl Expected {
     }
 }
 
-/// Through a start, the death of a worker, its return, and from new copies.
+/// Covers a restart, a worker's death and return, and reads from new replicas.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_collections_keep_every_change() {
     let dir = directory();

@@ -44,7 +44,7 @@ struct Step<'a> {
     line: &'a str,
     args: Vec<Vec<u8>>,
     expected: &'a str,
-    /// Asked until it is so.
+    /// Repeat the command until the reply matches.
     eventually: bool,
 }
 
@@ -66,7 +66,7 @@ fn parse(script: &str) -> Vec<Section<'_>> {
     sections
 }
 
-/// Words as redis-cli takes them.
+/// Splits a line into words as redis-cli does.
 fn words(line: &str) -> Vec<Vec<u8>> {
     let mut words = Vec::new();
     let mut rest = line.as_bytes();
@@ -86,7 +86,7 @@ fn words(line: &str) -> Vec<Vec<u8>> {
     }
 }
 
-/// Up to the closing quote; what comes behind it is returned.
+/// Reads up to the closing quote and returns the rest.
 fn unquote<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> &'a [u8] {
     loop {
         rest = match rest {
@@ -137,7 +137,7 @@ enum Hole {
     Number(u64, u64),
 }
 
-/// What is before it, the hole, and what is behind it.
+/// Splits at the first placeholder: the text before it, the placeholder, and the text after it.
 fn first_hole(expected: &str) -> Option<(&str, Hole, &str)> {
     expected.match_indices('<').find_map(|(at, _)| {
         let (name, rest) = expected[at + 1..].split_once('>')?;
@@ -190,7 +190,7 @@ async fn run_by_steps(address: SocketAddr, section: &Section<'_>, wrong: &mut St
     }
 }
 
-/// All commands in one piece.
+/// Sends all commands as one pipeline.
 async fn run_in_one_piece(address: SocketAddr, section: &Section<'_>, wrong: &mut String) {
     let mut client = begin(address, section).await;
     let bytes: Vec<u8> = section.steps.iter().flat_map(|step| encode(&step.args)).collect();
@@ -259,7 +259,7 @@ async fn server_commands_answer_as_redis_does() {
     run_script("server").await;
 }
 
-/// What releases have promised; a command that is missing here or there is a mistake.
+/// The command table must match the list of released commands exactly.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_command_table_is_the_promised_one() {
     const PROMISED: &str = "\
@@ -388,7 +388,7 @@ async fn client_reply_and_kill() {
     victim.expect_closed().await;
 }
 
-/// Alone, because a pause holds back everybody.
+/// Runs alone, because a pause affects all clients.
 #[tokio::test(flavor = "multi_thread")]
 async fn client_pause_holds_writes_back_until_unpause() {
     let cluster = alone().await;

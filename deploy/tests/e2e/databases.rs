@@ -6,7 +6,7 @@ use crate::support::alone;
 use crate::support::cluster::connect_to;
 use crate::support::resp::Reply;
 
-/// Celery's results, Django's cache and most test suites put the number behind the address.
+/// Celery's results, Django's cache and most test suites put the database number in the URL.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_number_behind_the_address_leads_to_keys_of_its_own() {
     let cluster = alone().await;

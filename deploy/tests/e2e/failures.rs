@@ -10,7 +10,7 @@ use crate::support::load::{Load, Tolerance};
 use crate::support::resp::{Reply, encode};
 use crate::support::{Cluster, alone, eventually};
 
-/// Commands that must be answered between two events, so that each of them happens under way.
+/// How many commands must be answered between two events, so that each event happens under load.
 const STRETCH: u64 = 400;
 const CLIENTS: usize = 16;
 
@@ -31,7 +31,7 @@ impl Drop for Hung {
     }
 }
 
-/// The story that the original project tells of itself, word for word with its API.
+/// The original project's failure scenario, step by step through its API.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_failure_story() {
     let cluster = alone().await;
@@ -89,7 +89,7 @@ async fn fifty_clients_count_to_fifty_thousand_while_a_worker_dies() {
     assert_eq!(watcher.get::<_, i64>("count").await.unwrap(), 50_000);
 }
 
-/// At its end the frontend once hung up on its workers first, and what clients had under way was
+/// Regression test: a stopping frontend closed its worker links first, so commands in flight were
 /// never answered.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_under_way_when_the_frontend_stops_is_answered() {
@@ -146,7 +146,7 @@ async fn no_command_fails_while_workers_die_hang_and_stop() {
     load.finish("workers").await.verify(cluster.resp()).await;
 }
 
-/// Listings and flushes concern every worker, also one that is there and does not answer.
+/// Listings and flushes involve every worker, including one that is connected but hung.
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_and_flushing_do_not_wait_for_a_hung_worker() {
     const KEYS: usize = 100;
@@ -170,7 +170,7 @@ async fn listing_and_flushing_do_not_wait_for_a_hung_worker() {
     assert_eq!(client.command("KEYS *").await, Reply::Array(Vec::new()));
 }
 
-/// A worker outlives its PostgreSQL, and is back when that is.
+/// A worker survives its PostgreSQL's death, and recovers when the database is back.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_command_fails_while_a_database_dies_and_its_worker_heals_by_itself() {
     let cluster = alone().await;
@@ -214,7 +214,7 @@ async fn nothing_acknowledged_is_lost_with_the_frontend() {
     load.finish("frontend").await.verify(cluster.resp()).await;
 }
 
-/// Reads must not fall for the copies of a worker that slept through the deletion.
+/// Reads must not return stale copies from a worker that missed the deletion.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_flushed_or_deleted_does_not_come_back_with_a_worker() {
     const KEYS: usize = 200;

@@ -1,5 +1,5 @@
-//! The cluster heals itself: dead workers are replaced, returning ones are let in again, workers
-//! come and go on order, and nothing that was acknowledged is lost meanwhile.
+//! Self-healing: dead workers are replaced, returning ones rejoin, and workers are added and
+//! drained, all without losing an acknowledged write.
 
 use redis::AsyncCommands;
 use serde_json::Value;
@@ -9,7 +9,7 @@ use crate::support::http::{acknowledgement, value_and_source};
 use crate::support::load::{Load, Tolerance};
 use crate::support::{Cluster, eventually, tercet, turn};
 
-/// Commands that must be answered between two events, so that each of them happens under way.
+/// How many commands must be answered between two events, so that each event happens under load.
 const STRETCH: u64 = 200;
 const CLIENTS: usize = 3;
 
@@ -19,8 +19,8 @@ async fn listing(cluster: &Cluster, worker: &str) -> Option<Value> {
     (answer.status == 200).then(|| answer.json())
 }
 
-/// Until the ring is at rest with these members, each partition has all its replicas, and nobody is
-/// missing.
+/// Waits until the ring is stable with these members, none is missing, and every partition has all
+/// its replicas.
 async fn wait_for_ring(cluster: &Cluster, members: &[&str]) {
     cluster
         .wait_for_status(&format!("the ring is {members:?}"), |status| {
@@ -32,7 +32,7 @@ async fn wait_for_ring(cluster: &Cluster, members: &[&str]) {
         .await;
 }
 
-/// Until each of these keys is shown with this value by exactly its three replicas.
+/// Waits until exactly its three replicas list each key with this value.
 async fn wait_for_three_copies(cluster: &Cluster, keys: &[(String, String)], workers: &[&str]) {
     eventually("every key has its three copies", async || {
         let mut copies = vec![0; keys.len()];
@@ -47,8 +47,7 @@ async fn wait_for_three_copies(cluster: &Cluster, keys: &[(String, String)], wor
     .await;
 }
 
-/// The story that the original project tells of its proactive re-replication, and what comes after
-/// it.
+/// The original project's proactive re-replication scenario, and what follows it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_worker_is_replaced_and_a_second_failure_costs_nothing() {
     let _turn = turn().await;
@@ -80,7 +79,8 @@ async fn a_dead_worker_is_replaced_and_a_second_failure_costs_nothing() {
     assert!(log.contains("starting proactive re-replication"), "{log}");
     load.proceed(STRETCH).await;
 
-    // One more, and nothing is unavailable; but with two left nobody is let go.
+    // After a second death all keys stay available, but with two workers left the ring removes
+    // none.
     let second = left[0];
     cluster.node("kill", second).await;
     load.proceed(STRETCH).await;
@@ -141,8 +141,8 @@ async fn workers_come_and_go_on_order_and_clients_notice_nothing() {
     }
     wait_for_three_copies(&cluster, &keys, &["w1", "w3", "w4"]).await;
 
-    // It is let in again when it may stay, over what it still has. The ring has forgotten it and
-    // its order by then.
+    // Cancelling the drain lets it rejoin with its remaining data, even after the ring has
+    // forgotten both the worker and the drain.
     cluster
         .wait_for_status("w2 is out of the ring", |status| {
             status.workers.iter().all(|w| w.id.as_str() != "w2" || w.role == Role::Spare)
@@ -180,7 +180,7 @@ async fn a_frontend_that_restarts_reads_the_ring_back_from_the_workers() {
     cluster.stop().await;
 }
 
-/// A worker that comes back over an empty database is somebody else: it votes only once it has
+/// A worker that returns with an empty database is a new member, and votes only after it has
 /// copied.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_disk_is_noticed_and_filled_again() {
@@ -213,7 +213,7 @@ async fn a_lost_disk_is_noticed_and_filled_again() {
     }
 }
 
-/// As a disk that was replaced: nothing of the worker's tables is left.
+/// Removes all of the worker's tables, as if its disk had been replaced.
 async fn empty_database(cluster: &Cluster, worker: &str) {
     let sockets = cluster.part(&format!("{worker}-db")).await.address;
     let connection = format!("host={sockets} user=tercet dbname=postgres");

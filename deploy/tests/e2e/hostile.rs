@@ -1,5 +1,5 @@
-//! Bytes that no client would send, and clients that do not behave: a clear error, the connection's
-//! fate as in Redis, nobody else disturbed, and no memory for what was merely announced.
+//! Malformed input and misbehaving clients. They must get a clear error, be disconnected when Redis
+//! would do so, disturb no other client, and get no memory for lengths that they only declare.
 
 use std::net::SocketAddr;
 
@@ -15,8 +15,8 @@ const MIB: u64 = 1024 * 1024;
 /// for one connection, a fraction of what a frontend without bounds would take.
 const GROWTH_MAX: u64 = 160 * MIB;
 
-/// What is sent; the error that comes back before the connection is closed, or `None`: closed
-/// without a word.
+/// Sends `bytes` and expects `error`, then a closed connection. `None` expects a close without a
+/// reply.
 async fn expect_fate(cluster: &Cluster, bytes: &[u8], error: Option<&str>) {
     let mut client = cluster.client().await;
     // The server may hang up before it has taken all.
@@ -90,7 +90,7 @@ async fn http_on_the_resp_port_is_cut_off() {
     let cluster = shared().await;
     let post = b"POST / HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 20\r\n\r\nSET crossed yes\r\n";
     expect_fate(&cluster, post, None).await;
-    // GET is a command of Redis too; it is `Host:` that tells.
+    // GET is also a Redis command, so it is `Host:` that identifies HTTP.
     expect_fate(&cluster, b"GET / HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\nSET crossed yes\r\n", None).await;
     assert_eq!(cluster.client().await.command("EXISTS crossed").await, Reply::Integer(0));
 }
@@ -110,7 +110,7 @@ async fn resp_and_garbage_on_the_rest_port_are_refused() {
         let status = answer.split(' ').nth(1).unwrap_or_default();
         assert!(answer.is_empty() || status.starts_with('4'), "{}: {answer}", bytes.escape_ascii());
     }
-    // Too large is known from the announcement; a byte more than 64 MiB, none of which follows.
+    // The declared length, 64 MiB plus one, is enough for a refusal. No body follows.
     let head = "POST /api/kv/k HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 67108865\r\n\r\n";
     let answer = exchange(address, head.as_bytes()).await;
     assert!(answer.starts_with("HTTP/1.1 413 ") && answer.contains("/problems/value-too-large"), "{answer}");
@@ -157,7 +157,7 @@ async fn limits_of_keys_and_values_leave_the_connection_alone() {
         assert!(refused.expect_error().starts_with("ERR "), "{command}: {refused}");
     }
     assert_eq!(client.command("GET grown").await, Reply::bulk("v"));
-    // Names that are no text.
+    // Command names that are not UTF-8.
     let unknown = client.call(&[&b"\xff\xfe\x00"[..], b"\xff"]).await;
     assert!(unknown.expect_error().starts_with("ERR unknown command"), "{unknown}");
     assert_eq!(client.command("PING").await.to_string(), "PONG");
@@ -262,13 +262,13 @@ async fn a_thousand_abandoned_connections_cost_little_and_are_forgotten() {
         let mut clients = Vec::new();
         for i in 0..1_000 {
             let mut client = cluster.client().await;
-            // Half a command that announces a lot; some say nothing at all.
+            // Send half a command that declares a large value. Some clients send nothing.
             if i % 4 != 0 {
                 client.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$60000000\r\nabc").await;
             }
             clients.push(client);
         }
-        // All of them have been taken.
+        // All connections were accepted.
         for client in clients.iter_mut().step_by(4) {
             assert_eq!(client.command("PING").await.to_string(), "PONG");
         }
@@ -298,7 +298,7 @@ async fn a_client_that_never_reads_is_held_back() {
             reader.send(&encode(&["GET", "big"]).repeat(1_000)).await;
             readers.push(reader);
         }
-        // They come as far as they can: the sockets between are full of replies.
+        // The replies have backed up and filled the sockets.
         for reader in &mut readers {
             let reply = reader.reply().await;
             assert!(matches!(&reply, Reply::Bulk(read) if *read == value), "{:.200}", reply.to_string());

@@ -1,4 +1,4 @@
-//! How a local cluster begins and ends, and what the program says to people and scripts.
+//! Starting and stopping a local cluster, and the program's output for users and scripts.
 
 use std::net::TcpListener;
 
@@ -18,7 +18,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Whatever ends it, nothing of it is left, and the next start finds the data.
+/// However the cluster is stopped, no process remains and the next start finds the data.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_end_leaves_a_process_or_loses_data() {
     let dir = directory();
@@ -163,7 +163,7 @@ async fn the_program_explains_itself() {
         let help = text(&tercet(args).await.stdout);
         assert!(words.iter().all(|word| help.contains(word)), "{args:?}:\n{help}");
     }
-    // All that is wrong is told at once.
+    // All problems are reported at once.
     let wrong = tercet(&["frontend", "--workers=w1,w1", "--clients-max=none", "--hedge-after=9s"]).await;
     assert_eq!(wrong.status.code(), Some(2));
     let why = text(&wrong.stderr);
@@ -199,7 +199,7 @@ async fn a_password_is_asked_of_everyone() {
     assert!(matches!(client.call(&["HELLO", "3", "AUTH", "default", "open sesame"]).await, Reply::Map(_)));
     assert_eq!(client.command("GET k").await, Reply::bulk("v"));
 
-    // Before AUTH, little is listened to.
+    // Request limits are tight before AUTH.
     let mut stranger = Client::connect(resp).await;
     stranger.send(b"*11\r\n").await;
     assert_eq!(stranger.reply().await.expect_error(), "ERR Protocol error: unauthenticated multibulk length");
@@ -245,7 +245,7 @@ async fn protected_mode_keeps_strangers_out() {
     let rest = Rest::new((own_address, cluster.rest_address().port()).into());
     rest.get("/api/kv/k").await.assert_problem(403, "protected-mode");
     assert_eq!(rest.get("/readyz").await.status, 200);
-    // The same machine is no stranger to Redis.
+    // As in Redis, loopback clients are allowed.
     let mut local = Client::connect(([127, 0, 0, 1], cluster.resp().port()).into()).await;
     assert_eq!(local.command("SET k v").await, Reply::ok());
 }

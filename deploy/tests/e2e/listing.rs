@@ -69,7 +69,7 @@ async fn listings_show_what_is_live_and_miss_nothing_when_a_worker_dies() {
     assert_eq!(scan_all(&mut client, "MATCH {tag}:* TYPE string COUNT 50").await.0, tagged);
     assert_eq!(scan_all(&mut client, "TYPE hash").await.0, HashSet::new());
 
-    // More clients at once than a worker lists for.
+    // More concurrent listings than a worker serves at once.
     let mut listings = JoinSet::new();
     for _ in 0..40 {
         let mut client = cluster.redis().await;

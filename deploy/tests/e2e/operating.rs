@@ -1,4 +1,4 @@
-//! The commands of somebody who looks after a cluster, as the manual shows them.
+//! The operator's commands, as the manual shows them.
 
 use std::collections::BTreeMap;
 

@@ -168,7 +168,7 @@ async fn health_metrics_and_help() {
     assert!(rest.get("/problems/key-not-found").await.text().contains("404"));
 }
 
-/// One worker dead: every write is acknowledged as before, only that nobody is left to follow.
+/// With one worker dead, writes are still acknowledged, but without an asynchronous third replica.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_without_its_third_replica_says_so() {
     let cluster = alone().await;

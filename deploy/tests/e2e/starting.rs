@@ -12,7 +12,7 @@ use redis::AsyncCommands;
 use crate::support::cluster::{command, directory};
 use crate::support::{Cluster, DEADLINE, POLL, eventually, processes, tercet, turn, within};
 
-/// What PostgreSQL, its configuration, connection strings and shells read as something else.
+/// Has characters that are special to PostgreSQL, its configuration, connection strings and shells.
 const ODD_NAME: &str = "a, b\\c \"d\" it's";
 const FREE_PORTS: [&str; 2] = ["--resp=127.0.0.1:0", "--rest=127.0.0.1:0"];
 
@@ -20,8 +20,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// `tercet up` that nobody waits for, started as shells start jobs in the background: with SIGQUIT
-/// ignored.
+/// Spawns `tercet up` without waiting for it, with SIGQUIT ignored as in a shell's background job.
 fn begin(dir: &Path, args: &[&str]) -> Child {
     let up = command(&["up"]);
     let mut job = Command::new("sh");
@@ -53,7 +52,7 @@ async fn until_one_is_there(paths: &[PathBuf]) {
     eventually(&what, async || paths.iter().any(|path| path.exists()).then_some(())).await;
 }
 
-/// A process of the user that PostgreSQL runs as, which has an id that PostgreSQL had.
+/// An unrelated process of PostgreSQL's user, standing in for one that has reused PostgreSQL's pid.
 struct Stranger(Child);
 
 impl Stranger {
@@ -79,7 +78,7 @@ impl Drop for Stranger {
 async fn a_first_start_may_be_killed_at_any_step() {
     let _turn = turn().await;
     let dir = directory();
-    // What is there only for a moment may be missed: what follows it will do.
+    // Polling may miss a short-lived file, so the one that follows it counts too.
     let steps: [&[&str]; 9] = [
         &["lock"],
         &["secrets/cluster-secret"],
@@ -101,7 +100,8 @@ async fn a_first_start_may_be_killed_at_any_step() {
     cluster.stop().await;
 }
 
-/// All is killed at once, and what is there then is as after a reboot, or in a new container.
+/// Kills everything at once, and leaves the files as they would be after a reboot or in a new
+/// container.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_power_cut_leaves_keeps_nobody_from_starting() {
     let _turn = turn().await;
@@ -134,8 +134,8 @@ async fn what_a_power_cut_leaves_keeps_nobody_from_starting() {
     cluster.stop().await;
 }
 
-/// Of three workers one has lost its data, then another's is damaged. The others serve; on order it
-/// is made good.
+/// One of three workers loses its data, then another's is damaged. The others keep serving, and
+/// `tercet node replace` repairs it.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_of_three_start_without_the_third_whose_data_is_gone() {
     let _turn = turn().await;
@@ -163,7 +163,7 @@ async fn two_of_three_start_without_the_third_whose_data_is_gone() {
         assert_eq!(missing.state, "exited", "{missing:?}");
         for command in [&["status"][..], &["node", "list"]] {
             let told = text(&tercet(&[command, &["--data-dir", data_dir]].concat()).await.stdout);
-            // A table breaks its lines.
+            // The table wraps long lines.
             let told: String = told.split_whitespace().collect();
             assert!(told.contains(&format!("{id}-db")) && told.contains("triedagain"), "{told}");
             assert!(command != ["status"] || told.contains(&why.replace(' ', "")), "{told}");
@@ -247,7 +247,7 @@ async fn a_hangup_that_was_ignored_stays_ignored() {
     cluster.stop().await;
 }
 
-/// Compose and Helm pass on as empty what nobody has set.
+/// Compose and Helm pass unset variables as empty ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_variable_is_no_setting() {
     let dir = directory();

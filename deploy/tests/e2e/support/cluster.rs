@@ -18,15 +18,15 @@ use super::{DEADLINE, POLL, eventually, in_time, processes, within};
 
 /// Time for an orderly end, in which a PostgreSQL may get 20 s for its last checkpoint.
 const STOP_DEADLINE: Duration = Duration::from_secs(60);
-/// A ring change in a build for tests, on a machine that does much else, takes its time.
+/// Ring changes are slow in a test build on a busy machine.
 const RING_DEADLINE: Duration = Duration::from_secs(420);
-/// A status looks at every partition: asked for all the time, in a build for tests, it takes the
-/// frontend from its clients.
+/// A status request scans every partition. In a test build, faster polling would starve the
+/// clients.
 const STATUS_POLL: Duration = Duration::from_millis(500);
 /// Free ports on loopback, whatever else runs.
 const FREE_PORTS: [&str; 2] = ["--resp=127.0.0.1:0", "--rest=127.0.0.1:0"];
 
-/// `tercet` with these arguments, and none of the settings of whoever runs the tests.
+/// A `tercet` command with these arguments, ignoring settings in the caller's environment.
 pub(crate) fn command(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tercet"));
     command.args(args).stdin(Stdio::null());
@@ -35,16 +35,16 @@ pub(crate) fn command(args: &[&str]) -> Command {
             command.env_remove(name);
         }
     }
-    // A build for tests on a busy machine takes its time, above all to flush a thousand partitions.
+    // A test build on a busy machine is slow, especially at flushing a thousand partitions.
     command.env("TERCET_REQUEST_TIMEOUT", "5s");
-    // The one setting that says where things are on this machine.
+    // Keep the one setting that says where PostgreSQL is installed.
     if let Some(bin) = std::env::var_os("TERCET_POSTGRES_BIN") {
         command.env("TERCET_POSTGRES_BIN", bin);
     }
     command
 }
 
-/// Runs `tercet` to its end, which may be that of a ring change.
+/// Runs `tercet` to completion, allowing enough time for a ring change.
 pub(crate) async fn tercet(args: &[&str]) -> Output {
     let mut command = tokio::process::Command::from(command(args));
     command.kill_on_drop(true);
@@ -65,7 +65,7 @@ pub(crate) struct Part {
     pub(crate) log: PathBuf,
 }
 
-/// A running `tercet up`. Dropped, it ends in order, and nothing of it may be left.
+/// A running `tercet up`. Dropping it stops it gracefully, and nothing may be left behind.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     up: Child,
@@ -115,7 +115,7 @@ impl Cluster {
         Self::of_command(command).await
     }
 
-    /// The same, however `tercet up` is run.
+    /// Like [`Self::try_start`], for any command that runs `tercet up`.
     pub(crate) async fn of_command(mut command: Command) -> Result<Self, String> {
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut up = command.spawn().expect("tercet can be run");
@@ -167,7 +167,7 @@ impl Cluster {
         &self.data_dir
     }
 
-    /// Of `tercet up` itself.
+    /// The pid of `tercet up` itself.
     pub(crate) fn pid(&self) -> i32 {
         i32::try_from(self.up.id()).expect("process ids are small")
     }
@@ -224,7 +224,7 @@ impl Cluster {
         within(RING_DEADLINE, STATUS_POLL, || format!("{what}; {:#?}", last.borrow()), is_so).await;
     }
 
-    /// Until every worker is alive, is asked, and every key has all its replicas.
+    /// Waits until every worker is alive and gets requests, and every key has all its replicas.
     pub(crate) async fn wait_until_whole(&self) {
         self.wait_for_status("every worker is back", |status| {
             let flows = |worker: &tercet_frontend::coordinator::status::WorkerStatus| {
@@ -245,13 +245,13 @@ impl Cluster {
         status.code()
     }
 
-    /// Ends in order and gives the directory back to be used again.
+    /// Stops the cluster gracefully, so that its directory can be reused.
     pub(crate) async fn stop(mut self) {
         assert_eq!(self.signal_and_wait(Signal::SIGTERM).await, Some(0));
         self.wait_until_gone().await;
     }
 
-    /// Until no process of the cluster is left.
+    /// Waits until no process of the cluster is left.
     pub(crate) async fn wait_until_gone(&self) {
         let gone = async || processes::of_directory(&self.data_dir).is_empty().then_some(());
         eventually("no process is left", gone).await;
@@ -285,7 +285,7 @@ impl Drop for Cluster {
     }
 }
 
-/// In order if it can, and in any case.
+/// Stops `tercet up` gracefully, or kills it if that fails.
 fn end(up: &mut Child) {
     let begun = Instant::now();
     if let Ok(None) = up.try_wait() {
@@ -322,7 +322,7 @@ impl Ready {
 
 fn read_lines(from: impl std::io::Read + Send + 'static, to: mpsc::Sender<String>) {
     std::thread::spawn(move || {
-        // Read on after the start, too: `tercet up` must never wait for us.
+        // Keep reading after startup, so that `tercet up` never blocks on a full pipe.
         for line in std::io::BufReader::new(from).lines().map_while(Result::ok) {
             let _ = to.send(line);
         }
@@ -334,7 +334,7 @@ pub(crate) async fn connect(resp: SocketAddr) -> redis::RedisResult<redis::aio::
     connect_to(&format!("redis://{resp}")).await
 }
 
-/// The same, by an address as applications write it.
+/// Like [`connect`], with a Redis URL.
 pub(crate) async fn connect_to(url: &str) -> redis::RedisResult<redis::aio::MultiplexedConnection> {
     let config = redis::AsyncConnectionConfig::new()
         .set_connection_timeout(Some(DEADLINE))

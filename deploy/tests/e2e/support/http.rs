@@ -38,7 +38,7 @@ impl Answer {
 }
 
 pub(crate) fn client() -> reqwest::Client {
-    // A connection lives in the runtime of one test, the client is shared by several: none is kept.
+    // Disable pooling: tests share the client, but a connection belongs to one test's runtime.
     let builder = tercet_harness::http::builder().pool_max_idle_per_host(0);
     builder.tls_certs_only([]).timeout(DEADLINE).build().expect("a plain client")
 }
@@ -86,7 +86,7 @@ pub(crate) struct Acknowledgement {
     pub(crate) asynchronous: Option<String>,
 }
 
-/// Takes an acknowledgement apart; anything but the words to the letter is a failure.
+/// Parses an acknowledgement. Fails the test unless the wording matches exactly.
 pub(crate) fn acknowledgement(done: &str, text: &str) -> Acknowledgement {
     let parse = || {
         let rest = text.strip_prefix(done)?.strip_prefix(" successfully. {Synchronous Replicas: [")?;

@@ -1,4 +1,4 @@
-//! Clients under way while parts die, and a memory of what they were told.
+//! Clients that run while parts die, and record the replies that they get.
 //!
 //! Each client works in turn on keys of its own (SET, GET, APPEND, DEL), whose value it therefore
 //! always knows, and on counters shared by all (INCR). What an answer allows:
@@ -28,7 +28,7 @@ const COUNTERS: usize = 3;
 /// What clients may see while parts die.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tolerance {
-    /// No command fails: a worker, a database or two are the cluster's own business.
+    /// No command may fail: the cluster must hide failures of workers and databases.
     Nothing,
     /// The frontend itself goes away: connections break, and a new frontend starts without workers.
     FrontendDies,
@@ -60,7 +60,7 @@ struct Counter {
     unknown: u64,
 }
 
-/// What all clients knew, to be held against what is stored.
+/// All clients' records, to be checked against the stored data.
 pub(crate) struct Memories {
     clients: Vec<Memory>,
     prefix: String,
@@ -91,8 +91,8 @@ impl Load {
         Self { clients: tasks, stop, acknowledged }
     }
 
-    /// Until `more` further commands have been acknowledged: the load goes on while and after
-    /// something happens.
+    /// Waits until `more` further commands have been acknowledged, to keep load on during and after
+    /// an event.
     pub(crate) async fn proceed(&mut self, more: u64) {
         let goal = self.acknowledged.load(Ordering::Relaxed) + more;
         eventually("the load proceeds", async || {
@@ -107,7 +107,7 @@ impl Load {
         .await;
     }
 
-    /// Lets every client finish its command, and takes their memories.
+    /// Lets every client finish its command, and returns their records.
     pub(crate) async fn finish(mut self, prefix: &str) -> Memories {
         self.stop.store(true, Ordering::Relaxed);
         let mut clients = Vec::new();
@@ -180,7 +180,7 @@ impl LoadClient {
         Memory { keys, counters }
     }
 
-    /// Sends one command once. An error that may not be is a failure.
+    /// Sends a command once. An error that is not tolerated fails the test.
     async fn ask<T: redis::FromRedisValue>(
         &self,
         connection: &mut MultiplexedConnection,
@@ -257,7 +257,7 @@ fn counter_name(prefix: &str, counter: usize) -> String {
 }
 
 impl Memories {
-    /// Holds what is stored against what was acknowledged.
+    /// Checks the stored data against the acknowledged writes.
     pub(crate) async fn verify(&self, resp: SocketAddr) {
         let mut connection = connect(resp).await.expect("the frontend lets clients in");
         for key in self.clients.iter().flat_map(|client| &client.keys) {

@@ -1,4 +1,4 @@
-//! What the tests stand on: a cluster, clients, a load with a memory.
+//! Test support: a cluster, clients, and a load that records its results.
 
 pub(crate) mod cluster;
 pub(crate) mod http;
@@ -15,16 +15,16 @@ pub(crate) use shared::{alone, shared, turn};
 
 /// Ends a run that hangs. Nothing is asserted about how long anything takes.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
-/// How often something is asked for that will come.
+/// The poll interval when waiting for a condition.
 pub(crate) const POLL: Duration = Duration::from_millis(20);
 
-/// The one place where tests wait: asks until there is an answer, and tells what it waited for if
-/// there is none.
+/// Polls until `ask` returns a value, and panics with `what` at the deadline. All waiting in tests
+/// goes through here.
 pub(crate) async fn eventually<T>(what: &str, ask: impl AsyncFnMut() -> Option<T>) -> T {
     within(DEADLINE, POLL, || what, ask).await
 }
 
-/// The same with another deadline, asking less often.
+/// Like [`eventually`], with a given deadline and poll interval.
 pub(crate) async fn within<T, W: Display>(
     deadline: Duration,
     poll: Duration,
@@ -41,7 +41,7 @@ pub(crate) async fn within<T, W: Display>(
     }
 }
 
-/// `future`, which must end in time.
+/// Awaits `future`, and panics at the deadline.
 pub(crate) async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(DEADLINE, future).await {
         Ok(answer) => answer,

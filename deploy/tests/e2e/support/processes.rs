@@ -37,7 +37,7 @@ pub(crate) fn resident_bytes(pid: i32) -> u64 {
     kib * 1024
 }
 
-/// Unknown here: bounds on it hold trivially.
+/// Not available on this platform, so memory bounds hold trivially.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn resident_bytes(_pid: i32) -> u64 {
     0

@@ -116,7 +116,7 @@ impl Client {
         Self { stream: BufReader::new(stream) }
     }
 
-    /// Words without spaces in them, separated by spaces.
+    /// Sends a command, split at spaces, and returns the reply.
     pub(crate) async fn command(&mut self, line: &str) -> Reply {
         self.call(&line.split(' ').collect::<Vec<_>>()).await
     }
@@ -149,7 +149,7 @@ impl Client {
         in_time("a reply", Box::pin(read(&mut self.stream))).await
     }
 
-    /// The server has closed the connection, without a word more.
+    /// Asserts that the server closes the connection without another reply.
     pub(crate) async fn expect_closed(&mut self) {
         if let Some(reply) = self.next().await {
             panic!("the connection should have been closed, but: {reply}");

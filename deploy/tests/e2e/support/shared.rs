@@ -1,9 +1,9 @@
-//! One cluster for all tests that need a usual one: four workers, nothing special.
+//! One default cluster of four workers, shared by all tests that need nothing special.
 //!
-//! Tests that mind their own keys run side by side ([`shared`]). A test that empties the store,
-//! counts keys or kills parts is the only one while it runs ([`alone`]), and leaves the cluster
-//! whole. If it fails before it could, the cluster is thrown away and the next test gets a new one.
-//! The cluster ends with the last test that uses it.
+//! Tests that touch only their own keys run concurrently ([`shared`]). A test that empties the
+//! store, counts keys or kills parts runs exclusively ([`alone`]), and must leave the cluster
+//! healthy. If it fails, the cluster is discarded and the next test gets a new one. The cluster
+//! stops with the last test that uses it.
 
 use std::ops::Deref;
 use std::sync::{Arc, Weak};
@@ -15,13 +15,13 @@ use super::Cluster;
 static CLUSTER: Mutex<Weak<Cluster>> = Mutex::const_new(Weak::new());
 static TURN: RwLock<()> = RwLock::const_new(());
 
-/// The cluster, together with other tests.
+/// Shared access to the cluster.
 pub(crate) struct Shared {
     cluster: Arc<Cluster>,
     _turn: RwLockReadGuard<'static, ()>,
 }
 
-/// The cluster, to oneself.
+/// Exclusive access to the cluster.
 pub(crate) struct Alone {
     cluster: Option<Arc<Cluster>>,
     _turn: RwLockWriteGuard<'static, ()>,
@@ -33,14 +33,14 @@ pub(crate) async fn shared() -> Shared {
 }
 
 pub(crate) async fn alone() -> Alone {
-    // Kept while waiting, so that it does not end between two tests.
+    // Hold a reference while waiting, so that the cluster does not stop between two tests.
     let _kept = CLUSTER.lock().await.upgrade();
     let turn = TURN.write().await;
     Alone { cluster: Some(cluster().await), _turn: turn }
 }
 
-/// The machine, to oneself: for tests with clusters of their own that keep it busy. No other
-/// cluster's test runs meanwhile.
+/// Exclusive use of the machine, for tests whose own clusters keep it busy. No other cluster's test
+/// runs meanwhile.
 pub(crate) async fn turn() -> RwLockWriteGuard<'static, ()> {
     TURN.write().await
 }
@@ -74,11 +74,11 @@ impl Deref for Alone {
 impl Drop for Alone {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            // Here and not at the cluster's end: it may be in the hands of one who waits for the
-            // turn.
+            // Print the logs now and not when the cluster is dropped, since a waiting test may
+            // still hold it.
             self.print_logs();
-            // Others wait for the turn, so the slot is free, or taken by one that finds the old
-            // cluster still good.
+            // Other tests are waiting for their turn, so the slot is unlocked, or locked by one
+            // that still considers the old cluster good.
             if let Ok(mut slot) = CLUSTER.try_lock() {
                 *slot = Weak::new();
             }
