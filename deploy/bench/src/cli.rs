@@ -52,7 +52,7 @@ pub(crate) struct Args {
     /// Commands per second that the open loop offers in each round [default: half of the peak]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rate: Option<u32>,
-    /// Write the results there, too
+    /// Also write the results to this file
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
     /// Draw throughput and latency against load there; needs the row half-peak

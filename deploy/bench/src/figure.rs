@@ -1,4 +1,4 @@
-//! Figures and what is made of them: medians, spreads, ratios of pairs.
+//! Statistics of measurements: medians, spreads and paired ratios.
 
 use serde::Serialize;
 
@@ -11,7 +11,7 @@ pub(crate) struct Spread {
 }
 
 impl Spread {
-    /// `None` of no values, or of one that is no number.
+    /// `None` if there are no values, or one is not a number.
     pub(crate) fn of(values: &[f64]) -> Option<Self> {
         if values.iter().any(|value| value.is_nan()) {
             return None;
@@ -28,7 +28,7 @@ impl Spread {
     }
 }
 
-/// What a ratio is to reach.
+/// The target for a ratio.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Target {
@@ -54,7 +54,7 @@ impl std::fmt::Display for Target {
     }
 }
 
-/// How much more (or less) one thing is than another: of each round the ratio, of these the median.
+/// The ratio of two figures: the median of their ratios per round.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Ratio {
     pub(crate) of: String,
@@ -66,8 +66,8 @@ pub(crate) struct Ratio {
 }
 
 impl Ratio {
-    /// Of values of the same rounds. `None`: there are not as many of the one as of the other, or
-    /// none, or a zero.
+    /// Pairs the values by round. `None` if the counts differ, there are no values, or `to` has a
+    /// zero.
     pub(crate) fn of_pairs(of: &Figure, to: &Figure, target: Option<Target>) -> Option<Self> {
         if of.values.len() != to.values.len() || to.values.contains(&0.0) {
             return None;

@@ -1,4 +1,4 @@
-//! What the figures were measured on, and whether it keeps what it is told to.
+//! Describes the benchmark machine, and checks that its storage is durable.
 
 use std::io::Write;
 use std::path::Path;
@@ -14,7 +14,7 @@ use crate::figure::Spread;
 const SYNCS: usize = 200;
 /// PostgreSQL's page.
 const SYNC_BYTES: usize = 8192;
-/// What a process has open beside its connections.
+/// The file descriptors that a process needs besides its connections.
 const OTHER_FILES: u64 = 1_000;
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -23,12 +23,11 @@ pub(crate) struct Machine {
     pub(crate) processor: String,
     pub(crate) memory_gib: f64,
     pub(crate) kernel: String,
-    /// Of the last minute, before anything was started: others who want the processor make figures
-    /// worthless.
+    /// The one-minute load average before the run. Other CPU users make the figures worthless.
     pub(crate) load: f64,
-    /// To write 8 KiB and have them on the disk; `None`: it could not be tried.
+    /// The time to write and sync 8 KiB; `None` if it could not be measured.
     pub(crate) sync_ms: Option<Spread>,
-    /// What the programs say of themselves.
+    /// The programs' version strings.
     pub(crate) versions: Vec<String>,
 }
 
@@ -62,7 +61,7 @@ impl Machine {
     }
 }
 
-/// A file system in memory acknowledges what no disk has.
+/// Rejects an in-memory file system, where a sync makes nothing durable.
 pub(crate) fn check_is_disk(dir: &Path) -> anyhow::Result<()> {
     let stat = statfs(dir).with_context(|| dir.display().to_string())?;
     ensure!(
@@ -73,7 +72,7 @@ pub(crate) fn check_is_disk(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Raises what this process may have open, and with it what it starts, to so many connections.
+/// Raises the open file limit of this process and its children to fit `connections`.
 pub(crate) fn allow_files(connections: usize) -> anyhow::Result<()> {
     let needed = connections as u64 + OTHER_FILES;
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
@@ -99,7 +98,7 @@ fn time_syncs(dir: &Path) -> anyhow::Result<Option<Spread>> {
     Ok(Spread::of(&times))
 }
 
-/// The first line of what it answers to `--version`; `None`: it is not there.
+/// The first line of the program's `--version`; `None` if it is not installed.
 fn version(program: &Path) -> Option<String> {
     let output = std::process::Command::new(program).arg("--version").output().ok()?;
     String::from_utf8_lossy(&output.stdout).lines().next().map(str::to_owned)

@@ -39,7 +39,7 @@ use self::rows::{Bench, ROWS, Report};
 use self::systems::{Kind, Place};
 
 const NOT_MEASURED: u8 = 1;
-/// Of the progress bar.
+/// How often the progress bar is updated.
 const TICK: Duration = Duration::from_secs(1);
 
 #[tokio::main]
@@ -65,7 +65,7 @@ async fn measure(args: &Args) -> anyhow::Result<ExitCode> {
     let estimate: Duration = rows.iter().map(|row| row.estimate(&settings)).sum();
     let progress = Progress::new(estimate.as_secs());
     machine.lines().iter().for_each(|line| progress.say(line));
-    // Both must end the servers with us.
+    // Either signal must also stop the servers.
     let mut interrupt = signal(SignalKind::interrupt()).context("watching for signals")?;
     let mut terminate = signal(SignalKind::terminate()).context("watching for signals")?;
     let mut bench =

@@ -149,7 +149,7 @@ fn text(out: &mut String, x: f64, y: f64, anchor: &str, text: &str) {
 fn number(value: f64) -> String {
     match value {
         _ if value >= 1000.0 => format!("{}k", value / 1000.0),
-        // 0.30000000000000004 is no label.
+        // Round, to avoid labels like 0.30000000000000004.
         _ => format!("{}", (value * 1e6).round() / 1e6),
     }
 }

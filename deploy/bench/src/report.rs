@@ -53,7 +53,7 @@ pub(crate) fn wide(report: &Report) -> Table {
     table
 }
 
-/// Every ratio: the median of the pairs, their spread, and whether it is what it is to be.
+/// Every ratio with its median, its spread, and whether it meets its target.
 pub(crate) fn ratios(reports: &[Report]) -> Table {
     let mut table = Table::new();
     let header = ["row", "work", "ratio of", "to", "median", "min..max", "to reach", ""];

@@ -8,23 +8,22 @@ use serde::Serialize;
 /// How long something is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Span {
-    /// Of the same work, before it counts.
+    /// How long the same workload runs before the measurement starts.
     pub(crate) warm_up: Duration,
     pub(crate) lasting: Duration,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct Sample {
-    /// How long was measured.
+    /// The length of the measurement.
     pub(crate) seconds: f64,
     /// Operations that succeeded.
     pub(crate) per_second: f64,
     /// `None`: it was not recorded.
     pub(crate) latency: Option<Latency>,
-    /// Operations that did not succeed. Any is one too many, unless the server was asked for more
-    /// than it can.
+    /// Failed operations. Must be zero unless the server is overloaded on purpose.
     pub(crate) failures: u64,
-    /// The words of one of them.
+    /// The error text of one failure.
     pub(crate) failure: Option<String>,
 }
 
@@ -34,8 +33,7 @@ const LATENCY_MAX_US: u64 = 60_000_000;
 /// A histogram of microseconds, precise to a thousandth. Longer ones, recorded as saturating, count
 /// as the longest.
 pub(crate) fn histogram() -> Histogram<u64> {
-    // One without bounds would take the first that is longer than a few milliseconds for next to
-    // nothing.
+    // Bounds are required: an auto-resizing histogram would clamp long latencies to almost zero.
     Histogram::new_with_bounds(1, LATENCY_MAX_US, 3).expect("the bounds are sound")
 }
 
@@ -77,8 +75,8 @@ mod tests {
         let expected = Latency { p50_us: 500, p99_us: 990, p999_us: 999, max_us: 1000 };
         assert_eq!(Latency::of(&histogram), expected);
     }
-    /// A histogram that grows by itself does not when it is told to saturate: milliseconds became 2
-    /// µs.
+    /// An auto-resizing histogram does not grow on a saturating record, which turned milliseconds
+    /// into 2 µs.
     #[test]
     fn long_latencies_are_not_taken_for_short_ones() {
         for us in [5_000, 1_000_000, 59_000_000] {

@@ -16,7 +16,7 @@ use super::{OVER, Sections, Shared};
 pub(super) const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 pub(super) const READ_BYTES: usize = 16 << 10;
 
-/// Until there is nothing more to send and every answer has come.
+/// Runs until there is nothing more to send and every reply has arrived.
 pub(super) async fn run(shared: Arc<Shared>) -> anyhow::Result<Sections> {
     let connecting = tokio::time::timeout(CONNECT_DEADLINE, TcpStream::connect(shared.at)).await;
     let mut stream = connecting.context("connecting took too long")?.context("connecting")?;
@@ -51,7 +51,8 @@ pub(super) async fn run(shared: Arc<Shared>) -> anyhow::Result<Sections> {
     }
 }
 
-/// Takes the whole answers out of `input`; how many bytes the next one still lacks, at least.
+/// Consumes the complete replies in `input`. Returns the fewest bytes that the next one still
+/// needs.
 fn answers(
     shared: &Shared,
     input: &mut BytesMut,
@@ -78,7 +79,7 @@ fn answers(
                     sections.of(section).took(now - at);
                 }
             }
-            // What was still under way at the end is not part of it, but a failure is a failure.
+            // Commands still in flight at the end are not counted, unless they fail.
             Reply::Absent => sections.last(section).failed(|| "a key was absent".to_owned()),
             Reply::Error(text) => {
                 sections.last(section).failed(|| String::from_utf8_lossy(text).into_owned());

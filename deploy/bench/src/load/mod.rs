@@ -1,9 +1,8 @@
 //! Load for whatever speaks RESP: the closed loop of [`Load`], and the open loop of [`open`].
 //!
-//! All connections of a closed loop share one thread: on few cores, one that is always busy costs
-//! less than several that wake each other. Each keeps a fixed number of commands under way and
-//! sends the next when an answer comes, so a slow server is asked less; how it would fare when the
-//! world does not wait, only the open loop can tell.
+//! All connections of a closed loop share one thread: on few cores, one busy thread costs less than
+//! several that wake each other. Each connection keeps a fixed number of commands in flight, so a
+//! slow server gets less load. Only the open loop shows how it copes with clients that do not wait.
 
 mod client;
 pub(crate) mod http;
@@ -25,13 +24,13 @@ use tokio::task::JoinSet;
 use self::work::{Source, Work};
 use crate::sample::{self, Latency, Sample, Span};
 
-/// In which the last answers must come.
+/// How long to wait for the last replies.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(10);
-/// To store every key once.
+/// The time allowed for storing every key once.
 const FILL_DEADLINE: Duration = Duration::from_secs(1800);
 const FILLING_CLIENTS: usize = 32;
 const FILLING_PIPELINE: usize = 32;
-/// In all requests together that are under way while it is filled.
+/// The most bytes in flight, over all requests, while the store is filled.
 const FILLING_BYTES_MAX: usize = 4 << 20;
 /// Answers of section 0 are not counted: it warms up.
 const WARM_UP: usize = 0;
@@ -53,7 +52,7 @@ pub(crate) struct Seen {
     /// Microseconds.
     pub(crate) latency: Histogram<u64>,
     pub(crate) failures: u64,
-    /// The words of one of them.
+    /// The error text of one failure.
     pub(crate) failure: Option<String>,
 }
 
@@ -79,7 +78,7 @@ impl Seen {
     }
 }
 
-/// What clients saw, section by section. Short in sections that were not reached.
+/// What clients saw in each section. Sections that were not reached are missing.
 #[derive(Debug, Default)]
 struct Sections(Vec<Seen>);
 
@@ -91,7 +90,7 @@ impl Sections {
         &mut self.0[section]
     }
 
-    /// As [`Sections::of`]; once it is over, the last one that there was.
+    /// Like [`Sections::of`], but returns the final section once the load is over.
     fn last(&mut self, section: usize) -> &mut Seen {
         let last = self.0.len().saturating_sub(1);
         self.of(if section == OVER { last } else { section })
@@ -104,7 +103,7 @@ impl Sections {
     }
 }
 
-/// Clients that work until [`Load::finish`]. Dropped, they stop too, but nobody waits for them.
+/// Clients that run until [`Load::finish`]. Dropping it stops them without waiting.
 pub(crate) struct Load {
     shared: Arc<Shared>,
     ended: oneshot::Receiver<anyhow::Result<Sections>>,
@@ -125,13 +124,13 @@ impl Load {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         std::thread::Builder::new()
             .name("load".to_owned())
-            // Nobody may wait for it any more.
+            // The receiver may be gone.
             .spawn(move || drop(tell.send(runtime.block_on(run(of_thread, clients)))))
             .context("starting a thread")?;
         Ok(Self { shared, ended, begun: Vec::new() })
     }
 
-    /// From now on another section is counted; returns its number.
+    /// Starts a new section and returns its number.
     pub(crate) fn section(&mut self) -> usize {
         self.begun.push((Instant::now(), self.shared.done.load(Ordering::Relaxed)));
         self.shared.section.store(self.begun.len(), Ordering::Relaxed);
@@ -163,7 +162,7 @@ impl Load {
             })
             .collect();
         if let Some(first) = samples.first_mut() {
-            // What fails while it warms up has failed all the same.
+            // Failures during the warm-up count too.
             let warm_up = sections.of(WARM_UP);
             first.failures += warm_up.failures;
             first.failure = first.failure.take().or_else(|| warm_up.failure.clone());
@@ -195,7 +194,7 @@ pub(crate) async fn measure(at: SocketAddr, work: Work, span: Span) -> anyhow::R
     Ok(watch(at, work, span, async || Ok(())).await?.0)
 }
 
-/// The same, and what there was to be seen when it began to count and when it ended.
+/// Like [`measure`], and also calls `look` at the start and end of the measured time.
 pub(crate) async fn watch<T>(
     at: SocketAddr,
     work: Work,

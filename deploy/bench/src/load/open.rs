@@ -1,17 +1,16 @@
 //! The open loop: commands are sent when their time has come, whether or not earlier ones were
 //! answered.
 //!
-//! That is how the world outside behaves, and a closed loop does not: it waits out every stall of
-//! the server and so asks nothing in just the moments that are worst ("coordinated omission", Gil
-//! Tene, *How NOT to Measure Latency*). Here a latency counts from the moment at which the command
-//! was *due*, so that whoever would have come during a stall is counted with the time that they
-//! would have waited.
+//! Real traffic behaves like this. A closed loop instead waits out every stall, and so sends
+//! nothing at the server's worst moments ("coordinated omission", Gil Tene, *How NOT to Measure
+//! Latency*). Here latency counts from when a command was *due*, so commands that fall into a stall
+//! include their waiting time.
 //!
-//! The times are fixed beforehand: of `C` connections, the k-th command of connection `i` is due
-//! `(k·C + i) / rate` after the start. So whoever reads the k-th answer knows when it was due, and
-//! nobody has to be told. One thread does nothing but send: a timer of the runtime is a millisecond
-//! coarse, a sleeping thread some 60 µs, which count as latency. What a server does not take yet is
-//! only written once it does, so that a flood costs the generator no memory.
+//! The schedule is fixed: with `C` connections, the k-th command of connection `i` is due
+//! `(k·C + i) / rate` after the start. So the reader can compute each due time without talking to
+//! the sender. A dedicated thread sends, because timer error counts as latency: the runtime's
+//! timers are accurate to a millisecond, a sleeping thread to about 60 µs. Commands are generated
+//! only as the server accepts them, so overload costs the generator no memory.
 
 use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
@@ -32,28 +31,28 @@ use super::work::{Source, Work};
 use super::{DRAIN_DEADLINE, Seen};
 use crate::sample::{Latency, Sample, Span};
 
-/// Of a connection, written at a time.
+/// The size of one write to a connection.
 const SEND_BYTES: usize = 16 << 10;
-/// Between two looks at whether something is due.
+/// The longest sleep between checks for due commands.
 const NAP_MAX: Duration = Duration::from_millis(5);
-/// Between two looks at whether a server takes more. What it has not read yet lasts it for longer,
-/// and who looks all the time takes the processor away from it.
+/// How long to wait before retrying a full socket. The server's unread input lasts longer than
+/// this, and busy polling would take CPU from it.
 const RETRY: Duration = Duration::from_millis(10);
 /// So that everything is set up when the first command is due.
 const LEAD: Duration = Duration::from_millis(50);
 
-/// What an open loop asks for.
+/// The load that an open loop offers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Offer {
     /// Commands per second.
     pub(crate) rate: f64,
     pub(crate) span: Span,
-    /// For answers, once everything is due; then clients hang up.
+    /// How long clients wait for replies after the last command was due, before they disconnect.
     pub(crate) patience: Duration,
 }
 
 impl Offer {
-    /// With time for every answer.
+    /// An offer that leaves time for every reply.
     pub(crate) fn new(rate: f64, span: Span) -> Self {
         Self { rate, span, patience: DRAIN_DEADLINE }
     }
@@ -62,7 +61,7 @@ impl Offer {
 /// What an open loop showed.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Outcome {
-    /// Per second, intended.
+    /// The intended commands per second.
     pub(crate) offered: f64,
     /// What was answered; its latencies count from when commands were due.
     pub(crate) sample: Sample,
@@ -76,11 +75,11 @@ pub(crate) struct Outcome {
 #[derive(Clone, Copy, Debug)]
 struct Schedule {
     start: Instant,
-    /// Of all connections together.
+    /// The time between two commands, over all connections.
     interval: Duration,
     connections: u64,
     total: u64,
-    /// The first that counts.
+    /// The first command after the warm-up.
     first: u64,
 }
 
@@ -102,7 +101,7 @@ impl Schedule {
         self.start + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    /// The number of a connection's k-th command; `None`: it has no such.
+    /// The number of a connection's k-th command; `None` past its last one.
     fn number(&self, connection: u64, k: u64) -> Option<u64> {
         Some(k * self.connections + connection).filter(|number| *number < self.total)
     }
@@ -134,7 +133,7 @@ async fn run(at: SocketAddr, work: Work, offer: Offer) -> anyhow::Result<Outcome
         let stream = connecting.context("connecting took too long")??;
         stream.set_nodelay(true)?;
         let stream = stream.into_std()?;
-        // Both halves do not block.
+        // Both halves are non-blocking.
         writers.push(stream.try_clone()?);
         readers.push(TcpStream::from_std(stream)?);
     }
@@ -212,7 +211,7 @@ struct Sender {
     /// How many of its commands were written out.
     written: u64,
     bytes: Vec<u8>,
-    /// Of `bytes`.
+    /// How much of `bytes` has been sent.
     sent: usize,
     key: Vec<u8>,
 }
@@ -222,8 +221,7 @@ impl Sender {
         Self { number, to, written: 0, bytes: Vec::new(), sent: 0, key: Vec::new() }
     }
 
-    /// Sends its commands below the number `due`; `false`: the server does not take all of them
-    /// now.
+    /// Sends its commands numbered below `due`. Returns false if the socket fills up first.
     fn send(
         &mut self,
         schedule: &Schedule,
@@ -246,7 +244,7 @@ impl Sender {
         }
     }
 
-    /// `false`: the server does not take all of it now.
+    /// Returns false if the socket fills up first.
     fn flush(&mut self) -> anyhow::Result<bool> {
         while self.sent < self.bytes.len() {
             match self.to.write(&self.bytes[self.sent..]) {
@@ -265,7 +263,7 @@ impl Sender {
 
 struct Answers {
     seen: Seen,
-    /// Successes that came while it was counted, warm-up and aftermath excluded.
+    /// Successful replies that arrived within the measured time.
     in_time: u64,
     refused: u64,
     unanswered: u64,
@@ -357,7 +355,7 @@ mod tests {
         assert_eq!([due(0), due(99), due(100), due(60_000)], [1, 1, 2, 20]);
     }
 
-    /// A server that stalls once: of a closed loop only one command would have noticed.
+    /// The server stalls once. In a closed loop that would affect only one command.
     #[tokio::test]
     async fn whoever_is_due_during_a_stall_is_counted_with_the_stall() {
         const COMMAND_BYTES: usize = "*2\r\n$3\r\nGET\r\n$4\r\nv8:0\r\n".len();
@@ -389,7 +387,7 @@ mod tests {
         assert_eq!((outcome.sample.failures, outcome.unanswered), (0, 0));
     }
 
-    /// A server that never reads: the clients hang up in time, and have held little.
+    /// The server never reads. The clients must disconnect on time and buffer little.
     #[tokio::test]
     async fn what_a_server_does_not_take_is_not_written() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -29,7 +29,7 @@ pub(crate) enum Scan<'a> {
     Incomplete(usize),
 }
 
-/// The bytes are no reply that the generators could have asked for.
+/// The bytes are not a valid reply to any of the generators' commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 

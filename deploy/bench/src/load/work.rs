@@ -10,15 +10,14 @@ use super::http::Request;
 use super::transaction::{Transaction, scan_multi};
 use super::wire::{Malformed, Scan, decimal, encode, scan};
 
-/// Keys in the store, unless it is told otherwise, or their values would take more than
-/// [`DATA_BYTES_MAX`].
+/// The default number of keys. Fewer are used if their values would exceed [`DATA_BYTES_MAX`].
 pub(crate) const KEYS: u64 = 100_000;
-/// Of all values of one size, before they are replicated.
+/// The limit on all values of one size together, before replication.
 const DATA_BYTES_MAX: u64 = 128 << 20;
 pub(crate) const VALUE_BYTES: usize = 64;
-/// All clients count on this one.
+/// The key that all clients increment.
 pub(crate) const HOT_KEY: &str = "hot";
-/// Values are stretches of a random text that is so much longer, from a random place on.
+/// Values are slices, at random offsets, of a random text that is this much longer than a value.
 const SLACK_BYTES: usize = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -26,9 +25,9 @@ const SLACK_BYTES: usize = 4096;
 pub(crate) enum Command {
     Set,
     Get,
-    /// Of [`HOT_KEY`].
+    /// Increments [`HOT_KEY`].
     Incr,
-    /// SET and GET, as often the one as the other.
+    /// Half SET, half GET.
     Mixed,
     /// On so many collections, which together have as many elements as there are keys.
     Touch(Touch, u64),
@@ -62,7 +61,7 @@ pub(crate) enum Touch {
     Lpush,
     /// Near the beginning.
     Lindex,
-    /// Of members that are not there yet.
+    /// Adds only new members.
     Sadd,
     Sismember,
     Xadd,
@@ -120,7 +119,7 @@ impl Touch {
     }
 }
 
-/// What is done, by every system alike.
+/// A workload, which is the same for every system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Work {
     pub(crate) command: Command,

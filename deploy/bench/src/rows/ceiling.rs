@@ -8,7 +8,7 @@ use crate::systems::Kind;
 use crate::systems::bare::Bare;
 
 const PIPELINE: usize = 16;
-/// Beyond which a batch costs more time than it saves.
+/// A larger batch costs more time than it saves.
 const LARGE: usize = 512;
 
 impl Bench<'_> {

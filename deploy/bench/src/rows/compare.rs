@@ -1,8 +1,8 @@
-//! The same work on several systems, in turn: A B C A B C …, so that whatever the machine does
-//! meanwhile, it does to all.
+//! Runs the same workload on several systems, interleaved (A B C A B C …), so that noise on the
+//! machine affects all of them.
 //!
-//! The systems that wait for their turn run on and cost little; what they still had to write is
-//! done by the warm-up.
+//! Systems keep running between their turns, at little cost. Their pending writes finish during the
+//! next warm-up.
 
 use super::{Bench, Measure, Report, Rival};
 use crate::figure::Figure;

@@ -1,6 +1,5 @@
-//! SET after one of four workers was killed, against SET before: the time begins with the kill, so
-//! that it holds what clients pay until the death is believed, and the copying of what the dead
-//! worker held.
+//! SET after one of four workers is killed, compared with before. The measurement starts at the
+//! kill, so it includes failure detection and re-replication.
 
 use anyhow::ensure;
 
@@ -17,7 +16,8 @@ impl Bench<'_> {
     pub(super) async fn one_dead(&mut self, target: Target, report: &mut Report) -> anyhow::Result<()> {
         let work = Work::new(Command::Set, CLIENTS, 1, VALUE_BYTES).among(self.settings.keys);
         for n in 1..=self.settings.rounds {
-            // A cluster of its own: who has died is let in again later and later.
+            // Use a fresh cluster, because a worker that dies repeatedly waits longer each time to
+            // rejoin.
             let mut tercet = Tercet::start(self.place, WORKERS).await?;
             tercet.check_durable().await?;
             load::fill(tercet.resp(), work).await?;

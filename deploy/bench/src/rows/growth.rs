@@ -83,7 +83,7 @@ impl Axis {
         if self.is_of_clusters() { self.points(settings).len() } else { 1 }
     }
 
-    /// Of one round.
+    /// The number of measurements per round.
     pub(super) fn measurements(self, settings: &Settings) -> usize {
         self.points(settings).len() * COMMANDS.len()
     }
@@ -144,7 +144,7 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// One measurement, the processor time that it took, and the memory in its end.
+    /// Runs one measurement, and records its CPU time and final memory use.
     async fn cost(&self, tercet: &Tercet, work: Work, costs: &mut Costs) -> anyhow::Result<Sample> {
         let pids = tercet.pids().await?;
         let look = async || Ok((pids.cpu()?, [pids.frontend_memory()?, pids.worker_memory()?]));

@@ -105,7 +105,7 @@ impl Bench<'_> {
                 report.ratio(&of, &to, Some(target));
             }
             Listing::Flush => {
-                // A quotient of times, from figures of how many fit a second.
+                // The figures are rates, so invert them to get a ratio of times.
                 let of = figure("SET");
                 for to in FLUSHES.map(|(name, ..)| figure(name)) {
                     report.ratio(&of, &to, Some(target));
@@ -123,7 +123,7 @@ impl Bench<'_> {
     }
 }
 
-/// Does something again and again; it says how much it has done.
+/// Measures an action in a loop. The action returns how many items it processed.
 async fn sample(
     client: &mut MultiplexedConnection,
     span: Span,

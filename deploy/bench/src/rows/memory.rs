@@ -1,5 +1,5 @@
-//! What clients cost the frontend in memory: many that do nothing, and some that ask on and on and
-//! never read.
+//! The frontend's memory use for many idle clients, and for clients that keep sending and never
+//! read.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,11 +18,11 @@ use crate::machine::allow_files;
 use crate::systems::tercet::Tercet;
 use crate::systems::usage::Pids;
 
-/// As many as the frontend takes unless it is told otherwise.
+/// The frontend's default client limit.
 pub(super) const IDLE: usize = 10_000;
 const IDLE_MIB_MAX: f64 = 200.0;
 const OPEN_DEADLINE: Duration = Duration::from_secs(120);
-/// Until what a load has left behind is given back, as far as it is.
+/// Time for the frontend to release what memory it will after a load.
 pub(super) const SETTLE: Duration = Duration::from_secs(2);
 
 const DEAF: usize = CLIENTS;
@@ -105,8 +105,7 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// A cluster that has done some work: what a frontend takes once and for all is not what its
-    /// clients cost.
+    /// A warmed-up cluster, so that one-time allocations are not charged to the clients.
     async fn warm_tercet(&self) -> anyhow::Result<(Tercet, Pids)> {
         let tercet = Tercet::start(self.place, WORKERS).await?;
         tercet.check_durable().await?;
@@ -143,18 +142,18 @@ async fn set(at: SocketAddr, key: &str, value: &[u8]) -> anyhow::Result<()> {
     Ok(redis::cmd("SET").arg(key).arg(value).query_async(&mut connection).await?)
 }
 
-/// Asks for the value as long as the server takes questions, and reads no answer.
+/// Requests the value for as long as the server accepts commands, and never reads a reply.
 async fn ask_on(at: SocketAddr) {
     let mut commands = Vec::new();
     for _ in 0..DEAF_COMMANDS {
         encode(&mut commands, &[b"GET", DEAF_KEY.as_bytes()]);
     }
     let Ok(mut stream) = TcpStream::connect(at).await else { return };
-    // An error: it was cut off, which is what a server may do with it.
+    // An error means that the server disconnected us, which it may do.
     while stream.write_all(&commands).await.is_ok() {}
 }
 
-/// The most that the frontend had in this time.
+/// The frontend's peak memory during this time.
 async fn most_memory(pids: &Pids, lasting: Duration) -> anyhow::Result<u64> {
     let until = tokio::time::Instant::now() + lasting;
     let mut most = 0;

@@ -61,13 +61,13 @@ pub(crate) enum Does {
     Rest(Target),
     /// SET with many keys stored, and with few.
     ManyKeys(Target),
-    /// SET and GET before and while replicas are given what they lack.
+    /// SET and GET before and during re-replication.
     Moving(Change, Target),
     /// Memory for connections that do nothing.
     Idle,
     /// Many connections, compared with Redis.
     Connections(Connections, Target),
-    /// Memory for clients that never read, later to soon.
+    /// Memory for clients that never read: a late reading relative to an early one.
     Deaf(Target),
     /// What listings cost one client.
     Listing(Listing, Target),
@@ -81,7 +81,7 @@ pub(crate) enum Does {
     HandOver(Target),
     /// SET against the same batches in bare databases.
     Ceiling,
-    /// What is done of far too much, to the peak.
+    /// Throughput under overload, relative to the peak.
     Overload(Target),
     /// Latency of small commands beside a large value, to that without it.
     BesideLarge(Target),
@@ -93,7 +93,7 @@ pub(crate) enum Does {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Measure {
     PerSecond,
-    /// Of values.
+    /// Counts only the bytes of values.
     BytesPerSecond,
     MedianLatency,
 }
@@ -102,7 +102,7 @@ pub(crate) enum Measure {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rival {
     pub(crate) kind: Kind,
-    /// Of the first of the systems that are compared; the others are shown for comparison.
+    /// Applies to the first of the compared systems. The others are shown for reference.
     pub(crate) target: Option<Target>,
 }
 
@@ -110,11 +110,11 @@ const fn rival(kind: Kind, target: Target) -> Rival {
     Rival { kind, target: Some(target) }
 }
 
-/// Shown, but nothing to reach: it keeps one copy.
+/// Shown without a target, because it keeps only one copy.
 const REDIS: Rival = Rival { kind: Kind::Redis, target: None };
 const BOTH: &[Kind] = &[Kind::Tercet4, Kind::Tercet3];
 const CLIENTS: usize = 50;
-/// Of a Tercet that a row has for itself.
+/// The size of a cluster that a row starts for itself.
 const WORKERS: u16 = 4;
 const KIB: usize = 1 << 10;
 
@@ -122,7 +122,7 @@ use Command::{Get, Incr, Set};
 use Measure::{BytesPerSecond, MedianLatency, PerSecond};
 use Target::{AtLeast, AtMost};
 
-/// In an order in which systems are started as late and ended as early as can be.
+/// Ordered so that each system starts as late and stops as early as possible.
 #[rustfmt::skip] // A table.
 pub(crate) const ROWS: &[Row] = &[
     moving("add", "SET and GET while an added worker gets its share", Change::Add),
@@ -191,7 +191,7 @@ const fn growth(name: &'static str, says: &'static str, axis: Axis) -> Row {
     Row { name, says, does: Does::Growth(axis) }
 }
 
-/// How much of everything.
+/// The sizes and durations of a run.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Settings {
     pub(crate) rounds: usize,
@@ -200,7 +200,7 @@ pub(crate) struct Settings {
     pub(crate) span: Span,
     /// Stored before anything is measured; fewer if values are large.
     pub(crate) keys: u64,
-    /// Stored where many are.
+    /// The number of keys in the row `many`.
     pub(crate) many_keys: u64,
     /// Elements of a large collection.
     pub(crate) elements: u64,
@@ -259,7 +259,7 @@ impl Row {
             Does::HandOver(_) => (1, settings.rounds),
             Does::Ceiling => (2, 3 * settings.rounds),
             Does::Collections(row) => row.effort(settings.rounds),
-            // A peak, and for each flood what is before it, and itself.
+            // One measurement of the peak, then for each flood a baseline and the flood itself.
             Does::Overload(_) => (1, (1 + 2 * overload::FLOODS.len()) * settings.rounds),
         };
         let times = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
@@ -278,12 +278,12 @@ pub(crate) struct Report {
     pub(crate) samples: BTreeMap<String, Vec<Sample>>,
     /// Throughput and latency against load.
     pub(crate) curve: Vec<Outcome>,
-    /// Its figures are many of many kinds: they are shown with a column for each.
+    /// Whether the row has so many kinds of figures that each gets a column.
     #[serde(skip)]
     pub(crate) wide: bool,
     /// What is not installed.
     pub(crate) skipped: Vec<String>,
-    /// What could not be done as it was to be done.
+    /// The measurements that went wrong.
     pub(crate) failed: Vec<String>,
 }
 
@@ -368,7 +368,7 @@ impl Bench<'_> {
         report
     }
 
-    /// Has a system run; `false`: it is not installed.
+    /// Starts a system unless it is running. Returns false if it is not installed.
     async fn have(&mut self, kind: Kind, report: &mut Report) -> anyhow::Result<bool> {
         if !self.running.contains_key(&kind) && !self.missing.contains(&kind) {
             self.progress.say(&format!("starting {}", kind.name()));
@@ -394,7 +394,7 @@ impl Bench<'_> {
         Ok(tercet)
     }
 
-    /// Ends what none of the rows to come needs.
+    /// Stops the systems that no remaining row needs.
     pub(crate) async fn end_all_but(&mut self, needed: &[Kind]) -> anyhow::Result<()> {
         let over: Vec<Kind> = self.running.keys().copied().filter(|kind| !needed.contains(kind)).collect();
         for kind in over {

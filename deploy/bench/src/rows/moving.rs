@@ -1,11 +1,9 @@
-//! What clients keep of their throughput while replicas are given what they lack, and how fast that
-//! goes.
+//! The clients' throughput during re-replication, and the speed of re-replication.
 //!
-//! Each round has a cluster of its own: keys are stored, a load of SET and GET finds its pace, and
-//! then the ring is changed under it, or a worker comes back that was away for less than it takes
-//! to be believed dead. What counts is the time from the begin of the change to its end, as the
-//! frontend reports it, when every partition has all its replicas again; or from the worker's
-//! return until it has all that it missed.
+//! Each round starts its own cluster, stores keys and warms up a load of SET and GET. Then either
+//! the ring changes, or a worker returns before it was declared dead. A ring change is measured
+//! from its start until the frontend reports that every partition has all its replicas. A return is
+//! measured until the worker has caught up.
 
 use std::time::Duration;
 
@@ -20,7 +18,8 @@ use crate::sample::Sample;
 use crate::systems::status::{Metrics, Moved, Status};
 use crate::systems::tercet::Tercet;
 
-/// From the order until the ring begins to change: a PostgreSQL is made, or a death is believed.
+/// How long a ring change may take to start, which includes creating a database or detecting a
+/// death.
 const BEGIN_DEADLINE: Duration = Duration::from_secs(60);
 const END_DEADLINE: Duration = Duration::from_secs(1800);
 const STEADY: &str = "steady";
@@ -31,14 +30,14 @@ pub(crate) enum Change {
     Add,
     Drain,
     Kill,
-    /// Of one that was not away for long.
+    /// A worker returns after a short absence.
     Return,
 }
 
-/// Long enough to miss much, and with the time of a start too short to be believed dead.
+/// Long enough to miss many writes, but too short, even with the restart, to be declared dead.
 const AWAY: Duration = Duration::from_secs(1);
 
-/// The worker that comes, with four there already, and one that goes.
+/// The worker that is added to the initial four, and the one that is removed.
 const COMES: &str = "w5";
 const GOES: &str = "w4";
 
@@ -67,7 +66,7 @@ impl Change {
             let is_back = |metrics: &Metrics| metrics.is_connected(GOES);
             return tercet.wait_for_metrics(BEGIN_DEADLINE, "the worker is back", is_back).await;
         }
-        // Small data may have moved between two looks.
+        // With little data, the whole change may fit between two polls.
         let begins = |status: &Status| status.is_changing() || self.is_made(status);
         tercet.wait(BEGIN_DEADLINE, "the ring changes", begins).await
     }
@@ -160,7 +159,7 @@ impl Bench<'_> {
         tercet.end().await?;
         let of = |section: usize| samples.get(section - 1).cloned().context("the section was begun");
         let mut moving = of(moving)?;
-        // What failed just before the ring began to change, or after it, failed all the same.
+        // Failures just before or after the ring change count too.
         for other in [&samples[steady], &samples[samples.len() - 1]] {
             moving.failures += other.failures;
             moving.failure = moving.failure.or_else(|| other.failure.clone());

@@ -1,9 +1,8 @@
-//! What is left of the throughput when far more is asked for than can be done, and how soon it is
-//! calm afterwards.
+//! Throughput under heavy overload, and the time to recover from it.
 //!
-//! The peak is that of a closed loop with pipelines: an open loop over many connections is one too,
-//! as soon as answers take longer. At the end of the flood its clients hang up, as people would;
-//! then a gentle load is offered, second by second, until its median is what it was before.
+//! The peak is measured with a pipelined closed loop, because an open loop also pipelines once
+//! replies are slow. When the flood ends, its clients disconnect, as real ones would. Then a light
+//! load runs, a second at a time, until its median latency is back to normal.
 
 use std::time::{Duration, Instant};
 
@@ -22,13 +21,13 @@ const PIPELINE: usize = 16;
 const FLOOD_CLIENTS: usize = 200;
 /// As multiples of the peak.
 pub(super) const FLOODS: &[f64] = &[2.0, 10.0];
-/// Of the peak: what costs nobody any time.
+/// The light load as a share of the peak: low enough to add no latency.
 const GENTLE: f64 = 0.2;
 /// How far the median of the gentle load may be from what it was.
 const CALM: f64 = 2.0;
-/// Looked at in one go.
+/// The length of each measurement during recovery.
 const WINDOW: Duration = Duration::from_secs(1);
-/// From the end of a flood until it is calm.
+/// How long recovery from a flood may take.
 const CALM_DEADLINE: Duration = Duration::from_secs(30);
 
 const PEAK: &str = "peak";
@@ -48,8 +47,8 @@ impl Bench<'_> {
                 let before = gentle(tercet, work, rate, span).await?;
                 let before = median_ms(&before).context("a gentle load was answered")?;
                 let all = Work { clients: FLOOD_CLIENTS, ..work };
-                // Its begin is a part of it, and who has asked for too much does not wait for the
-                // rest.
+                // The onset of the flood counts, and its clients do not wait for outstanding
+                // replies.
                 let span = Span { warm_up: Duration::ZERO, ..span };
                 let offer = Offer { rate: rate * flood.times, span, patience: Duration::ZERO };
                 let outcome = open::measure(tercet.resp(), all, offer).await?;
@@ -98,7 +97,7 @@ struct Flood {
     /// Per second.
     refused: Vec<f64>,
     unanswered: Vec<f64>,
-    /// Milliseconds, of what was done.
+    /// In milliseconds, over the commands that succeeded.
     p99: Vec<f64>,
     /// Seconds.
     calm: Vec<f64>,
@@ -120,7 +119,7 @@ fn median_ms(outcome: &Outcome) -> Option<f64> {
     Some(sample.latency?.p50_us as f64 / 1e3).filter(|_| sample.failures == 0)
 }
 
-/// How long it took until a window began that was as before; `None`: too long.
+/// The time until the start of the first window with normal latency; `None` if the deadline passed.
 async fn until_calm(
     tercet: &Tercet,
     work: Work,

@@ -1,4 +1,5 @@
-//! The user that PostgreSQL runs as: ourselves, unless that is root, whom it refuses.
+//! The user that PostgreSQL runs as: the current one, unless that is root, which PostgreSQL
+//! refuses.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -11,7 +12,7 @@ use tokio::process::Command;
 pub(super) struct Account(Option<(Uid, Gid)>);
 
 impl Account {
-    /// Root lends it `postgres` or `nobody`.
+    /// Under root, picks `postgres` or `nobody`.
     pub(super) fn choose() -> anyhow::Result<Self> {
         if !Uid::effective().is_root() {
             return Ok(Self(None));
@@ -28,7 +29,7 @@ impl Account {
         }
     }
 
-    /// Gives a file or a directory to it, and to nobody else.
+    /// Makes this user the sole owner of a file or directory.
     pub(super) fn own(self, path: &Path, mode: u32) -> anyhow::Result<()> {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
         match self.0 {

@@ -25,8 +25,7 @@ use crate::sample::{self, Latency, Sample, Span};
 const COPIES: usize = 3;
 /// Commits that a batch waits for.
 const QUORUM: usize = 2;
-/// Batches that are sent and that no quorum has committed, so that no server waits for the next
-/// one.
+/// Batches in flight without a quorum: enough that no server waits for the next one.
 const UNDER_WAY: usize = 2;
 /// Batches that a server may be behind the quorum.
 const BEHIND: usize = 8;
@@ -65,11 +64,11 @@ const UPSERT: &str = "
         AND (e.epoch, e.n, e.incarnation, e.seq)
             < (excluded.epoch, excluded.n, excluded.incarnation, excluded.seq)";
 
-/// See the module. Dropped, the servers end.
+/// The three servers. Dropping it stops them.
 #[derive(Debug)]
 pub(crate) struct Bare {
     servers: Vec<Postgres>,
-    /// Of the last row.
+    /// The seq of the last row.
     seq: i64,
 }
 
@@ -212,7 +211,7 @@ impl Batch {
     fn new(numbers: Vec<u64>, work: &Work, seq: i64) -> Self {
         let mut keys: Vec<([u8; 16], u64)> =
             numbers.into_iter().map(|number| (hash(number), number)).collect();
-        // The partition is the hash's begin, so this is the order of both.
+        // The partition is a prefix of the hash, so this sorts by both.
         keys.sort_unstable();
         keys.dedup();
         let (len, prefix) = (keys.len(), Work::prefix(work.value_bytes));

@@ -1,4 +1,4 @@
-//! Running other people's programs.
+//! Runs external programs.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -12,7 +12,7 @@ use tokio::process::{Child, Command};
 const END_DEADLINE: Duration = Duration::from_secs(5);
 const END_POLL: Duration = Duration::from_millis(20);
 
-/// A program that no variable of whoever runs us leads astray.
+/// A command that the caller's environment variables do not affect.
 pub(super) fn command(program: impl AsRef<Path>) -> Command {
     let mut command = Command::new(program.as_ref());
     for (name, _) in std::env::vars_os() {
@@ -21,12 +21,12 @@ pub(super) fn command(program: impl AsRef<Path>) -> Command {
             command.env_remove(&name);
         }
     }
-    // Its messages in one language; a process group of its own, as Ctrl-C is for us to handle.
+    // Fix the language of messages, and use a separate process group so that only we get Ctrl-C.
     command.env("LC_ALL", "C").stdin(Stdio::null()).kill_on_drop(true).process_group(0).current_dir("/");
     command
 }
 
-/// Runs it to its end, which must be a success, and returns what it wrote.
+/// Runs the command, which must succeed, and returns its output.
 pub(super) async fn finish(command: &mut Command, deadline: Duration) -> anyhow::Result<String> {
     let program = command.as_std().get_program().to_string_lossy().into_owned();
     let output = tokio::time::timeout(deadline, command.output()).await;

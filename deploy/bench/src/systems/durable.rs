@@ -1,4 +1,4 @@
-//! What a PostgreSQL must promise before its figures count.
+//! Checks a PostgreSQL's durability settings before it is measured.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 pub(super) enum Promise {
     /// On the server's own disk.
     OwnDisk,
-    /// And on that of one of so many standbys.
+    /// Also on the disk of one of this many standbys.
     Standbys(usize),
 }
 
@@ -49,7 +49,7 @@ pub(super) async fn check_postgres(
     Ok(())
 }
 
-/// Of a run whose figures would be worth nothing.
+/// The error for a server that is not durable enough to be measured.
 pub(super) fn refusal(server: &str, why: &str) -> anyhow::Error {
     anyhow::anyhow!("{server} is not durable, so the run is refused: {why}")
 }
@@ -57,7 +57,7 @@ pub(super) fn refusal(server: &str, why: &str) -> anyhow::Error {
 /// The error says which setting is off.
 fn judge(settings: &[(String, String)], promise: Promise) -> Result<(), String> {
     let of = |name: &str| settings.iter().find(|(it, _)| it == name).map(|(_, value)| value.as_str());
-    // `local` and `remote_write` sound like promises, and are weaker ones than are wanted here.
+    // `local` and `remote_write` are weaker than the durability required here.
     for (name, allowed) in [
         ("fsync", &["on"][..]),
         ("full_page_writes", &["on"]),

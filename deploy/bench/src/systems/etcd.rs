@@ -63,7 +63,7 @@ struct RangeRequest {
 struct RangeResponse {
     #[prost(int64, tag = "4")]
     count: i64,
-    /// Pairs, not looked into.
+    /// Key-value pairs, left undecoded.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     kvs: Vec<Bytes>,
 }
@@ -71,7 +71,7 @@ struct RangeResponse {
 #[derive(Debug)]
 pub(crate) struct Etcd {
     members: Vec<(SocketAddr, Child)>,
-    /// Sizes of values of which all keys are stored.
+    /// The value sizes for which all keys are stored.
     filled: Vec<usize>,
     dir: tempfile::TempDir,
 }
@@ -123,7 +123,7 @@ impl Etcd {
         Ok(())
     }
 
-    /// It syncs unless an argument forbids it; variables are not handed on to it.
+    /// etcd syncs unless a flag turns that off. It inherits no settings from the environment.
     pub(super) async fn check_durable(&self) -> anyhow::Result<()> {
         for (at, child) in &self.members {
             let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
@@ -170,7 +170,7 @@ impl Etcd {
         Ok(Sample { seconds, per_second, latency, ..Sample::default() })
     }
 
-    /// Clients work until `until` ends; any failure of theirs is one of the whole.
+    /// Runs the clients until `until` returns. Fails if any client fails.
     async fn run(&self, task: Task, until: impl AsyncFnOnce(&Task)) -> anyhow::Result<Histogram<u64>> {
         let task = Arc::new(task);
         let mut all = JoinSet::new();

@@ -1,10 +1,9 @@
 //! What is measured: Tercet, and what people would use instead. Each system is started here, in a
 //! directory of its own, and ends with its handle.
 //!
-//! Every system must be durable: what it acknowledges is on the disk, of as many machines as it was
-//! told. That is asked of the running servers before and after each measurement
-//! ([`System::check_durable`]); a system that has been configured to be faster than that is not
-//! measured.
+//! Every system must be durable: an acknowledged write is on as many disks as configured. The
+//! running servers are checked before and after each measurement ([`System::check_durable`]), and a
+//! system with weaker settings is not measured.
 
 mod account;
 pub(crate) mod bare;
@@ -133,7 +132,7 @@ impl System {
         }
     }
 
-    /// An error unless every server of it promises what it is measured for.
+    /// Fails unless every server has the required durability settings.
     pub(crate) async fn check_durable(&self) -> anyhow::Result<()> {
         match self {
             Self::Tercet(tercet) => tercet.check_durable().await,
@@ -143,7 +142,7 @@ impl System {
         }
     }
 
-    /// In order. Dropped, it ends at once.
+    /// Stops the system gracefully. Dropping it kills it instead.
     pub(crate) async fn end(self) -> anyhow::Result<()> {
         match self {
             Self::Tercet(mut tercet) => tercet.end().await,

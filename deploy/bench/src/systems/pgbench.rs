@@ -53,7 +53,7 @@ pub(super) fn variables(work: &Work, value: &[u8]) -> Vec<String> {
     std::iter::once(format!("keys={}", work.keys)).chain(values).collect()
 }
 
-/// Transactions per second, from what it wrote in the end.
+/// Parses the transactions per second from pgbench's summary.
 pub(super) fn per_second(output: &str) -> anyhow::Result<f64> {
     let after = |prefix: &str| output.lines().find_map(|line| Some(line.strip_prefix(prefix)?.trim()));
     let failed =

@@ -58,7 +58,7 @@ pub(crate) struct Postgres {
     account: Account,
     /// The primary last: it is stopped last.
     servers: Vec<Server>,
-    /// Sizes of values of which all keys are stored.
+    /// The value sizes for which all keys are stored.
     filled: Vec<usize>,
     dir: tempfile::TempDir,
 }
@@ -73,7 +73,7 @@ struct Server {
 impl Postgres {
     pub(super) async fn start(place: &Place, standbys: usize) -> anyhow::Result<Self> {
         use std::os::unix::fs::PermissionsExt;
-        // PostgreSQL's own user must pass.
+        // PostgreSQL's user must be able to traverse the directory.
         let mode = std::fs::Permissions::from_mode(0o711);
         let dir =
             tempfile::Builder::new().prefix("tercet-bench-pg-").permissions(mode).tempdir_in(&place.dir)?;
@@ -125,8 +125,8 @@ impl Postgres {
         self.account.own(&secret, 0o600)?;
         let mut initdb = self.program("initdb");
         initdb.arg("--pgdata").arg(data).arg("--pwfile").arg(&secret).arg(format!("--username={USER}"));
-        // As `tercet up` makes its databases, but for who may connect. To be let in must not cost
-        // much: pgbench's clients come anew for each measurement.
+        // The same options as `tercet up`, except for authentication. That must be cheap, because
+        // pgbench reconnects for each measurement.
         initdb.args(["--encoding=UTF8", "--locale=C", "--data-checksums", "--auth=md5"]);
         self.account.run(&mut initdb);
         finish(&mut initdb, START_DEADLINE).await?;
@@ -218,7 +218,7 @@ impl Postgres {
         Ok(())
     }
 
-    /// Of all servers: what a standby acknowledges must be on its disk, too.
+    /// Checks all servers, since a standby must also sync what it acknowledges.
     pub(super) async fn check_durable(&self) -> anyhow::Result<()> {
         let standbys = self.servers.len() - 1;
         for server in &self.servers {
@@ -238,7 +238,7 @@ impl Postgres {
         let client = self.connect().await?;
         let (table, prefix) = (pgbench::table(work.value_bytes), Work::prefix(work.value_bytes));
         let value = String::from_utf8(work::random_text(&mut rand::rng(), work.value_bytes))?;
-        // Without an attempt at compression, which would be in vain and cost time.
+        // Turn off compression, which would only waste time on these values.
         client
             .batch_execute(&format!(
                 "CREATE TABLE {table} (k text PRIMARY KEY, v text NOT NULL);
@@ -264,7 +264,7 @@ impl Postgres {
         std::fs::write(&script, pgbench::script(&work)?)?;
         let value = work::random_text(&mut rand::rng(), work.value_bytes);
         self.pgbench(&work, &value, &script, span.warm_up, None).await?;
-        // Only where a client waits for every answer alone does a log cost nothing.
+        // Log latencies only with a single client, where logging costs nothing.
         let log = (work.clients == 1).then(|| dir.path().join("log"));
         let output = self.pgbench(&work, &value, &script, span.lasting, log.as_deref()).await?;
         let per_second = pgbench::per_second(&output)?;
@@ -283,7 +283,7 @@ impl Postgres {
         Ok(Sample { seconds: span.lasting.as_secs_f64(), per_second, latency, ..Sample::default() })
     }
 
-    /// What it wrote.
+    /// Runs pgbench and returns its output.
     async fn pgbench(
         &self,
         work: &Work,

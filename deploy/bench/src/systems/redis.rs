@@ -17,14 +17,14 @@ use super::durable::refusal;
 const PROGRAM: &str = "redis-server";
 const START_DEADLINE: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(50);
-/// What it must be set to.
+/// The required durability settings.
 const DURABLE: &[(&str, &str)] =
     &[("appendonly", "yes"), ("appendfsync", "always"), ("no-appendfsync-on-rewrite", "no")];
 
 #[derive(Debug)]
 pub(crate) struct Redis {
     at: SocketAddr,
-    /// Sizes of values of which all keys are stored.
+    /// The value sizes for which all keys are stored.
     pub(super) filled: Vec<usize>,
     child: Child,
     _dir: tempfile::TempDir,

@@ -13,7 +13,7 @@ pub(crate) struct Status {
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Worker {
     pub(crate) id: String,
-    /// Of which it is a replica.
+    /// How many partitions it is a replica of.
     pub(crate) partitions: usize,
 }
 
@@ -26,7 +26,7 @@ struct Partitions {
 #[derive(Clone, Debug, Deserialize)]
 struct Ring {
     change: Option<serde::de::IgnoredAny>,
-    /// Why something that is to be done does not begin.
+    /// Why a pending ring change has not started.
     waiting: Option<String>,
 }
 
@@ -40,7 +40,7 @@ impl Status {
         self.ring.change.is_some() || self.partitions.moving > 0
     }
 
-    /// Why it is not as one might want it.
+    /// Summarises the status for an error message.
     pub(crate) fn says(&self) -> String {
         let Self { ready, workers, partitions: Partitions { under_replicated, moving }, ring } = self;
         let held: Vec<String> = workers.iter().map(|it| format!("{} {}", it.id, it.partitions)).collect();
@@ -51,7 +51,7 @@ impl Status {
         )
     }
 
-    /// How many partitions a worker holds; none if nobody knows it.
+    /// How many partitions a worker holds; 0 for an unknown worker.
     pub(crate) fn holds(&self, worker: &str) -> usize {
         self.workers.iter().find(|it| it.id == worker).map_or(0, |it| it.partitions)
     }
@@ -62,7 +62,7 @@ impl Status {
 pub(crate) struct Metrics(pub(super) String);
 
 impl Metrics {
-    /// The sum of all series whose names and labels begin so.
+    /// The sum of all series whose name and labels start with `series`.
     fn sum(&self, series: &str) -> f64 {
         let lines = self.0.lines().filter(|line| line.starts_with(series));
         lines.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).sum()
@@ -84,7 +84,7 @@ impl Metrics {
         of("touched") + of("delta")
     }
 
-    /// No replica is looked at because of a fault or a start, nor waits to be.
+    /// Whether no healing caused by a fault or a start is running or queued.
     pub(crate) fn is_at_rest(&self) -> bool {
         self.waiting() == 0.0 && self.sum("tercet_healing_tasks_under_way ") == 0.0
     }
@@ -95,7 +95,7 @@ impl Metrics {
     }
 }
 
-/// What was given to replicas that lacked it since the frontend started.
+/// The data sent to out-of-date replicas since the frontend started.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Moved {
     /// By ring changes, comparisons and delta syncs.

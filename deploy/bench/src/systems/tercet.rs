@@ -20,16 +20,16 @@ use crate::sample::{Sample, Span};
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 /// For [`Tercet::rest`].
 const REST_DEADLINE: Duration = Duration::from_secs(120);
-/// How exactly the begin and the end of a ring change are known.
+/// The poll interval, which limits how precisely ring changes are timed.
 const POLL: Duration = Duration::from_millis(25);
-/// After a start.
+/// How long a cluster may take to be healthy after a start.
 const WHOLE_DEADLINE: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct Tercet {
     pub(crate) up: Up,
     http: reqwest::Client,
-    /// Sizes of values of which all keys are stored.
+    /// The value sizes for which all keys are stored.
     pub(super) filled: Vec<usize>,
 }
 
@@ -45,9 +45,8 @@ impl Tercet {
         let http = http::builder().timeout(HTTP_TIMEOUT).build()?;
         let tercet = Self { up, http, filled: Vec::new() };
         tercet.wait(WHOLE_DEADLINE, "it is whole", Status::is_whole).await?;
-        // A frontend that has just started does not know what workers have missed, and looks at all
-        // they have. What is written meanwhile is looked at, too, and would count as work of
-        // clients.
+        // A new frontend does not know what the workers have missed, so it checks all their data.
+        // It would check concurrent writes too, and that cost would be charged to the clients.
         let rests = |metrics: &Metrics| metrics.delta_syncs() >= f64::from(workers) && metrics.is_at_rest();
         tercet.wait_for_metrics(WHOLE_DEADLINE, "it has looked at all replicas", rests).await?;
         Ok(tercet)
@@ -71,7 +70,7 @@ impl Tercet {
         self.wait(WHOLE_DEADLINE, "it is whole", Status::is_whole).await
     }
 
-    /// `tercet` with these arguments, about this cluster.
+    /// Runs `tercet` with these arguments against this cluster.
     pub(crate) async fn tercet(&self, args: &[&str]) -> anyhow::Result<String> {
         self.up.tercet(args).await
     }
@@ -80,7 +79,7 @@ impl Tercet {
         serde_json::from_str(&self.get("/admin/status").await?).context("reading /admin/status")
     }
 
-    /// As they run now.
+    /// The parts' current process ids.
     pub(crate) async fn pids(&self) -> anyhow::Result<Pids> {
         Ok(Pids::of(&self.up.parts().await?))
     }
@@ -95,7 +94,7 @@ impl Tercet {
         Ok(answer.text().await?)
     }
 
-    /// Looks at the status until it is as wanted.
+    /// Polls the status until the condition holds.
     pub(crate) async fn wait(
         &self,
         patience: Duration,
@@ -109,7 +108,7 @@ impl Tercet {
         .await
     }
 
-    /// Looks at the metrics until they are as wanted.
+    /// Polls the metrics until the condition holds.
     pub(crate) async fn wait_for_metrics(
         &self,
         patience: Duration,
@@ -160,8 +159,8 @@ impl Tercet {
         Ok(sum as f64 / databases.len() as f64)
     }
 
-    /// Waits until all that was written is in its tables, and compared where that was due: workers
-    /// put that off while there is more to write, and it would slow down whoever has the next turn.
+    /// Waits until all writes have reached the tables and pending comparisons are done. Workers
+    /// defer that work under load, and it would slow down the next measurement.
     pub(crate) async fn rest(&self) -> anyhow::Result<()> {
         self.wait_for_metrics(REST_DEADLINE, "nothing left to compare", Metrics::is_at_rest).await?;
         for (id, config) in self.databases().await? {
@@ -186,12 +185,12 @@ impl Tercet {
         self.rest().await
     }
 
-    /// One closed loop. Whoever comes next has the machine for itself.
+    /// Runs one closed loop, then waits for background work so that the machine is idle again.
     pub(crate) async fn measure(&self, work: Work, span: Span) -> anyhow::Result<Sample> {
         Ok(self.watch(work, span, async || Ok(())).await?.0)
     }
 
-    /// The same, and what there was to be seen when it began to count and when it ended.
+    /// Like [`Self::measure`], and also calls `look` at the start and end of the measured time.
     pub(crate) async fn watch<T>(
         &self,
         work: Work,
@@ -209,7 +208,7 @@ impl Tercet {
     }
 }
 
-/// Looks until all is well; else what was seen instead goes into the error.
+/// Polls until `look` is satisfied. On a timeout, the error includes the last state seen.
 async fn until(
     patience: Duration,
     wanted: &str,

@@ -9,7 +9,7 @@ use tercet_harness::up::Part;
 /// today.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Which processes are to be looked at.
+/// The processes to measure.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pids {
     frontend: Vec<i32>,
@@ -32,7 +32,8 @@ impl Pids {
         let mut backends = Duration::ZERO;
         for entry in std::fs::read_dir("/proc")?.flatten() {
             let pid = entry.file_name().to_str().and_then(|name| name.parse().ok());
-            // It may end while it is looked at; then it is among what its parent has waited for.
+            // A process may exit during the scan. Its time then counts among its parent's reaped
+            // children.
             let Some(stat) = pid.and_then(|pid: i32| Stat::of(pid).ok()) else { continue };
             if self.databases.contains(&stat.parent) {
                 backends += stat.own;
@@ -69,7 +70,7 @@ impl Pids {
         resident(*self.frontend.first().context("there is no frontend")?)
     }
 
-    /// Of the worker that has most.
+    /// The memory of the largest worker.
     pub(crate) fn worker_memory(&self) -> anyhow::Result<u64> {
         let all = self.workers.iter().map(|pid| resident(*pid)).collect::<anyhow::Result<Vec<_>>>()?;
         all.into_iter().max().context("there are no workers")
