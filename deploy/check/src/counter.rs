@@ -1,4 +1,5 @@
-//! Counters that many clients raise: too many operations for a search, but arithmetic will do.
+//! Checks counters that many clients increment. They have too many operations for a search, but
+//! arithmetic is enough.
 //!
 //! Every acknowledged INCR is in the final value, and nothing but INCRs that were acknowledged or
 //! uncertain: the value is from *acknowledged* to *acknowledged + uncertain*. No two INCRs made the
@@ -9,7 +10,7 @@ use std::collections::HashMap;
 /// What all clients learnt of one counter that starts at 0 and only ever sees INCR and GET.
 #[derive(Clone, Debug, Default)]
 pub struct Counter {
-    /// How often each number was made; more than once is a fault.
+    /// How often INCR returned each number. More than once is a fault.
     made: HashMap<i64, u64>,
     uncertain: u64,
 }
@@ -53,7 +54,7 @@ impl Counter {
         }
     }
 
-    /// Holds the counter's final value (0 if it is absent) against what was learnt.
+    /// Checks the counter's final value (0 if it is absent) against the clients' replies.
     pub fn faults(&self, value: i64) -> Vec<CounterFault> {
         let acknowledged = self.made.values().sum::<u64>().cast_signed();
         let uncertain = self.uncertain.cast_signed();

@@ -1,11 +1,11 @@
-//! What clients noted down.
+//! The operations that clients record.
 
 /// How an operation ended, as its client saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<A> {
     Answered {
         answer: A,
-        /// When the answer was there; not before the call.
+        /// When the answer arrived. Never before the call.
         at: u64,
     },
     /// The store promised that it has not taken effect and never will.

@@ -1,4 +1,4 @@
-//! Judges recorded histories: did the store keep its promise to its clients?
+//! Checks recorded histories for linearizability.
 //!
 //! A client notes for each [`Operation`] when it called, when the answer came and what it was.
 //! [`check`] then looks for one order of the operations of a key that explains every answer and
@@ -15,8 +15,8 @@
 //! its call, or never. One that was refused ([`Outcome::NotApplied`]) must not have taken effect,
 //! so it is left out, and a trace of it in a later answer is a violation.
 //!
-//! The search is exponential in the worst case. It gets a bound, and [`Verdict::Undecided`] is no
-//! pass: record less per key, or fewer unknown outcomes.
+//! The search is exponential in the worst case, so it has a budget. [`Verdict::Undecided`] is not a
+//! pass: record fewer operations per key, or fewer unknown outcomes.
 
 mod collection;
 mod counter;

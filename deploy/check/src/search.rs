@@ -1,13 +1,13 @@
 //! The search for an order: Wing and Gong ("Testing and verifying concurrent objects", 1993) with
 //! the memoisation of Lowe ("Testing for linearizability", 2017).
 //!
-//! A configuration is the set of operations that have taken effect, and the state that they made.
-//! From each, any operation may come next that was called before every missing answer came. A
-//! configuration reached twice is explored once.
+//! A configuration is the set of operations that have taken effect, plus the resulting state. An
+//! operation may come next if it was called before any remaining operation returned. Each
+//! configuration is explored only once.
 //!
-//! Two things keep unknown outcomes from doubling the work each. One that would change nothing is
-//! not taken: it may as well never happen. And of several interchangeable ones the earliest called
-//! is taken first: wherever a later one fits, it fits.
+//! Two rules keep each unknown outcome from doubling the work. An uncertain operation that would
+//! change nothing is skipped, since it may as well never happen. Among interchangeable ones the
+//! earliest call goes first, since it fits wherever a later one does.
 
 use std::collections::HashSet;
 use std::hash::Hash;
@@ -25,9 +25,9 @@ pub trait Model {
     /// Whether the two do the same to every state, whenever they were called.
     fn interchangeable(&self, one: &Self::Command, other: &Self::Command) -> bool;
 
-    /// Every state that `command`, taking effect within `span`, can leave behind `state` with this
-    /// `answer`; `None` stands for any answer. Several if time may or may not have changed the
-    /// state before; none if the answer is impossible here.
+    /// The states that can follow `state` if `command` takes effect within `span` and returns
+    /// `answer` (`None` matches any answer). There are several if time alone may have changed the
+    /// state first, and none if the answer is impossible.
     fn step(
         &self,
         state: &Self::State,
@@ -46,7 +46,7 @@ pub enum Verdict {
     /// No order explains all answers. This one explains the most; one of `next` had to follow, and
     /// none can.
     Violation { order: Vec<usize>, next: Vec<usize> },
-    /// The search was given up. Never to be taken for a pass.
+    /// The search ran out of budget. This is not a pass.
     Undecided { visited: usize },
 }
 
@@ -61,20 +61,20 @@ pub fn check<M: Model>(model: &M, history: &[Operation<M::Command, M::Answer>], 
     Search::new(model, history).run(budget)
 }
 
-/// The operations that have taken effect. `Search::required` and `Search::open` are sorted by call,
-/// so those that are required form a prefix of nearly all, and a few beyond it: small to hash,
-/// however long the history.
+/// The operations that have taken effect. `Search::required` and `Search::open` are sorted by call
+/// time, so the required ones are a prefix plus a few more. That is cheap to hash however long the
+/// history is.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Done {
-    /// The first `prefix` required ones, but not the next,
+    /// The length of the longest prefix of required operations that are done.
     prefix: usize,
-    /// these required ones behind it, sorted,
+    /// The required operations done beyond that prefix, sorted.
     ahead: Vec<usize>,
-    /// and these open ones, sorted.
+    /// The open operations done, sorted.
     open: Vec<usize>,
 }
 
-/// How a configuration was reached, to tell the order in the end.
+/// How a configuration was reached, for reconstructing the order.
 struct Step {
     from: Option<usize>,
     operation: usize,
@@ -84,9 +84,9 @@ struct Step {
 struct Search<'a, M: Model> {
     model: &'a M,
     history: &'a [Operation<M::Command, M::Answer>],
-    /// Those with an answer, by call.
+    /// The answered operations, by call time.
     required: Vec<usize>,
-    /// Those without, by call.
+    /// The uncertain operations, by call time.
     open: Vec<usize>,
     /// For each of `open` the one before it that is interchangeable with it.
     equal_before: Vec<Option<usize>>,
@@ -161,8 +161,8 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// What may come next, the likeliest last, where the stack takes it from: answered ones in
-    /// order of call.
+    /// The operations that may come next. The likeliest, answered ones in call order, go last so
+    /// that the stack pops them first.
     fn candidates(&self, done: &Done) -> impl Iterator<Item = Pick> + use<M> {
         let mut required = Vec::new();
         let mut horizon = u64::MAX;
@@ -172,8 +172,7 @@ impl<'a, M: Model> Search<'a, M> {
                 break;
             }
             if done.ahead.binary_search(&i).is_err() {
-                // An answer that came before the rest was called leaves nothing of the rest as a
-                // candidate.
+                // Operations called after this one returned cannot come before it.
                 horizon = horizon.min(span.returned);
                 required.push(i);
             }
@@ -323,8 +322,8 @@ mod tests {
 
     #[test]
     fn a_search_beyond_its_budget_is_undecided() {
-        // Twenty different unknown writes make a million sets, and no read of a value that nobody
-        // wrote.
+        // Twenty distinct uncertain writes give a million subsets, and none explains reading an
+        // unwritten value.
         let mut history: Vec<_> = (1..=20).map(|v| Operation::uncertain(Access::Write(v), 0)).collect();
         history.push(read(99, 1, 2));
         assert_eq!(check(&Register, &history, 1000), Verdict::Undecided { visited: 1000 });
@@ -350,8 +349,8 @@ mod tests {
         assert!(matches!(check(&Register, &history, 40_000), Verdict::Violation { .. }));
     }
 
-    /// Whether any order of any choice of open operations explains the answers: no memory, no
-    /// cleverness.
+    /// The reference checker: tries every order and every subset of open operations, without
+    /// memoisation or pruning.
     fn brute_force(history: &[Operation<Access, u32>], done: u32, state: u32) -> bool {
         let left = || (0..history.len()).filter(|i| done & (1 << i) == 0);
         let answered = |i: &usize| history[*i].answer().is_some();

@@ -1,12 +1,11 @@
 //! One key that holds a string or nothing, with expiry: the commands that the fault tests send.
 //! A collection counts as the string of its elements (see [`Edit`]).
 //!
-//! Times to live are in the unit of the history's clock. An expiry is judged by a clock that the
-//! checker does not see, the owner's; so it knows a range: a time to live that was set between call
-//! and return ends between *call + ttl* and *return + ttl*, give or take the
-//! [tolerance](StringModel::tolerance). An operation that can only fall before that range must see
-//! the value, one that can only fall behind it must not, one within may do either; but what has
-//! been seen to be gone stays gone.
+//! TTLs are in the unit of the history's clock. Expiry follows the owner's clock, which the checker
+//! cannot see, so it uses a range: a key expires between *call + ttl* and *return + ttl*, give or
+//! take the [tolerance](StringModel::tolerance). An operation entirely before that range must see
+//! the value, one entirely after it must not, and one that overlaps it may do either. Once a key
+//! has been seen expired, it stays expired.
 
 use std::sync::Arc;
 
@@ -54,14 +53,14 @@ pub enum Answer {
 /// The value of a key, if it has one.
 pub type StringState = Option<Stored>;
 
-/// A value and when it ends.
+/// A value and its expiry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Stored {
     value: Arc<[u8]>,
     expires: Option<Expiry>,
 }
 
-/// The range in which a value ends.
+/// The time range in which a value expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Expiry {
     earliest: u64,
@@ -102,7 +101,7 @@ impl StringModel {
         }
     }
 
-    /// What the command answers to `state`, and what it leaves.
+    /// The command's answer in `state`, and the resulting state.
     fn apply(self, state: &StringState, command: &Command, span: Span) -> (Answer, StringState) {
         let existed = Answer::Number(i64::from(state.is_some()));
         match command {

@@ -2,10 +2,10 @@
 
 use crate::peer::Reply;
 
-/// Both stores look at the clock, one after the other; a busy machine may stop between.
+/// The stores read the clock one after the other, and a busy machine may stall in between.
 const MILLIS_APART_MAX: i64 = 3_000;
 
-/// A command and what became of it.
+/// A command and both stores' replies.
 #[derive(Clone, Copy)]
 pub struct Exchange<'a> {
     pub command: &'a [Vec<u8>],
@@ -93,7 +93,7 @@ fn same_times(a: &Reply, b: &Reply, apart_max: i64) -> bool {
     }
 }
 
-/// -1 and -2 are no times but answers.
+/// -1 and -2 are status codes, so they must match exactly.
 fn near(a: i64, b: i64, apart_max: i64) -> bool {
     a == b || a >= 0 && b >= 0 && a.abs_diff(b) <= apart_max.unsigned_abs()
 }

@@ -225,7 +225,7 @@ pub const DATA: &[&str] = &[
     "ZUNIONSTORE new 2 zset zset2 WEIGHTS 1 2 AGGREGATE MAX",
 ];
 
-/// Commands that wait where there is nothing. What is there is taken at once.
+/// Blocking commands. They return at once if data is available.
 pub const BLOCKING: &[&str] = &[
     "BLMOVE list list LEFT RIGHT 0.1",
     "BLMPOP 0.1 2 missing list LEFT COUNT 2",

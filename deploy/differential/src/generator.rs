@@ -8,7 +8,7 @@ use crate::grammar::{self, Item};
 
 pub type Command = Vec<Vec<u8>>;
 
-/// Few, so that commands meet. One is empty, one binary, two share a partition.
+/// Few keys, so that commands interact. One is empty, one binary, and two share a partition.
 pub const KEYS: &[&[u8]] =
     &[b"a", b"b", b"c", b"{t}d", b"{t}e", b"", b"\x00\xff\r\n", b"long-key-of-some-length"];
 
@@ -143,7 +143,7 @@ const PLACES: &[&str] = &[
     "#9223372036854775807",
 ];
 const COUNTS: &[&str] = &["1", "2", "10", "1000", "0", "-1", "9223372036854775807", "x"];
-/// What an argument may be turned into: nothing that makes a valid time close to now.
+/// Replacements for an argument. None is a valid time close to now.
 const JUNK: &[&[u8]] = &[
     b"",
     b"-1",
@@ -160,11 +160,11 @@ const JUNK: &[&[u8]] = &[
     b"1e3",
 ];
 
-/// Where values may be larger, none is made as large as they may be: in a cluster that takes
-/// seconds.
+/// If the value limit is above this, no value of the maximum size is made: that takes seconds in a
+/// cluster.
 const FILLED_BYTES_MAX: usize = 1024 * 1024;
 
-/// An argument out of this many commands is wrong on purpose.
+/// One command in this many gets a wrong argument on purpose.
 const MISTAKE_ONE_IN: u32 = 12;
 
 pub struct Generator {
@@ -355,7 +355,7 @@ impl Generator {
             4 => self.bytes(0..20, 0..=255),
             // Two letters make for common subsequences.
             5..7 => self.bytes(0..30, b'a'..=b'b'),
-            // Where Redis begins to store strings in another way.
+            // Around the length at which Redis changes its string encoding.
             7 => self.bytes(43..47, b' '..=b'~'),
             8 => self.bytes(0..600, b'0'..=b'9'),
             _ => Vec::new(),
@@ -381,7 +381,7 @@ impl Generator {
         }
     }
 
-    /// Mostly not in order; the run itself restores what was dumped.
+    /// A RESTORE payload, usually invalid. The run itself restores real dumps.
     fn payload(&mut self) -> Vec<u8> {
         // "x" in RDB version 9.
         const SOUND: &[u8] = b"\x00\x01\x78\x09\x00\xf2\x72\xd7\x93\xe9\x6e\x2b\x61";
@@ -397,7 +397,7 @@ impl Generator {
         }
     }
 
-    /// One argument too few, too many, or another than there should be.
+    /// Removes, adds or replaces one argument.
     fn mistake(&mut self, command: &mut Command) {
         if command.len() < 2 {
             command.push(self.pick(JUNK).to_vec());

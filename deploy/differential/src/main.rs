@@ -19,7 +19,7 @@ struct Arguments {
     /// Commands to compare
     #[arg(long, default_value_t = 100_000)]
     commands: u64,
-    /// Where the dice start; the same seed draws the same commands. Random if not given
+    /// The same seed generates the same commands. Random if not given
     #[arg(long)]
     seed: Option<u64>,
     /// A running Tercet, without keys and without a password, instead of one over an engine in

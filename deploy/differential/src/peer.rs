@@ -53,7 +53,7 @@ impl fmt::Display for Reply {
     }
 }
 
-/// In quotes; the middle of what is long is left out.
+/// Quotes the bytes, leaving out the middle if they are long.
 pub fn shown(bytes: &[u8]) -> String {
     const SHOWN_MAX: usize = 200;
     match bytes.len() {

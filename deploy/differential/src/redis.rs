@@ -20,7 +20,7 @@ impl Redis {
     pub fn start(value_bytes_max: usize) -> anyhow::Result<Option<Self>> {
         let directory = tempfile::tempdir()?;
         let mut command = Command::new(PROGRAM);
-        // No port, no files, no second database: as Tercet has it.
+        // No TCP port and no persistence.
         command.args(["--port", "0", "--unixsocket", "socket", "--save", "", "--appendonly", "no"]);
         command.args(["--proto-max-bulk-len", &value_bytes_max.to_string()]);
         command.current_dir(directory.path()).stdin(Stdio::null()).stdout(Stdio::piped());

@@ -18,7 +18,7 @@ use crate::peer::{Peer, Reply, shown};
 use crate::redis::Redis;
 use crate::tercet::{Tercet, connect_to_empty};
 
-/// Values of an own Tercet and its Redis. The least that Redis takes for a limit.
+/// The value limit of the in-process Tercet and its Redis. It is the lowest that Redis accepts.
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
 /// Commands between two comparisons of everything; the stores are emptied then.
 const ROUND: u64 = 300;
@@ -36,10 +36,10 @@ const BATCH_ONE_IN: u32 = 8;
 const FLUSH_ONE_IN: u32 = 10;
 /// Beyond the longest time to live that [`Run::expire`] sets.
 const EXPIRY_WAIT: Duration = Duration::from_millis(20);
-/// Until a cluster must have counted what was written.
+/// How often to poll a cluster until its key count includes the latest writes.
 const COUNTS_MAX: usize = 100;
 const COUNT_PAUSE: Duration = Duration::from_millis(20);
-/// A scan of a few keys that takes more calls never ends.
+/// A scan of a few keys that takes more calls than this is assumed to loop forever.
 const SCAN_CALLS_MAX: usize = 10_000;
 
 #[derive(Debug, Clone)]
@@ -135,7 +135,7 @@ struct Run {
     tercet: Peer,
     /// How often DBSIZE may be asked until it is right.
     counts_max: usize,
-    /// Since both were empty.
+    /// The commands since both stores were last empty.
     history: Vec<Command>,
     report: Report,
 }
@@ -267,7 +267,7 @@ impl Run {
     }
 
     fn differ(&mut self, command: &[Vec<u8>], what: &str) {
-        // What was said about the same keys.
+        // Show the earlier commands on the same keys.
         let keys: BTreeSet<&[u8]> =
             command.iter().map(Vec::as_slice).filter(|word| all_keys().any(|key| key == *word)).collect();
         let related =
@@ -279,7 +279,7 @@ impl Run {
         self.report.differences.push(format!("{before}  ▶ {command}\n  {what}\n"));
     }
 
-    /// A key that lives a moment, and is gone.
+    /// Gives a key a very short TTL and checks that it expires.
     fn expire(&mut self) -> anyhow::Result<bool> {
         let key = self.generator.key();
         let sound =
@@ -289,7 +289,8 @@ impl Run {
         Ok(sound && self.same(vec![b"GET".to_vec(), key])?)
     }
 
-    /// In a cluster one replica of a partition counts, which may be a write behind for a moment.
+    /// Compares key counts. In a cluster, one replica counts each partition and may briefly lag a
+    /// write.
     fn count(&mut self, command: Command) -> anyhow::Result<bool> {
         // Redis counts expired keys until it meets them, and a scan meets all.
         self.redis.call(&["SCAN", "0", "COUNT", "1000"])?;
@@ -320,8 +321,8 @@ impl Run {
         self.compare(command, &whole)
     }
 
-    /// Redis's SORT checks `errno` without clearing it, and so fails after any command with a number
-    /// that was out of range. Parsing a valid number clears it.
+    /// Redis's SORT checks `errno` without clearing it, and so fails after any command with a
+    /// number that was out of range. Parsing a valid number clears it.
     fn sort(&mut self, command: Command) -> anyhow::Result<bool> {
         self.redis.call(&["ZADD", "no such key", "XX", "1.5", "member"])?;
         self.same(command)
@@ -390,7 +391,7 @@ impl Run {
             if del.len() > 1 {
                 peer.call(&del)?;
             }
-            // What went to other databases.
+            // Clear the other databases too.
             peer.call(&["FLUSHALL"])?;
         }
         self.history.clear();

@@ -111,7 +111,7 @@ fn commands_are_described_as_by_redis() {
     assert!(wrong.is_empty(), "{} differences\n{}", wrong.len(), wrong.join("\n"));
 }
 
-/// The kinds that a reply is made of, without what chance and the server's state decide.
+/// The types in a reply, without values that depend on chance or server state.
 fn shape(reply: &Reply) -> String {
     let all = |items: &[Reply]| {
         items.iter().map(shape).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(" ")
@@ -178,9 +178,9 @@ fn is_error(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(_))
 }
 
-/// What an argument is turned into.
+/// Replacements for an argument.
 const JUNK: [&str; 5] = ["", "junk", "-1", "0x10", "9223372036854775808"];
-/// What these answer is a matter of chance or of time. Their errors are not.
+/// These commands' replies depend on chance or time, but their errors do not.
 const VARY: [&str; 9] =
     ["hrandfield", "hscan", "scan", "spop", "srandmember", "sscan", "xinfo", "xpending", "zrandmember"];
 
@@ -239,7 +239,7 @@ fn commands_need_the_same_permissions_as_in_redis() {
     let mut wrong = Vec::new();
     // Redis refuses the lookups of SORT only when it runs, not in a dry run.
     for line in DATA.iter().chain(BLOCKING).filter(|line| !line.contains(" GET #")) {
-        // Each word may be a key: take one right away from it alone.
+        // Any word may be a key, so revoke one permission for that word alone.
         let mut rules = vec![String::new()];
         for word in line.split(' ').skip(1) {
             let others: Vec<_> = line.split(' ').filter(|other| ![word, "*"].contains(other)).collect();

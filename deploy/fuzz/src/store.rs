@@ -17,11 +17,11 @@ use crate::replies;
 
 /// Small, so that a run spends its time on the commands and not on zeroing megabytes.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
-/// Time stands still here, for answers that can be repeated: 2023-11-14T22:13:20Z.
+/// A fixed time, 2023-11-14T22:13:20Z, so that replies are reproducible.
 pub const NOW: UnixMillis = UnixMillis(1_700_000_000_000);
 
-/// A store that runs data commands. Keep it between inputs and [`Store::clear`] it: a runtime is
-/// dear.
+/// A store that runs data commands. Reuse it between inputs with [`Store::clear`], because creating
+/// a runtime is expensive.
 pub struct Store {
     pub engine: Arc<MemoryEngine>,
     pub coordinator: Coordinator,
@@ -46,7 +46,8 @@ impl Store {
         self.runtime.block_on(self.coordinator.flush(tercet_common::Databases::ALL)).expect("memory does not fail");
     }
 
-    /// Runs a data command that fits its row; the reply is sound in both versions of the protocol.
+    /// Runs a data command whose arguments fit its table entry, and checks that the reply is valid
+    /// in RESP2 and RESP3.
     pub fn run(&self, entry: &Entry, words: &[Bytes]) -> Reply {
         // LCS starts a thread of the runtime.
         let _entered = self.runtime.enter();

@@ -11,7 +11,7 @@ use tercet_worker::store::fuzzing::{rewrite_advances, rewrite_clock};
 fuzz_target!(|input: &[u8]| {
     let [kind, bytes @ ..] = input else { return };
     if kind % 2 == 0 {
-        // There is one way to store a clock.
+        // A clock has only one encoding.
         if let Some(again) = rewrite_clock(bytes) {
             assert_eq!(again, bytes);
         }

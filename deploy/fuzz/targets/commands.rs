@@ -1,7 +1,7 @@
 //! Every data command: parsed and run on an engine in memory.
 //!
-//! No panic, a sound reply, no value over the limit, an error changes nothing, and a read-only
-//! command neither.
+//! Checks that nothing panics, replies are valid, no value exceeds the limit, and neither errors
+//! nor read-only commands change data.
 //!
 //! Input: lines in the syntax of inline commands. A first word that names no data command picks one
 //! by its bytes, so that little of the input is wasted on unknown names.
@@ -62,7 +62,8 @@ fn run(store: &Store, input: &[u8]) -> Corpus {
     Corpus::Keep
 }
 
-/// The command's row; its words are put in front where the input had none of a data command.
+/// The command's table entry. If the input names no data command, one is picked and its name
+/// replaces the first word.
 fn choose(words: &mut Vec<Bytes>) -> Option<&'static Entry> {
     let named = TABLE.resolve(words).ok().filter(|entry| entry.is_data());
     if named.is_some() {

@@ -1,9 +1,9 @@
 //! A whole connection: scanner, table, pipeline, session commands, encoder, over an engine in
 //! memory.
 //!
-//! It always ends, every byte it sends is part of a sound reply, and how commands are pipelined
-//! makes no difference: where no command asks for the time, chance or the server's own state, the
-//! stream sent in one piece gets the bytes that it gets when sent in small ones.
+//! Checks that the connection always ends, sends only valid replies, and is unaffected by
+//! pipelining: unless a command depends on time, chance or server state, the replies are the same
+//! whether the input arrives whole or in small pieces.
 //!
 //! Input: one byte of switches, then the stream.
 
@@ -74,7 +74,8 @@ impl Seen {
         let (mut scanner, mut buf) = (Scanner::default(), BytesMut::from(stream));
         let mut seen = Self { waits: false, repeatable: true };
         while let Ok(Some(words)) = scanner.next(&mut buf, &limits) {
-            // HTTP is hung up on at once, and what was under way may or may not be answered before.
+            // HTTP input closes the connection at once, so commands in flight may or may not be
+            // answered.
             seen.repeatable &=
                 !words[0].eq_ignore_ascii_case(b"post") && !words[0].eq_ignore_ascii_case(b"host:");
             let Ok(entry) = TABLE.resolve(&words) else { continue };

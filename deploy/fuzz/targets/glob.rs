@@ -1,5 +1,5 @@
-//! Glob patterns: as the definition has it on small inputs, and no blow-up on large ones
-//! (libFuzzer's time-out).
+//! Glob matching must agree with a reference on small inputs, and stay within libFuzzer's timeout
+//! on large ones.
 //!
 //! Input: one byte of switches, the pattern, a line end, the text.
 
@@ -8,7 +8,7 @@
 use libfuzzer_sys::fuzz_target;
 use tercet_commands::glob::glob_match;
 
-/// The definition is exponential in the number of stars.
+/// The reference matcher is exponential in the number of stars.
 const ORACLE_STARS_MAX: usize = 5;
 const ORACLE_BYTES_MAX: usize = 24;
 
@@ -29,14 +29,14 @@ fuzz_target!(|input: &[u8]| {
     let around = [b"*", &escaped[..], b"*"].concat();
     assert!(glob_match(&around, &[b"<", text, b">"].concat(), ignore_case));
     assert!(glob_match(b"*", text, ignore_case));
-    // A star more never loses a match.
+    // Adding a star never loses a match.
     assert!(!matched || glob_match(&[b"*", pattern].concat(), text, ignore_case));
 });
 
 enum Token {
     Star,
     Any,
-    /// Ranges of bytes; whether it matches what is in none of them.
+    /// Byte ranges, and whether the class is negated.
     Class(Vec<(u8, u8)>, bool),
 }
 

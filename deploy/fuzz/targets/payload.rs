@@ -1,5 +1,5 @@
-//! RESTORE's payloads: any bytes in a sound envelope. What is taken can be read, dumped and
-//! restored again.
+//! RESTORE payloads: arbitrary bytes in a valid envelope. Any accepted value can be read, dumped
+//! and restored again.
 //!
 //! Input: one byte of switches, then the payload without (or, by a switch, with) version and
 //! checksum.

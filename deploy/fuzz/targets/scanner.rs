@@ -1,6 +1,6 @@
-//! The RESP scanner: limits are kept, where the network cuts the stream makes no difference, what
-//! is announced is not allocated, and flat arrays of bulk strings read as the redis-protocol crate
-//! reads them.
+//! The RESP scanner must enforce its limits, give the same result however the stream is split,
+//! allocate nothing for declared lengths, and agree with the redis-protocol crate on flat arrays of
+//! bulk strings.
 //!
 //! Input: one byte of limits, one that seeds the cuts, then the stream.
 

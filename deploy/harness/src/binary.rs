@@ -1,4 +1,4 @@
-//! The `tercet` program: where it is, and one call of it.
+//! Finds and runs the `tercet` binary.
 
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
@@ -14,8 +14,7 @@ const CALL_DEADLINE: Duration = Duration::from_secs(120);
 pub struct Binary(PathBuf);
 
 impl Binary {
-    /// The named program; else the one of this workspace, which is built if it was cargo that
-    /// started us.
+    /// The given binary, or else this workspace's, which is built first if we run under cargo.
     pub async fn locate(explicit: Option<PathBuf>) -> anyhow::Result<Self> {
         if let Some(path) = explicit {
             let path = path.canonicalize().with_context(|| format!("--tercet {}", path.display()))?;
@@ -44,12 +43,12 @@ impl Binary {
         &self.0
     }
 
-    /// With these arguments, and none of the settings of whoever runs the tests.
+    /// A command with these arguments, ignoring settings in the caller's environment.
     pub fn command<A: AsRef<std::ffi::OsStr>>(&self, args: &[A]) -> Command {
         let mut command = Command::new(&self.0);
         command.args(args).stdin(Stdio::null()).kill_on_drop(true);
         for (name, _) in std::env::vars_os() {
-            // The one setting that says where things are on this machine stays.
+            // Keep the one setting that says where PostgreSQL is installed.
             let name = name.to_string_lossy().into_owned();
             if name.starts_with("TERCET_") && name != "TERCET_POSTGRES_BIN" {
                 command.env_remove(name);
@@ -58,14 +57,14 @@ impl Binary {
         command
     }
 
-    /// Runs it to its end, whatever its exit status.
+    /// Runs the binary to completion, whatever its exit status.
     pub async fn output(&self, args: &[&str]) -> anyhow::Result<Output> {
         let call = || format!("tercet {}", args.join(" "));
         let output = tokio::time::timeout(CALL_DEADLINE, self.command(args).output()).await;
         output.with_context(|| format!("{} took too long", call()))?.with_context(call)
     }
 
-    /// Runs it to its end, which must be a success.
+    /// Runs the binary to completion, and fails unless it succeeds.
     pub async fn call(&self, args: &[&str]) -> anyhow::Result<String> {
         let output = self.output(args).await?;
         if !output.status.success() {

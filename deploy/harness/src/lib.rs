@@ -1,8 +1,8 @@
-//! What programs share that run a local Tercet cluster to try something on it: the `tercet`
-//! program, a cluster that it starts in a temporary directory, its processes, HTTP to its parts, a
-//! progress bar, and how a program ends.
+//! Shared code for programs that test or measure a local cluster: finding `tercet`, starting a
+//! cluster in a temporary directory, its processes, HTTP to its parts, a progress bar and exit
+//! codes.
 //!
-//! Tercet is used as a person uses it, through its program; nothing here is linked with it.
+//! It drives Tercet through the command line, as a user would, and does not link against it.
 
 pub mod binary;
 pub mod exit;

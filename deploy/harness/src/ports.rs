@@ -10,7 +10,7 @@ use rand::RngExt;
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 const ATTEMPTS: usize = 100;
 
-/// One on loopback that is free now.
+/// A loopback port that is currently free.
 pub fn free_port() -> anyhow::Result<SocketAddr> {
     let mut rng = rand::rng();
     let mut choices = (0..ATTEMPTS).map(|_| SocketAddr::from(([127, 0, 0, 1], rng.random_range(PORTS))));

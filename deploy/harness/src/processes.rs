@@ -56,7 +56,7 @@ pub fn of_cluster(dir: &Path) -> Vec<i32> {
     all().filter(|pid| place(*pid).is_some_and(|place| place.starts_with(dir)) || names_it(*pid)).collect()
 }
 
-/// To as many as still exist.
+/// Signals those of the processes that still exist.
 pub fn signal(pids: &[i32], signal: Signal) {
     for pid in pids.iter().filter(|pid| **pid > 1) {
         let _ = kill(Pid::from_raw(*pid), signal);

@@ -17,14 +17,14 @@ impl Progress {
         let bar = ProgressBar::with_draw_target(Some(seconds), ProgressDrawTarget::stderr());
         let style =
             ProgressStyle::with_template("{bar:30} {elapsed_precise} of about {duration_precise}  {msg}");
-        // The template is ours and is sound; were it not, there would be another bar.
+        // The template is a valid constant. If it were not, the default style would be used.
         if let Ok(style) = style {
             bar.set_style(style);
         }
         Self { bar, begun: Instant::now() }
     }
 
-    /// A line that stays.
+    /// Prints a line that stays on the screen.
     pub fn say(&self, text: &str) {
         let line = format!("{:>7.1}s {text}", self.begun.elapsed().as_secs_f64());
         match self.bar.is_hidden() {
@@ -33,7 +33,7 @@ impl Progress {
         }
     }
 
-    /// Where it is now.
+    /// Updates the bar's position and text.
     pub fn at(&self, done: Duration, text: String) {
         self.bar.set_position(done.as_secs());
         self.bar.set_message(text);

@@ -18,7 +18,7 @@ use crate::processes;
 const START_DEADLINE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(20);
 const STATUS_POLL: Duration = Duration::from_millis(200);
-/// In which each PostgreSQL writes a last checkpoint.
+/// Long enough for each PostgreSQL to write its final checkpoint.
 const STOP_DEADLINE: Duration = Duration::from_secs(60);
 
 /// A part, as `tercet node list --json` shows it.
@@ -28,7 +28,7 @@ pub struct Part {
     pub kind: String,
     /// `None`: it does not run.
     pub pid: Option<i32>,
-    /// Of a database the directory of its socket.
+    /// For a database, its socket directory.
     pub address: String,
 }
 
@@ -41,7 +41,7 @@ pub struct Frontend {
     ready: bool,
 }
 
-/// Dropped, nothing of it stays behind.
+/// Dropping it removes the cluster's processes and files.
 #[derive(Debug)]
 pub struct Up {
     binary: Binary,
@@ -58,7 +58,7 @@ struct Ready {
 }
 
 impl Up {
-    /// Its directory will be `within` the one named, and its name begin with `prefix`.
+    /// Starts a cluster in a new directory under `within`, whose name begins with `prefix`.
     pub async fn start(binary: &Binary, workers: u16, within: &Path, prefix: &str) -> anyhow::Result<Self> {
         Self::start_with(binary, &[&format!("--workers={workers}")], within, prefix).await
     }
@@ -71,7 +71,7 @@ impl Up {
         prefix: &str,
     ) -> anyhow::Result<Self> {
         use std::os::unix::fs::PermissionsExt;
-        // A PostgreSQL of another user must pass.
+        // PostgreSQL may run as another user, who must be able to traverse the directory.
         let mode = std::fs::Permissions::from_mode(0o711);
         let dir = tempfile::Builder::new().prefix(prefix).permissions(mode).tempdir_in(within);
         let dir = dir.with_context(|| within.display().to_string())?;
@@ -113,7 +113,7 @@ impl Up {
         self.dir.path()
     }
 
-    /// `tercet` with these arguments, about this cluster.
+    /// Runs `tercet` with these arguments against this cluster.
     pub async fn tercet(&self, args: &[&str]) -> anyhow::Result<String> {
         let dir = self.dir().display().to_string();
         let args: Vec<&str> = args.iter().copied().chain(["--data-dir", &dir]).collect();
@@ -145,7 +145,7 @@ impl Up {
         tokio::time::timeout(START_DEADLINE, found).await.context("no standby gets ready")
     }
 
-    /// Ends in order.
+    /// Shuts the cluster down gracefully.
     pub async fn end(&mut self) -> anyhow::Result<()> {
         let pid = self.child.id().and_then(|pid| i32::try_from(pid).ok()).context("tercet up has ended")?;
         processes::signal(&[pid], Signal::SIGTERM);
@@ -155,8 +155,8 @@ impl Up {
         Ok(())
     }
 
-    /// Ends at once whatever still names or uses the directory, which is ours; what hangs would not
-    /// notice our end.
+    /// Kills every process that names or uses our directory. A hung one would not notice that we
+    /// exit.
     pub fn kill(&self) {
         processes::signal(&processes::of_cluster(self.dir()), Signal::SIGKILL);
     }
@@ -178,7 +178,8 @@ async fn launch(binary: &Binary, args: &[&str], dir: &Path) -> anyhow::Result<(C
     Ok((child, ready))
 }
 
-/// Waits for the `ready` line, and reads on afterwards: `tercet up` must never wait for us.
+/// Waits for the `ready` line. Keeps reading afterwards, so that `tercet up` never blocks on a full
+/// pipe.
 async fn ready(up: &mut Child) -> anyhow::Result<Ready> {
     let (lines, mut seen) = mpsc::unbounded_channel();
     let stdout = up.stdout.take().context("its output is piped")?;
@@ -188,7 +189,7 @@ async fn ready(up: &mut Child) -> anyhow::Result<Ready> {
         tokio::spawn(async move {
             let mut from = BufReader::new(output).lines();
             while let Ok(Some(line)) = from.next_line().await {
-                // Once it is ready nobody listens.
+                // The receiver is gone once the cluster is ready.
                 let _ = lines.send(line);
             }
         });
