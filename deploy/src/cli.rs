@@ -49,7 +49,7 @@ pub(crate) enum Command {
     #[command(
         long_about = "Runs a whole cluster on this machine: workers, a private PostgreSQL for each, and a frontend. \
                       Every part is a process of its own, so that it can be killed: see `tercet node`.\n\nPostgreSQL \
-                      13 or newer is looked for on the machine; where there is none it is fetched once into the data \
+                      15 or newer is looked for on the machine; where there is none it is fetched once into the data \
                       directory. As root, PostgreSQL runs as the user `postgres` or `nobody`, because it refuses to \
                       run as root.\n\nSettings of the parts can be given as TERCET_… variables: see `tercet frontend \
                       --help` and `tercet worker --help`.",
@@ -87,11 +87,11 @@ Examples:
     Status(StatusArgs),
     /// Move a worker's data to the others, so that it can be removed
     #[command(
-        long_about = "Has a worker hand over all that it holds to the others, and says when that is done: then it can be \
-                      stopped. Clients notice nothing. A worker is not let go when fewer would be \
-                      left than copies are kept; `tercet status` says so.",
+        long_about = "Moves a worker's data to the other workers and waits until that is done, so that it can be \
+                      stopped. Clients notice nothing. The drain waits while too few workers would be left \
+                      for all copies; `tercet status` says so.",
         after_long_help = "\
-Exit code 0: it holds nothing any more (with --no-wait: it is told); 1: refused; 2: the frontend was not reached.
+Exit code 0: it holds nothing any more (with --no-wait: the drain has begun); 1: refused; 2: the frontend was not reached.
 
 Examples:
   tercet drain w3
@@ -110,7 +110,7 @@ Examples:
     #[command(
         long_about = "Runs a frontend (the controller): it speaks RESP and REST to clients, gRPC to workers, and keeps \
                       no user data.\n\nEvery setting can be a flag, a TERCET_… variable or a line of the TOML file \
-                      given by --config; flags beat variables beat the file. All problems are told at once at start.",
+                      given by --config; flags beat variables beat the file. All problems are reported together at startup.",
         after_long_help = "\
 Examples:
   tercet frontend --workers w1,w2,w3
@@ -129,7 +129,7 @@ Examples:
     #[command(
         long_about = "Runs a worker: one storage node, the only writer of its own PostgreSQL.\n\nEvery setting can be a \
                       flag, a TERCET_… variable or a line of the TOML file given by --config; flags beat variables \
-                      beat the file. All problems are told at once at start. The worker refuses a PostgreSQL whose \
+                      beat the file. All problems are reported together at startup. The worker refuses a PostgreSQL whose \
                       fsync, synchronous_commit or full_page_writes is off.",
         after_long_help = "\
 Examples:

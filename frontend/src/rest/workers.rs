@@ -22,7 +22,7 @@ pub(super) async fn list(caller: Caller) -> Result<Response, Problem> {
     Ok(Json(Active(caller.app.coordinator.status())).into_response())
 }
 
-/// Have a worker hand over all that it holds
+/// Move a worker's data to the others
 #[utoipa::path(post, path = "/admin/workers/{id}/drain", tag = "Cluster",
     responses((status = 202, description = "Decided; `/admin/status` shows the progress", body = String), (status = 404)))]
 pub(super) async fn drain(caller: Caller, id: WorkerPath) -> Result<Response, Problem> {
