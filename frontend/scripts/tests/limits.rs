@@ -125,3 +125,12 @@ fn a_script_never_sees_the_memory_limit_of_a_trial() {
         assert_eq!(eval(&mut sandbox(), &script), ":1", "{script}");
     }
 }
+
+#[test]
+fn a_protected_call_may_have_many_results() {
+    let many = "('a'):rep(100):byte(1, -1)";
+    for script in [format!("return {many}"), format!("return select(2, pcall(function() return {many} end))")]
+    {
+        assert_eq!(eval(&mut sandbox(), &script), eval(&mut sandbox(), "return 97"), "{script}");
+    }
+}
