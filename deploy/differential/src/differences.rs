@@ -151,14 +151,22 @@ pub const DELIBERATE: &[Difference] = &[
         explains: |e| e.name() == "zscan" && nearly_same_scores(e.redis, e.tercet),
     },
     Difference {
-        about: "SORT of elements with a zero byte",
+        about: "SORT ALPHA of elements with a zero byte",
         reason: "looks at all bytes; Redis stops at the zero",
         explains: |e| {
             let Reply::Array(sorted) = e.redis else { return false };
             e.name().starts_with("sort")
                 && sorted.iter().any(|element| matches!(element, Reply::Bulk(bytes) if bytes.contains(&0)))
-                && (matches!(e.tercet, Reply::Array(ours) if same_members(sorted, ours))
-                    || has_error(e.tercet, "ERR One or more scores"))
+                && matches!(e.tercet, Reply::Array(ours) if same_members(sorted, ours))
+        },
+    },
+    Difference {
+        about: "XINFO after Redis has restored Tercet's DUMP: consumers that were never active",
+        reason: "count as active there; the payload is one that Redis 7.0 reads, which lacks this time",
+        explains: |e| {
+            let fields = ["inactive", "active-time"];
+            fields.iter().any(|field| e.tercet.to_string().contains(&format!("{field}\", -1")))
+                && same_info_without(e, &[RADIX_TREE, fields].concat())
         },
     },
 ];

@@ -77,8 +77,9 @@ impl Order {
     }
 }
 
-/// As C reads a number: with space before it, and nothing is 0.
+/// As C reads a number: after any spaces and up to a zero byte. An empty text is 0.
 fn parse(text: &[u8]) -> Option<f64> {
+    let text = text.split(|byte| *byte == 0).next()?;
     let is_space = |b: &u8| b.is_ascii_whitespace() || *b == b'\x0b';
     let start = text.iter().position(|b| !is_space(b)).unwrap_or(0);
     if text.is_empty() { Some(0.0) } else { double::parse(&text[start..]) }

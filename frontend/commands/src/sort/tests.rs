@@ -172,3 +172,13 @@ fn what_redis_refuses() {
         ",
     );
 }
+
+#[test]
+fn a_number_ends_at_a_zero_byte() {
+    Store::check(
+        r#"
+        rpush l "2\x00x" 1 "\x00" => :3
+        sort l => ["\x00", "1", "2\x00x"]
+        "#,
+    );
+}

@@ -1,6 +1,7 @@
 //! `SWAPDB index1 index2`
 
 use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
+use tercet_common::Database;
 
 use crate::coordinator::Coordinator;
 use crate::resp::command::{Handler, Spec};
@@ -21,11 +22,17 @@ pub(super) const SWAPDB: Spec = Spec {
 };
 
 fn run(coordinator: &Coordinator, mut args: Args) -> Result<Pending, CommandError> {
-    let mut next = |no_number| match args.next_database("ERR DB index is out of range") {
-        Err(error) if error == CommandError::NOT_AN_INTEGER => Err(CommandError::text(no_number)),
-        database => database,
+    let mut next = |no_number| {
+        let number = args.next_i64().ok().and_then(|number| i32::try_from(number).ok());
+        number.ok_or(CommandError::text(no_number))
     };
+    // Redis parses both before it checks their range.
     let (first, second) = (next("ERR invalid first DB index")?, next("ERR invalid second DB index")?);
+    let database = |number: i32| {
+        let number = u16::try_from(number).ok().filter(|number| *number < coordinator.databases());
+        number.and_then(Database::new).ok_or(CommandError::text("ERR DB index is out of range"))
+    };
+    let (first, second) = (database(first)?, database(second)?);
     if first == second {
         return Ok(Pending::Ready(Reply::OK));
     }
@@ -45,7 +52,8 @@ mod tests {
         Gateway::check(
             "swapdb 1 1 => +OK
              swapdb 0 16 => -ERR DB index is out of range
-             swapdb 0 x => -ERR invalid second DB index",
+             swapdb 4294967296 0 => -ERR invalid first DB index
+             swapdb -1 x => -ERR invalid second DB index",
         );
     }
 }
