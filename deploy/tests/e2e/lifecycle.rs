@@ -237,6 +237,10 @@ async fn protected_mode_keeps_strangers_out() {
     let dir = format!("--data-dir={}", dir.path().display());
     let args = ["--workers=3", "--resp=0.0.0.0:0", "--rest=0.0.0.0:0", &dir];
     let cluster = Cluster::try_start(&args, &[]).await.expect("it starts");
+    // As in Redis, loopback clients are allowed.
+    let mut local = Client::connect(([127, 0, 0, 1], cluster.resp().port()).into()).await;
+    assert_eq!(local.command("SET k v").await, Reply::ok());
+    // That has loaded the users. Without them, a stranger is refused only at its first command.
     let mut stranger = Client::connect((own_address, cluster.resp().port()).into()).await;
     let refusal = stranger.reply().await;
     assert!(refusal.expect_error().starts_with("DENIED "), "{refusal}");
@@ -245,9 +249,6 @@ async fn protected_mode_keeps_strangers_out() {
     let rest = Rest::new((own_address, cluster.rest_address().port()).into());
     rest.get("/api/kv/k").await.assert_problem(403, "protected-mode");
     assert_eq!(rest.get("/readyz").await.status, 200);
-    // As in Redis, loopback clients are allowed.
-    let mut local = Client::connect(([127, 0, 0, 1], cluster.resp().port()).into()).await;
-    assert_eq!(local.command("SET k v").await, Reply::ok());
 }
 
 /// An address of this machine that is not loopback. No packet is sent: connecting a UDP socket only
