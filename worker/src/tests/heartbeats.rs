@@ -1,6 +1,6 @@
 use std::pin::Pin;
 
-use futures_util::{Stream, stream};
+use futures_util::Stream;
 use tercet_proto::v1::controller_server::{Controller, ControllerServer};
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 use super::*;
 
 /// A frontend that passes on every beat, with the authorization of its stream.
-struct Listening(mpsc::UnboundedSender<(Option<String>, v1::HeartbeatRequest)>);
+struct Listening(mpsc::UnboundedSender<(Option<String>, v1::HeartbeatRequest)>, CancellationToken);
 
 #[tonic::async_trait]
 impl Controller for Listening {
@@ -27,8 +27,8 @@ impl Controller for Listening {
             let _ = beats.send((shown.clone(), beat?));
             Ok(v1::HeartbeatReply { incarnation: 7, epoch: 1, is_active: true })
         });
-        // It ends when the worker's side does.
-        Ok(Response::new(Box::pin(replies.chain(stream::empty()))))
+        // Dropping the server would leave its open connections running.
+        Ok(Response::new(Box::pin(replies.take_until(self.1.clone().cancelled_owned()))))
     }
 }
 
@@ -44,7 +44,7 @@ pub(super) async fn frontend(
     let stop = CancellationToken::new();
     let stopped = stop.clone().cancelled_owned();
     let server = Server::builder()
-        .add_service(ControllerServer::new(Listening(sender)))
+        .add_service(ControllerServer::new(Listening(sender, stop.clone())))
         .serve_with_incoming(TcpListenerStream::new(listener));
     let task = tokio::spawn(async move {
         tokio::select! {
