@@ -63,7 +63,7 @@ for (const protocol of [2, 3]) {
     test("the questions with which RedisInsight opens a database are answered", async (t) => {
       const redis = connect(t, { connectionName: "gui" });
       await assert.rejects(redis.cluster("INFO"), /cluster support disabled/);
-      assert.equal((await redis.call("SENTINEL", "masters")).length, 1);
+      assert.equal((await redis.call("SENTINEL", "masters")).length, 2); // tercet and mymaster
       assert.deepEqual(await redis.module("LIST"), []);
       assert.deepEqual(await redis.command("INFO", "json.get", "ft.info"), [null, null]);
       assert.deepEqual(await redis.config("GET", "databases"), ["databases", "16"]);
