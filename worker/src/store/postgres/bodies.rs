@@ -9,8 +9,8 @@ use tokio_postgres::types::ToSql;
 use super::super::{PieceOf, Place, StoreError};
 use super::Session;
 use super::columns::{HashColumn, partition_id, signed, smallint};
+use super::commit::execute_or_reopen;
 use super::connect::within;
-use super::error::{is_clean_abort, statement_error};
 use super::read::query;
 
 /// All copies of a piece are identical, so a duplicate is ignored.
@@ -166,14 +166,6 @@ pub(super) async fn delete(session: &Session, place: Place, root: BodyId) -> Res
     // Commits need the connections, and the disk.
     let _repair = session.repairs.acquire().await;
     let client = session.writers.get().await?;
-    let params: [&(dyn ToSql + Sync); 3] = [&partition, &hash, &root];
-    let error = match tokio::time::timeout(session.patience, client.execute(DROP, &params)).await {
-        Ok(Ok(_)) => return Ok(()),
-        Ok(Err(error)) if is_clean_abort(&error) => return Err(statement_error(&error)),
-        Ok(Err(error)) => statement_error(&error),
-        Err(_) => StoreError::Timeout(format!("no answer within {:?}", session.patience)),
-    };
-    // It might yet commit, after a put has found the body. Reopening the database ends it.
-    session.lost.lose(&error.to_string());
-    Err(error)
+    // It must not commit late, after a put has found the body.
+    execute_or_reopen(session, client, DROP, &[&partition, &hash, &root]).await.map(drop)
 }

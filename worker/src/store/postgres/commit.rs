@@ -15,8 +15,8 @@ use std::time::Instant;
 
 use deadpool_postgres::{Client, Object};
 use tercet_common::{Ballot, Database};
-use tokio_postgres::Statement;
 use tokio_postgres::types::ToSql;
+use tokio_postgres::{Statement, ToStatement};
 
 use super::super::codec::{encode_advances, encode_places, encode_rows};
 use super::super::ledger::Seen;
@@ -350,6 +350,26 @@ pub(super) async fn prepared(session: &Session, sql: &str) -> Result<(Client, St
             Err(error)
         }
     }
+}
+
+/// Runs a write, and returns its row count with the connection. If the outcome is unknown, the
+/// database is reopened, which ends the statement before anything else is written.
+pub(super) async fn execute_or_reopen(
+    session: &Session,
+    client: Client,
+    statement: &(impl ToStatement + ?Sized),
+    params: &[&(dyn ToSql + Sync)],
+) -> Result<(u64, Client), StoreError> {
+    let outcome = tokio::time::timeout(session.patience, client.execute(statement, params)).await;
+    let error = match outcome {
+        Ok(Ok(rows)) => return Ok((rows, client)),
+        Ok(Err(error)) if is_clean_abort(&error) => return Err(statement_error(&error)),
+        Ok(Err(error)) => statement_error(&error),
+        Err(_) => StoreError::Timeout(format!("no answer within {:?}", session.patience)),
+    };
+    session.lost.lose(&error.to_string());
+    drop(Object::take(client));
+    Err(error)
 }
 
 /// The connection is not used again: the statement may still be running on it.

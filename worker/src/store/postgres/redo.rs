@@ -17,7 +17,7 @@ use std::collections::HashSet;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use deadpool_postgres::{Client as Pooled, Object};
+use deadpool_postgres::Client as Pooled;
 use futures_util::{TryStreamExt, pin_mut};
 use tercet_common::{PARTITIONS, PartitionId, Row};
 use tokio::sync::oneshot;
@@ -29,9 +29,8 @@ use super::super::memtable::Memtable;
 use super::super::{Place, RowOutcome, StoreError, place_of};
 use super::Session;
 use super::columns::{RowColumns, signed, unsigned};
-use super::commit::{outcomes, prepared, upsert_rows};
+use super::commit::{execute_or_reopen, outcomes, prepared, upsert_rows};
 use super::connect::within;
-use super::error::{is_clean_abort, statement_error};
 
 /// Rows per statement under pressure. Commits are not split.
 const APPLY_ROWS: usize = 1_000;
@@ -184,25 +183,15 @@ async fn write(session: &Session, batch: &[(Place, Arc<Row>)]) -> Result<(), Sto
     let rows = RowColumns::new(batch.iter().map(|(place, row)| (*place, &**row)))?;
     let (client, statement) = prepared(session, &APPLY).await?;
     let params = rows.params();
-    let written = client.execute(&statement, &params);
-    let error = match tokio::time::timeout(session.patience, written).await {
-        Ok(Ok(written)) => {
-            if written < batch.len() as u64 {
-                report_collisions(session, &client, &rows, batch).await?;
-            }
-            session.metrics.applied_rows.increment(batch.len() as u64);
-            if session.purge.lock().wrote(batch.iter().map(|(place, row)| (place.0, row.ballot))) {
-                session.purge_due.notify_one();
-            }
-            return Ok(());
-        }
-        Ok(Err(error)) if is_clean_abort(&error) => return Err(statement_error(&error)),
-        Ok(Err(error)) => statement_error(&error),
-        Err(_) => StoreError::Timeout(format!("no answer within {:?}", session.patience)),
-    };
-    session.lost.lose(&error.to_string());
-    drop(Object::take(client));
-    Err(error)
+    let (written, client) = execute_or_reopen(session, client, &statement, &params).await?;
+    if written < batch.len() as u64 {
+        report_collisions(session, &client, &rows, batch).await?;
+    }
+    session.metrics.applied_rows.increment(batch.len() as u64);
+    if session.purge.lock().wrote(batch.iter().map(|(place, row)| (place.0, row.ballot))) {
+        session.purge_due.notify_one();
+    }
+    Ok(())
 }
 
 /// Logs hash collisions. A row that the table rejected is either superseded or shares its hash with
