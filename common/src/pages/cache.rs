@@ -35,6 +35,10 @@ impl PageCache {
         self.bytes.load(Ordering::Relaxed)
     }
 
+    pub(super) fn bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+
     /// Whether eviction has failed to keep the budget, because edited segments fill it.
     pub(super) fn is_overdrawn(&self) -> bool {
         self.bytes() > self.bytes_max.saturating_add(self.bytes_max / 16)

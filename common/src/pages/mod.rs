@@ -23,6 +23,7 @@ mod garbage;
 mod name;
 mod node;
 mod pager;
+mod prefetch;
 mod run;
 mod splice;
 #[cfg(test)]
@@ -55,5 +56,7 @@ const INDEX_CHILDREN_MAX: usize = size(32, 8);
 pub(crate) const ROOT_BYTES_MAX: usize = size(16 * 1024, 256);
 /// A segment is written anew rather than given more pages than this.
 const SEGMENT_PAGES_MAX: usize = size(16, 4);
+/// The most nodes that a prefetch reads at once. Other clients' reads wait behind them.
+const PREFETCH_NODES_MAX: usize = 32;
 /// A longer node is cut into several pages, so that no page needs a body.
 const PAGE_BYTES_MAX: usize = size(512 * 1024, 600);

@@ -110,6 +110,11 @@ impl Child {
         }
     }
 
+    /// Whether it is a node that has to be read before it can be used.
+    pub(super) fn is_missing(&self) -> bool {
+        self.node().is_some_and(|node| !node.is_in_memory())
+    }
+
     pub(super) fn block(&self) -> Option<&Bytes> {
         match &self.link {
             Link::Block(block) => Some(block),
@@ -261,21 +266,27 @@ fn load(siblings: &[Child], nth: usize) -> Arc<Loaded> {
     let is_cheap =
         |nth: usize| node_at(siblings, nth).height > 0 || siblings[nth].bytes <= super::PAGE_BYTES_MAX;
     let wanted = neighbours.filter(|nth| !is_in_memory(*nth) && is_cheap(*nth)).chain([nth]);
-    let wanted: Vec<_> = wanted.filter_map(|nth| Some((nth, node_at(siblings, nth).pin()?))).collect();
-    let pager = &wanted[0].1.owner.pager;
+    read(&Vec::from_iter(wanted.map(|nth| &siblings[nth])), misses)
+}
+
+/// Reads stored nodes together, at least one, and returns the last. `misses` is from [`miss`].
+pub(super) fn read(nodes: &[&Child], misses: usize) -> Arc<Loaded> {
+    let stored = |child: &&Child| child.node().and_then(|node| Some((node.clone(), node.pin()?)));
+    let wanted: Vec<_> = nodes.iter().filter_map(|child| Some((child, stored(child)?))).collect();
+    let pins = wanted.iter().map(|(_, (_, pin))| pin);
+    let pager = &pins.clone().next().expect("a missing node is a stored one").owner.pager;
     if misses == 0 && pager.cache.is_overdrawn() {
         pager.source.make_room();
     }
     let read = || {
-        let contents = pager.read(wanted.iter().map(|(_, pin)| (&*pin.owner, &*pin.location)))?;
+        let contents = pager.read(pins.map(|pin| (&*pin.owner, &*pin.location)))?;
         let mut last = Err(Interrupt::Unavailable);
-        for ((nth, pin), content) in wanted.iter().zip(contents) {
+        for ((child, (node, pin)), content) in wanted.iter().zip(contents) {
             let children = format::parse_node(&pin.owner, pin.location.height, &content)?;
-            if totals(&children) != (siblings[*nth].count, siblings[*nth].bytes) {
+            if totals(&children) != (child.count, child.bytes) {
                 return Err(crate::value::Damaged.into());
             }
-            let loaded = Loaded::new(pin, Arc::new(children), content.len());
-            last = Ok(node_at(siblings, *nth).set_loaded(pin, loaded));
+            last = Ok(node.set_loaded(pin, Loaded::new(pin, Arc::new(children), content.len())));
         }
         last
     };

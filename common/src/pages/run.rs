@@ -63,6 +63,10 @@ pub fn spend(records: usize) {
     }
 }
 
+pub(super) fn is_inline() -> bool {
+    matches!(MODE.get(), Mode::Inline { .. })
+}
+
 /// Interrupts an inline run.
 pub(crate) fn leave_inline() {
     spend(usize::MAX);

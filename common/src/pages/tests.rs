@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::mutants::{Mutant, fails_without};
-use crate::value::{List, Open, PageWrite};
+use crate::value::{List, Open, PageWrite, Score, SortedSet};
 use crate::{Content, DataType, Database, Incarnation, Key, PartitionId, RowId, Value};
 
 #[derive(Default)]
@@ -218,6 +218,60 @@ fn a_scan_reads_ahead_within_the_budget() {
     let cold = store.write(&numbers(5_000));
     assert!(list(&cold).iter().all(|_| store.pager.cached_bytes() <= BUDGET));
     assert!(store.disk.reads.load(Ordering::Relaxed) < store.disk.pages.0.lock().len() / 3);
+}
+
+fn names(count: usize) -> impl Iterator<Item = Bytes> + Clone {
+    (0..count).map(|n| format!("member {n}").into())
+}
+
+fn scored(count: usize) -> Open {
+    let score = |n: usize| Score::new((n * 7_919 % count) as f64).unwrap();
+    Open::made(Value::SortedSet(names(count).enumerate().map(|(n, name)| (name, score(n))).collect()))
+}
+
+fn sorted_set(open: &Open) -> SortedSet {
+    let Value::SortedSet(set) = open.value() else { panic!("a sorted set") };
+    set.clone()
+}
+
+#[test]
+fn a_prefetch_reads_a_level_at_a_time_and_spares_every_later_read() {
+    let store = Store::new(usize::MAX);
+    let set = sorted_set(&store.write(&scored(5_000)));
+    let (wanted, reads) = (Vec::from_iter(names(30)), || store.disk.reads.load(Ordering::Relaxed));
+    inline(|| set.prefetch(&wanted)).unwrap();
+    assert_eq!(reads(), 0);
+    set.prefetch(&wanted);
+    assert_eq!(reads(), 3);
+    assert_eq!(inline(|| wanted.iter().all(|name| set.score(name).is_some())), Ok(true));
+    set.prefetch_changes(wanted.iter().map(|name| (&name[..], None)));
+    assert_eq!(reads(), 6);
+    assert_eq!(inline(|| wanted.iter().all(|name| set.rank(name).is_some())), Ok(true));
+}
+
+#[test]
+fn a_prefetch_stops_before_it_evicts_what_it_has_read() {
+    let store = Store::new(40_000);
+    sorted_set(&store.write(&scored(5_000))).prefetch(&Vec::from_iter(names(5_000)));
+    assert!(store.disk.reads.load(Ordering::Relaxed) < 100);
+}
+
+#[test]
+fn a_replay_of_scattered_edits_loads_their_pages_together() {
+    const EDITS: usize = 200;
+    let (store, warm) = (Store::new(usize::MAX), scored(5_000));
+    let (_, root) = store.write(&warm).root(&store.key).unwrap();
+    let mut before = Open::made(warm.value().clone());
+    before.settle(None);
+    let mut set = sorted_set(&before);
+    names(EDITS).for_each(|name| _ = set.insert(name, Score::default()));
+    let mut after = Open::made(Value::SortedSet(set));
+    let edits = after.settle(Some(&before)).unwrap();
+    let cold = Open::from_root(&store.pager, &store.key, DataType::SortedSet, &root).unwrap();
+    let replayed = cold.edited(&edits).unwrap();
+    assert_eq!(sorted_set(&replayed).len(), 5_000);
+    assert!(store.disk.reads.load(Ordering::Relaxed) < EDITS / 4);
+    assert_eq!(replayed, after);
 }
 
 #[test]

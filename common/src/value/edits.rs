@@ -16,6 +16,8 @@ use crate::encoding::{put_record, record_len, take_record};
 const RANGE: &[u8] = &[0x80, 0];
 /// Longer edits are not recorded. The changed pages are stored instead.
 const EDITS_BYTES_MAX: usize = 1024 * 1024;
+/// The edits of a replay whose pages are loaded together.
+const REPLAYED_AT_ONCE: usize = 256;
 
 /// Uniquely identifies one state of one value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -98,13 +100,22 @@ impl PartialEq for Edits {
 
 /// Replays edits, without recording them again.
 pub(super) fn apply(collection: &mut dyn Collection, mut edits: &[u8]) -> Result<(), Damaged> {
+    let mut run = Vec::new();
     while !edits.is_empty() {
-        let range = edits.strip_prefix(RANGE);
-        edits = range.unwrap_or(edits);
-        match take_record(&mut edits)? {
-            (first, last) if range.is_some() => collection.drop_range(first, last.ok_or(Damaged)?)?,
-            (name, Some(data)) => collection.put(name, data)?,
-            (name, None) => collection.drop(name),
+        if let Some(range) = edits.strip_prefix(RANGE) {
+            edits = range;
+            let (first, last) = take_record(&mut edits)?;
+            collection.drop_range(first, last.ok_or(Damaged)?)?;
+        }
+        while !edits.is_empty() && !edits.starts_with(RANGE) && run.len() < REPLAYED_AT_ONCE {
+            run.push(take_record(&mut edits)?);
+        }
+        collection.prefetch_edits(&run);
+        for (name, data) in run.drain(..) {
+            match data {
+                Some(data) => collection.put(name, data)?,
+                None => collection.drop(name),
+            }
         }
     }
     Ok(())

@@ -53,6 +53,9 @@ pub(super) trait Collection {
     /// About the length of all elements.
     fn stored_len(&self) -> usize;
 
+    /// Loads together what these puts and removals will need, for types whose elements lie scattered.
+    fn prefetch_edits(&self, _edits: &[Record<'_>]) {}
+
     /// Adds or replaces an element.
     fn put(&mut self, name: &[u8], data: &[u8]) -> Result<(), Damaged>;
 

@@ -60,6 +60,11 @@ impl Hash {
         }
     }
 
+    /// Says that these fields are about to be used, so that their pages are loaded together.
+    pub fn prefetch<'a>(&self, names: impl IntoIterator<Item = &'a Bytes>) {
+        self.fields.prefetch(names);
+    }
+
     pub fn get(&self, name: &[u8], now: UnixMillis) -> Option<Field> {
         self.fields.get(name).map(|item| field_of(&item)).filter(|field| field.is_live(now))
     }
@@ -116,6 +121,10 @@ impl Hash {
 
     pub fn remove_expired(&mut self, now: UnixMillis) {
         let expired = 0..self.expired(now);
+        if expired.is_empty() {
+            return;
+        }
+        self.fields.prefetch(self.deadlines.range(expired.clone()).map(|item| name_of(&item)));
         for item in self.deadlines.range(expired.clone()) {
             let (_, name) = split_number(item.key());
             self.fields.remove(name);
@@ -208,6 +217,10 @@ impl Collection for Hash {
 
     fn stored_len(&self) -> usize {
         self.fields.stored_len()
+    }
+
+    fn prefetch_edits(&self, edits: &[Record<'_>]) {
+        self.fields.prefetch(edits.iter().map(|(name, _)| name));
     }
 
     fn put(&mut self, name: &[u8], data: &[u8]) -> Result<(), Damaged> {

@@ -90,6 +90,12 @@ impl Members {
         found.map_or((self.len(), None), |(rank, item)| (rank, Some(item)))
     }
 
+    /// See [`Tree::prefetch`].
+    pub(super) fn prefetch(&self, names: impl IntoIterator<Item = impl AsRef<[u8]>>) -> bool {
+        let keys = names.into_iter().map(|name| numbered(print(name.as_ref()), name.as_ref()));
+        self.is_sorted && self.tree.prefetch(keys)
+    }
+
     pub(super) fn get(&self, name: &[u8]) -> Option<Item> {
         self.search(name).1
     }

@@ -30,6 +30,11 @@ impl Set {
         self.len() == 0
     }
 
+    /// Says that these members are about to be used, so that their pages are loaded together.
+    pub fn prefetch(&self, members: &[Bytes]) {
+        self.members.prefetch(members);
+    }
+
     pub fn contains(&self, member: &[u8]) -> bool {
         self.members.get(member).is_some()
     }
@@ -156,6 +161,10 @@ impl Collection for Set {
 
     fn stored_len(&self) -> usize {
         self.members.stored_len()
+    }
+
+    fn prefetch_edits(&self, edits: &[Record<'_>]) {
+        self.members.prefetch(edits.iter().map(|(name, _)| name));
     }
 
     fn put(&mut self, name: &[u8], data: &[u8]) -> Result<(), Damaged> {

@@ -78,6 +78,23 @@ impl SortedSet {
         self.ranks.is_empty()
     }
 
+    /// Says that these members' scores are about to be read, so that their pages are loaded together.
+    pub fn prefetch(&self, names: &[Bytes]) {
+        self.scores.prefetch(names);
+    }
+
+    /// The same for members that are about to get a score, or to be removed.
+    pub fn prefetch_changes<'a>(&self, changes: impl Iterator<Item = (&'a [u8], Option<Score>)> + Clone) {
+        if self.scores.prefetch(changes.clone().map(|(name, _)| name)) {
+            self.ranks.prefetch(changes.flat_map(|(name, new)| {
+                [self.score(name), new]
+                    .into_iter()
+                    .flatten()
+                    .map(move |score| numbered(score.ordinal(), name))
+            }));
+        }
+    }
+
     pub fn score(&self, name: &[u8]) -> Option<Score> {
         self.scores.get(name).as_ref().map(score_of)
     }
@@ -178,6 +195,7 @@ impl SortedSet {
             let removed = split_number(first)..=split_number(last);
             self.scores.retain(|name, data| !removed.contains(&(intact(decode(data)).ordinal(), name)));
         } else {
+            self.scores.prefetch(self.ranks.range(ranks.clone()).map(|item| name_of(&item)));
             for item in self.ranks.range(ranks.clone()) {
                 self.scores.remove(split_number(item.key()).1);
             }
@@ -267,6 +285,12 @@ impl Collection for SortedSet {
 
     fn stored_len(&self) -> usize {
         self.ranks.bytes()
+    }
+
+    fn prefetch_edits(&self, edits: &[Record<'_>]) {
+        self.prefetch_changes(
+            edits.iter().map(|(name, data)| (*name, data.and_then(|data| decode(data).ok()))),
+        );
     }
 
     fn put(&mut self, name: &[u8], data: &[u8]) -> Result<(), Damaged> {

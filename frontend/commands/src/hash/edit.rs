@@ -57,6 +57,7 @@ fn hset(mut args: Args, name: &str, answer: fn(usize) -> Reply) -> Result<Call, 
     let words = args.rest();
     Ok(Call::update(key, move |view| {
         let mut added = 0;
+        view.hash_mut(0)?.prefetch(words.iter().step_by(2));
         for (name, value) in words.as_chunks().0.iter().map(|[name, value]| (name, value)) {
             added += usize::from(put(view, name, value)?.is_none());
         }
@@ -89,6 +90,7 @@ fn hdel(mut args: Args) -> Result<Call, CommandError> {
     Ok(Call::update(key, move |view| {
         let now = view.now();
         let hash = view.hash_mut(0)?;
+        hash.prefetch(&names);
         let removed = names.iter().filter(|name| hash.remove(name, now).is_some()).count();
         view.notify_if(removed > 0, 0, Event::hash("hdel"));
         Ok(Reply::length(removed))

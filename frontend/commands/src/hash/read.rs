@@ -90,6 +90,7 @@ fn hmget(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     let names = args.rest();
     Ok(Call::read(key, move |view| {
+        view.hash(0)?.inspect(|hash| hash.prefetch(&names));
         let value = |name: &Bytes| Ok(Reply::bulk_or_null(field(view, name)?.map(|field| field.value)));
         Ok(Reply::Array(names.iter().map(value).collect::<Result<_, CommandError>>()?))
     }))

@@ -42,6 +42,7 @@ fn sadd(mut args: Args) -> Result<Call, CommandError> {
     let members = args.rest();
     Ok(Call::update(key, move |view| {
         let set = view.set_of_mut(0)?;
+        set.prefetch(&members);
         let added = members.iter().filter(|member| set.insert((*member).clone())).count();
         view.notify_if(added > 0, 0, Event::set("sadd"));
         Ok(Reply::length(added))
@@ -53,6 +54,7 @@ fn srem(mut args: Args) -> Result<Call, CommandError> {
     let members = args.rest();
     Ok(Call::update(key, move |view| {
         let set = view.set_of_mut(0)?;
+        set.prefetch(&members);
         let removed = members.iter().filter(|member| set.remove(member)).count();
         view.notify_if(removed > 0, 0, Event::set("srem"));
         Ok(Reply::length(removed))

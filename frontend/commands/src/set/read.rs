@@ -60,7 +60,7 @@ fn smismember(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     let members = args.rest();
     Ok(Call::read(key, move |view| {
-        let set = view.set_of(0)?;
+        let set = view.set_of(0)?.inspect(|set| set.prefetch(&members));
         let is_member = |member: &[u8]| set.is_some_and(|set| set.contains(member));
         Ok(Reply::array(members.iter().map(|member| Reply::boolean_integer(is_member(member)))))
     }))

@@ -125,6 +125,7 @@ fn zadd(mut args: Args) -> Result<Call, CommandError> {
     }
     Ok(Call::update(key, move |view| {
         let set = view.sorted_set_mut(0)?;
+        set.prefetch_changes(members.iter().map(|(name, score)| (&name[..], Some(*score))));
         let (mut added, mut changed) = (0, 0);
         for (name, score) in &members {
             match rules.insert(set, name.clone(), *score) {

@@ -56,6 +56,7 @@ fn zrem(mut args: Args) -> Result<Call, CommandError> {
     let names = args.rest();
     Ok(Call::update(key, move |view| {
         let set = view.sorted_set_mut(0)?;
+        set.prefetch_changes(names.iter().map(|name| (&name[..], None)));
         let removed = names.iter().filter(|name| set.remove(name).is_some()).count();
         view.notify_if(removed > 0, 0, Event::sorted_set("zrem"));
         Ok(Reply::length(removed))

@@ -58,7 +58,7 @@ fn zmscore(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     let names = args.rest();
     Ok(Call::read(key, move |view| {
-        let set = view.sorted_set(0)?;
+        let set = view.sorted_set(0)?.inspect(|set| set.prefetch(&names));
         let score = |name| set.and_then(|set| set.score(name));
         Ok(Reply::array(
             names.iter().map(|name| score(name).map_or(Reply::Null, |score| Reply::Double(score.get()))),
