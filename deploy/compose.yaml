@@ -66,9 +66,9 @@ x-database: &database
     - -cshared_buffers=128MB
     - -cwal_level=minimal
     - -cmax_wal_senders=0
-    - -cmax_wal_size=1GB
+    - -cmax_wal_size=2GB
     - -ccheckpoint_timeout=15min
-    - -cautovacuum_naptime=15s
+    - -cautovacuum_naptime=5s
     - -cautovacuum_vacuum_scale_factor=0.05
     - -cmax_parallel_workers_per_gather=0
     - -cjit=off

@@ -63,8 +63,9 @@ postgres:
     shared_buffers: 256MB
     wal_level: minimal
     max_wal_senders: 0
+    max_wal_size: 2GB
     checkpoint_timeout: 15min
-    autovacuum_naptime: 15s
+    autovacuum_naptime: 5s
     autovacuum_vacuum_scale_factor: 0.05
   resources:
     requests: {cpu: 500m, memory: 1Gi}

@@ -177,13 +177,14 @@ wal_level = minimal
 max_wal_senders = 0
 wal_buffers = 16MB
 min_wal_size = 64MB
-max_wal_size = 1GB
+max_wal_size = 2GB
 # Each page's first change after a checkpoint is logged whole, so rare checkpoints save most of the log's volume.
 checkpoint_timeout = 15min
 checkpoint_completion_target = 0.9
 
-# Every key is one row that is updated over and over: vacuum early and without dawdling.
-autovacuum_naptime = 15s
+# Every key is one row that is updated over and over: vacuum early and without dawdling. A vacuum that comes
+# after the next checkpoint has to log every page that it visits, which doubles the log of a bulk load.
+autovacuum_naptime = 5s
 autovacuum_vacuum_scale_factor = 0.05
 autovacuum_vacuum_cost_delay = 1ms
 autovacuum_max_workers = 2
