@@ -69,7 +69,7 @@ impl Sweep {
             }
             let indexes = unread.split_off(unread.len().saturating_sub(INDEXES_AT_ONCE));
             let contents = self.owner.pager.read(indexes.iter().map(|index| (&*self.owner, &**index)))?;
-            for (index, content) in indexes.iter().zip(contents) {
+            for (index, (content, _)) in indexes.iter().zip(contents) {
                 found
                     .extend(parse_index(index.height, &content)?.into_iter().map(|to| Arc::new(to.location)));
             }

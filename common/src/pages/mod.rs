@@ -7,7 +7,7 @@
 //! ```text
 //! root       in the key's row
 //! index      up to 32 children            stored as one page
-//! segment    up to 64 KiB of records      stored as one page, and a short one for each later change
+//! segment    up to 64 KiB of records      stored as one page, and a few short ones with later changes
 //! block      up to 32 records             in memory only: the unit that an edit copies
 //! ```
 //!
@@ -18,6 +18,7 @@
 
 mod block;
 mod cache;
+mod delta;
 mod format;
 mod garbage;
 mod name;
@@ -54,8 +55,8 @@ const SEGMENT_BLOCKS_MAX: usize = size(64, 8);
 const INDEX_CHILDREN_MAX: usize = size(32, 8);
 /// A larger tree moves its records into nodes, and takes them back at half this size.
 pub(crate) const ROOT_BYTES_MAX: usize = size(16 * 1024, 256);
-/// A segment is written anew rather than given more pages than this.
-const SEGMENT_PAGES_MAX: usize = size(16, 4);
+/// A segment's newest pages are merged rather than let it have more than this.
+const SEGMENT_PAGES_MAX: usize = size(10, 4);
 /// The most nodes that a prefetch reads at once. Other clients' reads wait behind them.
 const PREFETCH_NODES_MAX: usize = 32;
 /// A longer node is cut into several pages, so that no page needs a body.

@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use super::block::Records;
 use super::cache::Charge;
 use super::format;
-use super::pager::Pin;
+use super::pager::{Lengths, Pin};
 use super::run::{Interrupt, interrupt, miss};
 
 /// The most siblings that are loaded along with a missing node.
@@ -57,8 +57,8 @@ enum State {
 /// The content of a stored node. It counts against the memory budget until it is dropped.
 pub(super) struct Loaded {
     pub(super) children: Arc<Children>,
-    /// The length of its pages, outdated records included.
-    pub(super) stored_bytes: usize,
+    /// Outdated records included.
+    pub(super) lengths: Lengths,
     _charge: Charge,
 }
 
@@ -70,6 +70,11 @@ pub(super) type Base = (Arc<Pin>, Arc<Loaded>);
 /// The height of a node with these children.
 pub(super) fn height_above(children: &[Child]) -> u8 {
     children.first().and_then(Child::node).map_or(0, |node| node.height + 1)
+}
+
+/// The bytes of these children, if they are blocks.
+pub(super) fn blocks(children: &[Child]) -> impl Iterator<Item = &[u8]> {
+    children.iter().map_while(|child| Some(&child.block()?[..]))
 }
 
 /// The number of records below these children, and their length.
@@ -160,10 +165,10 @@ impl Node {
     }
 
     /// Makes a dirty node evictable, once its pages are durable.
-    pub(super) fn set_stored(self: &Arc<Self>, pin: Arc<Pin>, stored_bytes: usize) {
+    pub(super) fn set_stored(self: &Arc<Self>, pin: Arc<Pin>, lengths: Lengths) {
         let mut state = self.state.lock();
         let State::Dirty { children, base } = &*state else { return };
-        let loaded = Loaded::new(&pin, children.clone(), stored_bytes);
+        let loaded = Loaded::new(&pin, children.clone(), lengths);
         if let Some(base) = base {
             *base.lock() = Some((pin.clone(), loaded.clone()));
         }
@@ -197,17 +202,17 @@ impl Node {
 }
 
 impl Loaded {
-    fn new(pin: &Pin, children: Arc<Children>, stored_bytes: usize) -> Arc<Self> {
+    fn new(pin: &Pin, children: Arc<Children>, lengths: Lengths) -> Arc<Self> {
         /// The entry, the reference count and the allocator's rounding.
         const BLOCK_OVERHEAD: usize = 256;
         let bytes =
             |child: &Child| child.node().map_or(child.bytes + BLOCK_OVERHEAD, |node| node.own_bytes());
         let _charge = pin.owner.pager.cache.charge(children.iter().map(bytes).sum());
-        Arc::new(Self { children, stored_bytes, _charge })
+        Arc::new(Self { children, lengths, _charge })
     }
 }
 
-fn node_at(siblings: &[Child], nth: usize) -> &Arc<Node> {
+pub(super) fn node_at(siblings: &[Child], nth: usize) -> &Arc<Node> {
     siblings[nth].node().expect("the siblings are nodes")
 }
 
@@ -281,12 +286,12 @@ pub(super) fn read(nodes: &[&Child], misses: usize) -> Arc<Loaded> {
     let read = || {
         let contents = pager.read(pins.map(|pin| (&*pin.owner, &*pin.location)))?;
         let mut last = Err(Interrupt::Unavailable);
-        for ((child, (node, pin)), content) in wanted.iter().zip(contents) {
+        for ((child, (node, pin)), (content, lengths)) in wanted.iter().zip(contents) {
             let children = format::parse_node(&pin.owner, pin.location.height, &content)?;
             if totals(&children) != (child.count, child.bytes) {
                 return Err(crate::value::Damaged.into());
             }
-            last = Ok(node.set_loaded(pin, Loaded::new(pin, Arc::new(children), content.len())));
+            last = Ok(node.set_loaded(pin, Loaded::new(pin, Arc::new(children), lengths)));
         }
         last
     };

@@ -14,6 +14,9 @@ use super::format::Location;
 use super::name::{PageId, PageName, content_of};
 use crate::{Incarnation, Key, RowId};
 
+/// How much of a node each of its pages holds.
+pub(super) type Lengths = Vec<usize>;
+
 /// Where pages are read from. Its methods may block.
 pub trait Source: Send + Sync {
     /// The values of these rows, in order. `None` unless all could be read.
@@ -91,16 +94,17 @@ impl Pager {
         })
     }
 
-    /// The contents of some nodes, read together.
+    /// The contents of some nodes and the lengths of their pages, read together.
     pub(super) fn read<'a>(
         &self,
         nodes: impl Iterator<Item = (&'a Owner, &'a Location)> + Clone,
-    ) -> Result<Vec<Vec<u8>>, Interrupt> {
+    ) -> Result<Vec<(Vec<u8>, Lengths)>, Interrupt> {
         let keys = nodes.clone().flat_map(|(owner, at)| at.pages.iter().map(|id| owner.page_key(*id)));
         let pages = self.source.read(keys.collect()).ok_or(Interrupt::Unavailable)?;
         let mut contents = pages.iter().map(|page| content_of(page));
         let join = |(_, at): (_, &Location)| {
-            Ok(contents.by_ref().take(at.pages.len()).collect::<Result<Vec<_>, _>>()?.concat())
+            let parts = contents.by_ref().take(at.pages.len()).collect::<Result<Vec<_>, _>>()?;
+            Ok((parts.concat(), parts.iter().map(|part| part.len()).collect()))
         };
         nodes.map(join).collect()
     }

@@ -212,6 +212,21 @@ fn a_cold_edit_reads_and_writes_one_path() {
 }
 
 #[test]
+fn a_full_segment_merges_its_short_pages_and_keeps_the_first() {
+    let store = Store::new(usize::MAX);
+    let mut open = store.write(&numbers(40));
+    let first: Vec<_> = store.disk.pages.0.lock().keys().cloned().collect();
+    for round in 0..3 * SEGMENT_PAGES_MAX {
+        open = store.write(&edited(&open, |list| drop(list.replace(3, format!("{round:02}").into()))));
+        store.sweep();
+        assert!(store.disk.pages.0.lock().len() < first.len() + SEGMENT_PAGES_MAX);
+    }
+    assert!(first.iter().all(|page| store.disk.pages.0.lock().contains_key(page)));
+    let cold = Open::from_root(&store.pager, &store.key, DataType::List, &open.root(&store.key).unwrap().1);
+    assert_eq!(list(&cold.unwrap()).get(3), Some("11".into()));
+}
+
+#[test]
 fn a_scan_reads_ahead_within_the_budget() {
     const BUDGET: usize = 50_000;
     let store = Store::new(BUDGET);

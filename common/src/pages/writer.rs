@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::block::Records;
+use super::delta::{self, Delta};
 use super::format::{Location, ROOT, put_reference};
-use super::name::{PageId, page};
-use super::node::{Child, Node, height_above, open};
-use super::pager::{Owner, Pin};
+use super::name::page;
+use super::node::{Child, Node, blocks, height_above, node_at, open};
+use super::pager::{Lengths, Owner, Pin};
 use super::run::interrupt;
-use super::{Interrupt, PAGE_BYTES_MAX, Pager, SEGMENT_PAGES_MAX, Tree};
+use super::{Interrupt, PAGE_BYTES_MAX, Pager, Tree};
 use crate::Key;
 use crate::encoding::put_record;
 use crate::mutants::{self, Mutant};
@@ -36,8 +36,8 @@ impl Root {
 pub(crate) struct Writer {
     owner: Arc<Owner>,
     floor: u64,
-    /// The dirty nodes that were written, with their locations and stored lengths.
-    written: Vec<(Arc<Node>, Arc<Location>, usize)>,
+    /// The dirty nodes that were written, with their locations and the lengths of their pages.
+    written: Vec<(Arc<Node>, Arc<Location>, Lengths)>,
     /// The nodes that the root names.
     top: Vec<Arc<Location>>,
     /// Older pages that the new ones refer to.
@@ -65,8 +65,8 @@ impl Writer {
 
     /// Makes the written nodes evictable. All pages must be durable.
     pub(crate) fn release_nodes(&mut self) {
-        for (node, location, stored_bytes) in self.written.drain(..) {
-            node.set_stored(self.owner.pin(location), stored_bytes);
+        for (node, location, lengths) in self.written.drain(..) {
+            node.set_stored(self.owner.pin(location), lengths);
         }
     }
 
@@ -80,8 +80,8 @@ impl Writer {
     fn content(&mut self, children: &[Child], is_root: bool, sink: Sink<'_>) -> Vec<u8> {
         let mut content = Vec::with_capacity(blocks(children).map(<[u8]>::len).sum());
         blocks(children).for_each(|block| content.extend_from_slice(block));
-        for (nth, node) in children.iter().map_while(Child::node).enumerate() {
-            let location = self.node(node, children, nth, sink);
+        for (nth, delta) in self.deltas(children).into_iter().enumerate() {
+            let location = self.node(children, nth, delta, sink);
             let first = if is_root && nth == 0 { &[] } else { children[nth].first() };
             put_reference(&mut content, first, &children[nth], &location);
             self.top.extend(is_root.then_some(location));
@@ -94,45 +94,51 @@ impl Writer {
         Arc::ptr_eq(&pin.owner, &self.owner) || mutants::on(Mutant::PagesShared)
     }
 
-    fn node(&mut self, node: &Arc<Node>, siblings: &[Child], nth: usize, sink: Sink<'_>) -> Arc<Location> {
+    fn node(
+        &mut self,
+        siblings: &[Child],
+        nth: usize,
+        delta: Option<Delta>,
+        sink: Sink<'_>,
+    ) -> Arc<Location> {
+        let node = node_at(siblings, nth);
         let pin = node.pin();
         if let Some(pin) = pin.as_ref().filter(|pin| self.owns(pin)) {
             self.reused.push(pin.clone());
             return pin.location.clone();
         }
-        let children = open(siblings, nth);
-        let (mut pages, old_bytes, content) = self
-            .as_difference(node, &children, siblings[nth].bytes)
-            .unwrap_or_else(|| (Vec::new(), 0, self.content(&children, false, sink)));
+        let (mut pages, mut lengths, content) = match delta {
+            Some(Delta { kept, lengths, records, .. }) => (kept, lengths, records),
+            None => (Vec::new(), Vec::new(), self.content(&open(siblings, nth), false, sink)),
+        };
         for part in content.chunks(PAGE_BYTES_MAX) {
             let id = self.owner.pager.next_id();
             if !sink(self.owner.page_key(id), page(&self.owner.key, part)) {
                 interrupt(Interrupt::Unavailable);
             }
             pages.push(id);
+            lengths.push(part.len());
         }
         let location = Arc::new(Location { height: node.height, pages });
         if pin.is_none() {
-            self.written.push((node.clone(), location.clone(), old_bytes + content.len()));
+            self.written.push((node.clone(), location.clone(), lengths));
         }
         location
     }
 
-    /// The pages of a segment's stored ancestor, their length, and the records to add to them.
-    /// `None` if that would make too many pages, or leave more than half of their bytes outdated.
-    fn as_difference(
-        &mut self,
-        node: &Node,
-        children: &[Child],
-        bytes: usize,
-    ) -> Option<(Vec<PageId>, usize, Vec<u8>)> {
-        let (pin, base) = node.base().filter(|(pin, _)| self.owns(pin))?;
-        let (pages, records) = (pin.location.pages.clone(), difference(&base.children, children));
-        self.reused.push(pin);
-        let is_cheaper = pages.len() < SEGMENT_PAGES_MAX
-            && records.len() < bytes
-            && base.stored_bytes + records.len() <= 2 * bytes;
-        (is_cheaper || records.is_empty()).then_some((pages, base.stored_bytes, records))
+    /// For each of these children, how to store it as a difference, if that is the cheaper way.
+    fn deltas(&mut self, children: &[Child]) -> Vec<Option<Delta>> {
+        let mut deltas = Vec::with_capacity(children.len());
+        for (nth, node) in children.iter().map_while(Child::node).enumerate() {
+            let base = node.base().filter(|(pin, _)| self.owns(pin));
+            deltas.push(base.and_then(|(pin, base)| {
+                let delta = Delta::new(&pin.location, &base, &open(children, nth));
+                self.reused.push(pin);
+                delta
+            }));
+        }
+        delta::read_merged(&self.owner, &mut deltas);
+        deltas
     }
 }
 
@@ -140,27 +146,4 @@ impl Drop for Writer {
     fn drop(&mut self) {
         self.owner.uses.lock().writers.retain(|floor| *floor != self.floor);
     }
-}
-
-fn blocks(children: &[Child]) -> impl Iterator<Item = &[u8]> {
-    children.iter().map_while(|child| Some(&child.block()?[..]))
-}
-
-/// The puts and removals that turn one segment into another.
-fn difference(old: &[Child], new: &[Child]) -> Vec<u8> {
-    let unshared = |own, other| {
-        let is_shared = move |block: &[u8]| blocks(other).any(|other| std::ptr::eq(block, other));
-        blocks(own).filter(move |block| !is_shared(block)).flat_map(Records)
-    };
-    let (mut before, mut records) = (unshared(old, new).peekable(), Vec::new());
-    for (key, data) in unshared(new, old) {
-        while let Some((removed, _)) = before.next_if(|(old, _)| *old < key) {
-            put_record(&mut records, removed, None);
-        }
-        if before.next_if(|(old, _)| *old == key) != Some((key, data)) {
-            put_record(&mut records, key, Some(data));
-        }
-    }
-    before.for_each(|(removed, _)| put_record(&mut records, removed, None));
-    records
 }

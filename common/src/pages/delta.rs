@@ -1,0 +1,107 @@
+//! Stores a changed segment as the difference from its stored ancestor.
+//!
+//! Each write adds a short page. Once there are too many, the newest ones are merged, as the runs of
+//! an LSM tree are. So a scattered edit is written a few times in all, where writing the segment anew
+//! would cost hundreds of times its length.
+
+use super::SEGMENT_PAGES_MAX;
+use super::block::Records;
+use super::format::Location;
+use super::name::PageId;
+use super::node::{Child, Loaded, blocks, totals};
+use super::pager::{Lengths, Owner};
+use crate::encoding::put_record;
+
+pub(super) struct Delta {
+    /// The ancestor's pages that stay.
+    pub(super) kept: Vec<PageId>,
+    pub(super) lengths: Lengths,
+    /// Its other pages. [`read_merged`] puts their content before `records`.
+    merged: Location,
+    /// What follows the kept pages.
+    pub(super) records: Vec<u8>,
+}
+
+impl Delta {
+    /// `None` if the segment is better written anew, as when half of its stored bytes are outdated.
+    pub(super) fn new(at: &Location, base: &Loaded, children: &[Child]) -> Option<Self> {
+        let (records, bytes) = (difference(&base.children, children), totals(children).1);
+        let count = pages_to_keep(&base.lengths, records.len());
+        let stored = base.lengths.iter().sum::<usize>() + records.len();
+        let is_cheaper = count > 0 && records.len() < bytes && stored <= 2 * bytes;
+        let (kept, merged) = at.pages.split_at(count);
+        (is_cheaper || records.is_empty()).then(|| Self {
+            kept: kept.to_vec(),
+            lengths: base.lengths[..count].to_vec(),
+            merged: Location { height: 0, pages: merged.to_vec() },
+            records,
+        })
+    }
+}
+
+/// Reads the pages that these deltas merge, all together. If that fails, their segments have to be
+/// written anew.
+pub(super) fn read_merged(owner: &Owner, deltas: &mut [Option<Delta>]) {
+    let merges = |delta: &Delta| !delta.merged.pages.is_empty();
+    let merging = Vec::from_iter(deltas.iter_mut().filter(|delta| delta.as_ref().is_some_and(merges)));
+    if merging.is_empty() {
+        return;
+    }
+    let wanted = merging.iter().filter_map(|delta| Some((owner, &delta.as_ref()?.merged)));
+    let mut contents = owner.pager.read(wanted).unwrap_or_default().into_iter();
+    for slot in merging {
+        *slot = slot.take().zip(contents.next()).map(|(mut delta, (content, _))| {
+            delta.records.splice(..0, content);
+            delta
+        });
+    }
+}
+
+/// How many of the pages with these lengths stay when `added` bytes follow. To make room, the last
+/// page is merged, and so is each earlier one that is no longer than all that follows it.
+fn pages_to_keep(lengths: &[usize], added: usize) -> usize {
+    let (mut count, mut merged) = (lengths.len(), added);
+    if count < SEGMENT_PAGES_MAX || added == 0 {
+        return count;
+    }
+    while count >= SEGMENT_PAGES_MAX || count > 0 && lengths[count - 1] <= merged {
+        count -= 1;
+        merged += lengths[count];
+    }
+    count
+}
+
+/// The puts and removals that turn one segment into another.
+fn difference(old: &[Child], new: &[Child]) -> Vec<u8> {
+    let unshared = |own, other| {
+        let is_shared = move |block: &[u8]| blocks(other).any(|other| std::ptr::eq(block, other));
+        blocks(own).filter(move |block| !is_shared(block)).flat_map(Records)
+    };
+    let (mut before, mut records) = (unshared(old, new).peekable(), Vec::new());
+    for (key, data) in unshared(new, old) {
+        while let Some((removed, _)) = before.next_if(|(old, _)| *old < key) {
+            put_record(&mut records, removed, None);
+        }
+        if before.next_if(|(old, _)| *old == key) != Some((key, data)) {
+            put_record(&mut records, key, Some(data));
+        }
+    }
+    before.for_each(|(removed, _)| put_record(&mut records, removed, None));
+    records
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_full_segment_merges_pages_and_only_its_short_ones() {
+        assert_eq!(SEGMENT_PAGES_MAX, 4);
+        assert_eq!(pages_to_keep(&[500, 10, 10], 10), 3);
+        assert_eq!(pages_to_keep(&[500, 10, 10, 10], 0), 4);
+        assert_eq!(pages_to_keep(&[500, 10, 10, 10], 10), 1);
+        assert_eq!(pages_to_keep(&[500, 40, 10, 10], 10), 2);
+        assert_eq!(pages_to_keep(&[500, 300, 150, 90], 70), 0);
+        assert_eq!(pages_to_keep(&[900, 400, 100, 20, 1], 1), 3);
+    }
+}
