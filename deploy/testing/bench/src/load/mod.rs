@@ -254,7 +254,8 @@ pub(crate) async fn with_bystander<T>(
 /// Sets every key of `work` once, or runs its template once for each key number.
 pub(crate) async fn fill(at: SocketAddr, work: Work) -> anyhow::Result<()> {
     let under_way = (FILLING_BYTES_MAX / work.value_bytes).clamp(1, FILLING_CLIENTS * FILLING_PIPELINE);
-    let clients = under_way.min(FILLING_CLIENTS);
+    let is_template = matches!(work.command, Command::Template(_));
+    let clients = under_way.min(if is_template { work.clients } else { FILLING_CLIENTS });
     let mut load = Load::spawn(at, clients, under_way / clients, Source::filling(work))?;
     let ended = tokio::time::timeout(FILL_DEADLINE, &mut load.ended).await;
     let mut sections = ended.context("filling took too long")?.context("the load failed")??;

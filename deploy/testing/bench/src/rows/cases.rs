@@ -44,9 +44,9 @@ pub(super) const GET: Work = t("GET key:{k}", 100_000);
 pub(super) const BATCH: u64 = 100;
 pub(super) const STRINGS: Work = t("*100 SET key:{i} {v}", SET.keys / BATCH);
 pub(super) const HASH: Work = t("HSET hash *100 {i} {v}", MILLION / BATCH);
-pub(super) const ZSET: Work = t("ZADD zset *100 {i} {i}", MILLION / BATCH);
+const ZSET: Work = t("ZADD zset *100 {i} {i}", MILLION / BATCH);
 pub(super) const LIST: Work = t("RPUSH list *100 {v}", MILLION / BATCH);
-pub(super) const MEMBERS: Work = t("SADD set *100 {i}", MILLION / BATCH);
+const MEMBERS: Work = t("SADD set *100 {i}", MILLION / BATCH);
 pub(super) const STREAM: Work = t("*100 XADD stream * f {v}", MILLION / BATCH);
 
 #[rustfmt::skip] // A table.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::ensure;
 
-use super::cases::{BATCH, GET, HASH, LIST, MEMBERS, MILLION, SET, STREAM, STRINGS, ZSET};
+use super::cases::{BATCH, GET, HASH, LIST, MILLION, SET, STREAM, STRINGS};
 use super::moving::Change;
 use super::{Bench, KIB, Report, WORKERS};
 use crate::figure::Target::{AtLeast, AtMost};
@@ -17,9 +17,13 @@ use crate::systems::tercet::{Tercet, until};
 
 const DEADLINE: Duration = Duration::from_secs(600);
 const MEMORY_POLL: Duration = Duration::from_millis(100);
+const VACUUM_DELAY: Duration = Duration::from_secs(15);
 const COPIES: f64 = 3.0;
-/// Disk writes are measured this many times longer than a rate, to include background work.
+/// Disk writes are measured this many times longer than a rate. The span ends with a checkpoint, so it
+/// should be about as long as the time between two.
 const DISK_SPANS: u32 = 12;
+/// Filling a collection in random order is slow unless it fits in memory. A failover empties that.
+const FILL_MEMORY: (&str, &str) = ("TERCET_COLLECTION_MEMORY_BYTES", "2147483648");
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Volume {
@@ -40,28 +44,48 @@ impl Bench<'_> {
         }
     }
 
-    /// A new cluster with a standby, in which `work` has stored `count` keys or elements.
-    async fn filled(&self, work: Work, count: u64) -> anyhow::Result<Tercet> {
-        let tercet = Tercet::start_with(self.place, WORKERS, &["--frontends=2"], &[]).await?;
+    /// A new cluster with a standby, in which `work` has stored `count` keys or elements, `batch` at a time.
+    async fn filled(&self, work: Work, count: u64, batch: u64) -> anyhow::Result<Tercet> {
+        let tercet = Tercet::start_with(self.place, WORKERS, &["--frontends=2"], &[FILL_MEMORY]).await?;
         tercet.check_durable().await?;
         self.progress.say(&format!("storing {count}: {}", work.command.name()));
-        tercet.fill(Work { keys: count / BATCH, ..work }).await?;
+        tercet.fill(Work { keys: count.div_ceil(batch), ..work }).await?;
         Ok(tercet)
     }
 
     async fn first_command(&self, report: &mut Report) -> anyhow::Result<()> {
+        /// Long commands fill a collection sooner. They take turns at its key, so one client will do.
+        const WIDE: u64 = 10_000;
+        let wide = |text| Work::template(text, 1).alone();
         let types = [
-            ("hash", HASH, "HGET hash {r}"),
-            ("zset", ZSET, "ZRANK zset {r}"),
-            ("list", LIST, "LINDEX list {r}"),
-            ("set", MEMBERS, "SISMEMBER set {r}"),
-            ("stream", STREAM, "XRANGE stream - + COUNT 1"),
+            ("hash", wide("HSET hash *10000 {i} {v}"), WIDE, "HGET hash {r}"),
+            ("zset", wide("ZADD zset *10000 {i} {i}"), WIDE, "ZRANK zset {r}"),
+            ("list", LIST, BATCH, "LINDEX list {r}"),
+            ("set", wide("SADD set *10000 {i}"), WIDE, "SISMEMBER set {r}"),
+            ("stream", STREAM, BATCH, "XRANGE stream - + COUNT 1"),
         ];
         let elements = self.settings.scaled(10 * MILLION);
-        for (name, fill, read) in types.into_iter().filter(|(name, ..)| self.args.wants(name)) {
-            let tercet = self.filled(fill.values(16), elements).await?;
+        for (name, fill, batch, read) in types.into_iter().filter(|(name, ..)| self.args.wants(name)) {
+            let tercet = self.filled(fill.values(16), elements, batch).await?;
+            let ([first, _], read) = (tercet.up.active_and_standby().await?, Work::template(read, elements));
             let (at, _) = fail_over(&tercet).await?;
-            report.time(name, at, template::once(at, Work::template(read, elements))).await?;
+            report.time(name, at, template::once(at, read)).await?;
+            if name != "hash" {
+                continue;
+            }
+            let many = Work::template("HMGET hash *100 {r}", elements);
+            report.time("hash, 100 fields", at, template::once(at, many)).await?;
+            // The successor has to replay the logged edits first.
+            tercet.tercet(&["node", "start", &first.name]).await?;
+            let span = self.settings.span;
+            let write = Work::template("HSET hash {r} {v}", elements).values(16);
+            let amid_writes = async {
+                tokio::time::sleep(span.warm_up + span.lasting / 2).await;
+                let (at, _) = fail_over(&tercet).await?;
+                report.time("hash, amid writes", at, template::once(at, read)).await
+            };
+            // The writers lose their connections.
+            tokio::join!(load::watch(at, write, span, async || Ok(())), amid_writes).1?;
         }
         Ok(())
     }
@@ -113,7 +137,10 @@ impl Bench<'_> {
         let [few, many] = [MILLION, 10 * MILLION].map(|keys| self.settings.scaled(keys));
         let label = |job: &str, keys| format!("{job}, {keys} keys");
         for keys in [few, many] {
-            let mut tercet = self.filled(STRINGS, keys).await?;
+            let begun = Instant::now();
+            let mut tercet = self.filled(STRINGS, keys, BATCH).await?;
+            let storing_few = begun.elapsed().mul_f64(few as f64 / keys as f64);
+            self.progress.say("measuring");
             let (_, pause) = fail_over(&tercet).await?;
             report.add(&label("failover", keys), "ms", pause.as_secs_f64() * 1e3);
             tercet.end().await?;
@@ -135,7 +162,8 @@ impl Bench<'_> {
             Change::Kill.order(&tercet).await?;
             Change::Kill.begins(&tercet).await?;
             report.time(&label("re-replication", keys), at, timed(Change::Kill.ends(&tercet))).await?;
-            expire_together(at, few).await?;
+            self.progress.say("setting an expiry");
+            expire_together(at, few, 2 * storing_few).await?;
             let gone = until(DEADLINE, "the keys have expired", async || {
                 let left: u64 = redis::cmd("DBSIZE").query_async(&mut tercet.client().await?).await?;
                 // One key is the bystander's.
@@ -170,18 +198,21 @@ impl Bench<'_> {
         let per_byte = |bytes: f64, elements: f64| bytes / COPIES / elements / element_bytes;
         let tercet = Tercet::start(self.place, WORKERS).await?;
         tercet.check_durable().await?;
-        let mut store = async |name, work| {
-            let [_, before] = tercet.written_and_stored().await?;
+        let mut store = async |name, work, space_before| {
             tercet.fill(Work { keys: elements / BATCH, ..work }).await?;
-            let [written, after] = tercet.written_and_stored().await?;
-            report.add(name, "new space per byte", per_byte(after - before, elements as f64));
-            anyhow::Ok(written)
+            let [written, space] = tercet.written_and_stored().await?;
+            report.add(name, "space per byte", per_byte(space - space_before, elements as f64));
+            anyhow::Ok([written, space])
         };
-        store("strings", STRINGS).await?;
-        store("hash", HASH).await?;
+        let [_, empty] = tercet.written_and_stored().await?;
+        let [_, with_strings] = store("strings", STRINGS, empty).await?;
+        store("hash", HASH, with_strings).await?;
         template::once(tercet.resp(), Work::template("DEL hash", 1)).await?;
-        tokio::time::sleep(span.lasting).await;
-        let before = store("hash, deleted and stored again", HASH).await?;
+        let swept = timed(tercet.pages_deleted()).await?;
+        // Vacuum has to come by.
+        tokio::time::sleep(VACUUM_DELAY).await;
+        let [before, _] = store("hash, deleted and stored again", HASH, with_strings).await?;
+        report.add("hash, pages deleted", "ms", swept.as_secs_f64() * 1e3);
         let sample = tercet.measure(Work::template("HSET hash {k} {v}", elements), span).await?;
         let [after, _] = tercet.written_and_stored().await?;
         report.add(
@@ -215,14 +246,12 @@ async fn fail_over(tercet: &Tercet) -> anyhow::Result<(SocketAddr, Duration)> {
     Ok((standby.address, begun.elapsed()))
 }
 
-/// Gives so many keys the same expiry time, and returns at that time.
-async fn expire_together(at: SocketAddr, keys: u64) -> anyhow::Result<()> {
-    // A first pass shows how far ahead the time must be.
-    let ahead =
-        timed(load::fill(at, Work::template("*100 EXPIRE key:{i} 86400", keys / BATCH))).await? * 3 / 2;
-    let due = tokio::time::sleep(ahead);
-    let text = format!("*100 PEXPIREAT key:{{i}} {}", (UNIX_EPOCH.elapsed()? + ahead).as_millis());
+/// Stores so many keys again with the same expiry time, and returns at that time.
+async fn expire_together(at: SocketAddr, keys: u64, ahead: Duration) -> anyhow::Result<()> {
+    let due = tokio::time::Instant::now() + ahead;
+    let text = format!("*100 SET key:{{i}} {{v}} PXAT {}", (UNIX_EPOCH.elapsed()? + ahead).as_millis());
     load::fill(at, Work::template(text.leak(), keys / BATCH)).await?;
-    due.await;
+    ensure!(tokio::time::Instant::now() < due, "keys expired while others were still being stored");
+    tokio::time::sleep_until(due).await;
     Ok(())
 }

@@ -196,16 +196,21 @@ impl Tercet {
     /// defer that work under load, and it would slow down the next measurement.
     pub(crate) async fn rest(&self) -> anyhow::Result<()> {
         self.wait_for_metrics(REST_DEADLINE, "nothing left to compare", Metrics::is_at_rest).await?;
+        self.none_left("commits in the redo log", "tercet.redo").await
+    }
+
+    /// Waits until no worker has a page of a large value.
+    pub(crate) async fn pages_deleted(&self) -> anyhow::Result<()> {
+        self.none_left("pages", "tercet.entry WHERE database = 16388 AND kind <> 0").await
+    }
+
+    /// Waits until `rows`, the end of a query, finds nothing in any database.
+    async fn none_left(&self, what: &str, rows: &str) -> anyhow::Result<()> {
         for (id, config) in self.databases().await? {
             let client = durable::connect(&config).await.with_context(|| format!("asking {id}"))?;
-            until(REST_DEADLINE, "all rows in their tables", async || {
-                let row = client.query_one("SELECT count(*) FROM tercet.redo", &[]).await?;
-                let logged = row.get::<_, i64>(0);
-                Ok(if logged == 0 {
-                    Ok(())
-                } else {
-                    Err(format!("{id}: {logged} commits are in the log only"))
-                })
+            until(REST_DEADLINE, &format!("no {what}"), async || {
+                let left: i64 = client.query_one(&format!("SELECT count(*) FROM {rows}"), &[]).await?.get(0);
+                Ok(if left == 0 { Ok(()) } else { Err(format!("{id} has {left}")) })
             })
             .await?;
         }
