@@ -1,7 +1,11 @@
-# syntax=docker/dockerfile:1
 # One image for every part: the command says which. Built from the root of the repository:
 #   docker build -f deploy/Dockerfile -t tercet .
-FROM rust:1.95-slim-bookworm AS build
+ARG RUST_IMAGE=rust:1.95-slim-bookworm
+ARG BASE_IMAGE=debian:bookworm-slim
+# Where the program and the CA certificates are copied from. If this names an image, nothing is compiled.
+ARG PROGRAM_IMAGE=build
+
+FROM ${RUST_IMAGE} AS build
 WORKDIR /src
 COPY . .
 # The registry and the target directory outlive the build in caches, so a change of ours compiles our crates only.
@@ -10,12 +14,14 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     cargo build --profile dist --locked -p tercet && \
     install -s -m 0755 target/dist/tercet /usr/local/bin/tercet
 
-FROM debian:bookworm-slim
+FROM ${PROGRAM_IMAGE} AS program
+
+FROM ${BASE_IMAGE}
 RUN groupadd --system --gid 10001 tercet && \
     useradd --system --uid 10001 --gid tercet --home-dir /nonexistent --shell /usr/sbin/nologin tercet
 # For TLS to a hosted PostgreSQL, or to the source of an import.
-COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
-COPY --from=build /usr/local/bin/tercet /usr/local/bin/tercet
+COPY --from=program /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY --from=program /usr/local/bin/tercet /usr/local/bin/tercet
 # The roles keep nothing on disk: the root file system may be read-only.
 USER 10001:10001
 ENV TERCET_LOG_FORMAT=json
