@@ -27,7 +27,9 @@ USER 10001:10001
 ENV TERCET_LOG_FORMAT=json
 # RESP, REST (frontend); heartbeats (frontend), replica calls and metrics (worker).
 EXPOSE 6379 8080 7379 7380 9380
-# Asks the frontend's /readyz; a worker's container sets TERCET_HEALTHCHECK_URL=http://127.0.0.1:9380/readyz.
+# A frontend is healthy while it can serve, even if some keys have no quorum: proxies cut unhealthy containers off.
+# A worker's container sets this to http://127.0.0.1:9380/readyz.
+ENV TERCET_HEALTHCHECK_URL=http://127.0.0.1:8080/readyz?scope=frontend
 HEALTHCHECK --interval=5s --timeout=4s --start-period=30s --retries=3 CMD ["tercet", "healthcheck"]
 # Both roles drain on SIGTERM.
 STOPSIGNAL SIGTERM
