@@ -1,4 +1,4 @@
-# On top of compose.yaml: clients must say the password (AUTH in Redis, `Authorization: Bearer` in REST).
+# On top of compose.yaml: clients must send the password (AUTH in Redis, `Authorization: Bearer` in REST).
 services:
   kv-controller: &controller
     environment:

@@ -5,17 +5,16 @@
 #   docker compose -f deploy/compose.yaml kill w2                             # clients notice nothing
 #   docker compose -f deploy/compose.yaml kill kv-controller                  # the second one serves on 6380 and 8081
 #
-# Secrets are files. Those in secrets/dev are the same for everybody and only fit for a machine of one's own; for
-# anything else make others (the directory is closed, the files are readable because containers have their own users):
+# Secrets are files. Those in secrets/dev are public, and only fit for development. For anything else, make your own
+# (the directory is private, and the files are readable because containers have their own users):
 #
 #   install -d -m 700 deploy/secrets/own && for s in cluster_secret db_password tercet_password grafana_password; do
 #     (umask 022; openssl rand -hex 32 > deploy/secrets/own/$s); done
 #   TERCET_SECRETS=./secrets/own docker compose -f deploy/compose.yaml -f deploy/compose.password.yaml up --build
 #
-# compose.password.yaml makes clients say the password. Without it there is none, and protected mode, which would refuse
-# clients on an address that is not loopback, is off: inside its container the controller has to listen on all addresses.
-# It is published on the host's loopback only, so what protected mode guards against cannot happen: other machines
-# cannot reach it. Change that address together with adding the password.
+# compose.password.yaml requires a password from clients. Without it there is none, and protected mode is off, because
+# inside its container the controller has to listen on all addresses. Its ports are published on the host's loopback
+# only, so other machines cannot reach it. Add the password before you change that address.
 
 x-role: &role
   image: ${TERCET_IMAGE:-tercet:latest}
@@ -53,7 +52,7 @@ x-worker-environment: &worker-environment
   TERCET_CLUSTER_SECRET_FILE: /run/secrets/cluster_secret
   TERCET_POSTGRES_PASSWORD_FILE: /run/secrets/db_password
   TERCET_HEALTHCHECK_URL: http://127.0.0.1:9380/readyz
-  # The database's volume, of which the worker may not read a file, only see how full it is.
+  # The database's volume. The worker cannot read its files, only see how full it is.
   TERCET_POSTGRES_DATA: /postgres
 
 x-database: &database
@@ -87,7 +86,7 @@ x-database: &database
   networks: [databases]
   secrets: [db_password]
 
-# Nobody waits for another one's health: whoever is missing or damaged, the others start, and serve without it.
+# No service waits for another's health check, so the cluster starts even if one is missing or damaged.
 services:
   # Sentinel clients are given these names. For clients on the host, set `resp-advertise` to the published address.
   kv-controller:
@@ -212,7 +211,7 @@ secrets:
   cluster_secret: { file: "${TERCET_SECRETS:-./secrets/dev}/cluster_secret" }
   # Of every worker's PostgreSQL.
   db_password: { file: "${TERCET_SECRETS:-./secrets/dev}/db_password" }
-  # What clients say, with compose.password.yaml.
+  # The clients' password, with compose.password.yaml.
   tercet_password: { file: "${TERCET_SECRETS:-./secrets/dev}/tercet_password" }
   # Of Grafana's user `admin`.
   grafana_password: { file: "${TERCET_SECRETS:-./secrets/dev}/grafana_password" }
