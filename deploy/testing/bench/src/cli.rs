@@ -57,6 +57,9 @@ pub(crate) struct Args {
     /// Add this to the round trip to workers and to Redis's replicas, in rows that compare systems
     #[arg(long, value_name = "MS", default_value_t = 0)]
     pub(crate) delay_ms: u64,
+    /// Give Tercet deadlines of 10 to 30 s, for a disk that pauses. The pauses then show as latency
+    #[arg(long)]
+    pub(crate) patient: bool,
     /// Size of large data and number of library jobs; at 100, the row `oversize` needs 30 GB of disk
     #[arg(long, value_name = "PERCENT", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
     scale: u16,

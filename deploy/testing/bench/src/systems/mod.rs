@@ -77,6 +77,8 @@ pub(crate) struct Place {
     pub(crate) postgres: PathBuf,
     /// Added to the round trip to Tercet's workers and to Redis's replicas.
     pub(crate) delay: Duration,
+    /// Whether Tercet gets longer deadlines than by default.
+    pub(crate) is_patient: bool,
 }
 
 #[derive(Debug)]

@@ -22,6 +22,12 @@ use crate::sample::{Sample, Span};
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 /// For [`Tercet::rest`].
 const REST_DEADLINE: Duration = Duration::from_secs(120);
+/// For `--patient`.
+const LONG_DEADLINES: &[(&str, &str)] = &[
+    ("TERCET_REPLICA_TIMEOUT", "10s"),
+    ("TERCET_REQUEST_TIMEOUT", "20s"),
+    ("TERCET_HEARTBEAT_TIMEOUT", "30s"),
+];
 /// The poll interval, which limits how precisely ring changes are timed.
 const POLL: Duration = Duration::from_millis(25);
 /// How long a cluster may take to be healthy after a start.
@@ -50,7 +56,8 @@ impl Tercet {
         env: &[(&str, &str)],
     ) -> anyhow::Result<Self> {
         let count = format!("--workers={workers}");
-        let up = Up::start_with_env(&place.tercet, &[flags, &[&count]].concat(), env, &place.dir).await?;
+        let env = [env, if place.is_patient { LONG_DEADLINES } else { &[] }].concat();
+        let up = Up::start_with_env(&place.tercet, &[flags, &[&count]].concat(), &env, &place.dir).await?;
         let http = http::builder().timeout(HTTP_TIMEOUT).build()?;
         let tercet = Self { up, http, guests: Vec::new(), filled: Vec::new() };
         tercet.wait(WHOLE_DEADLINE, "it is whole", Status::is_whole).await?;
