@@ -53,11 +53,11 @@ pub enum RunError {
     Secret(#[from] InvalidSecret),
     #[error("`{0}` is not the address of a frontend: host:port is expected")]
     Frontend(String),
-    #[error("cannot listen on {address} for {what}: {source}")]
+    #[error("cannot listen on {address} for {what}")]
     Listen { what: &'static str, address: SocketAddr, source: io::Error },
-    #[error("cannot use the database: {0}")]
+    #[error("cannot use the database")]
     Store(#[from] StoreError),
-    #[error("the gRPC server failed: {0}")]
+    #[error("the gRPC server failed")]
     Serve(#[from] tonic::transport::Error),
     #[error("the gRPC server ended unexpectedly")]
     Ended,

@@ -129,7 +129,7 @@ async fn a_database_of_another_cluster_is_refused_at_start() {
     store.state.lock().register = crate::store::RingRegister { ring, ..Default::default() };
     let error = Worker::start(config(), store, None).await.err().unwrap();
     let text = "cannot use the database: the data belongs to cluster `other`, not to `tercet`";
-    assert_eq!(error.to_string(), text);
+    assert_eq!(format!("{error}: {}", std::error::Error::source(&error).unwrap()), text);
 }
 
 #[tokio::test(start_paused = true)]
