@@ -313,7 +313,7 @@ impl Link {
                 _ = address.changed() => {}
                 end = self.connect_and_serve(&target, tls.as_ref(), &*events) => {
                     if let Err(error) = end {
-                        tracing::debug!(worker = %self.id, target = target.address, %error, "link ended");
+                        tracing::debug!(worker = %self.id, address = target.address, %error, "link ended");
                     }
                 }
             }
@@ -380,7 +380,7 @@ impl Link {
         self.breaker.lock().reset();
         self.connected.store(true, Ordering::SeqCst);
         self.connected_gauge.set(1.0);
-        tracing::info!(worker = %self.id, target = target.address, "link to worker up");
+        tracing::info!(worker = %self.id, address = target.address, "link to worker up");
         self.tell(events);
         tokio::select! {
             end = self.send(small_lane, &small_stream.0) => end,
