@@ -70,7 +70,7 @@ impl Frontend {
     pub(crate) fn refusal(&self, path: &str, status: u16, body: &[u8]) -> anyhow::Error {
         let url = format!("{}{path}", self.base);
         match status {
-            401 | 403 => {
+            401 => {
                 anyhow::anyhow!("{url} wants the clients' password: set TERCET_PASSWORD or --password-file")
             }
             other => match serde_json::from_slice::<serde_json::Value>(body) {
