@@ -20,8 +20,8 @@ use crate::load::work::{Command, Work};
 use crate::sample::{Sample, Span};
 
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
-/// For [`Tercet::rest`].
-const REST_DEADLINE: Duration = Duration::from_secs(120);
+/// For [`Tercet::rest`]. With `--patient`, a delta sync waits 96 s for earlier puts before it begins.
+const REST_DEADLINE: Duration = Duration::from_secs(600);
 /// For `--patient`.
 const LONG_DEADLINES: &[(&str, &str)] = &[
     ("TERCET_REPLICA_TIMEOUT", "10s"),
