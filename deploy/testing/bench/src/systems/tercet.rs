@@ -20,8 +20,10 @@ use crate::load::work::{Command, Work};
 use crate::sample::{Sample, Span};
 
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
-/// For [`Tercet::rest`]. With `--patient`, a delta sync waits 96 s for earlier puts before it begins.
-const REST_DEADLINE: Duration = Duration::from_secs(600);
+/// For [`Tercet::rest`].
+const REST_DEADLINE: Duration = Duration::from_secs(120);
+/// With `--patient`, a delta sync waits 96 s for earlier puts before it begins.
+const PATIENT_REST_DEADLINE: Duration = Duration::from_secs(600);
 /// For `--patient`.
 const LONG_DEADLINES: &[(&str, &str)] = &[
     ("TERCET_REPLICA_TIMEOUT", "10s"),
@@ -37,6 +39,7 @@ const WHOLE_DEADLINE: Duration = Duration::from_secs(60);
 pub(crate) struct Tercet {
     pub(crate) up: Up,
     http: reqwest::Client,
+    rest_deadline: Duration,
     /// Workers behind a proxy.
     guests: Vec<Guest>,
     /// The value sizes for which all keys are stored.
@@ -59,7 +62,8 @@ impl Tercet {
         let env = [env, if place.is_patient { LONG_DEADLINES } else { &[] }].concat();
         let up = Up::start_with_env(&place.tercet, &[flags, &[&count]].concat(), &env, &place.dir).await?;
         let http = http::builder().timeout(HTTP_TIMEOUT).build()?;
-        let tercet = Self { up, http, guests: Vec::new(), filled: Vec::new() };
+        let rest_deadline = if place.is_patient { PATIENT_REST_DEADLINE } else { REST_DEADLINE };
+        let tercet = Self { up, http, rest_deadline, guests: Vec::new(), filled: Vec::new() };
         tercet.wait(WHOLE_DEADLINE, "it is whole", Status::is_whole).await?;
         // A new frontend does not know what the workers have missed, so it checks all their data.
         // It would check concurrent writes too, and that cost would be charged to the clients.
@@ -202,7 +206,7 @@ impl Tercet {
     /// Waits until all writes have reached the tables and pending comparisons are done. Workers
     /// defer that work under load, and it would slow down the next measurement.
     pub(crate) async fn rest(&self) -> anyhow::Result<()> {
-        self.wait_for_metrics(REST_DEADLINE, "nothing left to compare", Metrics::is_at_rest).await?;
+        self.wait_for_metrics(self.rest_deadline, "nothing left to compare", Metrics::is_at_rest).await?;
         self.none_left("commits in the redo log", "tercet.redo").await
     }
 
@@ -215,7 +219,7 @@ impl Tercet {
     async fn none_left(&self, what: &str, rows: &str) -> anyhow::Result<()> {
         for (id, config) in self.databases().await? {
             let client = durable::connect(&config).await.with_context(|| format!("asking {id}"))?;
-            until(REST_DEADLINE, &format!("no {what}"), async || {
+            until(self.rest_deadline, &format!("no {what}"), async || {
                 let left: i64 = client.query_one(&format!("SELECT count(*) FROM {rows}"), &[]).await?.get(0);
                 Ok(if left == 0 { Ok(()) } else { Err(format!("{id} has {left}")) })
             })
