@@ -36,6 +36,9 @@ use super::connect::within;
 const APPLY_ROWS: usize = 1_000;
 /// Rows per statement otherwise, kept small so that other work does not wait long.
 const APPLY_ROWS_ASIDE: usize = 100;
+/// A larger batch takes several statements. One that ran for seconds would block commits of its rows, and
+/// its timeout would close the store, on all replicas of a partition at once.
+pub(super) const STATEMENT_ROWS_MAX: usize = 2 * APPLY_ROWS;
 /// The most log rows deleted per statement.
 const TRIM_ROWS_MAX: i64 = 500;
 /// The fewest log rows worth deleting, unless that empties the log.
@@ -164,12 +167,14 @@ async fn settle_some(session: &Session) -> Result<bool, StoreError> {
     outcome.map(|()| true)
 }
 
-/// Moves rows from the memtable to the table. After an error either nothing happened or the store
-/// is lost, because a statement that may still run must not land after a change.
+/// Moves rows from the memtable to the table. After an error they all stay in the memtable. If a statement
+/// may still run, the store is lost, because it must not land after a change.
 async fn apply(session: &Session, batch: &[(Place, Arc<Row>)]) -> Result<(), StoreError> {
-    if let Err(error) = write(session, batch).await {
-        session.memtable.lock().not_applied(batch, Instant::now());
-        return Err(error);
+    for part in batch.chunks(STATEMENT_ROWS_MAX) {
+        if let Err(error) = write(session, part).await {
+            session.memtable.lock().not_applied(batch, Instant::now());
+            return Err(error);
+        }
     }
     let _alone = session.table.write().await;
     session.memtable.lock().applied(batch);
@@ -177,9 +182,6 @@ async fn apply(session: &Session, batch: &[(Place, Arc<Row>)]) -> Result<(), Sto
 }
 
 async fn write(session: &Session, batch: &[(Place, Arc<Row>)]) -> Result<(), StoreError> {
-    if batch.is_empty() {
-        return Ok(());
-    }
     let rows = RowColumns::new(batch.iter().map(|(place, row)| (*place, &**row)))?;
     let (client, statement) = prepared(session, &APPLY).await?;
     let params = rows.params();

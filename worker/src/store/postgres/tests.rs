@@ -17,7 +17,7 @@ use super::super::{
     RowOutcome, ScanOptions, Store, StoreError, Write, place_of,
 };
 use super::columns::{HashColumn, RowColumns, smallint};
-use super::{PostgresStore, change, commit, digest, leftovers, list, maintain, open, read};
+use super::{PostgresStore, change, commit, digest, leftovers, list, maintain, open, read, redo};
 use crate::Config;
 use crate::testing::TestPostgres;
 
@@ -867,6 +867,26 @@ async fn rows_go_to_the_log_and_then_to_the_table_and_the_log_is_emptied() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(read_one(&store, "a").await, Some(row("a", 2, "new")), "from the table");
+}
+
+/// The pages of a large value all lie in one partition.
+#[tokio::test]
+async fn a_partition_with_many_logged_rows_reaches_the_table_in_short_transactions() {
+    const COMMIT_ROWS: usize = 200;
+    let rows = Vec::from_iter((0..3 * redo::STATEMENT_ROWS_MAX).map(|n| row(&format!("{{t}}{n}"), 1, "v")));
+    let (database, admin) = database().await;
+    let store = opened(&database).await;
+    admin.batch_execute(HOLD_THE_TABLE_BACK).await.unwrap();
+    for commit in rows.chunks(COMMIT_ROWS) {
+        log(&store, commit.to_vec()).await;
+    }
+    let change = store.change(PartitionChange::none(rows[0].key.partition()));
+    let (outcome, released) = join(change, admin.batch_execute("ROLLBACK")).await;
+    assert!(matches!((&outcome, released), (CommitOutcome::Committed { .. }, Ok(()))), "{outcome:?}");
+    assert_eq!(count(&admin, "entry").await, rows.len() as i64);
+    let largest = "SELECT count(*) FROM tercet.entry GROUP BY xmin::text ORDER BY 1 DESC LIMIT 1";
+    let largest: i64 = admin.query_one(largest, &[]).await.unwrap().get(0);
+    assert!(largest <= redo::STATEMENT_ROWS_MAX as i64, "{largest} rows in one transaction");
 }
 
 #[tokio::test]
