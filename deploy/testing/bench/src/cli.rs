@@ -45,7 +45,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = KEYS, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keys: u64,
     /// Only these workloads of the rows applications, transactions, collections, large,
-    /// first-command and oversize [default: all]
+    /// first-command, oversize and many [default: all]
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     workloads: Vec<String>,
     /// Leave out these workloads

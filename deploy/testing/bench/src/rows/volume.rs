@@ -1,4 +1,4 @@
-//! Data that outgrows memory. Storing it takes minutes, so these rows have one round.
+//! Data that outgrows memory. Storing it takes minutes, so these rows do that only once.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -35,7 +35,7 @@ pub(crate) enum Volume {
 
 impl Bench<'_> {
     pub(super) async fn volume(&self, row: Volume, report: &mut Report) -> anyhow::Result<()> {
-        report.wide = true;
+        report.wide = !matches!(row, Volume::FirstCommand | Volume::Disk);
         match row {
             Volume::FirstCommand => self.first_command(report).await,
             Volume::Oversize => Box::pin(self.oversize(report)).await,
@@ -67,16 +67,22 @@ impl Bench<'_> {
         let elements = self.settings.scaled(10 * MILLION);
         for (name, fill, batch, read) in types.into_iter().filter(|(name, ..)| self.args.wants(name)) {
             let tercet = self.filled(fill.values(16), elements, batch).await?;
-            let ([first, _], read) = (tercet.up.active_and_standby().await?, Work::template(read, elements));
-            let (at, _) = fail_over(&tercet).await?;
-            report.time(name, at, template::once(at, read)).await?;
+            let read = Work::template(read, elements);
+            for _ in 0..self.settings.rounds {
+                let [active, _] = tercet.up.active_and_standby().await?;
+                let (at, _) = fail_over(&tercet).await?;
+                report.time(name, at, template::once(at, read)).await?;
+                if name == "hash" {
+                    let many = Work::template("HMGET hash *100 {r}", elements);
+                    report.time("hash, 100 fields", at, template::once(at, many)).await?;
+                }
+                tercet.tercet(&["node", "start", &active.name]).await?;
+            }
             if name != "hash" {
                 continue;
             }
-            let many = Work::template("HMGET hash *100 {r}", elements);
-            report.time("hash, 100 fields", at, template::once(at, many)).await?;
             // The successor has to replay the logged edits first.
-            tercet.tercet(&["node", "start", &first.name]).await?;
+            let at = tercet.up.active_and_standby().await?[0].address;
             let span = self.settings.span;
             let write = Work::template("HSET hash {r} {v}", elements).values(16);
             let amid_writes = async {
@@ -136,6 +142,7 @@ impl Bench<'_> {
     async fn many_keys(&self, report: &mut Report) -> anyhow::Result<()> {
         let [few, many] = [MILLION, 10 * MILLION].map(|keys| self.settings.scaled(keys));
         let label = |job: &str, keys| format!("{job}, {keys} keys");
+        let (info, span) = (Work::template("INFO", 1), self.settings.span);
         for keys in [few, many] {
             let begun = Instant::now();
             let mut tercet = self.filled(STRINGS, keys, BATCH).await?;
@@ -150,29 +157,33 @@ impl Bench<'_> {
                 timed(tercet.up.start_again()).await?.as_secs_f64() * 1e3,
             );
             let at = tercet.resp();
-            report.time(&label("INFO", keys), at, template::once(at, Work::template("INFO", 1))).await?;
+            report.time(&label("first INFO", keys), at, template::once(at, info)).await?;
+            // The first GETs compete with the comparisons that follow a start; `measure` then waits for their end.
             // One client reads too few keys to warm the cache.
-            for (job, work) in [("cold GET", GET.alone()), ("SET", SET)] {
-                let sample = tercet.measure(Work { keys, ..work }, self.settings.span).await?;
+            for (job, work) in [("first GETs", GET.alone()), ("cold GET", GET.alone()), ("SET", SET)] {
+                let sample = tercet.measure(Work { keys, ..work }, span).await?;
                 report.add(&label(job, keys), "1/s", sample.per_second);
                 report.sample(&label(job, keys), sample);
             }
-            let backup = tercet.up.dir().join("backup").display().to_string();
-            report.time(&label("backup", keys), at, timed(tercet.tercet(&["backup", &backup]))).await?;
-            Change::Kill.order(&tercet).await?;
-            Change::Kill.begins(&tercet).await?;
-            report.time(&label("re-replication", keys), at, timed(Change::Kill.ends(&tercet))).await?;
-            self.progress.say("setting an expiry");
-            expire_together(at, few, 2 * storing_few).await?;
-            let gone = until(DEADLINE, "the keys have expired", async || {
-                let left: u64 = redis::cmd("DBSIZE").query_async(&mut tercet.client().await?).await?;
+            report.time(&label("INFO", keys), at, template::once(at, info)).await?;
+            if self.args.wants("backup") {
+                let backup = tercet.up.dir().join("backup").display().to_string();
+                report.time(&label("backup", keys), at, timed(tercet.tercet(&["backup", &backup]))).await?;
+            }
+            if self.args.wants("re-replication") {
+                Change::Kill.order(&tercet).await?;
+                Change::Kill.begins(&tercet).await?;
+                report.time(&label("re-replication", keys), at, timed(Change::Kill.ends(&tercet))).await?;
+            }
+            if self.args.wants("expiry") {
+                self.progress.say("setting an expiry");
+                expire_together(at, few, 2 * storing_few).await?;
                 // One key is the bystander's.
-                Ok(if left <= keys - few + 1 { Ok(()) } else { Err(format!("{left} keys are left")) })
-            });
-            // Their rows are removed in the background, so the bystander stays a while longer.
-            let expiry =
-                async { tokio::join!(timed(gone), tokio::time::sleep(self.settings.span.lasting)).0 };
-            report.time(&label("expiry", keys), at, expiry).await?;
+                let gone = timed(until_at_most(&tercet, keys - few + 1));
+                // Their rows are removed in the background, so the bystander stays a while longer.
+                let expiry = async { tokio::join!(gone, tokio::time::sleep(span.lasting)).0 };
+                report.time(&label("expiry", keys), at, expiry).await?;
+            }
         }
         for job in ["cold GET", "SET"] {
             report.compare(&label(job, many), &label(job, few), "1/s", Some(AtLeast(0.7)));
@@ -191,7 +202,6 @@ impl Bench<'_> {
     }
 
     async fn disk(&self, report: &mut Report) -> anyhow::Result<()> {
-        report.wide = false;
         let elements = self.settings.scaled(MILLION);
         let span = Span { warm_up: Duration::ZERO, lasting: self.settings.span.lasting * DISK_SPANS };
         let element_bytes = ((elements - 1).to_string().len() + HASH.value_bytes) as f64;
@@ -244,6 +254,14 @@ async fn fail_over(tercet: &Tercet) -> anyhow::Result<(SocketAddr, Duration)> {
     })
     .await?;
     Ok((standby.address, begun.elapsed()))
+}
+
+async fn until_at_most(tercet: &Tercet, keys: u64) -> anyhow::Result<()> {
+    until(DEADLINE, "the keys have expired", async || {
+        let left: u64 = redis::cmd("DBSIZE").query_async(&mut tercet.client().await?).await?;
+        Ok(if left <= keys { Ok(()) } else { Err(format!("{left} keys are left")) })
+    })
+    .await
 }
 
 /// Stores so many keys again with the same expiry time, and returns at that time.
