@@ -13,7 +13,7 @@ use super::Server;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Long enough for a server to encode its largest collection.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(120);
 const WRITE_BYTES: usize = 64 * 1024;
 
 /// An error reply.
@@ -21,7 +21,7 @@ const WRITE_BYTES: usize = 64 * 1024;
 #[error("{code} {text}")]
 pub(crate) struct Refusal {
     pub(crate) code: String,
-    pub(super) text: String,
+    pub(crate) text: String,
 }
 
 impl Refusal {
@@ -33,11 +33,13 @@ impl Refusal {
 
 pub(crate) type Reply = Result<Value, Refusal>;
 
-trait Stream: Read + Write + Send {}
+pub(crate) trait Stream: Read + Write + Send {}
 impl<T: Read + Write + Send> Stream for T {}
 
 pub(crate) struct Connection {
     stream: BufWriter<Box<dyn Stream>>,
+    /// The socket under the stream, for its options.
+    socket: TcpStream,
     parser: redis::Parser,
     database: u64,
 }
@@ -46,21 +48,27 @@ impl Connection {
     pub(super) fn open(server: &Server) -> anyhow::Result<Self> {
         let socket = dial(&server.address)?;
         let stream: Box<dyn Stream> = match &server.tls {
-            None => Box::new(socket),
+            None => Box::new(socket.try_clone()?),
             Some(tls) => {
                 let host = server.address.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']']);
                 let session =
                     ClientConnection::new(Arc::new(tls.client_config()), host.to_owned().try_into()?)?;
-                Box::new(StreamOwned::new(session, socket))
+                Box::new(StreamOwned::new(session, socket.try_clone()?))
             }
         };
         let stream = BufWriter::with_capacity(WRITE_BYTES, stream);
-        let mut connection = Self { stream, parser: redis::Parser::new(), database: 0 };
+        let mut connection = Self { stream, socket, parser: redis::Parser::new(), database: 0 };
         if server.user.is_some() || server.password.is_some() {
             let password = server.password.as_deref().unwrap_or_default();
             connection.call::<()>(cmd("AUTH").arg(&server.user).arg(password))?;
         }
         Ok(connection)
+    }
+
+    /// The bare stream, for what is not RESP. All replies must have been read.
+    pub(crate) fn into_stream(self, read_timeout: Duration) -> io::Result<Box<dyn Stream>> {
+        self.socket.set_read_timeout(Some(read_timeout))?;
+        Ok(self.stream.into_inner()?)
     }
 
     pub(crate) fn select(&mut self, database: u64) -> anyhow::Result<()> {

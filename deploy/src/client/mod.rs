@@ -8,9 +8,10 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use bytes::Bytes;
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
-pub(crate) use self::connection::{Connection, Refusal, dial};
+pub(crate) use self::connection::{Connection, Refusal, Reply, SILENCE_MAX, Stream, dial};
 pub(crate) use self::server::{ClusterAt, Server};
 
 /// How long it keeps trying after a first failure.
@@ -38,6 +39,16 @@ impl Client {
         Self { server: self.server.clone(), connection: None }
     }
 
+    /// Like [`Self::another`], for another server with the same login.
+    pub(crate) fn at(&self, address: &str) -> Self {
+        Self { server: Server { address: address.to_owned(), ..self.server.clone() }, connection: None }
+    }
+
+    /// `host:port`
+    pub(crate) fn address(&self) -> &str {
+        &self.server.address
+    }
+
     pub(crate) fn dial(&self) -> anyhow::Result<Connection> {
         Connection::open(&self.server).with_context(|| format!("connecting to {}", self.server.address))
     }
@@ -52,23 +63,19 @@ impl Client {
         &mut self,
         mut work: impl FnMut(&mut Connection) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        let (mut first_failure, mut pause) = (None, PAUSE_MIN);
-        loop {
-            let error = match self.connection().and_then(&mut work) {
-                Ok(result) => return Ok(result),
-                Err(error) => error,
-            };
-            if error.is::<std::io::Error>() {
-                self.connection = None;
-            } else if !error.downcast_ref().is_some_and(Refusal::is_transient) {
-                return Err(error);
-            }
-            if first_failure.get_or_insert_with(Instant::now).elapsed() > RETRY_FOR {
-                return Err(error.context(format!("gave up on {}", self.server.address)));
-            }
-            std::thread::sleep(pause);
-            pause = PAUSE_MAX.min(pause * 2);
+        retry(&self.server.address.clone(), || self.attempt(&mut work))
+    }
+
+    /// Runs `work` once. After a lost connection the next use makes a new one.
+    pub(crate) fn attempt<T>(
+        &mut self,
+        work: impl FnOnce(&mut Connection) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let result = self.connection().and_then(work);
+        if result.as_ref().is_err_and(|error| error.is::<std::io::Error>()) {
+            self.connection = None;
         }
+        result
     }
 
     pub(crate) fn call<T: FromRedisValue>(&mut self, command: &Cmd) -> anyhow::Result<T> {
@@ -82,8 +89,16 @@ impl Client {
         })
     }
 
-    pub(crate) fn scan(&mut self, database: u64, cursor: u64) -> anyhow::Result<(u64, Vec<Vec<u8>>)> {
-        self.call_in(database, cmd("SCAN").arg(cursor).arg("COUNT").arg(SCAN_COUNT))
+    /// The keys of a database, page by page. It ends after an error.
+    pub(crate) fn scan_all(&mut self, database: u64) -> impl Iterator<Item = anyhow::Result<Vec<Bytes>>> {
+        let mut cursor = Some(0);
+        std::iter::from_fn(move || {
+            let page = self.call_in(database, cmd("SCAN").arg(cursor.take()?).arg("COUNT").arg(SCAN_COUNT));
+            Some(page.map(|(next, keys): (u64, Vec<Vec<u8>>)| {
+                cursor = (next != 0).then_some(next);
+                keys.into_iter().map(Bytes::from).collect()
+            }))
+        })
     }
 
     pub(crate) fn setting<T: FromRedisValue>(&mut self, name: &str) -> anyhow::Result<T> {
@@ -92,9 +107,7 @@ impl Client {
     }
 
     pub(crate) fn info(&mut self, section: &str) -> anyhow::Result<HashMap<String, String>> {
-        let text: String = self.call(cmd("INFO").arg(section))?;
-        let fields = text.lines().filter_map(|line| line.split_once(':'));
-        Ok(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+        Ok(info_fields(&self.call::<String>(cmd("INFO").arg(section))?))
     }
 
     fn is_tercet(&mut self) -> anyhow::Result<bool> {
@@ -135,5 +148,30 @@ impl Client {
             Some(refusal) if refusal.text.starts_with("unknown ") => Ok(Vec::new()),
             _ => Err(error),
         })
+    }
+}
+
+/// The fields of a reply to INFO.
+pub(crate) fn info_fields(text: &str) -> HashMap<String, String> {
+    let fields = text.lines().filter_map(|line| line.split_once(':'));
+    fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+/// Runs `work` again after a lost connection or a transient refusal. `server` is named in the error.
+pub(crate) fn retry<T>(server: &str, mut work: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let (mut first_failure, mut pause) = (None, PAUSE_MIN);
+    loop {
+        let error = match work() {
+            Ok(result) => return Ok(result),
+            Err(error) => error,
+        };
+        if !error.is::<std::io::Error>() && !error.downcast_ref().is_some_and(Refusal::is_transient) {
+            return Err(error);
+        }
+        if first_failure.get_or_insert_with(Instant::now).elapsed() > RETRY_FOR {
+            return Err(error.context(format!("gave up on {server}")));
+        }
+        std::thread::sleep(pause);
+        pause = PAUSE_MAX.min(pause * 2);
     }
 }

@@ -11,11 +11,11 @@ use anyhow::Context;
 use bytes::Bytes;
 use redis::{Cmd, cmd};
 use serde::Serialize;
-use tercet_common::key::KEY_BYTES_MAX;
-use tercet_common::{UnixMillis, Value};
+use tercet_common::UnixMillis;
+use tercet_formats::Entry;
 
-use super::rdb_reader::Entry;
-use super::{Record, commands};
+use super::fit::Fit;
+use super::{KEYS_SHOWN_MAX, Record, commands, key_name};
 use crate::client::{Client, Connection, Refusal};
 use crate::output;
 
@@ -25,9 +25,6 @@ const BATCH_BYTES: usize = 16 * 1024 * 1024;
 /// What one connection sends before it reads the replies.
 const WINDOW_COMMANDS: usize = 1024;
 const WINDOW_BYTES: usize = 1024 * 1024;
-/// Further refusals are only counted.
-const REFUSALS_SHOWN: u64 = 100;
-const KEY_BYTES_SHOWN: usize = 200;
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Loaded {
@@ -60,16 +57,13 @@ impl fmt::Display for Loaded {
             ("already expired", self.expired),
             ("NOT LOADED", self.refused),
         ];
-        others
-            .iter()
-            .filter(|(_, count)| *count > 0)
-            .try_for_each(|(name, count)| write!(f, "; {name}: {count}"))
+        super::write_counts(f, &others)
     }
 }
 
 pub(super) struct Loader {
     clients: [Client; CONNECTIONS],
-    value_bytes_max: usize,
+    fit: Fit,
     /// Encoded commands by database and key. With one per key, their order does not matter.
     batch: BTreeMap<u64, HashMap<Bytes, Vec<u8>>>,
     media_types: Vec<Vec<u8>>,
@@ -80,11 +74,9 @@ pub(super) struct Loader {
 
 impl Loader {
     pub(super) fn new(client: &mut Client) -> Self {
-        let limit = client.setting("proto-max-bulk-len").ok();
         Self {
             clients: std::array::from_fn(|_| client.another()),
-            value_bytes_max: limit
-                .unwrap_or_else(|| tercet_frontend::Config::new(Vec::new()).value_bytes_max),
+            fit: Fit::of(client),
             batch: BTreeMap::new(),
             media_types: Vec::new(),
             batch_keys: 0,
@@ -101,8 +93,8 @@ impl Loader {
                 self.media_types.push(record.to_vec());
                 self.count(record.len())
             }
-            Entry::ModuleKey { database, key } => {
-                self.refuse_key(database, &key, "its type belongs to a Redis module");
+            Entry::Skipped { database, key, reason } => {
+                self.refuse_key(database, &key, reason);
                 Ok(())
             }
         }
@@ -110,18 +102,15 @@ impl Loader {
 
     /// Returns false if the record has expired. Then the cluster's key is left as it is.
     pub(super) fn record(&mut self, record: &Record) -> anyhow::Result<bool> {
-        let (now, Record { database, key, value, expires_at }) = (UnixMillis::now(), record);
-        if expires_at.is_some_and(|at| at.has_come(now)) || value.is_gone(now) {
+        let (now, Record { database, key, .. }) = (UnixMillis::now(), record);
+        if record.has_expired(now) {
             self.loaded.expired += 1;
             self.batch_keys += 1;
             return Ok(false);
         }
-        // The frontend would close the connection at a word this long.
-        if key.len() > KEY_BYTES_MAX
-            || matches!(value, Value::String(bytes) if bytes.len() > self.value_bytes_max)
-        {
-            self.refuse_key(*database, key, "its name is over 64 KiB, or its value over value-bytes-max");
-        } else if let Some(command) = commands::whole(record, self.value_bytes_max) {
+        if let Err(reason) = self.fit.check(record, now) {
+            self.refuse_key(*database, key, reason);
+        } else if let Some(command) = commands::whole(record, self.fit.value_bytes_max) {
             self.queue(*database, key.clone(), &command)?;
         } else {
             self.flush()?;
@@ -131,6 +120,9 @@ impl Loader {
     }
 
     pub(super) fn delete(&mut self, database: u64, key: Bytes) -> anyhow::Result<()> {
+        if self.fit.check_name(database, &key).is_err() {
+            return Ok(());
+        }
         let command = commands::delete(&key);
         self.queue(database, key, &command)
     }
@@ -152,6 +144,23 @@ impl Loader {
     /// Whether a batch has just ended, and everything so far is in the cluster.
     pub(super) fn has_stored_all(&self) -> bool {
         self.batch_keys == 0 && self.loaded.refused == 0
+    }
+
+    pub(super) fn refusals(&self) -> u64 {
+        self.loaded.refused
+    }
+
+    /// Runs encoded commands that edit one key, in order. They are not safe to repeat, so after an
+    /// error the key must be stored again whole.
+    pub(super) fn edit<'a>(
+        &mut self,
+        database: u64,
+        commands: impl Iterator<Item = &'a [u8]>,
+    ) -> anyhow::Result<()> {
+        self.clients[0].attempt(|connection| {
+            connection.select(database)?;
+            send_in_order(connection, commands)
+        })
     }
 
     pub(super) fn flush(&mut self) -> anyhow::Result<()> {
@@ -182,7 +191,10 @@ impl Loader {
         let client = &mut self.clients[0];
         let stored = client.retry(|connection| {
             connection.select(record.database)?;
-            send_in_order(connection, commands::in_pieces(record, now))
+            send_in_order(
+                connection,
+                commands::in_pieces(record, now).map(|command| command.get_packed_command()),
+            )
         });
         match stored {
             Ok(()) => self.loaded.keys += 1,
@@ -225,14 +237,13 @@ impl Loader {
         Ok(())
     }
 
-    pub(super) fn refuse_key(&mut self, database: u64, key: &[u8], reason: impl fmt::Display) {
-        let key = key[..key.len().min(KEY_BYTES_SHOWN)].escape_ascii();
-        self.refuse(&format!("key \"{key}\" of database {database}"), reason);
+    fn refuse_key(&mut self, database: u64, key: &[u8], reason: impl fmt::Display) {
+        self.refuse(&key_name(database, key), reason);
     }
 
     fn refuse(&mut self, what: &str, reason: impl fmt::Display) {
         self.loaded.refused += 1;
-        if self.loaded.refused <= REFUSALS_SHOWN {
+        if self.loaded.refused <= KEYS_SHOWN_MAX {
             eprintln!("{what} is not loaded: {reason}");
         }
     }
@@ -274,12 +285,15 @@ fn store(
 }
 
 /// Stops after the first window in which a command fails.
-fn send_in_order(connection: &mut Connection, commands: commands::Commands<'_>) -> anyhow::Result<()> {
-    let mut commands = commands.map(|command| command.get_packed_command()).peekable();
+fn send_in_order(
+    connection: &mut Connection,
+    commands: impl Iterator<Item: AsRef<[u8]>>,
+) -> anyhow::Result<()> {
+    let mut commands = commands.peekable();
     while commands.peek().is_some() {
         let mut bytes = 0;
         let window = std::iter::from_fn(|| {
-            commands.next_if(|_| bytes < WINDOW_BYTES).inspect(|command| bytes += command.len())
+            commands.next_if(|_| bytes < WINDOW_BYTES).inspect(|command| bytes += command.as_ref().len())
         });
         connection
             .pipeline(window.take(WINDOW_COMMANDS))?

@@ -2,46 +2,52 @@
 //!
 //! ```text
 //! cluster ── snapshot ──▶ records ──▶ RDB file, JSON lines
-//! RDB file, live Redis ─▶ records ──▶ loader ──▶ cluster
+//! files, live Redis ────▶ records ──▶ loader ──▶ cluster
+//!                                └──▶ comparison with the cluster, or a dry run
 //! ```
 //!
 //! All of it runs over RESP, so it needs no access to workers and does not depend on the ring.
 
 pub(crate) mod backup;
-mod changes;
 mod commands;
+mod dry_run;
 pub(crate) mod export;
+mod fit;
 pub(crate) mod import;
 mod json;
 mod live;
 mod loader;
 mod manifest;
-mod rdb_reader;
 mod rdb_writer;
 pub(crate) mod restore;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod verify;
 
+use std::fmt;
 use std::fs::File;
 use std::path::Path;
 
 use anyhow::Context;
-use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use tempfile::NamedTempFile;
-use tercet_common::{UnixMillis, Value};
+use tercet_formats::{Record, shown};
 
 /// The most that one value may take while it is unpacked: twice a cluster's default limit.
 const VALUE_BYTES_MAX: usize = 128 * 1024 * 1024 * 1024;
 
-/// A key and what it holds.
-#[derive(Clone, Debug)]
-struct Record {
-    database: u64,
-    key: Bytes,
-    value: Value,
-    expires_at: Option<UnixMillis>,
+/// Further keys that are refused or differ are only counted.
+const KEYS_SHOWN_MAX: u64 = 100;
+
+/// A key as messages name it.
+fn key_name(database: u64, key: &[u8]) -> String {
+    format!("key {} of database {database}", shown(key))
+}
+
+/// Continues a line of a report with the counts that are not zero.
+fn write_counts(f: &mut fmt::Formatter<'_>, counts: &[(&str, u64)]) -> fmt::Result {
+    counts.iter().filter(|(_, count)| *count > 0).try_for_each(|(name, count)| write!(f, "; {name}: {count}"))
 }
 
 /// A progress bar on standard error, shown only if that is a terminal.

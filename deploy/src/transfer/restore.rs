@@ -1,15 +1,17 @@
 //! `tercet restore`: loads a backup into a cluster.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::ensure;
 use redis::cmd;
+use tercet_formats::Input;
+use tercet_formats::rdb::Reader;
 
-use super::bytes_bar;
 use super::loader::{Loaded, Loader};
 use super::manifest::{DATA, Manifest, USERS};
-use super::rdb_reader::Reader;
+use super::{VALUE_BYTES_MAX, bytes_bar};
 use crate::client::{Client, ClusterAt};
 use crate::output;
 
@@ -46,23 +48,25 @@ pub(super) fn progress_key(manifest: &Manifest) -> String {
 
 pub(super) fn restore(client: &mut Client, dir: &Path, merge: bool) -> anyhow::Result<Loaded> {
     let manifest = Manifest::verify(dir)?;
-    let mut reader = Reader::open(&dir.join(DATA))?;
+    let file = File::open(dir.join(DATA))?;
+    let (len, mut input) = (file.metadata()?.len(), Input::new(file));
+    let mut reader = Reader::new(&mut input, VALUE_BYTES_MAX)?;
     let progress = progress_key(&manifest);
     let restored: Option<u64> = client.call(cmd("GET").arg(&progress))?;
     match restored {
-        Some(bytes) => eprintln!("resuming after {bytes} of {} bytes", reader.len),
+        Some(bytes) => eprintln!("resuming after {bytes} of {len} bytes"),
         None => {
             ensure!(merge || is_empty(client)?, "the cluster is not empty: flush it first, or use --merge");
             client.call::<()>(cmd("SET").arg(&progress).arg(0))?;
         }
     }
-    let (mut loader, bar) = (Loader::new(client), bytes_bar(reader.len));
+    let (mut loader, bar) = (Loader::new(client), bytes_bar(len));
     while let Some(entry) = reader.entry()? {
-        bar.set_position(reader.position);
-        if reader.position > restored.unwrap_or_default() {
+        bar.set_position(reader.position());
+        if reader.position() > restored.unwrap_or_default() {
             loader.entry(entry)?;
             if loader.has_stored_all() {
-                client.call::<()>(cmd("SET").arg(&progress).arg(reader.position))?;
+                client.call::<()>(cmd("SET").arg(&progress).arg(reader.position()))?;
             }
         }
     }
@@ -77,13 +81,9 @@ pub(super) fn restore(client: &mut Client, dir: &Path, merge: bool) -> anyhow::R
 
 fn is_empty(client: &mut Client) -> anyhow::Result<bool> {
     for database in client.databases()? {
-        let mut cursor = 0;
-        loop {
-            let (next, keys) = client.scan(database, cursor)?;
-            match next {
-                _ if !keys.is_empty() => return Ok(false),
-                0 => break,
-                next => cursor = next,
+        for keys in client.scan_all(database) {
+            if !keys?.is_empty() {
+                return Ok(false);
             }
         }
     }

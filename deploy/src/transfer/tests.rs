@@ -1,5 +1,6 @@
 //! Transfers between real Redis servers, files, and Tercet's gateway over the in-memory engine.
 
+mod import;
 mod support;
 
 use std::collections::BTreeSet;
@@ -9,15 +10,16 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redis::{Value, cmd};
 use tempfile::tempdir;
+use tercet_formats::Input;
+use tercet_formats::rdb::Reader;
 use tercet_frontend::coordinator::OpError;
 
 use self::support::{Node, testdata};
 use super::backup::{Backup, backup, claim};
 use super::export::export;
-use super::import::from_file;
-use super::live;
+use super::import::{Origin, load};
+use super::live::{self, Source};
 use super::manifest::{DATA, Manifest, USERS};
-use super::rdb_reader::Reader;
 use super::restore::{progress_key, restore};
 
 #[test]
@@ -26,7 +28,8 @@ fn files_of_real_servers_are_imported() {
         [("redis-4.0", 1), ("redis-6.2", 2), ("redis-7.0", 3), ("redis-7.4", 4), ("valkey-9.1", 4)]
     {
         let mut target = Node::tercet();
-        let loaded = from_file(&mut target.client, &testdata(&format!("{name}.rdb"))).unwrap();
+        let loaded =
+            load(Origin::files(&testdata(&format!("{name}.rdb"))).unwrap(), &mut target.client).unwrap();
         assert_eq!(loaded.refused, 0, "{name}");
         assert_eq!(target.contents(), Node::tercet().filled(paragraphs).contents(), "{name}");
     }
@@ -57,13 +60,14 @@ fn json_lines_keep_bytes_scores_and_expiries() {
 }
 
 #[test]
-fn redis_loads_an_export_and_a_live_import_follows_its_changes() {
+fn redis_loads_an_export_and_an_import_follows_its_notifications_where_replication_is_forbidden() {
     let (dir, mut original, mut target) = (tempdir().unwrap(), Node::tercet().filled(3), Node::tercet());
     export(&mut original.client, &dir.path().join("dump.rdb")).unwrap();
-    let Some(mut redis) = Node::redis(dir.path()) else { return };
+    let Some(mut redis) = Node::redis(&["--dir", dir.path().to_str().unwrap()]) else { return };
     redis.run("CONFIG SET notify-keyspace-events xK");
+    redis.run("ACL SETUSER default -psync");
     let options = live::Options { follow: true, ..live::Options::default() };
-    let (mut from, mut to) = (redis.client.another(), target.client.another());
+    let (mut from, mut to) = (Source::node(redis.client.another(), None), target.client.another());
     std::thread::scope(|scope| {
         let _stop = options.stop.drop_guard_ref();
         scope.spawn(|| live::import(&mut from, &mut to, &options).unwrap());
@@ -124,10 +128,11 @@ fn an_interrupted_backup_keeps_its_moment_unless_the_snapshot_is_gone() {
 fn a_restore_resumes_and_outlasts_a_busy_cluster() {
     let (dir, mut target) = (testdata("backup-1"), Node::tercet());
     let manifest = Manifest::verify(&dir).unwrap();
-    let mut reader = Reader::open(&dir.join(DATA)).unwrap();
+    let mut input = Input::new(fs::File::open(dir.join(DATA)).unwrap());
+    let mut reader = Reader::new(&mut input, usize::MAX).unwrap();
     // The library and two keys.
     (0..3).for_each(|_| drop(reader.entry().unwrap()));
-    target.run(&format!("SET {} {}", progress_key(&manifest), reader.position));
+    target.run(&format!("SET {} {}", progress_key(&manifest), reader.position()));
     let (engine, mut client) = (target.engine.clone().unwrap(), target.client.another());
     engine.fail_with(Some(OpError::Busy));
     let restoring = std::thread::spawn(move || restore(&mut client, &dir, false).unwrap());
@@ -161,9 +166,7 @@ fn damaged_files_are_refused_and_never_panic() {
     let (file, mut random) = (tempfile::NamedTempFile::new().unwrap(), StdRng::seed_from_u64(1));
     let read = |bytes: &[u8]| {
         fs::write(&file, bytes).unwrap();
-        let mut reader = Reader::open(file.path())?;
-        while reader.entry()?.is_some() {}
-        anyhow::Ok(())
+        Origin::files(file.path())?.read(|_| Ok(()))
     };
     for name in ["redis-4.0.rdb", "redis-7.4.rdb", "valkey-9.1.rdb"] {
         for _ in 0..200 {

@@ -47,12 +47,12 @@ impl Node {
         Self { client: Client::connect(server).unwrap(), engine: Some(engine), _server: Box::new(runtime) }
     }
 
-    /// A Redis that has loaded `dump.rdb` in `dir`; `None` if it is not installed.
-    pub(super) fn redis(dir: &Path) -> Option<Self> {
+    /// A Redis with the password `p@ss`; `None` if it is not installed.
+    pub(super) fn redis(flags: &[&str]) -> Option<Self> {
         if skip_without(PROGRAM) {
             return None;
         }
-        let redis = Redis::start(&["--requirepass", "p@ss", "--dir", dir.to_str().unwrap()]).unwrap();
+        let redis = Redis::start(&[&["--requirepass", "p@ss"], flags].concat()).unwrap();
         let server = Server::parse(&format!("redis://default:p%40ss@{}", redis.address), None).unwrap();
         Some(Self { client: Client::connect(server).unwrap(), engine: None, _server: Box::new(redis) })
     }

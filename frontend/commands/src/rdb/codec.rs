@@ -34,23 +34,40 @@ const ELEMENT_BYTES: usize = 8;
 
 /// Bytes that are read from the front. A value that ends too early is damaged.
 #[derive(Clone, Copy)]
-pub(super) struct Cursor<'a>(pub &'a [u8]);
+pub(super) struct Cursor<'a> {
+    rest: &'a [u8],
+    /// How many more bytes a failed read would have needed.
+    pub missing: usize,
+}
 
 impl<'a> Cursor<'a> {
+    pub(super) fn new(bytes: &'a [u8]) -> Self {
+        Self { rest: bytes, missing: 0 }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.rest.len()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.rest.is_empty()
     }
 
     pub(super) fn take(&mut self, len: usize) -> Result<&'a [u8], RestoreError> {
-        let (taken, rest) = self.0.split_at_checked(len).ok_or(RestoreError::Format)?;
-        self.0 = rest;
+        let (taken, rest) = self.rest.split_at_checked(len).ok_or_else(|| self.lack(len))?;
+        self.rest = rest;
         Ok(taken)
     }
 
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], RestoreError> {
-        let (taken, rest) = self.0.split_first_chunk().ok_or(RestoreError::Format)?;
-        self.0 = rest;
+        let (taken, rest) = self.rest.split_first_chunk().ok_or_else(|| self.lack(N))?;
+        self.rest = rest;
         Ok(*taken)
+    }
+
+    fn lack(&mut self, len: usize) -> RestoreError {
+        self.missing = len - self.rest.len();
+        RestoreError::Format
     }
 
     pub(super) fn byte(&mut self) -> Result<u8, RestoreError> {
@@ -88,7 +105,7 @@ enum Length {
 impl<'a> Reader<'a> {
     /// `max`: how many bytes may come out.
     pub(super) fn new(bytes: &'a [u8], max: usize) -> Self {
-        Self { bytes: Cursor(bytes), left: max, max }
+        Self { bytes: Cursor::new(bytes), left: max, max }
     }
 
     /// To be called before so many bytes are kept.

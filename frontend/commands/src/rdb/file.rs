@@ -1,29 +1,27 @@
 //! The items of an RDB file. Reading and writing the file itself is up to the caller.
 //!
 //! ```text
-//! REDIS0012 ┆ item ┆ item ┆ … ┆ end ┆ CRC-64 of all before, or 0
+//! REDIS0012 ┆ item ┆ item ┆ … ┆ end ┆ CRC-64 of all before, or 0; none before version 5
 //! ```
 
 use bytes::Bytes;
 use crc::{Crc, Table};
-use tercet_common::value::{Field, Hash};
+use tercet_common::key::KEY_BYTES_MAX;
 use tercet_common::{UnixMillis, Value};
 
 use super::codec::{Reader, push_number, push_string};
 use super::functions::{self, FUNCTION};
-use super::{BEFORE_ALL, CRC_BYTES, CRC64, RestoreError, VERSION_BYTES, kind, read, write};
+use super::{CRC64, Foreign, RestoreError, VERSION_VALKEY, foreign, kind, read, unseal, write};
+use crate::parse_i64;
 
 pub static CHECKSUM: Crc<u64, Table<16>> = CRC64;
 pub const HEADER_BYTES: usize = 9;
 /// The oldest version that is written: that of Redis 5.
 pub const VERSION_MIN: u16 = write::VERSION_9;
-/// From this version on Valkey numbers new types in its own way.
-const VERSION_VALKEY: u16 = 80;
 /// Older files have no checksum.
-const VERSION_CHECKSUM: u16 = 5;
+pub const VERSION_CHECKSUM: u16 = 5;
 
-const MODULE_VALUE: u8 = 7;
-const VALKEY_EXPIRING_HASH: u8 = 22;
+const VALKEY_SLOT_IMPORT: u8 = 243;
 const SLOT_INFO: u8 = 244;
 const MODULE_AUX: u8 = 247;
 const IDLE: u8 = 248;
@@ -37,6 +35,7 @@ pub const END: u8 = 255;
 
 /// Redis skips auxiliary fields that it does not know.
 const AUX_MEDIA_TYPE: &[u8] = b"tercet-media-type";
+const AUX_STREAM_DATABASE: &[u8] = b"repl-stream-db";
 
 #[derive(Debug)]
 pub enum Item {
@@ -45,12 +44,14 @@ pub enum Item {
     /// The next key expires.
     Expiry(UnixMillis),
     Key(Bytes, Value),
-    /// A key whose value only a Redis module can read.
-    ModuleKey(Bytes),
+    /// A key whose value was skipped.
+    ForeignKey(Bytes, Foreign),
     /// The source text of a function library.
     Library(Bytes),
     /// A record of the `Content-Type` of a value, which only Tercet writes.
     MediaType(Bytes),
+    /// The database that is selected where replication goes on after this file.
+    StreamDatabase(u64),
     /// Statistics and the like, which say nothing about the data.
     Hint,
     End,
@@ -60,7 +61,10 @@ pub enum Item {
 pub enum FileError {
     #[error("it has the RDB type {0}, which Tercet does not know")]
     UnknownType(u8),
-    /// Input that ends too early is [`RestoreError::Format`], too.
+    #[error("it ends at least {missing} bytes too early")]
+    Short { missing: usize },
+    #[error(transparent)]
+    Foreign(#[from] Foreign),
     #[error(transparent)]
     Value(#[from] RestoreError),
 }
@@ -72,91 +76,75 @@ pub fn header(version: u16) -> String {
 /// The version in a header. A newer version than we know is fine as long as its items are known.
 pub fn version(header: &[u8; HEADER_BYTES]) -> Option<u16> {
     let digits = header.strip_prefix(b"REDIS").or_else(|| header.strip_prefix(b"VALKEY"))?;
-    str::from_utf8(digits).ok()?.parse().ok().filter(|version| *version >= VERSION_CHECKSUM)
+    str::from_utf8(digits).ok()?.parse().ok().filter(|version| *version > 0)
 }
 
 /// The item at the start of `bytes`, and its length. Unpacked it takes at most `bytes_max`.
 pub fn read_item(bytes: &[u8], version: u16, bytes_max: usize) -> Result<(Item, usize), FileError> {
     let mut input = Reader::new(bytes, bytes_max);
-    let item = match input.bytes.byte()? {
+    match (item(&mut input, version), input.bytes.missing) {
+        (Ok(item), _) => Ok((item, bytes.len() - input.bytes.len())),
+        (Err(error), 0) => Err(error),
+        (Err(_), missing) => Err(FileError::Short { missing }),
+    }
+}
+
+/// The name of the key at the start of `bytes`, whatever its value is like.
+pub fn key_of_item(bytes: &[u8]) -> Option<Bytes> {
+    let (_, rest) = bytes.split_first().filter(|(kind, _)| **kind < kind::KEY_METADATA)?;
+    Reader::new(rest, KEY_BYTES_MAX).string().ok()
+}
+
+fn item(input: &mut Reader<'_>, version: u16) -> Result<Item, FileError> {
+    Ok(match input.bytes.byte()? {
         END => Item::End,
         SELECT => Item::Select(input.number()?),
         EXPIRY_SECONDS => Item::Expiry(UnixMillis(input.bytes.integer::<4>()? * 1000)),
         EXPIRY_MILLIS => Item::Expiry(UnixMillis(input.bytes.integer::<8>()?)),
         FUNCTION => Item::Library(input.string()?),
-        IDLE => skip_numbers(&mut input, 1)?,
-        RESIZE => skip_numbers(&mut input, 2)?,
-        SLOT_INFO => skip_numbers(&mut input, 3)?,
+        IDLE => skip_numbers(input, 1)?,
+        RESIZE => skip_numbers(input, 2)?,
+        SLOT_INFO => skip_numbers(input, 3)?,
         FREQUENCY => input.bytes.byte().map(|_| Item::Hint)?,
-        AUX => match (input.blob()?, input.string()?) {
-            (name, record) if *name == *AUX_MEDIA_TYPE => Item::MediaType(record),
-            _ => Item::Hint,
-        },
-        MODULE_AUX => skip_module_data(&mut input).map(|()| Item::Hint)?,
-        MODULE_VALUE => {
-            let key = input.string()?;
-            skip_module_data(&mut input)?;
-            Item::ModuleKey(key)
+        AUX => auxiliary(&input.blob()?, input.string()?),
+        MODULE_AUX => {
+            let _module = input.number()?;
+            foreign::skip_module_fields(input).map(|()| Item::Hint)?
         }
+        VALKEY_SLOT_IMPORT if version >= VERSION_VALKEY => {
+            let (_job, ranges) = (input.blob()?, input.number()?);
+            skip_numbers(input, ranges.saturating_mul(2))?
+        }
+        kind::KEY_METADATA => foreign::skip_key_metadata(input).map(|()| Item::Hint)?,
         kind => {
-            let read = value_reader(kind, version)?;
-            Item::Key(input.string()?, read(kind, &mut input)?)
+            read::check_kind(kind, version)?;
+            let key = input.string()?;
+            match read::value(kind, version, input)? {
+                Ok(value) => Item::Key(key, value),
+                Err(foreign) => Item::ForeignKey(key, foreign),
+            }
         }
-    };
-    Ok((item, bytes.len() - input.bytes.0.len()))
+    })
+}
+
+fn auxiliary(name: &[u8], value: Bytes) -> Item {
+    match name {
+        AUX_MEDIA_TYPE => Item::MediaType(value),
+        AUX_STREAM_DATABASE => parse_i64(&value)
+            .and_then(|number| number.try_into().ok())
+            .map_or(Item::Hint, Item::StreamDatabase),
+        _ => Item::Hint,
+    }
+}
+
+fn skip_numbers(input: &mut Reader<'_>, count: u64) -> Result<Item, RestoreError> {
+    (0..count).try_for_each(|_| input.number().map(drop)).map(|()| Item::Hint)
 }
 
 /// The value in a reply to DUMP. Unlike RESTORE this takes every version, as [`version`] does.
 pub fn read_dump(payload: &[u8], bytes_max: usize) -> Result<Value, FileError> {
-    let (checked, crc) = payload.split_last_chunk::<CRC_BYTES>().ok_or(RestoreError::Envelope)?;
-    let (body, version) = checked.split_last_chunk::<VERSION_BYTES>().ok_or(RestoreError::Envelope)?;
-    if CHECKSUM.checksum(checked) != u64::from_le_bytes(*crc) {
-        return Err(RestoreError::Envelope.into());
-    }
-    let mut input = Reader::new(body, bytes_max);
-    let kind = input.bytes.byte()?;
-    let value = value_reader(kind, u16::from_le_bytes(*version))?(kind, &mut input)?;
-    if input.bytes.is_empty() { Ok(value) } else { Err(RestoreError::Format.into()) }
-}
-
-type ReadValue = fn(u8, &mut Reader<'_>) -> Result<Value, RestoreError>;
-
-fn value_reader(kind: u8, version: u16) -> Result<ReadValue, FileError> {
-    match (kind, version >= VERSION_VALKEY) {
-        (kind::STRING..=kind::ZSET_2 | kind::HASH_ZIPMAP..=kind::STREAM_3, _)
-        | (kind::HASH_METADATA | kind::HASH_LISTPACK_EX, false) => Ok(read::value),
-        (VALKEY_EXPIRING_HASH, true) => Ok(valkey_expiring_hash),
-        _ => Err(FileError::UnknownType(kind)),
-    }
-}
-
-/// Name, value and expiry of each field; the expiry is negative if there is none.
-fn valkey_expiring_hash(_: u8, input: &mut Reader<'_>) -> Result<Value, RestoreError> {
-    let mut hash = Hash::default();
-    for _ in 0..input.number()? {
-        let (name, value, at) = (input.element()?, input.element()?, input.bytes.integer::<8>()?);
-        hash.insert(name, Field { value, expires_at: (at >= 0).then_some(UnixMillis(at)) }, BEFORE_ALL);
-    }
-    Ok(Value::Hash(hash))
-}
-
-fn skip_numbers(input: &mut Reader<'_>, count: usize) -> Result<Item, RestoreError> {
-    (0..count).try_for_each(|_| input.number().map(drop)).map(|()| Item::Hint)
-}
-
-/// The module's id, then tagged fields: integers (1, 2), floats (3, 4), strings (5), the end (0).
-fn skip_module_data(input: &mut Reader<'_>) -> Result<(), RestoreError> {
-    input.number()?;
-    loop {
-        match input.number()? {
-            0 => return Ok(()),
-            1 | 2 => _ = input.number()?,
-            3 => _ = input.bytes.take(size_of::<f32>())?,
-            4 => _ = input.bytes.take(size_of::<f64>())?,
-            5 => _ = input.blob()?,
-            _ => return Err(RestoreError::Format),
-        }
-    }
+    let (body, version) = unseal(payload)?;
+    read::payload(body, version, bytes_max)
 }
 
 pub fn push_media_type(out: &mut Vec<u8>, record: &[u8]) {

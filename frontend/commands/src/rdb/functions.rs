@@ -26,7 +26,7 @@ pub fn dump_functions<'a>(texts: impl IntoIterator<Item = &'a Bytes>) -> Bytes {
 /// Redis's text with its prefix.
 pub fn restore_functions(payload: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, String> {
     let in_words = |error: RestoreError| format!("ERR {error}");
-    let mut input = Reader::new(open(payload).map_err(in_words)?, bytes_max);
+    let mut input = Reader::new(open(payload).map_err(in_words)?.0, bytes_max);
     let mut texts = Vec::new();
     while !input.bytes.is_empty() {
         match input.bytes.byte().map_err(in_words)? {

@@ -12,9 +12,9 @@ use super::codec::{Cursor, decimal};
 pub(super) fn members(
     packed: &[u8],
 ) -> Result<impl Iterator<Item = Result<Bytes, RestoreError>>, RestoreError> {
-    let mut rest = Cursor(packed);
+    let mut rest = Cursor::new(packed);
     let (width, count) = (u32::from_le_bytes(rest.array()?), u32::from_le_bytes(rest.array()?));
-    let is_whole = rest.0.len() as u64 == u64::from(width) * u64::from(count);
+    let is_whole = rest.len() as u64 == u64::from(width) * u64::from(count);
     let integer = match width {
         2 => Cursor::integer::<2>,
         4 => Cursor::integer::<4>,

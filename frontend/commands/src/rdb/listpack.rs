@@ -24,7 +24,7 @@ const HEADER_BYTES: usize = 6;
 pub(super) fn items(
     packed: &[u8],
 ) -> Result<impl Iterator<Item = Result<Bytes, RestoreError>>, RestoreError> {
-    let mut rest = Cursor(packed);
+    let mut rest = Cursor::new(packed);
     let len = u32::from_le_bytes(rest.array()?);
     let _count: [u8; 2] = rest.array()?;
     if len as usize != packed.len() {
@@ -35,7 +35,7 @@ pub(super) fn items(
 
 /// `None` at the end.
 fn item(rest: &mut Cursor<'_>) -> Result<Option<Bytes>, RestoreError> {
-    let before = rest.0.len();
+    let before = rest.len();
     let head = rest.byte()?;
     let len = match head {
         END if rest.is_empty() => return Ok(None),
@@ -57,7 +57,7 @@ fn item(rest: &mut Cursor<'_>) -> Result<Option<Bytes>, RestoreError> {
             _ => return Err(RestoreError::Format),
         }),
     };
-    rest.take(trailer_width(before - rest.0.len()))?;
+    rest.take(trailer_width(before - rest.len()))?;
     Ok(Some(item))
 }
 

@@ -27,7 +27,7 @@ impl<'a> Block<'a> {
 
     pub(super) fn unpack(&self) -> Result<Vec<u8>, RestoreError> {
         let mut out = Vec::with_capacity(self.len);
-        let mut input = Cursor(self.packed);
+        let mut input = Cursor::new(self.packed);
         while !input.is_empty() {
             let control = usize::from(input.byte()?);
             if control < 0b10_0000 {

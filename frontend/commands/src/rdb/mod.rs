@@ -8,12 +8,13 @@
 //! └──────┴────────────────┴───────────────┴────────────────┘
 //! ```
 //!
-//! Redis has had many ways to write each type of value. All that Redis 4 to 7.4 write are read
-//! ([`read`]); the plainest is written ([`write`]), which the most versions read. The format is
-//! described in "RDB file format" (rdb.fnordig.de) and by Redis's `rdb.h`.
+//! Redis has had many ways to write each type of value. All that Redis up to 8.8 and Valkey up
+//! to 9.1 write are read ([`read`]); the plainest is written ([`write`]), which the most versions
+//! read. The format is described in "RDB file format" (rdb.fnordig.de) and by Redis's `rdb.h`.
 
 mod codec;
 pub mod file;
+mod foreign;
 mod functions;
 mod intset;
 mod kind;
@@ -29,14 +30,17 @@ use bytes::Bytes;
 use crc::{CRC_64_REDIS, Crc, Table};
 use tercet_common::{UnixMillis, Value};
 
-use self::codec::Reader;
+use self::file::FileError;
+pub use self::foreign::Foreign;
 pub use self::functions::{dump_functions, restore_functions};
 use super::Limits;
 
 const CRC64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
-/// Read: Redis 7.4.
-const VERSION_MAX: u16 = 12;
+/// The newest that RESTORE takes: Redis 8.8.
+const VERSION_MAX: u16 = 14;
+/// That of Valkey 9. From here on Valkey numbers new types in its own way.
+const VERSION_VALKEY: u16 = 80;
 const VERSION_BYTES: usize = 2;
 const CRC_BYTES: usize = 8;
 
@@ -71,23 +75,28 @@ fn seal(mut payload: Vec<u8>, version: u16) -> Bytes {
 
 /// The value in such a payload, from whatever server.
 pub fn restore(payload: &[u8], limits: &Limits) -> Result<Value, RestoreError> {
-    let mut input = Reader::new(open(payload)?, limits.value_bytes_max);
-    let kind = input.bytes.byte()?;
-    let value = read::value(kind, &mut input)?;
-    // Redis has no empty collections.
-    if input.bytes.is_empty() && !value.is_gone(BEFORE_ALL) { Ok(value) } else { Err(RestoreError::Format) }
+    let (body, version) = open(payload)?;
+    match read::payload(body, version, limits.value_bytes_max) {
+        // Redis has no empty collections.
+        Ok(value) if !value.is_gone(BEFORE_ALL) => Ok(value),
+        Err(FileError::Value(error)) => Err(error),
+        _ => Err(RestoreError::Format),
+    }
 }
 
-/// The payload without its envelope, once that is found to be in order.
-fn open(payload: &[u8]) -> Result<&[u8], RestoreError> {
+/// What [`unseal`] gives, if RESTORE takes that version.
+fn open(payload: &[u8]) -> Result<(&[u8], u16), RestoreError> {
+    let (body, version) = unseal(payload)?;
+    let is_known = version <= VERSION_MAX || version == VERSION_VALKEY;
+    if is_known { Ok((body, version)) } else { Err(RestoreError::Envelope) }
+}
+
+/// The payload without its envelope, and its version.
+fn unseal(payload: &[u8]) -> Result<(&[u8], u16), RestoreError> {
     let (checked, crc) = payload.split_last_chunk::<CRC_BYTES>().ok_or(RestoreError::Envelope)?;
     let (body, version) = checked.split_last_chunk::<VERSION_BYTES>().ok_or(RestoreError::Envelope)?;
-    let is_known = u16::from_le_bytes(*version) <= VERSION_MAX;
-    if is_known && CRC64.checksum(checked) == u64::from_le_bytes(*crc) {
-        Ok(body)
-    } else {
-        Err(RestoreError::Envelope)
-    }
+    let is_intact = CRC64.checksum(checked) == u64::from_le_bytes(*crc);
+    if is_intact { Ok((body, u16::from_le_bytes(*version))) } else { Err(RestoreError::Envelope) }
 }
 
 #[cfg(test)]

@@ -1,11 +1,13 @@
-//! Values in all forms in which Redis 4 to 7.4 write them.
+//! Values in all forms in which Redis and Valkey write them.
 
 use bytes::Bytes;
 use tercet_common::value::{Field, Hash, List, Score, Set, SortedSet};
 use tercet_common::{UnixMillis, Value};
 
 use super::codec::Reader;
-use super::{BEFORE_ALL, RestoreError, intset, kind, listpack, stream, ziplist, zipmap};
+use super::file::FileError;
+use super::foreign::{self, Foreign};
+use super::{BEFORE_ALL, RestoreError, VERSION_VALKEY, intset, kind, listpack, stream, ziplist, zipmap};
 use crate::{double, parse_i64};
 
 /// How an item of [`kind::LIST_QUICKLIST_2`] is written: on its own, or many in a listpack.
@@ -17,9 +19,32 @@ const SCORE_NAN: u8 = 253;
 const SCORE_INFINITE: u8 = 254;
 const SCORE_MINUS_INFINITE: u8 = 255;
 
-/// What follows the type.
-pub(super) fn value(kind: u8, input: &mut Reader<'_>) -> Result<Value, RestoreError> {
-    Ok(match kind {
+/// The value in a DUMP payload without its envelope.
+pub(super) fn payload(body: &[u8], version: u16, bytes_max: usize) -> Result<Value, FileError> {
+    let mut input = Reader::new(body, bytes_max);
+    let mut kind = input.bytes.byte()?;
+    if kind == kind::KEY_METADATA && version < VERSION_VALKEY {
+        foreign::skip_key_metadata(&mut input)?;
+        kind = input.bytes.byte()?;
+    }
+    check_kind(kind, version)?;
+    let value = value(kind, version, &mut input)??;
+    if input.bytes.is_empty() { Ok(value) } else { Err(RestoreError::Format.into()) }
+}
+
+pub(super) fn check_kind(kind: u8, version: u16) -> Result<(), FileError> {
+    let last = if version >= VERSION_VALKEY { kind::VALKEY_HASH_2 } else { kind::ARRAY };
+    let is_known = kind <= kind::ZSET_2 || kind == kind::MODULE || (kind::HASH_ZIPMAP..=last).contains(&kind);
+    if is_known { Ok(()) } else { Err(FileError::UnknownType(kind)) }
+}
+
+/// What follows the type. A value of a type that Tercet does not have is skipped.
+pub(super) fn value(
+    kind: u8,
+    version: u16,
+    input: &mut Reader<'_>,
+) -> Result<Result<Value, Foreign>, RestoreError> {
+    Ok(Ok(match kind {
         kind::STRING => Value::String(input.string()?),
         kind::LIST | kind::LIST_ZIPLIST | kind::LIST_QUICKLIST | kind::LIST_QUICKLIST_2 => {
             Value::List(list(items(kind, input)?))
@@ -30,11 +55,28 @@ pub(super) fn value(kind: u8, input: &mut Reader<'_>) -> Result<Value, RestoreEr
         kind::HASH | kind::HASH_ZIPMAP | kind::HASH_ZIPLIST | kind::HASH_LISTPACK => {
             Value::Hash(hash(items(kind, input)?)?)
         }
-        kind::HASH_METADATA => Value::Hash(plain_expiring_hash(input)?),
-        kind::HASH_LISTPACK_EX => Value::Hash(expiring_hash(input)?),
-        kind::STREAM | kind::STREAM_2 | kind::STREAM_3 => Value::Stream(stream::read(kind, input)?.into()),
+        kind::VALKEY_HASH_2 if version >= VERSION_VALKEY => Value::Hash(valkey_expiring_hash(input)?),
+        kind::HASH_METADATA => Value::Hash(plain_expiring_hash(input.bytes.integer::<8>()?, input)?),
+        kind::HASH_METADATA_RC => Value::Hash(plain_expiring_hash(1, input)?),
+        kind::HASH_LISTPACK_EX => {
+            let _earliest = input.bytes.integer::<8>()?;
+            Value::Hash(expiring_hash(input)?)
+        }
+        kind::HASH_LISTPACK_EX_RC => Value::Hash(expiring_hash(input)?),
+        kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5 => {
+            Value::Stream(stream::read(kind, input)?.into())
+        }
+        kind::MODULE => return module_value(input),
+        kind::ARRAY => return foreign::skip_array(input).map(|()| Err(Foreign::Array)),
         _ => return Err(RestoreError::Format),
-    })
+    }))
+}
+
+/// The id of the module's type, then its fields.
+fn module_value(input: &mut Reader<'_>) -> Result<Result<Value, Foreign>, RestoreError> {
+    let name = foreign::module_type_name(input.number()?);
+    foreign::skip_module_fields(input)?;
+    Ok(Err(Foreign::Module(name)))
 }
 
 /// What a collection is made of: items, members, or names with their data in turn.
@@ -147,11 +189,9 @@ fn hash(items: Vec<Bytes>) -> Result<Hash, RestoreError> {
     Ok(hash)
 }
 
-/// The earliest expiry comes first; a field has the distance to it plus one, or 0 if it does not
-/// expire.
-fn plain_expiring_hash(input: &mut Reader<'_>) -> Result<Hash, RestoreError> {
+/// A field has its distance to the earliest expiry plus one, or 0 if it does not expire.
+fn plain_expiring_hash(earliest: i64, input: &mut Reader<'_>) -> Result<Hash, RestoreError> {
     let mut hash = Hash::default();
-    let earliest = input.bytes.integer::<8>()?;
     for _ in 0..input.number()? {
         let expires_at = match input.number()?.checked_sub(1) {
             None => None,
@@ -166,17 +206,29 @@ fn plain_expiring_hash(input: &mut Reader<'_>) -> Result<Hash, RestoreError> {
     Ok(hash)
 }
 
-/// A listpack of names, values and expiries, these 0 for fields that do not expire. The earliest
-/// expiry comes first.
+/// A listpack of names, values and expiries, these 0 for fields that do not expire.
 fn expiring_hash(input: &mut Reader<'_>) -> Result<Hash, RestoreError> {
     let mut hash = Hash::default();
-    let _earliest = input.bytes.integer::<8>()?;
     for [name, value, expires_at] in grouped(&packed(kind::HASH_LISTPACK_EX, input)?)? {
         let expires_at = match parse_i64(expires_at).ok_or(RestoreError::Format)? {
             0 => None,
             at => Some(UnixMillis(at)),
         };
         once(hash.insert(name.clone(), Field { value: value.clone(), expires_at }, BEFORE_ALL))?;
+    }
+    Ok(hash)
+}
+
+/// Name, value and expiry of each field; the expiry is negative if there is none.
+fn valkey_expiring_hash(input: &mut Reader<'_>) -> Result<Hash, RestoreError> {
+    let mut hash = Hash::default();
+    for _ in 0..input.number()? {
+        let (name, value, at) = (input.element()?, input.element()?, input.bytes.integer::<8>()?);
+        once(hash.insert(
+            name,
+            Field { value, expires_at: (at >= 0).then_some(UnixMillis(at)) },
+            BEFORE_ALL,
+        ))?;
     }
     Ok(hash)
 }

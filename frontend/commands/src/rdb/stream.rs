@@ -27,7 +27,7 @@ const UNKNOWN: u64 = u64::MAX;
 pub(super) fn read(kind: u8, input: &mut Reader<'_>) -> Result<Stream, RestoreError> {
     let mut stream = Stream::default();
     for _ in 0..input.number()? {
-        let id = Cursor(&input.blob()?).array().map(id_from_bytes)?;
+        let id = Cursor::new(&input.blob()?).array().map(id_from_bytes)?;
         let packed = input.blob()?;
         let items = input.elements(listpack::items(&packed)?)?;
         read_entries(&mut stream, id, items, input)?;
@@ -44,7 +44,24 @@ pub(super) fn read(kind: u8, input: &mut Reader<'_>) -> Result<Stream, RestoreEr
     for _ in 0..input.number()? {
         read_group(&mut stream, kind, input)?;
     }
+    if kind >= kind::STREAM_4 {
+        skip_producers(input)?;
+    }
     Ok(stream)
+}
+
+/// What idempotent XADD remembers: for how long and how many ids, then each producer with its ids
+/// and the entries that these added, then the numbers of added and of duplicate entries.
+fn skip_producers(input: &mut Reader<'_>) -> Result<(), RestoreError> {
+    let (_seconds, _ids_max) = (input.number()?, input.number()?);
+    for _ in 0..input.number()? {
+        let _producer = input.element()?;
+        for _ in 0..input.number()? {
+            let (_idempotent_id, _entry) = (input.element()?, read_id(input)?);
+        }
+    }
+    let (_added, _duplicates) = (input.number()?, input.number()?);
+    Ok(())
 }
 
 fn read_entries(
@@ -115,7 +132,7 @@ fn read_group(stream: &mut Stream, kind: u8, input: &mut Reader<'_>) -> Result<(
     for _ in 0..input.number()? {
         let name = input.element()?;
         let seen_at = UnixMillis(input.bytes.integer::<8>()?);
-        let active_at = if kind == kind::STREAM_3 { input.bytes.integer::<8>()? } else { seen_at.0 };
+        let active_at = if kind >= kind::STREAM_3 { input.bytes.integer::<8>()? } else { seen_at.0 };
         if stream.consumer(group, &name).is_some() {
             return Err(RestoreError::Format);
         }
@@ -130,7 +147,22 @@ fn read_group(stream: &mut Stream, kind: u8, input: &mut Reader<'_>) -> Result<(
             stream.hold(Pending { group, id, consumer: number, delivered_at, deliveries });
         }
     }
+    if kind >= kind::STREAM_5 {
+        for _ in 0..input.number()? {
+            let id = input.bytes.array().map(id_from_bytes)?;
+            let (delivered_at, deliveries) = deliveries.remove(&id).ok_or(RestoreError::Format)?;
+            hold_released(stream, group, id, delivered_at, deliveries);
+        }
+    }
     if deliveries.is_empty() { Ok(()) } else { Err(RestoreError::Format) }
+}
+
+/// An entry that XNACK has released stays pending, with the consumer whose name is empty. That is
+/// how Redis's XPENDING shows it, and any consumer can claim it.
+fn hold_released(stream: &mut Stream, group: u64, id: StreamId, delivered_at: UnixMillis, deliveries: u64) {
+    let known = stream.consumer(group, b"");
+    let consumer = known.unwrap_or_else(|| stream.see_consumer(group, &Bytes::new(), delivered_at)).number;
+    stream.hold(Pending { group, id, consumer, delivered_at, deliveries });
 }
 
 fn id_from_bytes(bytes: [u8; 16]) -> StreamId {

@@ -160,6 +160,53 @@ fn consumers_of_redis_7_2_know_when_they_got_something() {
     assert_eq!(restored(&body, MAX), Ok(Value::Stream(stream.into())));
 }
 
+#[test]
+fn a_stream_of_redis_8_8_keeps_the_entries_that_were_released() {
+    // Two entries were read by `c`, XNACK released 2-1, and a producer added a third.
+    let payload = b"\x1b\x01\x10\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x0199\x00\x00\x00\x14\x00\
+        \x03\x01\x00\x01\x01\x01\x81a\x02\x00\x01\x02\x01\x00\x01\x00\x01\x01\x01\x04\x01\x02\x01\x01\x01\x00\x01\x02\x01\
+        \x04\x01\x02\x01\xf4J\x96\x18\xaf\xa2\x01\x00\x00\x09\xdf\xff\x02\x03\x01\x04\x01\xff\x03\x81\x00\x00\x01\xa2\xaf\
+        \x18\x96K\x00\x01\x01\x00\x00\x03\x01\x01g\x02\x01\x02\x02\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\
+        \x00\x01K\x96\x18\xaf\xa2\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\
+        \x00\x00\x00\x00\x00\x00\x01\x01\x01cK\x96\x18\xaf\xa2\x01\x00\x00K\x96\x18\xaf\xa2\x01\x00\x00\x01\x00\x00\x00\x00\
+        \x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01\x01\x00\x00\x00\x00\x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\
+        \x01@d@d\x01\x01p\x01\x01i\x81\x00\x00\x01\xa2\xaf\x18\x96K\x00\x01\x00\x0e\x00UcaJ_\x8d\x06\xea";
+    let Ok(Value::Stream(stream)) = restore(payload, &Limits::default()) else { panic!("no stream") };
+    let pending = stream.pending_from(stream.group(b"g").unwrap().number, StreamId::MIN);
+    let holder = |pending: &Pending| stream.holder(pending).map(|consumer| consumer.name).unwrap_or_default();
+    let pending =
+        Vec::from_iter(pending.map(|pending| (pending.id.ms, holder(&pending), pending.deliveries)));
+    assert_eq!((stream.len(), pending), (3, vec![(1, "c".into(), 1), (2, "".into(), 1)]));
+}
+
+#[test]
+fn type_22_is_read_by_the_version_of_its_payload() {
+    let at = 4_002_444_800_000_i64;
+    let mut hash = Hash::default();
+    insert(&mut hash, "f", Some(UnixMillis(at)));
+    insert(&mut hash, "g", None);
+    let of_valkey = [&b"\x16\x02\x01f\x01v"[..], &at.to_le_bytes(), b"\x01g\x01v", &[0xff; 8]].concat();
+    let of_redis = [&b"\x16\x02\x81"[..], &at.to_be_bytes(), b"\x01f\x01v\x00\x01g\x01v"].concat();
+    for payload in [sealed(&of_valkey, 80), sealed(&of_redis, 12)] {
+        assert_eq!(restore(&payload, &Limits::default()), Ok(Value::Hash(hash.clone())));
+    }
+}
+
+#[test]
+fn what_modules_attach_to_a_key_is_dropped() {
+    assert_eq!(restored(b"\xf3\x01name\x02\x05\x05\x02xy\x00\x00\x01v", MAX), Ok(Value::String("v".into())));
+}
+
+#[test]
+fn values_of_types_that_tercet_lacks_are_named() {
+    let array = b"\x1c\x03\x01\x02\x00\x03\x01a\x01\x01\x0c\0\0\0\0\0\0\0\x02\x02\0\0\0\0\0\0\xf8?";
+    let vectors = b"\x07\x81\xbd\xe7-\xa2\xbb\x1e\xb4\x00\x02\x01\x05\x01e\x00";
+    for (body, foreign) in [(&array[..], Foreign::Array), (vectors, Foreign::Module("vectorset".into()))] {
+        assert_eq!(file::read_dump(&sealed(body, 14), MAX), Err(foreign.into()));
+        assert_eq!(restored(body, MAX), Err(RestoreError::Format));
+    }
+}
+
 fn insert(hash: &mut Hash, name: &'static str, expires_at: Option<UnixMillis>) {
     hash.insert(Bytes::from(name), Field { value: Bytes::from("v"), expires_at }, BEFORE_ALL);
 }

@@ -23,7 +23,7 @@ const LONG_LENGTH: u8 = 0xfe;
 pub(super) fn items(
     packed: &[u8],
 ) -> Result<impl Iterator<Item = Result<Bytes, RestoreError>>, RestoreError> {
-    let mut rest = Cursor(packed);
+    let mut rest = Cursor::new(packed);
     let [len, _last]: [u32; 2] = [u32::from_le_bytes(rest.array()?), u32::from_le_bytes(rest.array()?)];
     let _count: [u8; 2] = rest.array()?;
     if len as usize != packed.len() {

@@ -18,7 +18,7 @@ const LONG_LENGTH: u8 = 0xfe;
 pub(super) fn items(
     packed: &[u8],
 ) -> Result<impl Iterator<Item = Result<Bytes, RestoreError>>, RestoreError> {
-    let mut rest = Cursor(packed);
+    let mut rest = Cursor::new(packed);
     rest.byte()?;
     let mut is_value = false;
     Ok(std::iter::from_fn(move || {

@@ -4,6 +4,7 @@ mod codec;
 mod commands;
 mod connection;
 mod glob;
+mod import;
 mod lua;
 mod pages;
 mod payload;
@@ -17,10 +18,13 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("codec", |input| keep(codec::fuzz, input)),
     ("commands", commands::fuzz),
     ("connection", connection::fuzz),
+    ("file", |input| keep(import::file, input)),
     ("glob", |input| keep(glob::fuzz, input)),
     ("lua", |input| keep(lua::fuzz, input)),
+    ("manifest", |input| keep(import::manifest, input)),
     ("pages", |input| keep(pages::fuzz, input)),
     ("payload", |input| keep(payload::fuzz, input)),
+    ("replication", |input| keep(import::replication, input)),
     ("rest", rest::fuzz),
     ("scanner", |input| keep(scanner::fuzz, input)),
     ("wire", |input| keep(wire::fuzz, input)),

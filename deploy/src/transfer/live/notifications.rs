@@ -1,12 +1,12 @@
 //! Collects the keys that change on a server, from its keyspace notifications.
 
-use std::collections::BTreeSet;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use anyhow::Context;
 use redis::{FromRedisValue, cmd};
 
+use super::changes::{Change, Changes};
 use crate::client::{Client, Connection, Refusal};
 
 const SETTING: &str = "notify-keyspace-events";
@@ -16,18 +16,15 @@ const CHANNEL_PREFIX: &str = "__keyevent@";
 /// Redis disconnects a subscriber that falls behind, so a thread reads this often.
 const READ_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Databases and names.
-type Keys = BTreeSet<(u64, Vec<u8>)>;
-
-pub(super) struct Changes {
+pub(super) struct Notifications {
     ask: mpsc::Sender<()>,
-    answers: mpsc::Receiver<anyhow::Result<Keys>>,
+    answers: mpsc::Receiver<anyhow::Result<Changes>>,
     source: Client,
     /// The value to put the setting back to, if it was changed.
     original: Option<String>,
 }
 
-impl Changes {
+impl Notifications {
     pub(super) fn watch(source: &mut Client, database: Option<u64>) -> anyhow::Result<Self> {
         let mut subscriber = source.dial()?;
         let database = database.map_or("*".to_owned(), |number| number.to_string());
@@ -41,13 +38,13 @@ impl Changes {
         })?;
         let ((ask, asked), (answer, answers)) = (mpsc::channel(), mpsc::channel());
         std::thread::spawn(move || {
-            let mut keys = Keys::new();
+            let mut changes = Changes::default();
             loop {
                 let request = asked.recv_timeout(READ_INTERVAL);
-                match (request, read_pending(&mut subscriber, &mut keys)) {
+                match (request, read_pending(&mut subscriber, &mut changes)) {
                     (Err(RecvTimeoutError::Disconnected), _) => return,
                     (_, Err(error)) => return drop(answer.send(Err(error))),
-                    (Ok(()), _) => drop(answer.send(Ok(std::mem::take(&mut keys)))),
+                    (Ok(()), _) => drop(answer.send(Ok(std::mem::take(&mut changes)))),
                     (Err(RecvTimeoutError::Timeout), _) => {}
                 }
             }
@@ -56,14 +53,14 @@ impl Changes {
     }
 
     /// The keys that changed between the last call and this one.
-    pub(super) fn take(&self) -> anyhow::Result<Keys> {
+    pub(super) fn take(&self) -> anyhow::Result<Changes> {
         // If the thread has ended, its error is waiting.
         let _ = self.ask.send(());
         self.answers.recv()?.context("the source's notifications were cut off, so changes were missed")
     }
 }
 
-impl Drop for Changes {
+impl Drop for Notifications {
     fn drop(&mut self) {
         if let Some(original) = &self.original
             && let Err(error) = set(&mut self.source, original)
@@ -87,12 +84,14 @@ fn set(source: &mut Client, flags: &str) -> anyhow::Result<()> {
 }
 
 /// Reads all notifications that were sent so far: they arrive before the reply to a PING.
-fn read_pending(subscriber: &mut Connection, keys: &mut Keys) -> anyhow::Result<()> {
+fn read_pending(subscriber: &mut Connection, changes: &mut Changes) -> anyhow::Result<()> {
     subscriber.send([cmd("PING").get_packed_command()])?;
     loop {
         let words = Vec::<Vec<u8>>::from_redis_value(subscriber.reply()??)?;
         let Ok([_, _, channel, key]) = <[_; 4]>::try_from(words) else { return Ok(()) };
-        keys.extend(database_of(&channel).map(|database| (database, key)));
+        if let Some(database) = database_of(&channel) {
+            changes.keys.insert((database, key.into()), Change::Unknown);
+        }
     }
 }
 

@@ -1,0 +1,218 @@
+//! Runs the commands of an AOF in memory, with the functions that the frontend uses.
+//!
+//! They cannot be sent to the cluster. There a key would expire half way through its history
+//! (`SET k 1 PXAT yesterday`, `PERSIST k`), a flush would delete keys that are not the file's, and
+//! a command whose reply is lost could not be repeated.
+//!
+//! A key that an unknown command has written is *skipped*: we keep the reason instead of a value.
+//! So is every key that is computed from it, until it is deleted or overwritten.
+
+use std::collections::{BTreeMap, HashMap};
+
+use anyhow::{Context, anyhow, bail};
+use bytes::Bytes;
+use tercet_commands::rdb::restore_functions;
+use tercet_commands::{self as commands, Access, Call, Change, Command, CommandError, Random, Slot, View};
+use tercet_common::{Database, Key, UnixMillis, Value};
+
+use crate::command::is;
+use crate::effect::{Effect, failure, limits};
+use crate::{Entry, Record};
+
+/// The time at which commands run. Nothing has expired by then: Redis logs each expiry as a deletion.
+const FROZEN: UnixMillis = UnixMillis(0);
+
+/// A value, or why the key is skipped.
+type Held = Result<commands::Entry, String>;
+
+pub(crate) struct Replay {
+    databases: BTreeMap<u64, HashMap<Bytes, Held>>,
+    /// Source texts by the name of the library.
+    libraries: BTreeMap<Vec<u8>, Bytes>,
+    selected: u64,
+    random: Random,
+    /// The time for commands that depend on it, such as EXPIRE.
+    now: UnixMillis,
+    value_bytes_max: usize,
+}
+
+impl Replay {
+    pub(crate) fn new(now: UnixMillis, value_bytes_max: usize) -> Self {
+        let (databases, libraries) = Default::default();
+        Self { databases, libraries, selected: 0, random: Random::new(1), now, value_bytes_max }
+    }
+
+    /// Takes an entry of the file's base.
+    pub(crate) fn insert(&mut self, entry: Entry) {
+        match entry {
+            Entry::Record(record) => {
+                let Record { database, key, value, expires_at } = *record;
+                self.keys(database).insert(key, Ok(commands::Entry { value, expires_at }));
+            }
+            Entry::Skipped { database, key, reason } => drop(self.keys(database).insert(key, Err(reason))),
+            Entry::Library(text) => self.add_library(text),
+            Entry::MediaType(_) => {}
+        }
+    }
+
+    /// Every file starts in database 0.
+    pub(crate) fn begin_file(&mut self) {
+        self.selected = 0;
+    }
+
+    pub(crate) fn run(&mut self, words: &[Bytes]) -> anyhow::Result<()> {
+        match Effect::of(self.selected, words, self.value_bytes_max) {
+            Effect::None => {}
+            Effect::Select(database) => self.selected = database,
+            Effect::Flush(Some(database)) => drop(self.databases.remove(&database)),
+            Effect::Flush(None) => self.databases.clear(),
+            Effect::FlushSlots(slots) => {
+                let is_dropped = |key: Key| slots.iter().any(|range| range.contains(&key.slot()));
+                for keys in self.databases.values_mut() {
+                    keys.retain(|name, _| !Key::new(Database::ZERO, name.clone()).is_ok_and(is_dropped));
+                }
+            }
+            Effect::Swap(a, b) => {
+                let of_a = std::mem::take(self.keys(a));
+                let of_b = std::mem::replace(self.keys(b), of_a);
+                if a != b {
+                    *self.keys(a) = of_b;
+                }
+            }
+            Effect::Function => self.function(&words[1..])?,
+            Effect::Script(_) => {
+                bail!("it is a script, as Redis before 5 logs them: run BGREWRITEAOF, or import an RDB file")
+            }
+            Effect::Call(row, mut call) => {
+                if let Err(reason) = self.call(row, &mut call, words) {
+                    for used in call.keys.iter().filter(|used| used.access != Access::Read) {
+                        self.put(&used.key, Err(reason.clone()));
+                    }
+                }
+            }
+            Effect::Unknown { keys, reason } => {
+                for key in keys {
+                    let held = self.keys(self.selected).entry(key).or_insert_with(|| Err(reason.clone()));
+                    if held.is_ok() {
+                        *held = Err(reason.clone());
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The error is the reason to skip the keys that the call writes.
+    fn call(&mut self, row: &Command, call: &mut Call, words: &[Bytes]) -> Result<(), String> {
+        // DEL, RENAME, EXPIRE and the like do not look into the value, so a stand-in will do.
+        let is_blind = row.group == "generic" && row.name != "sort";
+        let mut before = Vec::new();
+        for used in &call.keys {
+            let entry = match self.get(&used.key).filter(|_| used.access != Access::Overwrite) {
+                Some(Err(_)) if is_blind => Some(commands::Entry::string("", None)),
+                held => held.cloned().transpose()?,
+            };
+            before.push((used.key.clone(), entry));
+        }
+        let source = call.keys.first().filter(|_| is_blind && row.name != "restore");
+        let inherited = source.and_then(|used| self.get(&used.key)?.as_ref().err().cloned());
+
+        let now = if depends_on_time(row, words) { self.now } else { FROZEN };
+        let mut others = Default::default();
+        let slots = loop {
+            let mut slots =
+                Vec::from_iter(before.iter().cloned().map(|(key, entry)| Slot::whole(key, entry)));
+            let view = View::new(&mut slots, now, &mut self.random, limits(self.value_bytes_max));
+            match call.run(&mut view.with_others(&others)) {
+                Ok(_) => break slots,
+                Err(CommandError::Undeclared(keys)) => {
+                    let found =
+                        keys.into_iter().map(|key| Ok((key.clone(), self.get(&key).cloned().transpose()?)));
+                    Extend::extend(&mut others, found.collect::<Result<Vec<_>, String>>()?);
+                }
+                Err(error) => return Err(failure(row, &error)),
+            }
+        };
+        for (used, slot) in call.keys.iter().zip(slots) {
+            match slot.into_change(FROZEN) {
+                Change::Keep => {}
+                Change::Delete => {
+                    drop(self.keys(used.key.database().get().into()).remove(used.key.as_bytes()))
+                }
+                Change::Write(entry) => self.put(&used.key, inherited.clone().map_or(Ok(entry), Err)),
+            }
+        }
+        Ok(())
+    }
+
+    fn keys(&mut self, database: u64) -> &mut HashMap<Bytes, Held> {
+        self.databases.entry(database).or_default()
+    }
+
+    fn get(&self, key: &Key) -> Option<&Held> {
+        self.databases.get(&key.database().get().into())?.get(key.as_bytes())
+    }
+
+    fn put(&mut self, key: &Key, held: Held) {
+        self.keys(key.database().get().into()).insert(key.bytes(), held);
+    }
+
+    fn function(&mut self, args: &[Bytes]) -> anyhow::Result<()> {
+        let (subcommand, args) = args.split_first().context("FUNCTION has no subcommand")?;
+        match (&subcommand.to_ascii_lowercase()[..], args) {
+            (b"load", [.., text]) => self.add_library(text.clone()),
+            (b"delete", [name]) => drop(self.libraries.remove(&name[..])),
+            (b"flush", _) => self.libraries.clear(),
+            (b"restore", [payload, policy @ ..]) => {
+                let texts =
+                    restore_functions(payload, self.value_bytes_max).map_err(|error| anyhow!(error))?;
+                if policy.iter().any(|word| is(word, "flush")) {
+                    self.libraries.clear();
+                }
+                texts.into_iter().for_each(|text| self.add_library(text));
+            }
+            _ => bail!("it is no form of FUNCTION that Redis logs"),
+        }
+        Ok(())
+    }
+
+    /// The first line is like `#!lua name=mylib`.
+    fn add_library(&mut self, text: Bytes) {
+        let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        let words = line.split(u8::is_ascii_whitespace).filter_map(|word| word.split_at_checked(5));
+        let name = { words }.find(|(start, _)| is(start, "name=")).map_or(&text[..], |(_, name)| name);
+        self.libraries
+            .insert(name.iter().copied().filter(|byte| !b"\"'".contains(byte)).collect(), text.clone());
+    }
+
+    pub(crate) fn into_entries(self) -> impl Iterator<Item = Entry> {
+        let keys = self.databases.into_iter().flat_map(|(database, keys)| {
+            keys.into_iter().map(move |(key, held)| match held {
+                Ok(commands::Entry { value, expires_at }) => {
+                    let value = value.string().map_or(value, Value::String);
+                    Entry::Record(Box::new(Record { database, key, value, expires_at }))
+                }
+                Err(reason) => Entry::Skipped { database, key, reason },
+            })
+        });
+        self.libraries.into_values().map(Entry::Library).chain(keys)
+    }
+}
+
+/// Redis logs expiries as absolute times, but other programs write such files too. Streams record
+/// when their consumers were seen.
+fn depends_on_time(row: &Command, words: &[Bytes]) -> bool {
+    let has_relative_expiry = |skipped: usize| {
+        let options = words.iter().skip(skipped).take_while(|word| !is(word, "fields"));
+        { options }.any(|word| is(word, "ex") || is(word, "px"))
+    };
+    match row.name {
+        "expire" | "pexpire" | "setex" | "psetex" | "hexpire" | "hpexpire" => true,
+        "set" => has_relative_expiry(3),
+        "getex" | "hgetex" | "hsetex" | "increx" => has_relative_expiry(2),
+        "msetex" => crate::command::number(&words[1])
+            .is_some_and(|pairs: u32| has_relative_expiry(2 + 2 * pairs as usize)),
+        "restore" => !words.iter().skip(4).any(|word| is(word, "absttl")),
+        _ => row.group == "stream",
+    }
+}

@@ -1,0 +1,161 @@
+//! All that a file or an `appendonlydir` holds, whatever its format.
+//!
+//! The parts are read twice. The first pass finds damage before anything is loaded, and notes the
+//! keys that commands name. The second one holds only these keys in memory for the
+//! [replay](Replay); all other keys of an RDB base pass straight through.
+
+use std::collections::HashSet;
+use std::io::{BufRead, Read};
+
+use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
+use tercet_common::UnixMillis;
+
+use crate::aof::{self, Replay};
+use crate::effect::Effect;
+use crate::replication::MARK_BYTES;
+use crate::{Entry, Input, Part, jsonl, rdb, shown};
+
+/// Enough to tell the formats apart, and to show in an error.
+const START_BYTES: usize = 16;
+
+pub struct Dataset {
+    parts: Vec<Part>,
+    value_bytes_max: usize,
+    /// The keys that commands name, in any database. `None` if a command may need any key.
+    replayed: Option<HashSet<Bytes>>,
+    unfinished: Option<String>,
+}
+
+enum Item<'a> {
+    Entry(Entry),
+    /// With its position.
+    Command(u64, &'a [Bytes]),
+}
+
+impl Dataset {
+    /// Reads all parts to check them. No value may take more than `value_bytes_max`. `progress` is
+    /// given each number of stored bytes that was read.
+    pub fn check(
+        mut parts: Vec<Part>,
+        value_bytes_max: usize,
+        progress: &dyn Fn(u64),
+    ) -> anyhow::Result<Self> {
+        let (mut replayed, mut unfinished, count) = (Some(HashSet::new()), None, parts.len());
+        for (nth, part) in parts.iter_mut().enumerate() {
+            let label = part.label();
+            let mut check = || {
+                let mut input = part.input(progress)?;
+                // A failed download or an empty pipe must not pass for an empty database.
+                ensure!(count > 1 || !input.fill_buf()?.is_empty(), "it is empty");
+                let cut = read_part(&mut input, value_bytes_max, |item| match item {
+                    Item::Entry(_) if nth > 0 => bail!("at byte 0: only the base file may hold a snapshot"),
+                    Item::Entry(_) => Ok(()),
+                    Item::Command(position, words) => survey(&mut replayed, words, value_bytes_max)
+                        .with_context(|| format!("the command at byte {position}")),
+                })?;
+                let Some(start) = cut else { return Ok(None) };
+                let end = input.position();
+                let cut = format!(
+                    "it is cut off at byte {end}, in a command or transaction that starts at byte {start}"
+                );
+                ensure!(nth + 1 == count, cut);
+                Ok(Some(format!("{label}: {cut}")))
+            };
+            unfinished = check().with_context(|| format!("reading {label}"))?;
+        }
+        Ok(Self { parts, value_bytes_max, replayed, unfinished })
+    }
+
+    /// Where the last file is cut off, if it is an AOF that a crash has left so. All before is read.
+    pub fn unfinished(&self) -> Option<&str> {
+        self.unfinished.as_deref()
+    }
+
+    pub fn stored_len(parts: &[Part]) -> u64 {
+        parts.iter().map(|part| part.len).sum()
+    }
+
+    /// Gives every entry to `take`. `now` is the time for commands with a relative expiry.
+    pub fn read(
+        mut self,
+        now: UnixMillis,
+        progress: &dyn Fn(u64),
+        mut take: impl FnMut(Entry) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let mut replay = Replay::new(now, self.value_bytes_max);
+        let is_replayed = |key: &Bytes| self.replayed.as_ref().is_none_or(|keys| keys.contains(key));
+        for part in &mut self.parts {
+            replay.begin_file();
+            read_part(&mut part.input(progress)?, self.value_bytes_max, |item| match item {
+                Item::Command(_, words) => replay.run(words),
+                Item::Entry(entry) => {
+                    let is_held = match &entry {
+                        Entry::Record(record) => is_replayed(&record.key),
+                        Entry::Skipped { key, .. } => is_replayed(key),
+                        Entry::Library(_) => true,
+                        Entry::MediaType(_) => false,
+                    };
+                    if !is_held {
+                        return take(entry);
+                    }
+                    replay.insert(entry);
+                    Ok(())
+                }
+            })?;
+        }
+        replay.into_entries().try_for_each(take)
+    }
+}
+
+/// Notes the keys that a command needs, and fails if the replay would.
+fn survey(
+    replayed: &mut Option<HashSet<Bytes>>,
+    words: &[Bytes],
+    value_bytes_max: usize,
+) -> anyhow::Result<()> {
+    let mut note =
+        |keys: &mut dyn Iterator<Item = Bytes>| replayed.iter_mut().for_each(|all| all.extend(&mut *keys));
+    match Effect::of(0, words, value_bytes_max) {
+        Effect::None | Effect::Select(_) => {}
+        Effect::Function | Effect::Script(_) => Replay::new(UnixMillis(0), value_bytes_max).run(words)?,
+        // The patterns of SORT name further keys.
+        Effect::Call(row, _) if row.name == "sort" && words.iter().any(|word| word.contains(&b'*')) => {
+            *replayed = None
+        }
+        Effect::Call(_, call) => note(&mut call.keys.iter().map(|used| used.key.bytes())),
+        Effect::Unknown { keys, .. } => note(&mut keys.into_iter()),
+        Effect::Flush(_) | Effect::FlushSlots(_) | Effect::Swap(..) => *replayed = None,
+    }
+    Ok(())
+}
+
+/// Returns where an unfinished command or transaction begins.
+fn read_part(
+    input: &mut Input<impl Read>,
+    value_bytes_max: usize,
+    mut take: impl FnMut(Item<'_>) -> anyhow::Result<()>,
+) -> anyhow::Result<Option<u64>> {
+    let start = input.peek(START_BYTES)?;
+    let start = &start[..start.len().min(START_BYTES)];
+    match start {
+        [b'{', ..] => {
+            jsonl::read(input, value_bytes_max, |record| take(Item::Entry(Entry::Record(Box::new(record)))))?;
+            return Ok(None);
+        }
+        _ if start.starts_with(b"REDIS") || start.starts_with(b"VALKEY") => {
+            let mut reader = rdb::Reader::new(input, value_bytes_max)?;
+            while let Some(entry) = reader.entry()? {
+                take(Item::Entry(entry))?;
+            }
+            // `redis-cli --rdb -` passes on the mark with which the server ends the transfer.
+            let rest = input.peek(MARK_BYTES + 1)?;
+            if rest.len() == MARK_BYTES && rest.iter().all(u8::is_ascii_hexdigit) {
+                return Ok(None);
+            }
+        }
+        [] | [b'*', ..] | [b'#', b'T', b'S', ..] => {}
+        _ => bail!("at byte 0: {} is not the start of an RDB file, an AOF or JSON lines", shown(start)),
+    }
+    aof::read(input, |position, words| take(Item::Command(position, words)))
+}

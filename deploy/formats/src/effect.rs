@@ -1,0 +1,157 @@
+//! What a command in an AOF or in a replication stream does to the data.
+
+use std::collections::HashMap;
+use std::ops::RangeInclusive;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use tercet_commands::{Access, Args, Call, Command, CommandError, GROUPS, Limits, wrong_arity};
+use tercet_common::Database;
+
+use crate::command::{is, number};
+use crate::shown;
+
+/// Twice what Redis allows a string by default.
+const STRING_BYTES_MAX: usize = 1024 * 1024 * 1024;
+
+static ROWS: LazyLock<HashMap<&[u8], &Command>> =
+    LazyLock::new(|| GROUPS.iter().copied().flatten().map(|row| (row.name.as_bytes(), row)).collect());
+
+pub enum Effect {
+    /// It changes no key and no function.
+    None,
+    Select(u64),
+    /// `None`: of all databases.
+    Flush(Option<u64>),
+    /// A node of a Redis Cluster drops the keys of these slots.
+    FlushSlots(Vec<RangeInclusive<u16>>),
+    Swap(u64, u64),
+    Function,
+    /// A script with the keys that it declares. Since version 5 Redis writes its effects instead.
+    Script(Vec<Bytes>),
+    /// A data command that writes. The row is that of the command, not of its subcommand.
+    Call(&'static Command, Call),
+    /// A command that Tercet cannot run, with the keys that it presumably changes.
+    Unknown {
+        keys: Vec<Bytes>,
+        reason: String,
+    },
+}
+
+impl Effect {
+    /// `database` is the selected one. No value may grow beyond `value_bytes_max`.
+    pub fn of(database: u64, words: &[Bytes], value_bytes_max: usize) -> Self {
+        let Some((name, args)) = words.split_first() else { return Self::None };
+        let name = name.to_ascii_lowercase();
+        let name = if name == b"restore-asking" { b"restore" } else { &name[..] };
+        if let Some(row) = ROWS.get(name) {
+            return match parse(row, database, words, limits(value_bytes_max)) {
+                Ok(call) if call.only_reads() => Self::None,
+                Ok(call) => Self::Call(row, call),
+                Err(error) => Self::Unknown { keys: keys_by_row(row, words), reason: failure(row, &error) },
+            };
+        }
+        let known = match (name, args) {
+            (b"select", [database]) => number(database).map(Self::Select),
+            (b"flushdb", _) => Some(Self::Flush(Some(database))),
+            (b"flushall", _) => Some(Self::Flush(None)),
+            (b"swapdb", [a, b]) => number(a).zip(number(b)).map(|(a, b)| Self::Swap(a, b)),
+            (b"trimslots", [_, _, ends @ ..]) => {
+                let range = |[first, last]: &[Bytes; 2]| Some(number(first)?..=number(last)?);
+                ends.as_chunks().0.iter().map(range).collect::<Option<_>>().map(Self::FlushSlots)
+            }
+            (b"cluster", [subcommand, slot, ..]) if is(subcommand, "flushslot") => {
+                number(slot).map(|slot| Self::FlushSlots(vec![slot..=slot]))
+            }
+            (b"function", _) => Some(Self::Function),
+            (b"eval" | b"evalsha" | b"fcall", [_, count, rest @ ..]) => {
+                number(count).map(|count| Self::Script(rest.iter().take(count).cloned().collect()))
+            }
+            (b"multi" | b"exec" | b"ping" | b"replconf" | b"publish" | b"spublish", _) => Some(Self::None),
+            (b"script" | b"cluster", _) => Some(Self::None),
+            // Only what a stream remembers of idempotent producers.
+            (b"xcfgset" | b"xidmprecord", _) => Some(Self::None),
+            // Search commands name an index, not a key.
+            _ if name.starts_with(b"ft.") || name.starts_with(b"_ft.") => Some(Self::None),
+            _ => None,
+        };
+        known.unwrap_or_else(|| Self::Unknown {
+            keys: Vec::from_iter(args.first().cloned()),
+            reason: format!("it was written by the command {}, which Tercet does not have", shown(name)),
+        })
+    }
+
+    /// The keys that it names and may change, each with its database.
+    pub fn written_keys(&self, selected: u64) -> Vec<(u64, Bytes)> {
+        match self {
+            Self::Call(_, call) => {
+                let written = call.keys.iter().filter(|used| used.access != Access::Read);
+                written.map(|used| (used.key.database().get().into(), used.key.bytes())).collect()
+            }
+            Self::Script(keys) | Self::Unknown { keys, .. } => {
+                keys.iter().map(|key| (selected, key.clone())).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+pub(crate) fn limits(value_bytes_max: usize) -> Limits {
+    Limits { value_bytes_max: value_bytes_max.min(STRING_BYTES_MAX), databases: Database::CLIENTS_MAX }
+}
+
+/// Why the keys of a command that fails are not loaded.
+pub(crate) fn failure(row: &Command, error: &CommandError) -> String {
+    format!("its command {} fails in Tercet: {error}", row.name.to_uppercase())
+}
+
+fn parse(
+    mut row: &'static Command,
+    database: u64,
+    words: &[Bytes],
+    limits: Limits,
+) -> Result<Call, CommandError> {
+    let database = u16::try_from(database).ok().and_then(Database::new).filter(|known| !known.is_hidden());
+    let database = database.ok_or(CommandError::text("ERR DB index is out of range"))?;
+    let mut args = &words[1..];
+    if !row.subcommands.is_empty() {
+        let (name, rest) = args.split_first().ok_or_else(|| wrong_arity(row.name))?;
+        row = row.subcommands.iter().find(|row| is(name, row.name)).ok_or(CommandError::SYNTAX)?;
+        args = rest;
+    }
+    let arity = usize::from(row.arity.unsigned_abs());
+    let fits = if row.arity < 0 { words.len() >= arity } else { words.len() == arity };
+    let parse = row.run.filter(|_| fits).ok_or_else(|| wrong_arity(row.name))?;
+    parse(Args::new(row.name, database, args.to_vec()).within(limits))
+}
+
+/// The keys of a command that cannot be parsed.
+fn keys_by_row(row: &Command, words: &[Bytes]) -> Vec<Bytes> {
+    let keys = row.keys;
+    let (first, last) = match (usize::try_from(keys.first), usize::try_from(keys.last)) {
+        (Ok(0) | Err(_), _) if row.subcommands.is_empty() => (1, 1),
+        (Ok(0) | Err(_), _) => (2, 2),
+        (Ok(first), Ok(last)) => (first, last),
+        (Ok(first), Err(_)) => (first, words.len().saturating_sub(keys.last.unsigned_abs().into())),
+    };
+    words.iter().take(last + 1).skip(first).step_by(keys.step.max(1).unsigned_abs().into()).cloned().collect()
+}
+
+/// Redis logs an idempotent XADD with the id that it gave the entry, a form that clients must not
+/// send. The entry is known to be no duplicate, so the option is removed.
+pub(crate) fn drop_idempotence(words: &mut Vec<Bytes>) {
+    if !words.first().is_some_and(|name| is(name, "xadd")) {
+        return;
+    }
+    let mut at = 2;
+    while let Some(word) = words.get(at) {
+        let has_operator = words.get(at + 1).is_some_and(|next| next == "=" || next == "~");
+        at += match &word.to_ascii_lowercase()[..] {
+            b"idmp" => return drop(words.drain(at..words.len().min(at + 3))),
+            b"idmpauto" => return drop(words.drain(at..words.len().min(at + 2))),
+            b"nomkstream" | b"keepref" | b"delref" | b"acked" => 1,
+            b"maxlen" | b"minid" | b"limit" => 2 + usize::from(has_operator),
+            _ => return,
+        };
+    }
+}

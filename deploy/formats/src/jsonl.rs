@@ -1,0 +1,147 @@
+//! Reads the JSON lines that `tercet export` writes. The format is described in `docs/backup.md`.
+
+use std::io::{BufRead, Read};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use tercet_commands::double;
+use tercet_common::value::{Field, Hash, List, Score, SortedSet, Stream, StreamEntry, StreamId};
+use tercet_common::{UnixMillis, Value};
+
+use crate::{Input, Record, shown};
+
+/// A time at which no field has expired.
+const BEFORE_ALL: UnixMillis = UnixMillis(i64::MIN);
+
+#[derive(Deserialize)]
+struct Line<'a> {
+    #[serde(default)]
+    db: u64,
+    key: Text,
+    r#type: String,
+    expires_at: Option<i64>,
+    #[serde(borrow)]
+    value: &'a RawValue,
+}
+
+#[derive(Deserialize)]
+#[serde(try_from = "Written")]
+struct Text(Bytes);
+
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "expected a string or {\"base64\":…}")]
+enum Written {
+    Plain(String),
+    Encoded { base64: String },
+}
+
+impl TryFrom<Written> for Text {
+    type Error = String;
+
+    fn try_from(written: Written) -> Result<Self, String> {
+        match written {
+            Written::Plain(text) => Ok(Self(text.into())),
+            Written::Encoded { base64 } => match BASE64_STANDARD.decode(base64) {
+                Ok(bytes) => Ok(Self(bytes.into())),
+                Err(error) => Err(format!("invalid base64 ({error})")),
+            },
+        }
+    }
+}
+
+/// Name, value and expiry.
+#[derive(Deserialize)]
+struct HashField(Text, Text, #[serde(default)] Option<i64>);
+
+/// Gives the record of each line to `take`. No line may be longer than `line_bytes_max`.
+pub(crate) fn read(
+    input: &mut Input<impl Read>,
+    line_bytes_max: usize,
+    mut take: impl FnMut(Record) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let (mut line, mut number) = (Vec::new(), 0_u64);
+    loop {
+        let position = input.position();
+        line.clear();
+        number += 1;
+        if input.take(line_bytes_max as u64).read_until(b'\n', &mut line)? == 0 {
+            return Ok(());
+        }
+        let place = || format!("line {number}, at byte {position}");
+        ensure!(line.len() < line_bytes_max, "{}: it is longer than {line_bytes_max} bytes", place());
+        if !line.trim_ascii().is_empty() {
+            take(record(&line).with_context(place)?)?;
+        }
+    }
+}
+
+fn record(line: &[u8]) -> anyhow::Result<Record> {
+    let line: Line<'_> = serde_json::from_slice(line).map_err(|error| match error.is_eof() {
+        true => anyhow!("it is cut off"),
+        false => anyhow!("{}, in column {}", cause(&error), error.column()),
+    })?;
+    let value = value(&line.r#type, line.value.get());
+    let value = value.with_context(|| format!("the value of key {}", shown(&line.key.0)))?;
+    Ok(Record { database: line.db, key: line.key.0, value, expires_at: line.expires_at.map(UnixMillis) })
+}
+
+fn value(data_type: &str, json: &str) -> anyhow::Result<Value> {
+    Ok(match data_type {
+        "string" => Value::String(parse::<Text>(json)?.0),
+        "list" => {
+            let mut list = List::default();
+            parse::<Vec<Text>>(json)?.into_iter().for_each(|item| list.insert(list.len(), item.0));
+            Value::List(list)
+        }
+        "set" => Value::Set(parse::<Vec<Text>>(json)?.into_iter().map(|member| member.0).collect()),
+        "hash" => {
+            let mut hash = Hash::default();
+            for HashField(name, value, at) in parse::<Vec<_>>(json)? {
+                hash.insert(name.0, Field { value: value.0, expires_at: at.map(UnixMillis) }, BEFORE_ALL);
+            }
+            Value::Hash(hash)
+        }
+        "zset" => Value::SortedSet(sorted_set(json)?),
+        "stream" => Value::Stream(stream(json)?.into()),
+        other => bail!("the type {} is unknown", shown(other.as_bytes())),
+    })
+}
+
+fn sorted_set(json: &str) -> anyhow::Result<SortedSet> {
+    let mut set = SortedSet::default();
+    // serde_json's own conversion may be off in the last digit.
+    for (member, score) in parse::<Vec<(Text, &RawValue)>>(json)? {
+        let text = score.get().trim_matches('"').as_bytes();
+        let score = double::parse_clamped(text).and_then(Score::new);
+        set.insert(member.0, score.with_context(|| format!("{} is not a score", shown(text)))?);
+    }
+    Ok(set)
+}
+
+fn stream(json: &str) -> anyhow::Result<Stream> {
+    let mut stream = Stream::default();
+    for (text, fields) in parse::<Vec<(String, Vec<[Text; 2]>)>>(json)? {
+        let id = text.split_once('-').and_then(|(ms, seq)| ms.parse().ok().zip(seq.parse().ok()));
+        let (ms, seq) = id.with_context(|| format!("{} is not an entry's id", shown(text.as_bytes())))?;
+        let words = Vec::from_iter(fields.into_iter().flatten().map(|word| word.0));
+        ensure!(!words.is_empty(), "entry {ms}-{seq} has no fields");
+        ensure!(
+            stream.add(StreamEntry::new(StreamId { ms, seq }, &words)),
+            "entry {ms}-{seq} is out of order"
+        );
+    }
+    Ok(stream)
+}
+
+fn parse<'a, T: Deserialize<'a>>(json: &'a str) -> anyhow::Result<T> {
+    serde_json::from_str(json).map_err(|error| anyhow!(cause(&error)))
+}
+
+/// The message without its position, which does not count from the start of the file.
+fn cause(error: &serde_json::Error) -> String {
+    let message = error.to_string();
+    message.rsplit_once(" at line ").map_or(&*message, |(cause, _)| cause).to_owned()
+}

@@ -1,0 +1,133 @@
+//! The files of a source. Each can be read several times, and is unpacked if it is gzipped.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, Read, Seek};
+use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+use flate2::read::MultiGzDecoder;
+
+use crate::Input;
+use crate::aof::manifest;
+
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+const MANIFEST_EXTENSION: &str = "manifest";
+/// Some ten thousand files.
+const MANIFEST_BYTES_MAX: u64 = 1024 * 1024;
+
+trait Data: Read + Seek {}
+impl<T: Read + Seek> Data for T {}
+
+pub struct Part {
+    name: String,
+    data: Box<dyn Data>,
+    /// As it was when it was opened. A running Redis may go on appending.
+    pub(crate) len: u64,
+    is_gzipped: bool,
+}
+
+impl Part {
+    /// The parts of a file, of an `appendonlydir` or its manifest, or of standard input for `-`.
+    pub fn open_all(path: &Path) -> anyhow::Result<Vec<Self>> {
+        let reading = |path: &Path| format!("reading {}", path.display());
+        if path == "-" {
+            let file = io::stdin().as_fd().try_clone_to_owned()?.into();
+            return Ok(vec![Self::of_file("standard input", file).context("reading standard input")?]);
+        }
+        let paths = match manifest_at(path).with_context(|| reading(path))? {
+            Some(manifest) => listed_in(&manifest).with_context(|| reading(&manifest))?,
+            None => vec![path.to_owned()],
+        };
+        let open = |path: &Path| Self::of_file(&path.display().to_string(), File::open(path)?);
+        paths.iter().map(|path| open(path).with_context(|| reading(path))).collect()
+    }
+
+    /// A pipe can be read only once, so it is copied to a temporary file.
+    fn of_file(name: &str, mut file: File) -> anyhow::Result<Self> {
+        if file.metadata()?.is_file() && file.stream_position()? == 0 {
+            return Ok(Self::new(name, file)?);
+        }
+        let copied = tempfile::tempfile().and_then(|mut copy| io::copy(&mut file, &mut copy).map(|_| copy));
+        let copy = copied.with_context(|| format!("copying it to {}", std::env::temp_dir().display()))?;
+        Ok(Self::new(name, copy)?)
+    }
+
+    pub fn new(name: &str, mut data: impl Read + Seek + 'static) -> io::Result<Self> {
+        let len = data.seek(io::SeekFrom::End(0))?;
+        let mut start = Vec::new();
+        data.rewind()?;
+        (&mut data).take(GZIP_MAGIC.len() as u64).read_to_end(&mut start)?;
+        Ok(Self { name: name.to_owned(), data: Box::new(data), len, is_gzipped: start == GZIP_MAGIC })
+    }
+
+    /// For messages. Their positions count unpacked bytes.
+    pub(crate) fn label(&self) -> String {
+        if self.is_gzipped { format!("{} (unpacked)", self.name) } else { self.name.clone() }
+    }
+
+    /// Reads from the start, and reports each number of stored bytes read to `progress`.
+    pub(crate) fn input<'a>(
+        &'a mut self,
+        progress: &'a dyn Fn(u64),
+    ) -> io::Result<Input<Box<dyn Read + 'a>>> {
+        self.data.rewind()?;
+        let stored = Reporting((&mut self.data).take(self.len), progress);
+        Ok(Input::new(if self.is_gzipped {
+            Box::new(Gunzip(MultiGzDecoder::new(stored)))
+        } else {
+            Box::new(stored)
+        }))
+    }
+}
+
+/// `None` if `path` is neither a manifest nor a directory.
+fn manifest_at(path: &Path) -> anyhow::Result<Option<PathBuf>> {
+    let is_manifest = |path: &Path| {
+        // Redis writes a new manifest under a temporary name first.
+        let is_temporary = path.file_name().is_some_and(|name| name.as_bytes().starts_with(b"temp-"));
+        path.extension().is_some_and(|extension| extension == MANIFEST_EXTENSION) && !is_temporary
+    };
+    if !path.is_dir() {
+        return Ok(is_manifest(path).then(|| path.to_owned()));
+    }
+    let mut manifests = path.read_dir()?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    manifests.retain(|path| is_manifest(path));
+    match manifests.len() {
+        1 => Ok(manifests.pop()),
+        0 if path.join("manifest.json").exists() => bail!("it is a backup: load it with `tercet restore`"),
+        0 => bail!("the directory has no .manifest file: name Redis's appendonlydir, or a file"),
+        _ => bail!("the directory has several .manifest files: name one of them"),
+    }
+}
+
+fn listed_in(manifest: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let mut text = Vec::new();
+    let len = File::open(manifest)?.take(MANIFEST_BYTES_MAX).read_to_end(&mut text)?;
+    ensure!((len as u64) < MANIFEST_BYTES_MAX, "it is too long for a manifest");
+    let names = manifest::file_names(&text)?;
+    Ok(names.iter().map(|name| manifest.with_file_name(OsStr::from_bytes(name))).collect())
+}
+
+struct Reporting<'a, R>(R, &'a dyn Fn(u64));
+
+impl<R: Read> Read for Reporting<'_, R> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        self.0.read(out).inspect(|len| self.1(*len as u64))
+    }
+}
+
+/// Says in its errors that they are about the compression.
+struct Gunzip<R>(MultiGzDecoder<R>);
+
+impl<R: Read> Read for Gunzip<R> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        self.0.read(out).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => io::Error::other("the gzip file is cut off"),
+            io::ErrorKind::InvalidInput => io::Error::other(format!("the gzip file is damaged: {error}")),
+            _ => error,
+        })
+    }
+}

@@ -1,0 +1,116 @@
+//! Reads an RDB file from front to back. Memory grows with the largest value, not with the file.
+
+use std::io::{BufRead, Read};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use crc::{Digest, Table};
+use tercet_commands::rdb::RestoreError;
+use tercet_commands::rdb::file::{self, CHECKSUM, FileError, HEADER_BYTES, Item, VERSION_CHECKSUM};
+
+use crate::{Entry, Input, Record, shown};
+
+/// No string of Redis is longer. A damaged length must not make us buffer the rest of the file.
+const STRING_BYTES_MAX: usize = u32::MAX as usize;
+
+pub struct Reader<'a, R> {
+    input: &'a mut Input<R>,
+    version: u16,
+    checksum: Digest<'static, u64, Table<16>>,
+    database: u64,
+    value_bytes_max: usize,
+}
+
+impl<'a, R: Read> Reader<'a, R> {
+    /// Reads the header. No value may take more than `value_bytes_max` once it is unpacked.
+    pub fn new(input: &'a mut Input<R>, value_bytes_max: usize) -> anyhow::Result<Self> {
+        let start = input.peek(HEADER_BYTES)?;
+        let header = start.first_chunk();
+        let header =
+            header.with_context(|| format!("it is cut off at byte {}, in its header", start.len()))?;
+        let version = file::version(header);
+        let version = version.with_context(|| format!("at byte 0: {} is no RDB header", shown(header)))?;
+        let mut reader = Self { input, version, checksum: CHECKSUM.digest(), database: 0, value_bytes_max };
+        reader.consume(HEADER_BYTES);
+        Ok(reader)
+    }
+
+    /// Where in the file the next entry starts.
+    pub fn position(&self) -> u64 {
+        self.input.position()
+    }
+
+    /// `None` at the end of the file, once its checksum is found to be right.
+    pub fn entry(&mut self) -> anyhow::Result<Option<Entry>> {
+        let mut expires_at = None;
+        loop {
+            let database = self.database;
+            match self.item()? {
+                Item::Hint | Item::StreamDatabase(_) => {}
+                Item::Select(database) => self.database = database,
+                Item::Expiry(at) => expires_at = Some(at),
+                Item::Key(key, value) => {
+                    return Ok(Some(Entry::Record(Box::new(Record { database, key, value, expires_at }))));
+                }
+                Item::ForeignKey(key, foreign) => {
+                    return Ok(Some(Entry::Skipped { database, key, reason: foreign.to_string() }));
+                }
+                Item::Library(text) => return Ok(Some(Entry::Library(text))),
+                Item::MediaType(record) => return Ok(Some(Entry::MediaType(record))),
+                Item::End => return self.check_sum().map(|()| None),
+            }
+        }
+    }
+
+    /// An item does not state its length, so it is parsed again with more input. The input
+    /// doubles each time, which keeps the total cost linear.
+    fn item(&mut self) -> anyhow::Result<Item> {
+        loop {
+            let len = self.input.buffered().len();
+            match file::read_item(self.input.buffered(), self.version, self.value_bytes_max) {
+                Ok((item, len)) => {
+                    self.consume(len);
+                    return Ok(item);
+                }
+                Err(FileError::Short { missing }) if missing <= STRING_BYTES_MAX => {
+                    let found = self.input.peek(len.saturating_add(missing.max(len)))?.len();
+                    if found - len < missing {
+                        let end = self.position() + found as u64;
+                        bail!("it is cut off at byte {end}, in {}", self.describe_item());
+                    }
+                }
+                Err(FileError::Short { .. } | FileError::Value(RestoreError::Format)) => {
+                    bail!("{} is damaged", self.describe_item());
+                }
+                Err(error) => return Err(anyhow!(error).context(self.describe_item())),
+            }
+        }
+    }
+
+    fn describe_item(&self) -> String {
+        match file::key_of_item(self.input.buffered()) {
+            Some(key) => format!("key {} at byte {}", shown(&key), self.position()),
+            None => format!("the item at byte {}", self.position()),
+        }
+    }
+
+    fn consume(&mut self, len: usize) {
+        self.checksum.update(&self.input.buffered()[..len]);
+        self.input.consume(len);
+    }
+
+    fn check_sum(&mut self) -> anyhow::Result<()> {
+        if self.version < VERSION_CHECKSUM {
+            return Ok(());
+        }
+        let position = self.position();
+        let rest = self.input.peek(size_of::<u64>())?;
+        let Some(stored) = rest.first_chunk().copied().map(u64::from_le_bytes) else {
+            bail!("it is cut off at byte {}, in its checksum", position + rest.len() as u64);
+        };
+        self.input.consume(size_of::<u64>());
+        // Redis writes 0 with `rdbchecksum no`.
+        let is_right = stored == 0 || stored == self.checksum.clone().finalize();
+        ensure!(is_right, "the checksum at byte {position} is wrong, so something before it is damaged");
+        Ok(())
+    }
+}

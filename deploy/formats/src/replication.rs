@@ -1,0 +1,186 @@
+//! What a primary sends after PSYNC.
+//!
+//! ```text
+//! +FULLRESYNC id offset ┆ $length ┆ RDB file ┆ commands …
+//! +FULLRESYNC id offset ┆ $EOF:mark ┆ RDB file ┆ mark ┆ commands …
+//! +CONTINUE id ┆ commands …
+//! ```
+//!
+//! Empty lines keep the connection alive until the file begins. The file is skipped: the import
+//! only wants to know which keys change.
+
+use std::collections::VecDeque;
+use std::io::{self, BufRead, Read};
+
+use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
+use tercet_commands::rdb::file::{self, HEADER_BYTES, Item};
+
+use crate::command::{self, Error, number};
+use crate::effect::{Effect, drop_idempotence};
+use crate::shown;
+
+pub(crate) const MARK_BYTES: usize = 40;
+const LINE_BYTES_MAX: u64 = 1024;
+/// The auxiliary fields of an RDB file lie within this many bytes from its start.
+const HEAD_BYTES: usize = 4096;
+
+/// A point in a primary's stream of commands.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Position {
+    /// The replication id, which names the history that offsets count in.
+    pub history: String,
+    pub offset: u64,
+    /// The database that is selected there.
+    pub database: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Start {
+    /// The commands since the position that was asked for follow.
+    Continued(Position),
+    /// What happened before this position is unknown.
+    Fresh(Position),
+    /// The error reply.
+    Refused(String),
+}
+
+/// Reads the reply to PSYNC, up to the first command. `asked` is the position that PSYNC named.
+pub fn start(input: &mut impl BufRead, asked: Option<&Position>) -> anyhow::Result<Start> {
+    let reply = line(input)?;
+    if let Some(error) = reply.strip_prefix('-') {
+        return Ok(Start::Refused(error.to_owned()));
+    }
+    match (&Vec::from_iter(reply.split(' '))[..], asked) {
+        (["+CONTINUE"], Some(asked)) => Ok(Start::Continued(asked.clone())),
+        (["+CONTINUE", history], Some(asked)) => {
+            Ok(Start::Continued(Position { history: (*history).to_owned(), ..asked.clone() }))
+        }
+        (["+FULLRESYNC", history, offset], _) => {
+            let offset = offset.parse().context("the offset in the reply to PSYNC is no number")?;
+            let database = selected_database(&skip_file(input)?).unwrap_or(0);
+            Ok(Start::Fresh(Position { history: (*history).to_owned(), offset, database }))
+        }
+        _ => bail!("the reply to PSYNC is {}", shown(reply.as_bytes())),
+    }
+}
+
+/// A command of the stream.
+pub struct Command {
+    pub words: Vec<Bytes>,
+    pub effect: Effect,
+}
+
+impl Command {
+    /// Reads the command at `position`, and moves that behind it. After an error it has not moved;
+    /// an [`io::Error`] means that the connection is lost.
+    pub fn read(
+        input: &mut impl BufRead,
+        position: &mut Position,
+        value_bytes_max: usize,
+    ) -> anyhow::Result<Self> {
+        let (mut words, len) = match command::read(input) {
+            Ok(read) => read,
+            Err(Error::CutOff) => return Err(ended().into()),
+            Err(Error::Io(error)) => return Err(error.into()),
+            Err(Error::Damaged(cause)) => {
+                bail!("the command at offset {} is damaged: {cause}", position.offset)
+            }
+        };
+        drop_idempotence(&mut words);
+        let effect = Effect::of(position.database, &words, value_bytes_max);
+        position.offset = position.offset.saturating_add(len);
+        if let Effect::Select(database) = effect {
+            position.database = database;
+        }
+        Ok(Self { words, effect })
+    }
+}
+
+/// The next line that is not empty.
+fn line(input: &mut impl BufRead) -> anyhow::Result<String> {
+    let mut line = Vec::new();
+    while line.trim_ascii().is_empty() {
+        line.clear();
+        let len = input.take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
+        if !line.ends_with(b"\n") {
+            ensure!((len as u64) < LINE_BYTES_MAX, "a line of the reply to PSYNC is too long");
+            return Err(ended().into());
+        }
+    }
+    Ok(String::from_utf8_lossy(line.trim_ascii()).into_owned())
+}
+
+/// Returns the first bytes of the file.
+fn skip_file(input: &mut impl BufRead) -> anyhow::Result<Vec<u8>> {
+    let (announcement, mut head) = (line(input)?, Vec::new());
+    if let Some(mark) = announcement.strip_prefix("$EOF:").filter(|mark| mark.len() == MARK_BYTES) {
+        let (mut last, mut bytes) = (VecDeque::from([0; MARK_BYTES]), input.bytes());
+        while last != mark.as_bytes() {
+            let byte = bytes.next().ok_or_else(ended)??;
+            last.pop_front();
+            last.push_back(byte);
+            head.extend((head.len() < HEAD_BYTES).then_some(byte));
+        }
+        return Ok(head);
+    }
+    let len = announcement.strip_prefix('$').and_then(|len| number(len.as_bytes()));
+    let len =
+        len.with_context(|| format!("{} does not announce an RDB file", shown(announcement.as_bytes())))?;
+    let mut file = input.take(len);
+    (&mut file).take(HEAD_BYTES as u64).read_to_end(&mut head)?;
+    io::copy(&mut file, &mut io::sink())?;
+    if file.limit() == 0 { Ok(head) } else { Err(ended().into()) }
+}
+
+fn ended() -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the source has closed the connection")
+}
+
+/// A replica passes its primary's stream on as it is, so no SELECT may come first.
+fn selected_database(head: &[u8]) -> Option<u64> {
+    let (header, mut rest) = head.split_first_chunk::<HEADER_BYTES>()?;
+    let version = file::version(header)?;
+    loop {
+        match file::read_item(rest, version, HEAD_BYTES).ok()? {
+            (Item::StreamDatabase(database), _) => return Some(database),
+            (Item::Hint, len) => rest = &rest[len..],
+            _ => return None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: &[u8] = b"REDIS0011\xfa\x01a\x01b\xfa\x0erepl-stream-db\xc0\x03\xff\0\0\0\0\0\0\0\0";
+
+    #[test]
+    fn the_file_is_skipped_in_either_framing() {
+        let mark = "0123456789".repeat(4);
+        for (before, after) in [(format!("${}", FILE.len()), ""), (format!("$EOF:{mark}"), &mark)] {
+            let before = format!("\n\n+FULLRESYNC id 100\r\n\n{before}\r\n");
+            let reply = [before.as_bytes(), FILE, after.as_bytes()].concat();
+            for cut in 0..reply.len() {
+                assert!(start(&mut &reply[..cut], None).unwrap_err().is::<io::Error>(), "cut at {cut}");
+            }
+            let stream = [&reply[..], b"*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n*1\r\n$4\r\nPI"].concat();
+            let mut input = &stream[..];
+            let Start::Fresh(mut position) = start(&mut input, None).unwrap() else { panic!("not fresh") };
+            let command = Command::read(&mut input, &mut position, 100).unwrap();
+            assert_eq!(command.effect.written_keys(position.database), [(3, "k".into())]);
+            assert!(Command::read(&mut input, &mut position, 100).is_err());
+            assert_eq!(position, Position { history: "id".into(), offset: 120, database: 3 });
+        }
+    }
+
+    #[test]
+    fn a_stream_continues_under_its_new_id() {
+        let asked = Position { history: "old".into(), offset: 7, database: 2 };
+        let started = start(&mut &b"+CONTINUE new\r\n"[..], Some(&asked)).unwrap();
+        assert_eq!(started, Start::Continued(Position { history: "new".into(), ..asked }));
+        assert!(start(&mut &b"+CONTINUE new\r\n"[..], None).is_err());
+        assert_eq!(start(&mut &b"-NOPERM no\r\n"[..], None).unwrap(), Start::Refused("NOPERM no".into()));
+    }
+}

@@ -1,0 +1,243 @@
+use std::io::{Cursor, Write};
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use tercet_commands::rdb::file;
+use tercet_commands::testing::{Store, words};
+use tercet_common::Key;
+
+use super::*;
+
+const MAX: usize = 1 << 20;
+const NOW: UnixMillis = Store::START;
+
+/// Commands, separated by semicolons, as an AOF has them.
+fn aof(script: &str) -> Vec<u8> {
+    let mut out = Vec::new();
+    for words in script.split(';').map(words) {
+        write!(out, "*{}\r\n", words.len()).unwrap();
+        for word in words {
+            out.extend([format!("${}\r\n", word.len()).as_bytes(), &word, b"\r\n"].concat());
+        }
+    }
+    out
+}
+
+/// A file of strings, in a version without a checksum.
+fn rdb(keys: &[(&str, &str, Option<i64>)]) -> Vec<u8> {
+    let mut out = file::header(3).into_bytes();
+    for (key, value, at) in keys {
+        file::push_key(
+            &mut out,
+            key.as_bytes(),
+            &Value::String(value.to_string().into()),
+            at.map(UnixMillis),
+        );
+    }
+    [out, vec![file::END]].concat()
+}
+
+fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(bytes).unwrap();
+    encoder.finish().unwrap()
+}
+
+fn check(files: &[&[u8]]) -> Result<Dataset, String> {
+    let parts = files.iter().map(|bytes| Part::new("f", Cursor::new(bytes.to_vec())).unwrap());
+    Dataset::check(parts.collect(), MAX, &|_| {}).map_err(|error| format!("{error:#}"))
+}
+
+fn entries(files: &[&[u8]]) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    let take = |entry| {
+        entries.push(entry);
+        Ok(())
+    };
+    check(files).unwrap().read(NOW, &|_| {}, take).unwrap();
+    entries
+}
+
+/// Strings as `database:key=value@expiry`, skipped keys as `database:key?`, libraries as they are.
+fn contents(files: &[&[u8]]) -> String {
+    let describe = |entry| match entry {
+        Entry::Record(record) => {
+            let value = record.value.string().unwrap_or("…".into());
+            let expiry = record.expires_at.map(|at| format!("@{}", at.0)).unwrap_or_default();
+            format!(
+                "{}:{}={}{expiry}",
+                record.database,
+                record.key.escape_ascii(),
+                String::from_utf8_lossy(&value)
+            )
+        }
+        Entry::Skipped { database, key, .. } => format!("{database}:{}?", key.escape_ascii()),
+        Entry::Library(text) | Entry::MediaType(text) => text.escape_ascii().to_string(),
+    };
+    let mut lines = Vec::from_iter(entries(files).into_iter().map(describe));
+    lines.sort();
+    lines.join(" ")
+}
+
+/// The keys of database 0, to be looked at with commands.
+fn store(files: &[&[u8]]) -> Store {
+    let mut store = Store::default();
+    for entry in entries(files) {
+        let Entry::Record(record) = entry else { panic!("{entry:?}") };
+        let Record { key, value, expires_at, .. } = *record;
+        store
+            .entries
+            .insert(Key::new(Store::DATABASE, key).unwrap(), tercet_commands::Entry { value, expires_at });
+    }
+    store
+}
+
+#[test]
+fn nothing_expires_during_a_replay() {
+    let base = rdb(&[("renewed", "1", Some(5)), ("old", "1", Some(5))]);
+    let commands = aof("PERSIST renewed; INCR old; SET a 1 PXAT 7; INCR a; PEXPIREAT a 4000000000000; \
+                        SET b 1 EX 10; SET c ex PXAT 9; SET d 1; EXPIRE d 1");
+    let expected =
+        "0:a=2@4000000000000 0:b=1@1700000010000 0:c=ex@9 0:d=1@1700000001000 0:old=2@5 0:renewed=1";
+    assert_eq!(contents(&[&base, &commands]), expected);
+    assert_eq!(contents(&[&[base, commands].concat()]), expected);
+    store(&[&aof("HSET h a 1 b 2; HPEXPIREAT h 5 FIELDS 2 a b; HPERSIST h FIELDS 1 a")])
+        .script(r#"hgetall h => {"a": "1"}"#);
+}
+
+#[test]
+fn commands_reach_keys_of_the_base_that_they_do_not_name() {
+    let base = rdb(&[("a", "1", None), ("b", "2", None)]);
+    for (script, expected) in [
+        ("RENAME a c; MOVE b 3", "0:c=1 3:b=2"),
+        ("SWAPDB 0 1; SWAPDB 1 1; SET a 3", "0:a=3 1:a=1 1:b=2"),
+        ("SELECT 1; SET a 3; SELECT 0; FLUSHDB", "1:a=3"),
+        ("FLUSHALL; SET c 3", "0:c=3"),
+        ("CLUSTER FLUSHSLOT 15495", "0:b=2"),
+        ("TRIMSLOTS RANGES 1 3000 4000", "0:a=1"),
+    ] {
+        assert_eq!(contents(&[&base, &aof(script)]), expected, "{script}");
+    }
+    store(&[&base, &aof("RPUSH l b a; SORT l BY * GET * STORE l")]).script(r#"lrange l 0 -1 => ["1", "2"]"#);
+    assert_eq!(contents(&[&aof("SELECT 2; SET a 1"), &aof("SET b 2")]), "0:b=2 2:a=1");
+}
+
+#[test]
+fn keys_of_unknown_commands_are_skipped_until_they_are_replaced() {
+    for (script, expected) in [
+        ("PEXPIREAT v 9; FT.CREATE a; PUBLISH a b", "0:a=1 0:v?"),
+        ("RENAME v a", "0:a?"),
+        ("RENAME a v", "0:v=1"),
+        ("COPY v w; DEL a v", "0:w?"),
+        ("SET v 2", "0:a=1 0:v=2"),
+        ("BITOP OR b a v", "0:a=1 0:b? 0:v?"),
+        ("DEL v; SET a 2 NEWOPTION", "0:a?"),
+        ("DEL v; LPUSH a x", "0:a?"),
+    ] {
+        assert_eq!(contents(&[&aof(&format!("SET a 1; VADD v x; {script}"))]), expected, "{script}");
+    }
+}
+
+#[test]
+fn streams_are_replayed_as_redis_logs_them() {
+    let script = "XADD s MAXLEN = 5 IDMP p i 1-1 idmp 1; XADD s IDMPAUTO p 2-1 a 2; XGROUP CREATE s g 0; \
+                  XCLAIM s g c 0 1-1 TIME 1699999999000 RETRYCOUNT 4 FORCE JUSTID LASTID 1-1";
+    store(&[&aof(script)]).script(
+        r#"
+        xrange s - + => [["1-1", ["idmp", "1"]], ["2-1", ["a", "2"]]]
+        xpending s g - + 9 => [["1-1", "c", :1000, :4]]
+        "#,
+    );
+}
+
+#[test]
+fn only_the_last_version_of_a_library_is_kept() {
+    let script = r##"FUNCTION LOAD "#!lua name=a\n1"; FUNCTION LOAD "#!lua name=b\n1";
+                     FUNCTION LOAD REPLACE "#!lua name=a\n2"; FUNCTION DELETE b"##;
+    assert_eq!(contents(&[&aof(script)]), r"#!lua name=a\n2");
+}
+
+#[test]
+fn an_unfinished_tail_is_left_out_and_named() {
+    let whole = [b"#TS:1700000000\r\n".to_vec(), aof("MULTI; SET a 1; EXEC")].concat();
+    for tail in [aof("SET b 2"), aof("MULTI; SET b 2; INCR a; EXEC")] {
+        for len in 1..tail.len() {
+            let file = [&whole[..], &tail[..len]].concat();
+            let (start, end) = (whole.len(), file.len());
+            let expected = format!(
+                "f: it is cut off at byte {end}, in a command or transaction that starts at byte {start}"
+            );
+            assert_eq!(check(&[&file]).unwrap().unfinished(), Some(&*expected));
+            assert_eq!(contents(&[&file]), "0:a=1");
+            // Commands are missing in the middle if another file follows.
+            assert_eq!(check(&[&file, &whole]).err(), Some(format!("reading {expected}")));
+        }
+    }
+}
+
+#[test]
+fn json_lines_give_every_type() {
+    let lines = r#"{"db":0,"key":{"base64":"/w=="},"type":"string","expires_at":4102444800123,"value":"a"}
+        {"key":"l","type":"list","value":["b",{"base64":"AA=="}]}
+
+        {"key":"s","type":"set","value":["m"]}
+        {"key":"h","type":"hash","value":[["f","1",4102444800000],["g","2"]]}
+        {"key":"z","type":"zset","value":[["b","-inf"],["a",0.9872345678901233]]}
+        {"key":"x","type":"stream","value":[["1-2",[["f","v"]]]]}"#;
+    store(&[lines.as_bytes()]).script(
+        r#"
+        pexpiretime "\xff" => :4102444800123
+        lrange l 0 -1 => ["b", "\x00"]
+        smembers s => ["m"]
+        hpexpiretime h fields 2 f g => [:4102444800000, :-1]
+        zmscore z a b => [,0.9872345678901233, ,-inf]
+        xrange x - + => [["1-2", ["f", "v"]]]
+        "#,
+    );
+}
+
+#[test]
+fn gzip_and_the_mark_of_a_download_are_seen_through() {
+    let file = rdb(&[("a", "1", None)]);
+    let (front, back) = file.split_at(11);
+    for file in [gzip(&file), [gzip(front), gzip(back)].concat(), [&file[..], &[b'f'; 40]].concat()] {
+        assert_eq!(contents(&[&file]), "0:a=1");
+    }
+}
+
+#[test]
+fn errors_name_the_cause_and_the_position() {
+    let packed = gzip(&aof("SET a 1"));
+    let line =
+        |value: &str| format!("{{\"key\":\"a\",\"type\":\"string\",\"value\":\"\"}}\n{value}").into_bytes();
+    let cases: [(&[u8], &str); 18] = [
+        (b"", "it is empty"),
+        (b"PK\x03\x04", r#"at byte 0: "PK\x03\x04" is not the start of an RDB file, an AOF or JSON lines"#),
+        (b"REDIS00", "it is cut off at byte 7, in its header"),
+        (b"REDISabcd", r#"at byte 0: "REDISabcd" is no RDB header"#),
+        (b"REDIS0009\x00\x01k\x05ab", r#"it is cut off at byte 15, in key "k" at byte 9"#),
+        (b"REDIS0009\xfe\x00", "it is cut off at byte 11, in the item at byte 11"),
+        (b"REDIS0009\xff\0", "it is cut off at byte 11, in its checksum"),
+        (b"REDIS0009\xff12345678", "the checksum at byte 10 is wrong, so something before it is damaged"),
+        (b"REDIS0009\x14\x01k\x01x\xff", r#"key "k" at byte 9 is damaged"#),
+        (b"REDIS0009\x00\x01k\x81\x01\0\0\0\0\0\0\0", r#"key "k" at byte 9 is damaged"#),
+        (b"REDIS0099\x63\x01k", r#"key "k" at byte 9: it has the RDB type 99, which Tercet does not know"#),
+        (
+            b"*1\r\n$4\r\nPING\r\n\0\0",
+            "the command at byte 14 is damaged: it does not start with * and a count",
+        ),
+        (b"*1\r\n$3\r\nPING\r\n", "the command at byte 0 is damaged: a word is not as long as it says"),
+        (&aof("EVAL x 0"), "the command at byte 0: it is a script, as Redis before 5 logs them"),
+        (&packed[..packed.len() - 1], "at byte 27: the gzip file is cut off"),
+        (&line(r#"{"key":"b","ty"#), "line 2, at byte 39: it is cut off"),
+        (&line(r#"{"key":1}"#), r#"line 2, at byte 39: expected a string or {"base64":…}, in column"#),
+        (
+            &line(r#"{"key":"b","type":"zset","value":[["m","nan"]]}"#),
+            r#"line 2, at byte 39: the value of key "b": "nan" is not a score"#,
+        ),
+    ];
+    for (file, expected) in cases {
+        let error = check(&[file]).err().unwrap_or_else(|| panic!("accepted: {expected}"));
+        assert!(error.split_once(": ").unwrap().1.starts_with(expected), "{error}");
+    }
+}

@@ -1,0 +1,59 @@
+//! Whether a key fits within a cluster's limits.
+
+use redis::Arg;
+use tercet_common::key::KEY_BYTES_MAX;
+use tercet_common::{Database, UnixMillis, Value};
+use tercet_frontend::Config;
+
+use super::{Record, commands};
+use crate::client::Client;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Misfit {
+    #[error("the cluster has only {0} databases: raise `databases`")]
+    Database(u64),
+    #[error("its name is over 64 KiB")]
+    Name,
+    #[error("its value is over value-bytes-max, which is {0} bytes")]
+    String(usize),
+    #[error("one of its elements, or its consumer groups, are over value-bytes-max, which is {0} bytes")]
+    Element(usize),
+}
+
+pub(super) struct Fit {
+    pub(super) value_bytes_max: usize,
+    databases: u64,
+}
+
+impl Fit {
+    /// The user may not be allowed to ask for the limits. Then the cluster's refusals will show them.
+    pub(super) fn of(cluster: &mut Client) -> Self {
+        let limit = cluster.setting("proto-max-bulk-len");
+        Self {
+            value_bytes_max: limit.unwrap_or_else(|_| Config::new(Vec::new()).value_bytes_max),
+            databases: cluster.setting("databases").unwrap_or(Database::CLIENTS_MAX.into()),
+        }
+    }
+
+    pub(super) fn check_name(&self, database: u64, key: &[u8]) -> Result<(), Misfit> {
+        if database >= self.databases {
+            return Err(Misfit::Database(self.databases));
+        }
+        if key.len() > KEY_BYTES_MAX { Err(Misfit::Name) } else { Ok(()) }
+    }
+
+    /// The frontend would close the connection at a word that is too long.
+    pub(super) fn check(&self, record: &Record, now: UnixMillis) -> Result<(), Misfit> {
+        self.check_name(record.database, &record.key)?;
+        let max = self.value_bytes_max;
+        let is_too_long = |word: Arg<&[u8]>| matches!(word, Arg::Simple(bytes) if bytes.len() > max);
+        match &record.value {
+            value if value.stored_len() <= max => Ok(()),
+            Value::String(_) | Value::Rope(_) => Err(Misfit::String(max)),
+            _ if commands::in_pieces(record, now).any(|command| command.args_iter().any(is_too_long)) => {
+                Err(Misfit::Element(max))
+            }
+            _ => Ok(()),
+        }
+    }
+}

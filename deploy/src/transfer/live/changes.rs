@@ -1,0 +1,97 @@
+//! What has changed on one node of the source since it was last asked.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use redis::Cmd;
+use tercet_commands::parse_i64;
+use tercet_common::UnixMillis;
+use tercet_formats::effect::Effect;
+use tercet_formats::replication::{Command, Position};
+
+/// Beyond this, only the names of changed keys are kept.
+const EDIT_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// What an edit takes besides its command.
+const EDIT_OVERHEAD_BYTES: usize = 64;
+/// Commands that change a part of one key, with the same result here as at the source.
+#[rustfmt::skip]
+const EDITS: &[&str] = &[
+    "append", "bitfield", "setbit", "setrange",
+    "hdel", "hincrby", "hmset", "hset", "hsetnx",
+    "linsert", "lpop", "lpush", "lpushx", "lrem", "lset", "ltrim", "rpop", "rpush", "rpushx",
+    "sadd", "srem",
+    "zadd", "zincrby", "zpopmax", "zpopmin", "zrem", "zremrangebylex", "zremrangebyrank", "zremrangebyscore",
+    "xack", "xackdel", "xadd", "xclaim", "xdel", "xdelex", "xgroup", "xnack", "xsetid", "xtrim",
+];
+
+/// A database and a key in it.
+pub(super) type Name = (u64, Bytes);
+
+#[derive(Default)]
+pub(super) struct Changes {
+    pub(super) keys: BTreeMap<Name, Change>,
+    /// Databases that may have lost keys which are not named. `None` stands for all.
+    pub(super) emptied: BTreeSet<Option<u64>>,
+    /// Whether these databases may also have got keys that are not named.
+    pub(super) is_refilled: bool,
+    /// How far the replication stream has been read.
+    pub(super) position: Option<Position>,
+    edit_bytes: usize,
+}
+
+pub(super) enum Change {
+    /// The key must be copied.
+    Unknown,
+    /// Nothing else has happened to the key.
+    Edits(Vec<Edit>),
+}
+
+pub(super) struct Edit {
+    /// Of the replication stream after this command.
+    pub(super) offset: u64,
+    /// Encoded.
+    pub(super) command: Vec<u8>,
+    /// The expiry that it gives the key.
+    pub(super) expires_at: Option<UnixMillis>,
+}
+
+impl Changes {
+    /// Notes a command of the replication stream, which ends at `position`.
+    pub(super) fn note(&mut self, command: &Command, position: &Position) {
+        match command.effect {
+            Effect::Flush(database) => drop(self.emptied.insert(database)),
+            Effect::FlushSlots(_) => drop(self.emptied.insert(None)),
+            Effect::Swap(a, b) => {
+                self.emptied.extend([Some(a), Some(b)]);
+                self.is_refilled = true;
+            }
+            _ => {}
+        }
+        let mut edit = edit(command, position.offset).filter(|_| self.edit_bytes < EDIT_BYTES_MAX);
+        for name in command.effect.written_keys(position.database) {
+            match (self.keys.entry(name).or_insert(Change::Edits(Vec::new())), edit.take()) {
+                (Change::Edits(edits), Some(edit)) => {
+                    self.edit_bytes += edit.command.len() + EDIT_OVERHEAD_BYTES;
+                    edits.push(edit);
+                }
+                (change, _) => *change = Change::Unknown,
+            }
+        }
+    }
+
+    /// Notes that anything may have happened.
+    pub(super) fn note_gap(&mut self) {
+        self.emptied.insert(None);
+        self.is_refilled = true;
+    }
+}
+
+fn edit(command: &Command, offset: u64) -> Option<Edit> {
+    let expires_at = match (&command.effect, &command.words[..]) {
+        (Effect::Call(row, _), [_, _, at]) if row.name == "pexpireat" => Some(UnixMillis(parse_i64(at)?)),
+        (Effect::Call(row, _), _) if EDITS.contains(&row.name) => None,
+        _ => return None,
+    };
+    let words = Vec::from_iter(command.words.iter().map(|word| &word[..]));
+    Some(Edit { offset, command: Cmd::new().arg(words).get_packed_command(), expires_at })
+}

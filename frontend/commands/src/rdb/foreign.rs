@@ -1,0 +1,64 @@
+//! Values of types that Tercet does not have. They are read only to find their end.
+
+use super::RestoreError;
+use super::codec::Reader;
+
+/// The characters of a module type's name. Its id holds nine of them, then a version of 10 bits.
+const NAME_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const NAME_CHARACTERS: usize = 9;
+const VERSION_BITS: usize = 10;
+
+/// The type of a value that was skipped.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Foreign {
+    #[error("its type {0} belongs to a Redis module")]
+    Module(String),
+    #[error("it is an array, a type that Tercet does not have")]
+    Array,
+}
+
+pub(super) fn module_type_name(id: u64) -> String {
+    let character = |nth| NAME_ALPHABET[(id >> (VERSION_BITS + 6 * nth)) as usize & 0x3f];
+    (0..NAME_CHARACTERS).rev().map(character).map(char::from).collect()
+}
+
+/// Tagged fields: integers (1, 2), floats (3, 4), strings (5), the end (0).
+pub(super) fn skip_module_fields(input: &mut Reader<'_>) -> Result<(), RestoreError> {
+    loop {
+        match input.number()? {
+            0 => return Ok(()),
+            1 | 2 => _ = input.number()?,
+            3 => _ = input.bytes.take(size_of::<f32>())?,
+            4 => _ = input.bytes.take(size_of::<f64>())?,
+            5 => _ = input.blob()?,
+            _ => return Err(RestoreError::Format),
+        }
+    }
+}
+
+/// What modules have attached to a key: for each class four bytes that name it, and fields.
+pub(super) fn skip_key_metadata(input: &mut Reader<'_>) -> Result<(), RestoreError> {
+    for _ in 0..input.number()? {
+        input.bytes.take(4)?;
+        skip_module_fields(input)?;
+    }
+    Ok(())
+}
+
+/// A count, an optional index of the last insertion, then each element's index, tag and data: a
+/// string (0, 3), an integer (1) or a double (2).
+pub(super) fn skip_array(input: &mut Reader<'_>) -> Result<(), RestoreError> {
+    let count = input.number()?;
+    if input.number()? != 0 {
+        input.number()?;
+    }
+    for _ in 0..count {
+        input.number()?;
+        match input.number()? {
+            0 | 3 => _ = input.blob()?,
+            1 | 2 => _ = input.bytes.take(8)?,
+            _ => return Err(RestoreError::Format),
+        }
+    }
+    Ok(())
+}
