@@ -137,21 +137,24 @@ fn keys_by_row(row: &Command, words: &[Bytes]) -> Vec<Bytes> {
     words.iter().take(last + 1).skip(first).step_by(keys.step.max(1).unsigned_abs().into()).cloned().collect()
 }
 
-/// Redis logs an idempotent XADD with the id that it gave the entry, a form that clients must not
-/// send. The entry is known to be no duplicate, so the option is removed.
-pub(crate) fn drop_idempotence(words: &mut Vec<Bytes>) {
+/// Makes a plain XADD of an idempotent one, which Redis logs with the id that it gave the entry.
+/// Returns false for a duplicate: that is logged with `*`, although it has added nothing.
+pub(crate) fn resolve_idempotence(words: &mut Vec<Bytes>) -> bool {
     if !words.first().is_some_and(|name| is(name, "xadd")) {
-        return;
+        return true;
     }
-    let mut at = 2;
+    let (mut at, mut is_idempotent) = (2, false);
     while let Some(word) = words.get(at) {
         let has_operator = words.get(at + 1).is_some_and(|next| next == "=" || next == "~");
-        at += match &word.to_ascii_lowercase()[..] {
-            b"idmp" => return drop(words.drain(at..words.len().min(at + 3))),
-            b"idmpauto" => return drop(words.drain(at..words.len().min(at + 2))),
-            b"nomkstream" | b"keepref" | b"delref" | b"acked" => 1,
-            b"maxlen" | b"minid" | b"limit" => 2 + usize::from(has_operator),
-            _ => return,
-        };
+        match &word.to_ascii_lowercase()[..] {
+            option @ (b"idmp" | b"idmpauto") if !is_idempotent => {
+                words.drain(at..words.len().min(at + if option == b"idmp" { 3 } else { 2 }));
+                is_idempotent = true;
+            }
+            b"nomkstream" | b"keepref" | b"delref" | b"acked" => at += 1,
+            b"maxlen" | b"minid" | b"limit" => at += 2 + usize::from(has_operator),
+            id => return !(is_idempotent && id == b"*"),
+        }
     }
+    true
 }

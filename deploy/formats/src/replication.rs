@@ -17,7 +17,7 @@ use bytes::Bytes;
 use tercet_commands::rdb::file::{self, HEADER_BYTES, Item};
 
 use crate::command::{self, Error, number};
-use crate::effect::{Effect, drop_idempotence};
+use crate::effect::{Effect, resolve_idempotence};
 use crate::shown;
 
 pub(crate) const MARK_BYTES: usize = 40;
@@ -87,8 +87,10 @@ impl Command {
                 bail!("the command at offset {} is damaged: {cause}", position.offset)
             }
         };
-        drop_idempotence(&mut words);
-        let effect = Effect::of(position.database, &words, value_bytes_max);
+        let effect = match resolve_idempotence(&mut words) {
+            true => Effect::of(position.database, &words, value_bytes_max),
+            false => Effect::None,
+        };
         position.offset = position.offset.saturating_add(len);
         if let Effect::Select(database) = effect {
             position.database = database;

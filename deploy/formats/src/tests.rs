@@ -140,7 +140,8 @@ fn keys_of_unknown_commands_are_skipped_until_they_are_replaced() {
 
 #[test]
 fn streams_are_replayed_as_redis_logs_them() {
-    let script = "XADD s MAXLEN = 5 IDMP p i 1-1 idmp 1; XADD s IDMPAUTO p 2-1 a 2; XGROUP CREATE s g 0; \
+    let script = "XADD s MAXLEN = 5 IDMP p i 1-1 idmp 1; XADD s IDMP p i MAXLEN ~ 5 * idmp 1; \
+                  XADD s IDMPAUTO p 2-1 a 2; XADD s IDMPAUTO p * a 2; XIDMPRECORD s p gone 1-0; XGROUP CREATE s g 0; \
                   XCLAIM s g c 0 1-1 TIME 1699999999000 RETRYCOUNT 4 FORCE JUSTID LASTID 1-1";
     store(&[&aof(script)]).script(
         r#"

@@ -14,7 +14,7 @@ use bytes::Bytes;
 pub(crate) use self::replay::Replay;
 use crate::Input;
 use crate::command::{self, Error, is};
-use crate::effect::drop_idempotence;
+use crate::effect::resolve_idempotence;
 
 /// Gives each command with its position to `take`, those of a transaction only after its EXEC.
 /// Returns the position at which an unfinished command or transaction begins.
@@ -40,12 +40,11 @@ pub(crate) fn read(
             Err(Error::Damaged(cause)) => bail!("the command at byte {position} is damaged: {cause}"),
             Err(Error::Io(error)) => return Err(error.into()),
         };
-        drop_idempotence(&mut words);
         if is(&words[0], "multi") {
             transaction_start.get_or_insert(position);
         } else if is(&words[0], "exec") {
             transaction_start = None;
-        } else {
+        } else if resolve_idempotence(&mut words) {
             queued.push((position, words));
         }
         if transaction_start.is_none() {

@@ -84,7 +84,10 @@ impl Replay {
                 bail!("it is a script, as Redis before 5 logs them: run BGREWRITEAOF, or import an RDB file")
             }
             Effect::Call(row, mut call) => {
-                if let Err(reason) = self.call(row, &mut call, words) {
+                // XIDMPRECORD fails for an entry that was deleted, which is no reason to skip the stream.
+                if let Err(reason) = self.call(row, &mut call, words)
+                    && row.name != "xidmprecord"
+                {
                     for used in call.keys.iter().filter(|used| used.access != Access::Read) {
                         self.put(&used.key, Err(reason.clone()));
                     }
