@@ -187,6 +187,7 @@ fn difference(a: &Record, b: &Record, expiry_tolerance: u64, now: UnixMillis) ->
     };
     let has_same_value = match (&a.value, &b.value) {
         (a, b) if a.data_type().name() != b.data_type().name() => return Some("type"),
+        (Value::String(a), Value::String(b)) => without_cached_count(a) == without_cached_count(b),
         (Value::List(a), Value::List(b)) => a.iter().eq(b.iter()),
         (Value::Set(a), Value::Set(b)) => a.len() == b.len() && a.iter().all(|member| b.contains(&member)),
         (Value::SortedSet(a), Value::SortedSet(b)) => a.iter().eq(b.iter()),
@@ -207,6 +208,14 @@ fn difference(a: &Record, b: &Record, expiry_tolerance: u64, now: UnixMillis) ->
         .into_iter()
         .find(|(same, _)| !same)
         .map(|(_, part)| part)
+}
+
+/// Bytes 8 to 15 of a HyperLogLog hold its last count, which Redis's PFCOUNT updates and ours does not.
+fn without_cached_count(string: &[u8]) -> [&[u8]; 2] {
+    match string.get(16..) {
+        Some(registers) if string.starts_with(b"HYLL") => [&string[..8], registers],
+        _ => [string, &[]],
+    }
 }
 
 /// Each group's name, place and pending entries. Times are left out: even a read changes them.

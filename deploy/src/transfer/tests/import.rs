@@ -174,7 +174,8 @@ fn following_misses_no_flush_and_deletes_only_the_source_s_keys() {
     following(whole(&redis), &mut target, |target| {
         for lines in [
             "RENAME list queue; MOVE hash 5; PERSIST text; EVAL \"redis.call('incr', 'number')\" 0",
-            "SWAPDB 0 9; SET after swap",
+            "SWAPDB 0 9; SET after swap; PFADD visitors a b",
+            "PFCOUNT visitors",
             "FLUSHDB; SET after flush",
             // The stream continues where it broke off.
             "CLIENT KILL TYPE replica; DEL after; SET a 1; SET b 1",
