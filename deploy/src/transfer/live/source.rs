@@ -49,7 +49,9 @@ impl Source {
     pub(crate) fn whole(mut seed: Client, database: Option<u64>) -> anyhow::Result<Self> {
         let is_cluster = seed.info("default")?.get("cluster_enabled").is_some_and(|enabled| enabled == "1");
         let mut source = Self { is_cluster, ..Self::node(seed, database) };
-        source.refresh().context("listing the nodes of the Redis Cluster")?;
+        source
+            .refresh()
+            .context("the nodes of the Redis Cluster cannot be listed; --one-node imports a single node")?;
         for node in source.primaries() {
             let reached = source.client(&node).connection().map(drop);
             reached.context(
