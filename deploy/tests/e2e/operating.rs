@@ -56,8 +56,10 @@ async fn a_backup_under_load_stands_for_one_moment() {
     assert_eq!(cluster.rest().get("/v1/kv/large").await.header("content-type"), Some("text/csv"));
     json(&cluster, &["export", &rdb]).await;
     assert_eq!(client.command("FLUSHALL").await, Reply::ok());
+    assert_eq!(json(&cluster, &["import", &rdb, "--dry-run"]).await["keys"], KEYS + TWINS + 1);
     assert_eq!(json(&cluster, &["import", &rdb]).await["keys"], KEYS + TWINS + 1);
     json(&cluster, &["export", &lines]).await;
+    assert_eq!(json(&cluster, &["import", &lines, "--verify"]).await["equal"], KEYS + TWINS + 1);
     assert_eq!(client.command("FLUSHALL").await, Reply::ok());
 
     let entry = |line| {
