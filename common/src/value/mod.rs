@@ -33,7 +33,9 @@ pub use self::open::{Open, PageWrite};
 pub use self::rope::Rope;
 pub use self::set::Set;
 pub use self::sorted_set::{Score, SortedSet};
-pub use self::stream::{Consumer, Group, Pending, Stream, StreamCounters, StreamEntry, StreamId};
+pub use self::stream::{
+    Consumer, Group, Idempotence, Pending, Receipt, Stream, StreamCounters, StreamEntry, StreamId,
+};
 pub use crate::encoding::Damaged;
 use crate::pages::Tree;
 use crate::{DataType, UnixMillis};

@@ -5,12 +5,17 @@
 //!
 //! ```text
 //! name                 data
-//! 0                    last id, highest deleted id, entries added, groups and consumers ever made
+//! 0                    last id, highest deleted id, entries added, latest number
 //! 1 id                 fields and values in turn, each behind its length (LEB128)
 //! 2 group              last delivered id, entries read, name
 //! 3 consumer           group, seen at, active at, name
 //! 4 group id           consumer, delivered at, deliveries
+//! 5                    nothing: pending entries are indexed by time
+//! 6                    duration of receipts, most per producer, receipts added, duplicates
+//! 7 producer message   id; the producer stands behind its length
 //! ```
+//!
+//! A stream has elements from 5 on only after a command has needed them.
 //!
 //! Groups and consumers go by number, so that a pending entry is small however long their names
 //! are. Times are milliseconds since 1970. -1 stands for "entries read" that are not known, and for
@@ -24,23 +29,27 @@ use smallvec::smallvec;
 
 use super::super::elements::{Buffer, Trees, Visitor, numbered};
 use super::super::{Collection, Damaged, Edits};
-use super::groups::{GROUPS, held_key, number_in};
-use super::{Consumer, Group, Pending, Stream, StreamCounters, StreamEntry, StreamId};
+use super::groups::{GROUPS, held_key, number_in, pending_in};
+use super::{Consumer, Group, Idempotence, Pending, Stream, StreamCounters, StreamEntry, StreamId};
 use crate::UnixMillis;
 use crate::encoding::{Record, net, record_len};
 use crate::pages::{Builder, Tree, intact};
 
 /// The name of an element.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum ElementName {
+pub(super) enum ElementName<'a> {
     Counters,
     Entry(StreamId),
     Group(u64),
     Consumer(u64),
     Pending(u64, StreamId),
+    TimeIndex,
+    Idempotence,
+    /// A producer and its message.
+    Receipt(&'a [u8], &'a [u8]),
 }
 
-impl ElementName {
+impl<'a> ElementName<'a> {
     pub(super) fn encode(self) -> Buffer {
         match self {
             Self::Counters => Writer::new(&[0]),
@@ -48,11 +57,14 @@ impl ElementName {
             Self::Group(number) => Writer::new(&[2]).number(number),
             Self::Consumer(number) => Writer::new(&[3]).number(number),
             Self::Pending(group, id) => Writer::new(&[4]).number(group).id(id),
+            Self::TimeIndex => Writer::new(&[5]),
+            Self::Idempotence => Writer::new(&[6]),
+            Self::Receipt(producer, message) => Writer::new(&[7]).part(producer).text(message),
         }
         .finish()
     }
 
-    fn decode(name: &[u8]) -> Result<Self, Damaged> {
+    pub(super) fn decode(name: &'a [u8]) -> Result<Self, Damaged> {
         let (tag, rest) = name.split_first().ok_or(Damaged)?;
         let mut rest = Reader(rest);
         let name = match tag {
@@ -61,9 +73,60 @@ impl ElementName {
             2 => Self::Group(rest.number()?),
             3 => Self::Consumer(rest.number()?),
             4 => Self::Pending(rest.number()?, rest.id()?),
+            5 => Self::TimeIndex,
+            6 => Self::Idempotence,
+            7 => Self::Receipt(rest.part()?, rest.rest()),
             _ => return Err(Damaged),
         };
         rest.finish().map(|()| name)
+    }
+}
+
+/// A key in [`Stream::indexes`], whose records follow from the elements and have no data. The
+/// variants sort in this order.
+#[derive(Clone, Copy)]
+pub(super) enum IndexKey<'a> {
+    /// Exists if [`ElementName::TimeIndex`] does.
+    HasTimes,
+    /// A pending entry: its group, time of delivery and id.
+    ByTime(u64, UnixMillis, StreamId),
+    /// A receipt: its id, producer and message.
+    ByAge(StreamId, &'a [u8], &'a [u8]),
+    /// The prefix of a producer's [`Self::ByProducer`] keys.
+    Producer(&'a [u8]),
+    /// A receipt: its producer, id and message.
+    ByProducer(&'a [u8], StreamId, &'a [u8]),
+}
+
+impl<'a> IndexKey<'a> {
+    pub(super) fn encode(self) -> Buffer {
+        match self {
+            Self::HasTimes => Writer::new(&[0]),
+            // With the sign bit flipped, bytes sort as signed numbers do.
+            Self::ByTime(group, at, id) => {
+                Writer::new(&[1]).number(group).number((at.0 ^ i64::MIN) as u64).id(id)
+            }
+            Self::ByAge(id, producer, message) => Writer::new(&[2]).id(id).part(producer).text(message),
+            Self::Producer(producer) => Writer::new(&[3]).part(producer),
+            Self::ByProducer(producer, id, message) => Writer::new(&[3]).part(producer).id(id).text(message),
+        }
+        .finish()
+    }
+
+    /// The producer and the message.
+    pub(super) fn decode_by_age(key: &[u8]) -> Result<(&[u8], &[u8]), Damaged> {
+        let mut key = Reader(key.strip_prefix(&[2]).ok_or(Damaged)?);
+        key.id()?;
+        Ok((key.part()?, key.rest()))
+    }
+
+    pub(super) fn decode_by_producer(key: &[u8]) -> Result<(&[u8], StreamId, &[u8]), Damaged> {
+        let mut key = Reader(key.strip_prefix(&[3]).ok_or(Damaged)?);
+        Ok((key.part()?, key.id()?, key.rest()))
+    }
+
+    fn of_receipt(producer: &'a [u8], message: &'a [u8], id: StreamId) -> [Buffer; 2] {
+        [Self::ByAge(id, producer, message), Self::ByProducer(producer, id, message)].map(Self::encode)
     }
 }
 
@@ -88,6 +151,10 @@ impl Writer {
         self.number(time.0 as u64)
     }
 
+    fn part(self, text: &[u8]) -> Self {
+        self.number(text.len() as u64).text(text)
+    }
+
     fn text(mut self, text: &[u8]) -> Self {
         self.0.extend_from_slice(text);
         self
@@ -100,7 +167,7 @@ impl Writer {
 
 struct Reader<'a>(&'a [u8]);
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
     fn take<const N: usize>(&mut self) -> Result<[u8; N], Damaged> {
         let (taken, rest) = self.0.split_first_chunk().ok_or(Damaged)?;
         self.0 = rest;
@@ -119,8 +186,17 @@ impl Reader<'_> {
         Ok(UnixMillis(self.number()? as i64))
     }
 
+    fn part(&mut self) -> Result<&'a [u8], Damaged> {
+        let len = usize::try_from(self.number()?).map_err(|_| Damaged)?;
+        self.0.split_off(..len).ok_or(Damaged)
+    }
+
+    fn rest(&mut self) -> &'a [u8] {
+        std::mem::take(&mut self.0)
+    }
+
     fn text(&mut self) -> Bytes {
-        Bytes::copy_from_slice(std::mem::take(&mut self.0))
+        Bytes::copy_from_slice(self.rest())
     }
 
     fn finish(&self) -> Result<(), Damaged> {
@@ -186,13 +262,27 @@ impl Pending {
     }
 }
 
+impl Idempotence {
+    pub(super) fn encode(&self) -> Buffer {
+        let limits = Writer::new(&[]).number(self.duration_secs).number(self.receipts_max);
+        limits.number(self.added).number(self.duplicates).finish()
+    }
+
+    pub(super) fn decode(data: &[u8]) -> Result<Self, Damaged> {
+        let mut data = Reader(data);
+        let (duration_secs, receipts_max) = (data.number()?, data.number()?);
+        let (added, duplicates) = (data.number()?, data.number()?);
+        data.finish().map(|()| Self { duration_secs, receipts_max, added, duplicates })
+    }
+}
+
 impl Stream {
     /// Whether an element agrees with those that sort before it. Edits are not checked this way,
     /// because they may be replayed on a later version.
-    fn admits(&self, name: ElementName, data: &[u8]) -> Result<bool, Damaged> {
+    fn admits(&self, name: ElementName<'_>, data: &[u8]) -> Result<bool, Damaged> {
         let is_assigned = |number| (1..=self.numbered).contains(&number);
         Ok(match name {
-            ElementName::Counters => true,
+            ElementName::Counters | ElementName::TimeIndex | ElementName::Idempotence => true,
             ElementName::Entry(id) => id <= self.counters.last_id && StreamEntry::check(data).is_ok(),
             ElementName::Group(number) => {
                 is_assigned(number) && self.group(&Group::decode(number, data)?.name).is_none()
@@ -204,9 +294,19 @@ impl Stream {
                     && self.consumer(group, &name).is_none()
             }
             ElementName::Pending(group, id) => {
-                self.holder(&Pending::decode(group, id, data)?).is_some_and(|holder| holder.group == group)
+                let pending = Pending::decode(group, id, data)?;
+                pending.is_nacked() && self.group_by_number(group).is_some()
+                    || self.holder(&pending).is_some_and(|holder| holder.group == group)
             }
+            ElementName::Receipt(..) => self.idempotence().is_some(),
         })
+    }
+
+    fn unindex(&mut self, pending: &Pending) {
+        self.held.remove(&held_key(pending.consumer, pending.id));
+        if !self.indexes.is_empty() {
+            self.indexes.remove(&pending.time_key().encode());
+        }
     }
 
     fn put_name(&mut self, scope: u64, name: &[u8], number: u64) {
@@ -230,9 +330,12 @@ impl Collection for Stream {
         Ok(Self { entries: entries.finish(), ..stream })
     }
 
-    fn from_root(header: &[u8], trees: Vec<Tree>) -> Result<Self, Damaged> {
-        let [entries, roster, pending, names, held] = trees.try_into().map_err(|_| Damaged)?;
-        let mut stream = Self { entries, roster, pending, names, held, ..Self::default() };
+    fn from_root(header: &[u8], mut trees: Vec<Tree>) -> Result<Self, Damaged> {
+        if trees.len() == 5 {
+            trees.push(Tree::default());
+        }
+        let [entries, roster, pending, names, held, indexes] = trees.try_into().map_err(|_| Damaged)?;
+        let mut stream = Self { entries, roster, pending, names, held, indexes, ..Self::default() };
         stream.put(&ElementName::Counters.encode(), header)?;
         Ok(stream)
     }
@@ -243,7 +346,12 @@ impl Collection for Stream {
     }
 
     fn trees(&self) -> Trees<'_> {
-        smallvec![&self.entries, &self.roster, &self.pending, &self.names, &self.held]
+        let mut trees: Trees<'_> =
+            smallvec![&self.entries, &self.roster, &self.pending, &self.names, &self.held];
+        if !self.indexes.is_empty() {
+            trees.push(&self.indexes);
+        }
+        trees
     }
 
     fn visit(&self, from: usize, visitor: Visitor<'_>) {
@@ -291,11 +399,31 @@ impl Collection for Stream {
                 self.roster.insert(name, data);
             }
             ElementName::Pending(group, id) => {
-                let consumer = Pending::decode(group, id, data)?.consumer;
+                let pending = Pending::decode(group, id, data)?;
                 if let Some(old) = self.pending.insert(name, data) {
-                    self.held.remove(&held_key(number_in(&old), id));
+                    self.unindex(&pending_in(&old));
                 }
-                self.held.insert(&held_key(consumer, id), &[]);
+                self.held.insert(&held_key(pending.consumer, id), &[]);
+                if self.has_time_index() {
+                    self.indexes.insert(&pending.time_key().encode(), &[]);
+                }
+            }
+            ElementName::TimeIndex => {
+                Reader(data).finish()?;
+                self.roster.insert(name, data);
+                self.build_time_index();
+            }
+            ElementName::Idempotence => {
+                Idempotence::decode(data)?;
+                self.roster.insert(name, data);
+            }
+            ElementName::Receipt(producer, message) => {
+                let id = StreamId::from_bytes(data.try_into().map_err(|_| Damaged)?);
+                Collection::drop(self, name);
+                self.roster.insert(name, data);
+                for key in IndexKey::of_receipt(producer, message, id) {
+                    self.indexes.insert(&key, &[]);
+                }
             }
         }
         Ok(())
@@ -316,13 +444,20 @@ impl Collection for Stream {
                     self.names.remove(&numbered(consumer.group, &consumer.name));
                 }
             }
-            Ok(ElementName::Pending(_, id)) => {
+            Ok(ElementName::Pending(..)) => {
                 if let Some(old) = self.pending.remove(name) {
-                    self.held.remove(&held_key(number_in(&old), id));
+                    self.unindex(&pending_in(&old));
                 }
             }
-            // Every stream has its counters.
-            Ok(ElementName::Counters) | Err(Damaged) => {}
+            Ok(ElementName::Receipt(producer, message)) => {
+                if let Some(old) = self.roster.remove(name) {
+                    for key in IndexKey::of_receipt(producer, message, id_in(old.data())) {
+                        self.indexes.remove(&key);
+                    }
+                }
+            }
+            // No command removes these.
+            Ok(ElementName::Counters | ElementName::TimeIndex | ElementName::Idempotence) | Err(Damaged) => {}
         }
     }
 

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::super::Collection;
 use super::super::elements::{Buffer, numbered, split_number};
+use super::super::{Collection, Damaged};
 use super::codec::{ElementName, id_in};
 use super::{Stream, StreamId};
 use crate::UnixMillis;
@@ -42,22 +42,23 @@ pub struct Consumer {
 pub struct Pending {
     pub group: u64,
     pub id: StreamId,
-    /// The number of the consumer that holds it.
+    /// The number of the consumer that holds it, or that of the group if it is nacked.
     pub consumer: u64,
+    /// Nacked entries have times before any real one, which only keep them in order.
     pub delivered_at: UnixMillis,
     pub deliveries: u64,
 }
 
 impl Stream {
     /// Puts an element and records the edit.
-    fn write(&mut self, name: ElementName, data: Buffer) {
+    pub(super) fn write(&mut self, name: ElementName<'_>, data: Buffer) {
         let name = name.encode();
         self.edits.put(&name, &data);
         intact(self.put(&name, &data));
     }
 
     /// Removes an element and records the edit.
-    fn erase(&mut self, name: ElementName) {
+    pub(super) fn erase(&mut self, name: ElementName<'_>) {
         let name = name.encode();
         self.edits.remove(&name);
         Collection::drop(self, &name);
@@ -118,6 +119,7 @@ impl Stream {
         for consumer in consumers {
             self.remove_consumer(consumer);
         }
+        self.release_all(group, group);
         self.erase(ElementName::Group(group));
     }
 
@@ -134,7 +136,7 @@ impl Stream {
         self.consumer_by_number(number_in(&self.names.get(&numbered(group, name))?))
     }
 
-    /// The consumer that holds a pending entry.
+    /// The consumer that holds a pending entry; `None` if it is nacked.
     pub fn holder(&self, pending: &Pending) -> Option<Consumer> {
         self.consumer_by_number(pending.consumer)
     }
@@ -161,21 +163,25 @@ impl Stream {
     pub fn remove_consumer(&mut self, consumer: u64) -> usize {
         let Some(removed) = self.consumer_by_number(consumer) else { return 0 };
         self.erase(ElementName::Consumer(consumer));
-        let held: Vec<StreamId> = self.held_by(consumer, StreamId::MIN).collect();
+        self.release_all(removed.group, consumer)
+    }
+
+    fn release_all(&mut self, group: u64, holder: u64) -> usize {
+        let held: Vec<StreamId> = self.held_by(holder, StreamId::MIN).collect();
         for id in &held {
-            self.release(removed.group, *id);
+            self.release(group, *id);
         }
         held.len()
     }
 
-    fn next_number(&mut self) -> u64 {
+    pub(super) fn next_number(&mut self) -> u64 {
         self.numbered = self.numbered.saturating_add(1);
         self.set_counters(self.counters);
         self.numbered
     }
 
     pub fn pending(&self, group: u64, id: StreamId) -> Option<Pending> {
-        self.pending.get(&ElementName::Pending(group, id).encode()).map(|item| pending_in(group, &item))
+        self.pending.get(&ElementName::Pending(group, id).encode()).map(|item| pending_in(&item))
     }
 
     /// The pending entries of a group, from an id on.
@@ -185,7 +191,7 @@ impl Stream {
         id: StreamId,
     ) -> impl DoubleEndedIterator<Item = Pending> + ExactSizeIterator {
         let [first, last] = [id, StreamId::MAX].map(|id| ElementName::Pending(group, id).encode());
-        self.pending.range(self.pending.ranks(&first, &last)).map(move |item| pending_in(group, &item))
+        self.pending.range(self.pending.ranks(&first, &last)).map(|item| pending_in(&item))
     }
 
     /// The ids that a consumer holds, from one on.
@@ -214,6 +220,9 @@ pub(super) fn number_in(item: &Item) -> u64 {
     split_number(item.data()).0
 }
 
-fn pending_in(group: u64, item: &Item) -> Pending {
-    intact(Pending::decode(group, id_in(item.key()), item.data()))
+pub(super) fn pending_in(item: &Item) -> Pending {
+    intact(match ElementName::decode(item.key()) {
+        Ok(ElementName::Pending(group, id)) => Pending::decode(group, id, item.data()),
+        _ => Err(Damaged),
+    })
 }

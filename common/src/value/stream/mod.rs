@@ -7,13 +7,16 @@ mod codec;
 mod entry;
 mod groups;
 mod id;
+mod idle;
+mod receipts;
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use self::codec::ElementName;
 pub use self::entry::StreamEntry;
 pub use self::groups::{Consumer, Group, Pending};
 pub use self::id::StreamId;
+pub use self::receipts::{Idempotence, Receipt};
 use super::elements::Buffer;
 use super::{Collection, Edits};
 use crate::pages::Tree;
@@ -22,7 +25,7 @@ use crate::pages::Tree;
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct Stream {
     entries: Tree,
-    /// Groups and consumers.
+    /// Groups, consumers and the rarer elements, such as receipts.
     roster: Tree,
     pending: Tree,
     /// The number of each group and consumer, by its scope and name. A consumer's scope is the
@@ -30,8 +33,10 @@ pub struct Stream {
     names: Tree,
     /// The pending entries once more, by consumer and id.
     held: Tree,
+    /// See [`codec::IndexKey`]. Most streams have nothing here, and are stored without this tree.
+    indexes: Tree,
     counters: StreamCounters,
-    /// How many groups and consumers were ever made: the number of the latest.
+    /// The latest number that a group, a consumer or a nacked entry has got.
     numbered: u64,
     edits: Edits,
 }
@@ -117,9 +122,14 @@ impl Stream {
 
     /// Deletes the first entries.
     pub fn trim(&mut self, count: usize) {
-        if let Some((first, last)) = self.entries.ends(0..count) {
+        self.trim_ranks(0..count);
+    }
+
+    /// Deletes entries by their ranks. Unlike [`Self::remove`], it leaves the counters alone.
+    pub fn trim_ranks(&mut self, ranks: Range<usize>) {
+        if let Some((first, last)) = self.entries.ends(ranks.clone()) {
             self.edits.remove_range(first.key(), last.key());
-            self.entries.remove_range(0..count);
+            self.entries.remove_range(ranks);
         }
     }
 }

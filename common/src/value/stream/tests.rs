@@ -17,6 +17,10 @@ fn entry(ms: u64) -> StreamEntry {
     StreamEntry::new(id(ms), &[Bytes::from("field"), Bytes::from(ms.to_string())])
 }
 
+fn receipt(producer: &[u8], message: &[u8], ms: u64) -> Receipt {
+    Receipt { producer: producer.to_vec().into(), message: message.to_vec().into(), id: id(ms) }
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     Add(u64),
@@ -28,6 +32,11 @@ enum Step {
     Leave(u8, u8),
     Hold(u8, u8, u64),
     Release(u8, u64),
+    Nack(u8, u64),
+    IndexTimes,
+    Receive(u8, u8, u64),
+    Prune(i64),
+    ClearReceipts,
 }
 
 fn any_step() -> impl Strategy<Value = Step> {
@@ -41,12 +50,19 @@ fn any_step() -> impl Strategy<Value = Step> {
         4 => (group.clone(), consumer.clone()).prop_map(|(g, c)| Step::Join(g, c)),
         1 => (group.clone(), consumer.clone()).prop_map(|(g, c)| Step::Leave(g, c)),
         12 => (group.clone(), consumer, ms.clone()).prop_map(|(g, c, ms)| Step::Hold(g, c, ms)),
-        4 => (group, ms).prop_map(|(g, ms)| Step::Release(g, ms)),
+        4 => (group.clone(), ms.clone()).prop_map(|(g, ms)| Step::Release(g, ms)),
+        2 => (group, ms.clone()).prop_map(|(g, ms)| Step::Nack(g, ms)),
+        1 => Just(Step::IndexTimes),
+        6 => (0_u8..3, 0_u8..9, ms).prop_map(|(p, m, ms)| Step::Receive(p, m, ms)),
+        1 => (100_000_i64..100_060).prop_map(Step::Prune),
+        1 => Just(Step::ClearReceipts),
     ]
 }
 
 /// Consumers of each group with the ids that they hold.
 type Model = BTreeMap<u8, BTreeMap<u8, BTreeSet<u64>>>;
+/// The consumer that holds nacked entries in the model.
+const NOBODY: u8 = 9;
 
 fn take(stream: &mut Stream, model: &mut Model, step: Step) -> Option<()> {
     let now = UnixMillis(7);
@@ -58,7 +74,7 @@ fn take(stream: &mut Stream, model: &mut Model, step: Step) -> Option<()> {
         Step::Create(group) => {
             let is_new = !model.contains_key(&group);
             assert_eq!(stream.create_group(Bytes::from(vec![group]), id(1), None), is_new);
-            model.entry(group).or_default();
+            model.entry(group).or_default().entry(NOBODY).or_default();
         }
         Step::Destroy(group) => {
             model.remove(&group)?;
@@ -84,11 +100,44 @@ fn take(stream: &mut Stream, model: &mut Model, step: Step) -> Option<()> {
             consumers.get_mut(&consumer)?.insert(ms);
             let group = number(stream, group)?;
             let consumer = stream.consumer(group, &[consumer])?.number;
-            stream.hold(Pending { group, id: id(ms), consumer, delivered_at: now, deliveries: 1 });
+            let delivered_at = UnixMillis((ms * consumer % 7) as i64);
+            stream.hold(Pending { group, id: id(ms), consumer, delivered_at, deliveries: 1 });
         }
         Step::Release(group, ms) => {
             let was_held = model.get_mut(&group)?.values_mut().any(|held| held.remove(&ms));
             assert_eq!(stream.release(number(stream, group)?, id(ms)).is_some(), was_held);
+        }
+        Step::Nack(group, ms) => {
+            let consumers = model.get_mut(&group)?;
+            consumers.values_mut().for_each(|held| held.retain(|id| *id != ms));
+            consumers.get_mut(&NOBODY)?.insert(ms);
+            let group = number(stream, group)?;
+            stream.nack(group, id(ms), 1);
+            let latest = stream.pending_by_time(group).take_while(Pending::is_nacked).last();
+            assert_eq!(latest.map(|pending| pending.id), Some(id(ms)));
+        }
+        Step::IndexTimes => stream.add_time_index(),
+        Step::Receive(producer, message, ms) => {
+            stream.add_receipt(&receipt(&vec![0; producer.into()], &[message], ms));
+            assert_eq!(stream.receipt(&vec![0; producer.into()], &[message], now), Some(id(ms)));
+        }
+        Step::Prune(now) => {
+            let now = UnixMillis(now);
+            let is_live =
+                |receipt: &Receipt| stream.receipt(&receipt.producer, &receipt.message, now).is_some();
+            let live: Vec<Receipt> = stream.receipts().filter(is_live).collect();
+            let producers: BTreeSet<_> = live.iter().map(|receipt| &receipt.producer).collect();
+            let before = stream.receipts().len();
+            stream.prune_receipts(now);
+            assert_eq!(
+                (stream.receipt_count(now), stream.producer_count(now)),
+                (live.len(), producers.len())
+            );
+            assert!(before == live.len() || stream.receipts().len() < before);
+        }
+        Step::ClearReceipts => {
+            stream.clear_receipts();
+            assert_eq!(stream.receipts().len(), 0);
         }
     }
     Some(())
@@ -110,7 +159,12 @@ fn held(stream: &Stream) -> Model {
         assert!(held.iter().all(is_ours));
         (consumer.name[0], held)
     };
-    let consumers = |group: Group| (group.name[0], stream.consumers(group.number).map(ids).collect());
+    let consumers = |group: Group| {
+        let nacked = stream.pending_from(group.number, StreamId::MIN).filter(Pending::is_nacked);
+        let nacked: BTreeSet<u64> = nacked.map(|pending| pending.id.ms).collect();
+        assert_eq!(stream.nacked_count(group.number), nacked.len());
+        (group.name[0], stream.consumers(group.number).map(ids).chain([(NOBODY, nacked)]).collect())
+    };
     stream.groups().map(consumers).collect()
 }
 
@@ -136,12 +190,17 @@ proptest! {
         let pending = |group: Group| stream.pending_from(group.number, StreamId::MIN).len();
         let modelled = model.values().flat_map(BTreeMap::values).map(BTreeSet::len);
         prop_assert_eq!(stream.groups().map(pending).sum::<usize>(), modelled.sum::<usize>());
+        for group in stream.groups().filter(|_| stream.has_time_index()) {
+            let mut sorted: Vec<_> = stream.pending_from(group.number, StreamId::MIN).collect();
+            sorted.sort_by_key(|pending| pending.delivered_at);
+            prop_assert_eq!(stream.pending_by_time(group.number).collect::<Vec<_>>(), sorted);
+        }
         check_elements(&before, &mut stream);
     }
 
     #[test]
     fn damaged_elements_are_refused(
-        tag in 0_u8..6,
+        tag in 0_u8..9,
         name in prop::collection::vec(any::<u8>(), 0..26),
         data in prop::collection::vec(any::<u8>(), 0..60),
     ) {
@@ -189,4 +248,71 @@ fn what_refers_to_nobody_is_refused() {
         rest.remove(missing);
         assert_eq!(Stream::replay(rest), Err(Damaged));
     }
+}
+
+#[test]
+fn a_producer_keeps_its_latest_receipts() {
+    let mut stream = Stream::default();
+    stream.set_idempotence(Idempotence { receipts_max: 2, ..Idempotence::default() });
+    let all =
+        [receipt(b"p", b"c", 1), receipt(b"pq", b"c", 2), receipt(b"p", b"b", 3), receipt(b"p", b"a", 4)];
+    all.iter().for_each(|receipt| stream.add_receipt(receipt));
+    assert!(stream.receipts().eq([2, 3, 1].map(|nth| all[nth].clone())));
+    assert_eq!(stream.idempotence().map(|idempotence| idempotence.added), Some(4));
+}
+
+/// A stream with an entry, and a group whose consumer holds it.
+fn plain() -> Stream {
+    let mut stream = Stream::default();
+    stream.add(entry(5));
+    stream.create_group(Bytes::from("g"), id(5), Some(1));
+    stream.see_consumer(1, &Bytes::from("c"), UnixMillis(7));
+    stream.hold(Pending { group: 1, id: id(5), consumer: 2, delivered_at: UnixMillis(7), deliveries: 1 });
+    stream
+}
+
+/// Checks that the elements on these lines, in hexadecimal, are the stream's stored form.
+#[track_caller]
+fn check_stored(stream: &Stream, lines: &[&str]) {
+    let bytes = |hex: &str| -> Vec<u8> {
+        let byte = |word: &str, at: usize| u8::from_str_radix(&word[at..at + 2], 16).unwrap();
+        let word = |word: &str| match word.strip_prefix('#') {
+            Some(number) => u64::from_str_radix(number, 16).unwrap().to_be_bytes().to_vec(),
+            None => (0..word.len()).step_by(2).map(|at| byte(word, at)).collect(),
+        };
+        hex.split_whitespace().flat_map(word).collect()
+    };
+    let element = |line: &&str| line.split_once(':').map(|(name, data)| (bytes(name), bytes(data))).unwrap();
+    let stored: Vec<_> = lines.iter().map(element).collect();
+    assert_eq!(elements(stream), stored);
+    let records = stored.iter().map(|(name, data)| (&name[..], Some(&data[..]))).collect();
+    assert_eq!(Stream::replay(records).as_ref(), Ok(stream));
+    let trees = stream.trees().into_iter().cloned().collect();
+    assert_eq!(Stream::from_root(&stream.header(), trees).as_ref(), Ok(stream));
+}
+
+/// `#` marks a number of 8 bytes.
+#[test]
+fn the_stored_form_never_changes() {
+    let (entry, group, consumer) =
+        ("01 #5 #0: 056669656c64 0135", "02 #1: #5 #0 #1 67", "03 #2: #1 #7 #ffffffffffffffff 63");
+    let held = "04 #1 #5 #0: #2 #7 #1";
+    let mut stream = plain();
+    check_stored(&stream, &["00: #5 #0 #0 #0 #1 #2", entry, group, consumer, held]);
+    assert_eq!(stream.trees().len(), 5);
+
+    stream.nack(1, id(4), 9);
+    stream.add_receipt(&receipt(b"p", b"m", 5));
+    let (counters, nacked) = ("00: #5 #0 #0 #0 #1 #3", "04 #1 #4 #0: #1 #8000000000000003 #9");
+    let (limits, receipt) = ("06: #64 #64 #1 #0", "07 #1 70 6d: #5 #0");
+    check_stored(&stream, &[counters, entry, group, consumer, "05:", limits, receipt, nacked, held]);
+    let keys = [
+        "00",
+        "01 0000000000000001 0000000000000003 00000000000000040000000000000000",
+        "01 0000000000000001 8000000000000007 00000000000000050000000000000000",
+        "02 00000000000000050000000000000000 000000000000000170 6d",
+        "03 000000000000000170 00000000000000050000000000000000 6d",
+    ];
+    let hex = |key: &[u8]| key.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    assert!(stream.indexes.iter().map(|item| hex(item.key())).eq(keys.map(|key| key.replace(' ', ""))));
 }
