@@ -1,4 +1,4 @@
-//! `BITOP AND | OR | XOR | NOT destkey key [key …]`
+//! `BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destkey key [key …]`
 
 use bytes::Bytes;
 
@@ -24,43 +24,79 @@ enum Operation {
     Or,
     Xor,
     Not,
+    /// In the first source and in no other.
+    Diff,
+    /// In another source and not in the first.
+    Diff1,
+    /// In the first source and in another.
+    AndOr,
+    /// In exactly one source.
+    One,
 }
 
 impl Operation {
-    fn parse(args: &mut Args) -> Result<Self, CommandError> {
-        let names = [("AND", Self::And), ("OR", Self::Or), ("XOR", Self::Xor), ("NOT", Self::Not)];
-        let found = names.into_iter().find(|(name, _)| args.take_keyword(name));
-        found.map(|(_, operation)| operation).ok_or(CommandError::SYNTAX)
+    /// With its name.
+    fn parse(args: &mut Args) -> Result<(&'static str, Self), CommandError> {
+        let names = [
+            ("AND", Self::And),
+            ("OR", Self::Or),
+            ("XOR", Self::Xor),
+            ("NOT", Self::Not),
+            ("DIFF", Self::Diff),
+            ("DIFF1", Self::Diff1),
+            ("ANDOR", Self::AndOr),
+            ("ONE", Self::One),
+        ];
+        names.into_iter().find(|(name, _)| args.take_keyword(name)).ok_or(CommandError::SYNTAX)
     }
 
-    /// As long as the longest source; shorter ones count as padded with zeros.
+    /// As long as the longest source; shorter ones count as padded with zeros. There is at least one.
     fn apply(self, sources: &[Bytes]) -> Vec<u8> {
+        let (first, others) = sources.split_at(1);
         let len = sources.iter().map(Bytes::len).max().unwrap_or(0);
-        let mut result = sources.first().map_or(Vec::new(), |first| first.to_vec());
-        result.resize(len, 0);
-        if self == Self::Not {
-            result.iter_mut().for_each(|byte| *byte = !*byte);
-        }
-        for source in sources.iter().skip(1) {
-            for (byte, other) in result.iter_mut().zip(source.iter().chain(std::iter::repeat(&0))) {
-                match self {
-                    Self::And => *byte &= other,
-                    Self::Or => *byte |= other,
-                    Self::Xor => *byte ^= other,
-                    Self::Not => {}
+        let any_other = || fold(vec![0; len], others, |a, b| a | b);
+        match self {
+            Self::And => fold(vec![0xff; len], sources, |a, b| a & b),
+            Self::Or => fold(vec![0; len], sources, |a, b| a | b),
+            Self::Xor => fold(vec![0; len], sources, |a, b| a ^ b),
+            Self::Not => fold(vec![0; len], first, |_, byte| !byte),
+            Self::Diff => fold(any_other(), first, |others, first| first & !others),
+            Self::Diff1 => fold(any_other(), first, |others, first| !first & others),
+            Self::AndOr => fold(any_other(), first, |others, first| first & others),
+            Self::One => {
+                let (mut once, mut seen) = (vec![0; len], vec![0; len]);
+                for source in sources {
+                    for ((once, seen), byte) in once.iter_mut().zip(&mut seen).zip(source) {
+                        (*once, *seen) = (*once & !byte | byte & !*seen, *seen | byte);
+                    }
                 }
+                once
             }
         }
-        result
     }
 }
 
+/// Joins each byte of the result with those of the sources, which may be shorter.
+fn fold(mut result: Vec<u8>, sources: &[Bytes], join: impl Fn(u8, u8) -> u8) -> Vec<u8> {
+    for source in sources {
+        let (head, tail) = result.split_at_mut(source.len());
+        head.iter_mut().zip(source).for_each(|(byte, other)| *byte = join(*byte, *other));
+        tail.iter_mut().for_each(|byte| *byte = join(*byte, 0));
+    }
+    result
+}
+
 fn parse(mut args: Args) -> Result<Call, CommandError> {
-    let operation = Operation::parse(&mut args)?;
+    let (name, operation) = Operation::parse(&mut args)?;
     let destination = KeyUse::overwrite(args.next_key()?);
     let sources = args.rest_as_keys()?.into_iter().map(KeyUse::read);
     if operation == Operation::Not && sources.len() != 1 {
         return Err(CommandError::text("ERR BITOP NOT must be called with a single source key."));
+    }
+    if matches!(operation, Operation::Diff | Operation::Diff1 | Operation::AndOr) && sources.len() < 2 {
+        return Err(CommandError::text(format!(
+            "ERR BITOP {name} must be called with at least two source keys."
+        )));
     }
     Ok(Call::new(std::iter::once(destination).chain(sources), move |view| {
         let source = |at| Ok(view.string(at)?.unwrap_or_default());
@@ -106,6 +142,26 @@ mod tests {
             set d v ex 100 => +OK
             bitop and d d => :1
             pexpiretime d => :-1
+            "#,
+        );
+    }
+
+    /// The bits of the first byte go through all combinations.
+    #[test]
+    fn the_first_source_against_the_others() {
+        Store::check(
+            r#"
+            mset a "\xf0\x01" b "\xcc" c "\xaa\x03\x04" => +OK
+            bitop diff d a b c => :3
+            get d => "\x10\x00\x00"
+            bitop diff1 d a b c => :3
+            get d => "\x0e\x02\x04"
+            bitop andor d a b c => :3
+            get d => "\xe0\x01\x00"
+            bitop one d a b c missing => :3
+            get d => "\x16\x02\x04"
+            bitop one d b => :1
+            bitop AndOr d a => -ERR BITOP ANDOR must be called with at least two source keys.
             "#,
         );
     }
