@@ -12,16 +12,16 @@ const COUNT: usize = 10;
 pub(crate) struct Options {
     pattern: Option<Bytes>,
     pub count: usize,
-    /// `NOVALUES`: the names alone.
+    /// `NOVALUES` or `NOSCORES`: the names alone.
     pub names_only: bool,
 }
 
 impl Options {
-    /// `has_values`: the command knows `NOVALUES`.
-    pub(crate) fn parse(mut args: Args, has_values: bool) -> Result<Self, CommandError> {
+    /// `names_only`: the command's word for that option, if it has one.
+    pub(crate) fn parse(mut args: Args, names_only: Option<&str>) -> Result<Self, CommandError> {
         let mut options = Self { pattern: None, count: COUNT, names_only: false };
         while !args.is_empty() {
-            if has_values && args.take_keyword("NOVALUES") {
+            if names_only.is_some_and(|word| args.take_keyword(word)) {
                 options.names_only = true;
             } else if args.len() > 1 && args.take_keyword("MATCH") {
                 options.pattern = Some(args.next_bytes()?);

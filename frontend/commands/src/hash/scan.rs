@@ -23,7 +23,7 @@ fn hscan(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     let cursor = next_cursor(&mut args)?;
     // Redis looks at the options of a key that exists only.
-    let options = Options::parse(args, true);
+    let options = Options::parse(args, Some("NOVALUES"));
     Ok(Call::read(key, move |view| {
         let Some(hash) = view.hash(0)? else { return Ok(page(0, Vec::new())) };
         let options = options.clone()?;

@@ -1,8 +1,8 @@
 //! Unions, intersections and differences:
 //!
 //! ```text
-//! ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]
-//! ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]
+//! ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]
+//! ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]
 //! ZDIFF numkeys key [key ...] [WITHSCORES]
 //! ZINTERCARD numkeys key [key ...] [LIMIT limit]
 //! ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE destination numkeys …
@@ -107,6 +107,8 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// Sums up as if every score were 1.
+    Count,
 }
 
 #[derive(Clone)]
@@ -145,6 +147,8 @@ impl Options {
                     Aggregate::Min
                 } else if args.take_keyword("MAX") {
                     Aggregate::Max
+                } else if args.take_keyword("COUNT") {
+                    Aggregate::Count
                 } else {
                     return Err(CommandError::SYNTAX);
                 };
@@ -259,9 +263,14 @@ fn score(value: f64) -> Score {
 }
 
 impl Aggregate {
+    /// What one source contributes for a member.
+    fn weigh(self, weight: f64, value: f64) -> f64 {
+        if matches!(self, Self::Count) { weight } else { weight * value }
+    }
+
     fn join(self, a: Score, b: f64) -> Score {
         match self {
-            Self::Sum => score(a.get() + b),
+            Self::Sum | Self::Count => score(a.get() + b),
             Self::Min => {
                 if b < a.get() {
                     score(b)
@@ -284,7 +293,7 @@ fn union(sources: &[(&Source, f64)], aggregate: Aggregate) -> SortedSet {
     let mut scores: HashMap<Bytes, Score> = HashMap::new();
     for (source, weight) in sources {
         for (name, value) in source.iter() {
-            let value = score(weight * value);
+            let value = score(aggregate.weigh(*weight, value));
             scores.entry(name).and_modify(|sum| *sum = aggregate.join(*sum, value.get())).or_insert(value);
         }
     }
@@ -298,11 +307,13 @@ fn common<'a>(
 ) -> impl Iterator<Item = (Bytes, Score)> + 'a {
     let (first, others) =
         sources.split_first().map_or((None, sources), |(first, others)| (Some(first), others));
-    let members =
-        first.into_iter().flat_map(|(source, weight)| source.iter().map(move |(name, n)| (name, weight * n)));
+    let members = first.into_iter().flat_map(move |(source, weight)| {
+        source.iter().map(move |(name, n)| (name, aggregate.weigh(*weight, n)))
+    });
     members.filter_map(move |(name, value)| {
-        let join =
-            |sum, (source, weight): &(&Source, f64)| Some(aggregate.join(sum, weight * source.score(&name)?));
+        let join = |sum, (source, weight): &(&Source, f64)| {
+            Some(aggregate.join(sum, aggregate.weigh(*weight, source.score(&name)?)))
+        };
         others.iter().try_fold(score(value), join).map(|sum| (name, sum))
     })
 }
@@ -436,6 +447,19 @@ mod tests {
             zdiff 1 x weights 1 => -ERR syntax error
             zunionstore d 1 x withscores => -ERR syntax error
             zintercard 1 x withscores => -ERR syntax error
+            "#,
+        );
+    }
+
+    #[test]
+    fn count_adds_up_the_weights() {
+        Store::check(
+            r#"
+            zadd y 1 a 2 b => :2
+            zadd z 5 b 0 c => :2
+            zunion 2 y z aggregate count withscores => ("a": ,1, "c": ,1, "b": ,2)
+            zunion 2 y z weights 2 3.5 aggregate count withscores => ("a": ,2, "c": ,3.5, "b": ,5.5)
+            zinter 2 y z weights 2 3 aggregate count withscores => ("b": ,5)
             "#,
         );
     }

@@ -1,4 +1,4 @@
-//! `ZSCAN key cursor [MATCH pattern] [COUNT count]`
+//! `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
 
 use crate::scan::{Options, next_cursor, page};
 use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, double};
@@ -22,13 +22,16 @@ fn zscan(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     let cursor = next_cursor(&mut args)?;
     // Redis looks at the options of a key that exists only.
-    let options = Options::parse(args, false);
+    let options = Options::parse(args, Some("NOSCORES"));
     Ok(Call::read(key, move |view| {
         let Some(set) = view.sorted_set(0)? else { return Ok(page(0, Vec::new())) };
         let options = options.clone()?;
         let (members, next) = set.scan(cursor, options.count);
         let wanted = members.into_iter().filter(|(name, _)| options.wants(name));
-        let shown = wanted.flat_map(|(name, score)| [name, double::format(score.get()).into()]);
+        let shown = wanted.flat_map(|(name, score)| {
+            let score = (!options.names_only).then(|| double::format(score.get()).into());
+            std::iter::once(name).chain(score)
+        });
         Ok(page(next, shown.map(Reply::Bulk).collect()))
     }))
 }
@@ -48,6 +51,7 @@ mod tests {
             zadd z 2 b 1.5 a => :2
             zscan z 0 => ["0", ["a", "1.5", "b", "2"]]
             zscan z 0 match b* count 1 => ["0", ["b", "2"]]
+            zscan z 0 noscores => ["0", ["a", "b"]]
             zscan z a => -ERR invalid cursor
             zscan z 0 foo => -ERR syntax error
             zscan z 0 match => -ERR syntax error
