@@ -1,19 +1,21 @@
-//! The part of the map that a search looks at: a circle or a box, and the cells that cover it.
+//! The part of the map that a search looks at: a circle, a box or a polygon, and the cells that cover it.
 
 use super::cell::{Cell, STEPS};
 use super::globe::{LATITUDE_MAX, Point, degrees_east, degrees_north};
+use super::polygon::Polygon;
 
 /// Half the way around the map, in meters.
 const HALF_WAY_AROUND: f64 = 20_037_726.37;
 
 /// In meters.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub(super) enum Shape {
     Circle { radius: f64 },
     Box { width: f64, height: f64 },
+    Polygon(Polygon),
 }
 
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub(super) struct Area {
     pub center: Point,
     pub shape: Shape,
@@ -32,6 +34,7 @@ impl Area {
                     && beside.distance(point) <= width / 2.0;
                 is_within.then(distance)
             }
+            Shape::Polygon(ref polygon) => polygon.contains(point).then(distance),
         }
     }
 
@@ -39,19 +42,16 @@ impl Area {
     /// that the area reaches. They are as small as they can be for that. Their order is that of
     /// Redis, whose unsorted replies differ only where it takes larger cells than it needs.
     pub(super) fn cells(&self) -> Vec<Cell> {
-        let (half_width, half_height) = match self.shape {
-            Shape::Circle { radius } => (radius, radius),
-            Shape::Box { width, height } => (width / 2.0, height / 2.0),
-        };
+        let [Point { longitude: west, latitude: south }, Point { longitude: east, latitude: north }] =
+            self.corners();
+        // A polygon's center may lie outside of its box, and of the map.
         let Point { longitude, latitude } = self.center;
-        let north = degrees_north(half_height);
-        let (south, north) = ((latitude - north).max(-LATITUDE_MAX), (latitude + north).min(LATITUDE_MAX));
-        let east = degrees_east(half_width, south.abs().max(north.abs()));
-        let (west, east) = (longitude - east, longitude + east);
+        let center =
+            Point { longitude: longitude.max(west).min(east), latitude: latitude.max(south).min(north) };
 
         let mut step = self.first_step();
         loop {
-            let cell = Cell::around(self.center, step);
+            let cell = Cell::around(center, step);
             // The edge belongs to the last column and row.
             let cell =
                 Cell { column: cell.column.min(cell.end() - 1), row: cell.row.min(cell.end() - 1), ..cell };
@@ -76,11 +76,32 @@ impl Area {
         }
     }
 
+    /// The south-western and the north-eastern corner of a box around the area. Their longitudes may
+    /// lie beyond the edge of the map.
+    fn corners(&self) -> [Point; 2] {
+        let (half_width, half_height) = match self.shape {
+            Shape::Circle { radius } => (radius, radius),
+            Shape::Box { width, height } => (width / 2.0, height / 2.0),
+            Shape::Polygon(ref polygon) => return polygon.corners(),
+        };
+        let Point { longitude, latitude } = self.center;
+        let north = degrees_north(half_height);
+        let (south, north) = ((latitude - north).max(-LATITUDE_MAX), (latitude + north).min(LATITUDE_MAX));
+        let east = degrees_east(half_width, south.abs().max(north.abs()));
+        [
+            Point { longitude: longitude - east, latitude: south },
+            Point { longitude: longitude + east, latitude: north },
+        ]
+    }
+
     /// The step at which a cell is about as large as the area. Near the poles cells are narrow.
     fn first_step(&self) -> u32 {
         let radius = match self.shape {
             Shape::Circle { radius } => radius,
             Shape::Box { width, height } => (width / 2.0).hypot(height / 2.0),
+            Shape::Polygon(ref polygon) => {
+                polygon.vertices.iter().map(|vertex| self.center.distance(*vertex)).fold(0.0, f64::max)
+            }
         };
         let narrow = match self.center.latitude.abs() {
             80.0.. => 2.0,
@@ -164,6 +185,20 @@ mod tests {
 
     proptest! {
         #[test]
+        fn no_point_of_a_triangle_is_missed(vertices in [any_point(), any_point(), any_point()], scale in 0..20) {
+            let towards = |from: Point, to: Point, share: f64| Point {
+                longitude: from.longitude + share * (to.longitude - from.longitude),
+                latitude: from.latitude + share * (to.latitude - from.latitude),
+            };
+            let [a, b, c] = vertices.map(|vertex| towards(vertices[0], vertex, 0.999 * 0.5_f64.powi(scale)));
+            let polygon = Polygon { vertices: vec![a, b, c] };
+            let cells = Area { center: polygon.center(), shape: Shape::Polygon(polygon) }.cells();
+            for point in [a, b, c, towards(a, towards(b, c, 0.5), 0.5)] {
+                prop_assert!(cells.iter().any(|cell| cell.scores().contains(&encode(point))), "{point:?} {cells:?}");
+            }
+        }
+
+        #[test]
         fn no_point_of_an_area_is_missed(
             center in any_point(),
             shape in prop_oneof![
@@ -173,8 +208,8 @@ mod tests {
             (east, north) in (-1.0..1.0, -1.0..1.0),
             anywhere in any_point(),
         ) {
+            let (Shape::Circle { radius: reach } | Shape::Box { width: reach, .. }) = shape else { unreachable!() };
             let area = Area { center, shape };
-            let (Shape::Circle { radius: reach } | Shape::Box { width: reach, .. }) = shape;
             let near = |from: f64, by: f64, max: f64| (from + by * degrees_north(reach)).clamp(-max, max);
             let near = Point {
                 longitude: near(center.longitude, east, 180.0),

@@ -5,6 +5,7 @@ mod add;
 mod area;
 mod cell;
 mod globe;
+mod polygon;
 mod query;
 mod read;
 mod search;

@@ -5,7 +5,8 @@ use tercet_common::value::SortedSet;
 
 use super::area::{Area, Shape};
 use super::globe::{Point, Unit};
-use crate::{Args, CommandError, double};
+use super::polygon::Polygon;
+use crate::{Args, CommandError, double, parse_i64};
 
 /// What a command's name says of its arguments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -120,6 +121,14 @@ pub(super) fn parse(
             shape = Some(circle(&mut args, &mut query.unit)?);
         } else if is_search && shape.is_none() && more >= 3 && args.take_keyword("BYBOX") {
             shape = Some(rectangle(&mut args, &mut query.unit)?);
+        } else if is_search
+            && !is_center_said
+            && shape.is_none()
+            && more >= 2
+            && args.take_keyword("BYPOLYGON")
+        {
+            let polygon = polygon(&mut args)?;
+            (is_center_said, center, shape) = (true, Some(polygon.center()), Some(Shape::Polygon(polygon)));
         } else {
             return Err(CommandError::SYNTAX);
         }
@@ -174,4 +183,12 @@ fn rectangle(args: &mut Args, unit: &mut Unit) -> Result<Shape, CommandError> {
     }
     *unit = Unit::parse(args)?;
     Ok(Shape::Box { width: unit.to_meters(width), height: unit.to_meters(height) })
+}
+
+fn polygon(args: &mut Args) -> Result<Polygon, CommandError> {
+    let count = parse_i64(&args.next_bytes()?).and_then(|count| i32::try_from(count).ok());
+    let count = count.ok_or(CommandError::text("ERR invalid number of vertices"))?;
+    let count = usize::try_from(count).ok().filter(|count| (3..=args.len() / 2).contains(count));
+    let count = count.ok_or(CommandError::text("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"))?;
+    Ok(Polygon { vertices: (0..count).map(|_| Point::parse(args)).collect::<Result<_, _>>()? })
 }

@@ -3,6 +3,7 @@
 //! ```text
 //! GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS radius unit | BYBOX width height unit
 //!     [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
+//! GEOSEARCH key BYPOLYGON count longitude latitude [longitude latitude …] …
 //! GEOSEARCHSTORE destination source … [STOREDIST]
 //! GEORADIUS key longitude latitude radius unit … [STORE key | STOREDIST key]
 //! GEORADIUSBYMEMBER key member radius unit … [STORE key | STOREDIST key]
@@ -26,7 +27,7 @@ pub(super) const GEOSEARCH: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys::FIRST,
     group: "geo",
-    summary: "Queries a geospatial index for members inside an area of a box or a circle.",
+    summary: "Queries a geospatial index for members inside a box, a circle or a polygon.",
     since: "6.2.0",
     complexity: "O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area around \
                  the shape provided as the filter and M is the number of items inside the shape",
@@ -40,7 +41,7 @@ pub(super) const GEOSEARCHSTORE: Command = Command {
     arity: -8,
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys { first: 1, last: 2, step: 1 },
-    summary: "Queries a geospatial index for members inside an area of a box or a circle, optionally stores \
+    summary: "Queries a geospatial index for members inside a box, a circle or a polygon, optionally stores \
               the result.",
     run: Some(|args| search(args, GEOSEARCHSTORE.name, Form::SearchStore)),
     ..GEOSEARCH
@@ -98,7 +99,7 @@ fn search(mut args: Args, command: &'static str, form: Form) -> Result<Call, Com
     Ok(Call::new([KeyUse::read(source)].into_iter().chain(destination), move |view| {
         let set = view.sorted_set(0)?;
         let query = parse(command, form, args.clone(), set)?;
-        let found = set.zip(query.area).map_or(Vec::new(), |(set, area)| find(set, &area, &query));
+        let found = set.zip(query.area.as_ref()).map_or(Vec::new(), |(set, area)| find(set, area, &query));
         if !is_stored {
             return Ok(Reply::array(found.iter().map(|place| show(place, &query))));
         }
@@ -168,6 +169,25 @@ mod tests {
     #[track_caller]
     fn check(script: &str) {
         Store::check(&format!("{SICILY}{script}"));
+    }
+
+    /// The distances are Valkey's.
+    #[test]
+    fn polygons() {
+        check(
+            r#"
+            geosearch g bypolygon 3 10 30 20 30 14 45 withdist asc => [["Catania", "273689.1722"], ["Palermo", "360436.6138"]]
+            geosearch g bypolygon 4 -100 -5 100 -5 100 50 -100 50 withdist count 1 => [["Palermo", "8246228.5004"]]
+            geosearch g bypolygon 5 10 30 20 30 20 45 15 35 10 45 => ["Palermo"]
+            geosearchstore d g bypolygon 3 14 30 20 30 14 45 => :1
+            geosearch g bypolygon 2 10 30 20 30 => -ERR GEOSEARCH BYPOLYGON must have at least 3 vertices
+            geosearch g bypolygon 4 10 30 20 30 14 45 => -ERR GEOSEARCH BYPOLYGON must have at least 3 vertices
+            geosearch g bypolygon x 10 30 20 30 14 45 => -ERR invalid number of vertices
+            geosearch g bypolygon 3 10 30 20 30 14 95 => -ERR invalid longitude,latitude pair 14.000000,95.000000
+            geosearch g frommember Palermo bypolygon 3 10 30 20 30 14 45 => -ERR syntax error
+            geosearch g bypolygon 3 10 30 20 30 14 45 fromlonlat 1 1 => -ERR syntax error
+            "#,
+        );
     }
 
     #[test]
