@@ -2,7 +2,8 @@
 //!
 //! A client joins the lines of its keys while it holds their locks. A transaction that changes one
 //! of these keys *claims* the first client in line, and runs that client's call as part of itself.
-//! Anything else that changes keys only *rings*, and the client then looks for itself.
+//! Anything else that changes keys only *rings*, and the client then looks for itself. So does a
+//! client whose *alarm* goes off: XREADGROUP with CLAIM waits for time to pass, too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use tercet_commands::{Awaited, Call, CommandError, Reply};
 use tercet_common::Key;
 use tercet_core::op::{CommitError, OpError};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::hub::Caller;
 
@@ -59,6 +61,8 @@ struct State {
     is_in_line: bool,
     is_claimed: bool,
     is_rung: bool,
+    /// When it rings at the latest.
+    alarm: Option<Instant>,
     /// It takes nothing more.
     has_left: bool,
     served: Option<Served>,
@@ -113,6 +117,24 @@ impl Waiters {
     pub fn ring(&self, key: &Key) {
         if !self.is_empty() {
             ring_all(self.0.lines.lock().get(key).into_iter().flatten());
+        }
+    }
+
+    /// What the key's lines wait for.
+    pub fn awaited(&self, key: &Key) -> SmallVec<[Awaited; 2]> {
+        self.0.lines.lock().get(key).into_iter().flatten().map(|line| line.awaited.clone()).collect()
+    }
+
+    /// Has the clients of a line rung at this time, unless their alarms are earlier.
+    pub fn set_alarms(&self, key: &Key, awaited: &Awaited, at: Instant) {
+        let lines = self.0.lines.lock();
+        let line = lines.get(key).into_iter().flatten().filter(|line| line.awaited == *awaited);
+        for waiter in line.flat_map(|line| line.clients.values()) {
+            let mut state = waiter.state.lock();
+            if state.alarm.is_none_or(|alarm| at < alarm) {
+                state.alarm = Some(at);
+                waiter.bell.notify_one();
+            }
         }
     }
 
@@ -193,10 +215,21 @@ impl Waiter {
     /// Cancel-safe.
     pub async fn wakeup(&self) -> Wakeup {
         loop {
-            if let Some(wakeup) = self.state.lock().wakeup() {
-                return wakeup;
+            let alarm = {
+                let mut state = self.state.lock();
+                if let Some(wakeup) = state.wakeup() {
+                    return wakeup;
+                }
+                state.alarm
+            };
+            let Some(alarm) = alarm else {
+                self.bell.notified().await;
+                continue;
+            };
+            if tokio::time::timeout_at(alarm, self.bell.notified()).await.is_err() {
+                let mut state = self.state.lock();
+                (state.alarm, state.is_rung) = (None, true);
             }
-            self.bell.notified().await;
         }
     }
 }

@@ -60,6 +60,16 @@ impl Args {
         self.args.as_slice().first()
     }
 
+    /// The rest, without taking it.
+    pub(crate) fn peek_all(&self) -> &[Bytes] {
+        self.args.as_slice()
+    }
+
+    /// The same command with other arguments left.
+    pub(crate) fn with_rest(&self, rest: Vec<Bytes>) -> Self {
+        Self { args: rest.into_iter(), ..*self }
+    }
+
     /// The rest, unparsed.
     pub fn rest(&mut self) -> Vec<Bytes> {
         self.args.by_ref().collect()

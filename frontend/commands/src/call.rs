@@ -21,6 +21,8 @@ pub struct Call {
     /// WATCH does not notice its changes. As in Redis, that holds for a stream's consumer groups and
     /// its last id, unless the call creates the key.
     pub is_unwatched: bool,
+    /// Each run sets `is_unwatched`, by whether it has recorded an event for the first key.
+    is_watched_by_event: bool,
     lookup: Lookup,
     run: Run,
 }
@@ -82,6 +84,7 @@ impl Call {
             is_slow: false,
             is_expiry_only: false,
             is_unwatched: false,
+            is_watched_by_event: false,
             lookup: Lookup::Normal,
             run: Box::new(run),
         }
@@ -136,6 +139,12 @@ impl Call {
         Self { is_unwatched: true, ..self }
     }
 
+    /// For a stream command that may or may not change entries: WATCH notices it only if it records
+    /// an event.
+    pub(crate) fn watched_by_event(self) -> Self {
+        Self { is_watched_by_event: true, ..self }
+    }
+
     /// See [`Self::wait`].
     pub fn waiting(self, wait: Wait) -> Self {
         Self { wait: Some(Box::new(wait)), ..self }
@@ -157,6 +166,9 @@ impl Call {
         }
         let reply = (self.run)(view);
         view.report_field_expiries();
+        if self.is_watched_by_event {
+            self.is_unwatched = !view.has_event(0);
+        }
         reply
     }
 }

@@ -185,6 +185,27 @@ impl Decimal {
     }
 }
 
+impl std::ops::Neg for Decimal {
+    type Output = Self;
+
+    fn neg(self) -> Self {
+        Self::new(!self.negative, self.digits)
+    }
+}
+
+impl Ord for Decimal {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let size = compare(&self.digits, &other.digits);
+        other.negative.cmp(&self.negative).then(if self.negative { size.reverse() } else { size })
+    }
+}
+
+impl PartialOrd for Decimal {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
 fn compare(a: &[u8], b: &[u8]) -> Ordering {
     a.len().cmp(&b.len()).then_with(|| a.iter().rev().cmp(b.iter().rev()))
 }
@@ -357,6 +378,7 @@ mod tests {
         fn decimal_sums_are_integer_sums(a in any::<i64>(), b in any::<i64>()) {
             let sum = finite(&a.to_string()).checked_add(&finite(&b.to_string())).unwrap();
             prop_assert_eq!(sum.to_string(), (i128::from(a) + i128::from(b)).to_string());
+            prop_assert_eq!(finite(&a.to_string()).cmp(&-finite(&b.to_string())), i128::from(a).cmp(&-i128::from(b)));
         }
 
         #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tercet_common::value::StreamId;
+use tercet_common::{UnixMillis, Value};
 
 use super::{Args, CommandError, double, parse_i64};
 
@@ -41,9 +42,22 @@ pub enum Awaited {
     /// Members of a sorted set; each goes to one client.
     Members,
     /// Entries of a stream that this consumer group has not got; each goes to one of its consumers.
-    GroupEntries(Bytes),
+    /// With CLAIM, also those that have been pending for so long.
+    GroupEntries { group: Bytes, claim_after_ms: Option<i64> },
     /// Entries of a stream, for all who read it.
     Entries,
+}
+
+impl Awaited {
+    /// When a value will have it without being written again. That time may have passed.
+    pub fn due_at(&self, value: &Value) -> Option<UnixMillis> {
+        match (self, value) {
+            (Self::GroupEntries { group, claim_after_ms: Some(idle_ms) }, Value::Stream(stream)) => {
+                crate::stream::next_claim(stream, group, *idle_ms)
+            }
+            _ => None,
+        }
+    }
 }
 
 /// The time to wait of BLPOP and its kin: seconds with fractions, 0 for ever.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tercet_commands::{Awaited, Call, Reply, Wait};
 use tercet_common::{DataType, Key, Value};
+use tokio::time::Instant;
 
 use super::atomic::{self, Keys};
 use super::draft::Draft;
@@ -19,6 +20,9 @@ use super::{Failure, Pending};
 use crate::coordinator::Coordinator;
 use crate::hub::Unblocked;
 use crate::waiters::{Waiter, Waiters, Wakeup};
+
+/// A client that would wait longer looks in between, so that no sum of times overflows.
+const ALARM_DELAY_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Waits until the call has an answer, its time has passed, or `ended` gives another answer.
 /// Dropping the reply ends the wait.
@@ -123,7 +127,13 @@ pub(super) fn serve_changed(waiters: &Waiters, draft: &mut Draft) {
     }
     let is_awaited = |key: &&Key| waiters.has(key);
     let mut keys: VecDeque<Key> = draft.changed().map(|(key, _)| key).filter(is_awaited).cloned().collect();
-    keys.retain(|key| draft.with_pages(|draft| Ok(is_same_stream(draft, key))) != Ok(true));
+    keys.retain(|key| {
+        let is_same = draft.with_pages(|draft| Ok(is_same_stream(draft, key))) == Ok(true);
+        if is_same {
+            set_alarms(waiters, draft, key);
+        }
+        !is_same
+    });
     serve(waiters, draft, keys);
 }
 
@@ -135,6 +145,24 @@ fn is_same_stream(draft: &mut Draft, key: &Key) -> bool {
     };
     let before = draft.row(key).and_then(|row| state(row.content.open()?.value()));
     before.is_some() && before == draft.look_at(key).ok().flatten().and_then(|entry| state(&entry.value))
+}
+
+/// Sees to it that the key's clients look again when time alone has given them something.
+fn set_alarms(waiters: &Waiters, draft: &mut Draft, key: &Key) {
+    for awaited in waiters.awaited(key) {
+        if !matches!(awaited, Awaited::GroupEntries { claim_after_ms: Some(_), .. }) {
+            continue;
+        }
+        let due_at =
+            draft.with_pages(|draft| Ok(draft.look_at(key)?.and_then(|entry| awaited.due_at(&entry.value))));
+        let Ok(Some(due_at)) = due_at else { continue };
+        let millis = u64::try_from(due_at.0.saturating_sub(draft.now().0)).unwrap_or(0);
+        waiters.set_alarms(
+            key,
+            &awaited,
+            Instant::now() + Duration::from_millis(millis).min(ALARM_DELAY_MAX),
+        );
+    }
 }
 
 /// Serves each key's clients in the order in which they came, and then those of the keys that this
@@ -149,7 +177,7 @@ fn serve(waiters: &Waiters, draft: &mut Draft, mut keys: VecDeque<Key>) {
             let Some(waiter) = waiters.first(&key, from, wanted) else { break };
             from = waiter.ticket + 1;
             // Its other keys have nothing for it, but a consumer group has to exist in all.
-            let is_group = matches!(waiter.awaited, Awaited::GroupEntries(_));
+            let is_group = matches!(waiter.awaited, Awaited::GroupEntries { .. });
             let changed_before = draft.changed().len();
             match try_serve(&waiter, draft, if is_group { 0 } else { waiter.keys.len() }) {
                 Some(true) => {
@@ -160,6 +188,7 @@ fn serve(waiters: &Waiters, draft: &mut Draft, mut keys: VecDeque<Key>) {
                 Some(false) | None => {}
             }
         }
+        set_alarms(waiters, draft, &key);
     }
 }
 
@@ -185,6 +214,6 @@ fn can_serve(data_type: Option<DataType>, awaited: &Awaited) -> bool {
         Awaited::Members => data_type == Some(DataType::SortedSet),
         Awaited::Entries => data_type == Some(DataType::Stream),
         // Consumers are told when their stream is gone.
-        Awaited::GroupEntries(_) => true,
+        Awaited::GroupEntries { .. } => true,
     }
 }

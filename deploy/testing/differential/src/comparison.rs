@@ -52,6 +52,7 @@ impl Exchange<'_> {
             }
             ("pttl" | "pexpiretime" | "hpttl" | "hpexpiretime", a, b) => same_times(a, b, MILLIS_APART_MAX),
             ("xinfo" | "xpending", a, b) => timeless(a, &[]) == timeless(b, &[]),
+            ("xreadgroup", a, b) if self.has("claim") => timeless(a, &[]) == timeless(b, &[]),
             // These choose at random. A payload is checked by restoring it.
             (
                 "randomkey" | "dump" | "hrandfield" | "spop" | "srandmember" | "zrandmember",
@@ -68,7 +69,7 @@ pub fn number(bytes: &[u8]) -> Option<f64> {
     str::from_utf8(bytes).ok()?.parse().ok()
 }
 
-/// A reply of XINFO or XPENDING without its clock readings, and without the fields in `ignored`.
+/// A reply of XINFO, XPENDING or CLAIM without its clock readings, and without the fields in `ignored`.
 pub fn timeless(reply: &Reply, ignored: &[&str]) -> Reply {
     const TIMES: &[&str] = &["idle", "inactive", "seen-time", "active-time"];
     let is_among = |name: &Reply, names: &[&str]| names.iter().any(|n| *name == Reply::Bulk((*n).into()));

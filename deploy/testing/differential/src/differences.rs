@@ -1,5 +1,7 @@
 //! Where Tercet departs from Redis on purpose. Nothing else may differ.
 
+pub mod newer;
+
 use tercet_harness::resp::Reply;
 
 use crate::comparison::{Exchange, INVALIDATED, WATCHED, number, same_members, timeless};
@@ -30,6 +32,13 @@ pub const DELIBERATE: &[Difference] = &[
                     .iter()
                     .any(|text| has_error(e.tercet, text))
                 && (matches!(e.redis, Reply::Integer(0 | -1)) || has_error(e.redis, "WRONGTYPE"))
+        },
+    },
+    Difference {
+        about: "BITCOUNT with a start and no end",
+        reason: "counts to the last byte, as in Valkey",
+        explains: |e| {
+            e.name() == "bitcount" && e.command.len() == 3 && has_error(e.redis, "ERR syntax error")
         },
     },
     Difference {
@@ -65,7 +74,9 @@ pub const DELIBERATE: &[Difference] = &[
     Difference {
         about: "INCRBYFLOAT and HINCRBYFLOAT: the last digits",
         reason: "adds exactly in decimal; Redis's binary sums show their rounding",
-        explains: |e| e.name().ends_with("incrbyfloat") && both_bulk(e) && nearly_same_number(e),
+        explains: |e| {
+            e.name().ends_with("incrbyfloat") && both_bulk(e) && nearly_same_number(e.redis, e.tercet)
+        },
     },
     Difference {
         about: "The bytes of a HyperLogLog: the cached count",
@@ -203,8 +214,20 @@ pub const DELIBERATE: &[Difference] = &[
             e.name() == INVALIDATED
                 && matches!(
                     &*e.word(1),
-                    "xack" | "xautoclaim" | "xclaim" | "xgroup" | "xreadgroup" | "xsetid"
+                    "xack"
+                        | "xackdel"
+                        | "xadd"
+                        | "xautoclaim"
+                        | "xcfgset"
+                        | "xclaim"
+                        | "xdelex"
+                        | "xgroup"
+                        | "xidmprecord"
+                        | "xnack"
+                        | "xreadgroup"
+                        | "xsetid"
                 )
+                && (e.word(1) != "xadd" || e.has("idmp") || e.has("idmpauto"))
                 && is_empty(e.redis)
         },
     },
@@ -321,8 +344,12 @@ fn nearly_same_scores(redis: &Reply, tercet: &Reply) -> bool {
 }
 
 /// To 15 digits.
-fn nearly_same_number(e: &Exchange<'_>) -> bool {
-    let (Reply::Bulk(redis), Reply::Bulk(tercet)) = (e.redis, e.tercet) else { return false };
+fn nearly_same_number(redis: &Reply, tercet: &Reply) -> bool {
+    let (redis, tercet) = match (redis, tercet) {
+        (Reply::Bulk(a), Reply::Bulk(b)) => (&a[..], &b[..]),
+        (Reply::Double(a), Reply::Double(b)) => (a.as_bytes(), b.as_bytes()),
+        _ => return false,
+    };
     match (number(redis), number(tercet)) {
         (Some(a), Some(b)) if a.is_finite() && b.is_finite() => (a - b).abs() <= 1e-15 * a.abs().max(1.0),
         // Out of a double's range, but not of a long double's: hundreds of digits.

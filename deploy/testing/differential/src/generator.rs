@@ -17,9 +17,12 @@ pub const COLLECTIONS: &[&str] =
     &["hash:1", "hash:2", "list:1", "list:2", "set:1", "set:2", "zset:1", "zset:2", "stream:1", "stream:2"];
 /// These meet no commands of other types, because Redis leaves the results undefined: a position
 /// whose score is no geohash, a range of names among different scores, the bytes of a sketch.
-pub const SECLUDED: &[&str] = &["geo:1", "geo:2", "names:1", "sketch:1", "sketch:2"];
+/// The last is a stream with automatic ids.
+pub const SECLUDED: &[&str] = &["geo:1", "geo:2", "names:1", "sketch:1", "sketch:2", "future:1"];
 
 const MEMBERS: &[&str] = &["a", "a", "b", "b", "c", "ab", "1", "2", "10", "-3", "1.5", "", "é\r\n"];
+/// Of "a", of "b" in capitals, and too short.
+const DIGESTS: &[&str] = &["e6c632b61e964e1f", "575A0B1C44D8843F", "e6"];
 const FEW: &[&str] = &["0", "1", "1", "2", "2", "3", "7", "200", "-1", "-2", "-5"];
 const SCORES: &[&str] = &["0", "1", "1", "2", "3", "-1", "2.5", "-0.25", "1e3", "inf", "-inf"];
 const NAME_BOUNDS: &[&str] = &["-", "-", "+", "+", "[a", "(a", "[b", "(c", "[1", "[", "(", "a"];
@@ -185,10 +188,10 @@ pub struct Generator {
 }
 
 impl Generator {
-    /// `value_bytes_max`: the limit that both stores have.
-    pub fn new(seed: u64, value_bytes_max: usize) -> Self {
-        let parse = |lines: &&[&'static str]| lines.iter().map(|line| grammar::parse(line)).collect();
-        let groups = grammar::GROUPS.iter().map(parse).collect();
+    /// `value_bytes_max`: the limit that both stores have. `knows` says whether Redis has a command.
+    pub fn new(seed: u64, value_bytes_max: usize, knows: impl Fn(&str) -> bool) -> Self {
+        let parse = |lines: Vec<&'static str>| lines.into_iter().map(grammar::parse).collect();
+        let groups = grammar::groups_for(knows).into_iter().map(parse).collect();
         Self {
             rng: StdRng::seed_from_u64(seed),
             groups,
@@ -355,8 +358,11 @@ impl Generator {
             "log" | "jobs" | "spare" => slot.into(),
             "key" => self.key(),
             "hash" | "list" | "set" | "zset" | "stream" if self.one_in(15) => self.key(),
-            "hash" | "list" | "set" | "zset" | "stream" | "geo" | "names" | "sketch" => self.key_for(slot),
+            "hash" | "list" | "set" | "zset" | "stream" | "geo" | "names" | "sketch" | "future" => {
+                self.key_for(slot)
+            }
             "member" => self.pick(MEMBERS).into(),
+            "digest" => self.pick(DIGESTS).into(),
             "few" => self.pick(FEW).into(),
             "score" if self.one_in(15) => self.argument("float"),
             "score" => self.pick(SCORES).into(),
@@ -491,7 +497,7 @@ mod tests {
     #[test]
     fn a_seed_replays_exactly() {
         let draw = |seed| {
-            let mut generator = Generator::new(seed, 1 << 20);
+            let mut generator = Generator::new(seed, 1 << 20, |_| true);
             (0..1_000).map(|_| generator.command()).collect::<Vec<_>>()
         };
         assert_eq!(draw(7), draw(7));

@@ -14,6 +14,50 @@
 pub const GROUPS: &[&[&str]] =
     &[STRINGS, STRINGS, HASHES, LISTS, SETS, SORTED_SETS, SORTED_SETS, STREAMS, STREAMS, GEO, SKETCHES];
 
+/// Lines for newer servers only: a command by which to know such a server, the group that the lines
+/// join, and the lines.
+const NEWER: &[(&str, &[&str], &[&str])] = &[
+    ("increx", STRINGS, REDIS_8_8_STRINGS),
+    (
+        "increx",
+        HASHES,
+        &[
+            "(HGETEX <hash> FIELDS #{<member>} [EX <seconds>|PERSIST]|HEXPIRE <hash> <seconds> FIELDS #{<member>} (NX|GT))",
+            "HSETEX <hash> [FNX] FIELDS #{<member> <value>} (FXX|PX <millis>|KEEPTTL)",
+        ],
+    ),
+    (
+        "increx",
+        SORTED_SETS,
+        &["(ZINTER|ZUNION) 2 <zset> (<zset>|<set>) [WEIGHTS <score> <score>] AGGREGATE COUNT WITHSCORES"],
+    ),
+    ("increx", STREAMS, REDIS_8_8_STREAMS),
+    (
+        "delifeq",
+        STRINGS,
+        &["BITCOUNT <key> <index>", "DELIFEQ <key> <member>", "SET <key> <member> [IFEQ <member>] [GET]"],
+    ),
+    ("delifeq", HASHES, &["HSETEX <hash> (NX|XX) [FNX|FXX] FIELDS #{<member> <value>}"]),
+    ("delifeq", SORTED_SETS, &["ZSCAN <zset> 0 [MATCH <pattern>] NOSCORES"]),
+    (
+        "delifeq",
+        GEO,
+        &[
+            "GEOSEARCH <geo> BYPOLYGON (3|4 <longitude> <latitude>) <longitude> <latitude> <longitude> <latitude> \
+        <longitude> <latitude> [ASC|DESC] [WITHDIST]",
+        ],
+    ),
+];
+
+/// [`GROUPS`], with the newer lines that a server understands. `knows` says whether it has a command.
+pub fn groups_for(knows: impl Fn(&str) -> bool) -> Vec<Vec<&'static str>> {
+    let lines = |group: &&[&'static str]| {
+        let newer = NEWER.iter().filter(|(command, joined, _)| joined == group && knows(command));
+        group.iter().chain(newer.flat_map(|(.., lines)| *lines)).copied().collect()
+    };
+    GROUPS.iter().map(lines).collect()
+}
+
 /// Commands on strings, and on keys of any type.
 const STRINGS: &[&str] = &[
     "APPEND <key> <value>",
@@ -212,6 +256,37 @@ const SKETCHES: &[&str] = &[
     "PFMERGE <sketch> [{<sketch>}]",
 ];
 
+/// No line has both GET and a digest: Redis answers twice if that digest is malformed.
+const REDIS_8_8_STRINGS: &[&str] = &[
+    "BITOP (DIFF|DIFF1|ANDOR|ONE) <key> {<key>}",
+    "DELEX <key> [(IFEQ|IFNE) <member>|(IFDEQ|IFDNE) <digest>]",
+    "DIGEST <key>",
+    "INCREX <key> [BYINT <integer>] [LBOUND <integer>] [UBOUND <integer>] [SATURATE]",
+    "INCREX <key> [LBOUND <float>] BYFLOAT <float> [SATURATE] [UBOUND <float>]",
+    "INCREX <key> [UBOUND <few>] [EX <seconds>|PX <millis>|EXAT <second>|PXAT <milli>|PERSIST] [ENX]",
+    "MSETEX #{<key> <member>} [NX|XX] [EX <seconds>|PXAT <milli>|KEEPTTL]",
+    "SET <key> <member> [(IFEQ|IFNE) <member>] [GET] [EX <seconds>|KEEPTTL]",
+    "SET <key> <member> [(IFDEQ|IFDNE) <digest>]",
+];
+
+const REDIS_8_8_STREAMS: &[&str] = &[
+    "XACKDEL <stream> <group> [KEEPREF|DELREF|ACKED] IDS #{<id>}",
+    "XADD <stream> (KEEPREF|DELREF|ACKED) (MAXLEN [~] <few>|MINID <id>) <next-id> <member> <member>",
+    "XDELEX <stream> [KEEPREF|DELREF|ACKED] IDS #{<id>}",
+    "XGROUP CREATE <stream> <group> 0 MKSTREAM",
+    "XNACK <stream> <group> (SILENT|FAIL|FATAL) IDS #{<id>} [RETRYCOUNT <few>] [FORCE]",
+    "XNACK <stream> <group> (SILENT|FAIL) IDS #{<id>} [FORCE]",
+    "XREADGROUP GROUP <group> <consumer> CLAIM 100000000 [COUNT <few>] [NOACK] STREAMS <stream> >",
+    "XREADGROUP GROUP <group> <consumer> [CLAIM <idle>] STREAMS <stream> (>|<id>)",
+    "XTRIM <stream> (MAXLEN [~] <few>|MINID [~] <id>) (DELREF|ACKED)",
+    // Behind an id in the future, automatic ids do not depend on the clock.
+    "XADD <future> 9000000000000-* <member> <member>",
+    "XADD <future> NOMKSTREAM IDMP <consumer> <member> * <member> <member>",
+    "XADD <future> NOMKSTREAM IDMPAUTO <consumer> * {(a|b) 1}",
+    "(XCFGSET <future> [IDMP-DURATION <count>] [IDMP-MAXSIZE <few>]|XINFO STREAM <future>|\
+     XIDMPRECORD <future> <consumer> <member> (9000000000000-0|<id>))",
+];
+
 #[derive(Debug, PartialEq, Eq)]
 pub enum Item {
     Word(&'static str),
@@ -292,7 +367,7 @@ mod tests {
     #[test]
     fn every_data_command_is_there() {
         use tercet_frontend::session::command::table::TABLE;
-        let lines = GROUPS.concat();
+        let lines = groups_for(|_| true).concat();
         lines.iter().for_each(|line| drop(parse(line)));
         let words: Vec<_> = lines.iter().flat_map(|line| line.split([' ', '(', '|', ')'])).collect();
         // A run sends transactions, scripts and flushes itself. PFSELFTEST takes seconds.

@@ -19,7 +19,7 @@ use tercet_harness::resp::{Reply, shown};
 
 use self::connection::Connection;
 use crate::comparison::Exchange;
-use crate::differences;
+use crate::differences::{self, newer};
 use crate::generator::{COLLECTIONS, Command, Generator, KEYS, SECLUDED};
 use crate::tercet::{Tercet, connect_to_empty};
 
@@ -100,7 +100,8 @@ impl fmt::Display for Report {
         writeln!(f, "blocked and woken    {unblocked}")?;
         writeln!(f, "different            {}", differences.len())?;
         writeln!(f, "different on purpose {}", deliberate.values().sum::<u64>())?;
-        for difference in differences::DELIBERATE.iter().chain(differences::SINCE_7_2) {
+        for difference in differences::DELIBERATE.iter().chain(differences::SINCE_7_2).chain(newer::AFTER_7_2)
+        {
             let Some(count) = deliberate.get(difference.about) else { continue };
             writeln!(f, "  {count:8}  {}: {}", difference.about, difference.reason)?;
         }
@@ -122,13 +123,15 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     let Reply::Array(known) = redis.call(&["COMMAND", "LIST"])? else {
         anyhow::bail!("the comparison needs Redis 7.0 or newer")
     };
+    let knows = |name: &str| known.contains(&Reply::Bulk(name.into()));
     let mut run = Run {
-        is_7_2: known.contains(&Reply::bulk("waitaof")),
+        is_7_2: knows("waitaof"),
+        is_newer: knows("hexpire"),
+        generator: Generator::new(options.seed, value_bytes_max, knows),
         addresses: [server.address, address],
         database: 0,
         rounds: 0,
         known: known.into_iter().collect(),
-        generator: Generator::new(options.seed, value_bytes_max),
         redis,
         tercet,
         counts_max: if own.is_some() { 1 } else { COUNTS_MAX },
@@ -168,6 +171,8 @@ struct Run {
     /// The names of the commands that this Redis has.
     known: BTreeSet<Reply>,
     is_7_2: bool,
+    /// Redis 7.4 or later, or Valkey 9.
+    is_newer: bool,
     /// Of Redis and of Tercet.
     addresses: [SocketAddr; 2],
     /// The database of this round.
@@ -269,6 +274,9 @@ impl Run {
             return match &*name {
                 b"scan" => self.scan(command, 1, 1),
                 b"sscan" => self.scan(command, 2, 1),
+                b"zscan" if command.iter().any(|word| word.eq_ignore_ascii_case(b"noscores")) => {
+                    self.scan(command, 2, 1)
+                }
                 b"hscan" | b"zscan" => self.scan(command, 2, 2),
                 b"sort" | b"sort_ro" => self.sort(command),
                 b"spop" => self.pop(command),
@@ -351,7 +359,10 @@ impl Run {
         if exchange.is_equal() {
             return Verdict::Equal;
         }
-        if let Some(difference) = explain(exchange) {
+        let is_newer = self.is_newer;
+        if let Some(difference) =
+            explain(exchange).or_else(|| newer::explanation(exchange).filter(|_| is_newer))
+        {
             *self.report.deliberate.entry(difference.about).or_default() += 1;
             return Verdict::Deliberate;
         }

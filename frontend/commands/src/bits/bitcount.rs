@@ -1,4 +1,4 @@
-//! `BITCOUNT key [start end [BYTE | BIT]]`
+//! `BITCOUNT key [start [end [BYTE | BIT]]]`
 
 use super::range::{BitRange, Unit};
 use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
@@ -12,7 +12,7 @@ pub(super) const BITCOUNT: Command = Command {
     summary: "Counts the number of set bits (population counting) in a string.",
     since: "2.6.0",
     complexity: "O(N)",
-    notes: "",
+    notes: "A start without an end counts to the last byte, as in Valkey.",
     subcommands: &[],
     run: Some(parse),
 };
@@ -21,6 +21,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     let range = match args.len() {
         0 => (0, -1, Unit::Byte),
+        1 => (args.next_i64()?, -1, Unit::Byte),
         2 | 3 => (args.next_i64()?, args.next_i64()?, Unit::parse(&mut args)?),
         _ => return Err(CommandError::SYNTAX),
     };
@@ -51,6 +52,8 @@ mod tests {
             bitcount missing 0 -1 => :0
             set k foobar => +OK
             bitcount k => :26
+            bitcount k 1 => :22
+            bitcount k -1 => :4
             bitcount k 0 0 => :4
             bitcount k 1 1 => :6
             bitcount k 1 1 byte => :6
@@ -74,7 +77,6 @@ mod tests {
         Store::check(
             r#"
             set k v => +OK
-            bitcount k 0 => -ERR syntax error
             bitcount k 0 1 hello => -ERR syntax error
             bitcount k 0 1 bit more => -ERR syntax error
             bitcount k a b bit more => -ERR syntax error
@@ -82,7 +84,6 @@ mod tests {
             bitcount k 0 b => -ERR value is not an integer or out of range
             bitcount k -1 -2 hello => -ERR syntax error
             bitcount missing 0 1 hello => -ERR syntax error
-            bitcount missing 0 => -ERR syntax error
             bitcount missing a 1 => -ERR value is not an integer or out of range
             sadd s m => :1
             bitcount s 0 x => -ERR value is not an integer or out of range

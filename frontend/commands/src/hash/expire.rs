@@ -5,7 +5,7 @@ use bytes::Bytes;
 use tercet_common::UnixMillis;
 use tercet_common::value::{Field, Hash};
 
-use super::fields::{BAD_COUNT, Expiry, next_fields};
+use super::fields::{BAD_COUNT, Expiry, next_fields, options_first};
 use crate::ttl::{Base, Unit};
 use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
 
@@ -102,7 +102,7 @@ impl Request {
 
 fn expire(mut args: Args, unit: Unit, base: Base, command: &'static str) -> Result<Call, CommandError> {
     let key = args.next_key()?;
-    let request = Request::parse(args, unit, base, command);
+    let request = Request::parse(options_first(args, 1), unit, base, command);
     Ok(Call::update(key, move |view| {
         // As in Redis, a key of another type is answered before a senseless argument is.
         view.hash(0)?;
@@ -226,7 +226,7 @@ mod tests {
             hexpire h 10 nx xx fields 1 a => -ERR Mandatory argument FIELDS is missing or not at the right position
             hexpire h 10 fields 0 a => -ERR Parameter `numFields` should be greater than 0
             hexpire h 10 fields 2 a => -ERR The `numfields` parameter must match the number of arguments
-            hexpire h 10 fields 1 a nx => -ERR The `numfields` parameter must match the number of arguments
+            hexpire h 10 fields 1 a foo => -ERR The `numfields` parameter must match the number of arguments
             hpersist h fields 0 a => -ERR Number of fields must be a positive integer
             hpersist h fields 2 a => -ERR The `numfields` parameter must match the number of arguments
             hpersist h foo 1 a => -ERR Mandatory argument FIELDS is missing or not at the right position

@@ -25,6 +25,27 @@ pub(super) fn next_fields(args: &mut Args, bad_count: &'static str) -> Result<Ve
     Ok(args.rest())
 }
 
+/// Moves options that stand behind the fields, as Redis 8.8 allows, in front of them. A field takes
+/// `width` words.
+pub(super) fn options_first(args: Args, width: usize) -> Args {
+    const OPTIONS: &[&str] =
+        &["NX", "XX", "GT", "LT", "FNX", "FXX", "EX", "PX", "EXAT", "PXAT", "KEEPTTL", "PERSIST"];
+    let is = |word: &Bytes, keyword: &str| word.eq_ignore_ascii_case(keyword.as_bytes());
+    let reordered = |words: &[Bytes]| {
+        let (before, rest) = words.split_at(words.iter().position(|word| is(word, "FIELDS"))?);
+        let count = usize::try_from(parse_i64(rest.get(1)?)?).ok()?;
+        let (fields, behind) = rest.split_at_checked(count.checked_mul(width)?.checked_add(2)?)?;
+        let next = behind.first()?;
+        let are_options =
+            OPTIONS.iter().any(|option| is(next, option)) && !behind.iter().any(|word| is(word, "FIELDS"));
+        are_options.then(|| [before, behind, fields].concat())
+    };
+    match reordered(args.peek_all()) {
+        Some(words) => args.with_rest(words),
+        None => args,
+    }
+}
+
 pub(super) const BAD_COUNT: &str = "ERR Number of fields must be a positive integer";
 
 /// When fields are to expire, as a client says it to a command.

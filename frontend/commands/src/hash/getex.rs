@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use tercet_common::value::Field;
 
-use super::fields::{BAD_COUNT, Expiry, next_fields};
+use super::fields::{BAD_COUNT, Expiry, next_fields, options_first};
 use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
 
 pub(super) const HGETEX: Command = Command {
@@ -46,7 +46,7 @@ fn parse(mut args: Args) -> Result<(Retime, Vec<Bytes>), CommandError> {
 
 fn hgetex(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
-    let request = parse(args);
+    let request = parse(options_first(args, 1));
     Ok(Call::update(key, move |view| {
         // As in Redis, a key of another type is answered before a senseless argument is.
         view.hash(0)?;
@@ -102,6 +102,9 @@ mod tests {
             hpexpiretime h fields 2 a b => [:1700000010000, :-1]
             hgetex h pxat 4000000000000 fields 1 a => ["1"]
             hpexpiretime h fields 1 a => [:4000000000000]
+            hgetex h fields 1 a px 50 => ["1"]
+            hpexpire h 90 fields 1 a nx => [:0]
+            hpttl h fields 1 a => [:50]
             hgetex h persist fields 1 a => ["1"]
             hpexpiretime h fields 1 a => [:-1]
             hgetex h px 0 fields 2 a a => ["1", nil]
@@ -135,7 +138,7 @@ mod tests {
             hgetex h ex 10 px 10 fields 1 a => -ERR Mandatory argument FIELDS is missing or not at the right position
             hgetex h keepttl fields 1 a => -ERR Mandatory argument FIELDS is missing or not at the right position
             hgetex h fields 0 a => -ERR Number of fields must be a positive integer
-            hgetex h fields 1 a ex 10 => -ERR The `numfields` parameter must match the number of arguments
+            hgetex h fields 1 a b => -ERR The `numfields` parameter must match the number of arguments
             hgetdel h fields 0 a => -ERR Number of fields must be a positive integer
             hgetdel h fields 2 a => -ERR The `numfields` parameter must match the number of arguments
             hgetdel h foo 1 a => -ERR Mandatory argument FIELDS is missing or not at the right position

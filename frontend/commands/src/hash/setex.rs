@@ -1,11 +1,12 @@
-//! `HSETEX key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT
+//! `HSETEX key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT
 //! unix-milliseconds | KEEPTTL] FIELDS numfields field value [field value …]`
 
 use bytes::Bytes;
 use tercet_common::value::Field;
 
-use super::fields::Expiry;
+use super::fields::{Expiry, options_first};
 use super::read::field;
+use crate::string::take_presence;
 use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, parse_i64, quoted, wrong_arity};
 
 pub(super) const HSETEX: Command = Command {
@@ -17,7 +18,7 @@ pub(super) const HSETEX: Command = Command {
     summary: "Set the value of one or more fields of a given hash key, and optionally set their expiration.",
     since: "8.0.0",
     complexity: "O(N) where N is the number of fields being set.",
-    notes: "",
+    notes: "NX and XX ask whether the key exists, as in Valkey.",
     subcommands: &[],
     run: Some(hsetex),
 };
@@ -34,6 +35,8 @@ enum Retime {
 
 #[derive(Default)]
 struct Options {
+    /// Set the fields only if the key exists (`XX`), or if it does not (`NX`).
+    must_exist: Option<bool>,
     /// Set the fields only if all exist (`FXX`), or if none does (`FNX`).
     existing: Option<bool>,
     /// `None`: the fields do not expire.
@@ -45,6 +48,9 @@ impl Options {
     fn parse(args: &mut Args) -> Result<Self, CommandError> {
         let mut options = Self::default();
         while !args.take_keyword("FIELDS") {
+            if take_presence(args, &mut options.must_exist)? {
+                continue;
+            }
             let existing =
                 [("FNX", false), ("FXX", true)].into_iter().find(|(word, _)| args.take_keyword(word));
             if let Some((_, existing)) = existing {
@@ -74,7 +80,8 @@ impl Options {
 
 fn hsetex(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
-    let Options { existing, retime } = Options::parse(&mut args)?;
+    let mut args = options_first(args, 2);
+    let Options { must_exist, existing, retime } = Options::parse(&mut args)?;
     let count = parse_i64(&args.next_bytes()?).and_then(|count| i32::try_from(count).ok());
     let count = count.and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
     let count = count.ok_or(CommandError::text("ERR invalid number of fields"))?;
@@ -84,6 +91,13 @@ fn hsetex(mut args: Args) -> Result<Call, CommandError> {
     let words = args.rest();
     Ok(Call::update(key, move |view| {
         let now = view.now();
+        let until = match retime {
+            Some(Retime::Until(expiry)) => Some(expiry.at(now)?),
+            Some(Retime::Keep) | None => None,
+        };
+        if must_exist == Some(view.hash(0)?.is_none()) {
+            return Ok(Reply::Integer(0));
+        }
         let fields = || words.as_chunks().0.iter().map(|[name, value]: &[Bytes; 2]| (name, value));
         if let Some(existing) = existing {
             for (name, _) in fields() {
@@ -92,10 +106,6 @@ fn hsetex(mut args: Args) -> Result<Call, CommandError> {
                 }
             }
         }
-        let until = match retime {
-            Some(Retime::Until(expiry)) => Some(expiry.at(now)?),
-            Some(Retime::Keep) | None => None,
-        };
         let hash = view.hash_mut(0)?;
         for (name, value) in fields() {
             let expires_at = match retime {
@@ -143,6 +153,11 @@ mod tests {
         Store::check(
             r#"
             hsetex h fxx fields 1 a 1 => :0
+            hsetex h xx fields 1 a 1 => :0
+            hsetex other nx fields 1 a 1 => :1
+            hsetex other nx fields 1 b 1 => :0
+            hsetex other xx fields 1 b 1 fnx px 50 => :1
+            hpttl other fields 2 a b => [:-1, :50]
             hsetex h fnx fields 2 a 1 b 2 => :1
             hsetex h ex 10 fnx fields 2 b 3 c 3 => :0
             hsetex h fxx fields 2 b 3 c 3 => :0
@@ -157,7 +172,7 @@ mod tests {
         Store::check(
             r#"
             hsetex h fields 2 a 1 => -ERR wrong number of arguments for 'hsetex' command
-            hsetex h fields 1 a 1 ex 10 => -ERR wrong number of arguments for 'hsetex' command
+            hsetex h fields 1 a 1 b => -ERR wrong number of arguments for 'hsetex' command
             hsetex h fxx ex 10 fields => -ERR wrong number of arguments for 'hsetex' command
             hsetex h fields 0 a 1 => -ERR invalid number of fields
             hsetex h fields 3000000000 a 1 => -ERR invalid number of fields
@@ -166,6 +181,7 @@ mod tests {
             hsetex h ex 10 keepttl fields 1 a 1 => -ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified
             hsetex h keepttl px x fields 1 a 1 => -ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified
             hsetex h ex x foo 1 a 1 => -ERR value is not an integer or out of range
+            hsetex h fxx exat 99999999999 fields 1 a 1 => -ERR invalid expire time in 'hsetex' command
             hsetex h ex -1 fields 1 a 1 => -ERR invalid expire time, must be >= 0
             hsetex h ex 9223372036854775807 fields 1 a 1 => -ERR invalid expire time in 'hsetex' command
             sadd s m => :1

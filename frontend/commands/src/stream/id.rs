@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
 
+use bytes::Bytes;
 use tercet_common::value::StreamId;
 
-use crate::CommandError;
+use crate::{Args, CommandError};
 
 pub(super) const INVALID: CommandError =
     CommandError::Text(Cow::Borrowed("ERR Invalid stream ID specified as stream command argument"));
@@ -36,6 +37,16 @@ fn parse_with(word: &[u8], seq: u64) -> Result<StreamId, CommandError> {
 /// Leading zeros and a plus sign are allowed, as in Redis.
 pub(super) fn parse_part(word: &[u8]) -> Option<u64> {
     std::str::from_utf8(word).ok()?.parse().ok()
+}
+
+/// Takes `numids id [id …]`, and leaves the ids unparsed. Each command has its own errors.
+pub(super) fn next_counted(
+    args: &mut Args,
+    bad_count: &'static str,
+    too_few: &'static str,
+) -> Result<Vec<Bytes>, CommandError> {
+    let count = usize::try_from(args.next_at_least(1, bad_count)?).ok().filter(|count| *count <= args.len());
+    (0..count.ok_or(CommandError::text(too_few))?).map(|_| args.next_bytes()).collect()
 }
 
 /// The ends of an interval. `(` in front of one leaves that id out.

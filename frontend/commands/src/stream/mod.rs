@@ -2,8 +2,10 @@
 
 mod group;
 mod id;
+mod idempotence;
 mod progress;
 mod reading;
+mod references;
 mod reply;
 mod trim;
 mod xack;
@@ -11,9 +13,11 @@ mod xadd;
 mod xautoclaim;
 mod xclaim;
 mod xdel;
+mod xdelex;
 mod xgroup;
 mod xinfo;
 mod xlen;
+mod xnack;
 mod xpending;
 mod xrange;
 mod xread;
@@ -21,19 +25,27 @@ mod xreadgroup;
 mod xsetid;
 mod xtrim;
 
+use tercet_common::value::Stream;
+
 pub(crate) use self::progress::added_up_to;
-use super::{Command, Keys};
+pub(crate) use self::xreadgroup::next_claim;
+use super::{Command, CommandError, Keys, View};
 
 /// The rows of this group.
 pub const COMMANDS: &[Command] = &[
     xack::XACK,
+    xdelex::XACKDEL,
     xadd::XADD,
     xautoclaim::XAUTOCLAIM,
+    idempotence::XCFGSET,
     xclaim::XCLAIM,
     xdel::XDEL,
+    xdelex::XDELEX,
     xgroup::XGROUP,
+    idempotence::XIDMPRECORD,
     xinfo::XINFO,
     xlen::XLEN,
+    xnack::XNACK,
     xpending::XPENDING,
     xrange::XRANGE,
     xrange::XREVRANGE,
@@ -45,3 +57,16 @@ pub const COMMANDS: &[Command] = &[
 
 /// Where the subcommands of XGROUP and XINFO have their key.
 const KEY_OF_SUBCOMMAND: Keys = Keys { first: 2, last: 2, step: 1 };
+
+/// Where the count of an entry's deliveries stops. XNACK FATAL marks entries with it.
+const DELIVERIES_MAX: u64 = i64::MAX as u64;
+
+fn one_more(deliveries: u64) -> u64 {
+    deliveries.saturating_add(1).min(DELIVERIES_MAX)
+}
+
+/// The stream of the first key, for commands that do not create one.
+fn existing_mut<'a>(view: &'a mut View<'_>) -> Result<&'a mut Stream, CommandError> {
+    view.stream(0)?.ok_or(CommandError::text("ERR no such key"))?;
+    view.stream_mut(0)
+}

@@ -6,7 +6,7 @@ use tercet_common::value::{Stream, StreamId};
 
 use super::{id, xread, xreadgroup};
 use crate::wait::next_millis;
-use crate::{Args, Awaited, Bookmark, Call, CommandError, KeyUse, Reply, View, Wait, quoted};
+use crate::{Args, Awaited, Bookmark, Call, CommandError, KeyUse, Reply, View, Wait, parse_i64, quoted};
 
 /// A parsed XREAD or XREADGROUP.
 #[derive(Clone, Debug)]
@@ -28,6 +28,8 @@ pub(super) struct Member {
     pub(super) consumer: Bytes,
     /// Without NOACK: entries are pending until they are acknowledged.
     pub(super) acknowledges: bool,
+    /// With CLAIM: pending entries that have been idle for this long come before new ones.
+    pub(super) claim_after_ms: Option<i64>,
 }
 
 #[derive(Clone, Debug)]
@@ -54,6 +56,7 @@ impl Reading {
     /// `grouped`: the command is XREADGROUP.
     pub(super) fn parse(args: &mut Args, grouped: bool) -> Result<Self, CommandError> {
         let (mut count, mut block, mut names, mut acknowledges) = (usize::MAX, None, None, true);
+        let mut claim_after_ms = None;
         loop {
             let has_value = args.len() > 1;
             if has_value && args.take_keyword("block") {
@@ -67,6 +70,9 @@ impl Reading {
             } else if args.len() > 2 && args.take_keyword("group") {
                 names = Some((args.next_bytes()?, args.next_bytes()?));
                 only_for_groups("GROUP", grouped)?;
+            } else if has_value && args.take_keyword("claim") {
+                only_for_groups("CLAIM", grouped)?;
+                claim_after_ms = Some(next_idle_ms(args)?);
             } else if args.take_keyword("noack") {
                 acknowledges = false;
                 only_for_groups("NOACK", grouped)?;
@@ -82,7 +88,7 @@ impl Reading {
                  specified."
             )));
         }
-        let member = names.map(|(group, consumer)| Member { group, consumer, acknowledges });
+        let member = names.map(|(group, consumer)| Member { group, consumer, acknowledges, claim_after_ms });
         if grouped && member.is_none() {
             return Err(CommandError::text("ERR Missing GROUP option for XREADGROUP"));
         }
@@ -96,7 +102,9 @@ impl Reading {
             }
             streams.push(Wanted { at, from: From::parse(id, grouped) });
         }
-        let awaited = member.as_ref().map_or(Awaited::Entries, |to| Awaited::GroupEntries(to.group.clone()));
+        let awaited = member
+            .as_ref()
+            .map_or(Awaited::Entries, |to| Awaited::GroupEntries { group: to.group.clone(), claim_after_ms });
         let wait = block.map(|patience| Wait {
             patience,
             awaited,
@@ -202,6 +210,14 @@ impl From {
             )),
             _ => id::parse(word).map(Self::After),
         }
+    }
+}
+
+fn next_idle_ms(args: &mut Args) -> Result<i64, CommandError> {
+    match parse_i64(&args.next_bytes()?) {
+        Some(millis @ 0..) => Ok(millis),
+        Some(_) => Err(CommandError::text("ERR min-idle-time must be a positive integer")),
+        None => Err(CommandError::text("ERR min-idle-time is not an integer or out of range")),
     }
 }
 

@@ -1,6 +1,6 @@
 //! How replies show ids and entries.
 
-use tercet_common::value::{StreamEntry, StreamId};
+use tercet_common::value::{Pending, Stream, StreamEntry, StreamId};
 
 use crate::Reply;
 
@@ -11,4 +11,23 @@ pub(super) fn id(id: StreamId) -> Reply {
 /// `[id, [field, value, …]]`
 pub(super) fn entry(entry: StreamEntry) -> Reply {
     Reply::array([id(entry.id), Reply::array(entry.words().map(Reply::Bulk))])
+}
+
+/// `[id, [field, value, …], idle, deliveries]`, as XREADGROUP answers with CLAIM.
+pub(super) fn claimed(entry: StreamEntry, idle_ms: i64, deliveries: u64) -> Reply {
+    Reply::array([
+        id(entry.id),
+        Reply::array(entry.words().map(Reply::Bulk)),
+        Reply::Integer(idle_ms),
+        number(deliveries),
+    ])
+}
+
+pub(super) fn number(number: u64) -> Reply {
+    Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX))
+}
+
+/// The name of the consumer that holds an entry; empty for a nacked one.
+pub(super) fn holder(stream: &Stream, pending: &Pending) -> Reply {
+    Reply::Bulk(stream.holder(pending).map(|consumer| consumer.name).unwrap_or_default())
 }

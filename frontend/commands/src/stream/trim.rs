@@ -1,8 +1,11 @@
 //! How much of a stream's start XADD and XTRIM cut off.
 
-use tercet_common::value::{Stream, StreamId};
+use std::ops::Range;
+
+use tercet_common::value::{Stream, StreamEntry, StreamId};
 
 use super::id;
+use super::references::{References, group_numbers};
 use crate::{Args, CommandError};
 
 /// `~` cuts off whole chunks of so many entries: with its default settings, Redis keeps as many
@@ -16,6 +19,7 @@ pub(super) struct Trim {
     keep: Keep,
     /// With `~`: so many go at most.
     limit: Option<usize>,
+    references: References,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -29,35 +33,90 @@ enum Keep {
 impl Trim {
     /// Trims a stream and says how many entries went.
     pub(super) fn apply(self, stream: &mut Stream) -> usize {
+        let len = stream.len();
         let surplus = match self.keep {
-            Keep::Len(len) => stream.len().saturating_sub(len),
+            Keep::Len(kept) => len.saturating_sub(kept),
             Keep::From(id) => stream.count_before(id),
         };
-        let count = match self.limit {
+        let count = match (self.limit, self.references) {
             // The last chunk may be a short one.
-            Some(limit) if surplus < stream.len() || surplus > limit => {
+            (Some(limit), References::Keep) if surplus < len || surplus > limit => {
                 surplus.min(limit) / CHUNK_LEN * CHUNK_LEN
             }
+            // These look at single entries, so only the limit counts in chunks.
+            (Some(limit), _) if len > limit => surplus.min(limit / CHUNK_LEN * CHUNK_LEN),
             _ => surplus,
         };
-        if count > 0 {
-            stream.trim(count);
+        match self.references {
+            _ if count == 0 => {}
+            References::Keep => stream.trim(count),
+            References::Delete => {
+                release_first(stream, count);
+                stream.trim(count);
+            }
+            References::Respect => {
+                // With MAXLEN, later entries go in place of those that must stay.
+                let among = if matches!(self.keep, Keep::Len(_)) { len } else { surplus };
+                acknowledged(stream, among, count).into_iter().rev().for_each(|run| stream.trim_ranks(run));
+            }
         }
-        count
+        len - stream.len()
     }
 }
 
-/// `MAXLEN | MINID [= | ~] threshold [LIMIT count]`, as its options come.
+/// Makes the first entries cease to be pending in all groups.
+fn release_first(stream: &mut Stream, count: usize) {
+    let before = stream.clone();
+    let Some(first) = before.first() else { return };
+    for group in group_numbers(&before) {
+        let pending = before.pending_from(group, first.id).map(|pending| pending.id);
+        for id in pending.take_while(|id| before.count_before(*id) < count) {
+            if before.get(id).is_some() {
+                stream.release(group, id);
+            }
+        }
+    }
+}
+
+/// The ranks of up to `count` entries that all groups have read and acknowledged, `among` the first.
+fn acknowledged(stream: &Stream, among: usize, count: usize) -> Vec<Range<usize>> {
+    let Some(first) = stream.first() else { return Vec::new() };
+    let read_by_all = stream.groups().map(|group| group.last_delivered_id).min().unwrap_or(StreamId::MAX);
+    let ids_of = |group| stream.pending_from(group, first.id).map(|pending| pending.id).peekable();
+    let mut groups: Vec<_> = group_numbers(stream).into_iter().map(ids_of).collect();
+    let is_free = |(_, entry): &(usize, StreamEntry)| {
+        groups.iter_mut().all(|pending| {
+            while pending.next_if(|id| *id < entry.id).is_some() {}
+            pending.peek() != Some(&entry.id)
+        })
+    };
+    let mut runs: Vec<Range<usize>> = Vec::new();
+    for (rank, _) in stream.range(first.id..=read_by_all).take(among).enumerate().filter(is_free).take(count)
+    {
+        match runs.last_mut() {
+            Some(run) if run.end == rank => run.end += 1,
+            _ => runs.push(rank..rank + 1),
+        }
+    }
+    runs
+}
+
+/// `MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`, as its
+/// options come.
 #[derive(Default)]
 pub(super) struct TrimOptions {
     /// And whether `~` was given.
     keep: Option<(Keep, bool)>,
     limit: Option<usize>,
+    references: Option<References>,
 }
 
 impl TrimOptions {
     /// Takes the next arguments if they are an option of these.
     pub(super) fn take(&mut self, args: &mut Args) -> Result<bool, CommandError> {
+        if References::take(args, &mut self.references) {
+            return Ok(true);
+        }
         if args.len() < 2 {
             return Ok(false);
         }
@@ -89,6 +148,7 @@ impl TrimOptions {
     /// `None`: nothing is to be trimmed.
     pub(super) fn finish(self) -> Result<Option<Trim>, CommandError> {
         let error = |text| Err(CommandError::text(text));
+        let references = self.references.unwrap_or_default();
         match (self.keep, self.limit) {
             (None, Some(1..)) => {
                 error("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy")
@@ -97,14 +157,14 @@ impl TrimOptions {
             (Some((_, false)), Some(_)) => {
                 error("ERR syntax error, LIMIT cannot be used without the special ~ option")
             }
-            (Some((keep, false)), None) => Ok(Some(Trim { keep, limit: None })),
+            (Some((keep, false)), None) => Ok(Some(Trim { keep, limit: None, references })),
             (Some((keep, true)), limit) => {
                 let limit = match limit {
                     None => LIMIT_DEFAULT,
                     Some(0) => usize::MAX,
                     Some(limit) => limit,
                 };
-                Ok(Some(Trim { keep, limit: Some(limit) }))
+                Ok(Some(Trim { keep, limit: Some(limit), references }))
             }
         }
     }
@@ -119,7 +179,6 @@ fn not_negative(number: i64, option: &str) -> Result<usize, CommandError> {
 mod tests {
     use bytes::Bytes;
     use tercet_common::Database;
-    use tercet_common::value::StreamEntry;
 
     use super::*;
     use crate::testing::words;
@@ -136,7 +195,9 @@ mod tests {
             ("minid ~ 1000 limit 99", 0),
             ("minid ~ 1000 limit 250", 200),
             ("minid ~ 1000 limit 0", 500),
-            ("maxlen 330", 20),
+            ("maxlen ~ 340 acked limit 99", 0),
+            ("maxlen ~ 340 delref", 10),
+            ("maxlen 330", 10),
             ("maxlen ~ 0 limit 320", 300),
             ("maxlen ~ 1", 0),
             ("maxlen ~ 0", 30),

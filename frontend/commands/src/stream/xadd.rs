@@ -1,10 +1,11 @@
-//! `XADD key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | ms-* | ms[-seq]>
-//! field value [field value …]`
+//! `XADD key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] [KEEPREF | DELREF |
+//! ACKED] [IDMP producer message | IDMPAUTO producer] <* | ms-* | ms[-seq]> field value [field value …]`
 
 use bytes::Bytes;
 use tercet_common::UnixMillis;
-use tercet_common::value::{StreamEntry, StreamId};
+use tercet_common::value::{Idempotence, Receipt, Stream, StreamEntry, StreamId};
 
+use super::idempotence::Sender;
 use super::trim::{Trim, TrimOptions};
 use super::{id, reply};
 use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, View, wrong_arity};
@@ -19,22 +20,28 @@ pub(super) const XADD: Command = Command {
     since: "5.0.0",
     complexity: "O(1) when adding a new entry, O(N) when trimming where N being the number of entries \
                  evicted.",
-    notes: "",
+    notes: "IDMP and IDMPAUTO also take a complete id, as Redis writes them to an append-only file. Such an \
+            entry is never a duplicate.",
     subcommands: &[],
     run: Some(parse),
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
-    let (mut creates, mut trim) = (true, TrimOptions::default());
+    let (mut creates, mut trim, mut sender) = (true, TrimOptions::default(), None);
     loop {
         if args.take_keyword("nomkstream") {
             creates = false;
-        } else if !trim.take(&mut args)? {
+        } else if !trim.take(&mut args)? && !Sender::take(&mut args, &mut sender)? {
             break;
         }
     }
     let id = if args.is_empty() { None } else { Some(NewId::parse(&args.next_bytes()?)?) };
+    if sender.is_some() && matches!(id, Some(NewId::At(_))) {
+        return Err(CommandError::text(
+            "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+        ));
+    }
     let trim = trim.finish()?;
     let words = args.rest();
     let (Some(id), false, 0) = (id, words.is_empty(), words.len() % 2) else {
@@ -43,14 +50,17 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     if id == NewId::Exactly(StreamId::MIN) {
         return Err(CommandError::text("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    let addition = Addition { creates, trim, id, words };
-    Ok(Call::update(key, move |view| addition.run(view)))
+    let message = sender.map(|sender| sender.identify(&words));
+    let addition = Addition { creates, trim, id, message, words };
+    Ok(Call::update(key, move |view| addition.run(view)).watched_by_event())
 }
 
 struct Addition {
     creates: bool,
     trim: Option<Trim>,
     id: NewId,
+    /// A producer and its id for this message.
+    message: Option<(Bytes, Bytes)>,
     /// Fields and values in turn.
     words: Vec<Bytes>,
 }
@@ -62,6 +72,9 @@ impl Addition {
         }
         let now = view.now();
         let stream = view.stream_mut(0)?;
+        if let Some(original) = self.count_duplicate(stream, now) {
+            return Ok(reply::id(original));
+        }
         let last = stream.counters().last_id;
         if last == StreamId::MAX {
             let text = "ERR The stream has exhausted the last possible ID, unable to add more items";
@@ -72,10 +85,23 @@ impl Addition {
             let text = "ERR The ID specified in XADD is equal or smaller than the target stream top item";
             return Err(CommandError::text(text));
         };
+        stream.prune_receipts(now);
+        if let Some((producer, message)) = self.message.clone() {
+            stream.add_receipt(&Receipt { producer, message, id });
+        }
         let trimmed = self.trim.map_or(0, |trim| trim.apply(stream));
         view.notify(0, Event::stream("xadd"));
         view.notify_if(trimmed > 0, 0, Event::stream("xtrim"));
         Ok(reply::id(id))
+    }
+
+    /// The id that the message has got already, if it is a duplicate.
+    fn count_duplicate(&self, stream: &mut Stream, now: UnixMillis) -> Option<StreamId> {
+        let (producer, message) = self.message.as_ref().filter(|_| self.id == NewId::Now)?;
+        let original = stream.receipt(producer, message, now)?;
+        let old = stream.idempotence()?;
+        stream.set_idempotence(Idempotence { duplicates: old.duplicates.saturating_add(1), ..old });
+        Some(original)
     }
 }
 

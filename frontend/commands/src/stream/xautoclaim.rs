@@ -5,7 +5,7 @@ use tercet_common::UnixMillis;
 use tercet_common::value::{Consumer, Pending, Stream, StreamId};
 
 use super::xclaim::is_idle;
-use super::{group, id, reply};
+use super::{group, id, one_more, reply};
 use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, parse_i64};
 
 pub(super) const XAUTOCLAIM: Command = Command {
@@ -79,7 +79,8 @@ impl Sweep {
                     deleted.push(reply::id(pending.id));
                 }
                 Some(entry) if is_idle(&pending, self.idle_ms_min, now) => {
-                    let deliveries = pending.deliveries.saturating_add(u64::from(!self.just_id));
+                    let deliveries =
+                        if self.just_id { pending.deliveries } else { one_more(pending.deliveries) };
                     let consumer = consumer.number;
                     stream.hold(Pending { consumer, delivered_at: now, deliveries, ..pending });
                     claimed.push(if self.just_id { reply::id(pending.id) } else { reply::entry(entry) });

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use tercet_common::UnixMillis;
 use tercet_common::value::{Consumer, Group, Pending, Stream, StreamId};
 
-use super::{group, id, reply};
+use super::{group, id, one_more, reply};
 use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, parse_i64, quoted};
 
 pub(super) const XCLAIM: Command = Command {
@@ -116,7 +116,7 @@ impl Claim {
             }
             None => return None,
         };
-        let once_more = pending.deliveries.saturating_add(u64::from(!self.just_id));
+        let once_more = if self.just_id { pending.deliveries } else { one_more(pending.deliveries) };
         let deliveries = self.deliveries.unwrap_or(once_more);
         let delivered_at = self.delivered_at(now);
         stream.hold(Pending { consumer: consumer.number, delivered_at, deliveries, ..pending });
@@ -134,9 +134,9 @@ impl Claim {
     }
 }
 
-/// Whether nobody got an entry for so long.
+/// Whether nobody got an entry for so long. That always holds for a nacked one.
 pub(super) fn is_idle(pending: &Pending, idle_ms_min: i64, now: UnixMillis) -> bool {
-    idle_ms_min <= 0 || now.0.saturating_sub(pending.delivered_at.0) >= idle_ms_min
+    idle_ms_min <= 0 || pending.is_nacked() || now.0.saturating_sub(pending.delivered_at.0) >= idle_ms_min
 }
 
 fn integer(word: &[u8], what: &str) -> Result<i64, CommandError> {

@@ -3,6 +3,7 @@
 use tercet_common::UnixMillis;
 use tercet_common::value::{Consumer, Group, Pending, Stream, StreamId};
 
+use super::reply::number;
 use super::{KEY_OF_SUBCOMMAND, group, progress, reply};
 use crate::help::{HELP, help};
 use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, View, wrong_subcommand_arity};
@@ -37,7 +38,9 @@ pub(super) const XINFO: Command = Command {
             name: "stream",
             arity: -3,
             summary: "Returns information about a stream.",
-            notes: "There is no radix tree; its keys and nodes are those that Redis would have at best.",
+            notes: "There is no radix tree; its keys and nodes are those that Redis would have at best. The \
+                    fields about IDMP appear once the stream has used it or XCFGSET, and `nacked-count` once it \
+                    has used XNACK or CLAIM.",
             run: Some(parse_stream),
             ..SUBCOMMAND
         },
@@ -87,8 +90,8 @@ fn parse_stream(mut args: Args) -> Result<Call, CommandError> {
     Ok(Call::read(key, move |view| {
         let stream = existing(view)?;
         Ok(match count.clone()? {
-            None => show_stream(stream),
-            Some(count) => show_full(stream, count),
+            None => show_stream(stream, view.now()),
+            Some(count) => show_full(stream, count, view.now()),
         })
     }))
 }
@@ -119,12 +122,8 @@ fn map(fields: Vec<(&'static str, Reply)>) -> Reply {
     Reply::Map(fields.into_iter().map(|(name, value)| (Reply::bulk(name), value)).collect())
 }
 
-fn number(number: u64) -> Reply {
-    Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX))
-}
-
-fn show_stream(stream: &Stream) -> Reply {
-    let mut fields = numbers(stream);
+fn show_stream(stream: &Stream, now: UnixMillis) -> Reply {
+    let mut fields = numbers(stream, now);
     let edge = |entry: Option<_>| entry.map_or(Reply::Null, reply::entry);
     fields.extend([
         ("groups", Reply::length(stream.group_count())),
@@ -134,8 +133,8 @@ fn show_stream(stream: &Stream) -> Reply {
     map(fields)
 }
 
-fn show_full(stream: &Stream, count: usize) -> Reply {
-    let mut fields = numbers(stream);
+fn show_full(stream: &Stream, count: usize, now: UnixMillis) -> Reply {
+    let mut fields = numbers(stream, now);
     let entries = stream.range(StreamId::MIN..=StreamId::MAX).take(count);
     fields.extend([
         ("entries", Reply::array(entries.map(reply::entry))),
@@ -144,11 +143,11 @@ fn show_full(stream: &Stream, count: usize) -> Reply {
     map(fields)
 }
 
-fn numbers(stream: &Stream) -> Vec<(&'static str, Reply)> {
+fn numbers(stream: &Stream, now: UnixMillis) -> Vec<(&'static str, Reply)> {
     let counters = stream.counters();
     let nodes = stream.len().div_ceil(100);
     let first_id = stream.first().map_or(StreamId::MIN, |entry| entry.id);
-    vec![
+    let mut fields = vec![
         ("length", Reply::length(stream.len())),
         ("radix-tree-keys", Reply::length(nodes)),
         ("radix-tree-nodes", Reply::length(nodes + 1)),
@@ -156,7 +155,19 @@ fn numbers(stream: &Stream) -> Vec<(&'static str, Reply)> {
         ("max-deleted-entry-id", reply::id(counters.max_deleted_id)),
         ("entries-added", number(counters.entries_added)),
         ("recorded-first-entry-id", reply::id(first_id)),
-    ]
+    ];
+    // Some clients from before Redis 8.6 fail on fields that they do not know.
+    if let Some(idempotence) = stream.idempotence() {
+        fields.extend([
+            ("idmp-duration", number(idempotence.duration_secs)),
+            ("idmp-maxsize", number(idempotence.receipts_max)),
+            ("pids-tracked", Reply::length(stream.producer_count(now))),
+            ("iids-tracked", Reply::length(stream.receipt_count(now))),
+            ("iids-added", number(idempotence.added)),
+            ("iids-duplicates", number(idempotence.duplicates)),
+        ]);
+    }
+    fields
 }
 
 fn show_group(stream: &Stream, group: &Group) -> Reply {
@@ -184,25 +195,30 @@ fn show_full_group(stream: &Stream, group: &Group, count: usize) -> Reply {
     let pending = stream.pending_from(group.number, StreamId::MIN);
     let pending_count = Reply::length(pending.len());
     let show = |pending: Pending| {
-        let holder = stream.holder(&pending).map(|consumer| consumer.name.clone());
         Reply::array([
             reply::id(pending.id),
-            Reply::bulk_or_null(holder),
-            Reply::Integer(pending.delivered_at.0),
+            reply::holder(stream, &pending),
+            Reply::Integer(pending.shown_delivered_at().0),
             number(pending.deliveries),
         ])
     };
     let consumers =
         stream.consumers(group.number).map(|consumer| show_full_consumer(stream, &consumer, count));
-    map(vec![
+    let mut fields = vec![
         ("name", Reply::Bulk(group.name.clone())),
         ("last-delivered-id", reply::id(group.last_delivered_id)),
         ("entries-read", group.entries_read.map_or(Reply::Null, number)),
         ("lag", progress::lag(stream, group).map_or(Reply::Null, Reply::Integer)),
         ("pel-count", pending_count),
+    ];
+    if stream.has_time_index() {
+        fields.push(("nacked-count", Reply::length(stream.nacked_count(group.number))));
+    }
+    fields.extend([
         ("pending", Reply::array(pending.take(count).map(show))),
         ("consumers", Reply::array(consumers)),
-    ])
+    ]);
+    map(fields)
 }
 
 fn show_full_consumer(stream: &Stream, consumer: &Consumer, count: usize) -> Reply {

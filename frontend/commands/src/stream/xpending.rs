@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tercet_common::UnixMillis;
 use tercet_common::value::{Consumer, Pending, Stream, StreamId};
 
+use super::xclaim::is_idle;
 use super::{group, id, reply};
 use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, parse_i64};
 
@@ -90,15 +91,17 @@ impl Selection {
     }
 
     fn show(&self, stream: &Stream, pending: impl Iterator<Item = Pending>, now: UnixMillis) -> Reply {
-        let idle_ms = |pending: &Pending| now.0.saturating_sub(pending.delivered_at.0).max(0);
+        let idle_ms = |pending: &Pending| {
+            if pending.is_nacked() { -1 } else { now.0.saturating_sub(pending.delivered_at.0).max(0) }
+        };
         let chosen = pending.take_while(|pending| pending.id <= *self.ids.end());
-        let chosen = chosen.filter(|pending| idle_ms(pending) >= self.idle_ms_min).take(self.count);
+        let chosen = chosen.filter(|pending| is_idle(pending, self.idle_ms_min, now)).take(self.count);
         Reply::array(chosen.map(|pending| {
             Reply::array([
                 reply::id(pending.id),
-                Reply::bulk_or_null(stream.holder(&pending).map(|consumer| consumer.name)),
+                reply::holder(stream, &pending),
                 Reply::Integer(idle_ms(&pending)),
-                Reply::Integer(i64::try_from(pending.deliveries).unwrap_or(i64::MAX)),
+                reply::number(pending.deliveries),
             ])
         }))
     }

@@ -1,11 +1,12 @@
-//! `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK]
+//! `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK]
 //! STREAMS key [key …] id [id …]`
 
 use tercet_common::UnixMillis;
 use tercet_common::value::{Consumer, Pending, Stream, StreamEntry, StreamId};
 
 use super::reading::{From, Member, Reading};
-use super::{progress, reply};
+use super::xclaim::is_idle;
+use super::{one_more, progress, reply};
 use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
 
 pub(super) const XREADGROUP: Command = Command {
@@ -20,7 +21,8 @@ pub(super) const XREADGROUP: Command = Command {
     complexity: "For each stream mentioned: O(M) with M being the number of elements returned. If M is \
                  constant (e.g. always asking for the first 10 elements with COUNT), you can consider it \
                  O(1).",
-    notes: "",
+    notes: "CLAIM takes entries that were delivered in the same millisecond in the order of their ids. The \
+            first CLAIM or XNACK on a stream takes time to index its pending entries.",
     subcommands: &[],
     run: Some(parse),
 };
@@ -40,10 +42,46 @@ pub(super) fn entries(
 ) -> Option<Vec<Reply>> {
     let group = stream.group(&member.group)?.number;
     let consumer = stream.see_consumer(group, &member.consumer, now);
-    match from {
-        From::After(id) => Some(history(stream, &consumer, id, count, now)),
-        _ => new_entries(stream, member, consumer, count, now),
+    if let From::After(id) = from {
+        return Some(history(stream, &consumer, id, count, now));
     }
+    let mut found =
+        member.claim_after_ms.map_or(Vec::new(), |idle_ms| claim(stream, &consumer, idle_ms, count, now));
+    let has_claimed = !found.is_empty();
+    found.extend(new_entries(stream, member, &consumer, count - found.len(), now).unwrap_or_default());
+    if has_claimed || member.acknowledges && !found.is_empty() {
+        stream.update_consumer(Consumer { active_at: Some(now), ..consumer });
+    }
+    Some(found).filter(|found| !found.is_empty())
+}
+
+/// Hands the entries that have been idle longest to the consumer. Deleted ones stay where they are.
+fn claim(
+    stream: &mut Stream,
+    consumer: &Consumer,
+    idle_ms_min: i64,
+    count: usize,
+    now: UnixMillis,
+) -> Vec<Reply> {
+    stream.add_time_index();
+    let idle =
+        stream.pending_by_time(consumer.group).take_while(|pending| is_idle(pending, idle_ms_min, now));
+    let idle: Vec<_> =
+        idle.filter_map(|pending| Some((stream.get(pending.id)?, pending))).take(count).collect();
+    let deliver = |(entry, pending): (StreamEntry, Pending)| {
+        let idle_ms = now.0.saturating_sub(pending.shown_delivered_at().0).max(0);
+        let deliveries = one_more(pending.deliveries);
+        stream.hold(Pending { consumer: consumer.number, delivered_at: now, deliveries, ..pending });
+        reply::claimed(entry, idle_ms, pending.deliveries)
+    };
+    idle.into_iter().map(deliver).collect()
+}
+
+/// When CLAIM will find its next entry in a group, unless the stream changes.
+pub(crate) fn next_claim(stream: &Stream, group: &[u8], idle_ms_min: i64) -> Option<UnixMillis> {
+    let mut pending = stream.pending_by_time(stream.group(group)?.number);
+    let first = pending.find(|pending| stream.get(pending.id).is_some())?;
+    Some(UnixMillis(if first.is_nacked() { 0 } else { first.delivered_at.0.saturating_add(idle_ms_min) }))
 }
 
 /// What the consumer holds already, delivered once more.
@@ -61,7 +99,7 @@ fn history(
             return Reply::array([reply::id(id), Reply::NullArray]);
         };
         if let Some(pending) = stream.pending(consumer.group, id) {
-            let deliveries = pending.deliveries.saturating_add(1);
+            let deliveries = one_more(pending.deliveries);
             stream.hold(Pending { delivered_at: now, deliveries, ..pending });
         }
         entry
@@ -72,7 +110,7 @@ fn history(
 fn new_entries(
     stream: &mut Stream,
     member: &Member,
-    consumer: Consumer,
+    consumer: &Consumer,
     count: usize,
     now: UnixMillis,
 ) -> Option<Vec<Reply>> {
@@ -91,10 +129,9 @@ fn new_entries(
         }
     }
     stream.update_group(group);
-    if member.acknowledges {
-        stream.update_consumer(Consumer { active_at: Some(now), ..consumer });
-    }
-    Some(entries.into_iter().map(reply::entry).collect())
+    let show =
+        if member.claim_after_ms.is_some() { |entry| reply::claimed(entry, 0, 0) } else { reply::entry };
+    Some(entries.into_iter().map(show).collect())
 }
 
 #[cfg(test)]
@@ -119,6 +156,32 @@ mod tests {
             xdel s 2 => :1
             xreadgroup group g bob streams s 0 => <"s": [["2-0", nil-array], ["3-0", ["f", "c"]]]>
             xpending s g - + 10 => [["1-0", "ann", :0, :2], ["2-0", "bob", :0, :2], ["3-0", "bob", :0, :2]]
+            "#,
+        );
+    }
+
+    #[test]
+    fn claim_takes_nacked_then_idle_then_new_entries() {
+        let mut store = Store::default();
+        (1..=7).for_each(|ms| store.script(&format!("xadd s {ms} f v => \"{ms}-0\"")));
+        store.script(
+            r#"
+            xgroup create s g 6 => +OK
+            xclaim s g ann 0 1 idle 10 force justid => ["1-0"]
+            xclaim s g ann 0 2 3 4 5 idle 20 force justid => ["2-0", "3-0", "4-0", "5-0"]
+            xclaim s g ann 0 6 idle 9 force justid => ["6-0"]
+            xdel s 2 => :1
+            xreadgroup group g bob claim 21 count 1 noack streams s > => <"s": [["7-0", ["f", "v"], :0, :0]]>
+            xnack s g silent ids 2 5 4 => :2
+            xreadgroup group g bob claim 10 count 1 streams s > => <"s": [["5-0", ["f", "v"], :1700000000000, :0]]>
+            xadd s 8 f v => "8-0"
+            xreadgroup group g bob claim 10 streams s > => <"s": [["4-0", ["f", "v"], :1700000000000, :0], ["3-0", ["f", "v"], :20, :1], ["1-0", ["f", "v"], :10, :1], ["8-0", ["f", "v"], :0, :0]]>
+            xreadgroup group g bob claim 10 streams s > => nil-array
+            xreadgroup group g bob claim 0 count 1 streams s 0 => <"s": [["1-0", ["f", "v"]]]>
+            xpending s g - 3 9 => [["1-0", "bob", :0, :3], ["2-0", "ann", :20, :1], ["3-0", "bob", :0, :2]]
+            xreadgroup group g bob claim -1 streams s > => -ERR min-idle-time must be a positive integer
+            xreadgroup group g bob claim x streams s > => -ERR min-idle-time is not an integer or out of range
+            xread claim 1 streams s 0 => -ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.
             "#,
         );
     }

@@ -2,7 +2,7 @@
 
 use tercet_common::value::{Stream, StreamCounters, StreamId};
 
-use super::id;
+use super::{existing_mut, id};
 use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
 
 pub(super) const XSETID: Command = Command {
@@ -39,10 +39,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     }
     args.finish()?;
     Ok(Call::update(key, move |view| {
-        if view.stream(0)?.is_none() {
-            return Err(CommandError::text("ERR no such key"));
-        }
-        let stream = view.stream_mut(0)?;
+        let stream = existing_mut(view)?;
         stream.set_counters(wanted.counters(stream)?);
         view.notify(0, Event::stream("xsetid"));
         Ok(Reply::OK)

@@ -1,4 +1,4 @@
-//! `XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]`
+//! `XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`
 
 use super::trim::TrimOptions;
 use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
@@ -11,7 +11,7 @@ pub(super) const XTRIM: Command = Command {
     group: "stream",
     summary: "Deletes messages from the beginning of a stream.",
     since: "5.0.0",
-    complexity: "O(N), with N being the number of evicted entries.",
+    complexity: "O(N), with N being the number of evicted entries, and with ACKED of the pending ones among them.",
     notes: "",
     subcommands: &[],
     run: Some(parse),
@@ -55,6 +55,30 @@ mod tests {
             xtrim s maxlen 0 => :2
             xlen s => :0
             xinfo stream s => {"length": :0, "radix-tree-keys": :0, "radix-tree-nodes": :1, "last-generated-id": "4-0", "max-deleted-entry-id": "0-0", "entries-added": :4, "recorded-first-entry-id": "0-0", "groups": :0, "first-entry": nil, "last-entry": nil}
+            "#,
+        );
+    }
+
+    #[test]
+    fn groups_may_keep_entries_or_lose_them() {
+        let mut store = Store::default();
+        (1..=8).for_each(|ms| store.script(&format!("xadd s {ms} f v => \"{ms}-0\"")));
+        store.script(
+            r#"
+            xgroup create s g 7 => +OK
+            xgroup create s h 8 => +OK
+            xclaim s g c 0 1 6 force justid => ["1-0", "6-0"]
+            xclaim s h c 0 1 3 force justid => ["1-0", "3-0"]
+            xtrim s maxlen 6 acked => :2
+            xtrim s acked minid 7 => :1
+            xadd s maxlen ~ 0 acked 9 f v => "9-0"
+            xrange s - + => [["1-0", ["f", "v"]], ["3-0", ["f", "v"]], ["6-0", ["f", "v"]], ["8-0", ["f", "v"]], ["9-0", ["f", "v"]]]
+            xtrim s maxlen 4 keepref => :1
+            xtrim s maxlen ~ 2 limit 3 delref => :0
+            xtrim s maxlen ~ 3 delref => :1
+            xpending s g => [:2, "1-0", "6-0", [["c", "2"]]]
+            xpending s h => [:1, "1-0", "1-0", [["c", "1"]]]
+            xtrim s maxlen 0 acked delref => -ERR syntax error
             "#,
         );
     }

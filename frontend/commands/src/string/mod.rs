@@ -1,20 +1,26 @@
 //! Strings: whole values, parts of them, and numbers in them.
 
 mod append;
+mod condition;
+mod delex;
+mod digest;
 mod get;
 mod getex;
 mod getrange;
 mod getset;
 mod incr;
 mod incrbyfloat;
+mod increx;
 mod lcs;
 mod mget;
 mod mset;
+mod msetex;
 mod msetnx;
 mod set;
 mod setex;
 mod setrange;
 
+pub(crate) use self::condition::take_presence;
 use super::{Command, CommandError};
 
 /// The rows of this group.
@@ -22,6 +28,9 @@ pub const COMMANDS: &[Command] = &[
     append::APPEND,
     incr::DECR,
     incr::DECRBY,
+    delex::DELEX,
+    delex::DELIFEQ,
+    digest::DIGEST,
     get::GET,
     getset::GETDEL,
     getex::GETEX,
@@ -30,9 +39,11 @@ pub const COMMANDS: &[Command] = &[
     incr::INCR,
     incr::INCRBY,
     incrbyfloat::INCRBYFLOAT,
+    increx::INCREX,
     lcs::LCS,
     mget::MGET,
     mset::MSET,
+    msetex::MSETEX,
     msetnx::MSETNX,
     setex::PSETEX,
     set::SET,

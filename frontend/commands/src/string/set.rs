@@ -1,9 +1,10 @@
-//! `SET key value [NX | XX] [GET] [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT
-//! unix-milliseconds | KEEPTTL]`
+//! `SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX seconds
+//! | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | KEEPTTL]`
 
 use bytes::Bytes;
 use tercet_common::Value;
 
+use super::condition::{Comparison, take_presence};
 use crate::ttl::{Deadline, TtlOption};
 use crate::{Args, Call, Command, CommandError, Entry, Event, Flag, Keys, Reply, View};
 
@@ -16,7 +17,7 @@ pub(super) const SET: Command = Command {
     summary: "Sets the string value of a key, ignoring its type. The key is created if it doesn't exist.",
     since: "1.0.0",
     complexity: "O(1)",
-    notes: "Without NX, XX, GET and KEEPTTL it costs one round trip to the replicas and no read.",
+    notes: "Without a condition, GET and KEEPTTL it costs one round trip to the replicas and no read.",
     subcommands: &[],
     run: Some(parse),
 };
@@ -42,20 +43,13 @@ pub(super) fn put(view: &mut View<'_>, value: &Bytes, deadline: Option<Deadline>
     view.notify_if(expires_at.is_some(), 0, Event::EXPIRE);
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, PartialEq, Eq, Default)]
 struct Options {
-    condition: Condition,
+    must_exist: Option<bool>,
+    comparison: Option<Comparison>,
     /// Answers the old value.
     get: bool,
     keep_ttl: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Condition {
-    #[default]
-    Always,
-    IfMissing,
-    IfPresent,
 }
 
 impl Options {
@@ -63,31 +57,28 @@ impl Options {
         let mut options = Self::default();
         let mut ttl = TtlOption::Unsaid;
         while !args.is_empty() {
-            if args.take_keyword("NX") {
-                options.restrict(Condition::IfMissing)?;
-            } else if args.take_keyword("XX") {
-                options.restrict(Condition::IfPresent)?;
-            } else if args.take_keyword("GET") {
+            if args.take_keyword("GET") {
                 options.get = true;
+            } else if let Some(comparison) = Comparison::take(args) {
+                let operator = comparison.operator;
+                if options.comparison.replace(comparison).is_some_and(|earlier| earlier.operator != operator)
+                {
+                    return Err(CommandError::SYNTAX);
+                }
             } else if ttl.take_word(args, "KEEPTTL", TtlOption::Keep)? {
                 options.keep_ttl = true;
-            } else if !ttl.take_deadline(args)? {
+            } else if !take_presence(args, &mut options.must_exist)? && !ttl.take_deadline(args)? {
                 return Err(CommandError::SYNTAX);
             }
+        }
+        if options.must_exist.is_some() && options.comparison.is_some() {
+            return Err(CommandError::SYNTAX);
         }
         Ok((options, ttl))
     }
 
-    fn restrict(&mut self, condition: Condition) -> Result<(), CommandError> {
-        if self.condition != Condition::Always && self.condition != condition {
-            return Err(CommandError::SYNTAX);
-        }
-        self.condition = condition;
-        Ok(())
-    }
-
     fn run(
-        self,
+        &self,
         view: &mut View<'_>,
         value: &Bytes,
         deadline: Option<Deadline>,
@@ -95,12 +86,11 @@ impl Options {
         if self.get {
             view.notify_miss(0);
         }
-        // Only GET looks at the old value, so only GET minds its type.
+        // Only GET and a comparison look at the old value, so only they mind its type.
         let old = if self.get { view.string(0)? } else { None };
-        let allowed = match self.condition {
-            Condition::Always => true,
-            Condition::IfMissing => !view.exists(0),
-            Condition::IfPresent => view.exists(0),
+        let allowed = match &self.comparison {
+            Some(comparison) => comparison.holds(view)?,
+            None => self.must_exist.is_none_or(|must_exist| view.exists(0) == must_exist),
         };
         if allowed && self.keep_ttl {
             view.set_value(0, Value::String(value.clone()));
@@ -140,6 +130,33 @@ mod tests {
             exists newer => :0
             set k e get => "d"
             set k f nx nx => nil
+            "#,
+        );
+    }
+
+    #[test]
+    fn comparisons() {
+        Store::check(
+            r#"
+            set k v ifeq v => nil
+            set k v ifdeq x => nil
+            set k a ifne a => +OK
+            set k b ifne a => nil
+            set k b ifeq aa get => "a"
+            set k v IFEQ a get px 100 => "a"
+            set k w ifdne f7042be43fb80714 => nil
+            set k w ifdeq F7042BE43FB80714 keepttl => +OK
+            pttl k => :100
+            set k x ifdeq f7042be43fb80714 => nil
+            set k x ifdne f7042be43fb80714 => +OK
+            set k y ifeq w ifeq x => +OK
+            set k z ifdne f7 get => -ERR must be exactly 16 hexadecimal characters
+            set k z ifeq => -ERR syntax error
+            set k z ifeq y ifne x => -ERR syntax error
+            set k z xx ifeq y => -ERR syntax error
+            get k => "y"
+            rpush l a => :1
+            set l v ifne a => -WRONGTYPE Operation against a key holding the wrong kind of value
             "#,
         );
     }

@@ -26,6 +26,11 @@ impl<'a> View<'a> {
 
     /// Records the event for all keys. One that is named twice is `new` only once.
     pub fn notify_all(&mut self, event: Event) {
+        self.notify_each(event, None);
+    }
+
+    /// The same, with a second event behind each key's first.
+    pub(crate) fn notify_each(&mut self, event: Event, second: Option<Event>) {
         let mut seen = HashSet::new();
         for at in self.places() {
             if self.event_classes.selects(Event::NEW) && seen.insert(self.key(at).clone()) {
@@ -33,7 +38,15 @@ impl<'a> View<'a> {
             } else {
                 self.notify_only(at, event);
             }
+            if let Some(second) = second {
+                self.notify_only(at, second);
+            }
         }
+    }
+
+    /// Whether the command has recorded an event for a key, even one that nobody is sent.
+    pub(crate) fn has_event(&self, at: usize) -> bool {
+        self.slot(at).has_event
     }
 
     pub fn notify_if(&mut self, is_changed: bool, at: usize, event: Event) {

@@ -140,3 +140,29 @@ async fn a_waiting_client_is_served_before_the_next_command_on_its_key() {
         assert_eq!(waiter.next_answer().await, served);
     }
 }
+
+/// Reads a reply of XREADGROUP with CLAIM that has one entry, and returns the entry's id.
+async fn claimed_id(client: &mut TestClient) -> String {
+    client.expect("*1\r\n*2\r\n$1\r\ns\r\n*1\r\n*4\r\n$3\r\n").await;
+    client.line().await
+}
+
+#[tokio::test]
+async fn a_claiming_consumer_wakes_when_an_entry_is_given_back_or_becomes_idle() {
+    let server = TestServer::new();
+    let mut other = server.connect();
+    other.ask("XADD s 1-1 f v", "$3\r\n1-1\r\n").await;
+    other.ask("XADD s 1-2 f v", "$3\r\n1-2\r\n").await;
+    other.ask("XGROUP CREATE s g $", "+OK\r\n").await;
+    let read = "XREADGROUP GROUP g c CLAIM 3600000 BLOCK 0 STREAMS s >";
+    let (mut first, mut second) = (blocked(&server, read).await, blocked(&server, read).await);
+    other.ask("XNACK s g FAIL IDS 1 1-2 FORCE", ":1\r\n").await;
+    assert_eq!(claimed_id(&mut first).await, "1-2");
+    other.ask("XCLAIM s g gone 0 1-1 IDLE 3599980 FORCE JUSTID", "*1\r\n$3\r\n1-1\r\n").await;
+    assert_eq!(claimed_id(&mut second).await, "1-1");
+
+    // Nothing is written while this one waits.
+    let mut third = server.connect();
+    third.send("XREADGROUP GROUP g c CLAIM 50 COUNT 1 BLOCK 0 STREAMS s >\r\n").await;
+    assert_eq!(claimed_id(&mut third).await, "1-2");
+}

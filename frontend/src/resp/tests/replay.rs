@@ -11,7 +11,7 @@ use crate::session::command::Handler;
 use crate::session::command::table::TABLE;
 
 /// For each type a first command, and those that may follow. `#` is a random digit.
-const COMMANDS: [&str; 5] = [
+const COMMANDS: [&str; 6] = [
     "hset k a 1; hset k # #; hdel k # #; hpexpire k 90000# fields 1 #",
     "rpush k a b c d e f g h i j k l m n; lpush k # #; rpush k #; lpop k; rpop k; lset k # x; lrem k 0 #; \
      linsert k before g #; ltrim k 1 -2",
@@ -19,6 +19,10 @@ const COMMANDS: [&str; 5] = [
     "zadd k 1 a; zadd k # # # #; zrem k # #; zpopmin k; zremrangebyscore k # #",
     "xgroup create k g 0 mkstream; xadd k * f #; xadd k maxlen 2 * f #; xreadgroup group g c# streams k >; \
      xack k g 1-0 1-#; xautoclaim k g c 0 0; xgroup delconsumer k g c; xgroup destroy k g; xgroup create k g 0",
+    "xgroup create k g 0 mkstream; xadd k idmp p# # * f v; xadd k idmpauto p maxlen # acked * f #; \
+     xcfgset k idmp-maxsize #; xreadgroup group g c# claim # streams k >; xnack k g fail ids 2 1-# 1-# force; \
+     xackdel k g acked ids 1 1-#; xdelex k delref ids 1 1-#; xtrim k maxlen # delref; xgroup destroy k g; \
+     xgroup create k g 0",
 ];
 
 /// The collection after a command, if it changed it.
@@ -39,7 +43,7 @@ fn run(before: Option<&Open>, command: &str) -> Option<Open> {
 
 #[test]
 fn edits_lead_to_the_same_collection_from_every_version_that_they_span() {
-    for (commands, seed) in COMMANDS.iter().cycle().zip(0..100) {
+    for (commands, seed) in COMMANDS.iter().cycle().zip(0..120) {
         let (commands, mut rng) = (commands.split(';').collect::<Vec<_>>(), StdRng::seed_from_u64(seed));
         let mut versions = vec![run(None, commands[0]).unwrap()];
         versions[0].settle(None);

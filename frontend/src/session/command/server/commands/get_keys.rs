@@ -72,8 +72,13 @@ pub(crate) fn keys_of(entry: &Entry, words: &[Bytes]) -> Result<Vec<(Bytes, Flag
     let keys: Vec<_> = if entry.has(Flag::MovableKeys) {
         let wrong = |_| CommandError::text("ERR Invalid arguments specified for command");
         let keys = entry.parsed_keys(words).map_err(wrong)?;
-        // Redis counts reading from a consumer group as a read, although it changes the group.
-        let access = |access| if entry.name == "xreadgroup" { Access::Read } else { access };
+        let access = |access| match entry.name {
+            // Redis counts reading from a consumer group as a read, although it changes the group.
+            "xreadgroup" => Access::Read,
+            // Its options look at no value.
+            "msetex" => Access::Overwrite,
+            _ => access,
+        };
         keys.into_iter().map(|used| (used.key.bytes(), flags_of_use(access(used.access)))).collect()
     } else {
         let places = entry.key_places(words.len());

@@ -25,10 +25,12 @@ const REMOVE: Flags = &["RM", "delete"];
 const GROW: Flags = &["RW", "insert"];
 const READ_GROW: Flags = &["RW", "access", "insert"];
 const SHRINK: Flags = &["RW", "delete"];
+const CHANGE_SHRINK: Flags = &["RW", "update", "delete"];
 const REPLACE: Flags = &["OW", "update"];
 const CREATE: Flags = &["OW", "insert"];
 /// The arguments tell which of the others.
 const VARIABLE: Flags = &["RW", "access", "update", "variable_flags"];
+const VARIABLE_SHRINK: Flags = &["RW", "delete", "variable_flags"];
 
 /// Where Redis says that a command has keys: where to begin to look, and which keys there are from
 /// there.
@@ -56,11 +58,14 @@ enum Find {
         limit: i16,
     },
     /// Their number comes first.
-    Counted,
+    Counted {
+        step: i16,
+    },
     Unknown,
 }
 
 const ONE_KEY: Find = Find::Range { last: 0, step: 1, limit: 0 };
+const COUNTED_KEYS: Find = Find::Counted { step: 1 };
 const SCRIPT_WRITES: &str = "We cannot tell how the keys will be used so we assume the worst, RW and UPDATE";
 const SCRIPT_READS: &str = "We cannot tell how the keys will be used so we assume the worst, RO and ACCESS";
 const BY_AND_GET: &str = "For the optional BY/GET keyword. It is marked 'unknown' because the key names derive from the \
@@ -70,9 +75,9 @@ const STORE: &str = "For the optional STORE keyword. It is marked 'unknown' beca
 
 /// Those that only other arguments lead to.
 fn searched_keys(entry: &Entry) -> Vec<KeySpec> {
-    let counted = |flags, at| vec![KeySpec::new(flags, Begin::Index(at), Find::Counted)];
+    let counted = |flags, at| vec![KeySpec::new(flags, Begin::Index(at), COUNTED_KEYS)];
     let scripted = |flags, notes| {
-        vec![KeySpec { notes: Some(notes), ..KeySpec::new(flags, Begin::Index(2), Find::Counted) }]
+        vec![KeySpec { notes: Some(notes), ..KeySpec::new(flags, Begin::Index(2), COUNTED_KEYS) }]
     };
     let streams = |from| {
         let half_of_the_rest = Find::Range { last: -1, step: 1, limit: 2 };
@@ -91,6 +96,7 @@ fn searched_keys(entry: &Entry) -> Vec<KeySpec> {
         "blmpop" | "bzmpop" => counted(READ_REMOVE, 2),
         "sintercard" | "zdiff" | "zinter" | "zintercard" | "zunion" => counted(READ, 1),
         "zdiffstore" | "zinterstore" | "zunionstore" => counted(READ, 2),
+        "msetex" => vec![KeySpec::new(REPLACE, Begin::Index(1), Find::Counted { step: 2 })],
         "xread" => streams(1),
         "xreadgroup" => streams(4),
         "georadius" => stored(6),
@@ -175,8 +181,11 @@ fn flags_of(entry: &Entry) -> (Flags, Option<Flags>) {
         "decr" | "decrby" | "getex" | "getset" | "hincrby" | "hincrbyfloat" | "incr" | "incrby"
         | "incrbyfloat" | "move" | "setbit" | "zincrby" => READ_CHANGE,
         "hgetdel" => READ_REMOVE,
-        "hgetex" => READ_CHANGE,
-        "del" | "unlink" => REMOVE,
+        "hgetex" | "increx" => READ_CHANGE,
+        "delex" => VARIABLE_SHRINK,
+        "xdelex" => SHRINK,
+        "xackdel" => CHANGE_SHRINK,
+        "del" | "delifeq" | "unlink" => REMOVE,
         "mset" | "psetex" | "restore" | "setex" | "zdiffstore" | "zinterstore" | "zunionstore" => REPLACE,
         "msetnx" | "setnx" => CREATE,
         "exists" | "hexists" | "hlen" | "hstrlen" | "llen" | "memory|usage" | "scard" | "sismember"
@@ -197,8 +206,11 @@ pub(super) fn flags_in(entry: &Entry, words: &[Bytes]) -> impl Iterator<Item = F
     let first_option = if entry.name == "set" { 3 } else { 2 };
     let has =
         |name: &str| words.iter().skip(first_option).any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
+    let compares = || ["IFEQ", "IFNE", "IFDEQ", "IFDNE"].into_iter().any(has);
     let (first, others) = match entry.name {
-        "set" => (if has("GET") { READ_CHANGE } else { REPLACE }, None),
+        "set" if has("GET") => (READ_CHANGE, None),
+        "set" => (if compares() { CHANGE } else { REPLACE }, None),
+        "delex" => (if compares() { SHRINK } else { REMOVE }, None),
         "bitfield" => (if has("SET") || has("INCRBY") { READ_CHANGE } else { READ }, None),
         _ => flags_of(entry),
     };
@@ -260,8 +272,8 @@ impl KeySpec {
             Find::Range { last, step, limit } => {
                 typed("range", vec![number("lastkey", last), number("keystep", step), number("limit", limit)])
             }
-            Find::Counted => {
-                typed("keynum", vec![number("keynumidx", 0), number("firstkey", 1), number("keystep", 1)])
+            Find::Counted { step } => {
+                typed("keynum", vec![number("keynumidx", 0), number("firstkey", 1), number("keystep", step)])
             }
             Find::Unknown => typed("unknown", Vec::new()),
         };
@@ -289,6 +301,9 @@ mod tests {
         assert_eq!(flags("SET a 1"), ["OW update"]);
         assert_eq!(flags("SET get 1"), ["OW update"], "a key is no option");
         assert_eq!(flags("SET a 1 get"), ["RW access update"]);
+        assert_eq!(flags("SET a 1 IFEQ 0"), ["RW update"]);
+        assert_eq!(flags("DELEX a"), ["RM delete"]);
+        assert_eq!(flags("DELEX a IFNE 0"), ["RW delete"]);
         assert_eq!(flags("BITFIELD a GET u8 0"), ["RO access"]);
         assert_eq!(flags("BITFIELD a INCRBY u8 0 1"), ["RW access update"]);
         assert_eq!(flags("BITOP AND d a b"), ["OW update", "RO access", "RO access"]);

@@ -1,0 +1,52 @@
+//! `DIGEST key`
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+
+pub(super) const DIGEST: Command = Command {
+    name: "digest",
+    arity: 2,
+    flags: &[Flag::ReadOnly, Flag::Fast],
+    keys: Keys::FIRST,
+    group: "string",
+    summary: "Returns a hash of a string, for the conditions IFDEQ and IFDNE.",
+    since: "8.4.0",
+    complexity: "O(N) where N is the length of the string.",
+    notes: "",
+    subcommands: &[],
+    run: Some(parse),
+};
+
+/// The number of hexadecimal digits in a digest.
+pub(super) const DIGITS: usize = 16;
+
+fn parse(mut args: Args) -> Result<Call, CommandError> {
+    let key = args.next_key()?;
+    Ok(Call::read(key, |view| Ok(Reply::bulk_or_null(view.string(0)?.map(|value| digest(&value).into())))))
+}
+
+/// XXH3 with 64 bits. Clients compute it themselves, so it must be Redis's.
+pub(super) fn digest(value: &[u8]) -> String {
+    format!("{:0DIGITS$x}", xxh3_64(value))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::Store;
+
+    #[test]
+    fn digests_are_those_of_redis() {
+        Store::check(
+            r#"
+            digest k => nil
+            mset k v number 12 empty "" => +OK
+            digest k => "f7042be43fb80714"
+            digest number => "7ecd2e572c949f74"
+            digest empty => "2d06800538d394c2"
+            rpush l a => :1
+            digest l => -WRONGTYPE Operation against a key holding the wrong kind of value
+            "#,
+        );
+    }
+}
