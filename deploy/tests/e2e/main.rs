@@ -27,6 +27,7 @@ mod pages;
 mod rest;
 mod scripts;
 mod starting;
+mod streams;
 mod support;
 mod tls;
 mod tools;
