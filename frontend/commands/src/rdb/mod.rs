@@ -21,6 +21,7 @@ mod kind;
 mod listpack;
 mod lzf;
 mod read;
+mod receipts;
 mod stream;
 mod write;
 mod ziplist;

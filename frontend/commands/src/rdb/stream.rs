@@ -12,7 +12,7 @@ use tercet_common::UnixMillis;
 use tercet_common::value::{Consumer, Group, Pending, Stream, StreamCounters, StreamEntry, StreamId};
 
 use super::codec::{Cursor, Reader, push_number, push_string};
-use super::{RestoreError, kind, listpack};
+use super::{RestoreError, kind, listpack, receipts};
 use crate::parse_i64;
 use crate::stream::added_up_to;
 
@@ -45,23 +45,9 @@ pub(super) fn read(kind: u8, input: &mut Reader<'_>) -> Result<Stream, RestoreEr
         read_group(&mut stream, kind, input)?;
     }
     if kind >= kind::STREAM_4 {
-        skip_producers(input)?;
+        receipts::read(&mut stream, input)?;
     }
     Ok(stream)
-}
-
-/// What idempotent XADD remembers: for how long and how many ids, then each producer with its ids
-/// and the entries that these added, then the numbers of added and of duplicate entries.
-fn skip_producers(input: &mut Reader<'_>) -> Result<(), RestoreError> {
-    let (_seconds, _ids_max) = (input.number()?, input.number()?);
-    for _ in 0..input.number()? {
-        let _producer = input.element()?;
-        for _ in 0..input.number()? {
-            let (_idempotent_id, _entry) = (input.element()?, read_id(input)?);
-        }
-    }
-    let (_added, _duplicates) = (input.number()?, input.number()?);
-    Ok(())
 }
 
 fn read_entries(
@@ -150,19 +136,11 @@ fn read_group(stream: &mut Stream, kind: u8, input: &mut Reader<'_>) -> Result<(
     if kind >= kind::STREAM_5 {
         for _ in 0..input.number()? {
             let id = input.bytes.array().map(id_from_bytes)?;
-            let (delivered_at, deliveries) = deliveries.remove(&id).ok_or(RestoreError::Format)?;
-            hold_released(stream, group, id, delivered_at, deliveries);
+            let (_, deliveries) = deliveries.remove(&id).ok_or(RestoreError::Format)?;
+            stream.nack(group, id, deliveries);
         }
     }
     if deliveries.is_empty() { Ok(()) } else { Err(RestoreError::Format) }
-}
-
-/// An entry that XNACK has released stays pending, with the consumer whose name is empty. That is
-/// how Redis's XPENDING shows it, and any consumer can claim it.
-fn hold_released(stream: &mut Stream, group: u64, id: StreamId, delivered_at: UnixMillis, deliveries: u64) {
-    let known = stream.consumer(group, b"");
-    let consumer = known.unwrap_or_else(|| stream.see_consumer(group, &Bytes::new(), delivered_at)).number;
-    stream.hold(Pending { group, id, consumer, delivered_at, deliveries });
 }
 
 fn id_from_bytes(bytes: [u8; 16]) -> StreamId {
@@ -170,12 +148,24 @@ fn id_from_bytes(bytes: [u8; 16]) -> StreamId {
     StreamId { ms: (both >> 64) as u64, seq: both as u64 }
 }
 
-fn read_id(input: &mut Reader<'_>) -> Result<StreamId, RestoreError> {
+pub(super) fn read_id(input: &mut Reader<'_>) -> Result<StreamId, RestoreError> {
     Ok(StreamId { ms: input.number()?, seq: input.number()? })
 }
 
-/// As [`kind::STREAM_2`].
+/// The oldest type that can hold all of a stream.
+pub(super) fn kind_of(stream: &Stream) -> u8 {
+    if stream.has_time_index() && stream.groups().any(|group| stream.nacked_count(group.number) > 0) {
+        kind::STREAM_5
+    } else if stream.idempotence().is_some() {
+        kind::STREAM_4
+    } else {
+        kind::STREAM_2
+    }
+}
+
+/// As [`kind_of`] says.
 pub(super) fn write(stream: &Stream, out: &mut Vec<u8>) {
+    let kind = kind_of(stream);
     let nodes = pack_entries(stream);
     push_number(out, nodes.len() as u64);
     for (first, packed) in nodes {
@@ -189,7 +179,10 @@ pub(super) fn write(stream: &Stream, out: &mut Vec<u8>) {
     push_id(out, counters.max_deleted_id);
     push_number(out, counters.entries_added);
     push_number(out, stream.group_count() as u64);
-    stream.groups().for_each(|group| push_group(out, stream, &group));
+    stream.groups().for_each(|group| push_group(out, kind, stream, &group));
+    if kind >= kind::STREAM_4 {
+        receipts::write(stream, out);
+    }
 }
 
 /// Listpacks, each with its first id.
@@ -238,7 +231,7 @@ fn pack(entries: &[(StreamId, Vec<Bytes>)]) -> Option<(StreamId, Vec<u8>)> {
     Some((*first, packer.finish()))
 }
 
-fn push_group(out: &mut Vec<u8>, stream: &Stream, group: &Group) {
+fn push_group(out: &mut Vec<u8>, kind: u8, stream: &Stream, group: &Group) {
     push_string(out, &group.name);
     push_id(out, group.last_delivered_id);
     push_number(out, group.entries_read.unwrap_or(UNKNOWN));
@@ -246,16 +239,25 @@ fn push_group(out: &mut Vec<u8>, stream: &Stream, group: &Group) {
     push_number(out, pending.len() as u64);
     for pending in pending {
         out.extend_from_slice(&id_to_bytes(pending.id));
-        out.extend_from_slice(&pending.delivered_at.0.to_le_bytes());
+        out.extend_from_slice(&pending.shown_delivered_at().0.to_le_bytes());
         push_number(out, pending.deliveries);
     }
     push_number(out, stream.consumer_count(group.number) as u64);
     for consumer in stream.consumers(group.number) {
         push_string(out, &consumer.name);
         out.extend_from_slice(&consumer.seen_at.0.to_le_bytes());
+        if kind >= kind::STREAM_3 {
+            out.extend_from_slice(&consumer.active_at.map_or(-1, |at| at.0).to_le_bytes());
+        }
         let held = stream.held_by(consumer.number, StreamId::MIN);
         push_number(out, held.len() as u64);
         held.for_each(|id| out.extend_from_slice(&id_to_bytes(id)));
+    }
+    if kind >= kind::STREAM_5 {
+        let count = stream.nacked_count(group.number);
+        push_number(out, count as u64);
+        let nacked = stream.pending_by_time(group.number).filter(Pending::is_nacked).take(count);
+        nacked.for_each(|pending| out.extend_from_slice(&id_to_bytes(pending.id)));
     }
 }
 
@@ -263,7 +265,7 @@ fn id_to_bytes(id: StreamId) -> [u8; 16] {
     (u128::from(id.ms) << 64 | u128::from(id.seq)).to_be_bytes()
 }
 
-fn push_id(out: &mut Vec<u8>, id: StreamId) {
+pub(super) fn push_id(out: &mut Vec<u8>, id: StreamId) {
     push_number(out, id.ms);
     push_number(out, id.seq);
 }

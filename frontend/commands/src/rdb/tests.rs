@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use tercet_common::UnixMillis;
 use tercet_common::value::{
-    Consumer, Field, Hash, List, Pending, Score, Set, SortedSet, Stream, StreamEntry, StreamId,
+    Consumer, Field, Hash, List, Pending, Receipt, Score, Set, SortedSet, Stream, StreamEntry, StreamId,
 };
 
 use super::*;
@@ -161,7 +161,7 @@ fn consumers_of_redis_7_2_know_when_they_got_something() {
 }
 
 #[test]
-fn a_stream_of_redis_8_8_keeps_the_entries_that_were_released() {
+fn a_stream_of_redis_8_8_keeps_its_nacked_entries_and_receipts() {
     // Two entries were read by `c`, XNACK released 2-1, and a producer added a third.
     let payload = b"\x1b\x01\x10\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x0199\x00\x00\x00\x14\x00\
         \x03\x01\x00\x01\x01\x01\x81a\x02\x00\x01\x02\x01\x00\x01\x00\x01\x01\x01\x04\x01\x02\x01\x01\x01\x00\x01\x02\x01\
@@ -177,6 +177,13 @@ fn a_stream_of_redis_8_8_keeps_the_entries_that_were_released() {
     let pending =
         Vec::from_iter(pending.map(|pending| (pending.id.ms, holder(&pending), pending.deliveries)));
     assert_eq!((stream.len(), pending), (3, vec![(1, "c".into(), 1), (2, "".into(), 1)]));
+    assert_eq!((stream.nacked_count(1), stream.consumer_count(1)), (1, 1));
+    let receipt = Receipt { producer: "p".into(), message: "i".into(), id: stream.counters().last_id };
+    assert_eq!(Vec::from_iter(stream.receipts()), [receipt]);
+    // Only the listpack is written in another way.
+    let behind_entries = &payload[77..payload.len() - CRC_BYTES];
+    let dumped = dump(&Value::Stream(stream));
+    assert!(dumped[..dumped.len() - CRC_BYTES].ends_with(behind_entries));
 }
 
 #[test]
@@ -269,6 +276,15 @@ fn stream_of(entries: Vec<(u8, Vec<[Bytes; 2]>)>) -> Value {
             let number = consumer.number;
             stream.update_consumer(Consumer { active_at: Some(seen_at), ..consumer });
             stream.hold(Pending { group, id, consumer: number, delivered_at: seen_at, deliveries: 1 });
+        }
+        match step {
+            1 => stream.nack(group, StreamId { ms: id.ms / 2, seq: 0 }, 3),
+            2 | 4 => stream.add_receipt(&Receipt {
+                producer: vec![step].into(),
+                message: id.to_string().into(),
+                id,
+            }),
+            _ => {}
         }
         if step % 5 == 0 {
             stream.remove(id);

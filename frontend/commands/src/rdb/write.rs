@@ -6,10 +6,12 @@ use tercet_common::value::Hash;
 use super::codec::{push_number, push_string};
 use super::{BEFORE_ALL, kind, stream};
 
-/// Redis 5, 7.0 and 7.4.
+/// Redis 5, 7.0, 7.4, 8.6 and 8.8.
 pub(super) const VERSION_9: u16 = 9;
 const VERSION_10: u16 = 10;
 const VERSION_12: u16 = 12;
+const VERSION_13: u16 = 13;
+const VERSION_14: u16 = 14;
 
 /// The type to write, and the first RDB version that has it (9 at least).
 pub(super) fn form(value: &Value) -> (u8, u16) {
@@ -20,7 +22,11 @@ pub(super) fn form(value: &Value) -> (u8, u16) {
         Value::SortedSet(_) => (kind::ZSET_2, VERSION_9),
         Value::Hash(hash) if hash.next_expiry().is_some() => (kind::HASH_METADATA, VERSION_12),
         Value::Hash(_) => (kind::HASH, VERSION_9),
-        Value::Stream(_) => (kind::STREAM_2, VERSION_10),
+        Value::Stream(stream) => match stream::kind_of(stream) {
+            kind::STREAM_5 => (kind::STREAM_5, VERSION_14),
+            kind::STREAM_4 => (kind::STREAM_4, VERSION_13),
+            kind => (kind, VERSION_10),
+        },
     }
 }
 

@@ -33,8 +33,8 @@ pub(super) const XIDMPRECORD: Command = Command {
     ..XCFGSET
 };
 
-const DURATION_SECS_MAX: u64 = 86_400;
-const RECEIPTS_MAX: u64 = 10_000;
+pub(crate) const DURATION_SECS_MAX: u64 = 86_400;
+pub(crate) const RECEIPTS_MAX: u64 = 10_000;
 
 /// Who sends a message, as XADD's options say it.
 pub(super) struct Sender {
