@@ -69,8 +69,6 @@ impl Effect {
             }
             (b"multi" | b"exec" | b"ping" | b"replconf" | b"publish" | b"spublish", _) => Some(Self::None),
             (b"script" | b"cluster", _) => Some(Self::None),
-            // Only what a stream remembers of idempotent producers.
-            (b"xcfgset" | b"xidmprecord", _) => Some(Self::None),
             // Search commands name an index, not a key.
             _ if name.starts_with(b"ft.") || name.starts_with(b"_ft.") => Some(Self::None),
             _ => None,
@@ -137,24 +135,23 @@ fn keys_by_row(row: &Command, words: &[Bytes]) -> Vec<Bytes> {
     words.iter().take(last + 1).skip(first).step_by(keys.step.max(1).unsigned_abs().into()).cloned().collect()
 }
 
-/// Makes a plain XADD of an idempotent one, which Redis logs with the id that it gave the entry.
-/// Returns false for a duplicate: that is logged with `*`, although it has added nothing.
-pub(crate) fn resolve_idempotence(words: &mut Vec<Bytes>) -> bool {
+/// Whether this is an idempotent XADD that has added nothing. Redis logs such a duplicate with `*`,
+/// and every other XADD with its id. Replayed after its receipt has expired, it would add an entry.
+pub(crate) fn is_duplicate_xadd(words: &[Bytes]) -> bool {
     if !words.first().is_some_and(|name| is(name, "xadd")) {
-        return true;
+        return false;
     }
     let (mut at, mut is_idempotent) = (2, false);
     while let Some(word) = words.get(at) {
         let has_operator = words.get(at + 1).is_some_and(|next| next == "=" || next == "~");
-        match &word.to_ascii_lowercase()[..] {
-            option @ (b"idmp" | b"idmpauto") if !is_idempotent => {
-                words.drain(at..words.len().min(at + if option == b"idmp" { 3 } else { 2 }));
-                is_idempotent = true;
-            }
-            b"nomkstream" | b"keepref" | b"delref" | b"acked" => at += 1,
-            b"maxlen" | b"minid" | b"limit" => at += 2 + usize::from(has_operator),
-            id => return !(is_idempotent && id == b"*"),
-        }
+        is_idempotent |= is(word, "idmp") || is(word, "idmpauto");
+        at += match &word.to_ascii_lowercase()[..] {
+            b"idmp" => 3,
+            b"idmpauto" => 2,
+            b"nomkstream" | b"keepref" | b"delref" | b"acked" => 1,
+            b"maxlen" | b"minid" | b"limit" => 2 + usize::from(has_operator),
+            id => return is_idempotent && id == b"*",
+        };
     }
-    true
+    false
 }

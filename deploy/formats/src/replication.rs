@@ -17,7 +17,7 @@ use bytes::Bytes;
 use tercet_commands::rdb::file::{self, HEADER_BYTES, Item};
 
 use crate::command::{self, Error, number};
-use crate::effect::{Effect, resolve_idempotence};
+use crate::effect::{Effect, is_duplicate_xadd};
 use crate::shown;
 
 pub(crate) const MARK_BYTES: usize = 40;
@@ -79,7 +79,7 @@ impl Command {
         position: &mut Position,
         value_bytes_max: usize,
     ) -> anyhow::Result<Self> {
-        let (mut words, len) = match command::read(input) {
+        let (words, len) = match command::read(input) {
             Ok(read) => read,
             Err(Error::CutOff) => return Err(ended().into()),
             Err(Error::Io(error)) => return Err(error.into()),
@@ -87,9 +87,9 @@ impl Command {
                 bail!("the command at offset {} is damaged: {cause}", position.offset)
             }
         };
-        let effect = match resolve_idempotence(&mut words) {
-            true => Effect::of(position.database, &words, value_bytes_max),
-            false => Effect::None,
+        let effect = match is_duplicate_xadd(&words) {
+            true => Effect::None,
+            false => Effect::of(position.database, &words, value_bytes_max),
         };
         position.offset = position.offset.saturating_add(len);
         if let Effect::Select(database) = effect {

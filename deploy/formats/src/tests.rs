@@ -152,6 +152,18 @@ fn streams_are_replayed_as_redis_logs_them() {
 }
 
 #[test]
+fn receipts_are_replayed() {
+    let script = "XADD s 9000000000000-1 f v; XCFGSET s IDMP-MAXSIZE 5; XIDMPRECORD s p a 9000000000000-1; \
+                  XADD s IDMP p b 9000000000000-2 f v";
+    store(&[&aof(script)]).script(
+        r#"
+        xadd s idmp p a * f v => "9000000000000-1"
+        xadd s idmp p b * f v => "9000000000000-2"
+        "#,
+    );
+}
+
+#[test]
 fn only_the_last_version_of_a_library_is_kept() {
     let script = r##"FUNCTION LOAD "#!lua name=a\n1"; FUNCTION LOAD "#!lua name=b\n1";
                      FUNCTION LOAD REPLACE "#!lua name=a\n2"; FUNCTION DELETE b"##;

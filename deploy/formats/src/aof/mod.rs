@@ -14,7 +14,7 @@ use bytes::Bytes;
 pub(crate) use self::replay::Replay;
 use crate::Input;
 use crate::command::{self, Error, is};
-use crate::effect::resolve_idempotence;
+use crate::effect::is_duplicate_xadd;
 
 /// Gives each command with its position to `take`, those of a transaction only after its EXEC.
 /// Returns the position at which an unfinished command or transaction begins.
@@ -34,7 +34,7 @@ pub(crate) fn read(
             }
             Some(_) => {}
         }
-        let mut words = match command::read(input) {
+        let words = match command::read(input) {
             Ok((words, _)) => words,
             Err(Error::CutOff) => return Ok(transaction_start.or(Some(position))),
             Err(Error::Damaged(cause)) => bail!("the command at byte {position} is damaged: {cause}"),
@@ -44,7 +44,7 @@ pub(crate) fn read(
             transaction_start.get_or_insert(position);
         } else if is(&words[0], "exec") {
             transaction_start = None;
-        } else if resolve_idempotence(&mut words) {
+        } else if !is_duplicate_xadd(&words) {
             queued.push((position, words));
         }
         if transaction_start.is_none() {

@@ -21,7 +21,8 @@ const EDITS: &[&str] = &[
     "linsert", "lpop", "lpush", "lpushx", "lrem", "lset", "ltrim", "rpop", "rpush", "rpushx",
     "sadd", "srem",
     "zadd", "zincrby", "zpopmax", "zpopmin", "zrem", "zremrangebylex", "zremrangebyrank", "zremrangebyscore",
-    "xack", "xackdel", "xadd", "xclaim", "xdel", "xdelex", "xgroup", "xnack", "xsetid", "xtrim",
+    "xack", "xackdel", "xadd", "xcfgset", "xclaim", "xdel", "xdelex", "xgroup", "xidmprecord", "xnack", "xsetid",
+    "xtrim",
 ];
 
 /// A database and a key in it.
