@@ -318,13 +318,14 @@ fn scan_from_wire(request: &v1::ScanRequest) -> Result<(RowId, ScanOptions), Sta
 }
 
 fn counts_to_wire(mut counts: Counts) -> v1::CountReply {
-    let Count { live, expiring } = counts.remove(&Database::ZERO).unwrap_or_default();
-    let other = |(database, Count { live, expiring }): (Database, Count)| v1::DatabaseCount {
+    let Count { live, expiring, bytes } = counts.remove(&Database::ZERO).unwrap_or_default();
+    let other = |(database, Count { live, expiring, bytes }): (Database, Count)| v1::DatabaseCount {
         database: database.get().into(),
         live,
         expiring,
+        bytes,
     };
-    v1::CountReply { live, expiring, others: counts.into_iter().map(other).collect() }
+    v1::CountReply { live, expiring, bytes, others: counts.into_iter().map(other).collect() }
 }
 
 fn page_to_wire(page: Page) -> v1::ScanReply {

@@ -501,6 +501,7 @@ impl Store for MemoryStore {
                 for row in data.durable.rows.values().filter(wanted) {
                     let count = counts.entry(row.key.database()).or_default();
                     count.live += 1;
+                    count.bytes += super::size::size(row);
                     count.expiring += u64::from(row.content.expires_at().is_some());
                 }
                 Ok(counts)

@@ -13,6 +13,7 @@ pub mod memory;
 mod memtable;
 mod merge;
 mod postgres;
+mod size;
 #[cfg(test)]
 mod suite;
 
@@ -392,6 +393,8 @@ pub type Counts = BTreeMap<Database, Count>;
 pub struct Count {
     pub live: u64,
     pub expiring: u64,
+    /// The size of the live keys, as `maxmemory` counts it.
+    pub bytes: u64,
 }
 
 /// A store's resource usage, as far as the worker can see it.

@@ -636,7 +636,7 @@ pub(crate) async fn the_same_bytes_are_a_key_in_each_database(fixture: &dyn Fixt
         assert_eq!(page, within.cloned().collect::<Vec<_>>());
     }
     let counted = store.count(vec![places[0].0], UnixMillis(0)).await;
-    let one = Count { live: 1, expiring: 0 };
+    let one = Count { live: 1, expiring: 0, bytes: row("k", 0, "in 0").weight() as u64 };
     assert_eq!(counted, Ok(Counts::from([(numbers[0], one), (numbers[1], one)])), "those of clients");
     // From the table, whatever was in the log.
     store.close().await;

@@ -179,7 +179,7 @@ impl Store for ScriptedStore {
             partitions.contains(&slot.0) && row.content.is_live(now)
         };
         let live = state.rows.iter().filter(|(slot, row)| live(slot, row)).count() as u64;
-        async move { Ok(Counts::from([(Database::ZERO, Count { live, expiring: 0 })])) }.boxed()
+        async move { Ok(Counts::from([(Database::ZERO, Count { live, ..Count::default() })])) }.boxed()
     }
 
     fn keep_register(&self, register: RingRegister) -> BoxFuture<'_, Result<(), StoreError>> {

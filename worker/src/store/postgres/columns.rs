@@ -14,6 +14,7 @@ use tokio_postgres::Row as Stored;
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 
 use super::super::codec::{decode_clock, encode_clock};
+use super::super::size::outer_len;
 use super::super::{CommitBatch, Place, StoreError, Write, place_of};
 use super::bodies::id_column;
 
@@ -234,6 +235,7 @@ pub(super) struct RowColumns<'a> {
     expires_at: Vec<Option<i64>>,
     pub(super) database: Vec<i16>,
     body: Vec<Option<Vec<u8>>>,
+    outer_len: Vec<Option<i64>>,
     bytes: usize,
 }
 
@@ -293,6 +295,7 @@ impl<'a> RowColumns<'a> {
             expires_at: Vec::with_capacity(len),
             database: Vec::with_capacity(len),
             body: Vec::with_capacity(len),
+            outer_len: Vec::with_capacity(len),
             bytes: 0,
         }
     }
@@ -315,6 +318,7 @@ impl<'a> RowColumns<'a> {
         self.expires_at.push(expires_at);
         self.database.push(database_column(row.key.database()));
         self.body.push(row.content.body().map(encode_body));
+        self.outer_len.push(outer_len(row).map(signed).transpose()?);
         Ok(())
     }
 
@@ -329,6 +333,7 @@ impl<'a> RowColumns<'a> {
         self.expires_at.push(None);
         self.database.push(0);
         self.body.push(None);
+        self.outer_len.push(None);
         Ok(())
     }
 
@@ -340,8 +345,8 @@ impl<'a> RowColumns<'a> {
         Ok(self)
     }
 
-    /// `$1` to `$13`: partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value,
-    /// expires_at, database, body.
+    /// `$1` to `$14`: partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value,
+    /// expires_at, database, body, outer_len.
     pub(super) fn params(&self) -> Vec<&(dyn ToSql + Sync)> {
         let Ballots { epoch, n, incarnation, seq } = &self.ballot;
         vec![
@@ -358,6 +363,7 @@ impl<'a> RowColumns<'a> {
             &self.expires_at,
             &self.database,
             &self.body,
+            &self.outer_len,
         ]
     }
 }

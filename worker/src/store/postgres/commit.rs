@@ -53,7 +53,7 @@ impl Part {
 
     /// [`RowColumns::params`].
     pub(super) fn rows() -> Self {
-        Self { name: WRITTEN, sql: upsert_rows(), params: 13 }
+        Self { name: WRITTEN, sql: upsert_rows(), params: 14 }
     }
 
     /// `$1` seq, `$2` rows.
@@ -132,15 +132,16 @@ pub(super) static COMMIT_ROWS: LazyLock<String> =
 /// that were written. Its parameters are [`RowColumns::params`].
 pub(super) fn upsert_rows() -> String {
     "INSERT INTO tercet.entry AS e \
-       (partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value, expires_at, database, body) \
+       (partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value, expires_at, database, body, \
+        outer_len) \
      SELECT unnest($1::smallint[]), unnest($2::bytea[]), unnest($3::bytea[]), unnest($4::bigint[]), \
        unnest($5::bigint[]), unnest($6::bigint[]), unnest($7::bigint[]), unnest($8::bytea[]), \
        unnest($9::smallint[]), unnest($10::bytea[]), unnest($11::bigint[]), \
-       unnest($12::smallint[]), unnest($13::bytea[]) \
+       unnest($12::smallint[]), unnest($13::bytea[]), unnest($14::bigint[]) \
      ON CONFLICT (partition, key_hash) DO UPDATE SET \
        epoch = excluded.epoch, n = excluded.n, incarnation = excluded.incarnation, seq = excluded.seq, \
        clock = excluded.clock, kind = excluded.kind, value = excluded.value, \
-       expires_at = excluded.expires_at, body = excluded.body \
+       expires_at = excluded.expires_at, body = excluded.body, outer_len = excluded.outer_len \
      WHERE (e.key, e.database) = (excluded.key, excluded.database) AND (e.epoch, e.n, e.incarnation, e.seq) \
        < (excluded.epoch, excluded.n, excluded.incarnation, excluded.seq) \
      RETURNING e.key_hash"

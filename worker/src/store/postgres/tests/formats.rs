@@ -200,3 +200,30 @@ async fn data_in_pages_is_opened_whole_and_can_be_read_in_sql() {
     let sql = "SELECT tercet.value_of(entry) FROM tercet.entry WHERE key = 'text'";
     assert_eq!(client.query_one(sql, &[]).await.unwrap().get::<_, Vec<u8>>(0), text);
 }
+
+#[tokio::test]
+async fn large_values_of_earlier_releases_count_with_their_length() {
+    for (data, migrations, cluster_id) in [
+        (include_str!("../../../../testdata/format_1_logs.sql"), 8, "local-lb7QA7awT4J5"),
+        (include_str!("../../../../testdata/format_1_pages.sql"), 11, "local-PdGwIodMxJo3"),
+    ] {
+        let database = TestPostgres::shared().create_database();
+        let store = left_in(&database, data, migrations, cluster_id).await;
+        store.open().await.unwrap();
+        let client = connect(&database).await;
+        let sql = "SELECT convert_from(key, 'UTF8'), outer_len FROM tercet.entry WHERE outer_len IS NOT NULL";
+        let large = client.query(sql, &[]).await.unwrap();
+        assert!(!large.is_empty());
+        for stored in large {
+            let (key, migrated) = (stored.get::<_, &str>(0), stored.get::<_, i64>(1) as f64);
+            let len = crate::store::size::outer_len(&read_one(&store, key).await.unwrap()).unwrap() as f64;
+            // Indexes add to it, and the gaps of a sparse string are left out.
+            assert!(key == "text" || (0.99 * len..2.1 * len).contains(&migrated), "{key}: {migrated}, {len}");
+        }
+        let sql = "SELECT sum(tercet.size_of(key, value, outer_len))::bigint FROM tercet.entry \
+                   WHERE kind > 0 AND database < 16384";
+        let counts = store.count(tercet_common::PartitionId::all().collect(), UnixMillis(0)).await.unwrap();
+        let bytes: u64 = counts.values().map(|count| count.bytes).sum();
+        assert_eq!(bytes as i64, client.query_one(sql, &[]).await.unwrap().get::<_, i64>(0));
+    }
+}

@@ -1,0 +1,24 @@
+//! The size of a row, as `maxmemory` counts it. `tercet.size_of` is the same in SQL.
+//!
+//! A value in pages counts with the length that its root states. The pages themselves do not count,
+//! so a deletion frees its size at once, and not only after the next sweep.
+
+use std::sync::{Arc, LazyLock};
+
+use tercet_common::pages::{MemorySource, Pager};
+use tercet_common::value::Open;
+use tercet_common::{Incarnation, Row};
+
+/// Opening a root reads no page, so this has none.
+static PAGER: LazyLock<Arc<Pager>> =
+    LazyLock::new(|| Pager::new(Incarnation(0), 0, Arc::new(MemorySource::default())));
+
+/// The length of a value that lies in pieces or pages.
+pub(super) fn outer_len(Row { key, content, .. }: &Row) -> Option<u64> {
+    let Some(root) = content.root() else { return content.body().map(|body| body.len) };
+    Some(Open::from_root(&PAGER, key, content.data_type()?, root).ok()?.stored_len() as u64)
+}
+
+pub(super) fn size(row: &Row) -> u64 {
+    Row::weight_of(&row.key, 0) as u64 + outer_len(row).unwrap_or(row.content.data_len() as u64)
+}
