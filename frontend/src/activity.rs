@@ -1,4 +1,4 @@
-//! Metrics of what clients do beyond single commands: transactions, scripts and Pub/Sub.
+//! Metrics of what clients do beyond single commands: transactions, scripts, Pub/Sub and eviction.
 
 use std::sync::LazyLock;
 
@@ -14,6 +14,7 @@ pub(crate) static ACTIVITY: LazyLock<Activity> = LazyLock::new(|| Activity {
     inline_runs: m::SCRIPT_RUNS.counter(&["inline"]),
     thread_runs: m::SCRIPT_RUNS.counter(&["thread"]),
     deliveries: m::PUBSUB_DELIVERIES.counter(&[]),
+    evicted: m::EVICTED_KEYS.counter(&[]),
 });
 
 pub(crate) struct Activity {
@@ -24,6 +25,7 @@ pub(crate) struct Activity {
     inline_runs: Counter,
     thread_runs: Counter,
     pub(crate) deliveries: Counter,
+    pub(crate) evicted: Counter,
 }
 
 impl Activity {

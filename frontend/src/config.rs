@@ -1,11 +1,16 @@
 //! The frontend's validated settings. The binary reads them from flags, environment and file.
 
+mod policy;
+
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use tercet_commands::EventClasses;
 use tercet_common::{Database, WorkerId};
 use tercet_tls::Tls;
+
+pub use self::policy::{EvictionOrder, EvictionPolicy};
 
 /// Everything a frontend needs to know at start. Every bound has a documented default in
 /// [`Config::new`].
@@ -29,7 +34,7 @@ pub struct Config {
     pub grpc_listen: SocketAddr,
     /// Where other frontends reach `grpc_listen`. By default, the address that workers reach.
     pub advertise: Option<String>,
-    /// The address that SENTINEL gives clients for this frontend.
+    /// The address that SENTINEL and CLUSTER give clients for this frontend.
     pub resp_advertise: Option<String>,
     /// Tells the frontends apart in the status. By default, the advertised address.
     pub name: Option<String>,
@@ -73,6 +78,13 @@ pub struct Config {
     /// `notify-keyspace-events`, until CONFIG SET changes it.
     pub keyspace_events: EventClasses,
     pub debug_commands: DebugCommands,
+    /// `maxmemory` and its policy, until CONFIG SET changes them. 0: no limit.
+    pub dataset_bytes_max: usize,
+    pub eviction_policy: EvictionPolicy,
+    /// Where SAVE and BGSAVE write. Without it they write nothing.
+    pub snapshot_dir: Option<PathBuf>,
+    /// Answers as a Redis Cluster of one shard.
+    pub cluster_enabled: bool,
 }
 
 /// Which subcommands of DEBUG clients may use.
@@ -150,6 +162,10 @@ impl Config {
             trace_sample: None,
             keyspace_events: EventClasses::default(),
             debug_commands: DebugCommands::Sleep,
+            dataset_bytes_max: 0,
+            eviction_policy: EvictionPolicy::NoEviction,
+            snapshot_dir: None,
+            cluster_enabled: false,
         }
     }
 }

@@ -16,6 +16,7 @@ pub mod healing;
 pub mod hub;
 pub mod links;
 pub mod membership;
+pub mod rdb_writer;
 pub mod resp;
 pub mod rest;
 pub mod runner;

@@ -61,7 +61,7 @@ impl Role for FrontendRole {
             "resp-advertise",
             "HOST:PORT",
             "",
-            "Where Sentinel clients reach `resp`, if not at the advertised host",
+            "Where Sentinel and cluster clients reach `resp`, if not at the advertised host",
         ),
         Setting::new(
             "frontend-name",
@@ -148,6 +148,15 @@ impl Role for FrontendRole {
             "sleep",
             "Which subcommands of DEBUG clients may use",
         ),
+        Setting::new("maxmemory", "SIZE", "0", "Limit on the size of the stored data; 0: none"),
+        Setting::new(
+            "maxmemory-policy",
+            "POLICY",
+            "noeviction",
+            "Which keys are evicted at `maxmemory`, in Redis's words, e.g. `allkeys-lru`",
+        ),
+        Setting::new("snapshot-dir", "DIR", "", "Where SAVE and BGSAVE write `dump.rdb`"),
+        Setting::new("cluster-enabled", "YES|NO", "no", "Answer clients as a Redis Cluster of one shard"),
     ];
 }
 
@@ -191,6 +200,10 @@ pub(crate) fn read(
     r.apply("sweep-interval", &mut c.sweep_interval, timeout);
     r.apply("notify-keyspace-events", &mut c.keyspace_events, |text| text.parse().map_err(str::to_owned));
     r.apply("debug-commands", &mut c.debug_commands, str::parse);
+    r.apply("maxmemory", &mut c.dataset_bytes_max, crate::units::bytes);
+    r.apply("maxmemory-policy", &mut c.eviction_policy, str::parse);
+    c.snapshot_dir = r.get("snapshot-dir", |text| std::path::absolute(text).map_err(|_| "a path".to_owned()));
+    r.apply("cluster-enabled", &mut c.cluster_enabled, yes_no);
     let process = Process::read(&mut r);
     c.trace_sample = r.get("trace-sample", share).or(process.otlp_endpoint.as_ref().map(|_| TRACE_SAMPLE));
     relations(&mut r, &c);
@@ -372,6 +385,10 @@ mod tests {
             ("trace-sample", "0.5"),
             ("notify-keyspace-events", "Ex"),
             ("debug-commands", "all"),
+            ("maxmemory", "14GiB"),
+            ("maxmemory-policy", "volatile-ttl"),
+            ("snapshot-dir", "saves"),
+            ("cluster-enabled", "yes"),
         ];
         assert_eq!(other.len(), FrontendRole::SETTINGS.len());
         let before = format!("{:#?}", parse(&[("workers", "w1,w2,w3")]).unwrap());

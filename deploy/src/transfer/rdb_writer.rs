@@ -1,115 +1,18 @@
-//! Writes an RDB file, in the oldest version that can hold its contents.
+//! Writes the contents of a snapshot as an RDB file.
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
-use std::ops::Range;
-use std::os::unix::fs::FileExt;
+use std::io;
 
-use crc::{Digest, Table};
-use serde::{Deserialize, Serialize};
-use tercet_commands::rdb::file::{self, CHECKSUM, HEADER_BYTES};
+pub(super) use tercet_frontend::rdb_writer::{Checkpoint, Writer, checksum, for_each_chunk};
 
 use super::Record;
 use super::snapshot::Sink;
 
-type Checksum = Digest<'static, u64, Table<16>>;
-
-/// A state of an unfinished file from which writing can be resumed.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Checkpoint {
-    len: u64,
-    /// Of everything after the header.
-    checksum: u64,
-    version: u16,
-}
-
-pub(super) struct Writer {
-    out: BufWriter<File>,
-    checksum: Checksum,
-    version: u16,
-    database: Option<u64>,
-}
-
-impl Writer {
-    /// The file must be open for reading, too.
-    pub(super) fn new(file: File) -> anyhow::Result<Self> {
-        let checksum = CHECKSUM.checksum(&[]);
-        Self::resume(file, Checkpoint { len: HEADER_BYTES as u64, checksum, version: file::VERSION_MIN })
-    }
-
-    /// Drops what was written after the checkpoint, and verifies the rest.
-    pub(super) fn resume(mut file: File, at: Checkpoint) -> anyhow::Result<Self> {
-        file.set_len(at.len)?;
-        let checksum = checksum(&file, HEADER_BYTES as u64..at.len)?;
-        anyhow::ensure!(checksum.clone().finalize() == at.checksum, "the unfinished file is damaged");
-        file.seek(SeekFrom::End(0))?;
-        Ok(Self { out: BufWriter::new(file), checksum, version: at.version, database: None })
-    }
-
-    pub(super) fn library(&mut self, text: &[u8]) -> io::Result<()> {
-        let mut item = Vec::new();
-        let version = file::push_library(&mut item, text);
-        self.append(&item, version)
-    }
-
-    fn append(&mut self, item: &[u8], version: u16) -> io::Result<()> {
-        self.version = self.version.max(version);
-        self.checksum.update(item);
-        self.out.write_all(item)
-    }
-
-    /// Makes everything so far durable.
-    pub(super) fn checkpoint(&mut self) -> io::Result<Checkpoint> {
-        self.out.flush()?;
-        self.out.get_ref().sync_data()?;
-        let len = self.out.stream_position()?;
-        Ok(Checkpoint { len, checksum: self.checksum.clone().finalize(), version: self.version })
-    }
-
-    /// The header is written last, so nobody takes an unfinished file for an RDB file.
-    pub(super) fn finish(mut self) -> io::Result<()> {
-        self.out.write_all(&[file::END])?;
-        let mut out = self.out.into_inner()?;
-        let len = out.stream_position()?;
-        out.write_all_at(file::header(self.version).as_bytes(), 0)?;
-        out.write_all_at(&checksum(&out, 0..len)?.finalize().to_le_bytes(), len)?;
-        out.sync_all()
-    }
-}
-
 impl Sink for Writer {
     fn record(&mut self, record: &Record) -> io::Result<()> {
-        let mut item = Vec::new();
-        if self.database.replace(record.database) != Some(record.database) {
-            file::push_select(&mut item, record.database);
-        }
-        let version = file::push_key(&mut item, &record.key, &record.value, record.expires_at);
-        self.append(&item, version)
+        self.key(record.database, &record.key, &record.value, record.expires_at)
     }
 
     fn media_type(&mut self, record: &[u8]) -> io::Result<()> {
-        let mut item = Vec::new();
-        file::push_media_type(&mut item, record);
-        self.append(&item, file::VERSION_MIN)
+        Self::media_type(self, record)
     }
-}
-
-pub(super) fn checksum(file: &File, range: Range<u64>) -> io::Result<Checksum> {
-    let mut checksum = CHECKSUM.digest();
-    for_each_chunk(file, range, |chunk| checksum.update(chunk))?;
-    Ok(checksum)
-}
-
-pub(super) fn for_each_chunk(
-    mut file: &File,
-    range: Range<u64>,
-    mut take: impl FnMut(&[u8]),
-) -> io::Result<()> {
-    file.seek(SeekFrom::Start(range.start))?;
-    let mut input = BufReader::with_capacity(1 << 20, file.take(range.end.saturating_sub(range.start)));
-    while !input.fill_buf()?.is_empty() {
-        take(input.buffer());
-        input.consume(input.buffer().len());
-    }
-    Ok(())
 }

@@ -141,8 +141,8 @@ def test_config_and_object(client):
     client.config_set("maxmemory-policy", "allkeys-lfu")
     assert client.info("memory")["maxmemory_policy"] == "allkeys-lfu"
     assert client.object("freq", "k") >= 4
-    with pytest.raises(redis.ResponseError, match="never evicted"):
-        client.config_set("maxmemory", "1gb")
+    with pytest.raises(redis.ResponseError, match="clients are not evicted"):
+        client.config_set("maxmemory-clients", "1gb")
 
 
 def test_slow_commands_and_memory(client):

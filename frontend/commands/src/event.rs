@@ -12,6 +12,7 @@ pub struct Event {
 
 impl Event {
     pub const DEL: Self = Self::generic("del");
+    pub const EVICTED: Self = Self::of(b'e', "evicted");
     pub const EXPIRE: Self = Self::generic("expire");
     pub const EXPIRED: Self = Self::of(b'x', "expired");
     pub const FIELDS_EXPIRED: Self = Self::hash("hexpired");

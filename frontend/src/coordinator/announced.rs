@@ -93,10 +93,11 @@ where
     T: Send,
 {
     fn apply(&mut self, current: Option<&Row>, now: UnixMillis) -> Change {
-        self.announcement.notices.clear();
+        self.announcement.begin_run();
         let (change, out) = (self.decide)(current, now, &mut self.announcement);
-        if matches!(change, Change::Write(_)) {
+        if let Change::Write(content) = &change {
             self.announcement.changed.extend(self.unchanged.take());
+            self.announcement.resizes_last(current, content);
             self.announcement.tell_watchers();
         }
         self.out = Some(out);

@@ -240,6 +240,7 @@ impl Engine for MemoryEngine {
         for row in state.rows.values().filter(is_counted) {
             let count = counts.entry(row.key.database()).or_default();
             count.live += 1;
+            count.bytes += row.weight() as u64;
             count.expiring += u64::from(row.content.expires_at().is_some());
         }
         Box::pin(async move { Ok(counts) })

@@ -5,6 +5,7 @@ pub mod announced;
 pub mod api;
 pub mod cluster;
 pub mod databases;
+pub mod eviction;
 pub mod feed;
 pub mod inspect;
 pub mod memory;

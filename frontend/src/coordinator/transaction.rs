@@ -218,14 +218,15 @@ impl Transaction {
         for (key, change) in changes {
             let at = self.place_of(&key).expect("only locked keys are changed");
             let before = self.rows[at].as_deref();
-            if let Change::Write(content) = change {
-                written.push(KeyChange::new(key.clone(), content, before));
-            }
             match before.filter(|_| self.unwatched.contains(&at)) {
                 Some(before) => self.hub().watches().carry_over(&key, before.ballot),
                 None => self.hub().watches().written(std::slice::from_ref(&key)),
             }
-            self.announcement.changed.push(key);
+            self.announcement.changed.push(key.clone());
+            if let Change::Write(content) = change {
+                self.announcement.resizes_last(before, &content);
+                written.push(KeyChange::new(key, content, before));
+            }
         }
         let inclusion = self
             .ticket

@@ -1,12 +1,14 @@
 //! What other clients are told when a write ends.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use smallvec::SmallVec;
 use tercet_commands::{Event, Notice, Server};
-use tercet_common::{Content, Key};
+use tercet_common::{Content, Key, Row, UnixMillis};
 
 use super::inbox::Push;
+use super::size_limit::Growth;
 use super::{Caller, Hub};
 
 /// The command of a blocked client that has run as part of a write.
@@ -45,11 +47,18 @@ pub struct Announcement {
     pub notices: Vec<Notice>,
     /// Empty unless some client has tracking on.
     pub unblocked: Vec<Unblocked>,
+    growth: Growth,
 }
 
 impl Announcement {
     pub fn new(hub: Hub) -> Self {
-        Self { hub, changed: SmallVec::new(), notices: Vec::new(), unblocked: Vec::new() }
+        Self {
+            hub,
+            changed: SmallVec::new(),
+            notices: Vec::new(),
+            unblocked: Vec::new(),
+            growth: Growth::default(),
+        }
     }
 
     pub fn hub(&self) -> &Hub {
@@ -69,6 +78,23 @@ impl Announcement {
         self.notices.extend(events.map(|(event, _)| Notice::Event(key.clone(), event)));
     }
 
+    /// Forgets what an earlier run of the write has recorded.
+    pub fn begin_run(&mut self) {
+        self.notices.clear();
+        self.growth = Growth::default();
+    }
+
+    /// Records for `maxmemory` what becomes of the last key in [`Self::changed`]. `before` is `None`
+    /// also if it was not read.
+    pub fn resizes_last(&mut self, before: Option<&Row>, after: &Content) {
+        let Some(key) = self.changed.last().filter(|_| self.hub.size_limit().is_set()) else { return };
+        self.growth.add(key, before, after);
+        let usage = self.hub.usage_table();
+        if usage.ignores_reads.load(Ordering::Relaxed) && after.data_type().is_some() {
+            usage.touch(key, UnixMillis::now());
+        }
+    }
+
     /// Call it when the write executes, before any other command can see it.
     pub fn tell_watchers(&self) {
         self.hub.shared.watches.written(&self.changed);
@@ -79,6 +105,7 @@ impl Announcement {
         if !is_committed {
             return;
         }
+        self.hub.size_limit().grow(self.growth);
 
         // A subscriber that reacts to an event must not find the old value in its cache.
         let own = self.unblocked.first().map_or(self.changed.len(), |first| first.changed_before);

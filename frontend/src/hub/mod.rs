@@ -16,6 +16,7 @@ pub mod ending;
 pub mod inbox;
 pub mod monitors;
 mod raw;
+pub mod size_limit;
 pub mod tracking;
 pub mod usage;
 pub mod watches;
@@ -34,9 +35,11 @@ use self::ending::EndingHashes;
 use self::inbox::{Inbox, InboxLimits};
 use self::monitors::Monitors;
 use self::raw::RawStrings;
+use self::size_limit::{Settings, SizeLimit};
 use self::tracking::Tracking;
 use self::usage::UsageTable;
 use self::watches::Watches;
+use crate::config::EvictionOrder;
 
 /// A handle to the frontend's hub. Cheap to clone.
 #[derive(Clone, Default)]
@@ -51,6 +54,7 @@ struct Shared {
     tracking: Tracking,
     monitors: Monitors,
     usage: UsageTable,
+    size_limit: SizeLimit,
     raw_strings: RawStrings,
     ending_hashes: EndingHashes,
     watches: Watches,
@@ -97,6 +101,25 @@ impl Hub {
 
     pub fn usage_table(&self) -> &UsageTable {
         &self.shared.usage
+    }
+
+    pub fn size_limit(&self) -> &SizeLimit {
+        &self.shared.size_limit
+    }
+
+    /// Changes `maxmemory` or its policy.
+    pub fn change_size_limit(&self, change: impl FnOnce(&mut Settings)) {
+        let Settings { bytes_max, policy, .. } = self.shared.size_limit.change(change);
+        let UsageTable { counts_frequency, ignores_reads, .. } = &self.shared.usage;
+        counts_frequency.store(policy.order() == Some(EvictionOrder::LeastFrequentlyUsed), Ordering::Relaxed);
+        // Writes are reported only while there is a limit.
+        let is_by_writes = policy.order() == Some(EvictionOrder::LeastRecentlyModified) && bytes_max > 0;
+        ignores_reads.store(is_by_writes, Ordering::Relaxed);
+    }
+
+    /// Records an access that is no command, such as a GET over REST.
+    pub fn accessed(&self, key: &Key) {
+        self.touch(key, Lookup::Normal, UnixMillis::now());
     }
 
     pub fn ending_hashes(&self) -> &EndingHashes {
@@ -150,6 +173,7 @@ impl Hub {
     /// Reports keys whose expiry a quorum has committed.
     pub fn expired(&self, keys: &[Key]) {
         self.tracking().invalidate(keys, None);
+        self.size_limit().deleted(keys.len() as u64);
         keys.iter().for_each(|key| self.notify(key, Event::EXPIRED));
     }
 
@@ -193,7 +217,8 @@ impl Server for Hub {
     }
 
     fn touch(&self, key: &Key, lookup: Lookup, now: UnixMillis) {
-        if lookup == Lookup::Touch || lookup == Lookup::Normal && !self.caller.no_touch {
+        let is_access = lookup == Lookup::Touch || lookup == Lookup::Normal && !self.caller.no_touch;
+        if is_access && !self.shared.usage.ignores_reads.load(Ordering::Relaxed) {
             self.shared.usage.touch(key, now);
         }
     }

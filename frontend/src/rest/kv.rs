@@ -36,6 +36,7 @@ pub(super) async fn write(caller: Caller, request: Request) -> Result<Response, 
 
     let blind = conditions.is_empty();
     let permit = caller.admit("set", Some(&key), value.len()).await?;
+    app.coordinator.hub().accessed(&key);
     let written = permit.coordinator.write(key, blind, move |current, now| {
         match conditions.judge(current.map(|row| row.ballot)) {
             Verdict::Proceed => {
@@ -59,6 +60,7 @@ pub(super) async fn read(caller: Caller, target: Uri, headers: HeaderMap) -> Res
     let app = &caller.app;
     let key = app.key(KV, &target)?;
     let _permit = caller.admit("get", Some(&key), 0).await?;
+    app.coordinator.hub().accessed(&key);
     let conditions = Conditions::of(&headers)?;
     let found = app.coordinator.read_stored(key, true);
     let Some(found) = app.in_time(found, OpError::ReadUnavailable).await? else {

@@ -133,6 +133,7 @@ fn complete(path: &str, method: &str, operation: &mut Value) {
     };
     let mut common = vec!["400", "401", "403", "503"];
     common.extend((method != "get").then_some("504"));
+    common.extend(matches!(method, "put" | "post" | "patch").then_some("507"));
     if let Some(body) = operation.get_mut("requestBody") {
         common.extend(["408", "413"]);
         let bytes = body["content"].get_mut("application/octet-stream");

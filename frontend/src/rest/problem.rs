@@ -43,6 +43,7 @@ pub(super) enum Kind {
     Busy,
     WorkerFailed,
     Uncertain,
+    Full,
 }
 
 /// What is known of a kind.
@@ -57,7 +58,7 @@ pub(super) struct Facts {
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 25] = [
+    pub(super) const ALL: [Self; 26] = [
         Self::BadRequest,
         Self::Unauthorized,
         Self::ProtectedMode,
@@ -83,6 +84,7 @@ impl Kind {
         Self::Busy,
         Self::WorkerFailed,
         Self::Uncertain,
+        Self::Full,
     ];
 
     pub(super) fn facts(self) -> Facts {
@@ -269,6 +271,14 @@ impl Kind {
                 "The write may have been applied, or may be applied later. Read the key, or repeat the write \
                  if repeating does no harm.",
             ),
+            Self::Full => (
+                S::INSUFFICIENT_STORAGE,
+                "full",
+                "The data has reached its limit",
+                Outcome::Refused,
+                "The data is larger than `maxmemory`, and the policy allows no further eviction. Nothing was \
+                 done. Delete keys, or raise the limit.",
+            ),
         };
         Facts { status, name, title, meaning, outcome }
     }
@@ -328,6 +338,7 @@ impl Problem {
             ("LOADING", _) => Kind::Loading,
             ("BUSY", _) => Kind::Busy,
             ("UNCERTAIN", _) => Kind::Uncertain,
+            ("OOM" | "EXECABORT", reason) if reason.contains("'maxmemory'") => Kind::Full,
             ("ERR", "no such key" | "index out of range") => Kind::ElementNotFound,
             _ => Kind::BadRequest,
         };

@@ -67,8 +67,12 @@ impl Port {
     }
 
     /// As INFO and HELLO name it.
-    pub(super) fn mode(self) -> &'static str {
-        if self == Self::Sentinel { "sentinel" } else { "standalone" }
+    pub(super) fn mode(self, config: &crate::Config) -> &'static str {
+        match self {
+            Self::Sentinel => "sentinel",
+            _ if config.cluster_enabled => "cluster",
+            _ => "standalone",
+        }
     }
 }
 

@@ -27,7 +27,7 @@ use crate::hub::Caller;
 use crate::runner::{self, Failure, Pending};
 use crate::trace;
 
-/// How often a command that waits for a budget tries again.
+/// How often a command that waits for a budget or for eviction tries again.
 const BUDGET_RETRY: Duration = Duration::from_millis(10);
 /// Memory is reserved in steps of this size, so most commands of a pipeline need no atomic for it.
 const MEMORY_STEP_BYTES: usize = 4096;
@@ -42,7 +42,7 @@ pub(crate) struct Command {
     pub(crate) retry_at: Option<Instant>,
     /// Its size, while it waits for memory.
     pub(crate) waiting_bytes: usize,
-    /// When it stops waiting for memory, and is answered BUSY.
+    /// When it stops waiting for memory or eviction, and is answered BUSY.
     deadline: Option<Instant>,
     /// The size of a value that is not among the words.
     pub(super) value_bytes: usize,
@@ -209,6 +209,15 @@ impl Dispatcher {
         if pause.is_some() && !lifts_pause(entry) {
             session.client.set_paused(true);
             command.retry_at = pause;
+            return Ok(Decision::Wait);
+        }
+        if session.waits_for_eviction(gateway, entry, words)? {
+            let deadline = deadline.unwrap_or(now + gateway.config.request_timeout);
+            if deadline <= now {
+                session.end_multi(entry);
+                return Err(OpError::Busy.into());
+            }
+            (command.retry_at, command.deadline) = (Some(now + BUDGET_RETRY), Some(deadline));
             return Ok(Decision::Wait);
         }
         if session.queues(entry) {

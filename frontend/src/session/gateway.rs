@@ -15,6 +15,7 @@ use super::command::table::CommandTable;
 use super::failover::Failover;
 use super::latency::Monitor;
 use super::pause::Pause;
+use super::saving::Saving;
 use super::scripting::Scripting;
 use super::slowlog::Slowlog;
 use super::stats::Stats;
@@ -52,6 +53,7 @@ pub struct Gateway {
     pub pause: Pause,
     pub failover: Failover,
     pub(crate) scripting: Scripting,
+    pub(super) saving: Saving,
     /// `operation-bytes-max`.
     pub(crate) memory: Budget,
     /// `operations-max`.
@@ -81,9 +83,14 @@ impl Gateway {
         port: u16,
     ) -> Self {
         coordinator.hub().set_event_classes(config.keyspace_events);
+        coordinator.hub().change_size_limit(|limit| {
+            limit.bytes_max = i64::try_from(config.dataset_bytes_max).unwrap_or(i64::MAX);
+            limit.policy = config.eviction_policy;
+        });
         Self {
             users: Arc::new(Users::new(&config, coordinator.clone())),
             scripting: Scripting::new(&coordinator),
+            saving: Saving::new(config.snapshot_dir.as_deref()),
             clients: Arc::new(Clients::new(coordinator.hub().clone())),
             memory: Budget::new(config.operation_bytes_max),
             operations: Budget::new(config.operations_max),

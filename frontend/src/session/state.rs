@@ -191,7 +191,11 @@ impl Session {
     pub(super) fn pauses_with_writes(&self, gateway: &Gateway, entry: &Entry, words: &[Bytes]) -> bool {
         let pauses = |entry: &Entry, words: &[Bytes]| {
             matches!(entry.name, "publish" | "spublish" | "pfcount")
-                || entry.may_write() && !gateway.scripting.declares_no_writes(entry.name, words)
+                || entry.may_write()
+                    && !gateway
+                        .scripting
+                        .declared_flags(entry.name, words)
+                        .is_some_and(|flags| flags.no_writes)
         };
         let mut queued = self.queue_of(entry).into_iter().flat_map(|queue| &queue.commands);
         pauses(entry, words) || queued.any(|queued| pauses(queued.entry, &queued.words))

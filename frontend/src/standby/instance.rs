@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::coordinator::cluster::{Cluster, ClusterEngine, repair};
-use crate::coordinator::{Coordinator, sweeper};
+use crate::coordinator::{Coordinator, eviction, sweeper};
 use crate::healing::shell::changes;
 use crate::membership::MembershipHandle;
 use crate::rest::api::Api;
@@ -188,6 +188,13 @@ impl Instance {
                 sleep(RETRY).await;
             }
         }
+    }
+
+    /// Call it once the parameters are inherited: until then, `maxmemory` may be one that CONFIG SET
+    /// has raised or lifted.
+    pub(super) fn start_eviction(&self) {
+        let eviction = Box::pin(eviction::run(self.gateways.resp.coordinator.clone()));
+        self.tasks.spawn(self.deposed.clone().run_until_cancelled_owned(eviction));
     }
 
     /// Stops once the clients have moved on or closed, and cuts off those that take too long.

@@ -260,6 +260,7 @@ impl Role {
                 announce_switch(&gateway, &inheritance.resp_address, &address);
             });
         }
+        self.instance.start_eviction();
         self.list_frontends();
         self.route(Route::Local(gateways));
         self.enter(Phase::Active);

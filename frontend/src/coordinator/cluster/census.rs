@@ -127,7 +127,7 @@ mod tests {
     fn an_outdated_count_is_shown_only_where_keys_or_writes_are_many() {
         for (live, written, is_shown) in [(5, 0, true), (5, 1, false), (5, 5_000, true), (5_000, 1, true)] {
             let census = Census::default();
-            let counts = KeyCounts::from([(Database::ZERO, KeyCount { live, expiring: 0 })]);
+            let counts = KeyCounts::from([(Database::ZERO, KeyCount { live, ..KeyCount::default() })]);
             census.record(Counted { counts: counts.clone(), writes: 0, is_exact: true });
             census.wrote(written);
             assert_eq!(census.recent(|_| true).is_some(), is_shown, "{live} keys, {written} writes");

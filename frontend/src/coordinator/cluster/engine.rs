@@ -14,7 +14,8 @@ use tokio::sync::oneshot;
 
 use super::{Cluster, TICK};
 use crate::coordinator::api::{
-    DrainError, Engine, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
+    DrainError, Engine, Garbage, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage,
+    WorkerReadError,
 };
 use crate::coordinator::databases::numbering::CurrentNumbering;
 use crate::coordinator::status::ClusterStatus;
@@ -125,6 +126,13 @@ impl Engine for ClusterEngine {
             }
             crate::coordinator::cluster::scan::copies(&cluster, from, limit, databases).await
         })
+    }
+
+    fn reclaim(&self, garbage: Garbage) {
+        match garbage {
+            Garbage::Tombstones(partition) => self.0.healing.collect(partition),
+            Garbage::Pages(key) => self.0.pages.sweep_soon(&key),
+        }
     }
 
     fn worker_page(

@@ -6,7 +6,7 @@ pub(crate) mod progress;
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
-use tercet_common::WorkerId;
+use tercet_common::{PartitionId, WorkerId};
 use tercet_core::WorkerIx;
 use tokio::sync::{mpsc, oneshot};
 
@@ -32,12 +32,20 @@ pub(crate) struct Healing {
     pub(crate) queue: Mutex<Option<mpsc::Receiver<Order>>>,
     /// Workers that may have missed a write since healing last checked.
     missed: Mutex<BTreeSet<WorkerIx>>,
+    /// Partitions whose tombstones should not wait for the next comparison.
+    to_collect: Mutex<BTreeSet<PartitionId>>,
 }
 
 impl Healing {
     pub(crate) fn new() -> Self {
         let (orders, queue) = mpsc::channel(ORDERS);
-        Self { progress: Progress::new(), orders, queue: Mutex::new(Some(queue)), missed: Mutex::default() }
+        Self {
+            progress: Progress::new(),
+            orders,
+            queue: Mutex::new(Some(queue)),
+            missed: Mutex::default(),
+            to_collect: Mutex::default(),
+        }
     }
 
     /// Records that a write may not have reached these workers.
@@ -47,6 +55,14 @@ impl Healing {
 
     pub(crate) fn take_missed(&self) -> BTreeSet<WorkerIx> {
         std::mem::take(&mut self.missed.lock())
+    }
+
+    pub(crate) fn collect(&self, partition: PartitionId) {
+        self.to_collect.lock().insert(partition);
+    }
+
+    pub(crate) fn take_to_collect(&self) -> BTreeSet<PartitionId> {
+        std::mem::take(&mut self.to_collect.lock())
     }
 
     pub(crate) fn status(&self) -> (RingStatus, HealingStatus) {

@@ -124,10 +124,11 @@ impl Coordinator {
         transaction.commit(Vec::new()).await.map(|()| layout).map_err(refusal)
     }
 
-    /// Tells scans, client-side caches and blocked clients that any key may have changed.
+    /// Tells scans, client-side caches, blocked clients and eviction that any key may have changed.
     pub(super) fn databases_changed(&self) {
         self.ahead().forget(Instant::now());
         self.hub().tracking().invalidate_all();
         self.waiters().recheck_all();
+        self.hub().size_limit().flushed();
     }
 }

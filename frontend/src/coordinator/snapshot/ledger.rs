@@ -7,6 +7,7 @@ use tercet_common::{Database, Key, PartitionId, Row};
 
 use super::SnapshotError;
 use crate::coordinator::RowId;
+use crate::coordinator::api::data_of;
 use crate::coordinator::databases::numbering::Numbering;
 
 /// A snapshot that needs more memory than this is aborted.
@@ -34,6 +35,14 @@ pub struct Page {
     /// Records of the `Content-Type`s that REST keeps beside values.
     pub media_types: Vec<Arc<Row>>,
     pub is_last: bool,
+}
+
+impl Page {
+    /// The content types as files hold them: the row's name, which is the hash of the key that it
+    /// describes, followed by its value.
+    pub fn media_type_records(&self) -> impl Iterator<Item = Vec<u8>> {
+        self.media_types.iter().map(|row| [row.key.bytes(), data_of(row)].concat())
+    }
 }
 
 pub(super) struct Ledger {

@@ -144,6 +144,9 @@ impl Tasks {
         for worker in self.cluster.healing.take_missed() {
             self.positions.missed(worker);
         }
+        for partition in self.cluster.healing.take_to_collect() {
+            self.schedule.collect(partition);
+        }
         if !self.owned_all && self.cluster.owns_all() {
             self.owned_all = true;
             // This frontend cannot know which writes of earlier frontends were missed.

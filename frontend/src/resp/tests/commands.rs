@@ -112,7 +112,9 @@ async fn config_shows_and_changes_what_is_real() {
     client.ask("CONFIG GET slowlog-m*", "*2\r\n$15\r\nslowlog-max-len\r\n$1\r\n5\r\n").await;
     let failed =
         |name, why| format!("-ERR CONFIG SET failed (possibly related to argument '{name}') - {why}\r\n");
-    client.ask("CONFIG SET requirepass x", &failed("requirepass", "can't set immutable config")).await;
+    for name in ["dir", "dbfilename"] {
+        client.ask(&format!("CONFIG SET {name} x"), &failed(name, "can't set immutable config")).await;
+    }
     client.ask("CONFIG SET save 60", &failed("save", "Invalid save parameters")).await;
     let integer = "argument couldn't be parsed into an integer";
     client.ask("CONFIG SET slowlog-max-len x", &failed("slowlog-max-len", integer)).await;

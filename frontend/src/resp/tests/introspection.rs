@@ -32,8 +32,8 @@ async fn a_monitor_sees_commands_but_no_secrets() {
 async fn parameters_are_remembered_unless_that_would_be_a_lie() {
     let mut client = TestServer::new().connect();
     client.ok("CONFIG SET appendfsync EVERYSEC repl-backlog-size 2kb maxmemory 0mb save \"60 1\"").await;
-    client.send("CONFIG SET appendfsync no maxmemory 1gb\r\n").await;
-    assert!(client.line().await.ends_with("never evicted"));
+    client.send("CONFIG SET appendfsync no maxmemory-clients 1gb\r\n").await;
+    assert!(client.line().await.ends_with("their buffers have fixed limits"));
     client
         .ask(
             "CONFIG GET appendfs* repl-backlog-size",

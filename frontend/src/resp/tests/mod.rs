@@ -1,14 +1,17 @@
 //! Golden exchanges: bytes in, bytes out, over a pipe in memory and over TCP.
 
 mod blocking;
+mod cluster;
 mod commands;
 mod dialogue;
+mod eviction;
 mod hostile;
 mod introspection;
 mod page;
 mod pipelining;
 mod pubsub;
 mod replay;
+mod saving;
 mod scripts;
 mod server;
 mod sessions;

@@ -135,3 +135,25 @@ async fn a_stored_password_lifts_protected_mode() {
     server.connect().play("ACL SETUSER default >root => OK").await;
     stranger().play("PING => -NOAUTH … \n AUTH root => OK").await;
 }
+
+#[tokio::test]
+async fn requirepass_replaces_the_password_of_default_for_good() {
+    let server = TestServer::with_password("old");
+    let mut admin = server.connect();
+    admin
+        .play(
+            "AUTH old => OK
+            CONFIG SET requirepass new hz x => -ERR CONFIG SET failed…
+            CONFIG SET requirepass new requirepass other => -ERR CONFIG SET failed…
+            AUTH old => OK
+            CONFIG SET requirepass \"new one\" hz 20 => OK
+            CONFIG GET requirepass hz => [hz 20]",
+        )
+        .await;
+    assert_eq!(server.gateway.parameters.lock().len(), 1, "the password is not passed to standbys");
+    let dialogue = "GET k => -NOAUTH…\nAUTH old => -WRONGPASS…\nAUTH \"new one\" => OK";
+    server.connect().play(dialogue).await;
+    server.restarted().connect().play(dialogue).await;
+    admin.ok("CONFIG SET requirepass \"\"").await;
+    server.restarted().connect().play("GET k => nil").await;
+}

@@ -9,9 +9,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tercet_commands::Entry;
 use tercet_common::{Content, Database, Key, PARTITIONS, PartitionId, Row, Value};
+use tokio::time::{Instant, sleep};
 
 use crate::coordinator::{Change, Coordinator, OpError, RowId, ScanFilter};
 use crate::rest::body::OCTET_STREAM;
@@ -20,6 +22,9 @@ use crate::rest::problem::Problem;
 
 const MEDIA_TYPE_BYTES_MAX: usize = 1024;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
+/// How often the evictions are looked at.
+const EVICTIONS_INTERVAL: Duration = Duration::from_secs(30);
+const SWEPT_AT_ONCE_AFTER_EVICTIONS: usize = 128;
 const SWEEP_PAGE_RECORDS: usize = 500;
 
 /// The stored form, as JSON.
@@ -99,37 +104,58 @@ impl Drop for Writing<'_> {
     }
 }
 
-/// Never returns.
+/// Sweeps every hour, and sooner once evictions may have left half of the records unused. Never
+/// returns.
 pub(in crate::rest) async fn keep_sweeping(coordinator: &Coordinator) {
+    let evicted = || coordinator.hub().size_limit().evicted_keys.load(Ordering::Relaxed);
+    let (mut evicted_before, mut kept) = (0, 0);
     loop {
-        tokio::time::sleep(SWEEP_INTERVAL).await;
-        if let Err(error) = sweep(coordinator).await {
-            tracing::debug!(%error, "unused content types stay until the next sweep");
+        let began = Instant::now();
+        let at_once = loop {
+            sleep(EVICTIONS_INTERVAL).await;
+            if evicted().abs_diff(evicted_before) > kept / 2 {
+                break SWEPT_AT_ONCE_AFTER_EVICTIONS;
+            } else if began.elapsed() >= SWEEP_INTERVAL {
+                // This leaves the cluster to clients.
+                break 1;
+            }
+        };
+        evicted_before = evicted();
+        match sweep(coordinator, at_once).await {
+            Ok(records) => kept = records,
+            Err(error) => tracing::debug!(%error, "unused content types stay until the next sweep"),
         }
     }
 }
 
-/// Looks at one record at a time, which leaves the cluster to clients.
-async fn sweep(coordinator: &Coordinator) -> Result<(), OpError> {
+/// Returns how many records are in use.
+async fn sweep(coordinator: &Coordinator, at_once: usize) -> Result<u64, OpError> {
     let databases = Database::MEDIA_TYPES.into();
     let filter = ScanFilter { limit: SWEEP_PAGE_RECORDS, with_data: true, expired_by: None, databases };
-    let mut from = Some(RowId::start_of(PartitionId::MIN));
+    let (mut from, mut kept) = (Some(RowId::start_of(PartitionId::MIN)), 0);
     while let Some(at) = from {
         let page = coordinator.scan(at, filter).await?;
-        for row in page.rows {
-            let Some(key) = described_key(&row) else { continue };
-            if coordinator.outline(key).await?.is_none() {
-                // Whoever has stored the key with a type meanwhile has written the record, too.
-                let remove = move |current: Option<&Row>, _| match current {
-                    Some(current) if current.ballot == row.ballot => (Change::Write(Content::Tombstone), ()),
-                    _ => (Change::Keep, ()),
-                };
-                coordinator.update(row.key, remove).await?;
-            }
+        let removals = stream::iter(page.rows).map(|row| remove_if_unused(coordinator, row));
+        let mut removals = removals.buffer_unordered(at_once);
+        while let Some(is_removed) = removals.try_next().await? {
+            kept += u64::from(!is_removed);
         }
         from = page.next;
     }
-    Ok(())
+    Ok(kept)
+}
+
+async fn remove_if_unused(coordinator: &Coordinator, record: Row) -> Result<bool, OpError> {
+    let Some(key) = described_key(&record) else { return Ok(false) };
+    if coordinator.outline(key).await?.is_some() {
+        return Ok(false);
+    }
+    // Whoever has stored the key with a type meanwhile has written the record, too.
+    let remove = move |current: Option<&Row>, _| match current {
+        Some(current) if current.ballot == record.ballot => (Change::Write(Content::Tombstone), true),
+        _ => (Change::Keep, false),
+    };
+    coordinator.update(record.key, remove).await
 }
 
 fn described_key(record: &Row) -> Option<Key> {
@@ -170,7 +196,7 @@ mod tests {
         for key in [&gone, &kept] {
             coordinator.set(record_key(key), Content::string(record(key, b"v", "a/b"), None)).await.unwrap();
         }
-        sweep(&coordinator).await.unwrap();
+        sweep(&coordinator, 1).await.unwrap();
         assert!(coordinator.get(record_key(&gone)).await.unwrap().is_none());
         assert!(coordinator.get(record_key(&kept)).await.unwrap().is_some());
     }

@@ -29,7 +29,8 @@ pub(super) struct Operation {
     record: Key,
     conditions: Conditions,
     action: Action,
-    first_write: Option<&'static str>,
+    /// The command that it is admitted as: the first that may add data, if there is one.
+    write: Option<&'static str>,
     /// What it does to the key.
     calls: Vec<Call>,
     /// What it does to the record of the key's content type.
@@ -61,7 +62,7 @@ impl Operation {
             key,
             conditions,
             action,
-            first_write: None,
+            write: None,
             calls: Vec::new(),
             record_call: None,
         })
@@ -112,7 +113,7 @@ impl Operation {
 
     fn add(&mut self, caller: &Caller, command: &'static str, arguments: Words) -> Result<(), Problem> {
         caller.permit(command, Some(&self.key))?;
-        self.first_write.get_or_insert(command);
+        self.write = self.write.filter(|earlier| *earlier != "del").or(Some(command));
         self.calls.push(call(&caller.app, command, &self.key, arguments)?);
         Ok(())
     }
@@ -184,6 +185,7 @@ pub(super) async fn one(caller: &Caller, mut operation: Operation) -> Result<Don
         Action::Put { media_type: Some(_), .. } => {}
         Action::Get => {
             let _permit = caller.admit("get", Some(&operation.key), 0).await?;
+            app.coordinator.hub().accessed(&operation.key);
             let overlapped = app.record_writes.watch(&operation.key);
             let value = app.coordinator.get(operation.key.clone());
             let record = read_record(app, &operation.record);
@@ -230,17 +232,18 @@ pub(super) async fn all(caller: &Caller, operations: Vec<Operation>) -> Result<V
     task.await.map_err(|_| OpError::Uncertain)?
 }
 
-/// Admits one or more operations together: as a write if any of them writes.
+/// Admits one or more operations together: as a put if there is one, or else as a write if any writes.
 fn admit<'a>(
     caller: &'a Caller,
     operations: &[Operation],
 ) -> impl Future<Output = Result<Permit, Problem>> + use<'a> {
+    let put = operations.iter().find(|operation| matches!(operation.action, Action::Put { .. }));
     let leading =
-        operations.iter().find(|operation| operation.first_write.is_some()).unwrap_or(&operations[0]);
+        put.or(operations.iter().find(|operation| operation.write.is_some())).unwrap_or(&operations[0]);
     let bytes =
         |operation: &Operation| if let Action::Put { bytes, .. } = operation.action { bytes } else { 0 };
     let (command, key, bytes) =
-        (leading.first_write.unwrap_or("get"), leading.key.clone(), operations.iter().map(bytes).sum());
+        (leading.write.unwrap_or("get"), leading.key.clone(), operations.iter().map(bytes).sum());
     async move { caller.admit(command, Some(&key), bytes).await }
 }
 

@@ -137,6 +137,13 @@ impl Users {
         }
     }
 
+    /// `requirepass`: makes this the only password of `default`, which needs none if it is empty.
+    pub(crate) async fn set_default_password(self: &Arc<Self>, password: Bytes) -> Result<(), Failure> {
+        let rule = if password.is_empty() { "nopass".to_owned() } else { format!("#{}", hash(&password)) };
+        let rules = ["resetpass".into(), rule.into()];
+        self.change(move |users| users.entry(DEFAULT_USER.into()).or_default().apply_all(&rules)).await
+    }
+
     pub(crate) fn get(&self, name: &[u8]) -> Option<Arc<Account>> {
         self.accounts.read().get(name).cloned()
     }

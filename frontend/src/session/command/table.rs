@@ -192,10 +192,12 @@ impl CommandTable {
         };
         let mut entry = &self.entries[command];
         if let (false, Some(sub)) = (entry.subcommands.is_empty(), words.get(1)) {
-            let Some(id) = look_up(&entry.subcommands, sub) else {
-                return Err(unknown_subcommand(entry.spec.name, sub));
-            };
-            entry = &self.entries[id];
+            match look_up(&entry.subcommands, sub) {
+                Some(id) => entry = &self.entries[id],
+                // A handler of a container that cannot be called bare is for its other subcommands.
+                None if entry.spec.run.is_some() && entry.spec.arity < -1 => {}
+                None => return Err(unknown_subcommand(entry.spec.name, sub)),
+            }
         }
         if arity_fits(entry.spec.arity, words.len()) { Ok(entry) } else { Err(wrong_arity(entry.name)) }
     }

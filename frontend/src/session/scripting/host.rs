@@ -15,6 +15,7 @@ use crate::session::acl::log;
 use crate::session::command::table::Entry;
 use crate::session::command::{Handler, SessionContext};
 use crate::session::gateway::Gateway;
+use crate::session::growth::OOM;
 use crate::session::keyspace::Keyspace;
 
 /// Limits the arguments of all writes and messages of one run, which are in memory until it ends.
@@ -36,6 +37,8 @@ pub(super) struct ScriptHost {
     /// `None` for an inline run.
     registration: Option<Registration>,
     is_read_only: bool,
+    /// Ends at the first write, because a script that has begun to write must be able to finish.
+    refuses_growth: bool,
     written_bytes: usize,
     monitored_bytes: usize,
     /// Why this host stopped the script.
@@ -50,6 +53,7 @@ impl ScriptHost {
         scope: Arc<Scope>,
         registration: Option<Registration>,
         is_read_only: bool,
+        refuses_growth: bool,
     ) -> Self {
         Self {
             gateway,
@@ -58,6 +62,7 @@ impl ScriptHost {
             scope,
             registration,
             is_read_only,
+            refuses_growth,
             written_bytes: 0,
             monitored_bytes: 0,
             halt: None,
@@ -100,6 +105,9 @@ impl ScriptHost {
         if self.is_read_only && has_effects(entry) {
             return Err(CommandError::text("ERR Write commands are not allowed from read-only scripts."));
         }
+        if self.refuses_growth && entry.has(Flag::DenyOom) {
+            return Err(CommandError::text(OOM));
+        }
         Ok(entry)
     }
 
@@ -116,6 +124,7 @@ impl ScriptHost {
             Ok(entry) => entry,
             Err(error) => return refused(error),
         };
+        self.refuses_growth &= !entry.has(Flag::Write);
         if has_effects(entry) {
             self.written_bytes += words.iter().map(|word| word.len() + size_of::<Bytes>()).sum::<usize>();
             if self.written_bytes > WRITTEN_BYTES_MAX {

@@ -15,12 +15,14 @@ use super::pace::Pace;
 use super::running::Kind;
 use super::scripts::Stored;
 use crate::activity::ACTIVITY;
+use crate::hub::size_limit::Verdict;
 use crate::runner::Failure;
 use crate::runner::atomic::Keys;
 use crate::runner::program::{Halt, Program, Scope};
 use crate::session::Session;
 use crate::session::command::SessionContext;
 use crate::session::gateway::Gateway;
+use crate::session::growth::{OOM, refuses_code};
 
 /// How a command names its code.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -93,13 +95,16 @@ pub(crate) struct Invocation {
     words: Vec<Bytes>,
     /// The same for every run, so that a repeated run asks for the same keys.
     seed: u64,
+    /// Whether `maxmemory` refused writes when the command started.
+    is_over_limit: bool,
 }
 
 impl Invocation {
     pub(crate) fn new(context: &SessionContext<'_>, form: Form, mut args: Args) -> Self {
         let words = [form.name.into()].into_iter().chain(args.rest()).collect();
         let (gateway, session) = (context.gateway.clone(), context.session.fork());
-        Self { gateway, session, database: args.database(), form, words, seed: rand::random() }
+        let is_over_limit = gateway.hub().size_limit().verdict() == Verdict::Refuse;
+        Self { gateway, session, database: args.database(), form, words, seed: rand::random(), is_over_limit }
     }
 
     /// The keys that the client has declared.
@@ -122,6 +127,9 @@ impl Invocation {
                 "ERR Can not execute a script with write flag using *_ro command.",
             )
             .into());
+        }
+        if self.is_over_limit && code.flags().is_some_and(refuses_code) {
+            return Err(CommandError::text(OOM).into());
         }
         let is_slow = code.pace().skips_inline();
         let run = move |scope: &Arc<Scope>| {
@@ -152,6 +160,7 @@ impl Invocation {
             scope.clone(),
             registration,
             is_read_only,
+            self.is_over_limit && code.flags().is_none(),
         );
         let host = Arc::new(Mutex::new(host));
         let (keys, args) = self.form.split(&self.words)?;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tercet_commands::CommandError;
-use tercet_scripts::{Limits, Pool, Sandbox, Script};
+use tercet_scripts::{Flags, Limits, Pool, Sandbox, Script};
 
 use self::functions::Functions;
 use self::running::Running;
@@ -45,17 +45,16 @@ impl Scripting {
         }
     }
 
-    /// Whether a command runs code with the flag `no-writes`. False if the code is not in memory.
-    pub(super) fn declares_no_writes(&self, command: &str, words: &[Bytes]) -> bool {
-        let flags = || match command {
+    /// The flags of the code that a command runs. `None` also if the code is not in memory.
+    pub(super) fn declared_flags(&self, command: &str, words: &[Bytes]) -> Option<Flags> {
+        match command {
             "eval" => Script::new(words[1].clone()).ok()?.flags,
             "evalsha" => {
                 self.scripts.cached(&str::from_utf8(&words[1]).ok()?.to_ascii_lowercase())?.script.flags
             }
             "fcall" => Some(self.functions.cached(&words[1])?.flags),
             _ => None,
-        };
-        flags().is_some_and(|flags| flags.no_writes)
+        }
     }
 }
 

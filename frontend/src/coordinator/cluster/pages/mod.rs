@@ -57,6 +57,10 @@ impl Pages {
         self.cached_bytes.set(self.pager.cached_bytes() as f64);
     }
 
+    pub(super) fn sweep_soon(&self, key: &Key) {
+        self.written.lock().insert(RowId::of(key));
+    }
+
     pub(super) fn moved(&self) -> u64 {
         self.moved.load(Ordering::Relaxed)
     }

@@ -126,6 +126,7 @@ pub(super) async fn count(cluster: &Cluster, is_exact: bool) -> Result<KeyCounts
                         let total = total.entry(database).or_default();
                         total.live += count.live;
                         total.expiring += count.expiring;
+                        total.bytes += count.bytes;
                     }
                 } else {
                     up[ix] = false;
@@ -166,10 +167,10 @@ async fn count_at(link: &Link, request: v1::CountRequest, patience: Duration) ->
     let mut client = link.client()?;
     let call = client.count(link.authorize(request));
     let reply = tokio::time::timeout(patience, call).await.ok()?.ok()?.into_inner();
-    let zero = (Database::ZERO, KeyCount { live: reply.live, expiring: reply.expiring });
+    let zero = (Database::ZERO, KeyCount { live: reply.live, expiring: reply.expiring, bytes: reply.bytes });
     let other = |count: v1::DatabaseCount| {
         let database = tercet_proto::convert::database_from_wire(count.database).ok()?;
-        Some((database, KeyCount { live: count.live, expiring: count.expiring }))
+        Some((database, KeyCount { live: count.live, expiring: count.expiring, bytes: count.bytes }))
     };
     let others = reply.others.into_iter().map(other).collect::<Option<Vec<_>>>()?;
     Some(std::iter::once(zero).filter(|(_, count)| count.live > 0).chain(others).collect())

@@ -1,6 +1,7 @@
 //! Commands about the server.
 
 mod acl;
+mod cluster;
 pub(crate) mod commands;
 mod config;
 mod debug;
@@ -10,9 +11,10 @@ mod lolwut;
 mod memory;
 mod module;
 mod monitor;
-mod refused;
 mod role;
+mod save;
 mod sentinel;
+mod shutdown;
 mod slowlog;
 mod snapshot;
 mod sync;
@@ -27,20 +29,26 @@ use super::Spec;
 
 pub const COMMANDS: &[Spec] = &[
     acl::ACL,
-    refused::CLUSTER,
+    cluster::ASKING,
+    save::BGSAVE,
+    cluster::CLUSTER,
     commands::COMMAND,
     config::CONFIG,
     debug::DEBUG,
     info::INFO,
+    save::LASTSAVE,
     latency::LATENCY,
     lolwut::LOLWUT,
     memory::MEMORY,
     module::MODULE,
     monitor::MONITOR,
+    cluster::READONLY,
+    cluster::READWRITE,
     sync::REPLCONF,
     role::ROLE,
+    save::SAVE,
     sentinel::SENTINEL,
-    refused::SHUTDOWN,
+    shutdown::SHUTDOWN,
     slowlog::SLOWLOG,
     snapshot::SNAPSHOT,
     sync::SYNC,

@@ -56,13 +56,16 @@ pub(crate) fn announce_switch(gateway: &Gateway, old: &str, new: &str) {
     gateway.hub().send(notices.into());
 }
 
-fn split(address: &str) -> (&str, &str) {
+/// Host and port.
+pub(super) fn split(address: &str) -> (&str, &str) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
     (host.trim_matches(['[', ']']), port)
 }
 
 /// The active frontend, and the standbys that are ready.
-fn frontends(context: &SessionContext<'_>) -> Result<(FrontendStatus, Vec<FrontendStatus>), CommandError> {
+pub(super) fn frontends(
+    context: &SessionContext<'_>,
+) -> Result<(FrontendStatus, Vec<FrontendStatus>), CommandError> {
     let mut all = context.gateway.failover.frontends();
     let active = all.iter().find(|frontend| frontend.active).cloned();
     all.retain(|frontend| frontend.ready && !frontend.active);

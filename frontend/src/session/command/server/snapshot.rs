@@ -8,10 +8,9 @@
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tercet_commands::{Args, CommandError, Flag, Reply, rdb};
-use tercet_common::{Content, Database, Key, KeyHash, Row};
+use tercet_common::{Content, Database, Key, KeyHash};
 
 use super::{HELP, ROW};
-use crate::coordinator::api::data_of;
 use crate::coordinator::snapshot::{PART_BYTES, Page, SnapshotError};
 use crate::coordinator::with_pages;
 use crate::runner::{Failure, Pending, check_key_count, rows};
@@ -26,7 +25,7 @@ pub(super) const SNAPSHOT: Spec = Spec {
     flags: &[],
     summary: "A container for commands that read all keys as of one moment.",
     complexity: "Depends on subcommand.",
-    notes: "Not in Redis. `tercet backup` and `tercet export` use it in place of SAVE and SYNC.",
+    notes: "Not in Redis. `tercet backup` and `tercet export` are built on it.",
     subcommands: &[
         Spec {
             name: "begin",
@@ -127,11 +126,7 @@ fn set_types(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending
     Ok(Pending::later(async move { Ok(try_join_all(writes).await.map(|_| Reply::OK)?) }))
 }
 
-/// The row's name, which is the hash of the key that it describes, followed by its value.
-fn encode_type(row: &Row) -> Reply {
-    Reply::bulk([row.key.bytes(), data_of(row)].concat())
-}
-
+/// The reverse of [`Page::media_type_records`].
 fn decode_type(record: Bytes) -> Option<(Key, Content)> {
     let (name, value) = record.split_at_checked(size_of::<KeyHash>())?;
     let key = Key::new(Database::MEDIA_TYPES, name.to_vec()).ok()?;
@@ -153,7 +148,7 @@ fn encode(page: &Page, in_parts: bool) -> Result<Reply, CommandError> {
             }),
         ]));
     }
-    let media_types = page.media_types.iter().map(|row| encode_type(row)).collect();
+    let media_types = page.media_type_records().map(Reply::bulk).collect();
     Ok(Reply::Array(vec![
         Reply::boolean_integer(page.is_last),
         Reply::Array(keys),

@@ -111,9 +111,9 @@ pub(crate) fn categories(entry: &Entry) -> Vec<&'static str> {
     // Does nothing itself, its subcommands do.
     let is_container = spec.run.is_none();
     let sorts = matches!(entry.name, "sort" | "sort_ro");
-    // COMMAND and WAIT are about the connection too.
-    let connection =
-        spec.group == "connection" && !is_container || matches!(command, "command" | "wait" | "waitaof");
+    // COMMAND, WAIT and the modes of cluster clients are about the connection too.
+    let connection = spec.group == "connection" && !is_container
+        || matches!(command, "command" | "wait" | "waitaof" | "asking" | "readonly" | "readwrite");
     [
         (
             "keyspace",
@@ -135,7 +135,7 @@ pub(crate) fn categories(entry: &Entry) -> Vec<&'static str> {
         ("geo", spec.group == "geo"),
         ("stream", spec.group == "stream" && !is_container),
         ("pubsub", has(Flag::PubSub)),
-        ("admin", has(Flag::Admin) || entry.name == "role"),
+        ("admin", has(Flag::Admin) || matches!(entry.name, "role" | "lastsave")),
         ("fast", has(Flag::Fast)),
         ("slow", !has(Flag::Fast)),
         ("blocking", has(Flag::Blocking)),
@@ -152,4 +152,4 @@ pub(crate) fn categories(entry: &Entry) -> Vec<&'static str> {
 /// Commands on all keys that are not of the group `generic`.
 const WHOLE_KEYSPACE: &[&str] = &["dbsize", "flushall", "flushdb", "swapdb"];
 /// What may do harm or tell too much, beside administration.
-const DANGEROUS: &[&str] = &["flushall", "flushdb", "info", "keys", "restore", "role", "swapdb"];
+const DANGEROUS: &[&str] = &["flushall", "flushdb", "info", "keys", "lastsave", "restore", "role", "swapdb"];

@@ -3,13 +3,17 @@
 mod parameters;
 mod syntax;
 
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
 use bytes::Bytes;
 use tercet_commands::glob::glob_match;
 use tercet_commands::{Args, CommandError, Flag, Reply, quoted};
+use tokio::time::timeout;
 
 use self::parameters::{PARAMETERS, Parameter, Set};
 use super::{HELP, ROW};
-use crate::runner::Pending;
+use crate::runner::{Pending, atomic};
 use crate::session::command::help::help;
 use crate::session::command::{Handler, SessionContext, Spec};
 use crate::session::gateway::Gateway;
@@ -62,7 +66,7 @@ pub(super) const CONFIG: Spec = Spec {
             summary: "Sets configuration parameters in-flight.",
             since: "2.0.0",
             complexity: "O(N) when N is the number of configuration parameters provided",
-            notes: "Lasts until all frontends have stopped. See [the parameters](introspection.md#config).",
+            notes: "Lasts until all frontends have stopped, except `requirepass`, which is stored. See [the parameters](introspection.md#config).",
             run: Some(Handler::Session(set)),
             ..ROW
         },
@@ -70,10 +74,12 @@ pub(super) const CONFIG: Spec = Spec {
     ..ROW
 };
 
-/// Known, so that setting it is refused for the right reason, and never shown.
-const HIDDEN: &str = "requirepass";
+/// Stands for the passwords of the user `default`. Only their hashes are kept, with the users.
+const PASSWORD: &str = "requirepass";
 /// The longest value that CONFIG SET takes.
 const VALUE_BYTES_MAX: usize = 4_096;
+/// How long CONFIG SET waits for a new `maxmemory` to be met. Below the timeouts of client libraries.
+const ENFORCEMENT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The present value of a parameter; empty for an unknown one.
 pub(super) fn value(gateway: &Gateway, name: &str) -> String {
@@ -97,7 +103,7 @@ pub(crate) fn restore_parameter(gateway: &Gateway, name: &str, value: &str) {
 fn get(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     let patterns = args.rest();
     let mut fields = Vec::new();
-    for parameter in PARAMETERS.iter().filter(|parameter| parameter.name != HIDDEN) {
+    for parameter in PARAMETERS.iter().filter(|parameter| parameter.name != PASSWORD) {
         let names =
             parameter.names().filter_map(|name| patterns.iter().find_map(|pattern| matched(name, pattern)));
         fields.extend(names.map(|name| (Reply::Bulk(name), Reply::bulk(parameter.value(context.gateway)))));
@@ -118,7 +124,7 @@ fn set(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::SYNTAX);
     }
-    let mut changes: Vec<(&Parameter, String)> = Vec::new();
+    let (mut changes, mut password) = (Vec::<(&Parameter, String)>::new(), None);
     while !args.is_empty() {
         let (name, value) = (args.next_bytes()?, args.next_bytes()?);
         let Some(parameter) = Parameter::find(&name) else {
@@ -127,16 +133,30 @@ fn set(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
                 "ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
             )));
         };
-        if changes.iter().any(|(earlier, _)| earlier.name == parameter.name) {
+        if parameter.name == PASSWORD && password.replace(value.clone()).is_none() {
+            continue;
+        }
+        if parameter.name == PASSWORD || changes.iter().any(|(earlier, _)| earlier.name == parameter.name) {
             return Err(failed(parameter, "duplicate parameter"));
         }
         let value = check(context.gateway, parameter, &value).map_err(|reason| failed(parameter, &reason))?;
         changes.push((parameter, value));
     }
-    for (parameter, value) in changes {
-        parameter.apply(context.gateway, value);
-    }
-    Ok(Pending::Ready(Reply::OK))
+    let gateway = context.gateway.clone();
+    Ok(atomic::start(async move {
+        // This goes first, because it alone can fail.
+        if let Some(password) = password {
+            gateway.users.set_default_password(password).await?;
+        }
+        let limit = gateway.hub().size_limit();
+        let before = limit.settings();
+        changes.into_iter().for_each(|(parameter, value)| parameter.apply(&gateway, value));
+        if limit.is_set() && limit.settings() != before {
+            // The client's next command should find the new limit in force.
+            _ = timeout(ENFORCEMENT_TIMEOUT, limit.until_enforced()).await;
+        }
+        Ok(Reply::OK)
+    }))
 }
 
 /// The normalized value, or why the parameter cannot have it.
@@ -166,6 +186,7 @@ fn failed(parameter: &Parameter, reason: &str) -> CommandError {
 
 fn reset_stat(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     context.gateway.stats.clear();
+    context.gateway.hub().size_limit().evicted_keys.store(0, Ordering::Relaxed);
     Ok(Pending::Ready(Reply::OK))
 }
 

@@ -9,7 +9,7 @@ use super::syntax::Syntax::{Integer, Memory, OneOf, Other, YesNo};
 use super::syntax::{self, Syntax};
 use crate::Config;
 use crate::session::gateway::Gateway;
-use crate::session::{clients, slowlog};
+use crate::session::{clients, saving, slowlog};
 
 pub(super) struct Parameter {
     pub name: &'static str,
@@ -101,16 +101,6 @@ macro_rules! encoding_limit {
 
 const COUNT: Syntax = Integer(0, i64::MAX);
 const SMALL_COUNT: Syntax = Integer(0, i32::MAX as i64);
-const POLICIES: &[&str] = &[
-    "volatile-lru",
-    "volatile-lfu",
-    "volatile-random",
-    "volatile-ttl",
-    "allkeys-lru",
-    "allkeys-lfu",
-    "allkeys-random",
-    "noeviction",
-];
 
 /// Sorted by name.
 pub(super) const PARAMETERS: &[Parameter] = &[
@@ -143,8 +133,12 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Memory,
         "it follows from the size of values, a setting of the frontend",
     ),
-    fixed("cluster-enabled", |_| yes_no(false)),
+    fixed("cluster-enabled", |g| yes_no(g.config.cluster_enabled)),
     fixed("databases", |g| g.config.databases.to_string()),
+    fixed("dbfilename", |_| saving::FILE_NAME.to_owned()),
+    fixed("dir", |g| {
+        g.config.snapshot_dir.as_ref().map_or_else(String::new, |dir| dir.display().to_string())
+    }),
     remembered("dynamic-hz", "yes", YesNo),
     encoding_limit!("hash-max-listpack-entries", hash_entries, COUNT),
     encoding_limit!("hash-max-listpack-value", hash_value, Memory),
@@ -183,19 +177,30 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Integer(1, u32::MAX as i64),
         |g, value| g.clients_max.store(parsed(value), Relaxed),
     ),
-    pinned("maxmemory", |_| "0".to_owned(), Memory, "keys are on disk and are never evicted"),
+    live(
+        "maxmemory",
+        |g| g.hub().size_limit().settings().bytes_max.to_string(),
+        Memory,
+        |g, value| g.hub().change_size_limit(|limit| limit.bytes_max = parsed(value)),
+    ),
     pinned(
         "maxmemory-clients",
         |_| "0".to_owned(),
         Memory,
         "clients are not evicted; their buffers have fixed limits",
     ),
-    Parameter {
-        name: "maxmemory-policy",
-        get: Get::Remembered("noeviction"),
-        set: Set::Accepted(OneOf(POLICIES), set_policy),
-    },
-    remembered("maxmemory-samples", "5", COUNT),
+    live(
+        "maxmemory-policy",
+        |g| g.hub().size_limit().settings().policy.to_string(),
+        Other(syntax::eviction_policy),
+        |g, value| g.hub().change_size_limit(|limit| limit.policy = parsed(value)),
+    ),
+    live(
+        "maxmemory-samples",
+        |g| g.hub().size_limit().samples.load(Relaxed).to_string(),
+        SMALL_COUNT,
+        |g, value| g.hub().size_limit().samples.store(parsed(value), Relaxed),
+    ),
     remembered("min-replicas-max-lag", "10", COUNT),
     pinned(
         "min-replicas-to-write",
@@ -302,11 +307,6 @@ fn parsed<T: FromStr + Default>(value: &str) -> T {
 
 fn yes_no(value: bool) -> String {
     if value { "yes" } else { "no" }.to_owned()
-}
-
-/// With `maxmemory` at 0 no policy evicts. It only chooses between OBJECT FREQ and IDLETIME.
-fn set_policy(gateway: &Gateway, policy: &str) {
-    gateway.hub().usage_table().counts_frequency.store(policy.ends_with("lfu"), Relaxed);
 }
 
 fn buffer_limits(gateway: &Gateway) -> String {

@@ -2,6 +2,8 @@
 
 use tercet_commands::parse_i64;
 
+use crate::config::EvictionPolicy;
+
 #[derive(Clone, Copy)]
 pub(super) enum Syntax {
     YesNo,
@@ -48,6 +50,13 @@ fn memory(text: &str) -> Option<i64> {
         _ => return None,
     };
     digits.parse::<i64>().ok()?.checked_mul(factor)
+}
+
+/// `maxmemory-policy`.
+pub(super) fn eviction_policy(text: &str) -> Result<String, String> {
+    let policy: EvictionPolicy =
+        text.parse().map_err(|expected| format!("argument(s) must be {expected}"))?;
+    Ok(policy.to_string())
 }
 
 /// `save`: pairs of seconds and changes.

@@ -32,12 +32,12 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     let mut wanted = choose(&args.rest().iter().map(|name| name.to_ascii_lowercase()).collect::<Vec<_>>());
     let (gateway, port) = (context.gateway.clone(), context.session.client.peer.port);
-    let mode = port.mode();
+    let mode = port.mode(&gateway.config);
     wanted.retain(|section| {
         port != Port::Sentinel || matches!(section.name, "server" | "clients" | "stats" | "cpu")
     });
     let keys = gateway.coordinator.engine().recent_count();
-    if keys.is_some() || !wanted.iter().any(|section| section.name == "keyspace") {
+    if keys.is_some() || !wanted.iter().any(|section| matches!(section.name, "keyspace" | "memory")) {
         let status = gateway.recent_status(Instant::now());
         let text = render(&wanted, &Facts { gateway: &gateway, mode, status, keys });
         return Ok(Pending::Ready(Reply::Verbatim(text.into())));

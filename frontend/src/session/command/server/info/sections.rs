@@ -4,6 +4,7 @@
 use std::fmt::{Display, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use super::super::config;
 use super::process;
@@ -90,23 +91,32 @@ fn clients(facts: &Facts<'_>, out: &mut String) {
 
 fn memory(facts: &Facts<'_>, out: &mut String) {
     let resident = process::resident_bytes();
-    let human = human_bytes(resident);
-    // The frontend holds no data: its own memory is all there is to report.
-    field(out, "used_memory", resident);
-    field(out, "used_memory_human", &human);
+    let limit = facts.gateway.hub().size_limit();
+    let (limited, settings) = (limit.size().map(i64::cast_unsigned), limit.settings());
+    // Tools compare this with `maxmemory`. Without a limit they get the frontend's own memory.
+    let used = limited.unwrap_or(resident);
+    field(out, "used_memory", used);
+    field(out, "used_memory_human", human_bytes(used));
     field(out, "used_memory_rss", resident);
-    field(out, "used_memory_rss_human", &human);
+    field(out, "used_memory_rss_human", human_bytes(resident));
     let peak = process::peak_bytes();
     field(out, "used_memory_peak", peak);
     field(out, "used_memory_peak_human", human_bytes(peak));
-    field(out, "maxmemory", 0);
-    field(out, "maxmemory_human", "0B");
-    field(out, "maxmemory_policy", config::value(facts.gateway, "maxmemory-policy"));
+    let counted = facts.keys.as_ref().map(|keys| keys.values().map(|count| count.bytes).sum());
+    if let Some(bytes) = limited.or(counted) {
+        field(out, "used_memory_dataset", bytes);
+    }
+    field(out, "maxmemory", settings.bytes_max);
+    field(out, "maxmemory_human", human_bytes(settings.bytes_max.cast_unsigned()));
+    field(out, "maxmemory_policy", settings.policy);
 }
 
 fn human_bytes(bytes: u64) -> String {
-    let mut value = bytes as f64;
-    for unit in ["B", "K", "M", "G"] {
+    if bytes < 1024 {
+        return format!("{bytes}B");
+    }
+    let mut value = bytes as f64 / 1024.0;
+    for unit in ["K", "M", "G"] {
         if value < 1024.0 {
             return format!("{value:.2}{unit}");
         }
@@ -119,9 +129,16 @@ fn persistence(facts: &Facts<'_>, out: &mut String) {
     // Clients that wait for the end of loading wait for the cluster to form.
     field(out, "loading", u8::from(facts.status.epoch == 0));
     field(out, "async_loading", 0);
+    // Tools read this as what a crash would lose.
     field(out, "rdb_changes_since_last_save", 0);
-    field(out, "rdb_bgsave_in_progress", 0);
-    field(out, "rdb_last_bgsave_status", "ok");
+    let saves = facts.gateway.saving.history();
+    let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs().cast_signed());
+    field(out, "rdb_bgsave_in_progress", u8::from(saves.running_since.is_some()));
+    field(out, "rdb_last_save_time", facts.gateway.last_save());
+    field(out, "rdb_last_bgsave_status", if saves.has_failed { "err" } else { "ok" });
+    field(out, "rdb_last_bgsave_time_sec", seconds(saves.last_took));
+    field(out, "rdb_current_bgsave_time_sec", seconds(saves.running_since.map(|since| since.elapsed())));
+    field(out, "rdb_saves", saves.saves);
     field(out, "aof_enabled", 1);
     field(out, "aof_rewrite_in_progress", 0);
     field(out, "aof_last_write_status", "ok");
@@ -139,7 +156,7 @@ fn stats(facts: &Facts<'_>, out: &mut String) {
     field(out, "instantaneous_output_kbps", format_args!("{:.2}", rates.bytes_out / 1024.0));
     field(out, "rejected_connections", load(&stats.connections_rejected));
     field(out, "expired_keys", facts.status.expired_keys);
-    field(out, "evicted_keys", 0);
+    field(out, "evicted_keys", load(&facts.gateway.hub().size_limit().evicted_keys));
     field(out, "keyspace_hits", load(&stats.hits));
     field(out, "keyspace_misses", load(&stats.misses));
     let (channels, tracking) = (facts.gateway.hub().channels(), facts.gateway.hub().tracking().totals());
@@ -171,7 +188,7 @@ fn cpu(_: &Facts<'_>, out: &mut String) {
 
 fn cluster(facts: &Facts<'_>, out: &mut String) {
     let ClusterStatus { ready, epoch, workers, partitions, .. } = &*facts.status;
-    field(out, "cluster_enabled", 0);
+    field(out, "cluster_enabled", u8::from(facts.gateway.config.cluster_enabled));
     field(out, "tercet_ready", u8::from(*ready));
     field(out, "tercet_ring_epoch", epoch);
     field(out, "tercet_workers", workers.len());

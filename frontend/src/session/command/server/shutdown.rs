@@ -1,4 +1,4 @@
-//! Commands that exist so that their refusal is clear: SHUTDOWN, CLUSTER.
+//! `SHUTDOWN`, which exists so that its refusal is clear.
 
 use tercet_commands::{Args, CommandError, Flag};
 
@@ -17,23 +17,6 @@ pub(super) const SHUTDOWN: Spec = Spec {
     ..ROW
 };
 
-/// Clients ask whether they speak to a Redis Cluster; this text, to the letter, says no.
-pub(super) const CLUSTER: Spec = Spec {
-    name: "cluster",
-    arity: -2,
-    flags: &[],
-    group: "cluster",
-    summary: "Is refused: any frontend serves any key, so clients need no map of the cluster.",
-    since: "3.0.0",
-    notes: "Always an error.",
-    run: Some(Handler::Session(cluster)),
-    ..ROW
-};
-
 fn shutdown(_: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     Err(CommandError::text("ERR SHUTDOWN is disabled: stop the frontend's process with SIGTERM"))
-}
-
-fn cluster(_: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    Err(CommandError::text("ERR This instance has cluster support disabled"))
 }

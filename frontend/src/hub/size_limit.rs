@@ -1,0 +1,276 @@
+//! `maxmemory`: the limit, the size of the data, and what follows from them for a write.
+//!
+//! The workers know the size, and [`crate::coordinator::eviction`] asks them. In between, every write
+//! adds what it has changed. A blind write cannot subtract what it replaces, so this estimate errs
+//! on the high side. It only decides when to ask again and when writers wait: keys are evicted, and
+//! writes refused, only after the workers have confirmed that the limit is exceeded.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
+
+use tercet_common::{Content, Key, Row};
+use tokio::sync::watch;
+
+use crate::config::EvictionPolicy;
+
+/// Writers may be ahead of eviction by one part in this many of the limit, or by [`SLACK_BYTES_MIN`].
+const SLACK_SHARE: i64 = 16;
+const SLACK_BYTES_MIN: i64 = 256 * 1024;
+
+pub struct SizeLimit {
+    state: watch::Sender<State>,
+    /// A copy of the limit, which commands read without a lock.
+    bytes_max: AtomicI64,
+    size: AtomicI64,
+    /// Writers wait while the size is at least this.
+    ceiling: AtomicI64,
+    /// The last count was above the limit, and found nothing to evict.
+    is_stuck: AtomicBool,
+    /// Tombstones written since [`Self::take_deletions`].
+    deletions: AtomicU64,
+    pub evicted_keys: AtomicU64,
+    /// `maxmemory-samples`: how many keys are looked at for each that is evicted.
+    pub samples: AtomicU32,
+}
+
+#[derive(Default)]
+struct State {
+    settings: Settings,
+    /// The last [`Settings::version`] whose limit has been met, or found out of reach.
+    enforced: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Settings {
+    /// 0: no limit.
+    pub bytes_max: i64,
+    pub policy: EvictionPolicy,
+    /// Rises with each change, and with each flush. Both void a count that is under way.
+    pub version: u64,
+}
+
+impl Settings {
+    fn ceiling(self) -> i64 {
+        self.bytes_max.saturating_add(SLACK_BYTES_MIN.max(self.bytes_max / SLACK_SHARE))
+    }
+}
+
+/// What holds for a command that may add data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    Proceed,
+    /// Counting or eviction has to catch up first.
+    Wait,
+    Refuse,
+}
+
+/// What a write does to the size.
+#[derive(Clone, Copy, Default)]
+pub struct Growth {
+    bytes: i64,
+    deletions: u64,
+}
+
+impl Growth {
+    pub(super) fn add(&mut self, key: &Key, before: Option<&Row>, after: &Content) {
+        self.bytes += size_of_key(key, after) - before.map_or(0, |row| size_of_key(key, &row.content));
+        self.deletions += u64::from(matches!(after, Content::Tombstone));
+    }
+}
+
+/// What a key counts towards the limit: the same as MEMORY USAGE.
+pub fn size_of_key(key: &Key, content: &Content) -> i64 {
+    match content {
+        Content::Tombstone => 0,
+        _ if key.database().is_hidden() => 0,
+        _ => Row::weight_of(key, content.data_len()) as i64,
+    }
+}
+
+impl Default for SizeLimit {
+    fn default() -> Self {
+        Self {
+            state: watch::Sender::default(),
+            bytes_max: 0.into(),
+            size: 0.into(),
+            ceiling: i64::MAX.into(),
+            is_stuck: false.into(),
+            deletions: 0.into(),
+            evicted_keys: 0.into(),
+            samples: 5.into(),
+        }
+    }
+}
+
+impl SizeLimit {
+    pub fn is_set(&self) -> bool {
+        self.bytes_max.load(Relaxed) > 0
+    }
+
+    pub fn settings(&self) -> Settings {
+        self.state.borrow().settings
+    }
+
+    /// The estimate; `None` without a limit, when none is kept.
+    pub fn size(&self) -> Option<i64> {
+        self.is_set().then(|| self.size.load(Relaxed).max(0))
+    }
+
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.is_stuck.load(Relaxed)
+    }
+
+    pub fn verdict(&self) -> Verdict {
+        let bytes_max = self.bytes_max.load(Relaxed);
+        if bytes_max == 0 {
+            return Verdict::Proceed;
+        }
+        let size = self.size.load(Relaxed);
+        match self.is_stuck() {
+            true if size > bytes_max => Verdict::Refuse,
+            false if size >= self.ceiling.load(Relaxed) => Verdict::Wait,
+            _ => Verdict::Proceed,
+        }
+    }
+
+    /// All writes proceed until the next count.
+    pub(super) fn change(&self, change: impl FnOnce(&mut Settings)) -> Settings {
+        let mut changed = Settings::default();
+        self.state.send_modify(|State { settings, .. }| {
+            change(settings);
+            settings.version += 1;
+            self.bytes_max.store(settings.bytes_max, Relaxed);
+            self.ceiling.store(i64::MAX, Relaxed);
+            self.is_stuck.store(false, Relaxed);
+            changed = *settings;
+        });
+        changed
+    }
+
+    /// Call it when any number of keys may be gone.
+    pub fn flushed(&self) {
+        self.change(|_| {});
+    }
+
+    pub(super) fn grow(&self, Growth { bytes, deletions }: Growth) {
+        if bytes != 0 {
+            self.size.fetch_add(bytes, Relaxed);
+        }
+        self.deleted(deletions);
+    }
+
+    /// Reports tombstones that no client's write has made.
+    pub fn deleted(&self, rows: u64) {
+        if rows > 0 && self.is_set() {
+            self.deletions.fetch_add(rows, Relaxed);
+        }
+    }
+
+    pub(crate) fn take_deletions(&self) -> u64 {
+        self.deletions.swap(0, Relaxed)
+    }
+
+    /// Waits until there is a limit.
+    pub(crate) async fn until_set(&self) {
+        _ = self.state.subscribe().wait_for(|state| state.settings.bytes_max > 0).await;
+    }
+
+    /// Waits until the present limit has been met, or writes are refused for it.
+    pub(crate) async fn until_enforced(&self) {
+        let version = self.settings().version;
+        let is_done = |state: &State| state.enforced >= version || state.settings.bytes_max == 0;
+        _ = self.state.subscribe().wait_for(is_done).await;
+    }
+
+    /// Call it before the workers are asked, and the result with their answer. Writes in between
+    /// stay in the estimate.
+    pub(crate) fn begin_count(&self, settings: Settings) -> impl FnOnce(i64) {
+        let before = self.size.load(Relaxed);
+        move |counted| {
+            let size = self.size.fetch_add(counted - before, Relaxed) + counted - before;
+            self.if_current(settings, |_| self.ceiling.store(settings.ceiling().max(size), Relaxed));
+        }
+    }
+
+    /// Far above the limit, as after it was lowered, writers get half of what eviction frees. So they
+    /// go on, and the size falls all the same.
+    pub(crate) fn freed(&self, settings: Settings, bytes: i64) {
+        self.if_current(settings, |_| {
+            self.is_stuck.store(false, Relaxed);
+            self.ceiling.store(settings.ceiling().max(self.ceiling.load(Relaxed) - bytes / 2), Relaxed);
+        });
+    }
+
+    /// The limit is met, or else `is_stuck`.
+    pub(crate) fn conclude(&self, settings: Settings, is_stuck: bool) {
+        self.if_current(settings, |state| {
+            self.is_stuck.store(is_stuck, Relaxed);
+            state.enforced = settings.version;
+        });
+    }
+
+    /// Lets writers go on while counts or evictions fail. Keys that have a quorum stay available.
+    pub(crate) fn suspend(&self) {
+        self.ceiling.store(i64::MAX, Relaxed);
+    }
+
+    fn if_current(&self, settings: Settings, update: impl FnOnce(&mut State)) {
+        self.state.send_modify(|state| {
+            if state.settings == settings {
+                update(state);
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: i64 = 1 << 20;
+
+    fn counted(bytes_max: i64, size: i64) -> (SizeLimit, Settings) {
+        let limit = SizeLimit::default();
+        let settings = limit.change(|settings| settings.bytes_max = bytes_max);
+        limit.begin_count(settings)(size);
+        (limit, settings)
+    }
+
+    fn after(limit: &SizeLimit, bytes: i64) -> Verdict {
+        limit.grow(Growth { bytes, deletions: 0 });
+        limit.verdict()
+    }
+
+    #[test]
+    fn an_estimate_makes_writers_wait_and_only_a_count_refuses_them() {
+        let (limit, settings) = counted(16 * MIB, 15 * MIB);
+        assert_eq!(after(&limit, 2 * MIB - 1), Verdict::Proceed);
+        assert_eq!(after(&limit, 1), Verdict::Wait);
+        limit.conclude(settings, true);
+        assert_eq!(limit.verdict(), Verdict::Refuse);
+        assert_eq!(after(&limit, -MIB), Verdict::Proceed, "a deletion helps at once");
+        assert_eq!(after(&limit, 1), Verdict::Refuse);
+    }
+
+    #[test]
+    fn far_above_the_limit_writers_get_half_of_what_is_freed() {
+        let (limit, settings) = counted(16 * MIB, 100 * MIB);
+        assert_eq!(limit.verdict(), Verdict::Wait);
+        limit.freed(settings, 2 * MIB);
+        assert_eq!(after(&limit, -2 * MIB), Verdict::Proceed);
+        assert_eq!(after(&limit, MIB), Verdict::Wait);
+        limit.suspend();
+        assert_eq!(limit.verdict(), Verdict::Proceed);
+    }
+
+    #[test]
+    fn a_count_keeps_the_writes_during_it_and_is_void_after_a_flush() {
+        let (limit, settings) = counted(MIB, 500);
+        let end_count = limit.begin_count(settings);
+        after(&limit, 30);
+        limit.flushed();
+        end_count(9 * MIB);
+        limit.conclude(settings, true);
+        assert_eq!((limit.size(), limit.verdict()), (Some(9 * MIB + 30), Verdict::Proceed));
+    }
+}
