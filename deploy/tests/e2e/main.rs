@@ -10,6 +10,7 @@ mod architecture;
 mod changes;
 mod collections;
 mod commands;
+mod configuration;
 mod dashboards;
 mod databases;
 mod differential;
