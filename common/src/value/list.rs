@@ -1,16 +1,7 @@
 //! Lists: items in an order.
 //!
-//! An element is an item. Its name is the item's **position**, 8 bytes, big-endian; its data is
-//! what the client sent. Positions grow along the list and leave gaps, so that a new item changes
-//! no other:
-//!
-//! ```text
-//! rpush a b c              a: M    b: M + D    c: M + 2 D         M = 2^63 (`MIDDLE`), D = 2^20 (`DISTANCE`)
-//! linsert after a x        a: M    x: M + D/2    b: M + D …
-//! ```
-//!
-//! Where two neighbours have no gap left, the items around them are spread out again
-//! ([`List::spread`]).
+//! An element is an item. Its name is the item's [position](super::positions), 8 bytes, big-endian;
+//! its data is what the client sent.
 
 use std::ops::Range;
 
@@ -18,15 +9,10 @@ use bytes::Bytes;
 use smallvec::smallvec;
 
 use super::elements::{Trees, Visitor, split_number};
+use super::positions::{MIDDLE, Window, gap};
 use super::{Collection, Damaged, Edits};
 use crate::encoding::{Record, net};
 use crate::pages::{Item, Tree};
-
-/// The position of the first item of all.
-const MIDDLE: u64 = 1 << 63;
-/// How far a new item at an end is from its neighbour. The positions last for 2^43 pushes at one
-/// end of a list that never gets empty, and for many more in smaller steps.
-const DISTANCE: u64 = 1 << 20;
 
 /// A list whose items keep their positions across edits.
 #[derive(Clone, Default, PartialEq, Debug)]
@@ -64,7 +50,8 @@ impl List {
     /// Inserts before the item at `at`, or at the end if there is none.
     pub fn insert(&mut self, at: usize, value: Bytes) {
         let at = at.min(self.len());
-        let position = self.gap(at).unwrap_or_else(|| self.spread(at));
+        let before = at.checked_sub(1).and_then(|before| self.position_at(before));
+        let position = gap(before, self.position_at(at)).unwrap_or_else(|| self.spread(at));
         self.insert_at(at, position, &value);
     }
 
@@ -100,48 +87,17 @@ impl List {
         self.items.at(at).map(|item| split_number(item.key()).0)
     }
 
-    /// A free position between the items before and at `at`; `None` where they are next to each
-    /// other.
-    fn gap(&self, at: usize) -> Option<u64> {
-        let before = at.checked_sub(1).and_then(|before| self.position_at(before));
-        // Half of what is free is left for those that come after.
-        match (before, self.position_at(at)) {
-            (None, None) => Some(MIDDLE),
-            (Some(before), None) => {
-                let free = u64::MAX - before;
-                (free > 0).then(|| before + free.div_ceil(2).min(DISTANCE))
-            }
-            (None, Some(after)) => (after > 0).then(|| after - after.div_ceil(2).min(DISTANCE)),
-            (Some(before), Some(after)) => (after - before > 1).then(|| before + (after - before) / 2),
-        }
-    }
-
     /// Spreads the items around `at` out evenly and gives back a position that became free there.
-    ///
-    /// It takes the smallest window of 4^k positions whose items can be 2^k apart; windows begin at
-    /// multiples of their width, so that they nest. Some 2^k items must then come before this
-    /// window is full again: an insertion moves O(log n) items on average, wherever items are
-    /// inserted.
     fn spread(&mut self, at: usize) -> u64 {
         let near = self.position_at(at.saturating_sub(1)).unwrap_or(MIDDLE);
-        let mut bits = 2;
-        loop {
-            let width = u64::MAX >> (u64::BITS - bits);
-            let (first, last) = (near & !width, near | width);
-            let Range { start, end } = self.items.ranks(&first.to_be_bytes(), &last.to_be_bytes());
-            let count = (end - start) as u64 + 1;
-            if count < 1 << (bits / 2) || bits == u64::BITS {
-                let distance = width / (count + 1);
-                let nth = |nth: usize| first + distance * (nth - start + 1) as u64;
-                let moved: Vec<_> = self.range(start..end).collect();
-                self.remove_range(start..end);
-                for (index, value) in (start..).zip(moved) {
-                    self.insert_at(index, nth(index + usize::from(index >= at)), &value);
-                }
-                return nth(at);
-            }
-            bits += 2;
+        let window =
+            Window::around(near, |first, last| self.items.ranks(&first.to_be_bytes(), &last.to_be_bytes()));
+        let moved: Vec<_> = self.range(window.ranks.clone()).collect();
+        self.remove_range(window.ranks.clone());
+        for (index, value) in window.ranks.clone().zip(moved) {
+            self.insert_at(index, window.position(index + usize::from(index >= at)), &value);
         }
+        window.position(at)
     }
 }
 

@@ -18,6 +18,7 @@ mod hash;
 mod list;
 mod members;
 mod open;
+mod positions;
 mod rope;
 mod set;
 mod sorted_set;

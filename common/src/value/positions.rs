@@ -1,0 +1,67 @@
+//! Positions: numbers that keep the items of a list or of a JSON array in order. They leave gaps, so
+//! that a new item changes no other:
+//!
+//! ```text
+//! rpush a b c              a: M    b: M + D    c: M + 2 D         M = 2^63 (`MIDDLE`), D = 2^20 (`DISTANCE`)
+//! linsert after a x        a: M    x: M + D/2    b: M + D …
+//! ```
+//!
+//! Where two neighbours have no gap left, the items around them are spread out again ([`Window`]).
+
+use std::ops::Range;
+
+/// The position of the first item of all.
+pub(super) const MIDDLE: u64 = 1 << 63;
+/// How far a new item at an end is from its neighbour. The positions last for 2^43 pushes at one
+/// end of a list that never gets empty, and for many more in smaller steps.
+pub(super) const DISTANCE: u64 = 1 << 20;
+
+/// A free position between two neighbours; `None` where they are next to each other.
+pub(super) fn gap(before: Option<u64>, after: Option<u64>) -> Option<u64> {
+    // Half of what is free is left for those that come after.
+    match (before, after) {
+        (None, None) => Some(MIDDLE),
+        (Some(before), None) => {
+            let free = u64::MAX - before;
+            (free > 0).then(|| before + free.div_ceil(2).min(DISTANCE))
+        }
+        (None, Some(after)) => (after > 0).then(|| after - after.div_ceil(2).min(DISTANCE)),
+        (Some(before), Some(after)) => {
+            (after.saturating_sub(before) > 1).then(|| before + (after - before) / 2)
+        }
+    }
+}
+
+/// Items that are to be spread out evenly, to make room for one more.
+pub(super) struct Window {
+    pub(super) ranks: Range<usize>,
+    first: u64,
+    distance: u64,
+}
+
+impl Window {
+    /// `ranks_of` gives the ranks of the items from one position to another.
+    ///
+    /// This is the smallest window of 4^k positions whose items can be 2^k apart; windows begin at
+    /// multiples of their width, so that they nest. Some 2^k items must then come before this
+    /// window is full again: an insertion moves O(log n) items on average, wherever items are
+    /// inserted.
+    pub(super) fn around(near: u64, ranks_of: impl Fn(u64, u64) -> Range<usize>) -> Self {
+        let mut bits = 2;
+        loop {
+            let width = u64::MAX >> (u64::BITS - bits);
+            let (first, last) = (near & !width, near | width);
+            let ranks = ranks_of(first, last);
+            let count = ranks.len() as u64 + 1;
+            if count < 1 << (bits / 2) || bits == u64::BITS {
+                return Self { ranks, first, distance: width / (count + 1) };
+            }
+            bits += 2;
+        }
+    }
+
+    /// The position for the item that has this rank once the new one is in.
+    pub(super) fn position(&self, rank: usize) -> u64 {
+        self.first + self.distance * (rank - self.ranks.start + 1) as u64
+    }
+}
