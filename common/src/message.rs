@@ -1,9 +1,11 @@
 //! The requests and replies between frontend and worker. Their wire form is in `proto`.
 
 use crate::body::Growth;
-use crate::{Ballot, Body, Epoch, Key, PartitionId, Promise, Row, SyncReply, SyncRequest, VectorClock};
+use crate::{
+    Ballot, Body, DataType, Epoch, Key, PartitionId, Promise, Row, SyncReply, SyncRequest, VectorClock,
+};
 
-/// The feature level of a worker that supports bodies and all value types. Each level includes the
+/// The feature level of a worker that supports bodies and collections. Each level includes the
 /// lower ones.
 pub const KNOWS_COLLECTIONS: u32 = 1;
 /// The feature level that adds databases other than 0.
@@ -12,6 +14,20 @@ pub const KNOWS_DATABASES: u32 = 2;
 pub const KNOWS_GROWTH: u32 = 3;
 /// It stores values in pages.
 pub const KNOWS_PAGES: u32 = 4;
+/// The feature level that adds JSON documents.
+pub const KNOWS_JSON: u32 = 5;
+
+/// The feature level that a worker needs to store values of a type.
+pub const fn level_for(data_type: DataType) -> u32 {
+    match data_type {
+        DataType::String => 0,
+        DataType::Hash | DataType::List | DataType::Set | DataType::SortedSet | DataType::Stream => {
+            KNOWS_COLLECTIONS
+        }
+        DataType::PagedString => KNOWS_PAGES,
+        DataType::Json => KNOWS_JSON,
+    }
+}
 
 /// A request of a frontend to one replica. Requests travel in batches, each under a number of its
 /// own.

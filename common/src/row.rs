@@ -273,6 +273,7 @@ pub enum DataType {
     Stream = 6,
     /// The root of a string in pages. Only stored rows have this type: see [`Self::shown`].
     PagedString = 7,
+    Json = 8,
 }
 
 impl DataType {
@@ -297,6 +298,7 @@ impl DataType {
             Self::Set => "set",
             Self::SortedSet => "zset",
             Self::Stream => "stream",
+            Self::Json => "ReJSON-RL",
         }
     }
 
@@ -309,6 +311,7 @@ impl DataType {
             5 => Some(Self::SortedSet),
             6 => Some(Self::Stream),
             7 => Some(Self::PagedString),
+            8 => Some(Self::Json),
             _ => None,
         }
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, stream};
 use tercet_common::backoff::BackoffPolicy;
-use tercet_common::message::KNOWS_PAGES;
+use tercet_common::message::KNOWS_JSON;
 use tercet_proto::v1;
 use tercet_proto::v1::controller_client::ControllerClient;
 use tercet_tls::{Tls, grpc};
@@ -101,7 +101,7 @@ pub(crate) async fn probe(
 }
 
 /// What this worker understands: see `HeartbeatRequest.features`.
-const FEATURES: u32 = KNOWS_PAGES;
+const FEATURES: u32 = KNOWS_JSON;
 
 /// The part of a beat that never changes.
 pub(crate) fn first_beat(config: &Config, address: String) -> v1::HeartbeatRequest {

@@ -15,6 +15,7 @@
 mod edits;
 mod elements;
 mod hash;
+pub mod json;
 mod list;
 mod members;
 mod open;
@@ -29,6 +30,7 @@ use bytes::Bytes;
 use self::edits::Edits;
 use self::elements::{Collection, decode};
 pub use self::hash::{Field, Hash};
+pub use self::json::Json;
 pub use self::list::List;
 pub use self::open::{Open, PageWrite};
 pub use self::rope::Rope;
@@ -53,6 +55,7 @@ pub enum Value {
     SortedSet(SortedSet),
     /// Boxed, because every command moves a value around, and a stream is by far the largest.
     Stream(Box<Stream>),
+    Json(Json),
 }
 
 impl Value {
@@ -64,6 +67,7 @@ impl Value {
             Self::Set(_) => DataType::Set,
             Self::SortedSet(_) => DataType::SortedSet,
             Self::Stream(_) => DataType::Stream,
+            Self::Json(_) => DataType::Json,
         }
     }
 
@@ -85,6 +89,7 @@ impl Value {
             Self::Set(set) => Some(set),
             Self::SortedSet(set) => Some(set),
             Self::Stream(stream) => Some(&**stream),
+            Self::Json(json) => Some(json),
         }
     }
 
@@ -97,6 +102,7 @@ impl Value {
             Self::Set(set) => Some(set),
             Self::SortedSet(set) => Some(set),
             Self::Stream(stream) => Some(&mut **stream),
+            Self::Json(json) => Some(json),
         }
     }
 
@@ -155,6 +161,7 @@ impl Value {
             DataType::Set => Self::Set(decode(data)?),
             DataType::SortedSet => Self::SortedSet(decode(data)?),
             DataType::Stream => Self::Stream(Box::new(decode(data)?)),
+            DataType::Json => Self::Json(decode(data)?),
         })
     }
 
@@ -167,6 +174,7 @@ impl Value {
             DataType::Set => Self::Set(Set::from_root(header, trees)?),
             DataType::SortedSet => Self::SortedSet(SortedSet::from_root(header, trees)?),
             DataType::Stream => Self::Stream(Stream::from_root(header, trees)?.into()),
+            DataType::Json => Self::Json(Json::from_root(header, trees)?),
         })
     }
 
@@ -174,7 +182,7 @@ impl Value {
     /// fields have all expired.
     pub fn is_gone(&self, now: UnixMillis) -> bool {
         match self {
-            Self::String(_) | Self::Rope(_) | Self::Stream(_) => false,
+            Self::String(_) | Self::Rope(_) | Self::Stream(_) | Self::Json(_) => false,
             Self::Hash(hash) => hash.is_empty(now),
             Self::List(list) => list.is_empty(),
             Self::Set(set) => set.is_empty(),

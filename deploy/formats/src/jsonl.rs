@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tercet_commands::double;
-use tercet_common::value::{Field, Hash, List, Score, SortedSet, Stream, StreamEntry, StreamId};
+use tercet_common::value::{Field, Hash, Json, List, Score, SortedSet, Stream, StreamEntry, StreamId, json};
 use tercet_common::{UnixMillis, Value};
 
 use crate::{Input, Record, shown};
@@ -106,6 +106,9 @@ fn value(data_type: &str, json: &str) -> anyhow::Result<Value> {
         }
         "zset" => Value::SortedSet(sorted_set(json)?),
         "stream" => Value::Stream(stream(json)?.into()),
+        "ReJSON-RL" => {
+            Value::Json(Json::new(json::Text::parse(json).map_err(|error| anyhow!(cause(&error)))?))
+        }
         other => bail!("the type {} is unknown", shown(other.as_bytes())),
     })
 }

@@ -50,6 +50,7 @@ impl Fit {
         match &record.value {
             value if value.stored_len() <= max => Ok(()),
             Value::String(_) | Value::Rope(_) => Err(Misfit::String(max)),
+            Value::Json(json) if json.text_len() > max => Err(Misfit::String(max)),
             _ if commands::in_pieces(record, now).any(|command| command.args_iter().any(is_too_long)) => {
                 Err(Misfit::Element(max))
             }

@@ -73,6 +73,11 @@ impl Serialize for Contents<'_> {
                 score if score.is_finite() => json!([Text(&member), score]),
                 score => json!([Text(&member), double::format(score)]),
             })),
+            Value::Json(json) => {
+                serde_json::from_slice::<&serde_json::value::RawValue>(json.to_text().as_bytes())
+                    .map_err(serde::ser::Error::custom)?
+                    .serialize(out)
+            }
             Value::Stream(stream) => {
                 out.collect_seq(stream.range(StreamId::MIN..=StreamId::MAX).map(|entry| {
                     let words: Vec<_> = entry.words().map(|word| json!(Text(&word))).collect();

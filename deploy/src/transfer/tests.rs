@@ -1,6 +1,7 @@
 //! Transfers between real Redis servers, files, and Tercet's gateway over the in-memory engine.
 
 mod import;
+mod json;
 mod support;
 
 use std::collections::BTreeSet;

@@ -202,6 +202,7 @@ fn difference(a: &Record, b: &Record, expiry_tolerance: u64, now: UnixMillis) ->
             }
             is_same
         }
+        (Value::Json(a), Value::Json(b)) => tercet_commands::json::are_equal(a, b),
         (a, b) => a.encode() == b.encode(),
     };
     [(has_same_value, "value"), (has_same_expiry, "expiry")]

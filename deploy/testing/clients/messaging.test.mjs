@@ -64,8 +64,9 @@ for (const protocol of [2, 3]) {
       const redis = connect(t, { connectionName: "gui" });
       await assert.rejects(redis.cluster("INFO"), /cluster support disabled/);
       assert.equal((await redis.call("SENTINEL", "masters")).length, 2); // tercet and mymaster
-      assert.deepEqual(await redis.module("LIST"), []);
-      assert.deepEqual(await redis.command("INFO", "json.get", "ft.info"), [null, null]);
+      assert.match(JSON.stringify(await redis.module("LIST")), /"ReJSON"/);
+      const rows = await redis.command("INFO", "json.get", "ft.info");
+      assert.deepEqual([rows[0][0], rows[1]], ["json.get", null]);
       assert.deepEqual(await redis.config("GET", "databases"), ["databases", "16"]);
       assert.match(await redis.client("LIST"), new RegExp(`name=gui .* resp=${protocol}`));
       const info = await redis.info();

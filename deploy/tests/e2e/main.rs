@@ -18,6 +18,7 @@ mod failures;
 mod frontends;
 mod healing;
 mod hostile;
+mod json;
 mod large;
 mod lifecycle;
 mod listing;

@@ -15,12 +15,20 @@ pub struct Args {
     limits: Limits,
     database: Database,
     is_from_script: bool,
+    is_resp3: bool,
 }
 
 impl Args {
     /// `args` without the command's name (and subcommand's). Its keys are in `database`.
     pub fn new(name: &'static str, database: Database, args: Vec<Bytes>) -> Self {
-        Self { name, args: args.into_iter(), limits: Limits::default(), database, is_from_script: false }
+        Self {
+            name,
+            args: args.into_iter(),
+            limits: Limits::default(),
+            database,
+            is_from_script: false,
+            is_resp3: false,
+        }
     }
 
     /// Instead of the default limits.
@@ -35,6 +43,16 @@ impl Args {
 
     pub(crate) fn is_from_script(&self) -> bool {
         self.is_from_script
+    }
+
+    /// For a caller that may speak RESP3.
+    pub fn in_resp3(self, is_resp3: bool) -> Self {
+        Self { is_resp3, ..self }
+    }
+
+    /// Only for commands whose replies differ by more than [`crate::Reply`] narrows them.
+    pub(crate) fn is_resp3(&self) -> bool {
+        self.is_resp3
     }
 
     /// Where the keys are.

@@ -52,6 +52,11 @@ impl Event {
     pub const fn stream(name: &'static str) -> Self {
         Self::of(b't', name)
     }
+
+    /// For a type that Redis has in a module.
+    pub const fn module(name: &'static str) -> Self {
+        Self::of(b'd', name)
+    }
 }
 
 /// The letters of `notify-keyspace-events`, in the order in which Redis prints them.

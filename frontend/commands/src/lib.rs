@@ -31,6 +31,7 @@ pub mod hash;
 mod help;
 pub mod hyperloglog;
 mod index;
+pub mod json;
 pub mod list;
 pub mod rdb;
 mod reply;
@@ -72,4 +73,5 @@ pub static GROUPS: &[&[Command]] = &[
     hyperloglog::COMMANDS,
     geo::COMMANDS,
     sort::COMMANDS,
+    json::COMMANDS,
 ];

@@ -27,12 +27,19 @@ pub struct Store {
     pub entries: BTreeMap<Key, Entry>,
     pub now: UnixMillis,
     pub limits: Limits,
+    pub is_resp3: bool,
     random: Random,
 }
 
 impl Default for Store {
     fn default() -> Self {
-        Self { entries: BTreeMap::new(), now: Self::START, limits: Limits::default(), random: Random::new(7) }
+        Self {
+            entries: BTreeMap::new(),
+            now: Self::START,
+            limits: Limits::default(),
+            is_resp3: false,
+            random: Random::new(7),
+        }
     }
 }
 
@@ -69,7 +76,9 @@ impl Store {
     fn try_run(&mut self, words: &[Bytes]) -> Result<Reply, CommandError> {
         let (command, args) = resolve(words)?;
         let parse = command.run.ok_or_else(|| wrong_arity(command.name))?;
-        let mut call = parse(Args::new(command.name, Store::DATABASE, args).within(self.limits))?;
+        let mut call = parse(
+            Args::new(command.name, Store::DATABASE, args).within(self.limits).in_resp3(self.is_resp3),
+        )?;
         let (now, mut others) = (self.now, HashMap::new());
         loop {
             let live = |key: &Key| {

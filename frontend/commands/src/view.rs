@@ -1,5 +1,6 @@
 //! What a running command sees: its keys, the time, random numbers.
 
+mod json;
 mod notices;
 mod strings;
 

@@ -8,6 +8,9 @@ pub trait Host: Send {
     /// Runs a command. What the script must not catch is a [`Stop`]: it ends there.
     fn call(&mut self, words: Vec<Bytes>) -> Result<Reply, Stop>;
 
+    /// The script has chosen a version of RESP for the replies of its commands. It begins with 2.
+    fn set_resp(&mut self, _version: u8) {}
+
     /// Whether the caller may run a command (`redis.acl_check_cmd`). `None` for a command that does
     /// not exist.
     fn may_call(&mut self, words: &[Bytes]) -> Option<bool>;

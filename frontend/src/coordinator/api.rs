@@ -14,7 +14,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 pub use tercet_common::RowId;
-use tercet_common::{Content, Database, Databases, Key, KeyFilter, ListedKey, PartitionId, Row, UnixMillis};
+use tercet_common::{
+    Content, DataType, Database, Databases, Key, KeyFilter, ListedKey, PartitionId, Row, UnixMillis,
+};
 use tercet_core::op::is_provisional;
 pub use tercet_core::op::{Change, Found, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written};
 use tokio::sync::oneshot;
@@ -204,10 +206,10 @@ pub trait Engine: Send + Sync + 'static {
     fn databases(&self) -> u16 {
         Database::CLIENTS_DEFAULT
     }
-    /// Whether a worker of the ring is from a release that knows no collections. It would refuse
-    /// every row that has one.
-    fn stores_only_strings(&self) -> bool {
-        false
+    /// Whether all workers of the ring know a type. One from an earlier release would refuse every
+    /// row that has it.
+    fn stores(&self, _: DataType) -> bool {
+        true
     }
     /// Waits until every replica has all writes acknowledged so far. Returns `false` if `patience`
     /// runs out first.
@@ -449,8 +451,12 @@ impl Coordinator {
         self.engine.scan(from, filter).await
     }
 
-    pub async fn keys(&self, from: RowId, limit: usize, filter: KeyFilter) -> Result<KeyPage, OpError> {
-        self.engine.keys(from, limit, filter).await
+    pub async fn keys(&self, from: RowId, limit: usize, mut filter: KeyFilter) -> Result<KeyPage, OpError> {
+        // Workers cannot filter by a type that they do not know.
+        let unknown = filter.data_type.take_if(|wanted| !self.engine.stores(*wanted));
+        let mut page = self.engine.keys(from, limit, filter).await?;
+        page.keys.retain(|key| unknown.is_none_or(|wanted| key.data_type == wanted));
+        Ok(page)
     }
 
     pub async fn count(&self) -> Result<KeyCounts, OpError> {

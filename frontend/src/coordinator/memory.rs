@@ -6,15 +6,16 @@
 mod locks;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use tercet_common::message::level_for;
 use tercet_common::{
-    Ballot, Content, Database, Databases, Key, KeyFilter, KeyHash, ListedKey, PartitionId, Row, UnixMillis,
-    VectorClock, WorkerId,
+    Ballot, Content, DataType, Database, Databases, Key, KeyFilter, KeyHash, ListedKey, PartitionId, Row,
+    UnixMillis, VectorClock, WorkerId,
 };
 
 use self::locks::Waiting;
@@ -33,7 +34,7 @@ pub struct MemoryEngine {
     frozen_now: AtomicI64,
     failure: Mutex<Option<OpError>>,
     value_bytes_max: usize,
-    only_strings: AtomicBool,
+    features: AtomicU32,
 }
 
 #[derive(Default)]
@@ -75,13 +76,13 @@ impl MemoryEngine {
             frozen_now: AtomicI64::new(0),
             failure: Mutex::default(),
             value_bytes_max,
-            only_strings: AtomicBool::new(false),
+            features: AtomicU32::new(u32::MAX),
         })
     }
 
-    /// Simulates a worker that does not support collections.
-    pub fn store_only_strings(&self) {
-        self.only_strings.store(true, Ordering::SeqCst);
+    /// Simulates a worker of an earlier release, which has this feature level.
+    pub fn set_features(&self, level: u32) {
+        self.features.store(level, Ordering::SeqCst);
     }
 
     /// Stops the clock at `now`.
@@ -288,7 +289,7 @@ impl Engine for MemoryEngine {
         self.value_bytes_max
     }
 
-    fn stores_only_strings(&self) -> bool {
-        self.only_strings.load(Ordering::SeqCst)
+    fn stores(&self, data_type: DataType) -> bool {
+        self.features.load(Ordering::SeqCst) >= level_for(data_type)
     }
 }

@@ -132,5 +132,6 @@ fn read_command(data_type: Option<DataType>) -> &'static str {
         Some(DataType::Set) => "smembers",
         Some(DataType::SortedSet) => "zrange",
         Some(DataType::Stream) => "xrange",
+        Some(DataType::Json) => "json.get",
     }
 }

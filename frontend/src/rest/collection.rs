@@ -6,11 +6,13 @@
 //! | list, set | `["item",…]` |
 //! | sorted set | `{"member":1.5,…}`, the lowest score first; an infinite one is `"inf"` or `"-inf"` |
 //! | stream | `[{"id":"1-0","fields":[["field","value"],…]},…]` |
+//! | JSON | the document |
 //!
 //! Bytes that are not UTF-8 are written as [`Text`] says.
 
 use bytes::Bytes;
-use serde::ser::{Serialize, SerializeMap, SerializeSeq, Serializer};
+use serde::ser::{Error, Serialize, SerializeMap, SerializeSeq, Serializer};
+use serde_json::value::RawValue;
 use tercet_commands::double;
 use tercet_common::value::{StreamEntry, StreamId};
 use tercet_common::{Content, Row, UnixMillis, Value};
@@ -62,6 +64,10 @@ impl Serialize for Json<'_> {
                 }
                 seq.end()
             }
+            Value::Json(json) => {
+                let text = json.to_text();
+                serde_json::from_slice::<&RawValue>(text.as_bytes()).map_err(S::Error::custom)?.serialize(out)
+            }
         }
     }
 }
@@ -104,6 +110,7 @@ mod tests {
             ("set k [1]", "[1]"),
             (r#"hset k a 1 b "\xff""#, r#"{"a":"1","b":"data:;base64,/w=="}"#),
             ("rpush k b a b", r#"["b","a","b"]"#),
+            (r#"json.set k $ {"b":1.0,"a":[]}"#, r#"{"b":1.0,"a":[]}"#),
             ("sadd k a", r#"["a"]"#),
             ("zadd k 2 b 1.5 a inf c", r#"{"a":1.5,"b":2.0,"c":"inf"}"#),
             ("xadd k 1-2 a 1 a 2", r#"[{"id":"1-2","fields":[["a","1"],["a","2"]]}]"#),

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use utoipa::OpenApi;
 
 use super::problem::ProblemDocument;
-use super::v1::elements::{hashes, lists, sets, streams, zsets};
+use super::v1::elements::{documents, hashes, lists, sets, streams, zsets};
 use super::v1::{batch, changes, keys, list};
 use super::{App, frontends, help, kv, listing, upstash, workers};
 
@@ -20,6 +20,7 @@ use super::{App, frontends, help, kv, listing, upstash, workers};
     tags(
         (name = "Keys", description = "Whole values of any type."),
         (name = "Hashes"), (name = "Lists"), (name = "Sets"), (name = "Sorted sets"), (name = "Streams"),
+        (name = "JSON"),
         (name = "Upstash", description = "Any Redis command, in the protocol of Upstash's client libraries."),
         (name = "Text", description = "Answers in plain text that name the replicas."),
         (name = "Cluster", description = "Health, metrics and workers."),
@@ -32,6 +33,7 @@ use super::{App, frontends, help, kv, listing, upstash, workers};
         sets::list_members, sets::has_member, sets::put_member, sets::delete_member,
         zsets::list_scores, zsets::get_score, zsets::put_score, zsets::delete_score,
         streams::list_entries, streams::add_entry, streams::get_entry, streams::delete_entry,
+        documents::get_json, documents::put_json, documents::patch_json, documents::delete_json,
         upstash::command, upstash::pipeline, upstash::multi_exec,
         kv::read, kv::write, kv::delete, listing::list, workers::list, workers::drain, workers::stay,
         help::index, help::healthz, help::readyz, help::metrics, help::admin_status, frontends::failover,
@@ -85,13 +87,14 @@ fn other_schemas() -> Value {
         "Score": {"anyOf": [{"type": "number"}, {"enum": ["inf", "-inf"]}]},
         "AnyValue": {
             "description": "By type: a string; a hash's fields; a list's items or a set's members; \
-                a sorted set's scores; a stream's entries.",
+                a sorted set's scores; a stream's entries; a JSON document.",
             "anyOf": [
                 schema("Text"),
                 {"type": "object", "additionalProperties": schema("Text")},
                 schema("Items"),
                 {"type": "object", "additionalProperties": schema("Score")},
                 {"type": "array", "items": schema("StreamEntry")},
+                {"description": "Any JSON, for the type ReJSON-RL."},
             ],
         },
         "Items": array(schema("Text")),

@@ -330,7 +330,7 @@ impl Problem {
     /// The problem that a command's error reply stands for.
     pub(super) fn of_error_line(line: &str) -> Self {
         let kind = match line.split_once(' ').unwrap_or_default() {
-            ("WRONGTYPE", _) => Kind::WrongType,
+            ("WRONGTYPE", _) | ("Existing", "key has wrong Redis type") => Kind::WrongType,
             ("NOAUTH" | "WRONGPASS", _) => Kind::Unauthorized,
             ("NOPERM", _) => Kind::Forbidden,
             ("NOREPLICAS", _) => Kind::NoQuorum,
@@ -339,7 +339,14 @@ impl Problem {
             ("BUSY", _) => Kind::Busy,
             ("UNCERTAIN", _) => Kind::Uncertain,
             ("OOM" | "EXECABORT", reason) if reason.contains("'maxmemory'") => Kind::Full,
-            ("ERR", "no such key" | "index out of range") => Kind::ElementNotFound,
+            (
+                "ERR",
+                "no such key"
+                | "index out of range"
+                | "Path does not exist"
+                | "array index out of range"
+                | "new objects must be created at the root",
+            ) => Kind::ElementNotFound,
             _ => Kind::BadRequest,
         };
         Self::new(kind, line)

@@ -12,7 +12,7 @@ use http::{HeaderValue, header};
 
 use super::observe::{Endpoint, Outcome};
 use super::problem::{Kind, Problem};
-use super::v1::elements::{hashes, lists, sets, streams, zsets};
+use super::v1::elements::{documents, hashes, lists, sets, streams, zsets};
 use super::v1::{batch, changes, keys, list};
 use super::{App, frontends, help, kv, listing, openapi, page, upstash, workers};
 
@@ -42,6 +42,8 @@ fn routes() -> Vec<(&'static str, Endpoint, MethodRouter<Arc<App>>)> {
         ("/v1/streams/{key}/entries", E::Elements, get(streams::list_entries).post(streams::add_entry)),
         ("/v1/streams/{key}/entries/{entry}", E::Elements,
             get(streams::get_entry).delete(streams::delete_entry)),
+        ("/v1/json/{key}", E::Elements, get(documents::get_json).put(documents::put_json)
+            .patch(documents::patch_json).delete(documents::delete_json)),
 
         ("/", E::Upstash, post(upstash::command)),
         ("/pipeline", E::Upstash, post(upstash::pipeline)),

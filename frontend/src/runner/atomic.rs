@@ -19,7 +19,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::draft::Draft;
 use super::program::{Halt, Program, Scope};
-use super::{Failure, OLD_WORKERS, Pending, blocking, check_key_count, limits};
+use super::{Failure, Pending, blocking, check_key_count, limits, old_workers};
 use crate::activity::ACTIVITY;
 use crate::coordinator::transaction::{Commit, Intent};
 use crate::coordinator::{CommitError, Coordinator, Need, OpError, Transaction};
@@ -220,8 +220,11 @@ impl<T: Send + 'static> Execution<T> {
             self.serves_others = interrupt == Interrupt::WouldBlock;
             return Ok(Ran::NeedsThread(draft));
         }
-        if self.coordinator.engine().stores_only_strings() && draft.writes_a_collection() {
-            return Err(OLD_WORKERS.into());
+        let engine = self.coordinator.engine();
+        if let Some(unknown) =
+            draft.changed().filter_map(|(_, written)| written).find(|written| !engine.stores(*written))
+        {
+            return Err(old_workers(unknown).into());
         }
         let mut commit = commit(*draft);
         Ok(if commit.must_begin_again() {

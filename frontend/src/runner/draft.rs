@@ -14,7 +14,7 @@ use tercet_common::pages::{self, Interrupt};
 use tercet_common::{DataType, Databases, Key, Row, UnixMillis};
 use tokio::runtime::Handle;
 
-use super::{check_key_count, is_collection, look, rows};
+use super::{check_key_count, look, rows};
 use crate::coordinator::{self, CommitError, Transaction};
 use crate::hub::{Hub, Unblocked};
 use crate::waiters::Claim;
@@ -308,12 +308,6 @@ impl Draft {
     /// Whether calls have deleted the key.
     pub fn is_deleted(&self, key: &Key) -> bool {
         self.transaction.place_of(key).is_some_and(|at| matches!(self.cells[at].entry, Some(None)))
-    }
-
-    pub(super) fn writes_a_collection(&self) -> bool {
-        self.changed
-            .iter()
-            .any(|at| matches!(&self.cells[*at].entry, Some(Some(entry)) if is_collection(entry)))
     }
 
     /// Has a message or an event sent after the commit.

@@ -24,7 +24,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
-use tercet_commands::{Call, Change, CommandError, Entry, KeyUse, Limits, Part, Random, Reply, View};
+use tercet_commands::{Call, Change, CommandError, KeyUse, Limits, Part, Random, Reply, View};
 use tercet_common::{DataType, Row, UnixMillis};
 
 use self::look::SingleRead;
@@ -38,9 +38,10 @@ use crate::hub::Announcement;
 /// Keys that one command or transaction may name. All of them are in memory while it runs.
 pub(crate) const KEYS_MAX: usize = 1 << 20;
 
-const OLD_WORKERS: CommandError = CommandError::Text(std::borrow::Cow::Borrowed(
-    "ERR a worker is from a release that stores only strings; update it first",
-));
+fn old_workers(data_type: DataType) -> CommandError {
+    let what = if data_type == DataType::Json { "cannot store JSON" } else { "stores only strings" };
+    CommandError::text(format!("ERR a worker is from a release that {what}; update it first"))
+}
 
 /// What was read of some keys, in their order.
 type Rows = SmallVec<[Option<Arc<Row>>; 1]>;
@@ -95,7 +96,13 @@ type WrittenReply = (Written, Result<Reply, CommandError>);
 fn overwrite(coordinator: &Coordinator, mut call: Call) -> Pending {
     let (key, limits, waiters) =
         (call.keys[0].key.clone(), limits(coordinator), coordinator.waiters().clone());
-    let only_strings = coordinator.engine().stores_only_strings();
+    let engine = coordinator.engine();
+    let (stores_json, stores_collections) = (engine.stores(DataType::Json), engine.stores(DataType::Hash));
+    let stores = move |data_type| match data_type {
+        DataType::String => true,
+        DataType::Json => stores_json,
+        _ => stores_collections,
+    };
     let decide = move |row: Option<&Row>, now, announcement: &mut Announcement| match update(
         &mut call,
         row,
@@ -103,9 +110,9 @@ fn overwrite(coordinator: &Coordinator, mut call: Call) -> Pending {
         limits,
         announcement,
     ) {
-        (Change::Write(entry), _) if only_strings && is_collection(&entry) => {
+        (Change::Write(entry), _) if !stores(entry.value.data_type()) => {
             announcement.notices.clear();
-            (rows::change(Change::Keep), Err(OLD_WORKERS))
+            (rows::change(Change::Keep), Err(old_workers(entry.value.data_type())))
         }
         (change, reply) => {
             waiters.ring(&call.keys[0].key);
@@ -113,10 +120,6 @@ fn overwrite(coordinator: &Coordinator, mut call: Call) -> Pending {
         }
     };
     Pending::Written(coordinator.write_announced(key, Sight::Blind, decide))
-}
-
-fn is_collection(entry: &Entry) -> bool {
-    entry.value.data_type() != DataType::String
 }
 
 /// Runs a call on its only key, and returns the change with the reply.

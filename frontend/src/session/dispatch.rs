@@ -310,7 +310,9 @@ impl Dispatcher {
         let needs_handle = taken.is_some() || caller != Caller::default();
         let handle = needs_handle.then(|| self.gateway.coordinator.with_room(taken).for_caller(caller));
         let coordinator = handle.as_ref().unwrap_or(&self.gateway.coordinator);
-        let args = Args::new(entry.name, self.session.database(), words).within(runner::limits(coordinator));
+        let args = Args::new(entry.name, self.session.database(), words)
+            .within(runner::limits(coordinator))
+            .in_resp3(self.session.is_resp3());
         let mut course = Course::Ran;
         let traced = self
             .gateway

@@ -253,6 +253,10 @@ impl Session {
         self.version
     }
 
+    pub fn is_resp3(&self) -> bool {
+        self.version == Version::Resp3
+    }
+
     pub fn set_version(&mut self, version: Version) {
         self.version = version;
         self.client.resp.store(version.number(), Ordering::Relaxed);

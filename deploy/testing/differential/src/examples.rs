@@ -271,7 +271,6 @@ pub const SERVER: &[&str] = &[
     "LATENCY RESET",
     "LOLWUT",
     "MEMORY DOCTOR",
-    "MODULE LIST",
     "PING",
     "PING text",
     "PUBLISH channel text",

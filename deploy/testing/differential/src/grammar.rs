@@ -370,10 +370,11 @@ mod tests {
         let lines = groups_for(|_| true).concat();
         lines.iter().for_each(|line| drop(parse(line)));
         let words: Vec<_> = lines.iter().flat_map(|line| line.split([' ', '(', '|', ')'])).collect();
-        // A run sends transactions, scripts and flushes itself. PFSELFTEST takes seconds.
+        // A run sends transactions, scripts and flushes itself. PFSELFTEST takes seconds. Redis 7
+        // has no JSON.
         let drawn = TABLE.commands().filter(|entry| {
             entry.is_data()
-                && !matches!(entry.spec.group, "transactions" | "scripting" | "pubsub")
+                && !matches!(entry.spec.group, "transactions" | "scripting" | "pubsub" | "json")
                 && !matches!(entry.name, "flushall" | "flushdb" | "pfselftest")
         });
         let names = drawn.map(|entry| entry.name.to_uppercase());

@@ -85,6 +85,17 @@ fn restore(mut args: Args) -> Result<Call, CommandError> {
     let ttl = args.next_bytes()?;
     let payload = args.next_bytes()?;
     let options = Options::parse(&mut args)?;
+    let busy = || Err(CommandError::text("BUSYKEY Target key name already exists."));
+    if rdb::is_of_module(&payload) {
+        // A document may hold millions of values, so it is decoded where the call can move to a thread.
+        return Ok(Call::update(key, move |view| {
+            if !options.replace && view.exists(0) {
+                return busy();
+            }
+            let (value, deadline) = parse(&ttl, &payload, options, &view.limits)?;
+            Ok(put(view, value, deadline, options.usage))
+        }));
+    }
     let parsed = parse(&ttl, &payload, options, &args.limits());
     if options.replace {
         let (value, deadline) = parsed?;
@@ -93,7 +104,7 @@ fn restore(mut args: Args) -> Result<Call, CommandError> {
     // As in Redis, a key in the way is reported before a wrong payload is.
     Ok(Call::update(key, move |view| {
         if view.exists(0) {
-            return Err(CommandError::text("BUSYKEY Target key name already exists."));
+            return busy();
         }
         let (value, deadline) = parsed.clone()?;
         Ok(put(view, value, deadline, options.usage))

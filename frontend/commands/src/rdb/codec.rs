@@ -108,6 +108,11 @@ impl<'a> Reader<'a> {
         Self { bytes: Cursor::new(bytes), left: max, max }
     }
 
+    /// How many bytes may come out in all.
+    pub(super) fn max(&self) -> usize {
+        self.max
+    }
+
     /// To be called before so many bytes are kept.
     pub(super) fn spend(&mut self, bytes: usize) -> Result<(), RestoreError> {
         self.left = self.left.checked_sub(bytes).ok_or(RestoreError::TooLarge { max: self.max })?;

@@ -12,11 +12,13 @@
 //! to 9.1 write are read ([`read`]); the plainest is written ([`write`]), which the most versions
 //! read. The format is described in "RDB file format" (rdb.fnordig.de) and by Redis's `rdb.h`.
 
+mod cbor;
 mod codec;
 pub mod file;
 mod foreign;
 mod functions;
 mod intset;
+mod json;
 mod kind;
 mod listpack;
 mod lzf;
@@ -65,6 +67,11 @@ pub fn dump(value: &Value) -> Bytes {
     let mut payload = vec![kind];
     write::value(value, &mut payload);
     seal(payload, version)
+}
+
+/// Whether a payload claims to hold the value of a module, such as a JSON document.
+pub(crate) fn is_of_module(payload: &[u8]) -> bool {
+    payload.first() == Some(&kind::MODULE)
 }
 
 fn seal(mut payload: Vec<u8>, version: u16) -> Bytes {

@@ -7,7 +7,9 @@ use tercet_common::{UnixMillis, Value};
 use super::codec::Reader;
 use super::file::FileError;
 use super::foreign::{self, Foreign};
-use super::{BEFORE_ALL, RestoreError, VERSION_VALKEY, intset, kind, listpack, stream, ziplist, zipmap};
+use super::{
+    BEFORE_ALL, RestoreError, VERSION_VALKEY, intset, json, kind, listpack, stream, ziplist, zipmap,
+};
 use crate::{double, parse_i64};
 
 /// How an item of [`kind::LIST_QUICKLIST_2`] is written: on its own, or many in a listpack.
@@ -74,7 +76,11 @@ pub(super) fn value(
 
 /// The id of the module's type, then its fields.
 fn module_value(input: &mut Reader<'_>) -> Result<Result<Value, Foreign>, RestoreError> {
-    let name = foreign::module_type_name(input.number()?);
+    let id = input.number()?;
+    let name = foreign::module_type_name(id);
+    if json::is_known(id) {
+        return Ok(Ok(Value::Json(json::read(id, input)?)));
+    }
     foreign::skip_module_fields(input)?;
     Ok(Err(Foreign::Module(name)))
 }

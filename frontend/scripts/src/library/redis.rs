@@ -143,7 +143,10 @@ fn set_resp(args: &Args<'_>) -> Result<(), Raise> {
         return Err(error("redis.setresp() requires one argument."));
     }
     match args.integer(1) {
-        Ok(resp @ (2 | 3)) => with_run(args.lua, |run: &mut Run| run.resp = resp as u8),
+        Ok(resp @ (2 | 3)) => with_run(args.lua, |run: &mut Run| {
+            run.resp = resp as u8;
+            run.host.lock().set_resp(run.resp);
+        }),
         _ => Err(error("RESP version must be 2 or 3.")),
     }
 }

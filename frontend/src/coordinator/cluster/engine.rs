@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tercet_common::message::KNOWS_COLLECTIONS;
-use tercet_common::{Database, Databases, Key, KeyFilter, PARTITIONS, Row};
+use tercet_common::message::level_for;
+use tercet_common::{DataType, Database, Databases, Key, KeyFilter, PARTITIONS, Row};
 use tokio::sync::oneshot;
 
 use super::{Cluster, TICK};
@@ -184,8 +184,8 @@ impl Engine for ClusterEngine {
         self.0.config.databases
     }
 
-    fn stores_only_strings(&self) -> bool {
-        self.0.features.load(Ordering::Relaxed) < KNOWS_COLLECTIONS
+    fn stores(&self, data_type: DataType) -> bool {
+        self.0.features.load(Ordering::Relaxed) >= level_for(data_type)
     }
 }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future;
-use tercet_common::{Database, Databases, Key, PartitionId};
+use tercet_common::{DataType, Database, Databases, Key, PartitionId};
 
 use super::renaming::{Renaming, refusal};
 use crate::coordinator::api::{Coordinator, OpError, RowId};
@@ -68,7 +68,7 @@ impl Renaming {
         if let Some(keys) = self.list(range, SMALL_PAGES_MAX, SMALL_KEYS_MAX).await? {
             return Ok(Plan::Delete(keys));
         }
-        if engine.stores_only_strings() || range.last.is_hidden() {
+        if !engine.stores(DataType::Hash) || range.last.is_hidden() {
             return Ok(Plan::DeleteAll);
         }
         // A database out of reach has keys if the setting `databases` was once higher.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
-use tercet_common::{Database, Key, KeyFilter, Row};
+use tercet_common::{DataType, Database, Key, KeyFilter, Row};
 
 use crate::coordinator::api::{
     DrainError, Engine, Found, Garbage, KeyCounts, KeyPage, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage,
@@ -204,8 +204,8 @@ impl Engine for Renumbered {
         self.stored.databases()
     }
 
-    fn stores_only_strings(&self) -> bool {
-        self.stored.stores_only_strings()
+    fn stores(&self, data_type: DataType) -> bool {
+        self.stored.stores(data_type)
     }
 
     fn copied(&self, patience: Option<Duration>) -> BoxFuture<'static, bool> {

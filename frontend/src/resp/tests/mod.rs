@@ -7,6 +7,7 @@ mod dialogue;
 mod eviction;
 mod hostile;
 mod introspection;
+mod json;
 mod page;
 mod pipelining;
 mod pubsub;

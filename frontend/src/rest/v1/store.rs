@@ -102,13 +102,29 @@ impl Operation {
             (NewValue::String { bytes, .. }, Some(ttl)) => {
                 put.add(caller, "set", vec![bytes, "ex".into(), ttl])?
             }
-            (NewValue::Collection { command, calls }, ttl) => {
-                put.add(caller, "del", Vec::new())?;
-                calls.into_iter().try_for_each(|arguments| put.add(caller, command, arguments))?;
-                ttl.map_or(Ok(()), |ttl| put.add(caller, "expire", vec![ttl]))?;
+            (NewValue::Collection { command, calls }, ttl) => put.rebuild(caller, command, calls, ttl)?,
+            (NewValue::Json(text), ttl) => {
+                let max = caller.app.coordinator.value_bytes_max();
+                if text.len() > max {
+                    return Err(OpError::ValueTooLarge { len: text.len(), max }.into());
+                }
+                put.rebuild(caller, "json.set", vec![vec!["$".into(), text]], ttl)?;
             }
         }
         Ok(put)
+    }
+
+    /// Deletes the key and builds it up again, by calls that must not fail.
+    fn rebuild(
+        &mut self,
+        caller: &Caller,
+        command: &'static str,
+        calls: Vec<Words>,
+        ttl: Option<Bytes>,
+    ) -> Result<(), Problem> {
+        self.add(caller, "del", Vec::new())?;
+        calls.into_iter().try_for_each(|arguments| self.add(caller, command, arguments))?;
+        ttl.map_or(Ok(()), |ttl| self.add(caller, "expire", vec![ttl]))
     }
 
     fn add(&mut self, caller: &Caller, command: &'static str, arguments: Words) -> Result<(), Problem> {

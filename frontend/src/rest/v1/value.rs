@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 use tercet_commands::double;
 use tercet_common::DataType;
+use tercet_common::value::json::Text as Canonical;
 use utoipa::ToSchema;
 
 use crate::rest::channel::Words;
@@ -26,6 +27,8 @@ pub(super) enum Type {
     Set,
     Zset,
     Stream,
+    #[serde(rename = "ReJSON-RL", alias = "json")]
+    Json,
 }
 
 impl From<DataType> for Type {
@@ -37,6 +40,7 @@ impl From<DataType> for Type {
             DataType::Set => Self::Set,
             DataType::SortedSet => Self::Zset,
             DataType::Stream => Self::Stream,
+            DataType::Json => Self::Json,
         }
     }
 }
@@ -50,6 +54,7 @@ impl From<Type> for DataType {
             Type::Set => Self::Set,
             Type::Zset => Self::SortedSet,
             Type::Stream => Self::Stream,
+            Type::Json => Self::Json,
         }
     }
 }
@@ -70,11 +75,13 @@ pub(super) enum NewValue {
         command: &'static str,
         calls: Vec<Words>,
     },
+    /// Text that has been checked.
+    Json(Bytes),
 }
 
 impl NewValue {
     pub(super) fn parse(named: Type, value: &AnyValue, media_type: Option<&str>) -> Result<Self, Problem> {
-        let value = value.0.get().as_bytes();
+        let (text, value) = (value.0.get(), value.0.get().as_bytes());
         let members =
             || json::parse::<Vec<Text>>(value).map(|all| all.into_iter().map(|one| one.0).collect());
         let (command, calls): (_, Vec<Words>) = match named {
@@ -83,6 +90,11 @@ impl NewValue {
             }
             _ if media_type.is_some() => {
                 return Err(Problem::bad_request("only a string has a `content_type`"));
+            }
+            Type::Json => {
+                let checked = Canonical::parse(text)
+                    .map_err(|e| Problem::bad_request(format!("unexpected JSON: {e}")))?;
+                return Ok(Self::Json(checked.into_bytes()));
             }
             Type::List => ("rpush", vec![members()?]),
             Type::Set => ("sadd", vec![members()?]),
@@ -108,7 +120,7 @@ impl NewValue {
 
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::String { bytes, .. } => bytes.len(),
+            Self::String { bytes, .. } | Self::Json(bytes) => bytes.len(),
             Self::Collection { calls, .. } => calls.iter().flatten().map(Bytes::len).sum(),
         }
     }

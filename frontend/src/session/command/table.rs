@@ -233,7 +233,7 @@ fn overlap(spec: &Spec) -> Overlap {
 }
 
 fn check(spec: &Spec, name: &str, words: usize) -> Result<(), TableError> {
-    let legal = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-_".contains(&b);
+    let legal = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-_.".contains(&b);
     if spec.name.is_empty() || spec.name.len() > NAME_BYTES_MAX || !spec.name.bytes().all(legal) {
         return Err(TableError::Name(name.to_owned()));
     }

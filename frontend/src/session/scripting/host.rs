@@ -39,6 +39,7 @@ pub(super) struct ScriptHost {
     is_read_only: bool,
     /// Ends at the first write, because a script that has begun to write must be able to finish.
     refuses_growth: bool,
+    is_resp3: bool,
     written_bytes: usize,
     monitored_bytes: usize,
     /// Why this host stopped the script.
@@ -63,6 +64,7 @@ impl ScriptHost {
             registration,
             is_read_only,
             refuses_growth,
+            is_resp3: false,
             written_bytes: 0,
             monitored_bytes: 0,
             halt: None,
@@ -137,7 +139,8 @@ impl ScriptHost {
         words.drain(..entry.words);
         let (gateway, scope) = (&self.gateway, &*self.scope);
         let limits = scope.draft().limits();
-        let mut args = Args::new(entry.name, self.database, words).within(limits).in_script();
+        let mut args =
+            Args::new(entry.name, self.database, words).within(limits).in_script().in_resp3(self.is_resp3);
         let keyspace = Keyspace { gateway, scope, database: self.database };
         match (entry.name, entry.spec.run) {
             (_, Some(Handler::Call(parse))) => {
@@ -179,6 +182,10 @@ fn refused(error: CommandError) -> Result<Reply, Halt> {
 }
 
 impl Host for ScriptHost {
+    fn set_resp(&mut self, version: u8) {
+        self.is_resp3 = version == 3;
+    }
+
     fn call(&mut self, words: Vec<Bytes>) -> Result<Reply, Stop> {
         self.run(words).map_err(|halt| self.stop(halt))
     }

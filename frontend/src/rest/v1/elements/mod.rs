@@ -1,5 +1,6 @@
 //! `/v1/{type}/{key}/{elements}/{element}`: parts of collections. Each route is one Redis command.
 
+pub(in crate::rest) mod documents;
 pub(in crate::rest) mod hashes;
 pub(in crate::rest) mod lists;
 pub(in crate::rest) mod sets;

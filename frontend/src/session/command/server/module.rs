@@ -1,6 +1,6 @@
-//! MODULE LIST. Tercet has no modules, but tools ask.
+//! MODULE LIST. Tercet loads no modules. It names Redis's module for JSON, because clients look for it there.
 
-use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_commands::{Args, CommandError, Flag, Reply, json};
 
 use super::{HELP, ROW};
 use crate::runner::Pending;
@@ -20,7 +20,7 @@ pub(super) const MODULE: Spec = Spec {
             name: "list",
             arity: 2,
             flags: &[Flag::Admin, Flag::NoScript],
-            summary: "Returns all loaded modules: there are none.",
+            summary: "Returns the modules of Redis whose commands are built in.",
             since: "4.0.0",
             run: Some(Handler::Session(module_list)),
             ..ROW
@@ -34,5 +34,13 @@ fn module_help(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, Com
 }
 
 fn module_list(_: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    Ok(Pending::Ready(Reply::Array(Vec::new())))
+    let fields = [
+        ("name", Reply::bulk(json::MODULE_NAME)),
+        ("ver", Reply::Integer(json::MODULE_VERSION)),
+        ("path", Reply::bulk("")),
+        ("args", Reply::array([])),
+    ];
+    Ok(Pending::Ready(Reply::array([Reply::Map(
+        fields.map(|(name, value)| (Reply::bulk(name), value)).into(),
+    )])))
 }

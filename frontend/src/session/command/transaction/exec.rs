@@ -91,8 +91,9 @@ fn step(context: &mut SessionContext<'_>, Queued { entry, mut words }: Queued, p
         return Step::Started(Err(denial.error_in_exec()));
     }
     words.drain(..entry.words);
-    let args =
-        Args::new(entry.name, context.session.database(), words).within(runner::limits(context.coordinator));
+    let args = Args::new(entry.name, context.session.database(), words)
+        .within(runner::limits(context.coordinator))
+        .in_resp3(context.session.is_resp3());
     if let Some(form) = Form::of(entry.name) {
         return Step::Program(Box::pin(Invocation::new(context, form, args).into_program()));
     }

@@ -44,6 +44,21 @@ async fn value(store: &PostgresStore, key: &str) -> Value {
     Value::decode(row.content.data_type().unwrap(), &data.into()).unwrap()
 }
 
+async fn paged_value(store: &PostgresStore, database: &str, key: &str) -> Value {
+    let (client, pages) = (connect(database).await, Arc::<MemorySource>::default());
+    for row in client.query("SELECT key, value FROM tercet.entry WHERE database = 16388", &[]).await.unwrap()
+    {
+        let [key, page] = [0, 1].map(|column| row.get::<_, Vec<u8>>(column));
+        pages.0.lock().insert(Key::new(Database::PAGES, key).unwrap(), page.into());
+    }
+    let pager = Pager::new(Incarnation(1), 0, pages);
+    let Row { key, content, .. } = read_one(store, key).await.unwrap();
+    Open::from_root(&pager, &key, content.data_type().unwrap(), content.root().unwrap())
+        .unwrap()
+        .value()
+        .clone()
+}
+
 #[tokio::test]
 async fn data_of_format_1_is_opened_whole() {
     let data = include_str!("../../../../testdata/format_1.sql");
@@ -161,20 +176,8 @@ async fn data_in_pages_is_opened_whole_and_can_be_read_in_sql() {
     let database = TestPostgres::shared().create_database();
     let store = left_in(&database, data, 11, "local-PdGwIodMxJo3").await;
     store.open().await.unwrap();
-    let (client, pages) = (connect(&database).await, Arc::<MemorySource>::default());
-    for row in client.query("SELECT key, value FROM tercet.entry WHERE database = 16388", &[]).await.unwrap()
-    {
-        let [key, page] = [0, 1].map(|column| row.get::<_, Vec<u8>>(column));
-        pages.0.lock().insert(Key::new(Database::PAGES, key).unwrap(), page.into());
-    }
-    let pager = Pager::new(Incarnation(1), 0, pages);
-    let value = async |key| {
-        let Row { key, content, .. } = read_one(&store, key).await.unwrap();
-        Open::from_root(&pager, &key, content.data_type().unwrap(), content.root().unwrap())
-            .unwrap()
-            .value()
-            .clone()
-    };
+    let client = connect(&database).await;
+    let value = async |key| paged_value(&store, &database, key).await;
     let (wide, text) = ("x".repeat(17_000), [&b"start"[..], &[0; 19_995], b"end"].concat());
     let Value::Hash(hash) = value("hash").await else { panic!("a hash") };
     assert!(hash.iter(UnixMillis(0)).map(|(_, field)| field.value).eq([&wide, "2"]));
@@ -199,6 +202,31 @@ async fn data_in_pages_is_opened_whole_and_can_be_read_in_sql() {
     );
     let sql = "SELECT tercet.value_of(entry) FROM tercet.entry WHERE key = 'text'";
     assert_eq!(client.query_one(sql, &[]).await.unwrap().get::<_, Vec<u8>>(0), text);
+}
+
+#[tokio::test]
+async fn json_documents_are_opened_whole_and_can_be_read_as_jsonb() {
+    let data = include_str!("../../../../testdata/format_1_json.sql");
+    let database = TestPostgres::shared().create_database();
+    let store = left_in(&database, data, 12, "local-L1YZL1X8YhP1").await;
+    store.open().await.unwrap();
+    let (client, wide) = (connect(&database).await, "x".repeat(17_000));
+    for (key, stored, text) in [
+        ("small", value(&store, "small").await, r#"{"b":"\u0000\\u0000","a":[1,2.0]}"#.to_owned()),
+        ("split", value(&store, "split").await, format!(r#"[{{"s":"{}"}},true]"#, &wide[..2_000])),
+        (
+            "paged",
+            paged_value(&store, &database, "paged").await,
+            format!(r#"{{"z":["{wide}",{{"é":null}},1],"e":[],"a":2.5}}"#),
+        ),
+    ] {
+        let Value::Json(json) = stored else { panic!("{key} is a document") };
+        assert!(json.to_text().as_bytes() == text.as_bytes(), "{key}");
+        let shown = client.query_one("SELECT value FROM tercet.kv WHERE key = $1", &[&key]).await.unwrap();
+        assert!(shown.get::<_, &str>(0) == text, "{key}");
+    }
+    let sql = r#"SELECT value->>'b' FROM tercet.document WHERE value @> '{"a":[2]}'"#;
+    assert_eq!(client.query_one(sql, &[]).await.unwrap().get::<_, &str>(0), "\u{fffd}\\u0000");
 }
 
 #[tokio::test]

@@ -101,6 +101,7 @@ pub(crate) const CATEGORIES: &[&str] = &[
     "connection",
     "transaction",
     "scripting",
+    "json",
 ];
 
 /// ACL categories, without their `@`, in the order in which Redis names them.
@@ -143,6 +144,7 @@ pub(crate) fn categories(entry: &Entry) -> Vec<&'static str> {
         ("connection", connection),
         ("transaction", spec.group == "transactions"),
         ("scripting", spec.group == "scripting" && !is_container),
+        ("json", spec.group == "json" && !is_container),
     ]
     .into_iter()
     .filter_map(|(category, is_one)| is_one.then_some(category))

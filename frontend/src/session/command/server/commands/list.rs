@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use tercet_commands::glob::glob_match;
-use tercet_commands::{Args, CommandError, Reply};
+use tercet_commands::{Args, CommandError, Reply, json};
 
 use super::info::categories;
 use super::{FLAGS, ROW};
@@ -22,8 +22,7 @@ pub(super) const LIST: Spec = Spec {
 };
 
 enum Filter {
-    /// There are no modules.
-    Module,
+    Module(Bytes),
     Category(Bytes),
     Pattern(Bytes),
 }
@@ -40,8 +39,7 @@ fn parse(args: &mut Args) -> Result<Filter, CommandError> {
         return Err(CommandError::SYNTAX);
     }
     if args.take_keyword("MODULE") {
-        args.next_bytes()?;
-        Ok(Filter::Module)
+        Ok(Filter::Module(args.next_bytes()?))
     } else if args.take_keyword("ACLCAT") {
         Ok(Filter::Category(args.next_bytes()?))
     } else if args.take_keyword("PATTERN") {
@@ -54,7 +52,7 @@ fn parse(args: &mut Args) -> Result<Filter, CommandError> {
 impl Filter {
     fn fits(&self, entry: &Entry) -> bool {
         match self {
-            Self::Module => false,
+            Self::Module(name) => name == json::MODULE_NAME && entry.spec.group == "json",
             Self::Category(name) => {
                 categories(entry).iter().any(|category| name.eq_ignore_ascii_case(category.as_bytes()))
             }

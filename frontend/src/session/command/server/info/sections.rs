@@ -46,13 +46,22 @@ pub(super) const SECTIONS: &[Section] = &[
     section("stats", "Stats", true, stats),
     section("replication", "Replication", true, replication),
     section("cpu", "CPU", true, cpu),
-    section("modules", "Modules", true, |_, _| {}),
+    section("modules", "Modules", true, modules),
     section("commandstats", "Commandstats", false, command_stats),
     section("errorstats", "Errorstats", true, error_stats),
     section("latencystats", "Latencystats", false, latency_stats),
     section("cluster", "Cluster", true, cluster),
     section("keyspace", "Keyspace", true, keyspace),
 ];
+
+fn modules(_: &Facts<'_>, out: &mut String) {
+    use tercet_commands::json::{MODULE_NAME, MODULE_VERSION};
+    field(
+        out,
+        "module",
+        format!("name={MODULE_NAME},ver={MODULE_VERSION},api=1,filters=0,usedby=[],using=[],options=[]"),
+    );
+}
 
 fn field(out: &mut String, name: &str, value: impl Display) {
     // Writing to a string does not fail.

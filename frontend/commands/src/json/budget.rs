@@ -1,0 +1,72 @@
+//! Limits on the work and the memory of one command. A short path can ask for a great deal:
+//! `$..*..*..*` matches a deep document's values many times over.
+
+use tercet_common::pages::spend;
+use tercet_common::value::json::{Json, Node, Text};
+
+use super::error;
+use crate::{CommandError, Limits};
+
+/// Scanning or copying this many bytes counts as a step, as does visiting a value.
+pub(super) const BYTES_PER_STEP: usize = 32;
+/// Enough to visit each value of a document 16 times, since a value takes at least 2 bytes.
+const STEPS_PER_DOCUMENT_BYTE: usize = 8;
+/// The limits follow `value-bytes-max`, but not below this.
+const SCALE_MIN: usize = 1024 * 1024;
+
+pub(super) struct Budget {
+    steps: usize,
+    /// Memory that is left for matches and the reply. Whoever drops those may raise it again.
+    pub(super) bytes: usize,
+}
+
+impl Budget {
+    pub(super) fn new(limits: Limits) -> Self {
+        let scale = limits.value_bytes_max.max(SCALE_MIN);
+        Self { steps: scale / 4, bytes: scale.saturating_mul(4) }
+    }
+
+    /// Allows for passes over this many more bytes of a document or an argument.
+    pub(super) fn allow(&mut self, text_len: usize) {
+        self.steps = self.steps.saturating_add(text_len.saturating_mul(STEPS_PER_DOCUMENT_BYTE));
+    }
+
+    /// To be called before the work. It also moves a long command to a thread of its own.
+    pub(super) fn step(&mut self, steps: usize) -> Result<(), CommandError> {
+        self.steps = self.steps.checked_sub(steps).ok_or(error("ERR the path takes too many steps"))?;
+        spend(steps);
+        Ok(())
+    }
+
+    pub(super) fn scan(&mut self, bytes: usize) -> Result<(), CommandError> {
+        self.step(1 + bytes / BYTES_PER_STEP)
+    }
+
+    /// For finding a child, or the number of children.
+    pub(super) fn look_into(&mut self, node: &Node) -> Result<(), CommandError> {
+        match node {
+            Node::Text(text) if text.kind().is_container() => self.scan(text.as_bytes().len()),
+            _ => self.step(1),
+        }
+    }
+
+    pub(super) fn hold(&mut self, bytes: usize) -> Result<(), CommandError> {
+        self.bytes =
+            self.bytes.checked_sub(bytes).ok_or(error("ERR the matches or the reply would be too large"))?;
+        Ok(())
+    }
+
+    /// The text of a value, to be looked at and dropped.
+    pub(super) fn read(&mut self, json: &Json, node: &Node) -> Result<Text, CommandError> {
+        let text = json.text(node);
+        self.scan(text.as_bytes().len())?;
+        Ok(text)
+    }
+
+    /// The text of a value, for the reply.
+    pub(super) fn keep(&mut self, json: &Json, node: &Node) -> Result<Text, CommandError> {
+        let text = self.read(json, node)?;
+        self.hold(text.as_bytes().len())?;
+        Ok(text)
+    }
+}

@@ -1,0 +1,115 @@
+//! JSON documents, with the commands, replies and error texts of Redis 8.8.
+//!
+//! Every command applies a [path](path::Path) to a document. With a JSONPath it answers for each
+//! match; with a legacy path it answers for one, and no match is mostly an error.
+
+mod array;
+mod budget;
+mod del;
+mod editor;
+mod equal;
+mod get;
+mod inspect;
+mod merge;
+mod path;
+mod render;
+mod scalar;
+mod set;
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use tercet_common::value::json::Text;
+
+pub use self::equal::are_equal;
+use super::{Args, Command, CommandError, Flag, Keys, parse_i64};
+
+/// The name under which Redis lists the module that has these commands.
+pub const MODULE_NAME: &str = "ReJSON";
+/// The release of that module whose replies these are: 8.8.0.
+pub const MODULE_VERSION: i64 = 80_800;
+
+/// The rows of this group.
+pub const COMMANDS: &[Command] = &[
+    set::SET,
+    set::MSET,
+    merge::MERGE,
+    get::GET,
+    get::MGET,
+    get::RESP,
+    del::DEL,
+    del::FORGET,
+    del::CLEAR,
+    inspect::TYPE,
+    inspect::STRLEN,
+    inspect::ARRLEN,
+    inspect::OBJLEN,
+    inspect::OBJKEYS,
+    inspect::DEBUG,
+    scalar::NUMINCRBY,
+    scalar::NUMMULTBY,
+    scalar::NUMPOWBY,
+    scalar::TOGGLE,
+    scalar::STRAPPEND,
+    array::ARRAPPEND,
+    array::ARRINSERT,
+    array::ARRINDEX,
+    array::ARRPOP,
+    array::ARRTRIM,
+];
+
+/// What the rows of commands that read have in common.
+const READ: Command = Command {
+    name: "",
+    arity: -2,
+    flags: &[Flag::ReadOnly],
+    keys: Keys::FIRST,
+    group: "json",
+    summary: "",
+    since: "8.0.0",
+    complexity: "O(N) where N is the size of the values that the path visits.",
+    notes: "",
+    subcommands: &[],
+    run: None,
+};
+const WRITE: Command = Command { flags: &[Flag::Write], ..READ };
+const GROW: Command = Command { flags: &[Flag::Write, Flag::DenyOom], ..READ };
+
+const fn error(text: &'static str) -> CommandError {
+    CommandError::Text(Cow::Borrowed(text))
+}
+
+const NO_KEY: CommandError = error("ERR could not perform this operation on a key that doesn't exist");
+const NO_PATH: CommandError = error("ERR Path does not exist");
+const NO_ARRAY: CommandError = error("ERR Path does not exist or not an array");
+const NO_OBJECT: CommandError = error("ERR Path does not exist or not an object");
+
+fn wrong_kind(expected: &str) -> CommandError {
+    CommandError::text(format!("WRONGTYPE wrong type of path value - expected {expected}"))
+}
+
+fn utf8(word: &[u8]) -> Result<&str, CommandError> {
+    std::str::from_utf8(word).map_err(|_| error("Couldn't parse as UTF-8 string"))
+}
+
+fn next_integer(args: &mut Args) -> Result<i64, CommandError> {
+    parse_i64(&args.next_bytes()?).ok_or(error("Couldn't parse as integer"))
+}
+
+/// Parses a value that is to be stored. Commands do this when they run, because only then can long
+/// work move to a thread.
+fn value(word: &Bytes) -> Result<Text, CommandError> {
+    parse(word, "")
+}
+
+/// Like [`value`], for an operand. Only the errors differ.
+fn operand(word: &Bytes) -> Result<Text, CommandError> {
+    parse(word, "ERR ")
+}
+
+fn parse(word: &Bytes, prefix: &str) -> Result<Text, CommandError> {
+    tercet_common::pages::spend(word.len() / budget::BYTES_PER_STEP);
+    Text::parse(utf8(word)?).map_err(|error| CommandError::text(format!("{prefix}{error}")))
+}

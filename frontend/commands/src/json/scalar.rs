@@ -1,0 +1,138 @@
+//! `JSON.NUMINCRBY key path number`, and likewise `JSON.NUMMULTBY` and `JSON.NUMPOWBY`;
+//! `JSON.TOGGLE key path`; `JSON.STRAPPEND key [path] string`
+
+use std::cell::LazyCell;
+
+use tercet_common::value::json::{Kind, Text};
+
+use super::editor::{edit_each, replies};
+use super::path::Path;
+use super::render::{array_of, scalar};
+use super::{GROW, WRITE, error, operand, wrong_kind};
+use crate::{Args, Call, Command, CommandError, Reply};
+
+pub(super) const NUMINCRBY: Command = Command {
+    name: "json.numincrby",
+    arity: 4,
+    summary: "Adds to the JSON numbers at a path.",
+    run: Some(|args| compute(args, NUMINCRBY.name, i64::checked_add, |a, b| a + b)),
+    ..WRITE
+};
+
+pub(super) const NUMMULTBY: Command = Command {
+    name: "json.nummultby",
+    summary: "Multiplies the JSON numbers at a path.",
+    run: Some(|args| compute(args, NUMMULTBY.name, i64::checked_mul, |a, b| a * b)),
+    ..NUMINCRBY
+};
+
+pub(super) const NUMPOWBY: Command = Command {
+    name: "json.numpowby",
+    summary: "Raises the JSON numbers at a path to a power.",
+    run: Some(|args| compute(args, NUMPOWBY.name, |a, b| a.checked_pow(b.try_into().ok()?), f64::powf)),
+    ..NUMINCRBY
+};
+
+pub(super) const TOGGLE: Command = Command {
+    name: "json.toggle",
+    arity: 3,
+    summary: "Negates the JSON booleans at a path.",
+    run: Some(toggle),
+    ..WRITE
+};
+
+pub(super) const STRAPPEND: Command = Command {
+    name: "json.strappend",
+    arity: -3,
+    summary: "Appends to the JSON strings at a path.",
+    run: Some(append),
+    ..GROW
+};
+
+/// The result is an integer if both numbers are.
+fn compute(
+    mut args: Args,
+    event: &'static str,
+    of_integers: fn(i64, i64) -> Option<i64>,
+    of_floats: fn(f64, f64) -> f64,
+) -> Result<Call, CommandError> {
+    let (key, path, word) = (args.next_key()?, Path::next(&mut args)?, args.next_bytes()?);
+    let is_resp3 = args.is_resp3();
+    Ok(Call::update(key, move |view| {
+        let given = LazyCell::new(|| operand(&word));
+        let results = edit_each(view, &path, event, 0, Kind::is_number, |editor, location, node| {
+            let (a, b) = (editor.json.text(&node), (*given).clone()?);
+            let result = match (a.to_integer().zip(b.to_integer()), a.to_float().zip(b.to_float())) {
+                (Some((a, b)), _) => {
+                    Text::from_integer(of_integers(a, b).ok_or(error("ERR numeric overflow"))?)
+                }
+                (_, Some((a, b))) => {
+                    Text::from_float(of_floats(a, b)).ok_or(error("ERR result is not a number"))?
+                }
+                _ => return Err(error("bad input number")),
+            };
+            editor.replace(location, &result).map(|()| result)
+        })?;
+        let text = match path.is_legacy() {
+            _ if is_resp3 => {
+                return Ok(Reply::array(
+                    results.iter().map(|result| result.as_ref().map_or(Reply::Null, scalar)),
+                ));
+            }
+            true => results
+                .into_iter()
+                .flatten()
+                .next_back()
+                .ok_or(error("ERR Path does not exist or does not contains a number"))?,
+            false => array_of(results.into_iter().map(|result| result.unwrap_or(Text::NULL))),
+        };
+        Ok(Reply::Bulk(text.into_bytes()))
+    }))
+}
+
+fn toggle(mut args: Args) -> Result<Call, CommandError> {
+    let (key, path) = (args.next_key()?, Path::next(&mut args)?);
+    Ok(Call::update(key, move |view| {
+        let results = edit_each(
+            view,
+            &path,
+            TOGGLE.name,
+            0,
+            |kind| kind == Kind::Boolean,
+            |editor, location, node| {
+                let flag = node.scalar().and_then(Text::to_bool) == Some(false);
+                editor.replace(location, &Text::from_bool(flag))?;
+                Ok(if path.is_legacy() {
+                    Reply::bulk(flag.to_string())
+                } else {
+                    Reply::boolean_integer(flag)
+                })
+            },
+        )?;
+        replies(&path, results, error("ERR Path does not exist or not a bool"))
+    }))
+}
+
+fn append(mut args: Args) -> Result<Call, CommandError> {
+    let key = args.next_key()?;
+    let path = if args.len() > 1 { Path::next(&mut args)? } else { Path::LEGACY_ROOT };
+    let word = args.next_bytes()?;
+    Ok(Call::update(key, move |view| {
+        let given = LazyCell::new(|| operand(&word));
+        let results = edit_each(
+            view,
+            &path,
+            STRAPPEND.name,
+            word.len(),
+            |kind| kind == Kind::String,
+            |editor, location, node| {
+                let (old, tail) = (editor.json.text(&node), (*given).clone()?);
+                let (old, tail) = old.to_str().zip(tail.to_str()).ok_or_else(|| wrong_kind("string"))?;
+                let joined = old + tail;
+                editor.replace(location, &Text::from_string(&joined))?;
+                Ok(Reply::length(joined.len()))
+            },
+        )?;
+        replies(&path, results, error("ERR Path does not exist or not a string"))
+    }))
+}
