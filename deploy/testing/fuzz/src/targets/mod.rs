@@ -5,6 +5,7 @@ mod commands;
 mod connection;
 mod glob;
 mod import;
+mod json;
 mod lua;
 mod pages;
 mod payload;
@@ -20,6 +21,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("connection", connection::fuzz),
     ("file", |input| keep(import::file, input)),
     ("glob", |input| keep(glob::fuzz, input)),
+    ("json", json::fuzz),
     ("lua", |input| keep(lua::fuzz, input)),
     ("manifest", |input| keep(import::manifest, input)),
     ("pages", |input| keep(pages::fuzz, input)),

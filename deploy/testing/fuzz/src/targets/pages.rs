@@ -8,6 +8,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use tercet_common::pages::{self, MemorySource, PageName, Pager, Sweep};
+use tercet_common::value::json::{Child, Json, Kind, Text};
 use tercet_common::value::{Field, Hash, List, Open, Rope, Score, Stream, StreamEntry, StreamId};
 use tercet_common::{DataType, Database, Incarnation, Key, UnixMillis, Value};
 
@@ -25,7 +26,7 @@ fn key() -> Key {
     Key::new(Database::ZERO, "k").expect("a short key")
 }
 
-static VALUES: LazyLock<[Stored; 6]> = LazyLock::new(|| {
+static VALUES: LazyLock<[Stored; 7]> = LazyLock::new(|| {
     // Names that do not fit a root give the trees an index page.
     let names = || (1..=6_u8).map(|n| Bytes::from(vec![n; 17_000])).chain((7..40).map(|n| vec![n].into()));
     let (mut hash, mut list, mut stream) = (Hash::default(), List::default(), Stream::default());
@@ -40,6 +41,13 @@ static VALUES: LazyLock<[Stored; 6]> = LazyLock::new(|| {
         stream.create_group(name, StreamId::MIN, None);
     }
     let sorted = Value::SortedSet(names().map(|name| (name, Score::default())).collect());
+    let member = |name: Bytes| {
+        let name = Text::from_string(&"n".repeat(name.len() + usize::from(name[0])));
+        Child {
+            name: Some(name.clone()),
+            value: Text::container(Kind::Array, [Child { name: None, value: name }]),
+        }
+    };
     let rope = Value::Rope(Rope::from(&[1; 20_000][..]));
     [
         Value::Hash(hash),
@@ -48,6 +56,7 @@ static VALUES: LazyLock<[Stored; 6]> = LazyLock::new(|| {
         Value::Set(names().collect()),
         sorted,
         rope,
+        Value::Json(Json::new(Text::container(Kind::Object, names().map(member)))),
     ]
     .map(store)
 });
@@ -90,7 +99,8 @@ fn changed_bytes_do_no_harm() {
     for _ in 0..500 {
         let [_, high, middle, low] = (random.below(80) as i32 - 40).to_be_bytes();
         let byte = [0, 1, 2, 0x7f, 0x80, 0xff][random.below(6)];
-        let mut input = vec![random.below(6) as u8, 1, random.below(16) as u8, high, middle, low, byte];
+        let mut input =
+            vec![random.below(VALUES.len()) as u8, 1, random.below(16) as u8, high, middle, low, byte];
         input.extend(
             [&b""[..], b"\x01\x08\x00", b"\x08\0\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\0"][random.below(3)],
         );

@@ -40,8 +40,16 @@ pub(super) fn fuzz(input: &[u8]) {
     });
 }
 
-/// The key as each type; all but one of the replies are WRONGTYPE.
-fn read(store: &Store) -> [Reply; 6] {
-    ["GET k", "HGETALL k", "LRANGE k 0 -1", "SMEMBERS k", "ZRANGE k 0 -1 WITHSCORES", "XRANGE k - +"]
-        .map(|line| store.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()))
+/// The key as each type; all but one of the replies are errors.
+fn read(store: &Store) -> [Reply; 7] {
+    [
+        "GET k",
+        "HGETALL k",
+        "LRANGE k 0 -1",
+        "SMEMBERS k",
+        "ZRANGE k 0 -1 WITHSCORES",
+        "XRANGE k - +",
+        "JSON.GET k",
+    ]
+    .map(|line| store.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()))
 }
