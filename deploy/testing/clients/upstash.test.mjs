@@ -23,6 +23,12 @@ test("values of every type come back", async () => {
   await assert.rejects(redis.lpop("h"), /WRONGTYPE/);
 });
 
+test("JSON documents", async () => {
+  assert.equal(await redis.json.set("j", "$", { count: 1, tags: ["a"] }), "OK");
+  assert.deepEqual(await redis.json.numincrby("j", "$.count", 2), [3]);
+  assert.deepEqual(await redis.json.get("j"), { count: 3, tags: ["a"] });
+});
+
 test("pipelines, transactions and scripts", async () => {
   assert.deepEqual(await redis.pipeline().rpush("l", 1, 2).sadd("s", "m").lpop("l").exec(), [2, 1, 1]);
   assert.deepEqual(await redis.multi().set("a", 5).decr("a").incr("b").exec(), ["OK", 4, 1]);
