@@ -80,11 +80,12 @@ fn a_collection_waits_until_every_worker_can_store_it() {
 
 #[test]
 fn a_document_waits_until_every_worker_can_store_it() {
-    let (engine, coordinator) = engine();
+    let engine = MemoryEngine::new();
+    let coordinator = Coordinator::new(engine.clone());
     let set = || tercet_commands::testing::call("json.set d $ 1");
     let restore = || {
         Call::overwrite(key("d"), |view| {
-            view.set_value(0, Value::Json(Json::new(Text::NULL)));
+            view.set_value(0, tercet_common::Value::Json(Json::new(Text::NULL)));
             Ok(Reply::OK)
         })
     };
