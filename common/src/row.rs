@@ -20,6 +20,9 @@ pub struct Row {
 }
 
 impl Row {
+    /// What a row weighs beside its key and value.
+    pub const FIXED_WEIGHT: usize = 160;
+
     /// Whether these are versions of one key and the one with the lower ballot has seen the other.
     /// The protocol never produces that, since an owner's ballots are above everything it has seen.
     pub fn contradicts(&self, other: &Self) -> bool {
@@ -40,8 +43,7 @@ impl Row {
 
     /// The weight of a key's row with so many bytes of data.
     pub fn weight_of(key: &Key, data_len: usize) -> usize {
-        const FIXED: usize = 160;
-        FIXED + key.as_bytes().len() + data_len
+        Self::FIXED_WEIGHT + key.as_bytes().len() + data_len
     }
 
     /// The row as it is sent: an oversized inline value, written by an older release, is replaced

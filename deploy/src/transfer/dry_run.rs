@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use redis::{Value, cmd};
 use serde::Serialize;
-use tercet_common::UnixMillis;
+use tercet_common::{Row, UnixMillis};
 use tercet_formats::Entry;
 
 use super::fit::Fit;
@@ -25,6 +25,8 @@ pub(super) struct Plan {
     pub(super) keys: u64,
     /// Of names and values, roughly.
     bytes: u64,
+    /// The cluster's `maxmemory`, if these keys alone exceed it.
+    pub(super) exceeded_limit: Option<u64>,
     expired: u64,
     libraries: u64,
     pub(super) refused: u64,
@@ -46,6 +48,8 @@ pub(super) fn plan(mut origin: Origin, cluster: &mut Client) -> anyhow::Result<P
     if let Some(unfinished) = unfinished {
         plan.refuse("the end of the AOF", unfinished);
     }
+    let size = plan.bytes + plan.keys * Row::FIXED_WEIGHT as u64;
+    plan.exceeded_limit = cluster.setting("maxmemory").ok().filter(|limit| (1..size).contains(limit));
     Ok(plan)
 }
 
@@ -82,7 +86,7 @@ impl Plan {
 
     pub(super) fn report(self) -> ExitCode {
         output::print(&self);
-        ExitCode::from(if self.refused == 0 { 0 } else { crate::FAILED })
+        ExitCode::from(if self.refused == 0 && self.exceeded_limit.is_none() { 0 } else { crate::FAILED })
     }
 }
 
@@ -95,6 +99,9 @@ impl fmt::Display for Plan {
                 "Tercet lacks {}; calls at the source: {calls}",
                 name.replace('|', " ").to_uppercase()
             )?;
+        }
+        if let Some(limit) = self.exceeded_limit.map(indicatif::HumanBytes) {
+            writeln!(f, "the keys exceed maxmemory, which is {limit}: some would be refused or evicted")?;
         }
         write!(f, "would load {} keys of about {}", self.keys, indicatif::HumanBytes(self.bytes))?;
         let others = [

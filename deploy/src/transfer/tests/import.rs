@@ -8,7 +8,7 @@ use tempfile::tempdir;
 use tercet_harness::ports::free_port;
 
 use super::support::{Node, testdata};
-use crate::transfer::dry_run::plan;
+use crate::transfer::dry_run::{self, plan};
 use crate::transfer::export::export;
 use crate::transfer::import::{Origin, load};
 use crate::transfer::live::{self, Source};
@@ -164,6 +164,11 @@ fn a_dry_run_names_what_the_import_then_refuses_and_the_commands_that_tercet_lac
     assert!(target.contents().is_empty());
     let loaded = live::import(&mut whole(&redis), &mut target.client, &live::Options::default()).unwrap();
     assert_eq!((loaded.keys, loaded.refused), (1, 4));
+    for (limit, exceeded) in [(0, None), (100, Some(100)), (1_000, None)] {
+        target.run(&format!("CONFIG SET maxmemory {limit}"));
+        let source = Origin::Live(whole(&redis).into());
+        assert_eq!(dry_run::plan(source, &mut target.client).unwrap().exceeded_limit, exceeded);
+    }
 }
 
 #[test]
