@@ -57,7 +57,7 @@ metrics! {
     CLIENTS = Gauge "tercet_clients" ["protocol"] "Connected clients.";
     CLIENTS_ACCEPTED = Counter "tercet_clients_accepted_total" ["protocol"] "Connections accepted.";
     CLIENTS_REFUSED = Counter "tercet_clients_refused_total" ["reason"]
-        "Connections closed by Tercet, by reason (limit, protocol, protected, slow_reader, tls).";
+        "Connections closed by Tercet, by reason (cut_off, limit, protocol, protected, slow_reader, tls).";
     CLIENT_BYTES = Counter "tercet_client_bytes_total" ["protocol", "direction"] "Bytes from (in) and to (out) clients.";
 
     // Frontend: what clients use.

@@ -6,9 +6,12 @@ use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use futures_util::future::join;
+use parking_lot::Mutex;
+use tercet_common::metrics;
 use tercet_tls::Listener;
 use tokio::net::TcpListener;
-use tokio_util::task::TaskTracker;
+use tokio::task::JoinSet;
 
 use super::relay::{client, http};
 use super::{Route, Shared};
@@ -16,10 +19,18 @@ use crate::resp::server::{self, Connected};
 use crate::rest;
 use crate::session::clients::{Peer, Port};
 
+const CUT_OFF: &[u8] = b"-LOADING this frontend is cut off from the cluster; try another one\r\n";
+
 /// Serves until the frontend closes, and then lets commands finish for a bounded time.
 pub(crate) async fn serve_resp(listener: TcpListener, port: Port, shared: Arc<Shared>) {
-    let clients = TaskTracker::new();
+    let clients = Mutex::new(JoinSet::new());
     let accept = server::accept(listener, &shared.config, |stream, peer| {
+        if *shared.is_cut_off.borrow() {
+            metrics::CLIENTS_REFUSED.counter(&["cut_off"]).increment(1);
+            return stream.refuse(CUT_OFF);
+        }
+        let mut clients = clients.lock();
+        while clients.try_join_next().is_some() {}
         // On the other routes a gateway applies the limit.
         if matches!(*shared.route.borrow(), Route::Wait) && clients.len() >= shared.config.clients_max {
             return stream.refuse(server::TOO_MANY_CLIENTS);
@@ -30,10 +41,19 @@ pub(crate) async fn serve_resp(listener: TcpListener, port: Port, shared: Arc<Sh
             serve.await;
         });
     });
-    shared.closing.run_until_cancelled(accept).await;
-    clients.close();
-    if tokio::time::timeout(server::drain_patience(&shared.config), clients.wait()).await.is_err() {
-        tracing::warn!(clients = clients.len(), "clients still busy at shutdown are cut off");
+    let send_away = async {
+        let mut is_cut_off = shared.is_cut_off.subscribe();
+        while is_cut_off.changed().await.is_ok() {
+            if *is_cut_off.borrow() {
+                clients.lock().abort_all();
+            }
+        }
+    };
+    shared.closing.run_until_cancelled(join(accept, send_away)).await;
+    let mut clients = clients.into_inner();
+    let drained = async { while clients.join_next().await.is_some() {} };
+    if tokio::time::timeout(server::drain_patience(&shared.config), drained).await.is_err() {
+        tracing::warn!(clients = clients.len(), "clients still busy at shutdown are disconnected");
     }
 }
 

@@ -13,6 +13,7 @@
 
 mod election;
 mod instance;
+mod isolation;
 pub(crate) mod listeners;
 mod liveness;
 mod peer;
@@ -64,6 +65,8 @@ pub(crate) struct Shared {
     own: watch::Sender<Option<Arc<Gateways>>>,
     report: watch::Sender<Report>,
     heard: mpsc::Sender<Report>,
+    /// See [`isolation`].
+    is_cut_off: watch::Sender<bool>,
     /// The process is stopping, and has handed over if it could.
     closing: CancellationToken,
 }
@@ -79,6 +82,7 @@ impl Shared {
             own: watch::Sender::default(),
             report: watch::Sender::default(),
             heard,
+            is_cut_off: watch::Sender::new(false),
             closing: CancellationToken::new(),
         };
         (Arc::new(shared), reports)

@@ -19,6 +19,7 @@ use tokio_util::task::TaskTracker;
 
 use super::election::{Election, News, SILENCE, Workers};
 use super::instance::Instance;
+use super::isolation::Isolation;
 use super::watcher::{self, ANYBODY, Watcher, or_never};
 use super::{REPORTS_MAX, Route, Shared};
 use crate::coordinator::status::FrontendStatus;
@@ -63,6 +64,7 @@ pub(crate) struct Role {
     waiting_since: Option<Instant>,
     /// The last report of each standby, by name.
     standbys: BTreeMap<String, (Instant, Report)>,
+    isolation: Isolation,
 }
 
 impl Role {
@@ -98,6 +100,7 @@ impl Role {
             deposed_at: None,
             waiting_since: None,
             standbys: BTreeMap::new(),
+            isolation: Isolation::default(),
         }
     }
 
@@ -187,6 +190,7 @@ impl Role {
             (Route::Relay(old), Some(uplink)) if Arc::ptr_eq(&old, uplink) => {}
             (route, Some(uplink)) => {
                 tracing::info!(active = active.address, "this frontend is a standby");
+                self.isolation.meet_another();
                 self.route(Route::Relay(uplink.clone()));
                 if let Route::Loading(_) = route {
                     self.renew();
@@ -348,6 +352,7 @@ impl Role {
                 if self.instance.cluster.take_epoch_refusal() {
                     self.membership.membership().reread();
                 }
+                self.check_isolation();
                 self.publish();
             }
             Ok(()) = self.ring.changed() => self.read_ring(),
@@ -355,6 +360,22 @@ impl Role {
             () = self.shutdown.cancelled(), if !self.is_stopping => {
                 self.is_stopping = true;
                 self.publish();
+            }
+        }
+    }
+
+    fn check_isolation(&mut self) {
+        let is_alone = match *self.shared.route.borrow() {
+            Route::Local(_) => self.standbys.is_empty() && !self.instance.cluster.reaches_a_worker(),
+            Route::Loading(_) => !self.is_named(),
+            Route::Relay(_) | Route::Wait => false,
+        };
+        let is_cut_off = self.isolation.is_cut_off(is_alone, self.origin.elapsed());
+        if is_cut_off != *self.shared.is_cut_off.borrow() {
+            self.shared.is_cut_off.send_replace(is_cut_off);
+            match is_cut_off {
+                true => tracing::warn!("this frontend is cut off, and sends its clients away"),
+                false => tracing::info!("this frontend takes clients again"),
             }
         }
     }
@@ -371,6 +392,7 @@ impl Role {
         }
         let has_room = self.standbys.len() < REPORTS_MAX || self.standbys.contains_key(&report.name);
         if self.is_named() && report.incarnation != self.instance.cluster.me.0 && has_room {
+            self.isolation.meet_another();
             self.standbys.insert(report.name.clone(), (Instant::now(), report));
         }
     }

@@ -252,6 +252,10 @@ impl Cluster {
         })
     }
 
+    pub(crate) fn reaches_a_worker(&self) -> bool {
+        self.formed().is_some_and(|formed| formed.up(&formed.ring()).contains(&true))
+    }
+
     /// Whether a worker has refused an epoch since the last call. Another frontend may be active.
     pub(crate) fn take_epoch_refusal(&self) -> bool {
         self.is_epoch_refused.swap(false, Ordering::Relaxed)

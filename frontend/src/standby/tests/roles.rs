@@ -7,6 +7,7 @@ use std::time::Duration;
 use tercet_common::WorkerId;
 use tercet_worker::store::memory::MemoryDisk;
 use tercet_worker::{Config as WorkerConfig, Worker};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
 
@@ -120,6 +121,29 @@ async fn a_frontend_that_cannot_reach_the_active_one_takes_over_when_the_workers
     frontends.remove(active(&frontends).await).stop().await;
     active(&frontends).await;
     connect(&frontends[0]).await.ok("SET k v").await;
+}
+
+#[tokio::test]
+async fn a_frontend_that_loses_all_other_parts_sends_its_clients_away() {
+    let (mut frontends, workers) = start(2, |_| {}).await;
+    let cut_off = frontends.remove(active(&frontends).await);
+    let mut client = connect(&cut_off).await;
+    until(async || client.answer("SENTINEL CKQUORUM x").await.starts_with("OK 2")).await;
+    let mut subscriber = TcpStream::connect(cut_off.addresses.resp).await.unwrap();
+    subscriber.write_all(b"SUBSCRIBE news\r\n").await.unwrap();
+    frontends.remove(0).stop().await;
+    for worker in workers {
+        worker.stop().await.unwrap();
+    }
+    assert!(read_to_end(subscriber).await.contains("subscribe"));
+    let newcomer = TcpStream::connect(cut_off.addresses.resp).await.unwrap();
+    assert!(read_to_end(newcomer).await.starts_with("-LOADING this frontend is cut off"));
+}
+
+async fn read_to_end(mut socket: TcpStream) -> String {
+    let mut text = String::new();
+    tokio::time::timeout(HANG, socket.read_to_string(&mut text)).await.unwrap().unwrap();
+    text
 }
 
 #[tokio::test]
