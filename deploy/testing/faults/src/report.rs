@@ -27,6 +27,8 @@ pub(crate) struct Report {
     pub(crate) checked: u64,
     /// The longest time in which one client got no answer to anything.
     pub(crate) longest_stall_ms: u64,
+    /// With a standby: the same for clients of the frontend that the fault has spared.
+    pub(crate) longest_healthy_stall_ms: Option<u64>,
     pub(crate) longest_command_ms: u64,
     /// The longest time from the end of a fault until the cluster was whole.
     pub(crate) longest_heal_ms: u64,
@@ -66,6 +68,7 @@ pub(crate) fn table(reports: &[Report]) -> Table {
         "lost",
         "other violations",
         "longest stall",
+        "at the healthy frontend",
         "longest command",
         "whole within",
         "copies equal within",
@@ -85,6 +88,7 @@ pub(crate) fn table(reports: &[Report]) -> Table {
             report.lost().to_string(),
             report.others().to_string(),
             seconds(report.longest_stall_ms),
+            report.longest_healthy_stall_ms.map(seconds).unwrap_or_default(),
             seconds(report.longest_command_ms),
             seconds(report.longest_heal_ms),
             report.equal_after_ms.map_or_else(|| "never".to_owned(), seconds),

@@ -73,8 +73,7 @@ async fn attempt(
 ) -> anyhow::Result<()> {
     let seed = Seed::new(settings.seed, kind.name);
     progress.say(&format!("{}: {}; then {}", kind.name, kind.does, kind.undone));
-    let has_standby = matches!(kind.needs, Needs::Standby { .. });
-    let mut cluster = Cluster::start(binary, settings.workers, has_standby).await?;
+    let mut cluster = Cluster::start(binary, settings.workers, kind.has_standby()).await?;
     match kind.needs {
         Needs::Links => cluster.put_behind_links().await.context("putting workers behind proxies")?,
         Needs::SmallDisks => {
@@ -116,9 +115,13 @@ async fn rounds(
         let what = format!("{}: {} for {} ms", kind.name, fault.says(), hold.as_millis());
         progress.at(begun.elapsed(), format!("{what}, {} acked", load.acked()));
         progress.say(&format!("{what} ({} acked)", load.acked()));
+        if kind.has_standby() {
+            load.begin_hit(cluster.active_and_standby().await?[0].address);
+        }
         fault.inject(cluster).await.with_context(|| fault.says())?;
         tokio::time::sleep(hold).await;
         fault.heal(cluster).await.with_context(|| format!("undoing {}", fault.says()))?;
+        load.end_hit();
         report.rounds += 1;
         match cluster.wait_until_whole(HEAL_DEADLINE).await {
             Ok(took) => report.longest_heal_ms = report.longest_heal_ms.max(millis(took)),
@@ -177,6 +180,7 @@ async fn finish(
     (report.operations, report.acked) = (operations, acked);
     (report.refused, report.uncertain) = (refused, uncertain);
     report.longest_stall_ms = millis(longest_stall);
+    report.longest_healthy_stall_ms = kind.has_standby().then(|| millis(record.tally.longest_healthy_stall));
     report.longest_command_ms = millis(longest_command);
     report.keys = record.keys.len() as u64;
     report.checked = record.keys.iter().map(|key| key.history.len() as u64 + 1).sum();

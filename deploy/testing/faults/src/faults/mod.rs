@@ -317,6 +317,10 @@ pub(crate) static KINDS: &[Kind] = &[
 ];
 
 impl Kind {
+    pub(crate) fn has_standby(&self) -> bool {
+        matches!(self.needs, Needs::Standby { .. })
+    }
+
     /// Picks the next round's fault and its duration.
     pub(crate) fn draw(&self, rng: &mut StdRng, workers: &[String]) -> (Box<dyn Fault>, Duration) {
         let fault = (self.draw)(rng, workers);

@@ -25,7 +25,7 @@ const BACKOFF: Duration = Duration::from_millis(20);
 /// What the clients of a run have in common.
 pub(super) struct Shared {
     /// Connections go to these frontends in turn.
-    pub(super) resp: Vec<SocketAddr>,
+    pub(super) frontends: Vec<Frontend>,
     pub(super) connects: AtomicUsize,
     pub(super) keys: Keys,
     pub(super) begun: Instant,
@@ -34,6 +34,12 @@ pub(super) struct Shared {
     pub(super) stop: AtomicBool,
     pub(super) acked: AtomicU64,
     pub(super) books: tokio::sync::Mutex<super::bank::Books>,
+}
+
+pub(super) struct Frontend {
+    pub(super) resp: SocketAddr,
+    /// Until when a fault has hit it, on the clock of [`Shared::time`].
+    pub(super) hit_until: AtomicU64,
 }
 
 /// One client's results.
@@ -73,11 +79,26 @@ impl Shared {
     }
 
     pub(super) async fn connect(&self) -> Option<MultiplexedConnection> {
+        self.next_frontend().connect().await
+    }
+
+    fn next_frontend(&self) -> &Frontend {
+        &self.frontends[self.connects.fetch_add(1, Ordering::Relaxed) % self.frontends.len()]
+    }
+
+    /// Whether a fault has hit one of these frontends during a stall that ends now.
+    fn was_hit(&self, frontends: &[&Frontend], stall: Duration) -> bool {
+        let since = u128::from(self.time()).saturating_sub(stall.as_micros());
+        frontends.iter().any(|frontend| u128::from(frontend.hit_until.load(Ordering::Relaxed)) > since)
+    }
+}
+
+impl Frontend {
+    async fn connect(&self) -> Option<MultiplexedConnection> {
         let config = redis::AsyncConnectionConfig::new()
             .set_connection_timeout(Some(CONNECT_DEADLINE))
             .set_response_timeout(Some(ANSWER_DEADLINE));
-        let address = self.resp[self.connects.fetch_add(1, Ordering::Relaxed) % self.resp.len()];
-        let client = redis::Client::open(format!("redis://{address}")).ok()?;
+        let client = redis::Client::open(format!("redis://{}", self.resp)).ok()?;
         client.get_multiplexed_async_connection_with_config(&config).await.ok()
     }
 }
@@ -97,6 +118,8 @@ impl Client {
         let mut memory = Memory { tally: Tally::default(), counters: vec![Counter::default(); COUNTERS] };
         let mut connection = None;
         let mut stall = Stall::new(Instant::now());
+        // Those that it has tried since its last answer.
+        let mut frontends = Vec::new();
         let mut next = Instant::now();
         let mut n = 0;
         while !shared.stop.load(Ordering::Relaxed) {
@@ -104,7 +127,9 @@ impl Client {
             let _turn = shared.gate.read().await;
             stall.excuse(idle.elapsed());
             if connection.is_none() {
-                connection = shared.connect().await;
+                let frontend = shared.next_frontend();
+                frontends.push(frontend);
+                connection = frontend.connect().await;
                 if connection.is_none() {
                     tokio::time::sleep(BACKOFF).await;
                     continue;
@@ -118,7 +143,8 @@ impl Client {
             match ended {
                 Ended::Answered(_) => {
                     let waited = stall.served(Instant::now());
-                    memory.tally.longest_stall = memory.tally.longest_stall.max(waited);
+                    memory.tally.add_stall(waited, shared.was_hit(&frontends, waited));
+                    frontends.drain(..frontends.len() - 1);
                     shared.acked.fetch_add(1, Ordering::Relaxed);
                 }
                 Ended::Refused(_) => tokio::time::sleep(BACKOFF).await,
@@ -128,7 +154,8 @@ impl Client {
             next = (next + self.interval).max(Instant::now());
             tokio::time::sleep_until(next).await;
         }
-        memory.tally.longest_stall = memory.tally.longest_stall.max(stall.lasting(Instant::now()));
+        let waited = stall.lasting(Instant::now());
+        memory.tally.add_stall(waited, shared.was_hit(&frontends, waited));
         memory
     }
 

@@ -24,7 +24,7 @@ use tokio::sync::{RwLock, RwLockWriteGuard};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use self::client::{Client, Memory, Shared, outcome};
+use self::client::{Client, Frontend, Memory, Shared, outcome};
 pub(crate) use self::keys::Event;
 use self::keys::{COUNTERS, Keys};
 pub(crate) use self::tally::Tally;
@@ -74,7 +74,7 @@ impl Load {
     /// Starts `clients` clients, which together send at most `rate` commands per second.
     pub(crate) fn start(resp: Vec<SocketAddr>, clients: usize, rate: u32, seed: &Seed) -> Self {
         let shared = Arc::new(Shared {
-            resp,
+            frontends: resp.into_iter().map(|resp| Frontend { resp, hit_until: 0.into() }).collect(),
             connects: Default::default(),
             keys: Keys::new(clients),
             begun: Instant::now(),
@@ -97,6 +97,19 @@ impl Load {
     /// Commands acknowledged so far.
     pub(crate) fn acked(&self) -> u64 {
         self.shared.acked.load(Ordering::Relaxed)
+    }
+
+    /// Until [`Self::end_hit`], stalls of this frontend's clients are not those of a healthy one.
+    pub(crate) fn begin_hit(&self, resp: SocketAddr) {
+        for frontend in self.shared.frontends.iter().filter(|frontend| frontend.resp == resp) {
+            frontend.hit_until.store(u64::MAX, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn end_hit(&self) {
+        for frontend in &self.shared.frontends {
+            frontend.hit_until.fetch_min(self.shared.time(), Ordering::Relaxed);
+        }
     }
 
     /// Lets every client finish its command, and none begin another.

@@ -20,6 +20,8 @@ pub(crate) struct Tally {
     pub(crate) absurd: Vec<String>,
     /// The longest time in which one client got no answer to anything.
     pub(crate) longest_stall: Duration,
+    /// The same while it used only frontends that no fault had hit.
+    pub(crate) longest_healthy_stall: Duration,
     pub(crate) longest_command: Duration,
 }
 
@@ -45,6 +47,13 @@ impl Tally {
         }
     }
 
+    pub(crate) fn add_stall(&mut self, stall: Duration, was_hit: bool) {
+        self.longest_stall = self.longest_stall.max(stall);
+        if !was_hit {
+            self.longest_healthy_stall = self.longest_healthy_stall.max(stall);
+        }
+    }
+
     pub(crate) fn merge(&mut self, other: Self) {
         self.operations += other.operations;
         self.acked += other.acked;
@@ -54,6 +63,7 @@ impl Tally {
         self.absurd.extend(other.absurd);
         self.absurd.truncate(ABSURD_MAX);
         self.longest_stall = self.longest_stall.max(other.longest_stall);
+        self.longest_healthy_stall = self.longest_healthy_stall.max(other.longest_healthy_stall);
         self.longest_command = self.longest_command.max(other.longest_command);
     }
 }
@@ -98,13 +108,16 @@ mod tests {
         let mut one = Tally::default();
         one.add(&Ended::Answered(Answer::Done), Duration::from_millis(3));
         one.add(&Ended::Refused("BUSY".to_owned()), Duration::from_secs(9));
-        let mut other = Tally { longest_stall: Duration::from_secs(1), ..Tally::default() };
+        let mut other = Tally::default();
+        other.add_stall(Duration::from_secs(1), true);
+        other.add_stall(Duration::from_millis(5), false);
         other.add(&Ended::Lost, Duration::from_secs(9));
         other.add(&Ended::Absurd("x".to_owned()), Duration::from_secs(9));
         one.merge(other);
         assert_eq!((one.operations, one.acked, one.refused, one.uncertain), (4, 1, 1, 2));
         assert_eq!(one.longest_command, Duration::from_millis(3));
         assert_eq!(one.longest_stall, Duration::from_secs(1));
+        assert_eq!(one.longest_healthy_stall, Duration::from_millis(5));
         assert_eq!(one.absurd, ["x"]);
         assert_eq!(one.refusal.as_deref(), Some("BUSY"));
     }
