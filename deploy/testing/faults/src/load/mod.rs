@@ -2,8 +2,8 @@
 //! outcome.
 //!
 //! A normal reply means that the command took effect. NOREPLICAS, BUSY and LOADING (and CLUSTERDOWN
-//! for a read) mean that it did not and never will. After UNCERTAIN or a lost connection it may
-//! have taken effect, or may do so later.
+//! for a command that may only read) mean that it did not and never will. After UNCERTAIN or a lost
+//! connection it may have taken effect, or may do so later.
 
 mod bank;
 mod client;

@@ -90,7 +90,7 @@ fn judge(command: &Command, error: &RedisError) -> Ended {
     if *command == Command::Incr && error.to_string().contains("value is not an integer") {
         return Ended::Answered(Answer::NotAnInteger);
     }
-    judge_error(error, *command == Command::Get)
+    judge_error(error, !matches!(command, Command::Set { .. } | Command::Append { .. }))
 }
 
 pub(super) fn judge_error(error: &RedisError, may_only_read: bool) -> Ended {
@@ -153,7 +153,9 @@ mod tests {
         };
         assert!(matches!(decode(&Command::Incr, "k", error("NOREPLICAS", "x")), Ended::Refused(_)));
         assert!(matches!(decode(&Command::Get, "k", error("CLUSTERDOWN", "x")), Ended::Refused(_)));
-        assert!(matches!(decode(&Command::Incr, "k", error("CLUSTERDOWN", "x")), Ended::Absurd(_)));
+        assert!(matches!(decode(&Command::Del, "k", error("CLUSTERDOWN", "x")), Ended::Refused(_)));
+        let set = Command::Set { value: "v".into(), ttl: None };
+        assert!(matches!(decode(&set, "k", error("CLUSTERDOWN", "x")), Ended::Absurd(_)));
         assert_eq!(decode(&Command::Incr, "k", error("UNCERTAIN", "x")), Ended::Uncertain);
         let text = error("ERR", "value is not an integer or out of range");
         assert_eq!(decode(&Command::Incr, "k", text), Ended::Answered(Answer::NotAnInteger));
