@@ -16,13 +16,17 @@
 //! It waits until all of these are in the journals, and reads those of the peers that can be asked.
 //! A peer that comes back later is compared as a whole, at low priority (see [`super::absences`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use tercet_common::sync::Position;
 use tercet_core::WorkerIx;
 
 use crate::coordinator::cluster::repair::Standing;
+
+/// How often a position moves within the life of a put. After a failover, a delta sync compares all
+/// keys behind it.
+const STEPS_PER_LIFE: u32 = 8;
 
 /// What one worker has missed, and its positions in its peers' journals.
 #[derive(Default)]
@@ -35,8 +39,8 @@ struct Target {
     shown: Duration,
     /// When a delta sync is to begin; `None`: none is needed.
     due: Option<Duration>,
-    /// By peer: the seq that is waiting to be confirmed, and when it was seen.
-    seen: BTreeMap<String, (u64, Duration)>,
+    /// By peer: the seqs that are waiting to be confirmed, and when they were seen.
+    seen: BTreeMap<String, VecDeque<(u64, Duration)>>,
     /// By peer: the confirmed seq that the target has not been told yet.
     confirmed: BTreeMap<String, u64>,
 }
@@ -73,14 +77,15 @@ impl Positions {
             if target.due.is_some() {
                 continue;
             }
-            match target.seen.get(uuid) {
-                Some((_, at)) if target.whole.is_none_or(|whole| whole < *at + put_life) => continue,
-                Some((seen, _)) => {
-                    target.confirmed.insert(uuid.to_owned(), *seen);
-                }
-                None => {}
+            let seen = target.seen.entry(uuid.to_owned()).or_default();
+            let is_safe = |at: Duration| target.whole.is_some_and(|whole| whole >= at + put_life);
+            while let Some((seq, _)) = seen.pop_front_if(|(_, at)| is_safe(*at)) {
+                target.confirmed.insert(uuid.to_owned(), seq);
             }
-            target.seen.insert(uuid.to_owned(), (seq, now));
+            let is_new = |(last, at): &(u64, Duration)| seq > *last && now >= *at + put_life / STEPS_PER_LIFE;
+            if seen.len() <= STEPS_PER_LIFE as usize && seen.back().is_none_or(is_new) {
+                seen.push_back((seq, now));
+            }
         }
     }
 
@@ -176,8 +181,10 @@ mod tests {
         assert!(confirmed(&mut positions).is_empty(), "puts from second 11 may have failed just now");
         look(&mut positions, 14, 250, DONE);
         assert_eq!(confirmed(&mut positions), [100]);
-        look(&mut positions, 17, 300, DONE);
-        look(&mut positions, 18, 350, DONE);
+        look(&mut positions, 15, 300, DONE);
+        assert_eq!(confirmed(&mut positions), [150], "the position keeps up");
+        look(&mut positions, 16, 350, DONE);
+        look(&mut positions, 17, 400, DONE);
         assert_eq!(confirmed(&mut positions), [250]);
     }
 
@@ -202,7 +209,7 @@ mod tests {
         }
         assert!(confirmed(&mut positions).is_empty(), "each time, something was missed after the last look");
         look(&mut positions, 40, 40, DONE);
-        assert_eq!(confirmed(&mut positions), [11], "a moment without is enough");
+        assert_eq!(confirmed(&mut positions), [19], "a moment without is enough");
     }
 
     /// A late sync would have to read everything that clients wrote while it waited.
