@@ -168,6 +168,11 @@ pub trait Engine: Send + Sync + 'static {
         Box::pin(async { Ok(counts.await?.into_keys().collect()) })
     }
 
+    /// Estimates the number of keys, unless they have been counted already.
+    fn count_once(&self) -> BoxFuture<'static, Result<(), OpError>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// A count from the last few seconds, unless an exact one is needed.
     fn recent_count(&self) -> Option<KeyCounts> {
         None
@@ -461,6 +466,16 @@ impl Coordinator {
 
     pub async fn count(&self) -> Result<KeyCounts, OpError> {
         self.engine.count().await
+    }
+
+    /// As [`Engine::recent_count`], and else an exact count. That waits for a checkpoint, so a new
+    /// frontend asks for an estimate first.
+    pub async fn quick_count(&self) -> Result<KeyCounts, OpError> {
+        self.engine.count_once().await?;
+        match self.engine.recent_count() {
+            Some(counts) => Ok(counts),
+            None => self.count().await,
+        }
     }
 
     pub async fn worker_page(

@@ -25,6 +25,8 @@ pub(super) struct Census {
     /// Writes and flushes that have ended.
     writes: AtomicU64,
     last: Mutex<Option<Counted>>,
+    /// After a failover all clients ask at once. They share one estimate.
+    first: tokio::sync::Mutex<()>,
 }
 
 struct Counted {
@@ -69,7 +71,7 @@ impl Census {
         (is_current || is_busy || total(&counts) >= FEW_KEYS).then_some(counts)
     }
 
-    pub(super) fn last(&self) -> Option<KeyCounts> {
+    fn last(&self) -> Option<KeyCounts> {
         self.last.lock().as_ref().map(|last| last.counts.clone())
     }
 
@@ -91,6 +93,15 @@ impl Cluster {
         let counts = scan::count(self, is_exact).await?;
         self.census.record(Counted { counts: counts.clone(), writes, is_exact });
         Ok(counts)
+    }
+
+    /// The last count, however old, or else an estimate.
+    pub(super) async fn last_count(&self) -> Result<KeyCounts, OpError> {
+        let _first = self.census.first.lock().await;
+        match self.census.last() {
+            Some(counts) => Ok(counts),
+            None => self.count(false).await,
+        }
     }
 
     /// Keeps the count recent, for as long as it is polled.

@@ -96,6 +96,11 @@ impl Engine for ClusterEngine {
         Box::pin(async move { cluster.count(true).await })
     }
 
+    fn count_once(&self) -> BoxFuture<'static, Result<(), OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move { cluster.last_count().await.map(drop) })
+    }
+
     fn recent_count(&self) -> Option<KeyCounts> {
         let retired = self.0.numbering.layout().retired;
         self.0.census.recent(|stored| !retired.contains(&stored))
@@ -103,13 +108,7 @@ impl Engine for ClusterEngine {
 
     fn occupied(&self) -> BoxFuture<'static, Result<BTreeSet<Database>, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move {
-            let counts = match cluster.census.last() {
-                Some(counts) => counts,
-                None => cluster.count(false).await?,
-            };
-            Ok(counts.into_keys().collect())
-        })
+        Box::pin(async move { Ok(cluster.last_count().await?.into_keys().collect()) })
     }
 
     fn copies(

@@ -157,6 +157,10 @@ impl Engine for Renumbered {
         Box::pin(self.stored.count().map_ok(move |counts| shown_counts(&layout, counts)))
     }
 
+    fn count_once(&self) -> BoxFuture<'static, Result<(), OpError>> {
+        self.stored.count_once()
+    }
+
     fn recent_count(&self) -> Option<KeyCounts> {
         Some(shown_counts(&self.numbering.layout(), self.stored.recent_count()?))
     }

@@ -43,7 +43,7 @@ fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
         return Ok(Pending::Ready(Reply::Verbatim(text.into())));
     }
     Ok(Pending::later(async move {
-        let count = tokio::time::timeout(COUNT_TIMEOUT, gateway.coordinator.count()).await;
+        let count = tokio::time::timeout(COUNT_TIMEOUT, gateway.coordinator.quick_count()).await;
         let keys: Option<KeyCounts> = count.ok().and_then(Result::ok);
         let status = gateway.recent_status(Instant::now());
         let text = render(&wanted, &Facts { gateway: &gateway, mode, status, keys });
