@@ -11,10 +11,13 @@
 //! journal of w2      reaches back to 900 only → compare all partitions that both have                → remember
 //! ```
 //!
-//! Keys are compared per partition, and a journal page has only a few for each, so several pages
-//! are gathered first. A position advances only past compared keys, so an interrupted sync resumes
-//! there. Partitions that cannot be settled now are returned for a later comparison: those in a
-//! ring change, with a key being written, or with a minority flush.
+//! A key is in three journals, and after a failover every worker is a target. So one sync serves all
+//! targets, and reads all journals side by side: it gathers several pages of each, and compares each
+//! key in them once, partition by partition.
+//!
+//! A position advances only past compared keys, so an interrupted sync resumes there. Partitions
+//! that cannot be settled now are returned for a later comparison: those in a ring change, with a
+//! key being written, or with a minority flush.
 //! [`Positions`](super::positions::Positions) advances positions without reading journals as long
 //! as the repair queue knows everything that a worker missed.
 
@@ -27,8 +30,8 @@ use tercet_core::WorkerIx;
 use super::compare::{Compared, compare, compare_flush, compare_keys};
 use super::{HealError, Peers, Stable, order};
 
-/// Journal entries to gather before comparing, a few dozen per partition. May be exceeded by one
-/// page.
+/// Entries to gather from each journal before comparing, a few dozen per partition. May be exceeded
+/// by one page.
 const GATHERED_MAX: usize = 16 * SYNC_ENTRIES_MAX;
 
 /// A worker whose journal is read.
@@ -43,8 +46,8 @@ pub struct Peer {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DeltaJob {
-    pub target: WorkerIx,
-    /// All workers that share a partition with the target.
+    pub targets: Vec<WorkerIx>,
+    /// All workers that share a partition with a target. Targets may be among them.
     pub peers: Vec<Peer>,
 }
 
@@ -61,19 +64,32 @@ pub struct Delta {
     pub later: BTreeSet<PartitionId>,
 }
 
-/// Brings the target up to date with its peers' journals. If a peer fails, the others are still
-/// read and the error is returned at the end. `done` records progress even after an error.
+/// Brings the targets up to date with their peers' journals. If a journal cannot be read, the others
+/// still are, and the error is returned at the end. `done` records progress even after an error.
 pub async fn delta<P: Peers>(peers: &P, job: &DeltaJob, done: &mut Delta) -> Result<(), HealError> {
-    let memory = recall(peers, job.target).await?;
+    let mut notes = Vec::new();
+    for target in &job.targets {
+        notes.push((*target, recall(peers, *target).await?));
+    }
+    let mut journals: Vec<_> = job.peers.iter().filter_map(|peer| Journal::new(peer, &notes)).collect();
+    let mut sync = Sync { peers, targets: &job.targets, whole: BTreeSet::new(), done };
     let mut outcome = Ok(());
-    let mut whole = BTreeSet::new();
-    for peer in &job.peers {
-        let position = memory.positions.iter().find(|position| position.peer == peer.uuid);
-        let sync = Sync { peers, target: job.target, peer, whole: &mut whole, done: &mut *done };
-        match sync.run(position.map(|position| position.seq)).await {
-            Err(error) if error.worker() == Some(job.target) => return Err(error),
-            Err(error) if outcome.is_ok() => outcome = Err(error),
-            _ => {}
+    while !journals.is_empty() {
+        let (mut gathered, mut read) = (Gathered::new(), Vec::new());
+        for mut journal in std::mem::take(&mut journals) {
+            match sync.gather(&mut journal, &mut gathered).await {
+                Ok(end) => read.push((journal, end)),
+                Err(error) => outcome = outcome.and(Err(error)),
+            }
+        }
+        sync.compare(gathered).await?;
+        for (mut journal, end) in read {
+            if end == End::Pruned {
+                sync.whole(&journal).await?;
+                journal.upto = Some(journal.peer.journal_seq);
+            }
+            journal.remember(peers).await?;
+            journals.extend((end == End::Full).then_some(journal));
         }
     }
     outcome
@@ -87,13 +103,39 @@ async fn recall<P: Peers>(peers: &P, worker: WorkerIx) -> Result<RecoveryNotes, 
     }
 }
 
-/// What a journal says was written, by partition.
-#[derive(Default)]
-struct Gathered {
-    upto: u64,
-    entries: usize,
-    partitions: BTreeMap<PartitionId, Named>,
+/// A peer's journal, while it is being read.
+struct Journal<'a> {
+    peer: &'a Peer,
+    /// The targets other than the peer, with their stored positions.
+    readers: Vec<(WorkerIx, Option<u64>)>,
+    /// How far it has been read; `None` if a reader has no position.
+    upto: Option<u64>,
 }
+
+impl<'a> Journal<'a> {
+    /// `None` if it has no readers.
+    fn new(peer: &'a Peer, notes: &[(WorkerIx, RecoveryNotes)]) -> Option<Self> {
+        let reader = |(target, notes): &(WorkerIx, RecoveryNotes)| {
+            (*target, notes.positions.iter().find(|position| position.peer == peer.uuid).map(|at| at.seq))
+        };
+        let readers: Vec<_> = notes.iter().filter(|(target, _)| *target != peer.worker).map(reader).collect();
+        Some(Self { peer, upto: readers.iter().map(|(_, position)| *position).min()?, readers })
+    }
+
+    async fn remember<P: Peers>(&mut self, peers: &P) -> Result<(), HealError> {
+        let Some(seq) = self.upto else { return Ok(()) };
+        for (target, stored) in self.readers.iter_mut().filter(|(_, stored)| *stored < Some(seq)) {
+            let position = Position { peer: self.peer.uuid.clone(), seq };
+            let memory = RecoveryNotes { positions: vec![position], ..RecoveryNotes::default() };
+            order(peers, *target, SyncRequest::Remember { memory }).await?;
+            *stored = Some(seq);
+        }
+        Ok(())
+    }
+}
+
+/// What the journals say was written.
+type Gathered = BTreeMap<PartitionId, Named>;
 
 #[derive(Default)]
 struct Named {
@@ -115,84 +157,54 @@ impl Named {
     }
 }
 
-impl Gathered {
-    fn add(&mut self, changes: Changes) {
-        self.upto = changes.upto;
-        self.entries += changes.entries.len();
-        for partition in changes.flushed {
-            self.partitions.entry(partition).or_default().flushed = true;
-        }
-        for (partition, hash) in changes.entries {
-            self.partitions.entry(partition).or_default().hashes.push(hash);
-        }
-    }
-}
-
 /// Why no more of a journal was gathered.
 #[derive(PartialEq, Eq)]
 enum End {
     Full,
     /// The journal was read as far as needed.
     Reached,
-    /// The needed entries have been pruned.
+    /// The needed entries have been pruned, or it is unknown which they are.
     Pruned,
 }
 
-/// The sync from one peer.
 struct Sync<'a, P> {
     peers: &'a P,
-    target: WorkerIx,
-    peer: &'a Peer,
+    targets: &'a [WorkerIx],
     /// Partitions already compared in full. That covered all their replicas, so later peers skip
     /// them.
-    whole: &'a mut BTreeSet<PartitionId>,
+    whole: BTreeSet<PartitionId>,
     done: &'a mut Delta,
 }
 
 impl<P: Peers> Sync<'_, P> {
-    async fn run(mut self, position: Option<u64>) -> Result<(), HealError> {
-        let Some(mut since) = position else { return self.whole().await };
-        loop {
-            let mut gathered = Gathered { upto: since, ..Gathered::default() };
-            let end = self.gather(&mut gathered).await?;
-            if end == End::Pruned {
-                return self.whole().await;
-            }
-            let upto = gathered.upto;
-            self.compare(gathered).await?;
-            if upto > since {
-                self.remember(upto).await?;
-            }
-            if end == End::Reached {
-                return Ok(());
-            }
-            since = upto;
-        }
-    }
-
-    /// Reads the journal page by page.
-    async fn gather(&mut self, gathered: &mut Gathered) -> Result<End, HealError> {
-        loop {
-            let changes = self.changes(gathered.upto).await?;
+    /// Reads the next pages of a journal.
+    async fn gather(&mut self, journal: &mut Journal<'_>, gathered: &mut Gathered) -> Result<End, HealError> {
+        let mut entries = 0;
+        while entries < GATHERED_MAX {
+            let Some(since) = journal.upto else { return Ok(End::Pruned) };
+            let changes = self.changes(journal.peer.worker, since).await?;
             if changes.pruned {
                 return Ok(End::Pruned);
             }
             self.done.pages += 1;
-            let more = changes.more;
-            gathered.add(changes);
-            // Stop at the seq from before the sync. The target receives later writes directly, and
+            entries += changes.entries.len();
+            journal.upto = Some(changes.upto);
+            for partition in changes.flushed {
+                gathered.entry(partition).or_default().flushed = true;
+            }
+            for (partition, hash) in changes.entries {
+                gathered.entry(partition).or_default().hashes.push(hash);
+            }
+            // Stop at the seq from before the sync. The targets receive later writes directly, and
             // they never end.
-            if !more || gathered.upto >= self.peer.journal_seq {
+            if !changes.more || changes.upto >= journal.peer.journal_seq {
                 return Ok(End::Reached);
             }
-            if gathered.entries >= GATHERED_MAX {
-                return Ok(End::Full);
-            }
         }
+        Ok(End::Full)
     }
 
-    async fn changes(&self, since: u64) -> Result<Changes, HealError> {
-        let worker = self.peer.worker;
+    async fn changes(&self, worker: WorkerIx, since: u64) -> Result<Changes, HealError> {
         let limit = SYNC_ENTRIES_MAX as u32;
         match self.peers.ask(worker, SyncRequest::Changes { since, limit }).await {
             // A reply that announces more without advancing would loop forever.
@@ -206,19 +218,18 @@ impl<P: Peers> Sync<'_, P> {
         }
     }
 
-    /// The partition's replicas, if they include both target and peer. A partition in a ring change
-    /// is deferred.
-    fn shared(&mut self, partition: PartitionId) -> Option<Stable> {
+    /// The partition's replicas, if a target is among them. A partition in a ring change is deferred.
+    fn group(&mut self, partition: PartitionId) -> Option<Stable> {
         let group = self.peers.stable(partition);
         if group.is_none() {
             self.done.later.insert(partition);
         }
-        group.filter(|g| g.replicas.contains(&self.target) && g.replicas.contains(&self.peer.worker))
+        group.filter(|group| group.replicas.iter().any(|replica| self.targets.contains(replica)))
     }
 
     async fn compare(&mut self, gathered: Gathered) -> Result<(), HealError> {
-        for (partition, named) in gathered.partitions {
-            let Some(group) = self.shared(partition) else { continue };
+        for (partition, named) in gathered {
+            let Some(group) = self.group(partition) else { continue };
             self.done.keys += named.hashes.len() as u64;
             let mut compared = Compared::default();
             let outcome = named.compare(self.peers, &group, &mut compared).await;
@@ -230,18 +241,17 @@ impl<P: Peers> Sync<'_, P> {
         Ok(())
     }
 
-    async fn whole(&mut self) -> Result<(), HealError> {
+    /// Compares all partitions that a journal could name.
+    async fn whole(&mut self, journal: &Journal<'_>) -> Result<(), HealError> {
         for partition in PartitionId::all() {
-            let Some(group) = self.shared(partition).filter(|_| !self.whole.contains(&partition)) else {
-                continue;
-            };
+            let group = self.group(partition).filter(|group| group.replicas.contains(&journal.peer.worker));
+            let Some(group) = group.filter(|_| self.whole.insert(partition)) else { continue };
             self.done.partitions += 1;
             let mut compared = Compared::default();
             let outcome = compare(self.peers, &group, &mut compared).await;
             self.end(partition, compared, outcome)?;
-            self.whole.insert(partition);
         }
-        self.remember(self.peer.journal_seq).await
+        Ok(())
     }
 
     fn end(
@@ -263,11 +273,5 @@ impl<P: Peers> Sync<'_, P> {
             }
             outcome => outcome,
         }
-    }
-
-    async fn remember(&self, seq: u64) -> Result<(), HealError> {
-        let position = Position { peer: self.peer.uuid.clone(), seq };
-        let memory = RecoveryNotes { positions: vec![position], ..RecoveryNotes::default() };
-        order(self.peers, self.target, SyncRequest::Remember { memory }).await
     }
 }

@@ -12,7 +12,7 @@
 //! More urgent kinds go first. A partition has one task at a time and a worker only a few, so that
 //! clients keep most of each worker's capacity. A failed task is retried with exponential backoff.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tercet_common::{PARTITIONS, PartitionId};
@@ -46,10 +46,18 @@ impl Kind {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Work {
-    Copy { partition: PartitionId, newcomer: WorkerIx },
-    Compare { partition: PartitionId },
-    Collect { partition: PartitionId },
-    Delta { target: WorkerIx },
+    Copy {
+        partition: PartitionId,
+        newcomer: WorkerIx,
+    },
+    Compare {
+        partition: PartitionId,
+    },
+    Collect {
+        partition: PartitionId,
+    },
+    /// One sync serves all workers that need one.
+    Delta,
 }
 
 impl Work {
@@ -58,7 +66,7 @@ impl Work {
             Self::Copy { partition, .. } | Self::Compare { partition } | Self::Collect { partition } => {
                 Some(partition)
             }
-            Self::Delta { .. } => None,
+            Self::Delta => None,
         }
     }
 }
@@ -168,8 +176,7 @@ pub struct Schedule {
     waiting: BTreeMap<(Kind, Work), Waiting>,
     under_way: usize,
     by_worker: BTreeMap<WorkerIx, usize>,
-    /// Targets of the delta syncs under way.
-    syncing: BTreeSet<WorkerIx>,
+    syncing: bool,
     next_scrub: Duration,
     scrubbing: bool,
 }
@@ -182,7 +189,7 @@ impl Schedule {
             waiting: BTreeMap::new(),
             under_way: 0,
             by_worker: BTreeMap::new(),
-            syncing: BTreeSet::new(),
+            syncing: false,
             next_scrub: Duration::ZERO,
             scrubbing: false,
         }
@@ -237,17 +244,11 @@ impl Schedule {
         PartitionId::all().filter(holds).collect()
     }
 
-    /// Schedules a delta sync. Ignored while one is running for this worker; the caller asks again
-    /// afterwards.
-    pub fn delta(&mut self, target: WorkerIx) {
-        if !self.syncing.contains(&target) {
-            self.wait(Kind::Delta, Work::Delta { target });
+    /// Schedules a delta sync. Ignored while one is running; the caller asks again afterwards.
+    pub fn delta(&mut self) {
+        if !self.syncing {
+            self.wait(Kind::Delta, Work::Delta);
         }
-    }
-
-    /// Forgets a worker that has left the ring.
-    pub fn gone(&mut self, worker: WorkerIx) {
-        self.waiting.remove(&(Kind::Delta, Work::Delta { target: worker }));
     }
 
     /// Schedules the collection of the partition's tombstones.
@@ -277,9 +278,9 @@ impl Schedule {
         Some(self.begin(kind, work, failures, now))
     }
 
-    fn workers_of<'a>(&'a self, work: &'a Work) -> &'a [WorkerIx] {
+    fn workers_of(&self, work: Work) -> &[WorkerIx] {
         match work {
-            Work::Delta { target } => std::slice::from_ref(target),
+            Work::Delta => &[],
             Work::Copy { partition, .. } | Work::Compare { partition } | Work::Collect { partition } => {
                 &self.places[partition.index()].workers
             }
@@ -293,7 +294,7 @@ impl Schedule {
                 return false;
             }
         }
-        let workers = self.workers_of(&work);
+        let workers = self.workers_of(work);
         let Tuning { at_once, at_once_per_worker: each, .. } = self.tuning;
         let (at_once, each) = match work {
             Work::Copy { .. } if workers.iter().all(|worker| usable(*worker)) => {
@@ -329,7 +330,7 @@ impl Schedule {
     }
 
     fn begin(&mut self, kind: Kind, work: Work, failures: u32, now: Duration) -> Task {
-        let workers = self.workers_of(&work).to_vec();
+        let workers = self.workers_of(work).to_vec();
         self.under_way += 1;
         for worker in &workers {
             *self.by_worker.entry(*worker).or_default() += 1;
@@ -337,9 +338,7 @@ impl Schedule {
         if let Some(partition) = work.partition() {
             self.places[partition.index()].busy = true;
         }
-        if let Work::Delta { target } = work {
-            self.syncing.insert(target);
-        }
+        self.syncing |= work == Work::Delta;
         if kind == Kind::Scrub {
             self.scrubbing = true;
             self.next_scrub = now + self.tuning.scrub_every;
@@ -373,12 +372,8 @@ impl Schedule {
                 place.compared = Some(now);
             }
         }
-        let mut is_needed = true;
-        if let Work::Delta { target } = task.work {
-            self.syncing.remove(&target);
-            is_needed = !self.partitions_of(target).is_empty();
-        }
-        if how == Ended::Failed && is_needed {
+        self.syncing &= task.work != Work::Delta;
+        if how == Ended::Failed {
             let kind = if task.kind == Kind::Scrub { Kind::Touched } else { task.kind };
             let failures = task.failures.saturating_add(1);
             let wait = self.tuning.retry_after.saturating_mul(1 << task.failures.min(16));
@@ -451,13 +446,13 @@ mod tests {
         let mut schedule = schedule();
         schedule.place(p(5), vec![0, 1, 2, 3], &[3]);
         schedule.collect(p(1));
-        schedule.delta(2);
+        schedule.delta();
         schedule.touched(p(2));
         schedule.copy(p(5), 3);
         let expected = [
             Work::Copy { partition: p(5), newcomer: 3 },
             Work::Compare { partition: p(2) },
-            Work::Delta { target: 2 },
+            Work::Delta,
             Work::Collect { partition: p(1) },
         ];
         assert_eq!(works(&mut schedule, at(0)), expected);
@@ -502,38 +497,19 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_has_one_delta_sync_at_a_time_and_a_failed_one_waits() {
+    fn one_delta_sync_runs_at_a_time_and_a_failed_one_waits() {
         let mut schedule = schedule();
-        schedule.delta(2);
+        schedule.delta();
         let task = schedule.next(at(0), |_| true).unwrap();
         // It stays due until it is done.
-        schedule.delta(2);
+        schedule.delta();
         assert_eq!(schedule.next(at(0), |_| true), None);
         schedule.ended(task, Ended::Failed, at(10));
-        schedule.delta(2);
+        schedule.delta();
         assert_eq!(schedule.next(at(10), |_| true), None);
         let again = schedule.next(at(260), |_| true).unwrap();
         schedule.ended(again, Ended::Done, at(270));
         assert_eq!(schedule.next(at(270), |_| true), None);
-    }
-
-    /// It would wait forever, because a worker that returns with other data gets a new index.
-    #[test]
-    fn the_delta_sync_of_a_worker_that_has_left_is_forgotten() {
-        let leave = |schedule: &mut Schedule| {
-            (0..10).for_each(|n| schedule.place(p(n), vec![0, 1, 3], &[]));
-            schedule.gone(2);
-        };
-        let mut waiting = schedule();
-        waiting.delta(2);
-        leave(&mut waiting);
-        assert_eq!(waiting.backlog(at(0)).deltas, 0);
-        let mut under_way = schedule();
-        under_way.delta(2);
-        let task = under_way.next(at(0), |_| true).unwrap();
-        leave(&mut under_way);
-        under_way.ended(task, Ended::Failed, at(10));
-        assert_eq!(under_way.backlog(at(10)).deltas, 0);
     }
 
     #[test]

@@ -49,11 +49,13 @@ impl World {
 
     fn delta(&mut self, group: &Stable) -> DeltaJob {
         let target = *self.random.pick(&group.replicas);
+        // All replicas are targets after a failover.
+        let targets = if target == group.replicas[0] { group.replicas.clone() } else { vec![target] };
         let peer = |worker: &WorkerIx| {
             let of = &self.workers[usize::from(*worker)];
             Peer { worker: *worker, uuid: of.voter.uuid.clone(), journal_seq: of.disk.journal_seq() }
         };
-        DeltaJob { target, peers: group.replicas.iter().filter(|w| **w != target).map(peer).collect() }
+        DeltaJob { targets, peers: group.replicas.iter().map(peer).collect() }
     }
 
     /// After trouble: the replicas are compared until they are equal.

@@ -71,7 +71,8 @@ enum Found {
     Copy(Epoch),
     Compare(Compared),
     Collect,
-    Delta(Delta),
+    /// With its targets.
+    Delta(Vec<WorkerIx>, Delta),
     /// The ring has changed before it could begin.
     Nothing,
 }
@@ -128,7 +129,6 @@ impl Tasks {
         }
         for gone in self.workers.difference(&workers) {
             self.positions.remove(*gone);
-            self.schedule.gone(*gone);
         }
         self.absences.retain(|worker| workers.contains(&worker));
         self.workers = workers;
@@ -173,7 +173,7 @@ impl Tasks {
                 }
             }
             if present.is_some() && self.positions.is_due(worker, now) {
-                self.schedule.delta(worker);
+                self.schedule.delta();
             }
         }
         self.remember();
@@ -225,19 +225,20 @@ impl Tasks {
                     let run = run_collect(cluster, instruments, task.clone(), partition);
                     self.run(task, run);
                 }
-                Work::Delta { target } => {
+                Work::Delta => {
+                    let is_due = |worker: &WorkerIx| self.positions.is_due(*worker, now);
+                    let targets: Vec<WorkerIx> = usable.iter().copied().filter(is_due).collect();
                     let groups = PartitionId::all().filter_map(|id| self.cluster.group(id));
-                    let shared = groups.filter(|group| group.contains(target));
+                    let shared = groups.filter(|group| targets.iter().any(|target| group.contains(*target)));
                     let sharers: BTreeSet<WorkerIx> = shared.flat_map(|group| group.everyone()).collect();
-                    let shares = |worker: &WorkerIx| *worker != target && sharers.contains(worker);
                     let members = members();
-                    let seen = self.seen(&members).into_iter().filter(|(worker, _)| shares(worker));
+                    let seen = self.seen(&members).into_iter().filter(|(worker, _)| sharers.contains(worker));
                     let peer = |(worker, seen): (WorkerIx, &Seen)| Peer {
                         worker,
                         uuid: seen.identity.uuid.clone(),
                         journal_seq: seen.journal_seq,
                     };
-                    let job = DeltaJob { target, peers: seen.map(peer).collect() };
+                    let job = DeltaJob { targets, peers: seen.map(peer).collect() };
                     let run = run_delta(cluster, instruments, task.clone(), job);
                     self.run(task, run);
                 }
@@ -287,12 +288,12 @@ impl Tasks {
                     self.schedule.unsettled(partition, now);
                 }
             }
-            (Found::Delta(delta), Work::Delta { target }) => {
+            (Found::Delta(targets, delta), _) => {
                 delta.later.iter().for_each(|partition| self.schedule.touched(*partition));
                 if how == Ended::Done {
-                    self.positions.synced(target, began);
+                    targets.iter().for_each(|target| self.positions.synced(*target, began));
                     tracing::debug!(
-                        target,
+                        ?targets,
                         keys = delta.keys,
                         rows = delta.compared.replicated,
                         "delta sync done"
@@ -375,5 +376,5 @@ async fn run_delta(
     let mut done = Delta::default();
     let outcome = delta::delta(&*cluster, &job, &mut done).await;
     instruments.delta(&done);
-    Finished { task, outcome, found: Found::Delta(done) }
+    Finished { task, outcome, found: Found::Delta(job.targets, done) }
 }

@@ -25,7 +25,7 @@ fn job(world: &World) -> DeltaJob {
         let Worker { uuid, seq, .. } = &state.workers[usize::from(worker)];
         Peer { worker, uuid: uuid.clone(), journal_seq: *seq }
     };
-    DeltaJob { target: TARGET, peers: vec![peer(0), peer(1)] }
+    DeltaJob { targets: vec![TARGET], peers: vec![peer(0), peer(1), peer(TARGET)] }
 }
 
 /// The target has all of its peers' journals as they are now.
@@ -85,6 +85,25 @@ fn the_rows_sent_are_those_that_were_missed() {
     assert_eq!((state.given, state.asked.get("digest"), state.asked.get("summary")), (1_000 - 8, None, None));
     drop(state);
     assert_equal(&world);
+}
+
+/// As after a failover. Each worker has missed other keys.
+#[test]
+fn one_sync_serves_all_targets_and_looks_at_each_key_once() {
+    let (world, _) = world();
+    let sync_all = || {
+        let job = DeltaJob { targets: vec![0, 1, 2], ..job(&world) };
+        world.0.lock().asked.clear();
+        let mut done = Delta::default();
+        run(delta(&world, &job, &mut done)).unwrap();
+        (done.partitions, done.compared.replicated)
+    };
+    assert_eq!(sync_all(), (1, 0), "nobody has a position yet");
+    (0..30).for_each(|n| put(&world, n, [&[0, 1], &[1, 2], &[0, 2]][n % 3]));
+    assert_eq!(sync_all(), (0, 30));
+    assert_eq!(world.0.lock().asked.get("look"), Some(&3));
+    assert_equal(&world);
+    assert_eq!(positions(&world), [20, 20]);
 }
 
 #[test]

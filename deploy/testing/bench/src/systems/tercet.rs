@@ -67,7 +67,7 @@ impl Tercet {
         tercet.wait(WHOLE_DEADLINE, "it is whole", Status::is_whole).await?;
         // A new frontend does not know what the workers have missed, so it checks all their data.
         // It would check concurrent writes too, and that cost would be charged to the clients.
-        let rests = |metrics: &Metrics| metrics.delta_syncs() >= f64::from(workers) && metrics.is_at_rest();
+        let rests = |metrics: &Metrics| metrics.delta_syncs() >= 1.0 && metrics.is_at_rest();
         tercet.wait_for_metrics(WHOLE_DEADLINE, "it has looked at all replicas", rests).await?;
         Ok(tercet)
     }
