@@ -120,6 +120,8 @@ pub struct Tuning {
     pub at_once_per_worker: usize,
     /// Time between two scrubs. Scrubbing the whole ring takes 1024 times as long.
     pub scrub_every: Duration,
+    /// No scrub begins before this time.
+    pub first_scrub: Duration,
     /// How long a task waits after its first failure; the wait doubles up to `retry_after_max`.
     pub retry_after: Duration,
     pub retry_after_max: Duration,
@@ -318,7 +320,7 @@ impl Schedule {
 
     /// The partition that was compared longest ago.
     fn scrub(&self, now: Duration, usable: &impl Fn(WorkerIx) -> bool) -> Option<Work> {
-        if self.scrubbing || now < self.next_scrub {
+        if self.scrubbing || now < self.next_scrub.max(self.tuning.first_scrub) {
             return None;
         }
         let works = PartitionId::all().map(|partition| Work::Compare { partition });
@@ -417,6 +419,7 @@ mod tests {
         at_once: 8,
         at_once_per_worker: 4,
         scrub_every: Duration::from_secs(10),
+        first_scrub: Duration::ZERO,
         retry_after: Duration::from_millis(250),
         retry_after_max: Duration::from_secs(15),
     };

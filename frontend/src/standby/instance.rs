@@ -14,7 +14,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::coordinator::cluster::{Cluster, ClusterEngine, repair};
 use crate::coordinator::{Coordinator, eviction, sweeper};
-use crate::healing::shell::changes;
+use crate::healing::shell::{HEAD_START, changes};
 use crate::membership::MembershipHandle;
 use crate::rest::api::Api;
 use crate::runner::{Failure, reaper};
@@ -149,19 +149,25 @@ impl Instance {
         let (cluster, coordinator) = (self.cluster.clone(), self.gateways.resp.coordinator.clone());
         let (tasks, stopped) = (self.tasks.clone(), self.stopped.clone());
         self.tasks.spawn(self.deposed.clone().run_until_cancelled_owned(Box::pin(async move {
+            let chores = async {
+                sleep(HEAD_START).await;
+                tokio::join!(
+                    sweeper::run(coordinator.clone(), cluster.config.sweep_interval),
+                    cluster.run_census(),
+                    coordinator.keep_reclaiming(),
+                    reaper::run(coordinator.clone()),
+                    async {
+                        while cluster.delete_old_attachments(&coordinator).await.is_err() {
+                            sleep(UPKEEP).await;
+                        }
+                    },
+                )
+            };
             tokio::join!(
                 changes::run(&cluster, ring, &membership, &tasks, &stopped),
-                sweeper::run(coordinator.clone(), cluster.config.sweep_interval),
                 repair::run(&cluster, coordinator.clone()),
-                cluster.run_census(),
-                coordinator.keep_reclaiming(),
-                reaper::run(coordinator.clone()),
                 cluster.run_sweeps(),
-                async {
-                    while cluster.delete_old_attachments(&coordinator).await.is_err() {
-                        sleep(UPKEEP).await;
-                    }
-                },
+                chores,
                 async {
                     loop {
                         cluster.refresh();

@@ -10,3 +10,7 @@
 pub(crate) mod changes;
 mod peers;
 mod tasks;
+
+/// How long a new frontend puts off work that can wait. Its clients' first commands find nothing in
+/// memory, and need the workers to themselves.
+pub(crate) const HEAD_START: std::time::Duration = std::time::Duration::from_secs(1);

@@ -28,6 +28,7 @@ const TUNING: Tuning = Tuning {
     at_once_per_worker: 8,
     // All partitions within an hour.
     scrub_every: Duration::from_millis(3_500),
+    first_scrub: super::HEAD_START,
     retry_after: Duration::from_millis(250),
     retry_after_max: Duration::from_secs(15),
 };
