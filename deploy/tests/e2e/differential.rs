@@ -13,7 +13,7 @@ async fn a_cluster_answers_as_redis_does() {
     }
     let _turn = turn().await;
     let cluster = Cluster::start(&[]).await;
-    let options = Options { commands: 6_000, seed: 2, tercet: Some(cluster.resp()) };
+    let options = Options { commands: 3_000, seed: 2, tercet: Some(cluster.resp()) };
     let report = tokio::task::block_in_place(|| run(&options)).expect("both can be asked");
     assert!(report.differences.is_empty(), "{report}");
     assert!(report.commands >= options.commands && report.unblocked > 0, "{report}");

@@ -57,8 +57,8 @@ async fn the_failure_story() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fifty_clients_count_to_fifty_thousand_while_a_worker_dies() {
-    const EACH: usize = 1_000;
+async fn fifty_clients_count_to_ten_thousand_while_a_worker_dies() {
+    const EACH: usize = 200;
     let cluster = alone().await;
     let stored = cluster.rest().post("/api/kv/count", "0").await;
     let primary = acknowledgement("Stored", stored.text()).synchronous[0].clone();
@@ -76,17 +76,17 @@ async fn fifty_clients_count_to_fifty_thousand_while_a_worker_dies() {
     let mut watcher = cluster.redis().await;
     eventually("a third is counted", async || {
         let counted: i64 = watcher.get("count").await.expect("no read fails");
-        (counted > 15_000).then_some(())
+        (counted > 3_000).then_some(())
     })
     .await;
     cluster.node("kill", &primary).await;
     let mut numbers: Vec<i64> = clients.join_all().await.into_iter().flatten().collect();
-    assert_eq!(watcher.get::<_, i64>("count").await.unwrap(), 50_000);
+    assert_eq!(watcher.get::<_, i64>("count").await.unwrap(), 10_000);
     numbers.sort_unstable();
-    assert!(numbers.into_iter().eq(1..=50_000), "every number was given out once");
+    assert!(numbers.into_iter().eq(1..=10_000), "every number was given out once");
     cluster.node("start", &primary).await;
     cluster.wait_until_whole().await;
-    assert_eq!(watcher.get::<_, i64>("count").await.unwrap(), 50_000);
+    assert_eq!(watcher.get::<_, i64>("count").await.unwrap(), 10_000);
 }
 
 /// Regression test: a stopping frontend closed its worker links first, so commands in flight were

@@ -120,6 +120,7 @@ async fn a_dead_worker_is_replaced_and_a_second_failure_costs_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes: a long test with a command of its own, see docs/testing.md"]
 async fn workers_come_and_go_on_order_and_clients_notice_nothing() {
     let _turn = turn().await;
     const KEYS: usize = 300;
@@ -182,6 +183,7 @@ async fn workers_come_and_go_on_order_and_clients_notice_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes half a minute: a long test with a command of its own, see docs/testing.md"]
 async fn a_frontend_that_restarts_reads_the_ring_back_from_the_workers() {
     let _turn = turn().await;
     let cluster = Cluster::start(&[]).await;

@@ -137,6 +137,7 @@ async fn what_a_power_cut_leaves_keeps_nobody_from_starting() {
 /// One of three workers loses its data, then another's is damaged. The others keep serving, and
 /// `tercet node replace` repairs it.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes half a minute: a long test with a command of its own, see docs/testing.md"]
 async fn two_of_three_start_without_the_third_whose_data_is_gone() {
     let _turn = turn().await;
     let temp = directory();
