@@ -12,8 +12,8 @@ const OWN_PAUSE: Duration = Duration::from_millis(600);
 const SUCCESSOR_PATIENCE: Duration = Duration::from_millis(1_500);
 /// One failure may be a broken connection. The second is a failure to connect.
 const FAILURES: u32 = 2;
-/// A deposed frontend waits this long before it deposes the next one for having no workers. If
-/// the workers are overloaded, that is true of every frontend.
+/// A frontend that has lost the workers waits this long before it deposes the next one for the same
+/// reason. If the workers are overloaded, that is true of every frontend.
 const HOLD_DOWN: Duration = Duration::from_secs(10);
 
 /// Two heartbeats: how long the workers may take to report a frontend that has just become active.
@@ -45,10 +45,19 @@ pub(super) struct Workers {
     pub(super) know_only_us: bool,
 }
 
+/// What has happened to this process while it was active.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Past {
+    /// When it last lost the cluster without handing it over.
+    pub(super) deposed_at: Option<Duration>,
+    /// When it last told a standby that it had lost the workers.
+    pub(super) lost_workers_at: Option<Duration>,
+}
+
 /// What one standby knows about one active incarnation.
 #[derive(Debug)]
 pub(super) struct Election {
-    deposed_at: Option<Duration>,
+    past: Past,
     looked_at: Duration,
     has_met: bool,
     heard_at: Duration,
@@ -58,9 +67,8 @@ pub(super) struct Election {
 }
 
 impl Election {
-    /// `deposed_at`: when this process last lost the cluster without handing it over.
-    pub(super) fn new(deposed_at: Option<Duration>, now: Duration) -> Self {
-        Self { deposed_at, looked_at: now, has_met: false, heard_at: now, failures: 0, answer: None }
+    pub(super) fn new(past: Past, now: Duration) -> Self {
+        Self { past, looked_at: now, has_met: false, heard_at: now, failures: 0, answer: None }
     }
 
     pub(super) fn hear(&mut self, news: News, now: Duration) {
@@ -78,19 +86,20 @@ impl Election {
     /// Why to claim now, if at all. Call it several times a second.
     pub(super) fn look(&mut self, workers: Workers, now: Duration) -> Option<&'static str> {
         if now - std::mem::replace(&mut self.looked_at, now) > OWN_PAUSE {
-            *self = Self { has_met: self.has_met, ..Self::new(self.deposed_at, now) };
+            *self = Self { has_met: self.has_met, ..Self::new(self.past, now) };
         }
         if workers.know_only_us {
             return Some("the workers know no other frontend");
         }
-        let may_depose = workers.are_alive && self.deposed_at.is_none_or(|at| now - at >= HOLD_DOWN);
+        let Past { deposed_at, lost_workers_at } = self.past;
+        let may_depose = workers.are_alive && lost_workers_at.is_none_or(|at| now - at >= HOLD_DOWN);
         let suspicion = match self.answer {
             Some((News::Released { to_us: true }, _)) => return Some("the active frontend has handed over"),
             Some((News::Released { .. }, since)) => {
                 return (now - since >= SUCCESSOR_PATIENCE)
                     .then_some("the chosen successor has not taken over");
             }
-            Some((News::Replaced, _)) if self.deposed_at.is_none() => {
+            Some((News::Replaced, _)) if deposed_at.is_none() => {
                 return Some("the active frontend has restarted");
             }
             Some((News::Replaced, _)) => "another frontend answers at the active one's address",
@@ -103,7 +112,7 @@ impl Election {
         };
         // Two frontends that reach the workers but not each other must not take turns forever. So
         // one that has never reached the active frontend goes by what the workers hear.
-        let is_missed = !workers.hear_active && self.deposed_at.is_none_or(|at| now - at >= HEARSAY_DELAY);
+        let is_missed = !workers.hear_active && deposed_at.is_none_or(|at| now - at >= HEARSAY_DELAY);
         (self.has_met || is_missed).then_some(suspicion)
     }
 }
@@ -114,12 +123,14 @@ mod tests {
 
     const USUAL: Workers = Workers { are_alive: true, hear_active: true, know_only_us: false };
 
+    const DEPOSED: Past = Past { deposed_at: Some(ms(0)), lost_workers_at: None };
+
     const fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
     }
 
     fn met() -> Election {
-        let mut election = Election::new(None, ms(0));
+        let mut election = Election::new(Past::default(), ms(0));
         election.hear(News::Alive, ms(0));
         election
     }
@@ -157,7 +168,7 @@ mod tests {
     #[test]
     fn frontends_that_cannot_reach_each_other_do_not_take_turns() {
         for news in [None, Some(News::Unreachable), Some(News::Replaced)] {
-            let deposed = || Election::new(Some(ms(0)), ms(0));
+            let deposed = || Election::new(DEPOSED, ms(0));
             assert_eq!(claims_at(deposed(), news, USUAL), None, "{news:?}");
             assert!(
                 claims_at(deposed(), news, Workers { hear_active: false, ..USUAL }).is_some(),
@@ -168,7 +179,7 @@ mod tests {
 
     #[test]
     fn a_frontend_that_restarts_does_not_wait_for_its_former_self() {
-        let started = || Election::new(None, ms(0));
+        let started = || Election::new(Past::default(), ms(0));
         assert_eq!(claims_at(started(), None, Workers { know_only_us: true, ..USUAL }), Some(0));
         assert_eq!(claims_at(started(), Some(News::Replaced), USUAL), Some(0));
     }
@@ -176,6 +187,12 @@ mod tests {
     #[test]
     fn workers_that_fail_everybody_cause_no_stream_of_claims() {
         assert_eq!(claims_at(met(), Some(News::CutOff), Workers::default()), None);
-        assert_eq!(claims_at(Election::new(Some(ms(0)), ms(0)), Some(News::CutOff), USUAL), Some(10_000));
+        let overloaded = Election::new(Past { lost_workers_at: Some(ms(0)), ..DEPOSED }, ms(0));
+        assert_eq!(claims_at(overloaded, Some(News::CutOff), USUAL), Some(10_000));
+    }
+
+    #[test]
+    fn a_frontend_that_was_deposed_for_another_reason_takes_over_as_soon_as_any() {
+        assert_eq!(claims_at(Election::new(DEPOSED, ms(0)), Some(News::CutOff), USUAL), Some(1_000));
     }
 }

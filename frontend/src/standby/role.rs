@@ -17,7 +17,7 @@ use tokio::time::{Interval, MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::election::{Election, News, SILENCE, Workers};
+use super::election::{Election, News, Past, SILENCE, Workers};
 use super::instance::Instance;
 use super::isolation::Isolation;
 use super::watcher::{self, ANYBODY, Watcher, or_never};
@@ -59,7 +59,7 @@ pub(crate) struct Role {
     /// The last hand-over, and the name of the standby that was chosen for it.
     release: Option<(Release, String)>,
     inheritance: Option<Inheritance>,
-    deposed_at: Option<Duration>,
+    past: Past,
     /// Since when the route has been [`Route::Wait`].
     waiting_since: Option<Instant>,
     /// The last report of each standby, by name.
@@ -97,7 +97,7 @@ impl Role {
             previous: None,
             release: None,
             inheritance: None,
-            deposed_at: None,
+            past: Past::default(),
             waiting_since: None,
             standbys: BTreeMap::new(),
             isolation: Isolation::default(),
@@ -112,7 +112,7 @@ impl Role {
                 let ring = self.stand_by().await;
                 if self.lead(ring).await.is_none() {
                     tracing::warn!("another frontend has taken over");
-                    self.deposed_at = Some(self.origin.elapsed());
+                    self.past.deposed_at = Some(self.origin.elapsed());
                 }
                 self.route(Route::Wait);
                 self.renew();
@@ -155,7 +155,7 @@ impl Role {
 
     /// Watches one active incarnation until it has been replaced, by this frontend or another.
     async fn follow(&mut self, active: Claim) {
-        let mut election = Election::new(self.deposed_at, self.origin.elapsed());
+        let mut election = Election::new(self.past, self.origin.elapsed());
         let mut watcher = Watcher::new(self.shared.clone(), active.clone());
         let mut claiming = None;
         while self.claim.as_ref().is_some_and(|claim| claim.incarnation == active.incarnation) {
@@ -288,6 +288,9 @@ impl Role {
             if now >= caught_up_at {
                 self.list_frontends();
                 gateway.failover.trust_until((!self.standbys.is_empty()).then(|| now + SILENCE));
+            }
+            if !self.standbys.is_empty() && !self.shared.report.borrow().has_workers {
+                self.past.lost_workers_at = Some(self.origin.elapsed());
             }
             let must_leave = self.is_stopping && !self.shared.closing.is_cancelled();
             let mut ready =
