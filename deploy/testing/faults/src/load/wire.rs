@@ -101,6 +101,8 @@ pub(super) fn judge_error(error: &RedisError, may_only_read: bool) -> Ended {
         Some("CLUSTERDOWN") if may_only_read => Ended::Refused(error.to_string()),
         Some("UNCERTAIN") => Ended::Uncertain,
         _ if error.is_io_error() || error.is_connection_dropped() || error.is_timeout() => Ended::Lost,
+        // The connection was closed in the middle of a reply.
+        _ if error.to_string().contains("Unexpected end of input") => Ended::Lost,
         _ => Ended::Absurd(error.to_string()),
     }
 }
