@@ -126,9 +126,14 @@ impl Options {
     fn float_step(self, increment: Decimal) -> Result<Step, CommandError> {
         let lower = self.lower.as_ref().map_or(Ok(None), |word| float(word, "LBOUND"))?;
         let upper = self.upper.as_ref().map_or(Ok(None), |word| float(word, "UBOUND"))?;
+        let are_infinite = self.lower.is_some() && self.upper.is_some() && lower.is_none() && upper.is_none();
+        let is_lower_top = lower.is_none() && self.lower.is_some_and(|infinity| !infinity.starts_with(b"-"));
+        let is_upper_bottom =
+            upper.is_none() && self.upper.is_some_and(|infinity| infinity.starts_with(b"-"));
+        // Both bounds are the same infinity, so no number lies between them.
+        let is_empty = are_infinite && is_lower_top != is_upper_bottom;
         let is_crossed = lower.as_ref().zip(upper.as_ref()).is_some_and(|(lower, upper)| lower > upper)
-            || lower.is_none() && self.lower.is_some_and(|infinity| !infinity.starts_with(b"-"))
-            || upper.is_none() && self.upper.is_some_and(|infinity| infinity.starts_with(b"-"));
+            || (is_lower_top || is_upper_bottom) && !is_empty;
         if is_crossed {
             return Err(crossed_bounds());
         }
@@ -144,8 +149,11 @@ impl Options {
             let sum = old.checked_add(&increment).ok_or_else(overflow)?;
             let passed =
                 lower.as_ref().filter(|lower| sum < **lower).or(upper.as_ref().filter(|upper| sum > **upper));
-            if passed.is_some() && !self.saturates {
+            if (passed.is_some() || is_empty) && !self.saturates {
                 return Ok((None, reply([&old, &Decimal::default()])));
+            }
+            if is_empty {
+                return Err(CommandError::text("ERR applied increment would be Infinity"));
             }
             let new = passed.unwrap_or(&sum);
             let applied = new.checked_add(&-old).ok_or_else(overflow)?;
@@ -280,6 +288,19 @@ mod tests {
             increx k ex 0 => -ERR invalid expire time in 'increx' command
             set k inf => +OK
             increx k byfloat 1 => -ERR value cannot be Infinity
+            "#,
+        );
+    }
+
+    #[test]
+    fn infinite_bounds_may_be_equal_but_not_crossed() {
+        Store::check(
+            r#"
+            increx k byfloat 1 lbound -inf ubound -inf => [,0, ,0]
+            increx k byfloat 1 lbound inf ubound inf saturate => -ERR applied increment would be Infinity
+            increx k byfloat 1 lbound inf ubound -inf => -ERR LBOUND can't be greater than UBOUND
+            increx k byfloat 1 lbound 1 ubound -inf => -ERR LBOUND can't be greater than UBOUND
+            exists k => :0
             "#,
         );
     }
