@@ -58,17 +58,25 @@ pub(crate) fn directory() -> tempfile::TempDir {
 impl Cluster {
     /// A fresh cluster on free ports, in a directory of its own.
     pub(crate) async fn start(args: &[&str]) -> Self {
+        Self::start_with_env(args, &[]).await
+    }
+
+    pub(crate) async fn start_with_env(args: &[&str], env: &[(&str, &str)]) -> Self {
         let dir = directory();
-        let mut cluster = Self::start_in(dir.path(), args).await;
+        let mut cluster = Self::launch(dir.path(), args, env).await;
         cluster.up.own_dir = Some(dir);
         cluster
     }
 
     /// The cluster of `dir`, on free ports.
     pub(crate) async fn start_in(dir: &Path, args: &[&str]) -> Self {
+        Self::launch(dir, args, &[]).await
+    }
+
+    async fn launch(dir: &Path, args: &[&str], env: &[(&str, &str)]) -> Self {
         let dir = format!("--data-dir={}", dir.display());
         let args: Vec<&str> = FREE_PORTS.iter().chain([&dir.as_str()]).chain(args).copied().collect();
-        match Self::try_start(&args, &[]).await {
+        match Self::try_start(&args, env).await {
             Ok(cluster) => cluster,
             Err(error) => panic!("the cluster did not come up: {error}"),
         }

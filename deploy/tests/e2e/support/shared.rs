@@ -50,7 +50,9 @@ async fn cluster() -> Arc<Cluster> {
     if let Some(cluster) = slot.upgrade() {
         return cluster;
     }
-    let cluster = Arc::new(Cluster::start(&[]).await);
+    // On a slow machine, a worker that a test has stopped would be replaced, and its return would take
+    // minutes. The tests of healing have clusters of their own for that.
+    let cluster = Arc::new(Cluster::start_with_env(&[], &[("TERCET_HEARTBEAT_TIMEOUT", "60s")]).await);
     *slot = Arc::downgrade(&cluster);
     cluster
 }
