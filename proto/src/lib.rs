@@ -17,11 +17,15 @@ pub mod v1 {
     tonic::include_proto!("tercet.v1");
 }
 
-/// Generated from `frontends.proto`.
-#[allow(clippy::all, unreachable_pub, missing_docs)]
-pub mod frontends {
-    tonic::include_proto!("tercet.frontends.v1");
+/// Nested like the package's name, which is how the generated code finds [`v1`].
+mod frontends_package {
+    /// Generated from `frontends.proto`.
+    #[allow(clippy::all, unreachable_pub, missing_docs)]
+    pub mod v1 {
+        tonic::include_proto!("tercet.frontends.v1");
+    }
 }
+pub use self::frontends_package::v1 as frontends;
 
 /// The largest gRPC message either side accepts or sends: Redis's largest value (512 MiB) and room
 /// for the rest of a batch.

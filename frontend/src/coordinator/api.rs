@@ -4,7 +4,7 @@
 //! never sees ballots being made, quorums being counted or gRPC. The engine is the real one or, in
 //! tests of the gateways, [`super::memory::MemoryEngine`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -162,15 +162,9 @@ pub trait Engine: Send + Sync + 'static {
         self.scan(from, ScanFilter { limit, with_data: false, expired_by: None, databases })
     }
 
-    /// The databases that had keys at the last count.
-    fn occupied(&self) -> BoxFuture<'static, Result<BTreeSet<Database>, OpError>> {
-        let counts = self.count();
-        Box::pin(async { Ok(counts.await?.into_keys().collect()) })
-    }
-
-    /// Estimates the number of keys, unless they have been counted already.
-    fn count_once(&self) -> BoxFuture<'static, Result<(), OpError>> {
-        Box::pin(async { Ok(()) })
+    /// The last count, however old, or else an estimate.
+    fn last_count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
+        self.count()
     }
 
     /// A count from the last few seconds, unless an exact one is needed.
@@ -471,7 +465,7 @@ impl Coordinator {
     /// As [`Engine::recent_count`], and else an exact count. That waits for a checkpoint, so a new
     /// frontend asks for an estimate first.
     pub async fn quick_count(&self) -> Result<KeyCounts, OpError> {
-        self.engine.count_once().await?;
+        self.engine.last_count().await?;
         match self.engine.recent_count() {
             Some(counts) => Ok(counts),
             None => self.count().await,

@@ -101,8 +101,8 @@ impl Gateways {
         Inheritance {
             last_client_id: self.resp.clients.last_id(),
             parameters: changed_parameters(&self.resp).collect(),
-            listeners: 0,
             resp_address,
+            ..Inheritance::default()
         }
     }
 
@@ -194,6 +194,15 @@ impl Instance {
                 sleep(RETRY).await;
             }
         }
+    }
+
+    pub(super) fn inheritance(&self, resp_address: String) -> Inheritance {
+        Inheritance { key_counts: self.cluster.count_to_inherit(), ..self.gateways.inheritance(resp_address) }
+    }
+
+    pub(super) fn inherit(&self, inheritance: &Inheritance) {
+        self.cluster.inherit_count(&inheritance.key_counts);
+        self.gateways.inherit(inheritance);
     }
 
     /// Call it once the parameters are inherited: until then, `maxmemory` may be one that CONFIG SET

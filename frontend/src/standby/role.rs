@@ -237,7 +237,7 @@ impl Role {
         self.enter(Phase::Leaving);
         self.while_named(gateways.settle()).await?;
         let listeners = gateways.listeners() as u64;
-        self.inheritance = Some(Inheritance { listeners, ..gateways.inheritance(self.resp_address()) });
+        self.inheritance = Some(Inheritance { listeners, ..self.instance.inheritance(self.resp_address()) });
         let incarnation = self.instance.cluster.me.0;
         self.release = Some((Release { incarnation, successor: successor.incarnation }, successor.name));
         self.waiting_since = Some(Instant::now());
@@ -256,7 +256,7 @@ impl Role {
     fn open(&mut self) {
         let gateways = self.instance.gateways.clone();
         if let Some(inheritance) = self.inheritance.take() {
-            gateways.inherit(&inheritance);
+            self.instance.inherit(&inheritance);
             let (gateway, address) = (gateways.resp.clone(), self.resp_address());
             tokio::spawn(async move {
                 tokio::time::sleep(LISTENERS_PATIENCE).await;
@@ -475,7 +475,7 @@ impl Role {
     fn publish(&mut self) {
         self.instance.gateways.resp.failover.set_standby(self.claim.is_some() && !self.is_named());
         if self.phase == Phase::Active {
-            self.inheritance = Some(self.instance.gateways.inheritance(self.resp_address()));
+            self.inheritance = Some(self.instance.inheritance(self.resp_address()));
         }
         let config = &self.shared.config;
         let mut report = Report {

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tercet_common::Database;
+use tercet_proto::v1::DatabaseCount;
 
 use super::{Cluster, scan};
-use crate::coordinator::api::{KeyCounts, OpError};
+use crate::coordinator::api::{KeyCount, KeyCounts, OpError};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause between two counts, unless the number of keys is changing quickly.
@@ -33,7 +34,16 @@ struct Counted {
     counts: KeyCounts,
     /// [`Census::writes`] when the count began.
     writes: u64,
-    is_exact: bool,
+    basis: Basis,
+}
+
+/// From the least reliable to the most.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Basis {
+    /// The previous frontend's last count. It is only ever shown, and decides nothing.
+    Inherited,
+    Estimate,
+    Exact,
 }
 
 fn total(counts: &KeyCounts) -> u64 {
@@ -54,7 +64,7 @@ impl Census {
     pub(super) fn emptied(&self, database: Database) {
         if let Some(last) = &mut *self.last.lock() {
             last.counts.remove(&database);
-            (last.writes, last.is_exact) = (self.writes(), false);
+            (last.writes, last.basis) = (self.writes(), last.basis.min(Basis::Estimate));
         }
     }
 
@@ -66,19 +76,20 @@ impl Census {
         let mut counts = last.counts.clone();
         counts.retain(|database, _| is_shown(*database));
         let written = self.writes() - last.writes;
-        let is_current = last.is_exact && written == 0 && counts.values().all(|count| count.expiring == 0);
+        let is_current =
+            last.basis == Basis::Exact && written == 0 && counts.values().all(|count| count.expiring == 0);
         let is_busy = written >= FEW_KEYS && !counts.is_empty();
         (is_current || is_busy || total(&counts) >= FEW_KEYS).then_some(counts)
     }
 
+    /// The last count of this frontend's own.
     fn last(&self) -> Option<KeyCounts> {
-        self.last.lock().as_ref().map(|last| last.counts.clone())
+        self.last.lock().as_ref().filter(|last| last.basis > Basis::Inherited).map(|last| last.counts.clone())
     }
 
     fn record(&self, counted: Counted) {
         let mut last = self.last.lock();
-        if last.as_ref().is_none_or(|last| (last.writes, last.is_exact) <= (counted.writes, counted.is_exact))
-        {
+        if last.as_ref().is_none_or(|last| (last.writes, last.basis) <= (counted.writes, counted.basis)) {
             *last = Some(counted);
         }
     }
@@ -91,8 +102,27 @@ impl Cluster {
             self.transactor.applied().await?;
         }
         let counts = scan::count(self, is_exact).await?;
-        self.census.record(Counted { counts: counts.clone(), writes, is_exact });
+        let basis = if is_exact { Basis::Exact } else { Basis::Estimate };
+        self.census.record(Counted { counts: counts.clone(), writes, basis });
         Ok(counts)
+    }
+
+    /// The last count, for the next frontend.
+    pub(crate) fn count_to_inherit(&self) -> Vec<DatabaseCount> {
+        let to_wire = |(database, KeyCount { live, expiring, bytes }): (Database, _)| DatabaseCount {
+            database: database.get().into(),
+            live,
+            expiring,
+            bytes,
+        };
+        self.census.last().into_iter().flatten().map(to_wire).collect()
+    }
+
+    /// Lets INFO answer at once after a failover, when all clients connect and ask.
+    pub(crate) fn inherit_count(&self, counts: &[DatabaseCount]) {
+        if let Some(counts) = counts.iter().map(scan::count_from_wire).collect() {
+            self.census.record(Counted { counts, writes: 0, basis: Basis::Inherited });
+        }
     }
 
     /// The last count, however old, or else an estimate.
@@ -109,7 +139,7 @@ impl Cluster {
         let (mut keys, mut counted_at, mut is_changing) = (0, None::<Instant>, true);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let last = self.census.last.lock().as_ref().map(|last| (last.writes, last.is_exact));
+            let last = self.census.last.lock().as_ref().map(|last| (last.writes, last.basis == Basis::Exact));
             let (written, was_exact) =
                 last.map_or((u64::MAX, false), |(at, exact)| (self.census.writes() - at, exact));
             let is_due = counted_at.is_none_or(|at| at.elapsed() >= COUNT_INTERVAL)
@@ -132,20 +162,36 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::coordinator::api::KeyCount;
 
     #[test]
     fn an_outdated_count_is_shown_only_where_keys_or_writes_are_many() {
         for (live, written, is_shown) in [(5, 0, true), (5, 1, false), (5, 5_000, true), (5_000, 1, true)] {
             let census = Census::default();
             let counts = KeyCounts::from([(Database::ZERO, KeyCount { live, ..KeyCount::default() })]);
-            census.record(Counted { counts: counts.clone(), writes: 0, is_exact: true });
+            census.record(Counted { counts: counts.clone(), writes: 0, basis: Basis::Exact });
             census.wrote(written);
             assert_eq!(census.recent(|_| true).is_some(), is_shown, "{live} keys, {written} writes");
             census.wrote(1);
             census.emptied(Database::ZERO);
-            census.record(Counted { counts, writes: 0, is_exact: true });
+            census.record(Counted { counts, writes: 0, basis: Basis::Exact });
             assert_eq!(census.recent(|_| true), None, "a count from before the flush is ignored");
+        }
+    }
+
+    #[test]
+    fn an_inherited_count_is_shown_where_keys_are_many_until_there_is_an_own_one() {
+        let counts = |live| KeyCounts::from([(Database::ZERO, KeyCount { live, ..KeyCount::default() })]);
+        for (live, shown) in [(5, None), (5_000, Some(counts(5_000)))] {
+            let census = Census::default();
+            let inherit =
+                || census.record(Counted { counts: counts(live), writes: 0, basis: Basis::Inherited });
+            inherit();
+            assert_eq!((census.recent(|_| true), census.last()), (shown, None));
+            census.emptied(Database::ZERO);
+            assert_eq!((census.recent(|_| true), census.last()), (None, None));
+            census.record(Counted { counts: counts(7_000), writes: 0, basis: Basis::Estimate });
+            inherit();
+            assert_eq!(census.recent(|_| true), Some(counts(7_000)));
         }
     }
 }

@@ -1,6 +1,5 @@
 //! The operations that gateways call, on a real cluster.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -96,19 +95,14 @@ impl Engine for ClusterEngine {
         Box::pin(async move { cluster.count(true).await })
     }
 
-    fn count_once(&self) -> BoxFuture<'static, Result<(), OpError>> {
+    fn last_count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move { cluster.last_count().await.map(drop) })
+        Box::pin(async move { cluster.last_count().await })
     }
 
     fn recent_count(&self) -> Option<KeyCounts> {
         let retired = self.0.numbering.layout().retired;
         self.0.census.recent(|stored| !retired.contains(&stored))
-    }
-
-    fn occupied(&self) -> BoxFuture<'static, Result<BTreeSet<Database>, OpError>> {
-        let cluster = self.0.clone();
-        Box::pin(async move { Ok(cluster.last_count().await?.into_keys().collect()) })
     }
 
     fn copies(

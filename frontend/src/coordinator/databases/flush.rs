@@ -72,9 +72,9 @@ impl Renaming {
             return Ok(Plan::DeleteAll);
         }
         // A database out of reach has keys if the setting `databases` was once higher.
-        let occupied = engine.occupied().await?;
+        let occupied = engine.last_count().await?;
         let all = || (0..Database::CLIENTS_MAX).rev().filter_map(Database::new);
-        let is_free = |stored: &Database| self.is_spare(*stored) && !occupied.contains(stored);
+        let is_free = |stored: &Database| self.is_spare(*stored) && !occupied.contains_key(stored);
         let is_flushed = |stored: &Database| {
             range.has(*stored)
                 && !is_free(stored)
@@ -167,8 +167,8 @@ impl Coordinator {
                 self.delete_stored(keys).await?;
                 let mut pairs = renaming.returning(range);
                 if !pairs.is_empty() {
-                    let occupied = self.engine.stored.occupied().await?;
-                    pairs.retain(|(_, own)| !occupied.contains(own));
+                    let occupied = self.engine.stored.last_count().await?;
+                    pairs.retain(|(_, own)| !occupied.contains_key(own));
                 }
                 pairs
             }

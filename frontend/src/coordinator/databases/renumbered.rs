@@ -157,8 +157,9 @@ impl Engine for Renumbered {
         Box::pin(self.stored.count().map_ok(move |counts| shown_counts(&layout, counts)))
     }
 
-    fn count_once(&self) -> BoxFuture<'static, Result<(), OpError>> {
-        self.stored.count_once()
+    fn last_count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
+        let layout = self.numbering.layout();
+        Box::pin(self.stored.last_count().map_ok(move |counts| shown_counts(&layout, counts)))
     }
 
     fn recent_count(&self) -> Option<KeyCounts> {

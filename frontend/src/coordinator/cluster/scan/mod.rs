@@ -168,12 +168,13 @@ async fn count_at(link: &Link, request: v1::CountRequest, patience: Duration) ->
     let call = client.count(link.authorize(request));
     let reply = tokio::time::timeout(patience, call).await.ok()?.ok()?.into_inner();
     let zero = (Database::ZERO, KeyCount { live: reply.live, expiring: reply.expiring, bytes: reply.bytes });
-    let other = |count: v1::DatabaseCount| {
-        let database = tercet_proto::convert::database_from_wire(count.database).ok()?;
-        Some((database, KeyCount { live: count.live, expiring: count.expiring, bytes: count.bytes }))
-    };
-    let others = reply.others.into_iter().map(other).collect::<Option<Vec<_>>>()?;
+    let others = reply.others.iter().map(count_from_wire).collect::<Option<Vec<_>>>()?;
     Some(std::iter::once(zero).filter(|(_, count)| count.live > 0).chain(others).collect())
+}
+
+pub(super) fn count_from_wire(count: &v1::DatabaseCount) -> Option<(Database, KeyCount)> {
+    let database = tercet_proto::convert::database_from_wire(count.database).ok()?;
+    Some((database, KeyCount { live: count.live, expiring: count.expiring, bytes: count.bytes }))
 }
 
 pub(super) async fn worker_page(
