@@ -149,6 +149,8 @@ pub struct Link {
     journal_seq: AtomicU64,
     /// Whether the worker's heartbeats report that its database commits.
     healthy: AtomicBool,
+    /// Nothing has arrived since a call timed out.
+    silent: AtomicBool,
     told: Mutex<Told>,
     breaker: Mutex<Breaker>,
     breaker_changed: Notify,
@@ -178,6 +180,7 @@ impl Link {
             connected: AtomicBool::new(false),
             journal_seq: AtomicU64::new(0),
             healthy: AtomicBool::new(true),
+            silent: AtomicBool::new(false),
             told: Mutex::default(),
             breaker: Mutex::new(Breaker::new(breaker, seed)),
             breaker_changed: Notify::new(),
@@ -228,6 +231,7 @@ impl Link {
 
     /// Records that a call timed out.
     pub fn timed_out(&self, events: &dyn Events) {
+        self.silent.store(true, Ordering::Relaxed);
         self.breaker.lock().on_failure(self.origin.elapsed(), FailureKind::Timeout);
         self.breaker_changed.notify_one();
         self.tell(events);
@@ -245,6 +249,11 @@ impl Link {
 
     pub fn is_connected(&self) -> bool {
         self.connected.load(Ordering::SeqCst)
+    }
+
+    /// Whether replies arrive, however late. That tells an overloaded worker from a broken network.
+    pub fn is_heard(&self) -> bool {
+        self.is_connected() && !self.silent.load(Ordering::Relaxed)
     }
 
     pub fn is_available(&self) -> bool {
@@ -430,6 +439,7 @@ impl Link {
         events: &dyn Events,
     ) -> Result<(), LinkError> {
         while let Some(batch) = stream.message().await? {
+            self.silent.store(false, Ordering::Relaxed);
             self.journal_seq.fetch_max(batch.journal_seq, Ordering::Relaxed);
             let mut replies = Vec::with_capacity(batch.replies.len());
             for reply in batch.replies {

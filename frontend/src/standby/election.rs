@@ -4,16 +4,19 @@
 
 use std::time::Duration;
 
-/// How long the active frontend may be silent, or without its workers.
+/// How long the active frontend may be silent.
 pub(super) const SILENCE: Duration = Duration::from_secs(1);
+/// How long it may be without its workers. Its calls have timed out by then, and this leaves time
+/// for its first probes, which a worker answers even if its disk is slow.
+const WITHOUT_WORKERS: Duration = Duration::from_millis(400);
 /// A longer gap between two looks means that this process was paused.
 const OWN_PAUSE: Duration = Duration::from_millis(600);
 /// How long a chosen successor has the cluster to itself.
 const SUCCESSOR_PATIENCE: Duration = Duration::from_millis(1_500);
 /// One failure may be a broken connection. The second is a failure to connect.
 const FAILURES: u32 = 2;
-/// A frontend that has lost the workers waits this long before it deposes the next one for the same
-/// reason. If the workers are overloaded, that is true of every frontend.
+/// Overloaded workers fail every frontend. One that they have failed waits this long before it
+/// deposes the next one for having lost them.
 const HOLD_DOWN: Duration = Duration::from_secs(10);
 
 /// Two heartbeats: how long the workers may take to report a frontend that has just become active.
@@ -50,8 +53,8 @@ pub(super) struct Workers {
 pub(super) struct Past {
     /// When it last lost the cluster without handing it over.
     pub(super) deposed_at: Option<Duration>,
-    /// When it last told a standby that it had lost the workers.
-    pub(super) lost_workers_at: Option<Duration>,
+    /// When the workers last counted as lost although their replies still arrived.
+    pub(super) overloaded_at: Option<Duration>,
 }
 
 /// What one standby knows about one active incarnation.
@@ -91,8 +94,8 @@ impl Election {
         if workers.know_only_us {
             return Some("the workers know no other frontend");
         }
-        let Past { deposed_at, lost_workers_at } = self.past;
-        let may_depose = workers.are_alive && lost_workers_at.is_none_or(|at| now - at >= HOLD_DOWN);
+        let Past { deposed_at, overloaded_at } = self.past;
+        let may_depose = workers.are_alive && overloaded_at.is_none_or(|at| now - at >= HOLD_DOWN);
         let suspicion = match self.answer {
             Some((News::Released { to_us: true }, _)) => return Some("the active frontend has handed over"),
             Some((News::Released { .. }, since)) => {
@@ -103,7 +106,7 @@ impl Election {
                 return Some("the active frontend has restarted");
             }
             Some((News::Replaced, _)) => "another frontend answers at the active one's address",
-            Some((News::CutOff, since)) if may_depose && now - since >= SILENCE => {
+            Some((News::CutOff, since)) if may_depose && now - since >= WITHOUT_WORKERS => {
                 "the active frontend has lost the workers"
             }
             _ if self.failures >= FAILURES => "the active frontend cannot be reached",
@@ -123,7 +126,7 @@ mod tests {
 
     const USUAL: Workers = Workers { are_alive: true, hear_active: true, know_only_us: false };
 
-    const DEPOSED: Past = Past { deposed_at: Some(ms(0)), lost_workers_at: None };
+    const DEPOSED: Past = Past { deposed_at: Some(ms(0)), overloaded_at: None };
 
     const fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
@@ -150,7 +153,7 @@ mod tests {
             (None, Some(1_000)),
             (Some(News::Unreachable), Some(100)),
             (Some(News::Replaced), Some(0)),
-            (Some(News::CutOff), Some(1_000)),
+            (Some(News::CutOff), Some(400)),
             (Some(News::Released { to_us: true }), Some(0)),
             (Some(News::Released { to_us: false }), Some(1_500)),
         ] {
@@ -187,12 +190,12 @@ mod tests {
     #[test]
     fn workers_that_fail_everybody_cause_no_stream_of_claims() {
         assert_eq!(claims_at(met(), Some(News::CutOff), Workers::default()), None);
-        let overloaded = Election::new(Past { lost_workers_at: Some(ms(0)), ..DEPOSED }, ms(0));
+        let overloaded = Election::new(Past { overloaded_at: Some(ms(0)), ..DEPOSED }, ms(0));
         assert_eq!(claims_at(overloaded, Some(News::CutOff), USUAL), Some(10_000));
     }
 
     #[test]
     fn a_frontend_that_was_deposed_for_another_reason_takes_over_as_soon_as_any() {
-        assert_eq!(claims_at(Election::new(DEPOSED, ms(0)), Some(News::CutOff), USUAL), Some(1_000));
+        assert_eq!(claims_at(Election::new(DEPOSED, ms(0)), Some(News::CutOff), USUAL), Some(400));
     }
 }

@@ -289,8 +289,9 @@ impl Role {
                 self.list_frontends();
                 gateway.failover.trust_until((!self.standbys.is_empty()).then(|| now + SILENCE));
             }
-            if !self.standbys.is_empty() && !self.shared.report.borrow().has_workers {
-                self.past.lost_workers_at = Some(self.origin.elapsed());
+            let cluster = &self.instance.cluster;
+            if !self.standbys.is_empty() && !cluster.reaches_majority() && cluster.hears_majority() {
+                self.past.overloaded_at = Some(self.origin.elapsed());
             }
             let must_leave = self.is_stopping && !self.shared.closing.is_cancelled();
             let mut ready =

@@ -113,8 +113,12 @@ impl Formed {
 
     /// Which members can be asked now.
     fn up(&self, ring: &RingState) -> Vec<bool> {
+        self.ask_links(ring, Link::is_available)
+    }
+
+    fn ask_links(&self, ring: &RingState, question: fn(&Link) -> bool) -> Vec<bool> {
         self.roster.with_links(|peers| {
-            ring.workers.iter().map(|ix| peers[usize::from(*ix)].link.is_available()).collect()
+            ring.workers.iter().map(|ix| question(&peers[usize::from(*ix)].link)).collect()
         })
     }
 
@@ -245,10 +249,19 @@ impl Cluster {
 
     /// Whether most of the workers that are not leaving can be asked now.
     pub(crate) fn reaches_majority(&self) -> bool {
+        self.most_links(Link::is_available)
+    }
+
+    /// Whether most of them send replies, however late.
+    pub(crate) fn hears_majority(&self) -> bool {
+        self.most_links(Link::is_heard)
+    }
+
+    fn most_links(&self, question: fn(&Link) -> bool) -> bool {
         self.formed().is_some_and(|formed| {
             let ring = formed.ring();
             let staying = ring.config.members.iter().filter(|member| !member.leaving).count();
-            2 * formed.up(&ring).into_iter().filter(|is_up| *is_up).count() > staying
+            2 * formed.ask_links(&ring, question).into_iter().filter(|is_so| *is_so).count() > staying
         })
     }
 
