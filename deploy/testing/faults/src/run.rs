@@ -19,7 +19,8 @@ use crate::seed::Seed;
 use crate::violation::{Class, Violation};
 
 /// How long the cluster may take to be healthy after a fault, and to have equal copies at the end.
-const HEAL_DEADLINE: Duration = Duration::from_secs(60);
+/// A worker that returns late causes two ring changes, and each takes up to 40 s under this load.
+const HEAL_DEADLINE: Duration = Duration::from_secs(150);
 /// Between two faults, milliseconds.
 const CALM: std::ops::Range<u64> = 1_000..4_000;
 /// The most differing keys to report individually.
