@@ -27,8 +27,10 @@ const CALM: std::ops::Range<u64> = 1_000..4_000;
 const DIFFERENCES_MAX: usize = 50;
 /// Violations whose rows are added to the evidence.
 const LOOKED_UP_MAX: usize = 20;
-/// Room for a database, its log (see [`Cluster::put_on_small_disks`]) and the rows of a run.
-const SMALL_DISK_MIB: u64 = 512;
+/// Room for a database and its log (see [`Cluster::put_on_small_disks`]), and for the large values
+/// that the load adds.
+const SMALL_DISK_MIB: u64 = 1_024;
+const SMALL_DISK_MIB_PER_SECOND: u64 = 3;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
@@ -78,7 +80,8 @@ async fn attempt(
     match kind.needs {
         Needs::Links => cluster.put_behind_links().await.context("putting workers behind proxies")?,
         Needs::SmallDisks => {
-            cluster.put_on_small_disks(SMALL_DISK_MIB).await.context("putting data on small disks")?;
+            let mib = SMALL_DISK_MIB + SMALL_DISK_MIB_PER_SECOND * settings.each.as_secs();
+            cluster.put_on_small_disks(mib).await.context("putting data on small disks")?;
         }
         Needs::Standby { has_proxies: true } => cluster.put_in_network().await.context("opening proxies")?,
         Needs::Nothing | Needs::Standby { .. } | Needs::Command(_) | Needs::Whole(_) => {}

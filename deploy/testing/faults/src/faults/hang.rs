@@ -1,5 +1,6 @@
 //! SIGSTOP: a part keeps its connections but does nothing, then resumes as if no time had passed.
 
+use futures_util::future::try_join_all;
 use nix::sys::signal::Signal;
 use rand::rngs::StdRng;
 
@@ -10,35 +11,40 @@ use crate::cluster::{Cluster, FRONTEND, processes};
 const SWEEPS: usize = 2;
 
 struct Hang {
-    part: String,
+    parts: Vec<String>,
     stopped: Vec<i32>,
 }
 
 pub(super) fn worker(rng: &mut StdRng, workers: &[String]) -> Box<dyn Fault> {
-    hang(any_worker(rng, workers))
+    hang(vec![any_worker(rng, workers)])
 }
 
 pub(super) fn postgres(rng: &mut StdRng, workers: &[String]) -> Box<dyn Fault> {
-    hang(format!("{}-db", any_worker(rng, workers)))
+    hang(vec![format!("{}-db", any_worker(rng, workers))])
+}
+
+pub(super) fn every_postgres(_: &mut StdRng, workers: &[String]) -> Box<dyn Fault> {
+    hang(workers.iter().map(|worker| format!("{worker}-db")).collect())
 }
 
 pub(super) fn frontend(_: &mut StdRng, _: &[String]) -> Box<dyn Fault> {
-    hang(FRONTEND.to_owned())
+    hang(vec![FRONTEND.to_owned()])
 }
 
-fn hang(part: String) -> Box<dyn Fault> {
-    Box::new(Hang { part, stopped: Vec::new() })
+fn hang(parts: Vec<String>) -> Box<dyn Fault> {
+    Box::new(Hang { parts, stopped: Vec::new() })
 }
 
 impl Fault for Hang {
     fn says(&self) -> String {
-        format!("SIGSTOP {}", self.part)
+        format!("SIGSTOP {}", self.parts.join(" "))
     }
 
     fn inject<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
         Box::pin(async move {
             for _ in 0..SWEEPS {
-                self.stopped = cluster.pids(&self.part).await?;
+                let pids = try_join_all(self.parts.iter().map(|part| cluster.pids(part))).await?;
+                self.stopped = pids.concat();
                 processes::signal(&self.stopped, Signal::SIGSTOP);
             }
             Ok(())

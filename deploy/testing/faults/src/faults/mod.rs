@@ -120,6 +120,14 @@ pub(crate) static KINDS: &[Kind] = &[
         ..PLAIN
     },
     Kind {
+        name: "pause-disks",
+        does: "SIGSTOP to every PostgreSQL for about a second, as if they shared a disk that pauses",
+        undone: "SIGCONT",
+        hold: 500..1_200,
+        draw: hang::every_postgres,
+        ..PLAIN
+    },
+    Kind {
         name: "hang-frontend",
         does: "SIGSTOP to the frontend",
         undone: "SIGCONT",
