@@ -9,7 +9,7 @@ use tercet_common::pages::{PageName, Sweep};
 use tercet_common::ring_config::Active;
 use tercet_common::value::{Open, Set};
 use tercet_common::{
-    Content, Database, Epoch, Key, Member, ReplicaRequest, RingConfig, Row, Value, WorkerId,
+    Content, Database, Epoch, Key, Member, ReplicaRequest, RingConfig, Row, UnixMillis, Value, WorkerId,
 };
 
 use super::super::transactions::{Event, KeyChange, Lock, LogLimits, Transactions, names};
@@ -373,6 +373,24 @@ fn steps_that_cannot_be_applied_outlive_their_segment() {
     assert_eq!(all.texts(0), ["new", "new"]);
     all.claim(&[]);
     assert_eq!(all.texts(1), ["new", "new"]);
+}
+
+#[test]
+fn a_key_takes_writes_however_its_load_has_gone() {
+    for (has_expired, missed_by) in [(false, None), (false, Some(2)), (true, None), (true, Some(2))] {
+        let mut all = Tenures::new();
+        all.world.with(0, |core| missed_by.into_iter().for_each(|worker| core.peer(worker, false)));
+        let expires_at = UnixMillis(all.world.wall.0 + 1_000);
+        all.set(0, "a", Content::string("brief", Some(expires_at))).take().unwrap().unwrap();
+        (0..3).for_each(|_| all.checkpoint(0));
+        all.world.wall.0 += if has_expired { 2_000 } else { 0 };
+        // If the replicas differ, the load puts the version again. An expired one is then loaded twice.
+        all.claim(&[]);
+        for value in ["new", "newer"] {
+            let outcome = all.set_both(1, value).take().unwrap();
+            assert!(outcome.is_ok(), "{value}, expired: {has_expired}, missed by {missed_by:?}");
+        }
+    }
 }
 
 #[test]

@@ -270,7 +270,8 @@ impl Transactions {
         }
         cores.with(entry.partition, |core| {
             if core.is_settled(&entry.key) {
-                entry.is_fenced = true;
+                // This is as good as a load that succeeds, even if an earlier one has failed.
+                (entry.is_fenced, entry.failed_at) = (true, None);
                 entry.version = if need == Need::Nothing { None } else { core.peek(&entry.key, whole) };
             }
         });
