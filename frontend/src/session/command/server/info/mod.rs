@@ -21,7 +21,7 @@ pub(super) const INFO: Spec = Spec {
     summary: "Returns information and statistics about the server.",
     since: "1.0.0",
     notes: "Of the active frontend. With 1,000 keys or more, the keyspace section is an estimate until a few seconds \
-        after the last write.",
+        after the last write. It leaves out keys that are only in the transaction log, so it trails a bulk load.",
     run: Some(Handler::Session(run)),
     ..ROW
 };
