@@ -384,10 +384,20 @@ async fn the_end_of_the_control_connection_is_the_end_of_the_store() {
 async fn a_store_that_was_taken_over_makes_no_new_connection() {
     let (database, admin) = database().await;
     let store = opened(&database).await;
+    let (session, mut earlier) = (store.session().unwrap(), Vec::new());
     admin.batch_execute("UPDATE tercet.identity SET boot_generation = boot_generation + 1").await.unwrap();
+    // Background work may have connected already. A real take-over ends those connections.
+    let error = loop {
+        match session.writers.get().await {
+            Ok(connection) => earlier.push(connection),
+            Err(error) => break error,
+        }
+    };
+    // It may also be the first to be refused.
+    assert!(matches!(error, StoreError::Refused(_) | StoreError::Unreachable(_)), "{error:?}");
+    drop((session, earlier));
     let outcome = store.commit(batch([row("k", 1, "v")])).await;
-    assert!(matches!(outcome, CommitOutcome::Aborted(StoreError::Refused(_))), "{outcome:?}");
-    assert!(matches!(store.probe_commit().await, Err(StoreError::Unreachable(_))), "lost");
+    assert!(matches!(outcome, CommitOutcome::Aborted(StoreError::Unreachable(_))), "{outcome:?}");
     store.open().await.unwrap();
     assert_eq!(read_one(&store, "k").await, None);
 }
