@@ -386,18 +386,14 @@ async fn a_store_that_was_taken_over_makes_no_new_connection() {
     let store = opened(&database).await;
     let (session, mut earlier) = (store.session().unwrap(), Vec::new());
     admin.batch_execute("UPDATE tercet.identity SET boot_generation = boot_generation + 1").await.unwrap();
-    // Background work may have connected already. A real take-over ends those connections.
-    let error = loop {
-        match session.writers.get().await {
-            Ok(connection) => earlier.push(connection),
-            Err(error) => break error,
-        }
-    };
-    // It may also be the first to be refused.
-    assert!(matches!(error, StoreError::Refused(_) | StoreError::Unreachable(_)), "{error:?}");
-    drop((session, earlier));
+    // Background work may have left idle connections, which a real take-over would end.
+    while let (_, 1..) = session.writers.occupancy() {
+        earlier.push(session.writers.get().await.unwrap());
+    }
     let outcome = store.commit(batch([row("k", 1, "v")])).await;
-    assert!(matches!(outcome, CommitOutcome::Aborted(StoreError::Unreachable(_))), "{outcome:?}");
+    assert!(matches!(outcome, CommitOutcome::Aborted(StoreError::Refused(_))), "{outcome:?}");
+    assert!(matches!(store.probe_commit().await, Err(StoreError::Unreachable(_))), "lost");
+    drop((session, earlier));
     store.open().await.unwrap();
     assert_eq!(read_one(&store, "k").await, None);
 }
