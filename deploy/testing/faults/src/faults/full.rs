@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 const CHUNK: usize = 1024 * 1024;
 /// Switches to the next WAL segment. Writes a record first, since an empty segment is not switched.
 const END_SEGMENT: &str = "SELECT pg_logical_emit_message(false, 'faults', ''), pg_switch_wal()";
-/// More than fit on a small disk.
+/// More than PostgreSQL keeps for reuse on a small disk.
 const SEGMENTS_MAX: usize = 100;
 
 struct Full {
