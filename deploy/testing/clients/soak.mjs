@@ -42,11 +42,14 @@ process.on("exit", () => up.kill());
 for await (const line of createInterface(up.stdout)) if (line.includes('"ready":true')) break;
 up.stdout.resume();
 
+/** `tercet status` exits with 1 while the frontend that it asks is starting. @type {() => Promise<any>} */
+const status = () => tercet("status").catch((error) => JSON.parse(error.stdout));
+
 /** @returns {Promise<{name: string, address: string}[]>} the active frontend and its standby, once nothing is amiss */
 async function whole() {
   for (;;) {
     /** @type {{frontends: {name: string, address: string, ready: boolean}[], workers: {health: string, partitions: number}[], ring: any, partitions: any}} */
-    const { frontends, workers, ring, partitions } = await tercet("status");
+    const { frontends, workers, ring, partitions } = await status();
     const allServe = workers.every((worker) => worker.health === "alive" && worker.partitions > 0);
     const allReady = frontends.filter(({ ready }) => ready).length === 2;
     if (allServe && allReady && !ring.change && !partitions.under_replicated) return frontends;
