@@ -132,7 +132,7 @@ impl Core {
         if partition.filter.is_kept() && mutants::on(Mutant::FilterOverTerms) {
             return;
         }
-        let complete = (is_kept && is_blank && !partition.group.is_joint()).then(Bloom::default);
+        let complete = (is_kept && is_blank).then(Bloom::default);
         partition.filter = Filter { complete, ..Filter::default() };
     }
 
@@ -177,8 +177,7 @@ impl Core {
         let (filter, group) = (&partition.filter, &partition.group);
         let is_due = is_filtered(key) && filter.wants_stretch() && self.now >= filter.paused_until;
         let has_room = self.filters.budget.is_some() && self.filters.calls < CALLS_MAX;
-        // In a joint epoch, copies bring rows to replicas without a put.
-        if !is_due || !has_room || partition.open_promise().is_none() || group.is_joint() {
+        if !is_due || !has_room || partition.open_promise().is_none() {
             return;
         }
         let is_source =

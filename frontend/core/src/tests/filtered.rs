@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use tercet_common::{Content, ReplicaRequest};
+use tercet_common::{Content, Epoch, ReplicaRequest};
 
 use super::world::{Packet, World, key, text, to};
-use crate::FilterBudget;
 use crate::op::Change;
+use crate::{FilterBudget, Group, WorkerIx};
 
 const KEY: &str = "{p}key";
 
@@ -172,4 +172,47 @@ pub(super) fn a_tombstone_of_a_minority_does_not_hide_a_key() {
 #[test]
 pub(super) fn a_flush_of_a_minority_does_not_hide_a_key() {
     survives(|world| world.with(1, |core| core.flush(key(KEY).partition(), Box::new(drop))));
+}
+
+/// The value has reached only `holders` of the replicas 0, 1 and 2. Then 0 dies, and 3 is to take its place.
+fn joint_world(holders: &[WorkerIx]) -> World {
+    let mut world = World::with_workers(2, 4, 1024 * 1024).filtering();
+    world.set(1, "{p}first", "v");
+    world.run_all();
+    world.set(1, KEY, "v");
+    world.run(|packet| !holders.iter().any(|holder| to(*holder)(packet)));
+    world.cores.truncate(1);
+    world.with(0, |core| core.peer(0, false));
+    enter(&mut world, Group { next: Some([1, 2, 3].into()), ..Group::stable(Epoch(2), 0..3) });
+    world
+}
+
+fn enter(world: &mut World, group: Group) {
+    let partition = key(KEY).partition();
+    world.replicas.iter_mut().for_each(|replica| replica.configure(partition, group.clone()));
+    world.with(0, |core| core.reconfigure(partition, group));
+    take_over(world, |_| false);
+}
+
+#[test]
+fn a_joint_epoch_has_a_filter_with_every_chosen_key() {
+    for holders in [[0, 1], [0, 2], [1, 2]] {
+        let mut world = joint_world(&holders);
+        assert!(miss(&mut world) > 0);
+        assert!(is_absent(&mut world, "{p}other") && !is_absent(&mut world, KEY), "{holders:?}");
+    }
+}
+
+/// A copy may bring a version of a minority to the newcomer, and no put adds it to the filter.
+#[test]
+fn a_key_that_a_copy_spreads_is_in_the_next_epochs_filter() {
+    let mut world = joint_world(&[0]);
+    miss(&mut world);
+    assert!(is_absent(&mut world, KEY));
+    let source = world.replicas[0].snapshot(key(KEY).partition());
+    world.replicas[3].copy_key(&key(KEY), &source);
+    world.with(0, |core| core.peer(1, false));
+    enter(&mut world, Group::stable(Epoch(3), 1..4));
+    miss(&mut world);
+    assert!(is_absent(&mut world, "{p}other") && !is_absent(&mut world, KEY));
 }
