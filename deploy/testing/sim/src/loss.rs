@@ -7,10 +7,10 @@
 //!
 //! **Assumptions.** Only one disk is lost at a time, and only when every process knows the newest
 //! configuration, because some writes have just two copies. A rollback always goes back beyond the
-//! journal mark that the witnesses hold; a shorter one is undetectable by design. A frontend that
-//! has verified the other workers stays alive until the lost one is replaced: with three workers, a
-//! restarted frontend could not verify a restarted worker. Members without partitions count like
-//! any other here.
+//! journal mark that the witnesses hold; a shorter one is undetectable by design. So the worker does
+//! not crash again once its journal has grown. A frontend that has verified the other workers stays
+//! alive until the lost one is replaced: with three workers, a restarted frontend could not verify a
+//! restarted worker. Members without partitions count like any other here.
 
 use std::collections::BTreeSet;
 

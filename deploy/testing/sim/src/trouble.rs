@@ -26,6 +26,7 @@ impl World {
         self.trace
             .say(self.now, || format!("{trouble:?} of w{} or f{} until {until}", worker + 1, frontend + 1));
         match trouble {
+            Trouble::WorkerCrash if self.workers[worker].would_hide_rollback() => {}
             Trouble::WorkerCrash => self.crash_worker(worker, until),
             Trouble::FrontendCrash => self.crash_frontend(frontend, until),
             Trouble::Claim => self.start_frontend(frontend),

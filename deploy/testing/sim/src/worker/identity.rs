@@ -21,6 +21,12 @@ impl Worker {
         self.set_back = Some((std::mem::replace(&mut self.disk, disk), successor));
     }
 
+    /// Whether a restart could hide that its disk is set back. The journal has grown since the start,
+    /// and may have reached the witnesses' mark.
+    pub(crate) fn would_hide_rollback(&self) -> bool {
+        self.set_back.is_some() && self.disk.journal_seq() > self.opened_seq
+    }
+
     /// Gives the worker a new uuid and returns it. The old identity no longer exists.
     pub(crate) fn renew(&mut self) -> Option<String> {
         self.process.as_ref()?.store.renew_identity().now_or_never()?.ok()
