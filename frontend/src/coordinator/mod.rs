@@ -7,6 +7,7 @@ pub mod cluster;
 pub mod databases;
 pub mod eviction;
 pub mod feed;
+pub mod hedge;
 pub mod inspect;
 pub mod memory;
 pub mod room;

@@ -3,7 +3,7 @@
 //!
 //! Each piece is a separate call with a short deadline. So a transfer times out only if it stalls,
 //! small requests pass between pieces, and an abandoned transfer stops within one piece. Uploads go
-//! to all replicas in parallel; downloads come from whichever replica answers.
+//! to all replicas in parallel; downloads come from whichever replica answers first.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,12 +28,16 @@ use tokio::time::Instant;
 use crate::coordinator::api::{Found, OpError, ReadLevel, RowId, ScanPage};
 use crate::coordinator::cluster::Cluster;
 use crate::coordinator::cluster::pace::Pace;
+use crate::coordinator::hedge::first_success;
 use crate::coordinator::stall::unless_stalled;
 
 /// Pieces of one transfer on their way to or from one worker.
 const PIECES_AHEAD: usize = 3;
 /// The deadline for one piece, after which it is retried.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The wait for a piece before the next replica is asked too. It is long, so that workers that are
+/// merely busy do not all get asked.
+const PIECE_HEDGE_AFTER: Duration = Duration::from_millis(250);
 /// The pause before another try; doubles up to the limit.
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_millis(500);
@@ -59,6 +63,9 @@ pub(super) struct Bodies {
     opening: Mutex<HashMap<Key, Arc<tokio::sync::Mutex<()>>>>,
     cluster: Weak<Cluster>,
 }
+
+/// The replica that delivered a download's last piece. It is asked first for the next one.
+type Source = Mutex<Option<WorkerIx>>;
 
 /// Without a body for a growing collection, which gets one copy at a time.
 type UploadName = (WorkerIx, Key, Option<BodyId>);
@@ -242,8 +249,8 @@ impl Cluster {
     /// Sends a worker all pieces of a body, from `data` or else from other replicas. Returns
     /// whether that succeeded.
     async fn give(&self, worker: WorkerIx, key: &Key, body: Body, data: Option<Bytes>) -> bool {
-        let pace = self.bodies.pace(key, body);
-        let piece = |nth| pace.run(self.give_piece(worker, key, body, nth, data.as_ref()));
+        let (pace, source) = (self.bodies.pace(key, body), Source::default());
+        let piece = |nth| pace.run(self.give_piece(worker, key, body, nth, data.as_ref(), &source));
         let mut pieces = stream::iter(0..body.pieces()).map(piece).buffer_unordered(PIECES_AHEAD);
         while let Some(given) = pieces.next().await {
             if !given {
@@ -261,13 +268,14 @@ impl Cluster {
         body: Body,
         nth: u32,
         data: Option<&Bytes>,
+        source: &Source,
     ) -> bool {
         let range = piece_bytes(body, nth);
         // Use a new file, since the original one there may have other bytes appended.
         let root = if data.is_none() && body.id.is_log() { body.id.copy() } else { body.root };
         let data = match data {
             Some(data) => data.slice(range),
-            None => match self.fetch_piece(key, body, nth, 0..range.len()).await {
+            None => match self.fetch_piece(key, body, nth, 0..range.len(), source).await {
                 Ok(data) => data,
                 Err(_) => return false,
             },
@@ -297,11 +305,12 @@ impl Cluster {
         let room = self.bodies.reserve(range.len(), self.config.request_timeout).await?;
         let first = u32::try_from(range.start / PIECE_BYTES).unwrap_or(u32::MAX);
         let end = u32::try_from(range.end.div_ceil(PIECE_BYTES)).unwrap_or(u32::MAX);
-        let pace = self.bodies.pace(key, body);
+        let (pace, source) = (self.bodies.pace(key, body), Source::default());
         let pieces = stream::iter(first..end).map(|nth| {
             let piece = piece_bytes(body, nth);
             let wanted = range.start.max(piece.start)..range.end.min(piece.end);
-            pace.run(self.fetch_piece(key, body, nth, wanted.start - piece.start..wanted.end - piece.start))
+            let within = wanted.start - piece.start..wanted.end - piece.start;
+            pace.run(self.fetch_piece(key, body, nth, within, &source))
         });
         let mut pieces = std::pin::pin!(pieces.buffered(PIECES_AHEAD));
         let mut bytes = Vec::with_capacity(range.len());
@@ -318,32 +327,42 @@ impl Cluster {
         body: Body,
         nth: u32,
         range: Range<usize>,
+        source: &Source,
     ) -> Result<Bytes, Missing> {
+        let request = v1::ReadPieceRequest {
+            partition: key.partition().get().into(),
+            key_hash: key.hash().0.to_vec().into(),
+            body: Some(body.into()),
+            nth,
+            start: range.start as u32,
+            end: range.end as u32,
+        };
         let mut tries = Tries::new(self.config.request_timeout);
         loop {
-            let replicas = self.group(key.partition()).map(|group| group.everyone()).unwrap_or_default();
-            let (mut asked, mut without) = (0, 0);
+            let mut replicas = self.group(key.partition()).map(|group| group.everyone()).unwrap_or_default();
+            let fastest = *source.lock();
+            replicas.sort_by_key(|worker| Some(*worker) != fastest);
+            let mut calls = Vec::new();
             for worker in replicas {
                 let Some((link, mut client)) = self.client(worker) else { continue };
-                asked += 1;
-                let request = link.authorize(v1::ReadPieceRequest {
-                    partition: key.partition().get().into(),
-                    key_hash: key.hash().0.to_vec().into(),
-                    body: Some(body.into()),
-                    nth,
-                    start: range.start as u32,
-                    end: range.end as u32,
-                });
-                match tokio::time::timeout(PIECE_TIMEOUT, client.read_piece(request)).await {
-                    Ok(Ok(reply)) if reply.get_ref().data.len() == range.len() => {
-                        return Ok(reply.into_inner().data);
+                let (request, len) = (link.authorize(request.clone()), range.len());
+                calls.push(async move {
+                    match tokio::time::timeout(PIECE_TIMEOUT, client.read_piece(request)).await {
+                        Ok(Ok(reply)) if reply.get_ref().data.len() == len => {
+                            Ok((worker, reply.into_inner().data))
+                        }
+                        Ok(Err(status)) if status.code() == tonic::Code::NotFound => Err(Missing::Gone),
+                        Ok(_) | Err(_) => Err(Missing::Stalled),
                     }
-                    Ok(Err(status)) if status.code() == tonic::Code::NotFound => without += 1,
-                    Ok(_) | Err(_) => {}
-                }
+                });
             }
-            if asked > 0 && without == asked {
-                return Err(Missing::Gone);
+            match first_success(calls, PIECE_HEDGE_AFTER).await {
+                Ok((worker, data)) => {
+                    *source.lock() = Some(worker);
+                    return Ok(data);
+                }
+                Err(all) if !all.is_empty() && !all.contains(&Missing::Stalled) => return Err(Missing::Gone),
+                Err(_) => {}
             }
             if !tries.again().await {
                 return Err(Missing::Stalled);
