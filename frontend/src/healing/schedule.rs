@@ -181,10 +181,14 @@ pub struct Schedule {
     syncing: bool,
     next_scrub: Duration,
     scrubbing: bool,
+    /// The partition that goes first among those that are equally due for a scrub.
+    scrub_from: usize,
 }
 
 impl Schedule {
-    pub fn new(tuning: Tuning) -> Self {
+    /// The scrub begins at partition number `scrub_from`. Choose it at random, so that frequent
+    /// failovers do not keep the scrub among the same partitions.
+    pub fn new(tuning: Tuning, scrub_from: usize) -> Self {
         Self {
             tuning,
             places: (0..PARTITIONS).map(|_| Place::default()).collect(),
@@ -194,6 +198,7 @@ impl Schedule {
             syncing: false,
             next_scrub: Duration::ZERO,
             scrubbing: false,
+            scrub_from,
         }
     }
 
@@ -318,12 +323,14 @@ impl Schedule {
         }
     }
 
-    /// The partition that was compared longest ago.
+    /// The partition that was compared longest ago. Those that are not compared take turns, however
+    /// often their replicas restart.
     fn scrub(&self, now: Duration, usable: &impl Fn(WorkerIx) -> bool) -> Option<Work> {
         if self.scrubbing || now < self.next_scrub.max(self.tuning.first_scrub) {
             return None;
         }
-        let works = PartitionId::all().map(|partition| Work::Compare { partition });
+        let ring = PartitionId::all().skip(self.scrub_from).chain(PartitionId::all().take(self.scrub_from));
+        let works = ring.map(|partition| Work::Compare { partition });
         // A failed comparison waits among the other tasks; the scrub goes on with the next
         // partition.
         let in_turn = works.filter(|work| !self.waiting.contains_key(&(Kind::Touched, *work)));
@@ -343,6 +350,7 @@ impl Schedule {
         self.syncing |= work == Work::Delta;
         if kind == Kind::Scrub {
             self.scrubbing = true;
+            self.scrub_from = work.partition().map_or(0, |partition| partition.index() + 1);
             self.next_scrub = now + self.tuning.scrub_every;
         }
         Task { kind, work, began: now, workers, failures }
@@ -434,7 +442,7 @@ mod tests {
 
     /// Ten partitions on workers 0, 1, 2; the scrub is far away.
     fn schedule() -> Schedule {
-        let mut schedule = Schedule::new(TUNING);
+        let mut schedule = Schedule::new(TUNING, 0);
         (0..10).for_each(|n| schedule.place(p(n), vec![0, 1, 2], &[]));
         schedule.next_scrub = at(1_000_000);
         schedule
@@ -613,6 +621,19 @@ mod tests {
         let next = scrubs(&mut schedule, at(1_000), 2);
         assert_eq!(next[0], (20, at(1_000)));
         assert_eq!(next[1], (0, at(1_050)));
+    }
+
+    /// Tombstones are collected only after a comparison, so a partition that is left out grows for ever.
+    #[test]
+    fn the_scrub_comes_to_every_partition_although_workers_keep_restarting() {
+        let mut schedule = schedule();
+        schedule.scrub_from = 7;
+        let mut scrubbed = Vec::new();
+        for round in 0..5 {
+            schedule.started(1);
+            scrubbed.extend(scrubs(&mut schedule, at(1_000 * round), 2).iter().map(|scrub| scrub.0));
+        }
+        assert_eq!(scrubbed, [7, 8, 9, 0, 1, 2, 3, 4, 5, 6]);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tercet_common::sync::RecoveryNotes;
-use tercet_common::{Epoch, PartitionId, SyncRequest};
+use tercet_common::{Epoch, PARTITIONS, PartitionId, SyncRequest};
 use tercet_core::{WorkerIx, put_life};
 use tokio::task::JoinSet;
 
@@ -86,7 +86,7 @@ impl Tasks {
         Self {
             cluster,
             instruments: Arc::default(),
-            schedule: Schedule::new(TUNING),
+            schedule: Schedule::new(TUNING, rand::random_range(..usize::from(PARTITIONS))),
             positions,
             owned_all: false,
             running: JoinSet::new(),
