@@ -180,7 +180,10 @@ impl Client {
                 let called = shared.time();
                 let ended = shared.ask(connection, &key.name, &command).await;
                 key.note(Operation { command, called, outcome: outcome(ended.clone(), shared.time()) });
-                ended
+                match ended {
+                    Ended::Refused(words) => Ended::Refused(format!("{words} ({})", key.name)),
+                    ended => ended,
+                }
             }
         }
     }
