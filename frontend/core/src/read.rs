@@ -222,6 +222,11 @@ impl Core {
         self.repair(read.partition, &row, &stale);
     }
 
+    fn is_unequal(&self, id: Id) -> bool {
+        let Some(read) = self.reads.get(id) else { return false };
+        self.partition(read.partition).is_some_and(|p| matches!(verdict(read, &p.group), Verdict::Unequal))
+    }
+
     fn awaits_more(&self, id: Id) -> bool {
         self.reads.get(id).is_some_and(|read| read.asked.iter().any(|a| matches!(a.state, State::Pending)))
     }
@@ -319,6 +324,9 @@ impl Core {
         }
         if attempts == 0 {
             self.out.counts.hedged_slow += 1;
+        } else if self.is_unequal(id) {
+            // The replica that could decide is slow, and the others suffice for a put.
+            return self.confirm(id);
         }
         while self.ask(id, false, true) {}
         self.set_read_timer(id, self.resend_delay(attempts + 1));

@@ -242,6 +242,23 @@ fn a_version_that_only_a_minority_holds_is_rewritten_before_it_is_answered() {
     );
 }
 
+/// A call to a worker that answers others may stay open for longer than a command may take.
+#[test]
+fn nothing_waits_for_a_slow_replica_although_another_has_missed_a_write() {
+    for (slow, stale) in (0..3).flat_map(|slow| (0..3).map(move |stale| (slow, stale))) {
+        let mut world = World::new(1);
+        for name in ["read", "changed"] {
+            world.set(0, name, "41");
+            world.run(to(stale));
+        }
+        let (get, (incr, made)) = (world.get(0, "read"), world.incr(0, "changed"));
+        world.pass(TUNING.replica_timeout, to(slow));
+        assert!(get.is_given() && incr.is_given(), "slow: {slow}, stale: {stale}");
+        assert_eq!(text(&get.take().unwrap().unwrap().unwrap().row), "41");
+        assert_eq!(*made.lock().unwrap(), 42);
+    }
+}
+
 #[test]
 pub(super) fn a_version_that_only_a_minority_holds_is_not_passed_on_as_chosen() {
     let mut world = World::new(2);
