@@ -21,8 +21,10 @@ pub(super) const CHECKPOINT_EVERY: u64 = 16_384;
 /// Advances between two checkpoints. A commit has one per partition that it wrote to, so large
 /// commits have hundreds.
 pub(super) const ADVANCES_MAX: u64 = 262_144;
-/// Journal rows kept from before the checkpoint, for peers that need a delta sync.
-pub(super) const JOURNAL_ROWS_KEPT: u64 = 100_000;
+/// What is kept of the journal from before the checkpoint, for peers that need a delta sync.
+const RETENTION: Retention = Retention { rows: 100_000, bytes: 128 << 20 };
+/// The journal's size is estimated from one row in this many.
+const SAMPLE_EVERY: i64 = 64;
 /// The most journal rows that one statement deletes.
 const PRUNE_ROWS_MAX: i64 = 1_000;
 
@@ -35,6 +37,13 @@ const CHECKPOINT: &str = "WITH sums AS ( \
          AS u (id, vector, e, n, i, s) \
        ON CONFLICT (id) DO UPDATE SET vector = excluded.vector, highest = excluded.highest \
      ) UPDATE tercet.identity SET checkpoint_seq = $1";
+/// The last seq between `$1` and `$2` from which on the journal has more than `$4` bytes, judging by
+/// the rows that are `$3` apart.
+const OVERSIZE: &str = "SELECT seq FROM ( \
+       SELECT s.seq, sum((SELECT octet_length(j.places) + octet_length(j.advances) \
+                          FROM tercet.journal AS j WHERE j.seq = s.seq)) OVER (ORDER BY s.seq DESC) AS bytes \
+       FROM generate_series($2::bigint, $1::bigint, -$3::bigint) AS s (seq) \
+     ) AS sample WHERE bytes * $3::bigint > $4::bigint ORDER BY seq DESC LIMIT 1";
 /// Never prunes past the checkpoint, whatever the parameters. Records the pruned seq in the same
 /// transaction.
 const PRUNE: &str = "WITH gone AS ( \
@@ -52,6 +61,13 @@ const ESTIMATE_EVERY: Duration = Duration::from_secs(5);
 /// PostgreSQL's row estimates. The first survives a crash; the second is more recent.
 const ESTIMATE: &str = "SELECT greatest(c.reltuples::bigint, pg_stat_get_live_tuples(c.oid), 0) \
      FROM pg_class AS c WHERE c.oid = 'tercet.entry'::regclass";
+
+/// Limits on the journal. The stricter one applies.
+#[derive(Clone, Copy)]
+pub(super) struct Retention {
+    pub(super) rows: u64,
+    pub(super) bytes: u64,
+}
 
 /// Until the session ends.
 pub(super) async fn run(session: Arc<Session>) {
@@ -88,22 +104,22 @@ async fn estimate(session: &Session) -> Result<u64, StoreError> {
 async fn make_checkpoints(session: &Session) {
     loop {
         session.checkpoint_due.notified().await;
-        if let Err(error) = pass(session, JOURNAL_ROWS_KEPT).await {
+        if let Err(error) = pass(session, RETENTION).await {
             // The journal just grows until the next pass succeeds.
             tracing::warn!(%error, "a checkpoint of the journal failed");
         }
     }
 }
 
-/// Writes a checkpoint, then prunes the journal to `keep` rows before it.
-pub(super) async fn pass(session: &Session, keep: u64) -> Result<(), StoreError> {
+/// Writes a checkpoint, then prunes the journal before it.
+pub(super) async fn pass(session: &Session, keep: Retention) -> Result<(), StoreError> {
     let checkpoint = session.ledger.lock().checkpoint();
     if let Err(error) = write(session, &checkpoint).await {
         session.ledger.lock().not_checkpointed(checkpoint);
         return Err(error);
     }
     session.ledger.lock().checkpointed(&checkpoint);
-    let up_to = signed(checkpoint.seq.saturating_sub(keep))?;
+    let up_to = last_to_prune(session, checkpoint.seq, keep).await?;
     loop {
         let client = session.writers.get().await?;
         let deleted = within(session.patience, client.query_one(PRUNE, &[&up_to, &PRUNE_ROWS_MAX])).await?;
@@ -111,6 +127,15 @@ pub(super) async fn pass(session: &Session, keep: u64) -> Result<(), StoreError>
             return Ok(());
         }
     }
+}
+
+async fn last_to_prune(session: &Session, checkpoint: u64, keep: Retention) -> Result<i64, StoreError> {
+    let by_rows = signed(checkpoint.saturating_sub(keep.rows))?;
+    let params: [&(dyn ToSql + Sync); 4] =
+        [&by_rows, &signed(checkpoint)?, &SAMPLE_EVERY, &signed(keep.bytes)?];
+    let client = session.readers.get().await?;
+    let by_bytes = within(session.patience, client.query_opt(OVERSIZE, &params)).await?;
+    Ok(by_bytes.map_or(by_rows, |row| row.get(0)))
 }
 
 async fn write(session: &Session, checkpoint: &Checkpoint) -> Result<(), StoreError> {

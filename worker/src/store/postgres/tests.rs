@@ -592,6 +592,31 @@ async fn the_journal_is_told_up_to_what_is_under_way() {
     assert_eq!(seen().await, (3, 2, false));
 }
 
+fn last_rows(rows: u64) -> maintain::Retention {
+    maintain::Retention { rows, bytes: 1 << 30 }
+}
+
+#[tokio::test]
+async fn a_journal_of_large_commits_is_pruned_by_size() {
+    let (database, admin) = database().await;
+    let store = opened(&database).await;
+    for seq in 1..=300 {
+        store.commit(batch((0..20).map(|i| row(&format!("{{t}}{i}"), seq, "v")))).await;
+    }
+    let size = async || {
+        let sum = "SELECT sum(octet_length(places) + octet_length(advances)) FROM tercet.journal";
+        admin.query_one(sum, &[]).await.unwrap().get::<_, i64>(0).cast_unsigned()
+    };
+    let whole = size().await;
+    maintain::pass(&store.session().unwrap(), maintain::Retention { rows: 1_000, bytes: whole / 2 })
+        .await
+        .unwrap();
+    let left = size().await;
+    assert!((whole / 4..=whole / 2).contains(&left), "{left} of {whole}");
+    assert!(store.changes(0, 100).await.unwrap().pruned);
+    assert_eq!(store.changes(299, 100).await.unwrap().entries.len(), 20);
+}
+
 #[tokio::test]
 async fn a_journal_that_was_pruned_says_so() {
     let (database, _) = database().await;
@@ -600,14 +625,14 @@ async fn a_journal_that_was_pruned_says_so() {
         put(&store, row(&format!("{{t}}{seq}"), seq, "v")).await;
     }
     let pruned = Changes { upto: 6, pruned: true, ..Changes::default() };
-    maintain::pass(&store.session().unwrap(), 9).await.unwrap();
+    maintain::pass(&store.session().unwrap(), last_rows(9)).await.unwrap();
     assert_eq!(store.changes(0, 100).await.unwrap().entries.len(), 9, "nothing is gone yet");
-    maintain::pass(&store.session().unwrap(), 2).await.unwrap();
+    maintain::pass(&store.session().unwrap(), last_rows(2)).await.unwrap();
     assert_eq!(store.changes(6, 100).await, Ok(pruned.clone()));
     assert_eq!(store.changes(7, 100).await.unwrap().entries.len(), 2);
     store.open().await.unwrap();
     assert_eq!(store.changes(6, 100).await, Ok(pruned.clone()));
-    maintain::pass(&store.session().unwrap(), 0).await.unwrap();
+    maintain::pass(&store.session().unwrap(), last_rows(0)).await.unwrap();
     assert_eq!(store.changes(7, 100).await, Ok(Changes { upto: 7, ..pruned }), "the journal is empty");
     assert_eq!(store.changes(9, 100).await, Ok(Changes { upto: 9, ..Changes::default() }));
 }
@@ -689,7 +714,7 @@ async fn a_checkpoint_lets_the_journal_be_pruned() {
     for seq in 1..=9 {
         put(&store, row(&format!("{{t}}{seq}"), seq, "v")).await;
     }
-    maintain::pass(&store.session().unwrap(), 2).await.unwrap();
+    maintain::pass(&store.session().unwrap(), last_rows(2)).await.unwrap();
     let journal = async || -> Vec<i64> {
         let rows = admin.query("SELECT seq FROM tercet.journal ORDER BY seq", &[]).await.unwrap();
         rows.iter().map(|row| row.get(0)).collect()
@@ -704,7 +729,7 @@ async fn a_checkpoint_lets_the_journal_be_pruned() {
         assert_eq!(loaded.partitions[partition].highest, row("k", 10, "").ballot);
         assert_eq!(loaded.identity.journal_seq, 10);
         // What was replayed is part of the next checkpoint, and an empty journal loses nothing.
-        maintain::pass(&store.session().unwrap(), 0).await.unwrap();
+        maintain::pass(&store.session().unwrap(), last_rows(0)).await.unwrap();
         assert_eq!(journal().await, [0i64; 0]);
     }
     let outcome = store.commit(CommitBatch::default()).await;
@@ -723,7 +748,7 @@ async fn a_checkpoint_beside_commits_loses_nothing() {
     };
     let checkpoints = async {
         for _ in 0..20 {
-            maintain::pass(&store.session().unwrap(), 5).await.unwrap();
+            maintain::pass(&store.session().unwrap(), last_rows(5)).await.unwrap();
         }
     };
     join(commits, checkpoints).await;
