@@ -69,6 +69,27 @@ async fn a_worker_is_ready_for_the_next_restart_only_once_it_has_caught_up() {
     caught_up("w2").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn deletions_have_tombstones_collected_without_waiting_for_the_scrub() {
+    let _turn = turn().await;
+    let cluster = Cluster::start(&["--workers=3"]).await;
+    let mut redis = cluster.redis().await;
+    // The keys share one partition, so the scrub alone would cause one collection an hour.
+    for batch in 0..50 {
+        let keys: Vec<String> = (0..256).map(|n| format!("{{job}}{batch}:{n}")).collect();
+        let mut commands = redis::pipe();
+        for key in &keys {
+            commands.set(key, "done").ignore();
+        }
+        assert_eq!(commands.del(&keys).query_async::<(usize,)>(&mut redis).await.unwrap(), (keys.len(),));
+    }
+    let collections = r#"tercet_healing_tasks_total{kind="collect",outcome="done"}"#;
+    eventually("partitions take turns", async || {
+        (cluster.rest().counter(collections).await >= 3).then_some(())
+    })
+    .await;
+}
+
 /// The original project's proactive re-replication scenario, and what follows it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_worker_is_replaced_and_a_second_failure_costs_nothing() {

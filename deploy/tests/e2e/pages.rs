@@ -65,13 +65,7 @@ impl Both {
 
 /// The pages that this frontend has written or deleted.
 async fn pages(cluster: &Cluster, event: &str) -> u64 {
-    let (metrics, name) =
-        (cluster.rest().get("/metrics").await, format!("tercet_pages_total{{event=\"{event}\"}} "));
-    metrics
-        .text()
-        .lines()
-        .find_map(|line| line.strip_prefix(&name)?.parse().ok())
-        .expect("the counter is exported")
+    cluster.rest().counter(&format!("tercet_pages_total{{event=\"{event}\"}}")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

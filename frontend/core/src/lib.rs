@@ -297,6 +297,8 @@ pub struct Counts {
     pub takeovers_failed: u64,
     pub clock_conflicts: u64,
     pub expired: u64,
+    /// Puts of tombstones, whatever their cause and outcome.
+    pub tombstones: u64,
     /// Reads answered from the owner cache, and hits that failed to get a proof.
     pub cached: u64,
     pub unproven: u64,

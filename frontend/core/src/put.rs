@@ -230,6 +230,7 @@ impl Core {
         let (round, partition) = (queue.round, queue.partition);
         batch.sent.push(row.ballot);
         let Some(tracker) = self.partition(partition).map(|p| p.group.tracker()) else { return };
+        self.out.counts.tombstones += u64::from(matches!(row.content, Content::Tombstone));
         let patient = self.spare(partition);
         let mut deliveries = SmallVec::new();
         for worker in self.replicas(partition) {

@@ -14,9 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 pub use tercet_common::RowId;
-use tercet_common::{
-    Content, DataType, Database, Databases, Key, KeyFilter, ListedKey, PartitionId, Row, UnixMillis,
-};
+use tercet_common::{Content, DataType, Database, Databases, Key, KeyFilter, ListedKey, Row, UnixMillis};
 use tercet_core::op::is_provisional;
 pub use tercet_core::op::{Change, Found, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written};
 use tokio::sync::oneshot;
@@ -73,14 +71,6 @@ pub struct KeyCount {
     pub expiring: u64,
     /// The size of the live keys, as `maxmemory` counts it.
     pub bytes: u64,
-}
-
-/// Rows that are no longer needed, or soon will not be.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Garbage {
-    Tombstones(PartitionId),
-    /// Those of a key that was deleted.
-    Pages(Key),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -172,8 +162,8 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
-    /// Has garbage removed soon, and not only when the slow round over all data comes to it.
-    fn reclaim(&self, _: Garbage) {}
+    /// Has a deleted key's pages removed soon, without waiting for the slow round over all pages.
+    fn reclaim_pages(&self, _: Key) {}
 
     /// A page of what one worker itself holds of a database, whether current or not: live rows with
     /// data.

@@ -1,6 +1,6 @@
-//! Paces the collection of tombstones while there is a limit.
+//! Paces the collection of tombstones.
 //!
-//! Comparisons have a partition's tombstones collected once an hour, by when a busy cache has many
+//! The scrub has a partition's tombstones collected once an hour, by when a queue or a cache has many
 //! times more of them than keys. But a collection reads the digests of its whole partition. So
 //! partitions take turns, at a pace that follows the deletions: tombstones stay a share of the rows,
 //! and each costs a constant number of digests.
@@ -9,28 +9,50 @@ use tercet_common::{PARTITIONS, PartitionId};
 
 /// All partitions have their turn while one part in this many of the rows is deleted.
 const ROWS_SHARE: u64 = 2;
-/// A collection takes a commit at each replica, so it waits for at least this many deletions.
-const DELETIONS_MIN: u64 = 64;
-/// For a guess at the number of pages.
-const PAGE_BYTES: u64 = 32 * 1024;
+/// A collection takes milliseconds at each replica, so it waits for at least this many deletions.
+const DELETIONS_MIN: u64 = 256;
+/// Turns are this many times rarer while they find little, as when a lock is deleted over and over.
+const SLOWDOWN: u64 = 16;
+/// No turn is given while this many collections wait, so that they never come all at once.
+const WAITING_MAX: usize = 16;
 
-#[derive(Default)]
+/// Keys are mostly spread evenly, so what was last seen in one partition stands for all.
 pub(super) struct CollectionPace {
-    /// Those that no turn has been given for.
+    /// Deletions that no turn has been given for.
     deletions: u64,
-    turns: u64,
+    next: usize,
+    live_rows: u64,
+    last_collected: u64,
 }
 
 impl CollectionPace {
-    /// The partitions whose turn has come after these further deletions, in data of this size.
-    pub(super) fn due(&mut self, deletions: u64, keys: u64, bytes: u64) -> Vec<PartitionId> {
-        let partitions = u64::from(PARTITIONS);
-        let per_turn = DELETIONS_MIN.max(keys.max(bytes / PAGE_BYTES) / ROWS_SHARE / partitions);
-        self.deletions += deletions;
-        let first = self.turns;
-        self.turns += partitions.min(self.deletions / per_turn);
-        self.deletions %= per_turn;
-        (first..self.turns).filter_map(|turn| PartitionId::new((turn % partitions) as u16)).collect()
+    /// Choose the number of the `first` partition at random, so that failovers starve none.
+    pub(super) fn new(first: usize) -> Self {
+        Self { deletions: 0, next: first, live_rows: 0, last_collected: 0 }
+    }
+
+    /// A comparison has counted the rows of a partition, without tombstones.
+    pub(super) fn counted(&mut self, live_rows: u64) {
+        self.live_rows = live_rows;
+    }
+
+    /// A collection has ended.
+    pub(super) fn collected(&mut self, tombstones: u64) {
+        self.last_collected = tombstones;
+    }
+
+    /// The partitions whose turn has come after these further deletions, while `waiting` collections
+    /// have not begun.
+    pub(super) fn due(&mut self, deletions: u64, waiting: usize) -> Vec<PartitionId> {
+        let wanted = DELETIONS_MIN.max(self.live_rows / ROWS_SHARE);
+        let per_turn = if self.last_collected < wanted / 2 { wanted * SLOWDOWN } else { wanted };
+        // One round collects everything, however much has piled up.
+        self.deletions = (self.deletions + deletions).min(per_turn * u64::from(PARTITIONS));
+        let turns = WAITING_MAX.saturating_sub(waiting).min((self.deletions / per_turn) as usize);
+        self.deletions -= turns as u64 * per_turn;
+        let first = self.next;
+        self.next = (first + turns) % usize::from(PARTITIONS);
+        PartitionId::all().skip(first).chain(PartitionId::all()).take(turns).collect()
     }
 }
 
@@ -38,13 +60,46 @@ impl CollectionPace {
 mod tests {
     use super::*;
 
+    const RING: u64 = PARTITIONS as u64;
+
+    /// Deletes a key in each partition, `times` times. Returns the number of collections, and the
+    /// most tombstones that there ever were.
+    fn churn(live_rows: u64, times: u64, keys_differ: bool) -> (u64, u64) {
+        let (mut pace, mut tombstones) = (CollectionPace::new(700), vec![0; RING as usize]);
+        pace.counted(live_rows);
+        let (mut collections, mut most) = (0, 0);
+        for _ in 0..times {
+            tombstones.iter_mut().for_each(|held| *held = if keys_differ { *held + 1 } else { 1 });
+            most = most.max(tombstones.iter().sum());
+            for partition in pace.due(RING, 0) {
+                pace.collected(std::mem::take(&mut tombstones[partition.index()]));
+                collections += 1;
+            }
+        }
+        (collections, most)
+    }
+
     #[test]
-    fn every_partition_has_one_turn_while_half_of_the_keys_are_deleted() {
-        let (mut pace, keys) = (CollectionPace::default(), 1 << 20);
-        let turns: Vec<_> = (0..keys / 2 / 32).flat_map(|_| pace.due(32, keys, 0)).collect();
+    fn tombstones_stay_a_share_of_the_rows_and_each_costs_a_few_digests() {
+        for live_rows in [0, 600, 1_500] {
+            let (collections, most) = churn(live_rows, 2_000, true);
+            assert!(most <= RING * DELETIONS_MIN.max(live_rows / 2), "{most} beside {live_rows}");
+            assert!(collections * live_rows <= 2 * 2_000 * RING, "{collections} beside {live_rows}");
+        }
+    }
+
+    #[test]
+    fn deleting_the_same_keys_again_causes_few_collections() {
+        assert_eq!(churn(0, 2_000, false).0, 2_000 * RING / DELETIONS_MIN / SLOWDOWN);
+    }
+
+    #[test]
+    fn what_has_piled_up_gives_each_partition_one_turn_and_few_at_once() {
+        let mut pace = CollectionPace::new(700);
+        assert_eq!(pace.due(u32::MAX.into(), WAITING_MAX), []);
+        let mut turns: Vec<_> = (0..RING).flat_map(|_| pace.due(0, WAITING_MAX - 3)).collect();
+        assert_eq!(turns[0].index(), 700);
+        turns.sort();
         assert_eq!(turns, PartitionId::all().collect::<Vec<_>>());
-        assert_eq!(pace.due(DELETIONS_MIN - 1, 10, 0), []);
-        assert_eq!(pace.due(1, 10, 0), [PartitionId::MIN]);
-        assert_eq!(pace.due(u32::MAX.into(), 10, 0).len(), usize::from(PARTITIONS));
     }
 }

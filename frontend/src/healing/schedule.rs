@@ -4,7 +4,7 @@
 //! copies of ring changes   a partition is one failure from losing its quorum until they are done
 //! partitions touched       by a fault: replicas may differ, and reads pay for it
 //! delta syncs              of workers that were away
-//! collections              of tombstones that a comparison has counted, or that `maxmemory` wants gone
+//! collections              of tombstones that a comparison has counted, or that deletions have piled up
 //! scrub                    the partition compared longest ago, for good, at a low rate; at a higher one while
 //!                          there are some whose replicas have started since
 //! ```

@@ -8,7 +8,7 @@ use tercet_commands::{Event, Notice, Server};
 use tercet_common::{Content, Key, Row, UnixMillis};
 
 use super::inbox::Push;
-use super::size_limit::Growth;
+use super::size_limit::size_of_key;
 use super::{Caller, Hub};
 
 /// The command of a blocked client that has run as part of a write.
@@ -47,18 +47,13 @@ pub struct Announcement {
     pub notices: Vec<Notice>,
     /// Empty unless some client has tracking on.
     pub unblocked: Vec<Unblocked>,
-    growth: Growth,
+    /// The bytes that the write adds towards `maxmemory`.
+    growth: i64,
 }
 
 impl Announcement {
     pub fn new(hub: Hub) -> Self {
-        Self {
-            hub,
-            changed: SmallVec::new(),
-            notices: Vec::new(),
-            unblocked: Vec::new(),
-            growth: Growth::default(),
-        }
+        Self { hub, changed: SmallVec::new(), notices: Vec::new(), unblocked: Vec::new(), growth: 0 }
     }
 
     pub fn hub(&self) -> &Hub {
@@ -81,14 +76,14 @@ impl Announcement {
     /// Forgets what an earlier run of the write has recorded.
     pub fn begin_run(&mut self) {
         self.notices.clear();
-        self.growth = Growth::default();
+        self.growth = 0;
     }
 
     /// Records for `maxmemory` what becomes of the last key in [`Self::changed`]. `before` is `None`
     /// also if it was not read.
     pub fn resizes_last(&mut self, before: Option<&Row>, after: &Content) {
         let Some(key) = self.changed.last().filter(|_| self.hub.size_limit().is_set()) else { return };
-        self.growth.add(key, before, after);
+        self.growth += size_of_key(key, after) - before.map_or(0, |row| size_of_key(key, &row.content));
         let usage = self.hub.usage_table();
         if usage.ignores_reads.load(Ordering::Relaxed) && after.data_type().is_some() {
             usage.touch(key, UnixMillis::now());

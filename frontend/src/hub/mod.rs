@@ -173,7 +173,6 @@ impl Hub {
     /// Reports keys whose expiry a quorum has committed.
     pub fn expired(&self, keys: &[Key]) {
         self.tracking().invalidate(keys, None);
-        self.size_limit().deleted(keys.len() as u64);
         keys.iter().for_each(|key| self.notify(key, Event::EXPIRED));
     }
 

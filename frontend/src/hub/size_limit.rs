@@ -26,8 +26,6 @@ pub struct SizeLimit {
     ceiling: AtomicI64,
     /// The last count was above the limit, and found nothing to evict.
     is_stuck: AtomicBool,
-    /// Tombstones written since [`Self::take_deletions`].
-    deletions: AtomicU64,
     pub evicted_keys: AtomicU64,
     /// `maxmemory-samples`: how many keys are looked at for each that is evicted.
     pub samples: AtomicU32,
@@ -64,20 +62,6 @@ pub enum Verdict {
     Refuse,
 }
 
-/// What a write does to the size.
-#[derive(Clone, Copy, Default)]
-pub struct Growth {
-    bytes: i64,
-    deletions: u64,
-}
-
-impl Growth {
-    pub(super) fn add(&mut self, key: &Key, before: Option<&Row>, after: &Content) {
-        self.bytes += size_of_key(key, after) - before.map_or(0, |row| size_of_key(key, &row.content));
-        self.deletions += u64::from(matches!(after, Content::Tombstone));
-    }
-}
-
 /// What a key counts towards the limit: the same as MEMORY USAGE.
 pub fn size_of_key(key: &Key, content: &Content) -> i64 {
     match content {
@@ -95,7 +79,6 @@ impl Default for SizeLimit {
             size: 0.into(),
             ceiling: i64::MAX.into(),
             is_stuck: false.into(),
-            deletions: 0.into(),
             evicted_keys: 0.into(),
             samples: 5.into(),
         }
@@ -152,22 +135,10 @@ impl SizeLimit {
         self.change(|_| {});
     }
 
-    pub(super) fn grow(&self, Growth { bytes, deletions }: Growth) {
+    pub(super) fn grow(&self, bytes: i64) {
         if bytes != 0 {
             self.size.fetch_add(bytes, Relaxed);
         }
-        self.deleted(deletions);
-    }
-
-    /// Reports tombstones that no client's write has made.
-    pub fn deleted(&self, rows: u64) {
-        if rows > 0 && self.is_set() {
-            self.deletions.fetch_add(rows, Relaxed);
-        }
-    }
-
-    pub(crate) fn take_deletions(&self) -> u64 {
-        self.deletions.swap(0, Relaxed)
     }
 
     /// Waits until there is a limit.
@@ -237,7 +208,7 @@ mod tests {
     }
 
     fn after(limit: &SizeLimit, bytes: i64) -> Verdict {
-        limit.grow(Growth { bytes, deletions: 0 });
+        limit.grow(bytes);
         limit.verdict()
     }
 

@@ -69,6 +69,13 @@ impl Rest {
         send(self.request(Method::GET, path)).await.expect("the gateway answers")
     }
 
+    /// The value of a counter, named with its labels as `/metrics` prints it.
+    pub(crate) async fn counter(&self, name: &str) -> u64 {
+        let metrics = self.get("/metrics").await;
+        let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
+        metrics.text().lines().find_map(value).expect("the counter is exported")
+    }
+
     pub(crate) async fn post(&self, path: &str, body: impl Into<reqwest::Body>) -> Answer {
         send(self.request(Method::POST, path).body(body)).await.expect("the gateway answers")
     }

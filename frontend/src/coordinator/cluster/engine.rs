@@ -13,8 +13,7 @@ use tokio::sync::oneshot;
 
 use super::{Cluster, TICK};
 use crate::coordinator::api::{
-    DrainError, Engine, Garbage, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage,
-    WorkerReadError,
+    DrainError, Engine, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
 };
 use crate::coordinator::databases::numbering::CurrentNumbering;
 use crate::coordinator::status::ClusterStatus;
@@ -121,11 +120,8 @@ impl Engine for ClusterEngine {
         })
     }
 
-    fn reclaim(&self, garbage: Garbage) {
-        match garbage {
-            Garbage::Tombstones(partition) => self.0.healing.collect(partition),
-            Garbage::Pages(key) => self.0.pages.sweep_soon(&key),
-        }
+    fn reclaim_pages(&self, key: Key) {
+        self.0.pages.sweep_soon(&key);
     }
 
     fn worker_page(

@@ -1,12 +1,13 @@
 //! The mailbox between the coordinator and `crate::healing`, which the coordinator must not import.
-//! Orders and missed writes go in; progress comes out.
+//! Orders, missed writes and deletions go in; progress comes out.
 
 pub(crate) mod progress;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use tercet_common::{PartitionId, WorkerId};
+use tercet_common::WorkerId;
 use tercet_core::WorkerIx;
 use tokio::sync::{mpsc, oneshot};
 
@@ -32,8 +33,8 @@ pub(crate) struct Healing {
     pub(crate) queue: Mutex<Option<mpsc::Receiver<Order>>>,
     /// Workers that may have missed a write since healing last checked.
     missed: Mutex<BTreeSet<WorkerIx>>,
-    /// Partitions whose tombstones should not wait for the next comparison.
-    to_collect: Mutex<BTreeSet<PartitionId>>,
+    /// Tombstones that were written since then.
+    deletions: AtomicU64,
 }
 
 impl Healing {
@@ -44,7 +45,7 @@ impl Healing {
             orders,
             queue: Mutex::new(Some(queue)),
             missed: Mutex::default(),
-            to_collect: Mutex::default(),
+            deletions: AtomicU64::new(0),
         }
     }
 
@@ -57,12 +58,12 @@ impl Healing {
         std::mem::take(&mut self.missed.lock())
     }
 
-    pub(crate) fn collect(&self, partition: PartitionId) {
-        self.to_collect.lock().insert(partition);
+    pub(crate) fn deleted(&self, rows: u64) {
+        self.deletions.fetch_add(rows, Ordering::Relaxed);
     }
 
-    pub(crate) fn take_to_collect(&self) -> BTreeSet<PartitionId> {
-        std::mem::take(&mut self.to_collect.lock())
+    pub(crate) fn take_deletions(&self) -> u64 {
+        self.deletions.swap(0, Ordering::Relaxed)
     }
 
     pub(crate) fn status(&self) -> (RingStatus, HealingStatus) {

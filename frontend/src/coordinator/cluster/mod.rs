@@ -674,6 +674,9 @@ impl Cluster {
         if counts.expired > 0 {
             self.expired_keys.fetch_add(counts.expired, Ordering::Relaxed);
         }
+        if counts.tombstones > 0 {
+            self.healing.deleted(counts.tombstones);
+        }
         self.instruments.counts(counts);
         for call in ended.iter().filter(|c| c.outcome == tercet_core::CallOutcome::Timeout) {
             if let Some(peer) = formed.roster.get(call.worker) {

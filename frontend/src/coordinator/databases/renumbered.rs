@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use tercet_common::{DataType, Database, Key, KeyFilter, Row};
 
 use crate::coordinator::api::{
-    DrainError, Engine, Found, Garbage, KeyCounts, KeyPage, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage,
+    DrainError, Engine, Found, KeyCounts, KeyPage, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage,
     WorkerReadError, WriteOp,
 };
 use crate::coordinator::databases::locks::{DatabaseLocks, Exclusive, Shares};
@@ -166,11 +166,8 @@ impl Engine for Renumbered {
         Some(shown_counts(&self.numbering.layout(), self.stored.recent_count()?))
     }
 
-    fn reclaim(&self, garbage: Garbage) {
-        self.stored.reclaim(match garbage {
-            Garbage::Pages(key) => Garbage::Pages(self.numbering.get().stored_key(key)),
-            tombstones @ Garbage::Tombstones(_) => tombstones,
-        });
+    fn reclaim_pages(&self, key: Key) {
+        self.stored.reclaim_pages(self.numbering.get().stored_key(key));
     }
 
     fn worker_page(

@@ -10,7 +10,6 @@
 //! [`crate::hub::size_limit`] whether they have to wait for it, or are refused.
 
 mod candidates;
-mod tombstones;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -22,9 +21,8 @@ use tercet_common::{Content, Row};
 use tokio::time::{Instant, sleep};
 
 use self::candidates::{Candidate, Candidates};
-use self::tombstones::CollectionPace;
 use super::announced::Sight;
-use super::api::{Change, Coordinator, Garbage, KeyCounts, OpError};
+use super::api::{Change, Coordinator, KeyCounts, OpError};
 use crate::activity::ACTIVITY;
 use crate::hub::Announcement;
 use crate::hub::size_limit::{Settings, SizeLimit, Verdict, size_of_key};
@@ -44,13 +42,13 @@ const BATCH_KEYS_MAX: u64 = 512;
 /// Works for as long as it is polled, and costs nothing while there is no limit.
 pub async fn run(coordinator: Coordinator) {
     let limit = coordinator.hub().size_limit();
-    let (mut candidates, mut pace) = (Candidates::default(), CollectionPace::default());
+    let mut candidates = Candidates::default();
     loop {
         limit.until_set().await;
         let settings = limit.settings();
         candidates.clear();
         while settings.bytes_max > 0 && limit.settings() == settings {
-            match round(&coordinator, settings, &mut candidates, &mut pace).await {
+            match round(&coordinator, settings, &mut candidates).await {
                 Ok(count_took) => until_due(limit, settings, count_took).await,
                 Err(error) => {
                     tracing::debug!(%error, "maxmemory cannot be enforced; will try again");
@@ -84,7 +82,6 @@ async fn round(
     coordinator: &Coordinator,
     settings: Settings,
     candidates: &mut Candidates,
-    pace: &mut CollectionPace,
 ) -> Result<Duration, OpError> {
     let (hub, began) = (coordinator.hub().clone(), Instant::now());
     let limit = coordinator.hub().size_limit();
@@ -94,9 +91,6 @@ async fn round(
     end_count(bytes.cast_signed());
     let count_took = began.elapsed();
 
-    for partition in pace.due(limit.take_deletions(), keys, bytes) {
-        coordinator.engine().reclaim(Garbage::Tombstones(partition));
-    }
     if settings.policy.order().is_some() && !hub.usage_table().suits(keys) {
         _ = tokio::task::spawn_blocking(move || hub.usage_table().grow_for(keys)).await;
     }
@@ -177,7 +171,7 @@ async fn evict(
         return Ok(0);
     };
     if is_paged {
-        coordinator.engine().reclaim(Garbage::Pages(key));
+        coordinator.engine().reclaim_pages(key);
     }
     coordinator.hub().size_limit().evicted_keys.fetch_add(1, Ordering::Relaxed);
     ACTIVITY.evicted.increment(1);

@@ -15,6 +15,7 @@ use super::super::compare::{self, Compared};
 use super::super::copy::{self, Copied, CopyJob};
 use super::super::delta::{self, Delta, DeltaJob, Peer};
 use super::super::instruments::Instruments;
+use super::super::pace::CollectionPace;
 use super::super::positions::Positions;
 use super::super::schedule::{Ended, Schedule, Task, Tuning, Work};
 use super::super::{HealError, Peers};
@@ -44,6 +45,7 @@ pub(super) struct Tasks {
     cluster: Arc<Cluster>,
     instruments: Arc<Instruments>,
     schedule: Schedule,
+    pace: CollectionPace,
     positions: Positions,
     /// This frontend has owned all partitions, so no further put of an earlier frontend can be
     /// chosen.
@@ -71,7 +73,7 @@ enum Found {
     /// In which epoch it was copied.
     Copy(Epoch),
     Compare(Compared),
-    Collect,
+    Collect(Collected),
     /// With its targets.
     Delta(Vec<WorkerIx>, Delta),
     /// The ring has changed before it could begin.
@@ -83,10 +85,12 @@ impl Tasks {
         let config = &cluster.config;
         let put_life = put_life(config.replica_timeout, config.request_timeout);
         let positions = Positions::new(put_life, config.heartbeat_timeout);
+        let any_partition = || rand::random_range(..usize::from(PARTITIONS));
         Self {
             cluster,
             instruments: Arc::default(),
-            schedule: Schedule::new(TUNING, rand::random_range(..usize::from(PARTITIONS))),
+            schedule: Schedule::new(TUNING, any_partition()),
+            pace: CollectionPace::new(any_partition()),
             positions,
             owned_all: false,
             running: JoinSet::new(),
@@ -145,9 +149,6 @@ impl Tasks {
         for worker in self.cluster.healing.take_missed() {
             self.positions.missed(worker);
         }
-        for partition in self.cluster.healing.take_to_collect() {
-            self.schedule.collect(partition);
-        }
         if !self.owned_all && self.cluster.owns_all() {
             self.owned_all = true;
             // This frontend cannot know which writes of earlier frontends were missed.
@@ -179,6 +180,9 @@ impl Tasks {
         }
         self.remember();
         let backlog = self.schedule.backlog(now);
+        for partition in self.pace.due(self.cluster.healing.take_deletions(), backlog.collections) {
+            self.schedule.collect(partition);
+        }
         self.instruments.backlog(&backlog);
         self.cluster.healing.progress.heals(HealingStatus {
             missed_keys: self.cluster.missed_keys(),
@@ -282,6 +286,9 @@ impl Tasks {
                 self.cluster.healing.progress.copied();
             }
             (Found::Compare(compared), Work::Compare { partition }) => {
+                if how == Ended::Done {
+                    self.pace.counted(compared.rows.saturating_sub(compared.tombstones));
+                }
                 if compared.tombstones > 0 {
                     self.schedule.collect(partition);
                 }
@@ -289,6 +296,7 @@ impl Tasks {
                     self.schedule.unsettled(partition, now);
                 }
             }
+            (Found::Collect(found), _) if how == Ended::Done => self.pace.collected(found.collected),
             (Found::Delta(targets, delta), _) => {
                 delta.later.iter().for_each(|partition| self.schedule.touched(*partition));
                 if how == Ended::Done {
@@ -365,7 +373,7 @@ async fn run_collect(
         None => Err(HealError::Moved),
     };
     instruments.collected(&done);
-    Finished { task, outcome, found: Found::Collect }
+    Finished { task, outcome, found: Found::Collect(done) }
 }
 
 async fn run_delta(

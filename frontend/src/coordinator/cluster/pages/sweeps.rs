@@ -119,7 +119,6 @@ impl Cluster {
             let delete = |core: &mut Core, page, done| core.put_page(page, Content::Tombstone, done);
             try_join_all(pages.iter().map(|page| self.on_core(page.clone(), delete))).await?;
             self.pages.deletions.increment(pages.len() as u64);
-            self.hub.size_limit().deleted(pages.len() as u64);
         }
         Ok(())
     }
