@@ -138,7 +138,8 @@ fn show(machine: &Machine, reports: &[Report]) {
 fn draw(path: &Path, machine: &Machine, reports: &[Report]) -> anyhow::Result<()> {
     let report = reports.iter().find(|report| !report.curve.is_empty());
     let report = report.context("nothing was measured that could be drawn: choose the row half-peak")?;
-    let caption = format!("Tercet, 4 workers, {}, {} cores, clients included", report.says, machine.cores);
+    let caption =
+        format!("Tercet, 4 workers, SET in an open loop, {} cores, clients included", machine.cores);
     Ok(std::fs::write(path, plot::svg(&caption, &report.curve))?)
 }
 
