@@ -4,8 +4,11 @@
 
 use std::time::Duration;
 
-/// How long the active frontend may be silent.
-pub(super) const SILENCE: Duration = Duration::from_secs(1);
+/// A poll is answered after this long even if nothing has changed.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the active frontend may be silent. It outlasts a poll whose packet is lost twice: TCP
+/// sends it again after 200 ms, and after 400 ms more.
+pub(super) const SILENCE: Duration = Duration::from_millis(750);
 /// How long it may be without its workers. Its calls have timed out by then, and this leaves time
 /// for its first probes, which a worker answers even if its disk is slow.
 const WITHOUT_WORKERS: Duration = Duration::from_millis(400);
@@ -150,7 +153,7 @@ mod tests {
     fn each_kind_of_news_has_its_delay() {
         for (news, expected) in [
             (Some(News::Alive), None),
-            (None, Some(1_000)),
+            (None, Some(800)),
             (Some(News::Unreachable), Some(100)),
             (Some(News::Replaced), Some(0)),
             (Some(News::CutOff), Some(400)),
@@ -165,7 +168,16 @@ mod tests {
     fn a_standby_does_not_take_its_own_pause_for_silence() {
         let mut election = met();
         let claimed = (30_000..).step_by(100).find(|now| election.look(USUAL, ms(*now)).is_some());
-        assert_eq!(claimed, Some(31_000));
+        assert_eq!(claimed, Some(30_800));
+    }
+
+    #[test]
+    fn no_pause_of_the_standby_between_two_polls_causes_a_claim() {
+        for pause in (0..2_000).map(ms) {
+            let mut election = met();
+            assert_eq!(election.look(USUAL, POLL_INTERVAL), None);
+            assert_eq!(election.look(USUAL, POLL_INTERVAL + pause), None, "{pause:?}");
+        }
     }
 
     #[test]

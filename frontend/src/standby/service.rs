@@ -2,7 +2,6 @@
 //! the work of clients to the command threads.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
@@ -13,12 +12,10 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::election::POLL_INTERVAL;
 use super::relay::{http, port};
 use super::{Route, Shared};
 use crate::membership::check_secret;
-
-/// A poll is answered after this long even if nothing has changed.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) fn routes(shared: Arc<Shared>) -> Routes {
     let secret = shared.config.cluster_secret.clone();
