@@ -126,9 +126,11 @@ pub trait Engine: Send + Sync + 'static {
         need: Need,
         intent: Intent,
     ) -> BoxFuture<'static, Result<Locked, OpError>>;
-    /// Deletes all keys of database 0. One chosen flush per partition; not atomic across
-    /// partitions.
+    /// Deletes all keys of database 0 by flush ballots. After an error some partitions may still hold
+    /// theirs, so [`Coordinator::flush`] retires the database first.
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>>;
+    /// Takes these stored databases out of [`Self::recent_count`], because they were flushed.
+    fn emptied(&self, _: Databases) {}
     /// A page of the keys at or after `from`. Weak: a key that lives through the whole scan is seen
     /// at least once.
     fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>>;
@@ -291,7 +293,11 @@ impl Coordinator {
     /// A handle that holds these databases exclusively, until it and its transactions have ended.
     /// The caller must hold no transaction.
     pub async fn excluding(&self, databases: Vec<Databases>) -> Result<Self, OpError> {
+        let is_for_client = !databases.is_empty();
         let exclusive = self.engine.locks.exclude(databases).await?;
+        if is_for_client && self.shows_retired() {
+            return Err(OpError::Loading);
+        }
         Ok(self.with_exclusive(Some(exclusive)))
     }
 

@@ -6,7 +6,7 @@
 mod locks;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU16, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -35,6 +35,7 @@ pub struct MemoryEngine {
     failure: Mutex<Option<OpError>>,
     value_bytes_max: usize,
     features: AtomicU32,
+    pub(super) databases: AtomicU16,
 }
 
 #[derive(Default)]
@@ -45,11 +46,20 @@ struct State {
     flushes: u64,
     /// The next commit takes effect, but is reported as uncertain.
     loses_answer: bool,
+    /// How many more writes, commits and flushes succeed. `None`: all.
+    writes_left: Option<usize>,
     /// Keys of transactions, and who waits for each.
     locked: HashMap<Key, VecDeque<Waiting>>,
 }
 
 impl State {
+    fn admit_write(&mut self) -> Result<(), OpError> {
+        if let Some(left) = &mut self.writes_left {
+            *left = left.checked_sub(1).ok_or(OpError::NotTaken)?;
+        }
+        Ok(())
+    }
+
     fn put(&mut self, key: Key, content: Content) -> Ballot {
         self.seq += 1;
         let ballot = Ballot { seq: self.seq, ..Ballot::ZERO };
@@ -77,6 +87,7 @@ impl MemoryEngine {
             failure: Mutex::default(),
             value_bytes_max,
             features: AtomicU32::new(u32::MAX),
+            databases: Database::CLIENTS_DEFAULT.into(),
         })
     }
 
@@ -98,6 +109,11 @@ impl MemoryEngine {
     #[cfg(test)]
     pub(crate) fn lose_next_commit_answer(&self) {
         self.state.lock().loses_answer = true;
+    }
+
+    #[cfg(test)]
+    pub(crate) fn limit_writes(&self, count: Option<usize>) {
+        self.state.lock().writes_left = count;
     }
 
     fn now(&self) -> UnixMillis {
@@ -142,7 +158,7 @@ impl MemoryEngine {
             Change::Keep => live.map_or(Ballot::ZERO, |row| row.ballot),
             Change::Write(content) => {
                 let content = content.packed();
-                if let Err(error) = self.check(&content) {
+                if let Err(error) = self.check(&content).and_then(|()| state.admit_write()) {
                     return (op.update, Err(error));
                 }
                 state.put(op.key, content)
@@ -213,9 +229,12 @@ impl Engine for MemoryEngine {
 
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
         let mut state = self.state.lock();
-        state.rows.retain(|_, row| row.key.database() != Database::ZERO);
+        let outcome = state.admit_write();
+        // A flush that fails has reached some partitions.
+        let is_missed = |key: &Key| outcome.is_err() && key.partition().get().is_multiple_of(2);
+        state.rows.retain(|_, row| row.key.database() != Database::ZERO || is_missed(&row.key));
         state.flushes += 1;
-        Box::pin(async { Ok(()) })
+        Box::pin(async { outcome })
     }
 
     fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
@@ -287,6 +306,10 @@ impl Engine for MemoryEngine {
 
     fn value_bytes_max(&self) -> usize {
         self.value_bytes_max
+    }
+
+    fn databases(&self) -> u16 {
+        self.databases.load(Ordering::SeqCst)
     }
 
     fn stores(&self, data_type: DataType) -> bool {

@@ -43,6 +43,11 @@ pub fn retired() -> Key {
     key(Database::TRANSACTIONS, format!("{TAG}retired"))
 }
 
+/// Written by a flush that deletes keys of stored database 0 one by one, so that change feeds reset.
+pub fn flushed() -> Key {
+    key(Database::TRANSACTIONS, format!("{TAG}flushed"))
+}
+
 fn attachment_prefix(owner: Incarnation) -> String {
     format!("{TAG}{:x}.", owner.0)
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tercet_common::Database;
+use tercet_common::{Database, Databases};
 use tercet_proto::v1::DatabaseCount;
 
 use super::{Cluster, scan};
@@ -61,9 +61,9 @@ impl Census {
         self.writes.load(Ordering::Relaxed)
     }
 
-    pub(super) fn emptied(&self, database: Database) {
+    pub(super) fn emptied(&self, databases: Databases) {
         if let Some(last) = &mut *self.last.lock() {
-            last.counts.remove(&database);
+            last.counts.retain(|database, _| !databases.has(*database));
             (last.writes, last.basis) = (self.writes(), last.basis.min(Basis::Estimate));
         }
     }
@@ -172,7 +172,7 @@ mod tests {
             census.wrote(written);
             assert_eq!(census.recent(|_| true).is_some(), is_shown, "{live} keys, {written} writes");
             census.wrote(1);
-            census.emptied(Database::ZERO);
+            census.emptied(Databases::CLIENTS);
             census.record(Counted { counts, writes: 0, basis: Basis::Exact });
             assert_eq!(census.recent(|_| true), None, "a count from before the flush is ignored");
         }
@@ -187,7 +187,7 @@ mod tests {
                 || census.record(Counted { counts: counts(live), writes: 0, basis: Basis::Inherited });
             inherit();
             assert_eq!((census.recent(|_| true), census.last()), (shown, None));
-            census.emptied(Database::ZERO);
+            census.emptied(Databases::CLIENTS);
             assert_eq!((census.recent(|_| true), census.last()), (None, None));
             census.record(Counted { counts: counts(7_000), writes: 0, basis: Basis::Estimate });
             inherit();

@@ -65,6 +65,10 @@ impl Engine for ClusterEngine {
         Box::pin(async move { cluster.flush_all().await })
     }
 
+    fn emptied(&self, databases: Databases) {
+        self.0.census.emptied(databases);
+    }
+
     fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         let cluster = self.0.clone();
         Box::pin(async move {
@@ -226,7 +230,7 @@ impl Cluster {
             let result = answer.await.unwrap_or(Err(OpError::Uncertain));
             outcome = outcome.and(result);
         }
-        self.census.emptied(Database::ZERO);
+        self.census.emptied(Database::ZERO.into());
         outcome
     }
 }

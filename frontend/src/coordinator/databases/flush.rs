@@ -1,15 +1,13 @@
-//! Flushing databases, in a time that does not depend on their size.
+//! Flushing databases. One commit decides a flush, so it is all or nothing.
 //!
-//! A large database is swapped for an empty *spare*, one with a number that clients cannot select,
-//! and is emptied later. A small one keeps its stored number, which people see in SQL: its keys are
-//! deleted. Outside a transaction, stored database 0 has flush ballots, which need neither.
+//! The commit deletes the keys of a small database. It *retires* a large one, which is emptied
+//! afterwards, and gives clients a *spare* instead: an empty database that they could not select.
 
 use std::collections::BTreeSet;
 
-use futures_util::future;
 use tercet_common::{DataType, Database, Databases, Key, PartitionId};
 
-use super::renaming::{Renaming, refusal};
+use super::renaming::Renaming;
 use crate::coordinator::api::{Coordinator, OpError, RowId};
 use crate::coordinator::transaction::Transaction;
 
@@ -21,16 +19,15 @@ pub(super) const SMALL_KEYS_MAX: usize = 1_000;
 enum Plan {
     /// These are all its keys.
     Delete(Vec<Key>),
-    /// Each database, and the spare that takes its place.
+    /// Each database, and the spare that takes its place. One without a spare is paired with itself.
     Retire(Vec<(Database, Database)>),
-    /// It is large, and there are too few spares.
-    DeleteAll,
 }
 
-/// The part of a range that flush ballots do not cover.
-fn beyond_zero(range: Databases) -> Option<Databases> {
-    Some(Databases { first: range.first.max(Databases::OTHERS.first), ..range })
-        .filter(|rest| rest.first <= rest.last)
+/// Splits off stored database 0, because workers list the others by an index without its rows.
+fn listed_apart(range: Databases) -> impl Iterator<Item = Databases> {
+    let others = Databases { first: range.first.max(Databases::OTHERS.first), ..range };
+    let zero = range.has(Database::ZERO).then(|| Database::ZERO.into());
+    (others.first <= others.last).then_some(others).into_iter().chain(zero)
 }
 
 impl Renaming {
@@ -68,9 +65,6 @@ impl Renaming {
         if let Some(keys) = self.list(range, SMALL_PAGES_MAX, SMALL_KEYS_MAX).await? {
             return Ok(Plan::Delete(keys));
         }
-        if !engine.stores(DataType::Hash) || range.last.is_hidden() {
-            return Ok(Plan::DeleteAll);
-        }
         // A database out of reach has keys if the setting `databases` was once higher.
         let occupied = engine.last_count().await?;
         let all = || (0..Database::CLIENTS_MAX).rev().filter_map(Database::new);
@@ -82,38 +76,43 @@ impl Renaming {
                 && !self.spares.contains(stored)
         };
         let mut spares = all().filter(|stored| stored.get() >= engine.databases()).filter(is_free);
-        let with_spare = |stored| match self.is_spare(stored) {
-            true => Some((stored, stored)),
-            false => Some((stored, Some(numbering.shown(stored)).filter(is_free).or_else(|| spares.next())?)),
+        let with_spare = |stored| {
+            if self.is_spare(stored) || !self.coordinator.has_log() {
+                return (stored, stored);
+            }
+            (
+                stored,
+                Some(numbering.shown(stored)).filter(is_free).or_else(|| spares.next()).unwrap_or(stored),
+            )
         };
-        Ok(all()
-            .filter(is_flushed)
-            .map(with_spare)
-            .collect::<Option<_>>()
-            .map_or(Plan::DeleteAll, Plan::Retire))
+        Ok(Plan::Retire(all().filter(is_flushed).map(with_spare).collect()))
     }
 
     /// The databases in a range that can go back to their own number, because that is a spare.
-    fn returning(&self, range: Databases) -> Vec<(Database, Database)> {
-        let moved =
-            self.layout.numbering.moved().filter(|(shown, _)| shown.get() < self.coordinator.databases());
-        moved
-            .filter(|(shown, stored)| range.has(*stored) && self.is_spare(*shown))
-            .map(|(own, stored)| (stored, own))
-            .collect()
+    async fn returning(&self, range: Databases) -> Result<Vec<(Database, Database)>, OpError> {
+        let moved = self.layout.numbering.moved().map(|(own, stored)| (stored, own));
+        let mut pairs: Vec<_> = moved
+            .filter(|(stored, own)| {
+                range.has(*stored) && own.get() < self.coordinator.databases() && self.is_spare(*own)
+            })
+            .collect();
+        if !pairs.is_empty() {
+            let occupied = self.coordinator.engine.stored.last_count().await?;
+            pairs.retain(|(_, own)| !occupied.contains_key(own));
+        }
+        Ok(pairs)
+    }
+
+    /// Retires the first stored database of each pair. Returns the client databases to be swapped.
+    fn retire(&mut self, pairs: &[(Database, Database)]) -> Vec<(Database, Database)> {
+        self.layout.retired.extend(pairs.iter().map(|(stored, _)| *stored));
+        self.spares.extend(pairs.iter().map(|(_, spare)| *spare));
+        let shown = |stored: &Database| self.layout.numbering.shown(*stored);
+        pairs.iter().map(|(stored, spare)| (shown(stored), shown(spare))).collect()
     }
 }
 
 impl Transaction {
-    async fn retire(&mut self, pairs: Vec<(Database, Database)>) -> Result<(), OpError> {
-        let Renaming { layout, spares, .. } = self.renaming()?;
-        let shown = |stored: &Database| layout.numbering.shown(*stored);
-        let swaps: Vec<_> = pairs.iter().map(|(stored, spare)| (shown(stored), shown(spare))).collect();
-        layout.retired.extend(pairs.iter().map(|(stored, _)| *stored));
-        spares.extend(pairs.iter().map(|(_, spare)| *spare));
-        self.swap(&swaps).await
-    }
-
     /// Flushes one client database or all, which the transaction must hold exclusively. Returns the
     /// keys that the caller still has to delete, or `None` if those are more than `keys_max`.
     pub async fn flush(
@@ -123,14 +122,17 @@ impl Transaction {
     ) -> Result<Option<Vec<Key>>, OpError> {
         let renaming = self.renaming()?;
         renaming.has_flushed = true;
-        let stored = renaming.layout.numbering.stored_range(databases);
-        let zero = stored.has(Database::ZERO).then(|| Database::ZERO.into());
         let mut keys = Vec::new();
-        for range in beyond_zero(stored).into_iter().chain(zero) {
-            match self.renaming()?.plan(range).await? {
+        for range in listed_apart(renaming.layout.numbering.stored_range(databases)) {
+            let renaming = self.renaming()?;
+            match renaming.plan(range).await? {
                 Plan::Delete(listed) => keys.extend(listed),
-                Plan::Retire(pairs) => self.retire(pairs).await?,
-                Plan::DeleteAll => match self.renaming()?.list(range, usize::MAX, keys_max).await? {
+                Plan::Retire(pairs) if pairs.iter().all(|(_, spare)| renaming.is_spare(*spare)) => {
+                    let swaps = renaming.retire(&pairs);
+                    self.swap(&swaps).await?;
+                }
+                // The transaction may write to the database next, so it cannot retire it in place.
+                Plan::Retire(_) => match renaming.list(range, usize::MAX, keys_max).await? {
                     Some(listed) => keys.extend(listed),
                     None => return Ok(None),
                 },
@@ -145,39 +147,72 @@ impl Transaction {
 }
 
 impl Coordinator {
-    /// Deletes all keys of one database, or of all. After an error some may be left.
+    /// Workers of the first release store only strings in database 0, so neither log nor layout.
+    fn has_log(&self) -> bool {
+        self.engine.stored.stores(DataType::Hash)
+    }
+
+    /// Deletes all keys of one client database or of all, at one moment. After an error other than
+    /// [`OpError::Uncertain`], no key was deleted. The future must be polled to its end.
     pub async fn flush(&self, databases: Databases) -> Result<(), OpError> {
         let this = self.excluding(vec![databases]).await?;
         let ticket = self.snapshots().ticket();
         ticket.abort("a database was flushed");
         let stored = this.numbering().stored_range(databases);
-        let zero = async { if stored.has(Database::ZERO) { this.engine().flush().await } else { Ok(()) } };
-        let (zero, others) = future::join(zero, Box::pin(this.flush_beyond_zero(stored))).await;
-        this.databases_changed();
-        zero.and(others)
+        let outcome = match this.has_log() {
+            true => Box::pin(this.flush_stored(stored)).await,
+            false if stored.has(Database::ZERO) => {
+                this.engine.stored.flush().await.map_err(|_| OpError::Uncertain)
+            }
+            false => Ok(()),
+        };
+        if matches!(outcome, Ok(()) | Err(OpError::Uncertain)) {
+            this.databases_changed();
+        }
+        outcome
     }
 
-    async fn flush_beyond_zero(&self, stored: Databases) -> Result<(), OpError> {
-        let Some(range) = beyond_zero(stored) else { return Ok(()) };
-        let renaming = Renaming::new(self.clone());
-        let pairs = match renaming.plan(range).await? {
-            Plan::Retire(pairs) => pairs,
-            Plan::DeleteAll => return self.delete_all(range, |_| true, 0).await,
-            Plan::Delete(keys) => {
-                self.delete_stored(keys).await?;
-                let mut pairs = renaming.returning(range);
-                if !pairs.is_empty() {
-                    let occupied = self.engine.stored.last_count().await?;
-                    pairs.retain(|(_, own)| !occupied.contains_key(own));
+    async fn flush_stored(&self, stored: Databases) -> Result<(), OpError> {
+        let (mut renaming, mut keys, mut spare_for_zero) = (Renaming::new(self.clone()), Vec::new(), None);
+        for range in listed_apart(stored) {
+            let pairs = match renaming.plan(range).await? {
+                Plan::Delete(listed) => {
+                    keys.extend(listed);
+                    renaming.returning(range).await?
                 }
-                pairs
-            }
-        };
-        if pairs.is_empty() {
-            return Ok(());
+                Plan::Retire(pairs) => {
+                    if let [(Database::ZERO, spare)] = pairs[..] {
+                        spare_for_zero = Some(spare);
+                    }
+                    pairs
+                }
+            };
+            let swaps = renaming.retire(&pairs);
+            renaming.layout.numbering = renaming.layout.numbering.swapped(&swaps);
         }
-        let mut transaction = self.begin(super::numbering::Layout::keys()).await?;
-        transaction.retire(pairs).await?;
-        transaction.commit(Vec::new()).await.map_err(refusal)
+        renaming.commit(keys).await?;
+        self.engine.stored.emptied(stored);
+        // The flush is durable. The remaining steps only free its rows.
+        if self.shows_retired() {
+            if self.empty_shown().await.is_err() {
+                tokio::spawn(Renaming::new(self.clone()).resolve());
+            }
+        } else if let Some(spare) = spare_for_zero
+            && let Err(error) = self.return_to_zero(spare).await
+        {
+            tracing::debug!(%error, "stored database 0 is left to be emptied in the background");
+        }
+        Ok(())
+    }
+
+    /// Empties stored database 0 by flush ballots, whose cost does not depend on its size, and swaps it
+    /// back for its unused spare. So SQL queries find the next keys under the same number.
+    async fn return_to_zero(&self, spare: Database) -> Result<(), OpError> {
+        self.engine.stored.flush().await?;
+        let mut renaming = Renaming::new(self.clone());
+        let numbering = &mut renaming.layout.numbering;
+        *numbering = numbering.swapped(&[(numbering.shown(Database::ZERO), numbering.shown(spare))]);
+        renaming.layout.retired.remove(&Database::ZERO);
+        renaming.commit(Vec::new()).await
     }
 }

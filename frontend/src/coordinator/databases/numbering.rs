@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use tercet_common::{Content, Database, Databases, Key, Row};
-use tercet_core::op::{Change, OpError};
+use tercet_core::op::OpError;
 use tercet_core::transactions::names;
 
 /// A permutation of the databases. Cheap to clone.
@@ -120,11 +120,11 @@ impl Layout {
         [self.numbering.encode(), self.retired.iter().map(Database::to_string).collect::<Vec<_>>().join(" ")]
     }
 
-    pub(super) fn changes_from(&self, old: &Self) -> Vec<(Key, Change)> {
+    pub(super) fn changes_from(&self, old: &Self) -> Vec<(Key, Content)> {
         let texts = Self::keys().into_iter().zip(self.encode()).zip(old.encode());
         texts
             .filter(|((_, new), old)| new != old)
-            .map(|((key, new), _)| (key, Change::Write(Content::string(new, None))))
+            .map(|((key, new), _)| (key, Content::string(new, None)))
             .collect()
     }
 }
@@ -137,6 +137,8 @@ pub struct CurrentNumbering(Arc<Current>);
 struct Current {
     layout: RwLock<Layout>,
     changes: AtomicU64,
+    /// Whether `layout` has a retired database. It spares most commands the lock.
+    has_retired: AtomicBool,
 }
 
 impl CurrentNumbering {
@@ -149,9 +151,18 @@ impl CurrentNumbering {
         self.0.layout.read().clone()
     }
 
+    /// Whether one of these client databases is stored in a retired one.
+    pub(super) fn is_any_retired(&self, shown: &[Database]) -> bool {
+        self.0.has_retired.load(Ordering::SeqCst) && {
+            let Layout { numbering, retired } = &*self.0.layout.read();
+            shown.iter().any(|shown| retired.contains(&numbering.stored(*shown)))
+        }
+    }
+
     pub fn set(&self, layout: Layout) {
         let mut current = self.0.layout.write();
         self.0.changes.fetch_add(u64::from(current.numbering != layout.numbering), Ordering::SeqCst);
+        self.0.has_retired.store(!layout.retired.is_empty(), Ordering::SeqCst);
         *current = layout;
     }
 

@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Database, Key};
+use tercet_common::{Content, Database, Key};
+use tercet_core::transactions::names;
+use tokio::sync::oneshot;
 
 use super::numbering::{Layout, Numbering};
 use crate::coordinator::api::{Change, Coordinator, OpError};
-use crate::coordinator::transaction::{CommitError, Transaction};
+use crate::coordinator::transaction::{CommitError, Intent, KeyChange, Need, Transaction};
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
@@ -35,12 +37,38 @@ impl Renaming {
     pub(crate) fn prepare(&mut self, changes: &mut Vec<(Key, Change)>) {
         changes
             .retain(|(key, _)| !self.layout.retired.contains(&self.layout.numbering.stored(key.database())));
-        changes.extend(self.layout.changes_from(&self.coordinator.engine.numbering.layout()));
+        let layout = self.layout.changes_from(&self.coordinator.engine.numbering.layout());
+        changes.extend(layout.into_iter().map(|(key, content)| (key, Change::Write(content))));
         if self.has_flushed {
             self.coordinator.snapshots().ticket().abort("a database was flushed");
         } else if !self.names.is_identity() {
             self.coordinator.snapshots().ticket().abort("two databases were swapped");
         }
+    }
+
+    /// Commits the layout in a transaction of its own, which also deletes these stored keys. Their
+    /// deletions cause no keyspace events.
+    pub(super) async fn commit(self, deleted: Vec<Key>) -> Result<(), OpError> {
+        let outcome = self.store(deleted).await;
+        self.end(&outcome);
+        outcome.map_err(refusal)
+    }
+
+    /// Like [`Self::commit`], but the caller has to put the outcome into force.
+    pub(super) async fn store(&self, deleted: Vec<Key>) -> Result<(), CommitError> {
+        let engine = &self.coordinator.engine;
+        // A transaction without changes must read, to prove that this frontend is still active.
+        let need = if deleted.is_empty() { Need::Whole } else { Need::Nothing };
+        let mark = deleted.iter().any(|key| key.database() == Database::ZERO).then(names::flushed);
+        let mut changes: Vec<_> = deleted.into_iter().map(|key| (key, Content::Tombstone)).collect();
+        changes.extend(mark.map(|key| (key, Content::string("", None))));
+        let keys = changes.iter().map(|(key, _)| key.clone()).chain(Layout::keys()).collect();
+        changes.extend(self.layout.changes_from(&engine.numbering.layout()));
+        let changes = changes.into_iter().map(|(key, content)| KeyChange::new(key, content, None)).collect();
+        let (locked, (tell, told)) =
+            (engine.stored.begin(keys, need, Intent::Write).await?, oneshot::channel());
+        locked.locks.commit(changes, false, Box::new(|outcome| drop(tell.send(outcome))));
+        told.await.unwrap_or(Err(OpError::Uncertain.into()))
     }
 
     /// Puts the outcome of the commit into force.
@@ -57,25 +85,30 @@ impl Renaming {
         }
     }
 
-    fn adopt(self) {
+    pub(super) fn adopt(self) {
         self.coordinator.engine.numbering.set(self.layout);
         if self.has_flushed || !self.names.is_identity() {
             self.coordinator.databases_changed();
         }
     }
 
-    /// Keeps the databases closed until it is known which layout a successor would find.
-    async fn resolve(mut self) {
-        self.coordinator.exclusive().inspect(|exclusive| exclusive.refuse_others());
+    /// Keeps the databases closed until it is known which layout a successor would find, and clients
+    /// can select no retired database in it.
+    pub(super) async fn resolve(self) {
+        let Self { coordinator, .. } = self;
+        coordinator.exclusive().inspect(|exclusive| exclusive.refuse_others());
         loop {
-            match self.coordinator.read_layout().await {
-                Ok(layout) => break self.layout = layout,
+            let resolved = async {
+                coordinator.engine.numbering.set(coordinator.read_layout().await?);
+                coordinator.empty_shown().await
+            };
+            match resolved.await {
+                Ok(()) => return coordinator.databases_changed(),
                 // This frontend is no longer the active one.
                 Err(OpError::Loading) => return,
                 Err(_) => tokio::time::sleep(RETRY_AFTER).await,
             }
         }
-        self.adopt();
     }
 }
 

@@ -36,7 +36,11 @@ impl Renumbered {
     }
 
     pub(crate) fn try_share(&self, databases: &[Database]) -> Option<Shares> {
-        if self.exclusive.is_some() { Some(Shares::new()) } else { self.locks.try_share(databases) }
+        if self.exclusive.is_some() {
+            Some(Shares::new())
+        } else {
+            self.locks.try_share(databases).filter(|_| !self.numbering.is_any_retired(databases))
+        }
     }
 
     /// Calls `start` once no flush or swap holds these databases, which is usually at once. Their
@@ -49,8 +53,13 @@ impl Renumbered {
         if let Some(shares) = self.try_share(databases) {
             return start(self, Ok(shares));
         }
-        let this = self.clone();
-        self.locks.share(databases, Box::new(move |shares| start(&this, shares)));
+        let (this, wanted) = (self.clone(), databases.to_vec());
+        let start = move |shares: Result<Shares, OpError>| {
+            // A new frontend may find a flushed database that it has yet to empty.
+            let is_retired = shares.is_ok() && this.numbering.is_any_retired(&wanted);
+            start(&this, if is_retired { Err(OpError::Loading) } else { shares });
+        };
+        self.locks.share(databases, Box::new(start));
     }
 }
 
@@ -143,7 +152,11 @@ impl Engine for Renumbered {
         limit: usize,
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
-        let (shown, database) = (filter.database, self.numbering.get().stored(filter.database));
+        let Layout { numbering, retired } = self.numbering.layout();
+        let (shown, database) = (filter.database, numbering.stored(filter.database));
+        if retired.contains(&database) {
+            return Box::pin(std::future::ready(Ok(KeyPage::default())));
+        }
         Box::pin(self.stored.keys(from, limit, KeyFilter { database, ..filter }).map_ok(move |mut page| {
             if shown != database {
                 page.keys.iter_mut().for_each(|listed| listed.key = listed.key.clone().within(shown));

@@ -9,7 +9,7 @@ use tercet_common::{Content, Database, Databases, Key, PartitionId, Row, UnixMil
 use tokio::sync::oneshot;
 
 use super::numbering::Layout;
-use super::renaming::refusal;
+use super::renaming::{Renaming, refusal};
 use crate::coordinator::api::{Change, Coordinator, Op, OpError, RowId, Update, WriteOp, Written};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ impl Update for Delete {
 
 impl Coordinator {
     /// Deletes keys by their stored names. It returns only when no deletion is under way.
-    pub(super) async fn delete_stored(&self, keys: Vec<Key>) -> Result<(), OpError> {
+    async fn delete_stored(&self, keys: Vec<Key>) -> Result<(), OpError> {
         let delete = |key| {
             let (tell, told) = oneshot::channel();
             self.engine.stored.submit(Op::Write(WriteOp {
@@ -49,17 +49,23 @@ impl Coordinator {
         outcomes.into_iter().collect()
     }
 
-    pub(super) async fn delete_all(
-        &self,
-        stored: Databases,
-        is_wanted: impl Fn(Database) -> bool,
-        pause_factor: u32,
-    ) -> Result<(), OpError> {
+    async fn empty(&self, retired: &BTreeSet<Database>, pause_factor: u32) -> Result<(), OpError> {
+        if mutants::on(Mutant::SpareNotEmptied) {
+            return Ok(());
+        }
+        if retired.contains(&Database::ZERO) {
+            self.engine.stored.flush().await?;
+        }
+        let Some((&first, &last)) = retired.range(Databases::OTHERS.first..).next().zip(retired.last())
+        else {
+            return Ok(());
+        };
         let mut from = Some(RowId::start_of(PartitionId::MIN));
         while let Some(at) = from {
             let began = Instant::now();
-            let page = self.engine.stored.copies(at, PAGE_KEYS, stored).await?;
-            let keys = page.rows.into_iter().map(|row| row.key).filter(|key| is_wanted(key.database()));
+            let page = self.engine.stored.copies(at, PAGE_KEYS, Databases { first, last }).await?;
+            let keys =
+                page.rows.into_iter().map(|row| row.key).filter(|key| retired.contains(&key.database()));
             self.delete_stored(keys.collect()).await?;
             from = page.next;
             if from.is_some() && pause_factor > 0 {
@@ -69,11 +75,30 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Whether clients could select a retired database, because the setting `databases` was raised.
-    /// They must not be served until it is empty.
+    /// Whether clients could select a retired database, because it had no spare or the setting
+    /// `databases` was raised. They must not use it until it is empty.
     pub fn shows_retired(&self) -> bool {
-        let Layout { numbering, retired } = self.engine.numbering.layout();
-        retired.iter().any(|stored| numbering.shown(*stored).get() < self.databases())
+        !self.shown_retired().is_empty()
+    }
+
+    fn shown_retired(&self) -> BTreeSet<Database> {
+        let Layout { numbering, mut retired } = self.engine.numbering.layout();
+        retired.retain(|stored| numbering.shown(*stored).get() < self.databases());
+        retired
+    }
+
+    /// Empties the retired databases that clients could select, which this handle holds exclusively.
+    /// After an error the stored layout is unknown: see [`Renaming::resolve`].
+    pub(super) async fn empty_shown(&self) -> Result<(), OpError> {
+        let shown = self.shown_retired();
+        if !shown.is_empty() {
+            self.empty(&shown, 0).await?;
+            let mut renaming = Renaming::new(self.clone());
+            renaming.layout.retired.retain(|stored| !shown.contains(stored));
+            renaming.store(Vec::new()).await.map_err(refusal)?;
+            renaming.adopt();
+        }
+        Ok(())
     }
 
     /// Works for as long as it is polled.
@@ -90,24 +115,20 @@ impl Coordinator {
     /// `emptied` keeps the databases that were emptied while a worker was away. It may hold the only
     /// copy of an uncertain write, so they are gone through again before they become spares.
     pub(super) async fn reclaim(&self, emptied: &mut BTreeSet<Database>) -> Result<(), OpError> {
-        let mut retired = self.engine.numbering.layout().retired;
+        if self.engine.numbering.layout().retired.is_empty() {
+            return Ok(());
+        }
+        // A flush may be emptying them itself, or an earlier attempt may not have its outcome yet.
+        let turn = self.excluding(Vec::new()).await?;
+        let (mut retired, is_awaited) = (turn.engine.numbering.layout().retired, turn.shows_retired());
+        drop(turn);
         if retired.is_empty() {
             return Ok(());
         }
-        // An earlier attempt to free them may not have its outcome yet.
-        retired = self.excluding(Vec::new()).await?.engine.numbering.layout().retired;
-        let may_free = || self.status().partitions.under_replicated == 0 || self.shows_retired();
+        let may_free = || self.status().partitions.under_replicated == 0 || is_awaited;
         let could_free = may_free();
         retired.retain(|stored| could_free || !emptied.contains(stored));
-        if retired.contains(&Database::ZERO) {
-            self.engine.stored.flush().await?;
-        }
-        if let (Some(&first), Some(&last)) = (retired.range(Databases::OTHERS.first..).next(), retired.last())
-            && !mutants::on(Mutant::SpareNotEmptied)
-        {
-            self.delete_all(Databases { first, last }, |stored| retired.contains(&stored), PAUSE_FACTOR)
-                .await?;
-        }
+        self.empty(&retired, if is_awaited { 0 } else { PAUSE_FACTOR }).await?;
         if !(could_free && may_free()) {
             emptied.append(&mut retired);
             return Ok(());
@@ -115,8 +136,8 @@ impl Coordinator {
         emptied.clear();
         // The last count must not show their keys any more.
         self.count().await?;
-        let mut transaction = self.excluding(Vec::new()).await?.begin(Layout::keys()).await?;
-        transaction.renaming()?.layout.retired.retain(|stored| !retired.contains(stored));
-        transaction.commit(Vec::new()).await.map_err(refusal)
+        let mut renaming = Renaming::new(self.excluding(Vec::new()).await?);
+        renaming.layout.retired.retain(|stored| !retired.contains(stored));
+        renaming.commit(Vec::new()).await
     }
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use tercet_common::mutants::{Mutant, fails_without};
@@ -113,6 +115,54 @@ async fn a_write_after_an_uncertain_flush_is_found_by_the_successor() {
         tokio::task::yield_now().await;
     }
     assert_eq!(sizes(&successor(&engine).await).await, [(1, 1)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flush_deletes_all_keys_or_none_wherever_it_fails() {
+    let large = SMALL_KEYS_MAX as u64 + 1;
+    for (count, databases) in [(9, 16), (large, 16), (large, Database::CLIENTS_MAX)] {
+        for (writes, is_lost) in
+            [(0, false), (1, true), (1, false), (2, false), (5, false), (usize::MAX, false)]
+        {
+            let engine = MemoryEngine::new();
+            engine.databases.store(databases, Ordering::SeqCst);
+            let coordinator = Coordinator::new(engine.clone());
+            let both = |name: &str| [key(name).within(Database::ZERO), key(name)];
+            for key in (0..count).flat_map(|n| both(&n.to_string())) {
+                coordinator.set(key, value()).await.unwrap();
+            }
+            engine.limit_writes(Some(writes));
+            if is_lost {
+                engine.lose_next_commit_answer();
+            }
+            let left = match coordinator.flush(Databases::CLIENTS).await {
+                Ok(()) | Err(OpError::Uncertain) => 0,
+                Err(_) => count,
+            };
+            let case = format!("{count} keys, {databases} databases, {writes} writes");
+            let found: u64 = sizes(&successor(&engine).await).await.iter().map(|(_, live)| live).sum();
+            assert_eq!((found, left == 0), (2 * left, writes > 0), "{case}");
+            let next = successor(&engine).await;
+            let read = next.get(key("1")).await.map(|row| row.is_some());
+            assert_eq!(
+                read,
+                if next.shows_retired() { Err(OpError::Loading) } else { Ok(left > 0) },
+                "{case}"
+            );
+            if writes == usize::MAX {
+                assert_eq!(coordinator.numbering().stored(Database::ZERO), Database::ZERO, "{case}");
+            }
+            engine.limit_writes(None);
+            for key in both("later") {
+                while coordinator.set(key.clone(), value()).await.is_err() {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
+            }
+            let next = successor(&engine).await;
+            next.reclaim(&mut BTreeSet::new()).await.unwrap();
+            assert_eq!(sizes(&next).await, [(0, left + 1), (1, left + 1)], "{case}");
+        }
+    }
 }
 
 #[test]

@@ -24,6 +24,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tercet_common::quorum::majority;
 use tercet_common::sync::Changes;
 use tercet_common::{Ballot, Database, Key, KeyFilter, KeyHash, Member, PartitionId, RingConfig, Row};
+use tercet_core::transactions::names;
 
 pub use self::cursor::Cursor;
 use super::inspect::Inspect;
@@ -223,11 +224,12 @@ impl Feed {
         if !unknown.is_empty() && silent >= majority(ring.replicas) {
             return Err(OpError::ReadUnavailable);
         }
-        if keys.contains(&tercet_core::transactions::names::numbering()) {
-            // Databases were swapped.
+        let numbering = self.coordinator.numbering();
+        let is_zero = numbering.stored(self.filter.database) == Database::ZERO;
+        if keys.contains(&names::numbering()) || is_zero && keys.contains(&names::flushed()) {
+            // Databases were swapped or flushed.
             return Ok(None);
         }
-        let numbering = self.coordinator.numbering();
         let mut keys: Vec<Key> = keys.into_iter().map(|key| numbering.shown_key(key)).collect();
         let KeyFilter { database, prefix, .. } = &self.filter;
         keys.retain(|key| key.database() == *database && key.as_bytes().starts_with(prefix));

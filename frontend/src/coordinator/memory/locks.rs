@@ -134,6 +134,7 @@ impl MemoryEngine {
         if state.flushes != flushes {
             return Err(CommitError::Again);
         }
+        state.admit_write()?;
         for (key, content) in changes {
             state.put(key, content);
         }

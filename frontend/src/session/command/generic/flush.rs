@@ -16,8 +16,7 @@ pub(super) const FLUSHALL: Spec = Spec {
     summary: "Removes all keys from all databases.",
     since: "1.0.0",
     complexity: "O(1)",
-    notes: "Commands in the same database wait for it. After an error some keys may be left, except \
-        in a transaction. ASYNC and SYNC are the same.",
+    notes: "Commands in the same database wait for it. ASYNC and SYNC are the same.",
     subcommands: &[],
     run: Some(Handler::Data(|coordinator, args| flush(coordinator, args, Databases::CLIENTS))),
 };
