@@ -93,6 +93,7 @@ metrics! {
     REMEMBERED_READS = Counter "tercet_remembered_reads_total" ["result"]
         "Reads that hit the frontend's cache, by result: proven (answered from it), unproven (sent to the replicas anyway).";
     PAGES = Counter "tercet_pages_total" ["event"] "Pages of large values, by event (read, written, deleted).";
+    DAMAGED_KEYS = Gauge "tercet_damaged_keys" [] "Keys whose stored value is known to be unreadable.";
     PAGE_CACHE_BYTES = Gauge "tercet_page_cache_bytes" [] "Memory that cached pages take.";
     TAKEOVERS = Counter "tercet_partition_takeovers_total" ["outcome"] "Partition take-overs that ended, by outcome (owned, failed).";
     PARTITIONS_OWNED = Gauge "tercet_partitions_owned" [] "Partitions that this frontend owns.";

@@ -64,7 +64,9 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
         ("cluster", status.cluster_id.clone()),
         (
             "health",
-            if status.ready {
+            if status.ready && status.damaged.count > 0 {
+                "ready, but some keys are DAMAGED".to_owned()
+            } else if status.ready {
                 "ready: every key can be read and written".to_owned()
             } else {
                 "NOT READY".to_owned()
@@ -84,7 +86,9 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
         ("frontend", frontend(status)),
         ("standbys", standbys(status)),
     ];
-    for (name, value) in head {
+    let damage = (status.damaged.count > 0).then(|| ("damage", status.damaged.to_string()));
+    let obstacles = status.start_obstacles.iter().map(|obstacle| ("start", obstacle.clone()));
+    for (name, value) in head.into_iter().chain(damage).chain(obstacles) {
         let _ = writeln!(out, "{name:<9} {value}");
     }
     let mut table = Table::new();

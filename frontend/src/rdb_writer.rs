@@ -61,10 +61,12 @@ impl Writer {
         expires_at: Option<UnixMillis>,
     ) -> io::Result<()> {
         let mut item = Vec::new();
-        if self.database.replace(database) != Some(database) {
+        if self.database != Some(database) {
             file::push_select(&mut item, database);
         }
         let version = file::push_key(&mut item, key, value, expires_at);
+        // Only here, because a damaged value interrupts its encoding.
+        self.database = Some(database);
         self.append(&item, version)
     }
 

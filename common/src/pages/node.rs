@@ -284,7 +284,7 @@ pub(super) fn read(nodes: &[&Child], misses: usize) -> Arc<Loaded> {
         pager.source.make_room();
     }
     let read = || {
-        let contents = pager.read(pins.map(|pin| (&*pin.owner, &*pin.location)))?;
+        let contents = pager.read(pins.clone().map(|pin| (&*pin.owner, &*pin.location)))?;
         let mut last = Err(Interrupt::Unavailable);
         for ((child, (node, pin)), (content, lengths)) in wanted.iter().zip(contents) {
             let children = format::parse_node(&pin.owner, pin.location.height, &content)?;
@@ -295,5 +295,10 @@ pub(super) fn read(nodes: &[&Child], misses: usize) -> Arc<Loaded> {
         }
         last
     };
-    read().unwrap_or_else(|reason| interrupt(reason))
+    read().unwrap_or_else(|reason| {
+        if let Interrupt::Damaged(_) = reason {
+            pins.for_each(|pin| pager.suspect(&pin.owner.key));
+        }
+        interrupt(reason)
+    })
 }

@@ -1,6 +1,6 @@
 //! A frontend's access to pages, and its record of the pages that are in use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -14,12 +14,16 @@ use super::format::Location;
 use super::name::{PageId, PageName, content_of};
 use crate::{Incarnation, Key, RowId};
 
+/// The most keys that are remembered as damaged, or as possibly damaged.
+pub const SUSPECTS_MAX: usize = 256;
+
 /// How much of a node each of its pages holds.
 pub(super) type Lengths = Vec<usize>;
 
 /// Where pages are read from. Its methods may block.
 pub trait Source: Send + Sync {
-    /// The values of these rows, in order. `None` unless all could be read.
+    /// The values of these rows, in order. `None` unless all could be read. A page that is certainly
+    /// lost is empty, and so counts as damaged.
     fn read(&self, pages: Vec<Key>) -> Option<Vec<Bytes>>;
 
     /// Waits a while for edited values to be written, because they fill the memory budget.
@@ -43,6 +47,7 @@ pub struct Pager {
     pub(super) cache: PageCache,
     next_number: AtomicU64,
     owners: Mutex<HashMap<Key, Weak<Owner>>>,
+    suspects: Mutex<BTreeSet<Key>>,
 }
 
 /// A key that has pages in use.
@@ -72,12 +77,31 @@ impl Pager {
     /// `bytes_max` is the memory for stored nodes.
     pub fn new(me: Incarnation, bytes_max: usize, source: Arc<dyn Source>) -> Arc<Self> {
         let cache = PageCache::new(bytes_max);
-        Arc::new(Self { me, source, cache, next_number: AtomicU64::new(1), owners: Mutex::default() })
+        Arc::new(Self {
+            me,
+            source,
+            cache,
+            next_number: AtomicU64::new(1),
+            owners: Mutex::default(),
+            suspects: Mutex::default(),
+        })
     }
 
     /// The memory that stored nodes take.
     pub fn cached_bytes(&self) -> usize {
         self.cache.bytes()
+    }
+
+    /// Notes that the value of a stored key may be damaged.
+    pub fn suspect(&self, key: &Key) {
+        let mut suspects = self.suspects.lock();
+        if suspects.len() < SUSPECTS_MAX {
+            suspects.insert(key.detached());
+        }
+    }
+
+    pub fn take_suspects(&self) -> BTreeSet<Key> {
+        std::mem::take(&mut self.suspects.lock())
     }
 
     pub(super) fn next_id(&self) -> PageId {

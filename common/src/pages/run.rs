@@ -43,6 +43,14 @@ pub fn blocking<T>(work: impl FnOnce() -> T) -> Result<T, Interrupt> {
     run(Mode::Blocking { misses: 0 }, work)
 }
 
+/// Runs a part of a run, which goes on if that part meets damage. Other interruptions pass.
+pub fn catch_damage<T>(work: impl FnOnce() -> T) -> Result<T, Damaged> {
+    catch_unwind(AssertUnwindSafe(work)).map_err(|payload| match payload.downcast_ref() {
+        Some(Interrupt::Damaged(damaged)) => *damaged,
+        _ => resume_unwind(payload),
+    })
+}
+
 fn run<T>(mode: Mode, work: impl FnOnce() -> T) -> Result<T, Interrupt> {
     let outer = MODE.replace(mode);
     let result = catch_unwind(AssertUnwindSafe(work));

@@ -20,6 +20,7 @@ mod list;
 mod members;
 mod open;
 mod positions;
+mod quarantine;
 mod rope;
 mod set;
 mod sorted_set;

@@ -16,8 +16,8 @@ use super::edits::{self, Edits, State};
 use super::{Collection, Damaged, Rope, Value};
 use crate::cache::Footprint;
 use crate::mutants::{self, Mutant};
-use crate::pages::{Pager, Root, Writer, intact, leave_inline, parse_root};
-use crate::{DataType, Key};
+use crate::pages::{Pager, Root, Writer, catch_damage, intact, leave_inline, parse_root};
+use crate::{Content, DataType, Key};
 
 /// One version of a collection, or of a string that is edited in place.
 #[derive(Clone)]
@@ -43,6 +43,8 @@ enum Origin {
 
 /// Edits from a recovered log. They may need pages, so they are applied on first use.
 struct Replay {
+    /// The stored root of the value without them, if it has one.
+    root: Option<Arc<Root>>,
     edits: Vec<Bytes>,
     result: OnceLock<Value>,
 }
@@ -142,12 +144,35 @@ impl Open {
     /// concatenated. Edits that it has had already change nothing. Reads no page.
     pub fn edited(&self, edits: &[u8]) -> Result<Self, Damaged> {
         if !self.is_paged() {
-            return with_edits(self.value.clone(), edits).map(Self::settled);
+            return catch_damage(|| with_edits(self.value.clone(), edits))?.map(Self::settled);
         }
         let earlier = self.replay.iter().flat_map(|replay| replay.edits.iter().cloned());
         let edits = earlier.chain([Bytes::copy_from_slice(edits)]).collect();
-        let replay = Some(Arc::new(Replay { edits, result: OnceLock::new() }));
+        let replay =
+            Some(Arc::new(Replay { root: self.base_root().cloned(), edits, result: OnceLock::new() }));
         Ok(Self { replay, ..Self::settled(self.value.clone()) })
+    }
+
+    fn base_root(&self) -> Option<&Arc<Root>> {
+        self.root.as_ref().or_else(|| self.replay.as_ref()?.root.as_ref())
+    }
+
+    /// Its root, or else its whole encoding, without recovered edits.
+    pub(super) fn stored_form(&self) -> Bytes {
+        self.base_root().map_or_else(|| self.value.encode(), |root| root.bytes.clone())
+    }
+
+    /// The content to store if applying the recovered edits meets damage. `None` if it has none.
+    pub fn quarantined(&self) -> Option<Content> {
+        let edits = self.replay.as_ref()?.edits.concat();
+        Some(Content::quarantined(self.data_type(), &self.stored_form(), &edits))
+    }
+
+    /// Visits every node, those of indexes too, so that a damaged one interrupts the run.
+    pub fn read_all_pages(&self) {
+        for tree in self.value().collection().map(Collection::trees).unwrap_or_default() {
+            tree.for_each(|_, _| ());
+        }
     }
 
     /// The type and bytes for the row of `key`, if the pages are stored for that key.

@@ -124,6 +124,15 @@ groups:
           description: "The invariant that no acknowledged write is lost may be broken. Stays until the frontend restarts."
           runbook: deploy/prometheus/RUNBOOK.md#clockconflict
 
+      - alert: DamagedKeys
+        expr: max by (cluster) (tercet_damaged_keys) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} keys are damaged"
+          description: "Their stored values cannot be read. Other keys are not affected. `tercet status` names them."
+          runbook: deploy/prometheus/RUNBOOK.md#damagedkeys
+
   - name: tercet-workers
     rules:
       - alert: DiskFilling

@@ -220,6 +220,21 @@ tests:
               description: Its partitions stand on two replicas for writes.
               runbook: deploy/prometheus/RUNBOOK.md#workerreadonly
 
+  - name: damaged keys until they are deleted
+    interval: 1m
+    input_series:
+      - { series: 'tercet_damaged_keys{cluster="t",instance="f1"}', values: '0 2 2 2 0 0' }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: DamagedKeys
+        exp_alerts:
+          - exp_labels: { severity: critical, cluster: t }
+            exp_annotations:
+              summary: 2 keys are damaged
+              description: Their stored values cannot be read. Other keys are not affected. `tercet status` names them.
+              runbook: deploy/prometheus/RUNBOOK.md#damagedkeys
+      - { eval_time: 5m, alertname: DamagedKeys }
+
   - name: a disk out of sight
     interval: 1m
     input_series:

@@ -57,6 +57,16 @@ fn judge(report: &mut Report, status: &ClusterStatus) {
         0 => report.ok("cluster", format!("every key has {} replicas", status.replicas)),
         count => report.warning("cluster", format!("{count} partitions lack a replica"), advice),
     }
+    for obstacle in &status.start_obstacles {
+        report.problem("cluster", obstacle, "bring missing workers back, and restart no frontend meanwhile");
+    }
+    if status.damaged.count > 0 {
+        report.problem(
+            "data",
+            &status.damaged,
+            "save the stored bytes as the runbook says under DamagedKeys, then DEL or SET each key",
+        );
+    }
     if status.workers.len() == status.replicas {
         report.warning("cluster", "no spare worker can take over from one that fails", "add a worker");
     }

@@ -116,7 +116,7 @@ impl<'a> Backup<'a> {
             bar.set_position(self.snapshot.keys_read);
         }
         self.writer.finish()?;
-        let manifest = Manifest::seal(self.dir, self.snapshot.moment.clone(), self.snapshot.keys_read)?;
+        let manifest = Manifest::seal(self.dir, self.snapshot.clone())?;
         std::fs::remove_file(self.dir.join(PROGRESS))?;
         self.snapshot.end(client);
         Ok(manifest)

@@ -9,7 +9,7 @@ use anyhow::bail;
 use serde::Serialize;
 
 use super::rdb_writer::Writer;
-use super::snapshot::{Sink, Snapshot};
+use super::snapshot::{Sink, Snapshot, left_out};
 use super::{json, keys_bar, write_whole};
 use crate::client::{Client, ClusterAt};
 use crate::output;
@@ -27,11 +27,14 @@ pub(crate) struct ExportArgs {
 pub(super) struct Exported {
     keys: u64,
     moment: String,
+    /// The keys that were left out.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    damaged: Vec<String>,
 }
 
 impl fmt::Display for Exported {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "exported {} keys as of {}", self.keys, self.moment)
+        write!(f, "exported {} keys as of {}{}", self.keys, self.moment, left_out(&self.damaged))
     }
 }
 
@@ -74,5 +77,5 @@ fn copy(client: &mut Client, sink: &mut impl Sink) -> anyhow::Result<Exported> {
         bar.set_position(snapshot.keys_read);
     }
     snapshot.end(client);
-    result.map(|()| Exported { keys: snapshot.keys_read, moment: snapshot.moment })
+    result.map(|()| Exported { keys: snapshot.keys_read, moment: snapshot.moment, damaged: snapshot.damaged })
 }

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::rdb_writer::for_each_chunk;
+use super::snapshot::{Snapshot, left_out};
 use super::write_whole;
 
 pub(super) const DATA: &str = "data.rdb";
@@ -32,13 +33,17 @@ pub(crate) struct Manifest {
     format: u32,
     pub(super) moment: String,
     pub(super) keys: u64,
+    /// The keys that were left out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    damaged: Vec<String>,
     pub(super) sha256: BTreeMap<String, String>,
 }
 
 impl Manifest {
     /// Marks the files in `dir` as a complete backup.
-    pub(super) fn seal(dir: &Path, moment: String, keys: u64) -> anyhow::Result<Self> {
-        let manifest = Self { format: FORMAT, moment, keys, sha256: checksums(dir)? };
+    pub(super) fn seal(dir: &Path, snapshot: Snapshot) -> anyhow::Result<Self> {
+        let Snapshot { moment, keys_read: keys, damaged, .. } = snapshot;
+        let manifest = Self { format: FORMAT, moment, keys, damaged, sha256: checksums(dir)? };
         write_json(&dir.join(MANIFEST), &manifest)?;
         Ok(manifest)
     }
@@ -60,7 +65,13 @@ impl Manifest {
 
 impl std::fmt::Display for Manifest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "the backup is complete: {} keys as of {}", self.keys, self.moment)
+        write!(
+            f,
+            "the backup is complete: {} keys as of {}{}",
+            self.keys,
+            self.moment,
+            left_out(&self.damaged)
+        )
     }
 }
 

@@ -4,7 +4,9 @@ use anyhow::Context;
 use redis::cmd;
 use serde::{Deserialize, Serialize};
 use tercet_commands::rdb::file::read_dump;
+use tercet_common::value::Damaged;
 use tercet_common::{DataType, UnixMillis, Value};
+use tercet_frontend::coordinator::status::describe_key;
 
 use super::{Record, VALUE_BYTES_MAX};
 use crate::client::{Client, Refusal};
@@ -20,6 +22,9 @@ pub(super) struct Snapshot {
     /// RFC 3339, by the frontend's clock.
     pub(super) moment: String,
     pub(super) keys_read: u64,
+    /// The keys that were left out.
+    #[serde(default)]
+    pub(super) damaged: Vec<String>,
     /// `None` after the last one.
     next_page: Option<u64>,
 }
@@ -34,7 +39,13 @@ pub(super) trait Sink {
 impl Snapshot {
     pub(super) fn begin(client: &mut Client) -> anyhow::Result<Self> {
         let (id, moment) = client.call(cmd("SNAPSHOT").arg("BEGIN")).context("opening a snapshot")?;
-        Ok(Self { id, moment: timestamp(UnixMillis(moment)), keys_read: 0, next_page: Some(0) })
+        Ok(Self {
+            id,
+            moment: timestamp(UnixMillis(moment)),
+            keys_read: 0,
+            damaged: Vec::new(),
+            next_page: Some(0),
+        })
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -53,7 +64,13 @@ impl Snapshot {
         };
         for (index, (database, key, expires_at, payload)) in keys.into_iter().enumerate() {
             let value = if payload.is_empty() {
-                self.read_parts(client, page, index)?
+                match self.read_parts(client, page, index) {
+                    Err(error) if error.root_cause().to_string().ends_with(&Damaged.to_string()) => {
+                        self.damaged.push(describe_key(database, &key));
+                        continue;
+                    }
+                    value => value?,
+                }
             } else {
                 read_dump(&payload, VALUE_BYTES_MAX)?
             };
@@ -90,6 +107,11 @@ impl Snapshot {
             .connection()
             .and_then(|connection| connection.call::<()>(cmd("SNAPSHOT").arg("END").arg(&self.id)));
     }
+}
+
+/// A further line of a report for each damaged key.
+pub(super) fn left_out(damaged: &[String]) -> String {
+    damaged.iter().map(|key| format!("\nleft out, because it is damaged: {key}")).collect()
 }
 
 /// Whether only a new snapshot can help.

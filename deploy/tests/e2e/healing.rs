@@ -260,12 +260,5 @@ async fn a_lost_disk_is_noticed_and_filled_again() {
 
 /// Removes all of the worker's tables, as if its disk had been replaced.
 async fn empty_database(cluster: &Cluster, worker: &str) {
-    let sockets = cluster.part(&format!("{worker}-db")).await.address;
-    let connection = format!("host={sockets} user=tercet dbname=postgres");
-    let (client, driver) =
-        tokio_postgres::connect(&connection, tokio_postgres::NoTls).await.expect("its database runs");
-    let driver = tokio::spawn(driver);
-    client.batch_execute("DROP SCHEMA tercet CASCADE").await.expect("nobody uses it");
-    drop(client);
-    driver.await.expect("no panic").expect("ends in order");
+    cluster.sql(worker).await.batch_execute("DROP SCHEMA tercet CASCADE").await.expect("nobody uses it");
 }

@@ -11,6 +11,7 @@ mod changes;
 mod collections;
 mod commands;
 mod configuration;
+mod damage;
 mod dashboards;
 mod databases;
 mod differential;

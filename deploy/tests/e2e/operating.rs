@@ -9,7 +9,7 @@ use crate::support::resp::Reply;
 use crate::support::{Cluster, alone, shared, tercet};
 
 /// Runs a command against the cluster with `--json`; it must succeed.
-async fn json(cluster: &Cluster, args: &[&str]) -> Value {
+pub(crate) async fn json(cluster: &Cluster, args: &[&str]) -> Value {
     let dir = format!("--data-dir={}", cluster.data_dir().display());
     let output = tercet(&[args, &["--json", &dir]].concat()).await;
     assert!(output.status.success(), "{args:?}: {output:?}");

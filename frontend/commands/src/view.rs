@@ -273,7 +273,7 @@ impl<'a> View<'a> {
 
     /// Replaces the value and leaves the expiry alone.
     pub fn set_value(&mut self, at: usize, value: Value) {
-        let expires_at = self.entry(at).and_then(|entry| entry.expires_at);
+        let expires_at = self.outline(at).and_then(|outline| outline.expires_at);
         self.set(at, Entry { value, expires_at });
     }
 

@@ -134,6 +134,9 @@ pub struct Tuning {
 impl Tuning {
     /// Checks a value against the size limits.
     fn check(&self, content: &Content) -> Result<(), OpError> {
+        if content.is_quarantined() {
+            return Err(OpError::Damaged);
+        }
         if content.body().is_some() {
             // It was checked when its bytes were written.
             return Ok(());

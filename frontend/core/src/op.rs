@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use tercet_common::value::Damaged;
 use tercet_common::{Ballot, Content, Key, Row, UnixMillis, VectorClock, WorkerId};
 
 /// Why an operation gave no result. An answer is the result or exactly one of these:
@@ -37,6 +38,15 @@ pub enum OpError {
     /// A collection would have more elements than it may.
     #[error("collection of {len} elements is larger than the limit of {max} elements")]
     TooManyElements { len: usize, max: usize },
+    /// A value that the operation needs cannot be decoded. Trying again does not help.
+    #[error("{}", Damaged)]
+    Damaged,
+}
+
+impl From<Damaged> for OpError {
+    fn from(_: Damaged) -> Self {
+        Self::Damaged
+    }
 }
 
 /// How many replicas must answer a read. Both levels are linearizable.

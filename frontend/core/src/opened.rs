@@ -68,7 +68,8 @@ impl Opened {
             Some(root) => Open::from_root(&self.pager, &row.key, *data_type, root),
             None => Open::decode(*data_type, data),
         };
-        Some(self.keep(row, Arc::new(open.ok()?)))
+        let open = open.inspect_err(|_| self.pager.suspect(&row.key)).ok()?;
+        Some(self.keep(row, Arc::new(open)))
     }
 
     /// Like [`Self::open`] if the `whole` value is wanted. A root is always opened, because that pins

@@ -81,7 +81,8 @@ impl Core {
     }
 
     /// Ends a [`Packing`], with the open value that has its root, or with the encoded one. Their
-    /// expiry is ignored. `None` if it failed.
+    /// expiry is ignored. `None` if it failed for the moment. Quarantined content says that the value is
+    /// damaged: a put stores that content, and a commit fails.
     pub fn packed(&mut self, waiter: Waiter, packed: Option<Content>) {
         match waiter {
             Waiter::Put(id) => self.moved(id, packed.map_or(Moved::Stalled, Moved::Packed)),

@@ -128,6 +128,11 @@ impl Core {
     /// Converts a row to the form that workers store. `Err` means that a transfer has started, and
     /// the put follows it.
     pub(super) fn apart(&mut self, id: Id, mut batch: Batch, mut row: Row) -> Result<(Batch, Row), ()> {
+        if row.content.is_quarantined() {
+            // The value whose replay has failed must not be cached as this version.
+            batch.open = None;
+            self.opened.pager.suspect(&row.key);
+        }
         if let Some(open) = row.content.open().cloned() {
             if let Some(root) = row.content.as_root(&row.key).filter(|_| self.tuning.pages) {
                 (row.content, batch.open) = (root, Some(open));

@@ -167,6 +167,9 @@ pub trait Engine: Send + Sync + 'static {
     /// Has a deleted key's pages removed soon, without waiting for the slow round over all pages.
     fn reclaim_pages(&self, _: Key) {}
 
+    /// Has a key checked, and shown in the status if it is damaged.
+    fn suspect(&self, _: Key) {}
+
     /// A page of what one worker itself holds of a database, whether current or not: live rows with
     /// data.
     fn worker_page(
@@ -522,6 +525,20 @@ pub async fn loaded(row: Arc<Row>) -> Result<Arc<Row>, OpError> {
     check_loadable(row.content.data_len())?;
     super::with_pages(move || Arc::new(Row { content: row.content.clone().packed(), ..Row::clone(&row) }))
         .await
+}
+
+/// Like [`loaded`], for listings: a value with a damaged page comes without its bytes.
+pub(super) async fn loaded_if_intact(row: Arc<Row>) -> Result<Arc<Row>, OpError> {
+    match (loaded(row.clone()).await, row.content.data_type()) {
+        (Err(OpError::Damaged), Some(data_type)) => {
+            // It must not pass for an empty string.
+            let data_type = if data_type == DataType::String { DataType::PagedString } else { data_type };
+            let content =
+                Content::Value { data_type, data: Bytes::new(), expires_at: row.content.expires_at() };
+            Ok(Arc::new(Row { content, ..Row::clone(&row) }))
+        }
+        (result, _) => result,
+    }
 }
 
 /// The bytes of a row that holds them; empty for a tombstone.

@@ -23,7 +23,7 @@ use super::api::{
     Change, DrainError, Engine, Found, KeyCounts, KeyPage, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage,
     Update, WorkerReadError, WriteOp, Written,
 };
-use super::status::{ClusterStatus, HealingStatus, NextFailure, PartitionStatus, RingStatus};
+use super::status::{ClusterStatus, DamagedKeys, HealingStatus, NextFailure, PartitionStatus, RingStatus};
 use super::transaction::{Intent, Locked, Need};
 
 /// An engine that keeps all keys in one map.
@@ -301,6 +301,8 @@ impl Engine for MemoryEngine {
             healing: HealingStatus::default(),
             next_failure: NextFailure::default(),
             frontends: Vec::new(),
+            damaged: DamagedKeys::default(),
+            start_obstacles: Vec::new(),
         }
     }
 

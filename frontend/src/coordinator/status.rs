@@ -30,6 +30,37 @@ pub struct ClusterStatus {
     /// The active frontend and the standbys that are in touch with it. The gateway fills it in.
     #[serde(default)]
     pub frontends: Vec<FrontendStatus>,
+    #[serde(default)]
+    pub damaged: DamagedKeys,
+    /// Why a frontend that starts or takes over answers LOADING, one sentence each.
+    #[serde(default)]
+    pub start_obstacles: Vec<String>,
+}
+
+/// The keys whose stored values are known to be unreadable.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct DamagedKeys {
+    pub count: usize,
+    /// From [`describe_key`]. Empty for a user who may not list keys.
+    pub names: Vec<String>,
+}
+
+impl std::fmt::Display for DamagedKeys {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        const NAMES_MAX: usize = 10;
+        write!(f, "{} damaged {}", self.count, if self.count == 1 { "key" } else { "keys" })?;
+        for (nth, name) in self.names.iter().take(NAMES_MAX).enumerate() {
+            write!(f, "{} {name}", if nth == 0 { ':' } else { ',' })?;
+        }
+        f.write_str(if self.names.len() > NAMES_MAX { ", …" } else { "" })
+    }
+}
+
+/// Names a key for people, quoted as redis-cli takes it. A very long one is cut.
+pub fn describe_key(database: u64, key: &[u8]) -> String {
+    const BYTES_MAX: usize = 512;
+    let (shown, rest) = key.split_at(key.len().min(BYTES_MAX));
+    format!("\"{}\"{} in database {database}", shown.escape_ascii(), if rest.is_empty() { "" } else { "…" })
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

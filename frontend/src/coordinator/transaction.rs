@@ -172,6 +172,12 @@ impl Transaction {
         self.unwatched.insert(at);
     }
 
+    /// Has the open values among its keys checked, because one of them is damaged.
+    pub fn suspect_collections(&self) {
+        let open = self.rows.iter().flatten().filter(|row| row.content.open().is_some());
+        open.for_each(|row| self.engine.stored.suspect(row.key.clone()));
+    }
+
     pub(super) fn renaming(&mut self) -> Result<&mut Renaming, OpError> {
         self.renaming.as_deref_mut().ok_or(OpError::Busy)
     }

@@ -18,20 +18,19 @@ use tercet_common::value::{StreamEntry, StreamId};
 use tercet_common::{Content, Row, UnixMillis, Value};
 
 use super::json::{Text, as_text};
-use crate::coordinator::api::data_of;
+use crate::coordinator::api::{OpError, data_of};
 
-/// What a client is shown of a live row: a string as it is, a collection as JSON. A damaged value
-/// is shown as it is stored.
-pub(super) fn shown(row: &Row, now: UnixMillis) -> Bytes {
+/// What a client is shown of a live row: a string as it is, a collection as JSON.
+pub(super) fn shown(row: &Row, now: UnixMillis) -> Result<Bytes, OpError> {
     let value = match &row.content {
-        Content::Value { data_type, data, .. } => Value::decode(*data_type, data).ok(),
+        Content::Value { data_type, data, .. } => Some(Value::decode(*data_type, data)?),
         Content::Open { open, .. } => Some(open.value().clone()),
         Content::Tombstone | Content::Large { .. } => None,
     };
-    match value {
+    Ok(match value {
         None | Some(Value::String(_) | Value::Rope(_)) => data_of(row),
         Some(value) => serde_json::to_vec(&Json(&value, now)).map_or_else(|_| data_of(row), Bytes::from),
-    }
+    })
 }
 
 /// A value, without the fields that have expired by this time.
@@ -101,7 +100,7 @@ mod tests {
         let value = &store.entries[&key].value;
         let content = Content::Value { data_type: value.data_type(), data: value.encode(), expires_at: None };
         let row = Row { key, ballot: Ballot::ZERO, clock: VectorClock::new(), content };
-        String::from_utf8(shown(&row, store.now).to_vec()).unwrap()
+        String::from_utf8(shown(&row, store.now).unwrap().to_vec()).unwrap()
     }
 
     #[test]

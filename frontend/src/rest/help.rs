@@ -143,6 +143,7 @@ impl Readiness {
                     partitions.unavailable, partitions.total
                 ));
             }
+            reasons.extend(status.start_obstacles.iter().cloned());
             if reasons.is_empty() {
                 reasons.push("not every partition has a reachable quorum".to_owned());
             }
@@ -189,7 +190,16 @@ fn without_cluster_gauges(text: &str) -> String {
 pub(super) async fn admin_status(caller: Caller) -> Result<Response, Problem> {
     caller.permit("info", None)?;
     let frontends = caller.app.gateway.failover.frontends();
-    Ok(Json(ClusterStatus { frontends, ..caller.app.coordinator.status() }).into_response())
+    Ok(Json(shown_to(&caller, ClusterStatus { frontends, ..caller.app.coordinator.status() }))
+        .into_response())
+}
+
+/// Leaves out the names of keys, unless the caller may list them.
+pub(super) fn shown_to(caller: &Caller, mut status: ClusterStatus) -> ClusterStatus {
+    if caller.identity.is_provisional || !caller.may("scan", None) {
+        status.damaged.names.clear();
+    }
+    status
 }
 
 pub(super) async fn unknown_path() -> Problem {
@@ -204,7 +214,7 @@ pub(super) async fn method_not_allowed() -> Problem {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::coordinator::status::{HealingStatus, NextFailure, PartitionStatus, RingStatus};
+    use crate::coordinator::status::{DamagedKeys, HealingStatus, NextFailure, PartitionStatus, RingStatus};
 
     #[test]
     fn readiness_says_why_not() {
@@ -222,6 +232,8 @@ mod tests {
             healing: HealingStatus::default(),
             next_failure: NextFailure::default(),
             frontends: Vec::new(),
+            damaged: DamagedKeys::default(),
+            start_obstacles: Vec::new(),
         };
         assert!(Readiness::of(&status).ready && Readiness::of(&status).reasons.is_empty());
         status.ready = false;

@@ -73,7 +73,7 @@ pub(super) async fn read(caller: Caller, target: Uri, headers: HeaderMap) -> Res
         Verdict::Same => StatusCode::NOT_MODIFIED.into_response(),
         Verdict::Proceed => {
             let value =
-                collection::shown(&*crate::coordinator::loaded(row.clone()).await?, UnixMillis::now());
+                collection::shown(&*crate::coordinator::loaded(row.clone()).await?, UnixMillis::now())?;
             let held = app.gateway.memory.reserve(value.len())?;
             let source = format!(" (Source: {})", found.source);
             let text = Pieces::new([Bytes::from_static(b"Value: "), value, source.into()], held);

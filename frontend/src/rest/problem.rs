@@ -44,6 +44,7 @@ pub(super) enum Kind {
     WorkerFailed,
     Uncertain,
     Full,
+    Damaged,
 }
 
 /// What is known of a kind.
@@ -58,7 +59,7 @@ pub(super) struct Facts {
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 26] = [
+    pub(super) const ALL: [Self; 27] = [
         Self::BadRequest,
         Self::Unauthorized,
         Self::ProtectedMode,
@@ -85,6 +86,7 @@ impl Kind {
         Self::WorkerFailed,
         Self::Uncertain,
         Self::Full,
+        Self::Damaged,
     ];
 
     pub(super) fn facts(self) -> Facts {
@@ -279,6 +281,14 @@ impl Kind {
                 "The data is larger than `maxmemory`, and the policy allows no further eviction. Nothing was \
                  done. Delete keys, or raise the limit.",
             ),
+            Self::Damaged => (
+                S::INTERNAL_SERVER_ERROR,
+                "damaged",
+                "The stored value is damaged",
+                Outcome::Unavailable,
+                "The key's value cannot be decoded. Nothing was done, and trying again does not help. Delete \
+                 the key, or store a new value.",
+            ),
         };
         Facts { status, name, title, meaning, outcome }
     }
@@ -347,6 +357,7 @@ impl Problem {
                 | "array index out of range"
                 | "new objects must be created at the root",
             ) => Kind::ElementNotFound,
+            ("ERR", reason) if reason == OpError::Damaged.to_string() => Kind::Damaged,
             _ => Kind::BadRequest,
         };
         Self::new(kind, line)
@@ -375,6 +386,7 @@ impl From<OpError> for Problem {
             OpError::Uncertain => Kind::Uncertain,
             OpError::Busy | OpError::OldWorkers => Kind::Busy,
             OpError::ReadUnavailable => Kind::ReadUnavailable,
+            OpError::Damaged => Kind::Damaged,
             OpError::Loading => Kind::Loading,
             OpError::ValueTooLarge { .. } | OpError::TooManyElements { .. } => Kind::ValueTooLarge,
         };

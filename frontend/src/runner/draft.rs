@@ -200,7 +200,10 @@ impl Draft {
             None => pages::inline(|| work(self)),
         };
         result.unwrap_or_else(|reason| {
-            self.interrupt = Some(reason).filter(|reason| !matches!(reason, Interrupt::Damaged(_)));
+            match reason {
+                Interrupt::Damaged(_) => self.transaction.suspect_collections(),
+                Interrupt::WouldBlock | Interrupt::Unavailable => self.interrupt = Some(reason),
+            }
             Err(CommandError::text(format!("ERR {reason}")))
         })
     }

@@ -99,7 +99,10 @@ async fn on_thread(
         move || (pages::blocking(|| run(&coordinator, &mut call, &rows, bytes.as_ref())), coordinator, call);
     match limited(threads, work).await? {
         (Ok(reply), coordinator, call) => conclude(coordinator, call, reply).await,
-        (Err(Interrupt::Damaged(error)), ..) => Err(CommandError::text(format!("ERR {error}")).into()),
+        (Err(Interrupt::Damaged(error)), coordinator, call) => {
+            call.keys.iter().for_each(|used| coordinator.engine().suspect(used.key.clone()));
+            Err(rows::damaged(error).into())
+        }
         (Err(_), ..) => Err(OpError::ReadUnavailable.into()),
     }
 }

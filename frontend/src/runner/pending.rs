@@ -74,6 +74,7 @@ impl Failure {
             Self::Op(
                 error @ (OpError::ValueTooLarge { .. }
                 | OpError::TooManyElements { .. }
+                | OpError::Damaged
                 | OpError::OldWorkers),
             ) => ("ERR", error),
         };

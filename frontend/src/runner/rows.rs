@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tercet_commands::{Access, CommandError, Entry, KeyUse, Outline, Part, Slot};
-use tercet_common::value::Open;
-use tercet_common::{Content, DataType, Row, Value};
+use tercet_common::pages::catch_damage;
+use tercet_common::value::{Damaged, Open};
+use tercet_common::{Content, DataType, Row, UnixMillis, Value};
 
-use crate::coordinator::Change;
+use crate::coordinator::status::describe_key;
+use crate::coordinator::{Change, Coordinator};
 
 /// What a call is shown of one of its keys. `bytes`: those of a large string that it needs, see
 /// [`slice`].
@@ -21,16 +23,22 @@ pub(super) fn slot(used: &KeyUse, row: Option<&Row>, bytes: Option<&Bytes>) -> R
         // Only its events depend on whether the key exists.
         return Ok(Slot::outline(key, outline));
     }
+    // Not even their types and lengths are known. The root of an intact string would be open.
+    if used.access == Access::Read
+        && (row.content.is_quarantined() || outline.data_type == DataType::PagedString)
+    {
+        return Err(damaged(Damaged));
+    }
     let is_here = row.content.body().is_none();
     // To decode a collection is the work that the call wants to spare.
     if is_here && (used.part == Part::Whole || outline.data_type == DataType::String) {
         return Ok(Slot::whole(key, entry(Some(row))?));
     }
-    // Only its fields tell whether a hash still exists.
+    // Only its fields tell whether a hash still exists. If they are damaged it does, so DEL works.
     if is_here
         && outline.data_type == DataType::Hash
         && let Ok(Some(entry)) = entry(Some(row))
-        && matches!(&entry.value, Value::Hash(hash) if hash.end().is_some())
+        && matches!(&entry.value, Value::Hash(hash) if catch_damage(|| hash.end().map(|_| hash.is_empty(UnixMillis::now()))).is_ok_and(|end| end.is_some()))
     {
         return Ok(Slot::whole(key, Some(entry)));
     }
@@ -64,8 +72,7 @@ pub(crate) fn entry(row: Option<&Row>) -> Result<Option<Entry>, CommandError> {
     match &row.content {
         Content::Tombstone => Ok(None),
         Content::Value { data_type, data, expires_at } => {
-            let value = Value::decode(*data_type, data);
-            let value = value.map_err(|error| CommandError::text(format!("ERR {error}")))?;
+            let value = Value::decode(*data_type, data).map_err(damaged)?;
             Ok(Some(Entry { value, expires_at: *expires_at }))
         }
         Content::Open { open, expires_at } => {
@@ -73,6 +80,28 @@ pub(crate) fn entry(row: Option<&Row>) -> Result<Option<Entry>, CommandError> {
         }
         // Whoever reads a whole value gets its bytes.
         Content::Large { .. } => Err(CommandError::text("ERR the bytes of a value are missing")),
+    }
+}
+
+pub(super) fn damaged(error: Damaged) -> CommandError {
+    CommandError::text(format!("ERR {error}"))
+}
+
+/// Lets `save` encode a live row of a snapshot, on a thread that may wait for pages. A damaged value
+/// interrupts it and is reported, and the result is `None`.
+pub(crate) fn save_if_intact<T>(
+    coordinator: &Coordinator,
+    row: &Row,
+    save: impl FnOnce(Entry) -> T,
+) -> Result<Option<T>, CommandError> {
+    match catch_damage(|| Ok(entry(Some(row))?.map(save))).map_err(damaged).flatten() {
+        Err(error) if error == damaged(Damaged) => {
+            let key = describe_key(row.key.database().get().into(), row.key.as_bytes());
+            tracing::error!(%key, "a damaged key is left out of a snapshot");
+            coordinator.engine().suspect(row.key.clone());
+            Ok(None)
+        }
+        saved => saved,
     }
 }
 

@@ -14,7 +14,7 @@ use tercet_commands::CommandError;
 
 use super::gateway::{Gateway, unix_seconds};
 use crate::coordinator::snapshot::{Page, SnapshotError};
-use crate::coordinator::{OpError, check_loadable, with_pages};
+use crate::coordinator::{Coordinator, OpError, check_loadable, with_pages};
 use crate::rdb_writer::Writer;
 use crate::runner::{Failure, rows};
 
@@ -120,8 +120,8 @@ impl Save {
         begun();
         for number in 0.. {
             let page = read_page(&gateway, id, number).await?;
-            let is_last = page.is_last;
-            writer = on_thread(move || write_page(&mut writer, &page).map(|()| writer)).await?;
+            let (is_last, coordinator) = (page.is_last, gateway.coordinator.clone());
+            writer = on_thread(move || write_page(&coordinator, &mut writer, &page).map(|()| writer)).await?;
             if is_last {
                 break;
             }
@@ -164,18 +164,14 @@ async fn read_page(gateway: &Gateway, id: &str, number: u64) -> Result<Arc<Page>
     Err(SaveError::Left)
 }
 
-fn write_page(writer: &mut Writer, page: &Page) -> Result<(), SaveError> {
+fn write_page(coordinator: &Coordinator, writer: &mut Writer, page: &Page) -> Result<(), SaveError> {
     for row in &page.rows {
         // A value is encoded whole.
         check_loadable(row.content.data_len()).map_err(SaveError::TooLarge)?;
-        if let Some(entry) = rows::entry(Some(row)).map_err(Failure::from)? {
-            writer.key(
-                row.key.database().get().into(),
-                row.key.as_bytes(),
-                &entry.value,
-                entry.expires_at,
-            )?;
-        }
+        let written = rows::save_if_intact(coordinator, row, |entry| {
+            writer.key(row.key.database().get().into(), row.key.as_bytes(), &entry.value, entry.expires_at)
+        });
+        written.map_err(Failure::from)?.transpose()?;
     }
     Ok(page.media_type_records().try_for_each(|record| writer.media_type(&record))?)
 }

@@ -167,6 +167,7 @@ impl Instance {
                 changes::run(&cluster, ring, &membership, &tasks, &stopped),
                 repair::run(&cluster, coordinator.clone()),
                 cluster.run_sweeps(),
+                cluster.watch_damage(&coordinator),
                 chores,
                 async {
                     loop {

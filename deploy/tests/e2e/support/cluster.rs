@@ -132,6 +132,16 @@ impl Cluster {
         self.up.tercet(&["node", action, id]).await.expect("tercet node succeeds");
     }
 
+    /// A session in a worker's database. The worker ends it when it starts.
+    pub(crate) async fn sql(&self, worker: &str) -> tokio_postgres::Client {
+        let sockets = self.part(&format!("{worker}-db")).await.address;
+        let connection = format!("host={sockets} user=tercet dbname=postgres");
+        let (client, driver) =
+            tokio_postgres::connect(&connection, tokio_postgres::NoTls).await.expect("its database runs");
+        tokio::spawn(driver);
+        client
+    }
+
     pub(crate) async fn parts(&self) -> Vec<Part> {
         self.up.parts().await.expect("the parts can be listed")
     }

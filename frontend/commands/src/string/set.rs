@@ -6,7 +6,7 @@ use tercet_common::Value;
 
 use super::condition::{Comparison, take_presence};
 use crate::ttl::{Deadline, TtlOption};
-use crate::{Args, Call, Command, CommandError, Entry, Event, Flag, Keys, Reply, View};
+use crate::{Args, Call, Command, CommandError, Entry, Event, Flag, Keys, Part, Reply, View};
 
 pub(super) const SET: Command = Command {
     name: "set",
@@ -33,7 +33,8 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
             Ok(Reply::OK)
         }));
     }
-    Ok(Call::update(key, move |view| options.run(view, &value, deadline)))
+    let part = if options.get || options.comparison.is_some() { Part::Whole } else { Part::Outline };
+    Ok(Call::update(key, move |view| options.run(view, &value, deadline)).seeing(part))
 }
 
 pub(super) fn put(view: &mut View<'_>, value: &Bytes, deadline: Option<Deadline>) {

@@ -232,6 +232,27 @@ fn a_root_in_the_log_keeps_its_pages_until_it_is_trimmed() {
 }
 
 #[test]
+fn edits_that_do_not_fit_quarantine_their_key_and_leave_the_log() {
+    let mut all = Tenures::new();
+    all.set(0, "a", content(set_of(&["x", "y"]))).take().unwrap().unwrap();
+    all.checkpoint(0);
+    all.edit(0, &["z"], &[]).take().unwrap().unwrap();
+    for row in all.world.replicas.iter_mut().filter_map(|replica| replica.rows.get_mut(&key("a"))) {
+        row.content = Content::string("no set", None);
+    }
+    let [first, second] = [1, 2].map(|nth| {
+        all.claim(&[]);
+        all.read_both(nth).unwrap().remove(0).unwrap().content.clone()
+    });
+    assert!(first.is_quarantined() && first == second);
+    assert_eq!(all.world.cores[1].opened.pager.take_suspects(), [key("a")].into());
+    all.checkpoint(2);
+    assert!(all.world.cores[2].pins.is_empty());
+    all.set_both(2, "new").take().unwrap().unwrap();
+    assert_eq!(all.texts(2), ["new", "new"]);
+}
+
+#[test]
 fn a_log_of_format_2_is_replayed_even_after_another_crash() {
     let mut all = Tenures::new();
     let steps = Content::string(&b"\x0a\x08\x0a\x01a\x18\x01\x32\x01v\x0a\x05\x0a\x01b\x28\x01"[..], None);

@@ -48,6 +48,20 @@ pub fn flushed() -> Key {
     key(Database::TRANSACTIONS, format!("{TAG}flushed"))
 }
 
+/// The list of the keys that are known to be damaged.
+pub fn damaged() -> Key {
+    key(Database::SHARED, format!("{TAG}damaged"))
+}
+
+/// The name of [`users`].
+pub const USERS: &str = "users";
+
+/// All users. A frontend needs them to start, but they cannot move beside the log: during an upgrade,
+/// frontends of earlier releases read and change them here.
+pub fn users() -> Key {
+    key(Database::SHARED, USERS.to_owned())
+}
+
 fn attachment_prefix(owner: Incarnation) -> String {
     format!("{TAG}{:x}.", owner.0)
 }

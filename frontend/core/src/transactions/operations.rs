@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use tercet_common::value::Open;
 use tercet_common::{Ballot, Content, Key, PartitionId, Row, UnixMillis};
 
 use super::apply::Applied;
@@ -87,13 +86,7 @@ impl Update for Operation {
                 Some(row.content.expiring(*expires_at))
             }
             (Write::Edit { edits, expires_at, .. }, Some(row)) => {
-                let edited = match &row.content {
-                    Content::Value { data_type, data, .. } => {
-                        Open::decode(*data_type, data).and_then(|open| open.edited(edits)).ok()
-                    }
-                    content => content.open().and_then(|open| open.edited(edits).ok()),
-                };
-                edited.map(|open| Content::Open { open: Arc::new(open), expires_at: *expires_at })
+                row.content.replayed(edits).map(|content| content.expiring(*expires_at))
             }
         };
         self.is_refused = content.is_none();

@@ -25,7 +25,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::coordinator::api::{Found, OpError, ReadLevel, RowId, ScanPage};
+use crate::coordinator::api::{Found, OpError, ReadLevel, RowId, ScanPage, loaded_if_intact};
 use crate::coordinator::cluster::Cluster;
 use crate::coordinator::cluster::pace::Pace;
 use crate::coordinator::hedge::first_success;
@@ -207,12 +207,11 @@ impl Cluster {
                 self.fetch(&key, body, 0..body.len as usize).await.map_or_else(missing, Moved::Done)
             }
             Cargo::Open(data_type) => match self.fetch(&key, body, 0..body.len as usize).await {
-                Ok(data) => match aside(move || Open::decode(data_type, &data)).await {
+                Ok(data) => match aside(move || Open::decode(data_type, &data).map_err(|_| data)).await {
                     Some(Ok(open)) => Moved::Opened(Arc::new(open)),
-                    _ => {
-                        tracing::error!(key_hash = ?key.hash(), "a stored collection is damaged");
-                        Moved::Stalled
-                    }
+                    // The operation that uses the bytes reports the damage.
+                    Some(Err(data)) => Moved::Done(data),
+                    None => Moved::Stalled,
                 },
                 Err(error) => missing(error),
             },
@@ -427,7 +426,10 @@ impl Cluster {
         let open = match aside(move || Open::decode(data_type, &decoded)).await {
             Some(Ok(open)) => Arc::new(open),
             // The command that uses the bytes reports the damage.
-            _ => return Ok(Arc::new(with_bytes(row, data))),
+            _ => {
+                self.pages.pager.suspect(&row.key);
+                return Ok(Arc::new(with_bytes(row, data)));
+            }
         };
         self.with_partition(partition, |core| core.keep_open(row, open)).ok_or(Missing::Stalled)
     }
@@ -469,7 +471,7 @@ impl Cluster {
                     Err(Missing::Full) => return Err(OpError::Busy),
                 }
             } else {
-                filled.push(Arc::unwrap_or_clone(crate::coordinator::loaded(Arc::new(row)).await?));
+                filled.push(Arc::unwrap_or_clone(loaded_if_intact(Arc::new(row)).await?));
             }
         }
         page.rows = filled;

@@ -128,6 +128,10 @@ impl Engine for ClusterEngine {
         self.0.pages.sweep_soon(&key);
     }
 
+    fn suspect(&self, key: Key) {
+        self.0.pages.pager.suspect(&key);
+    }
+
     fn worker_page(
         &self,
         worker: &str,

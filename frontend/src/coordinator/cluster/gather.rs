@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use tercet_common::breaker::BreakerState;
 use tercet_common::ring_config::Assignment;
 use tercet_common::{Member, PARTITIONS, PartitionId, RingConfig};
+use tercet_core::transactions::names;
 use tercet_core::{Group, WorkerIx};
 
 use crate::coordinator::cluster::roster::RingState;
@@ -55,7 +56,36 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
         healing,
         next_failure: survey.next_failure,
         frontends: Vec::new(),
+        damaged: cluster.damaged_keys(),
+        start_obstacles: formed
+            .zip(ring)
+            .map(|(formed, ring)| start_obstacles(cluster, formed, &ring))
+            .unwrap_or_default(),
     }
+}
+
+/// See [`ClusterStatus::start_obstacles`].
+fn start_obstacles(cluster: &Cluster, formed: &Formed, ring: &RingState) -> Vec<String> {
+    let up = formed.up(ring);
+    let is_up = |worker| ring.workers.iter().zip(&up).any(|(other, up)| *other == worker && *up);
+    let describe = |(what, id): (&str, PartitionId)| {
+        let missing =
+            ring.config.assignment(id).everyone().into_iter().map(usize::from).filter(|at| !up[*at]);
+        let missing: Vec<_> = missing.map(|at| ring.config.members[at].id.as_str()).collect();
+        format!(
+            "no frontend can start: the partition of {what} has no quorum without {}",
+            missing.join(" and ")
+        )
+    };
+    let flushed = (!cluster.numbering.layout().shown_retired(cluster.config.databases).is_empty())
+        .then(|| "no frontend can start: a flushed database has to be emptied first".to_owned());
+    let needed = [("the transaction log", names::PARTITION), ("the users", names::users().partition())];
+    needed
+        .into_iter()
+        .filter(|(_, id)| !ring.group(*id).is_quorum(is_up))
+        .map(describe)
+        .chain(flushed)
+        .collect()
 }
 
 /// The workers that vote, are copying nothing, and lack no write that this frontend knows of.

@@ -9,6 +9,7 @@
 mod asks;
 mod bodies;
 mod census;
+mod damage;
 mod engine;
 mod gather;
 pub(crate) mod healing;
@@ -22,7 +23,7 @@ mod scan;
 mod shares;
 mod transactor;
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -158,6 +159,8 @@ pub struct Cluster {
     /// Wakes the task of each core.
     core_due: Vec<Notify>,
     census: Census,
+    /// By their stored names: see [`damage`].
+    damaged: Mutex<BTreeSet<Key>>,
     instruments: Instruments,
     asks: Asks,
     names: super::inspect::KeyNames,
@@ -191,6 +194,7 @@ impl Cluster {
             timers_set: Notify::new(),
             core_due: (0..cores).map(|_| Notify::new()).collect(),
             census: Census::default(),
+            damaged: Mutex::default(),
             instruments: Instruments::new(),
             asks: Asks::default(),
             names: super::inspect::KeyNames::default(),

@@ -116,6 +116,12 @@ impl Layout {
         Ok(Self { numbering, retired })
     }
 
+    /// The retired databases that clients could select if they have this many.
+    pub(crate) fn shown_retired(mut self, databases: u16) -> BTreeSet<Database> {
+        self.retired.retain(|stored| self.numbering.shown(*stored).get() < databases);
+        self.retired
+    }
+
     fn encode(&self) -> [String; 2] {
         [self.numbering.encode(), self.retired.iter().map(Database::to_string).collect::<Vec<_>>().join(" ")]
     }

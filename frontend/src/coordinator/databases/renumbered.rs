@@ -183,6 +183,10 @@ impl Engine for Renumbered {
         self.stored.reclaim_pages(self.numbering.get().stored_key(key));
     }
 
+    fn suspect(&self, key: Key) {
+        self.stored.suspect(self.numbering.get().stored_key(key));
+    }
+
     fn worker_page(
         &self,
         worker: &str,

@@ -8,7 +8,6 @@ use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Database, Databases, Key, PartitionId, Row, UnixMillis};
 use tokio::sync::oneshot;
 
-use super::numbering::Layout;
 use super::renaming::{Renaming, refusal};
 use crate::coordinator::api::{Change, Coordinator, Op, OpError, RowId, Update, WriteOp, Written};
 
@@ -82,9 +81,7 @@ impl Coordinator {
     }
 
     fn shown_retired(&self) -> BTreeSet<Database> {
-        let Layout { numbering, mut retired } = self.engine.numbering.layout();
-        retired.retain(|stored| numbering.shown(*stored).get() < self.databases());
-        retired
+        self.engine.numbering.layout().shown_retired(self.databases())
     }
 
     /// Empties the retired databases that clients could select, which this handle holds exclusively.

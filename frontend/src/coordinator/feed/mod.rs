@@ -131,7 +131,7 @@ impl Feed {
             if let Some(found) =
                 found.as_mut().filter(|found| found.row.content.data_len() <= VALUE_BYTES_MAX)
             {
-                found.row = super::loaded(found.row.clone()).await?;
+                found.row = super::api::loaded_if_intact(found.row.clone()).await?;
             }
             Ok::<_, OpError>(found)
         });

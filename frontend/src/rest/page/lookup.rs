@@ -77,7 +77,14 @@ fn version(out: &mut Html, row: &Row) {
     match (row.content.data_type(), row.content.body().is_some() || row.content.root().is_some()) {
         (None, _) => html!(out, "<p>Deleted.</p>"),
         (_, true) => html!(out, "<p>Too large to show.</p>"),
-        _ => html!(out, "<pre>{}</pre>", preview(&collection::shown(row, now), PREVIEW_BYTES)),
+        _ => match collection::shown(row, now) {
+            Ok(value) => html!(out, "<pre>{}</pre>", preview(&value, PREVIEW_BYTES)),
+            Err(_) => html!(
+                out,
+                "<p>Damaged. It is stored as:</p><pre>{}</pre>",
+                preview(row.content.inline_data(), PREVIEW_BYTES)
+            ),
+        },
     }
     html!(out, "<dl>");
     if let (Some(data_type), Some(_)) = (row.content.data_type(), row.content.root()) {

@@ -20,7 +20,8 @@ const COLORS: usize = 8;
 pub(in crate::rest) async fn serve(caller: &Caller, target: &Uri) -> Result<Response, Problem> {
     caller.permit("info", None)?;
     let app = &caller.app;
-    let status = app.gateway.recent_status(Instant::now());
+    let status =
+        crate::rest::help::shown_to(caller, ClusterStatus::clone(&app.gateway.recent_status(Instant::now())));
     let wanted = lookup::wanted(caller, target);
     let mut out = Html::default();
     html!(
@@ -68,6 +69,7 @@ fn summary(out: &mut Html, status: &ClusterStatus) -> &'static str {
     let (tone, headline) = match status.ready {
         false if status.epoch == 0 => ("warn", "Waiting for workers"),
         false => ("bad", "Keys are unavailable"),
+        true if status.damaged.count > 0 => ("bad", "Keys are damaged"),
         true if partitions.under_replicated > 0 => ("warn", "Copies are missing"),
         true if !down.is_empty() => ("warn", "Serving with fewer workers"),
         true => ("good", "Healthy"),
@@ -75,6 +77,7 @@ fn summary(out: &mut Html, status: &ClusterStatus) -> &'static str {
     html!(out, "<section id='summary' aria-live='polite' data-live>");
     html!(out, "<div class='card banner {}'><h1>{}</h1><p>", tone, headline);
     match status.ready {
+        true if status.damaged.count > 0 => html!(out, "Every other key can be read and written."),
         true => html!(out, "Every key can be read and written."),
         false => html!(
             out,
@@ -87,6 +90,12 @@ fn summary(out: &mut Html, status: &ClusterStatus) -> &'static str {
         html!(out, " Out of service: {}.", down.join(", "));
     }
     html!(out, "</p>");
+    if status.damaged.count > 0 {
+        html!(out, "<p>{}. DEL or SET makes a damaged key usable again.</p>", status.damaged);
+    }
+    for obstacle in &status.start_obstacles {
+        html!(out, "<p>At present {}.</p>", obstacle);
+    }
     if let Some(change) = &status.ring.change {
         html!(
             out,

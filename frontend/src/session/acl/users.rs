@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard};
 use tercet_commands::CommandError;
 use tercet_common::Database;
+use tercet_core::transactions::names;
 
 use super::format::{self, Directory};
 use super::log::Log;
@@ -20,7 +21,6 @@ use crate::document::Document;
 use crate::runner::{self, Failure};
 use crate::session::command::table::Entry;
 
-const DOCUMENT: &str = "users";
 const DIAGNOSTIC_WAIT: Duration = Duration::from_millis(500);
 
 /// A user as its clients hold it. It always has the latest rules.
@@ -159,7 +159,7 @@ impl Users {
     }
 
     async fn read(&self) -> Result<Document, Failure> {
-        Ok(Document::read(&self.coordinator, Database::SHARED, DOCUMENT).await?)
+        Ok(Document::read(&self.coordinator, Database::SHARED, names::USERS).await?)
     }
 
     fn decode(&self, document: &Document) -> Result<Directory, CommandError> {

@@ -2,7 +2,7 @@
 
 mod sweeps;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak, mpsc};
 use std::time::Duration;
@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use tercet_common::metrics::{PAGE_CACHE_BYTES, PAGES};
 use tercet_common::pages::{self, Interrupt, Pager, Source};
 use tercet_common::value::Open;
-use tercet_common::{Content, Incarnation, Key, Row, RowId};
-use tercet_core::Packing;
+use tercet_common::{Content, Incarnation, Key, KeyHash, Row, RowId};
 use tercet_core::op::{Found, OpError};
+use tercet_core::{Packing, Waiter};
 use tokio::runtime::Handle;
 
 use super::Cluster;
@@ -30,6 +30,8 @@ pub(super) struct Pages {
     pub(super) pager: Arc<Pager>,
     /// Keys whose pages were written since their last sweep.
     written: Mutex<BTreeSet<RowId>>,
+    /// The last pages that sweeps have deleted, each added before its deletion begins.
+    swept: Mutex<VecDeque<KeyHash>>,
     /// Rises with each page that is read or written.
     moved: AtomicU64,
     reads: Counter,
@@ -45,6 +47,7 @@ impl Pages {
         Self {
             pager: Pager::new(me, bytes_max, source),
             written: Mutex::default(),
+            swept: Mutex::default(),
             moved: AtomicU64::new(0),
             reads,
             writes,
@@ -72,10 +75,10 @@ struct Replicas {
 }
 
 impl Source for Replicas {
-    fn read(&self, keys: Vec<Key>) -> Option<Vec<Bytes>> {
+    fn read(&self, names: Vec<Key>) -> Option<Vec<Bytes>> {
         let (cluster, _runtime) = (self.cluster.upgrade()?, self.runtime.as_ref()?.enter());
-        let (mut pages, (tell, told)) = (vec![Bytes::new(); keys.len()], mpsc::channel());
-        let mut keys = keys.into_iter().enumerate().peekable();
+        let (mut pages, (tell, told)) = (vec![Bytes::new(); names.len()], mpsc::channel());
+        let mut keys = names.iter().cloned().enumerate().peekable();
         while let Some(partition) = keys.peek().map(|(_, key)| key.partition()) {
             cluster.with_partition(partition, |core| {
                 while let Some((nth, key)) = keys.next_if(|(_, key)| key.partition() == partition) {
@@ -86,11 +89,13 @@ impl Source for Replicas {
         }
         for _ in 0..pages.len() {
             let (nth, found) = cluster.await_page(&told)?;
-            let Some(Found { row, .. }) = found.ok()? else {
-                tracing::warn!("a page is missing; its value may have been replaced during the read");
-                return None;
-            };
-            pages[nth] = data_of(&row);
+            match found.ok()? {
+                Some(Found { row, .. }) => pages[nth] = data_of(&row),
+                // The reader was held up between getting its root and pinning it.
+                None if cluster.pages.swept.lock().contains(&names[nth].hash()) => return None,
+                // A quorum has answered in this frontend's epoch, so no successor has deleted it. It is lost.
+                None => {}
+            }
         }
         cluster.pages.reads.increment(pages.len() as u64);
         Some(pages)
@@ -116,9 +121,16 @@ impl Cluster {
 
     pub(super) async fn pack(self: Arc<Self>, Packing { key, open, in_pages, waiter }: Packing) {
         let (cluster, partition) = (self.clone(), key.partition());
-        let packed = with_pages(move || match in_pages {
-            true => cluster.write_pages(&key, &open).map(|open| Content::Open { open, expires_at: None }),
-            false => Some(Content::Open { open, expires_at: None }.packed()),
+        let is_commit = matches!(waiter, Waiter::Commit(_));
+        let packed = with_pages(move || {
+            let packed = pages::catch_damage(|| match in_pages {
+                true => cluster.write_pages(&key, &open).map(|open| Content::Open { open, expires_at: None }),
+                false => Some(Content::Open { open: open.clone(), expires_at: None }.packed()),
+            });
+            packed.unwrap_or_else(|_| match is_commit {
+                true => Some(Content::quarantined(open.data_type(), &[], &[])),
+                false => open.quarantined(),
+            })
         });
         let packed = packed.await.ok().flatten();
         self.with_partition(partition, |core| core.packed(waiter, packed));
@@ -162,9 +174,9 @@ impl Cluster {
 pub(crate) async fn with_pages<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, OpError> {
-    let result = tokio::task::spawn_blocking(|| pages::blocking(work)).await;
-    if let Ok(Err(Interrupt::Damaged(error))) = &result {
-        tracing::error!(%error, "a page could not be used");
+    match tokio::task::spawn_blocking(|| pages::blocking(work)).await {
+        Ok(Ok(output)) => Ok(output),
+        Ok(Err(Interrupt::Damaged(_))) => Err(OpError::Damaged),
+        Ok(Err(_)) | Err(_) => Err(OpError::ReadUnavailable),
     }
-    result.ok().and_then(Result::ok).ok_or(OpError::ReadUnavailable)
 }

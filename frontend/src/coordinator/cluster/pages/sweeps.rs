@@ -30,6 +30,8 @@ const STRETCH_PAGES: usize = 20_000;
 const LISTED_AT_ONCE: usize = 2_000;
 const KEYS_AT_ONCE: usize = 16;
 const DELETED_AT_ONCE: usize = 128;
+/// Deleted pages that are remembered, so that a late reader does not take them for lost.
+const SWEPT_MAX: usize = 65_536;
 
 /// Pages by the key that they belong to.
 type Listed = BTreeMap<RowId, Vec<PageName>>;
@@ -109,13 +111,22 @@ impl Cluster {
         if !self.transactor.is_running() {
             return None;
         }
-        sweep.keep(&self.on_core(key, |core, key, done| core.seal(key, done)).await.ok()?).ok()?;
+        let content = self.on_core(key, |core, key, done| core.seal(key, done)).await.ok()?;
+        if content.hides_pages() {
+            return None;
+        }
+        sweep.keep(&content).ok()?;
         with_pages(move || (!sweep.garbage().ok()?.is_empty()).then_some(sweep)).await.ok()?
     }
 
     async fn delete_garbage(&self, mut sweep: Sweep) -> Result<(), OpError> {
         let garbage = with_pages(move || sweep.garbage().unwrap_or_default()).await?;
         for pages in garbage.chunks(DELETED_AT_ONCE) {
+            {
+                let mut swept = self.pages.swept.lock();
+                pages.iter().for_each(|page| swept.push_front(page.hash()));
+                swept.truncate(SWEPT_MAX);
+            }
             let delete = |core: &mut Core, page, done| core.put_page(page, Content::Tombstone, done);
             try_join_all(pages.iter().map(|page| self.on_core(page.clone(), delete))).await?;
             self.pages.deletions.increment(pages.len() as u64);

@@ -3,7 +3,8 @@
 //! built on.
 //!
 //! With `PARTS`, a large value has an empty DUMP. `PART` then returns its stored form piece by piece,
-//! so that it need not fit the frontend's memory.
+//! so that it need not fit the frontend's memory. A damaged value has an empty DUMP too, and `PART` fails
+//! with the error that says so.
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -12,7 +13,7 @@ use tercet_common::{Content, Database, Key, KeyHash};
 
 use super::{HELP, ROW};
 use crate::coordinator::snapshot::{PART_BYTES, Page, SnapshotError};
-use crate::coordinator::with_pages;
+use crate::coordinator::{Coordinator, OpError, with_pages};
 use crate::runner::{Failure, Pending, check_key_count, rows};
 use crate::session::command::help::help;
 use crate::session::command::{Handler, SessionContext, Spec};
@@ -95,7 +96,7 @@ fn read(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Com
     let coordinator = context.coordinator.clone();
     Ok(Pending::later(async move {
         let page = coordinator.snapshot_page(&id, number).await.map_err(failure)?;
-        Ok(with_pages(move || encode(&page, in_parts)).await??)
+        with_pages(move || encode(&coordinator, &page, in_parts)).await?
     }))
 }
 
@@ -133,19 +134,21 @@ fn decode_type(record: Bytes) -> Option<(Key, Content)> {
     Some((key, Content::string(value.to_vec(), None)))
 }
 
-fn encode(page: &Page, in_parts: bool) -> Result<Reply, CommandError> {
+fn encode(coordinator: &Coordinator, page: &Page, in_parts: bool) -> Result<Reply, Failure> {
     let mut keys = Vec::with_capacity(page.rows.len());
     for row in &page.rows {
-        let Some(entry) = rows::entry(Some(row))? else { continue };
-        keys.push(Reply::Array(vec![
-            Reply::Integer(row.key.database().get().into()),
-            Reply::Bulk(row.key.bytes()),
-            entry.expires_at.map_or(Reply::Null, |at| Reply::Integer(at.0)),
-            Reply::Bulk(if in_parts && entry.value.stored_len() > PART_BYTES {
+        let dump = rows::save_if_intact(coordinator, row, |entry| {
+            if in_parts && entry.value.stored_len() > PART_BYTES {
                 Bytes::new()
             } else {
                 rdb::dump(&entry.value)
-            }),
+            }
+        })?;
+        keys.push(Reply::Array(vec![
+            Reply::Integer(row.key.database().get().into()),
+            Reply::Bulk(row.key.bytes()),
+            row.content.expires_at().map_or(Reply::Null, |at| Reply::Integer(at.0)),
+            Reply::Bulk(dump.or(in_parts.then(Bytes::new)).ok_or(OpError::Damaged)?),
         ]));
     }
     let media_types = page.media_type_records().map(Reply::bulk).collect();

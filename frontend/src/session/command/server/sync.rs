@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 
 use super::ROW;
 use super::snapshot::failure;
-use crate::coordinator::OpError;
 use crate::coordinator::snapshot::Page;
+use crate::coordinator::{Coordinator, with_pages};
 use crate::runner::{Failure, Pending, rows};
 use crate::session::command::{Handler, SessionContext, Spec};
 use crate::session::gateway::Gateway;
@@ -116,8 +116,8 @@ impl Transfer {
         while let Some((id, number)) = next {
             let page = coordinator.snapshot_page(id, number).await.map_err(failure)?;
             next = (!page.is_last).then_some((id, number + 1));
-            let chunk = tokio::task::spawn_blocking(move || encode(&page)).await;
-            let chunk = chunk.map_err(|_| OpError::ReadUnavailable)??;
+            let coordinator = coordinator.clone();
+            let chunk = with_pages(move || encode(&coordinator, &page)).await??;
             checksum.update(&chunk);
             self.send(chunk).await?;
         }
@@ -130,15 +130,20 @@ impl Transfer {
     }
 }
 
-fn encode(page: &Page) -> Result<Vec<u8>, CommandError> {
+fn encode(coordinator: &Coordinator, page: &Page) -> Result<Vec<u8>, CommandError> {
     let (mut out, mut selected) = (Vec::new(), None);
     for row in page.rows.iter().filter(|row| !row.key.database().is_hidden()) {
-        let Some(entry) = rows::entry(Some(row))? else { continue };
         let database = row.key.database();
         if selected.replace(database) != Some(database) {
             file::push_select(&mut out, database.get().into());
         }
-        file::push_key(&mut out, row.key.as_bytes(), &entry.value, entry.expires_at);
+        let start = out.len();
+        let pushed = rows::save_if_intact(coordinator, row, |entry| {
+            file::push_key(&mut out, row.key.as_bytes(), &entry.value, entry.expires_at)
+        });
+        if pushed?.is_none() {
+            out.truncate(start);
+        }
     }
     Ok(out)
 }
