@@ -10,15 +10,18 @@ use bytes::Bytes;
 use smallvec::smallvec;
 
 use super::elements::{Buffer, Trees, Visitor, concat, numbered, split_number};
-use super::members::{Members, name_of};
+use super::members::{Members, Scan, name_of};
 use super::{Collection, Damaged, Edits};
 use crate::UnixMillis;
 use crate::encoding::Record;
 use crate::pages::{Item, Tree, intact};
 
+/// The default of `hash-max-listpack-entries`.
+const LISTED_FIELDS_MAX: usize = 512;
+
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct Hash {
-    fields: Members,
+    fields: Members<LISTED_FIELDS_MAX>,
     /// The fields that expire, by time and name: counts the expired ones without a look at the
     /// others.
     deadlines: Tree,
@@ -73,9 +76,9 @@ impl Hash {
         self.fields.tree.iter().map(named_field).filter(move |(_, field)| field.is_live(now))
     }
 
-    /// About `count` fields from `cursor` on, and the next cursor, as HSCAN returns them.
-    pub fn scan(&self, cursor: u64, count: usize, now: UnixMillis) -> (Vec<(Bytes, Field)>, u64) {
-        let (found, next) = self.fields.scan(cursor, count);
+    /// A page of fields and the next cursor, as HSCAN returns them.
+    pub fn scan(&self, scan: Scan, now: UnixMillis) -> (Vec<(Bytes, Field)>, u64) {
+        let Some((found, next)) = self.fields.scan(scan) else { return (self.iter(now).collect(), 0) };
         (found.into_iter().map(named_field).filter(|(_, field)| field.is_live(now)).collect(), next)
     }
 

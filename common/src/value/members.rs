@@ -14,10 +14,27 @@ use crate::pages::{Builder, Item, Tree};
 const LISTED_MAX: usize = 128;
 /// Finding a listed member reads all of them, so their length is limited too.
 const LISTED_BYTES_MAX: usize = 256 * 1024;
+/// The same limit for more than [`LISTED_MAX`] members. The largest listpack of a hash fits.
+const LONG_LIST_BYTES_MAX: usize = 80 * 1024;
 
-/// Members by name. Equality ignores their order.
+/// A cursor is the first bits of a member's hash. This many survive a double, a signed 32-bit integer
+/// and the 14 digits that Lua prints, and still tell a billion members apart.
+const CURSOR_BITS: u32 = 31;
+const HASH_BITS: u32 = 63;
+
+/// One call of HSCAN, SSCAN or ZSCAN.
+#[derive(Clone, Copy, Debug)]
+pub struct Scan {
+    pub cursor: u64,
+    /// About how many members a page has.
+    pub count: usize,
+    /// Redis would keep the collection in one piece, and so return all of it at once.
+    pub is_compact: bool,
+}
+
+/// Members by name, of which up to `LISTED` keep their order. Equality ignores the order.
 #[derive(Clone, Default, Debug)]
-pub(super) struct Members {
+pub(super) struct Members<const LISTED: usize = LISTED_MAX> {
     /// A key is a number and the name. The number is the name's hash if members are sorted, and
     /// else counts insertions.
     pub(super) tree: Tree,
@@ -29,7 +46,7 @@ pub(super) fn name_of(item: &Item) -> Bytes {
     item.share(split_number(item.key()).1)
 }
 
-impl Members {
+impl<const LISTED: usize> Members<LISTED> {
     pub(super) fn from_root(header: &[u8], tree: Tree) -> Result<Self, Damaged> {
         let [is_sorted @ (0 | 1)] = header else { return Err(Damaged) };
         Ok(Self { tree, is_sorted: *is_sorted == 1 })
@@ -71,7 +88,8 @@ impl Members {
     }
 
     fn is_few(&self) -> bool {
-        self.len() <= LISTED_MAX && self.tree.bytes() <= LISTED_BYTES_MAX
+        let bytes_max = if self.len() <= LISTED_MAX { LISTED_BYTES_MAX } else { LONG_LIST_BYTES_MAX };
+        self.len() <= LISTED && self.tree.bytes() <= bytes_max
     }
 
     pub(super) fn len(&self) -> usize {
@@ -143,28 +161,45 @@ impl Members {
         self.tree.for_each(|key, data| visit(split_number(key).1, data));
     }
 
-    /// Returns about `count` members from `cursor` on, and the next cursor (0 at the end). A member
-    /// that exists throughout the scan is returned at least once. Small maps come all at once.
-    pub(super) fn scan(&self, cursor: u64, count: usize) -> (Vec<Item>, u64) {
-        if !self.is_sorted {
-            return (self.tree.iter().collect(), 0);
+    /// Returns a page and the next cursor (0 at the end), or `None` if all members come at once. A
+    /// member that exists throughout the scan is returned at least once.
+    pub(super) fn scan(&self, Scan { cursor, count, is_compact }: Scan) -> Option<(Vec<Item>, u64)> {
+        // A collection that shrinks during its scan goes on in pages, so that members are not repeated.
+        if is_compact && (cursor == 0 || !self.is_sorted) {
+            return None;
         }
-        let from = self.tree.partition_point(|key| split_number(key).0 < cursor);
-        let (mut found, mut last) = (Vec::new(), None);
-        for item in self.tree.range(from..self.len()) {
-            let print = split_number(item.key()).0;
-            // Members with the same hash come together, because a cursor cannot tell them apart.
-            if found.len() >= count.max(1) && last != Some(print) {
-                return (found, print);
-            }
-            last = Some(print);
-            found.push(item);
+        // Earlier releases gave out whole hashes.
+        let cursor = if cursor >> CURSOR_BITS == 0 { cursor } else { cursor_of(cursor) };
+        if self.is_sorted {
+            let place = |key: &[u8]| cursor_of(split_number(key).0);
+            let rest = self.tree.range(self.tree.partition_point(|key| place(key) < cursor)..self.len());
+            return Some(page(rest.map(|item| (place(item.key()), item)), count));
         }
-        (found, 0)
+        let all = self.tree.iter().map(|item| (cursor_of(print(split_number(item.key()).1)), item));
+        let mut rest: Vec<_> = all.filter(|(place, _)| *place >= cursor).collect();
+        rest.sort_by_key(|(place, _)| *place);
+        Some(page(rest, count))
     }
 }
 
-impl PartialEq for Members {
+fn cursor_of(print: u64) -> u64 {
+    print >> (HASH_BITS - CURSOR_BITS)
+}
+
+/// Takes members with their cursors, which ascend. Members with the same cursor come together.
+fn page(members: impl IntoIterator<Item = (u64, Item)>, count: usize) -> (Vec<Item>, u64) {
+    let (mut found, mut last) = (Vec::new(), 0);
+    for (cursor, item) in members {
+        if found.len() >= count.max(1) && cursor > last {
+            return (found, cursor);
+        }
+        last = cursor;
+        found.push(item);
+    }
+    (found, 0)
+}
+
+impl<const LISTED: usize> PartialEq for Members<LISTED> {
     fn eq(&self, other: &Self) -> bool {
         let is_shared =
             |item: Item| other.get(&name_of(&item)).is_some_and(|other| other.data() == item.data());
@@ -172,9 +207,8 @@ impl PartialEq for Members {
     }
 }
 
-/// FNV-1a with a last mix, never 0 (a cursor of 0 is the beginning). The same in every process, so
-/// that a scan goes on after a restart. Names that are made to collide cost nothing: they are
-/// sorted among themselves.
+/// FNV-1a with a last mix, of [`HASH_BITS`] bits. Stored pages are sorted by it, so it must never
+/// change. Names that are made to collide are sorted among themselves.
 fn print(name: &[u8]) -> u64 {
     let fold = |print: u64, byte: &u8| (print ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     let print = name.iter().fold(0xcbf2_9ce4_8422_2325, fold);
@@ -188,6 +222,12 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    type Members = super::Members;
+
+    fn scan(members: &Members, cursor: u64, count: usize) -> (Vec<Item>, u64) {
+        members.scan(Scan { cursor, count, is_compact: false }).unwrap()
+    }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
@@ -241,7 +281,7 @@ mod tests {
         }
         let (mut seen, mut cursor, mut turn) = (std::collections::HashSet::new(), 0, 0);
         loop {
-            let (page, next) = members.scan(cursor, 10);
+            let (page, next) = scan(&members, cursor, 10);
             assert!(page.len() >= 10 || next == 0);
             seen.extend(page.iter().map(name_of));
             turn += 1;
@@ -253,5 +293,21 @@ mod tests {
             cursor = next;
         }
         assert!((0..5_000).all(|n| seen.contains(format!("stays{n}").as_bytes())));
+    }
+
+    #[test]
+    fn a_cursor_of_an_earlier_release_leads_to_the_same_member() {
+        let mut members = Members::default();
+        (0..300).for_each(|n| drop(members.insert(n.to_string().as_bytes(), &[])));
+        for item in members.tree.iter() {
+            assert_eq!(scan(&members, print(&name_of(&item)), 1).0[0].key(), item.key());
+        }
+    }
+
+    #[test]
+    fn members_with_one_cursor_are_on_one_page() {
+        let tree = [1, 2, 3, 1 << 32].into_iter().map(|print| (numbered(print, b"m"), [])).collect();
+        let (page, next) = scan(&Members { tree, is_sorted: true }, 0, 1);
+        assert_eq!((page.len(), next), (3, 1));
     }
 }

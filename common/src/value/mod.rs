@@ -33,6 +33,7 @@ use self::elements::{Collection, decode};
 pub use self::hash::{Field, Hash};
 pub use self::json::Json;
 pub use self::list::List;
+pub use self::members::Scan;
 pub use self::open::{Open, PageWrite};
 pub use self::rope::Rope;
 pub use self::set::Set;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use smallvec::smallvec;
 
 use super::elements::{Buffer, Trees, Visitor};
-use super::members::{Members, name_of};
+use super::members::{Members, Scan, name_of};
 use super::{Collection, Damaged, Edits};
 use crate::encoding::Record;
 use crate::pages::Tree;
@@ -57,12 +57,9 @@ impl Set {
         self.members.tree.iter().map(|item| name_of(&item))
     }
 
-    /// About `count` members from `cursor` on, and the next cursor. A few integers come all at once.
-    pub fn scan(&self, cursor: u64, count: usize) -> (Vec<Bytes>, u64) {
-        if let Some(integers) = self.integers() {
-            return (integers, 0);
-        }
-        let (page, next) = self.members.scan(cursor, count);
+    /// A page of members and the next cursor, as SSCAN returns them.
+    pub fn scan(&self, scan: Scan) -> (Vec<Bytes>, u64) {
+        let Some((page, next)) = self.members.scan(scan) else { return (self.iter().collect(), 0) };
         (page.iter().map(name_of).collect(), next)
     }
 
@@ -218,7 +215,7 @@ mod tests {
         let integers: Vec<_> = (0..512).map(|n: i32| n.to_string()).collect();
         let set: Set = integers.iter().rev().map(|n| Bytes::from(n.clone())).collect();
         assert_eq!(order(&set), integers.join(" "));
-        assert_eq!(set.scan(0, 10), (set.iter().collect(), 0));
+        assert_eq!(set.scan(Scan { cursor: 0, count: 10, is_compact: true }), (set.iter().collect(), 0));
     }
 
     proptest! {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use smallvec::smallvec;
 
 use super::elements::{Buffer, Trees, Visitor, numbered, split_number};
-use super::members::{Members, name_of};
+use super::members::{Members, Scan, name_of};
 use super::{Collection, Damaged, Edits};
 use crate::encoding::Record;
 use crate::pages::{Item, Tree, intact};
@@ -203,13 +203,10 @@ impl SortedSet {
         self.ranks.remove_range(ranks);
     }
 
-    /// About `count` members from `cursor` on, and the next cursor. If that is all of them, they
-    /// come in rank order.
-    pub fn scan(&self, cursor: u64, count: usize) -> (Vec<(Bytes, Score)>, u64) {
-        let (found, next) = self.scores.scan(cursor, count);
-        if found.len() == self.len() {
-            return (self.iter().collect(), next);
-        }
+    /// A page of members and the next cursor. If that is all of them, they come in rank order.
+    pub fn scan(&self, scan: Scan) -> (Vec<(Bytes, Score)>, u64) {
+        let page = self.scores.scan(scan).filter(|(found, _)| found.len() < self.len());
+        let Some((found, next)) = page else { return (self.iter().collect(), 0) };
         (found.iter().map(|item| (name_of(item), score_of(item))).collect(), next)
     }
 

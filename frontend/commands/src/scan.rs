@@ -50,3 +50,61 @@ pub(crate) fn next_cursor(args: &mut Args) -> Result<u64, CommandError> {
 pub(crate) fn page(next: u64, found: Vec<Reply>) -> Reply {
     Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(found)])
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Store, words};
+
+    /// Scans `k` like a client that keeps the cursor in 32 bits, and calls `between` after each page.
+    fn pages(store: &mut Store, scan: &str, mut between: impl FnMut(&mut Store)) -> Vec<Vec<Reply>> {
+        let (mut cursor, mut pages) = (0_i32, Vec::new());
+        while cursor != 0 || pages.is_empty() {
+            let reply = store.run(&words(&scan.replace("CURSOR", &cursor.to_string())));
+            let Reply::Array(parts) = reply else { panic!("{reply:?}") };
+            let [Reply::Bulk(next), Reply::Array(page)] = &parts[..] else { panic!("{parts:?}") };
+            cursor = str::from_utf8(next).unwrap().parse().unwrap();
+            between(store);
+            pages.push(page.clone());
+        }
+        pages
+    }
+
+    #[test]
+    fn order_and_paging_follow_the_encoding() {
+        for (add, scan) in [
+            ("hset k NAME NAME", "hscan k CURSOR novalues"),
+            ("sadd k NAME", "sscan k CURSOR"),
+            ("zadd k 0 NAME", "zscan k CURSOR noscores"),
+        ] {
+            for (len, width) in [(20_usize, 64), (20, 65), (128, 4), (129, 4), (512, 64), (513, 4)] {
+                let names: Vec<_> = (0..len).map(|n| format!("{n:0width$}")).collect();
+                let mut store = Store::default();
+                names.iter().for_each(|name| drop(store.run(&words(&add.replace("NAME", name)))));
+                let names: Vec<_> = names.into_iter().map(Reply::bulk).collect();
+                let pages = pages(&mut store, scan, |_| {});
+                if store.run(&words("object encoding k")) == Reply::bulk("listpack") {
+                    assert_eq!(pages, [names], "{scan}");
+                } else {
+                    let found = pages.concat();
+                    assert_eq!((found.len(), pages.len()), (len, len.div_ceil(COUNT)), "{scan}");
+                    assert!(names.iter().all(|name| found.contains(name)), "{scan}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_scan_misses_nothing_when_the_encoding_changes_under_it() {
+        let long = format!("hset k 0 {}", "v".repeat(65));
+        let growth: String = (20..600).map(|n| format!(" {n} v")).collect();
+        for change in ["hset k 0 short".to_owned(), format!("hset k{growth}")] {
+            let mut store = Store::default();
+            store.run(&words(&long));
+            (1..20).for_each(|n| drop(store.run(&words(&format!("hset k {n} v")))));
+            let found =
+                pages(&mut store, "hscan k CURSOR", |store| drop(store.run(&words(&change)))).concat();
+            assert!((0..20).all(|n| found.contains(&Reply::bulk(n.to_string()))));
+        }
+    }
+}

@@ -44,10 +44,12 @@ impl StreamEntry {
 
     /// Fields and values in turn.
     pub fn words(&self) -> impl Iterator<Item = Bytes> {
+        self.borrowed_words().map(|word| self.encoded.slice_ref(word))
+    }
+
+    /// The same without reference counting.
+    pub fn borrowed_words(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = &self.encoded[..];
-        std::iter::from_fn(move || {
-            let word = if rest.is_empty() { None } else { take_part(&mut rest).ok() };
-            word.map(|word| self.encoded.slice_ref(word))
-        })
+        std::iter::from_fn(move || if rest.is_empty() { None } else { take_part(&mut rest).ok() })
     }
 }

@@ -4,6 +4,7 @@ use tercet_common::value::{Hash, List, Set, SortedSet};
 use tercet_common::{UnixMillis, Value};
 
 use crate::parse_i64;
+use crate::rdb::listpack;
 
 /// The longest string that is stored in one piece with its header.
 const EMBSTR_BYTES_MAX: usize = 44;
@@ -22,6 +23,9 @@ pub struct EncodingLimits {
     pub set_value: i64,
     pub sorted_set_entries: i64,
     pub sorted_set_value: i64,
+    /// The limits of one node of a stream; 0 for none.
+    pub stream_node_bytes: usize,
+    pub stream_node_entries: usize,
 }
 
 impl Default for EncodingLimits {
@@ -35,6 +39,8 @@ impl Default for EncodingLimits {
             set_value: 64,
             sorted_set_entries: 128,
             sorted_set_value: 64,
+            stream_node_bytes: 4_096,
+            stream_node_entries: 100,
         }
     }
 }
@@ -58,10 +64,10 @@ impl EncodingLimits {
         }
     }
 
-    fn is_small_hash(&self, hash: &Hash) -> bool {
-        hash.iter(UnixMillis(i64::MIN)).zip(1..).all(|((name, field), count)| {
-            fits(count, self.hash_entries) && fits(name.len().max(field.value.len()), self.hash_value)
-        })
+    pub(crate) fn is_small_hash(&self, hash: &Hash) -> bool {
+        let ever = UnixMillis(i64::MIN);
+        fits(hash.len(ever), self.hash_entries)
+            && hash.iter(ever).all(|(name, field)| fits(name.len().max(field.value.len()), self.hash_value))
     }
 
     fn is_small_list(&self, list: &List) -> bool {
@@ -72,9 +78,13 @@ impl EncodingLimits {
         let mut bytes = 0;
         fits(list.len(), items_max)
             && list.iter().all(|item| {
-                bytes += listpack_bytes(&item);
+                bytes += listpack::item_bytes(&item);
                 bytes <= bytes_max
             })
+    }
+
+    pub(crate) fn is_compact_set(&self, set: &Set) -> bool {
+        self.is_small_set(set) || self.is_set_of_integers(set)
     }
 
     fn is_set_of_integers(&self, set: &Set) -> bool {
@@ -85,7 +95,7 @@ impl EncodingLimits {
         fits(set.len(), self.set_entries) && set.iter().all(|member| fits(member.len(), self.set_value))
     }
 
-    fn is_small_sorted_set(&self, set: &SortedSet) -> bool {
+    pub(crate) fn is_small_sorted_set(&self, set: &SortedSet) -> bool {
         fits(set.len(), self.sorted_set_entries)
             && set.iter().all(|(member, _)| fits(member.len(), self.sorted_set_value))
     }
@@ -93,23 +103,6 @@ impl EncodingLimits {
 
 fn fits(len: usize, max: i64) -> bool {
     i64::try_from(len).is_ok_and(|len| len <= max)
-}
-
-/// What an item takes in a listpack: a head, the bytes unless it is an integer, and its length once
-/// more.
-fn listpack_bytes(item: &[u8]) -> usize {
-    let entry = match parse_i64(item) {
-        Some(0..=127) => 1,
-        Some(-4_096..=4_095) => 2,
-        Some(n) if i16::try_from(n).is_ok() => 3,
-        Some(-8_388_608..=8_388_607) => 4,
-        Some(n) if i32::try_from(n).is_ok() => 5,
-        Some(_) => 9,
-        None if item.len() < 64 => 1 + item.len(),
-        None if item.len() < 4_096 => 2 + item.len(),
-        None => 5 + item.len(),
-    };
-    entry + if entry < 128 { 1 } else { 2 }
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 
+use tercet_common::value::Scan;
+
 use super::read::pair;
 use crate::scan::{Options, next_cursor, page};
 use crate::{Args, Call, Command, CommandError, Flag, Keys};
@@ -27,7 +29,8 @@ fn hscan(mut args: Args) -> Result<Call, CommandError> {
     Ok(Call::read(key, move |view| {
         let Some(hash) = view.hash(0)? else { return Ok(page(0, Vec::new())) };
         let options = options.clone()?;
-        let (fields, next) = hash.scan(cursor, options.count, view.now());
+        let is_compact = view.server.encoding_limits().is_small_hash(hash);
+        let (fields, next) = hash.scan(Scan { cursor, count: options.count, is_compact }, view.now());
         let wanted = fields.into_iter().filter(|(name, _)| options.wants(name));
         let shown = if options.names_only { 1 } else { 2 };
         Ok(page(next, wanted.flat_map(|field| <[_; 2]>::from(pair(field)).into_iter().take(shown)).collect()))

@@ -17,9 +17,12 @@ use bytes::Bytes;
 
 use super::RestoreError;
 use super::codec::{Cursor, decimal};
+use crate::parse_i64;
 
 const END: u8 = 0xff;
 const HEADER_BYTES: usize = 6;
+/// The length of a listpack without items.
+pub(crate) const EMPTY_BYTES: usize = HEADER_BYTES + 1;
 
 pub(super) fn items(
     packed: &[u8],
@@ -69,6 +72,28 @@ fn trailer_width(len: usize) -> usize {
         16_383..2_097_151 => 3,
         2_097_151..268_435_455 => 4,
         _ => 5,
+    }
+}
+
+/// The length of the entry that Redis makes of an item.
+pub(crate) fn item_bytes(item: &[u8]) -> usize {
+    let head = match (parse_i64(item), item.len()) {
+        (Some(number), _) => return integer_bytes(number),
+        (None, 0..0x40) => 1,
+        (None, 0x40..0x1000) => 2,
+        (None, _) => 5,
+    };
+    head + item.len() + trailer_width(head + item.len())
+}
+
+pub(crate) fn integer_bytes(number: i64) -> usize {
+    match number {
+        0..0x80 => 2,
+        -0x1000..0x1000 => 3,
+        -0x8000..0x8000 => 4,
+        -0x80_0000..0x80_0000 => 5,
+        -0x8000_0000..0x8000_0000 => 6,
+        _ => 10,
     }
 }
 

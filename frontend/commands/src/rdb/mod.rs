@@ -20,7 +20,7 @@ mod functions;
 mod intset;
 mod json;
 mod kind;
-mod listpack;
+pub(crate) mod listpack;
 mod lzf;
 mod read;
 mod receipts;

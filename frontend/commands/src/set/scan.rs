@@ -1,5 +1,7 @@
 //! `SSCAN key cursor [MATCH pattern] [COUNT count]`
 
+use tercet_common::value::Scan;
+
 use crate::scan::{Options, next_cursor, page};
 use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
 
@@ -26,7 +28,8 @@ fn sscan(mut args: Args) -> Result<Call, CommandError> {
     Ok(Call::read(key, move |view| {
         let Some(set) = view.set_of(0)? else { return Ok(page(0, Vec::new())) };
         let options = options.clone()?;
-        let (members, next) = set.scan(cursor, options.count);
+        let is_compact = view.server.encoding_limits().is_compact_set(set);
+        let (members, next) = set.scan(Scan { cursor, count: options.count, is_compact });
         let wanted = members.into_iter().filter(|member| options.wants(member));
         Ok(page(next, wanted.map(Reply::Bulk).collect()))
     }))

@@ -1,5 +1,7 @@
 //! `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
 
+use tercet_common::value::Scan;
+
 use crate::scan::{Options, next_cursor, page};
 use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, double};
 
@@ -26,7 +28,8 @@ fn zscan(mut args: Args) -> Result<Call, CommandError> {
     Ok(Call::read(key, move |view| {
         let Some(set) = view.sorted_set(0)? else { return Ok(page(0, Vec::new())) };
         let options = options.clone()?;
-        let (members, next) = set.scan(cursor, options.count);
+        let is_compact = view.server.encoding_limits().is_small_sorted_set(set);
+        let (members, next) = set.scan(Scan { cursor, count: options.count, is_compact });
         let wanted = members.into_iter().filter(|(name, _)| options.wants(name));
         let shown = wanted.flat_map(|(name, score)| {
             let score = (!options.names_only).then(|| double::format(score.get()).into());

@@ -3,6 +3,7 @@
 mod group;
 mod id;
 mod idempotence;
+mod nodes;
 mod progress;
 mod reading;
 mod references;

@@ -5,19 +5,16 @@ use std::ops::Range;
 use tercet_common::value::{Stream, StreamEntry, StreamId};
 
 use super::id;
+use super::nodes::in_whole_nodes;
 use super::references::{References, group_numbers};
-use crate::{Args, CommandError};
-
-/// `~` cuts off whole chunks of so many entries: with its default settings, Redis keeps as many
-/// together.
-const CHUNK_LEN: usize = 100;
-/// How many entries `~` cuts off at most unless LIMIT says so.
-const LIMIT_DEFAULT: usize = 100 * CHUNK_LEN;
+use crate::{Args, CommandError, EncodingLimits};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Trim {
     keep: Keep,
-    /// With `~`: so many go at most.
+    /// `~`: only whole nodes go.
+    is_approximate: bool,
+    /// LIMIT, which needs `~`; 0 for no limit.
     limit: Option<usize>,
     references: References,
 }
@@ -32,20 +29,24 @@ enum Keep {
 
 impl Trim {
     /// Trims a stream and says how many entries went.
-    pub(super) fn apply(self, stream: &mut Stream) -> usize {
+    pub(super) fn apply(self, stream: &mut Stream, limits: &EncodingLimits) -> usize {
         let len = stream.len();
         let surplus = match self.keep {
             Keep::Len(kept) => len.saturating_sub(kept),
             Keep::From(id) => stream.count_before(id),
         };
-        let count = match (self.limit, self.references) {
-            // The last chunk may be a short one.
-            (Some(limit), References::Keep) if surplus < len || surplus > limit => {
-                surplus.min(limit) / CHUNK_LEN * CHUNK_LEN
-            }
-            // These look at single entries, so only the limit counts in chunks.
-            (Some(limit), _) if len > limit => surplus.min(limit / CHUNK_LEN * CHUNK_LEN),
-            _ => surplus,
+        let limit = match (self.limit, limits.stream_node_entries) {
+            (Some(0), _) => usize::MAX,
+            (Some(limit), _) => limit,
+            // The defaults of Redis.
+            (None, 0) => 10_000,
+            (None, entries) => 100 * entries.min(10_000),
+        };
+        let count = match self.references {
+            _ if !self.is_approximate => surplus,
+            References::Keep => in_whole_nodes(stream, limits, surplus, limit.min(surplus)),
+            // These look at single entries, so only the limit counts in nodes.
+            References::Delete | References::Respect => in_whole_nodes(stream, limits, surplus, limit),
         };
         match self.references {
             _ if count == 0 => {}
@@ -157,14 +158,8 @@ impl TrimOptions {
             (Some((_, false)), Some(_)) => {
                 error("ERR syntax error, LIMIT cannot be used without the special ~ option")
             }
-            (Some((keep, false)), None) => Ok(Some(Trim { keep, limit: None, references })),
-            (Some((keep, true)), limit) => {
-                let limit = match limit {
-                    None => LIMIT_DEFAULT,
-                    Some(0) => usize::MAX,
-                    Some(limit) => limit,
-                };
-                Ok(Some(Trim { keep, limit: Some(limit), references }))
+            (Some((keep, is_approximate)), limit) => {
+                Ok(Some(Trim { keep, is_approximate, limit, references }))
             }
         }
     }
@@ -184,7 +179,7 @@ mod tests {
     use crate::testing::words;
 
     #[test]
-    fn approximately_means_whole_chunks() {
+    fn approximately_means_whole_nodes() {
         let (mut stream, field) = (Stream::default(), [Bytes::from("f"), Bytes::from("v")]);
         for ms in 1..=1_250 {
             assert!(stream.add(StreamEntry::new(StreamId { ms, seq: 0 }, &field)));
@@ -205,7 +200,11 @@ mod tests {
             let (mut args, mut trim) =
                 (Args::new("xtrim", Database::ZERO, words(options)), TrimOptions::default());
             while trim.take(&mut args).unwrap() {}
-            assert_eq!(trim.finish().unwrap().unwrap().apply(&mut stream), count, "{options}");
+            assert_eq!(
+                trim.finish().unwrap().unwrap().apply(&mut stream, &EncodingLimits::default()),
+                count,
+                "{options}"
+            );
         }
         assert!(stream.is_empty());
     }

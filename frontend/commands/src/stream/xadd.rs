@@ -70,7 +70,7 @@ impl Addition {
         if !self.creates && view.stream(0)?.is_none() {
             return Ok(Reply::Null);
         }
-        let now = view.now();
+        let (now, server) = (view.now(), view.server);
         let stream = view.stream_mut(0)?;
         if let Some(original) = self.count_duplicate(stream, now) {
             return Ok(reply::id(original));
@@ -89,7 +89,7 @@ impl Addition {
         if let Some((producer, message)) = self.message.clone() {
             stream.add_receipt(&Receipt { producer, message, id });
         }
-        let trimmed = self.trim.map_or(0, |trim| trim.apply(stream));
+        let trimmed = self.trim.map_or(0, |trim| trim.apply(stream, &server.encoding_limits()));
         view.notify(0, Event::stream("xadd"));
         view.notify_if(trimmed > 0, 0, Event::stream("xtrim"));
         Ok(reply::id(id))

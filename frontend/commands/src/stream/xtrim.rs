@@ -12,7 +12,7 @@ pub(super) const XTRIM: Command = Command {
     summary: "Deletes messages from the beginning of a stream.",
     since: "5.0.0",
     complexity: "O(N), with N being the number of evicted entries, and with ACKED of the pending ones among them.",
-    notes: "",
+    notes: "`~` counts nodes from the first entry, so after XDEL or an exact trim it may keep other lengths than Redis.",
     subcommands: &[],
     run: Some(parse),
 };
@@ -28,7 +28,8 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         if view.stream(0)?.is_none() {
             return Ok(Reply::Integer(0));
         }
-        let removed = trim.apply(view.stream_mut(0)?);
+        let limits = view.server.encoding_limits();
+        let removed = trim.apply(view.stream_mut(0)?, &limits);
         view.notify_if(removed > 0, 0, Event::stream("xtrim"));
         Ok(Reply::length(removed))
     }))

@@ -58,3 +58,25 @@ fn draw(random: &mut Random, word: &str, step: usize) -> String {
 fn streams_are_those_of_redis() {
     check(COMMANDS, 1_500, draw);
 }
+
+#[test]
+fn approximate_trimming_removes_the_nodes_of_redis() {
+    let commands = [
+        "xadd s maxlen ~ 9 NEXT f SHORT",
+        "xadd s NEXT f SHORT SHORT SHORT",
+        "xadd t maxlen ~ 1 NEXT f LONG",
+        "xadd t NEXT SHORT LONG",
+        "xtrim s minid ~ OLD",
+        "xtrim t maxlen ~ 1 limit 3",
+        "xlen s",
+        "xlen t",
+    ];
+    check(&commands, 6_000, |random, word, step| match word {
+        "NEXT" => format!("{}-{}", 50 * (step + 1), random.below(200)),
+        "OLD" => (50 * step.saturating_sub(20)).to_string(),
+        "SHORT" if random.below(3) == 0 => (1_u64 << random.below(40)).to_string(),
+        "SHORT" => "v".repeat(1 + random.below(140)),
+        "LONG" => "v".repeat(1 + (random.below(5_000) >> random.below(4))),
+        word => word.to_owned(),
+    });
+}

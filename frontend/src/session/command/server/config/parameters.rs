@@ -252,8 +252,8 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         |g, value| g.slowlog.set_len_max(parsed(value)),
     ),
     remembered("stop-writes-on-bgsave-error", "yes", YesNo),
-    remembered("stream-node-max-bytes", "4096", Memory),
-    remembered("stream-node-max-entries", "100", COUNT),
+    encoding_limit!("stream-node-max-bytes", stream_node_bytes, Memory),
+    encoding_limit!("stream-node-max-entries", stream_node_entries, COUNT),
     pinned(
         "tcp-keepalive",
         |_| clients::KEEPALIVE.as_secs().to_string(),
