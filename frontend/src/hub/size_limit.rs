@@ -153,12 +153,16 @@ impl SizeLimit {
         _ = self.state.subscribe().wait_for(is_done).await;
     }
 
-    /// Call it before the workers are asked, and the result with their answer. Writes in between
-    /// stay in the estimate.
+    /// Call it before the workers are asked, and the result with their answer. The answer may include
+    /// any part of the writes in between. The estimate stays if that explains the difference. Otherwise
+    /// it becomes the answer plus those writes.
     pub(crate) fn begin_count(&self, settings: Settings) -> impl FnOnce(i64) {
         let before = self.size.load(Relaxed);
         move |counted| {
-            let size = self.size.fetch_add(counted - before, Relaxed) + counted - before;
+            let after = self.size.load(Relaxed);
+            let is_explained = (before.min(after)..=before.max(after)).contains(&counted);
+            let error = if is_explained { 0 } else { counted - before };
+            let size = self.size.fetch_add(error, Relaxed) + error;
             self.if_current(settings, |_| self.ceiling.store(settings.ceiling().max(size), Relaxed));
         }
     }
@@ -243,5 +247,16 @@ mod tests {
         end_count(9 * MIB);
         limit.conclude(settings, true);
         assert_eq!((limit.size(), limit.verdict()), (Some(9 * MIB + 30), Verdict::Proceed));
+    }
+
+    #[test]
+    fn a_write_that_a_count_has_seen_is_not_added_twice() {
+        for (written, seen) in [(4, 0), (4, 1), (4, 4), (-4, 0), (-4, -4)] {
+            let (limit, settings) = counted(16 * MIB, 7 * MIB);
+            let end_count = limit.begin_count(settings);
+            limit.grow(written * MIB);
+            end_count((7 + seen) * MIB);
+            assert_eq!(limit.size(), Some((7 + written) * MIB), "{seen} of {written}");
+        }
     }
 }

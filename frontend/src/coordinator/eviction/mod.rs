@@ -32,6 +32,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 /// The same while writes are refused, and the pause after an error.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// An estimate that has not changed for this long is checked, unless a count has given it.
+const QUIET_INTERVAL: Duration = Duration::from_secs(1);
 /// The size is counted again after evicting for this long.
 const ROUND_MAX: Duration = Duration::from_secs(2);
 /// Eviction ends one part in this many below the limit, so that not every write starts a round.
@@ -49,7 +51,7 @@ pub async fn run(coordinator: Coordinator) {
         candidates.clear();
         while settings.bytes_max > 0 && limit.settings() == settings {
             match round(&coordinator, settings, &mut candidates).await {
-                Ok(count_took) => until_due(limit, settings, count_took).await,
+                Ok((counted, count_took)) => until_due(limit, settings, counted, count_took).await,
                 Err(error) => {
                     tracing::debug!(%error, "maxmemory cannot be enforced; will try again");
                     limit.suspend();
@@ -61,14 +63,19 @@ pub async fn run(coordinator: Coordinator) {
 }
 
 /// Unless writers wait, at most half of the time goes into counts.
-async fn until_due(limit: &SizeLimit, settings: Settings, count_took: Duration) {
+async fn until_due(limit: &SizeLimit, settings: Settings, counted: i64, count_took: Duration) {
     let began = Instant::now();
+    let (mut size, mut changed_at) = (limit.size(), began);
     while limit.settings() == settings {
         sleep(CHECK_INTERVAL).await;
+        if size != limit.size() {
+            (size, changed_at) = (limit.size(), Instant::now());
+        }
         let pause = match limit.verdict() {
             Verdict::Wait => return,
             Verdict::Refuse => RETRY_INTERVAL,
             Verdict::Proceed if limit.is_stuck() || limit.size() > Some(settings.bytes_max) => count_took,
+            Verdict::Proceed if size != Some(counted) && changed_at.elapsed() >= QUIET_INTERVAL => count_took,
             Verdict::Proceed => COUNT_INTERVAL,
         };
         if began.elapsed() >= pause {
@@ -77,12 +84,12 @@ async fn until_due(limit: &SizeLimit, settings: Settings, count_took: Duration) 
     }
 }
 
-/// Counts, and evicts what is too much. Returns how long the count took.
+/// Counts, and evicts what is too much. Returns the counted size, and how long the count took.
 async fn round(
     coordinator: &Coordinator,
     settings: Settings,
     candidates: &mut Candidates,
-) -> Result<Duration, OpError> {
+) -> Result<(i64, Duration), OpError> {
     let (hub, began) = (coordinator.hub().clone(), Instant::now());
     let limit = coordinator.hub().size_limit();
     let end_count = limit.begin_count(settings);
@@ -98,7 +105,7 @@ async fn round(
         true => make_room(coordinator, settings, &counts, candidates).await?,
         false => limit.conclude(settings, false),
     }
-    Ok(count_took)
+    Ok((bytes.cast_signed(), count_took))
 }
 
 /// The number of keys, and their size.
