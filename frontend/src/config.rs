@@ -29,6 +29,8 @@ pub struct Config {
     pub resp_listen: SocketAddr,
     /// A port that answers only as a Redis Sentinel. Without it, `resp_listen` does that too.
     pub sentinel_listen: Option<SocketAddr>,
+    /// The names under which SENTINEL MASTERS lists the active frontend.
+    pub sentinel_names: Vec<String>,
     pub rest_listen: SocketAddr,
     /// Where workers send heartbeats.
     pub grpc_listen: SocketAddr,
@@ -136,6 +138,7 @@ impl Config {
             workers,
             resp_listen: SocketAddr::from(([127, 0, 0, 1], Self::RESP_PORT)),
             sentinel_listen: None,
+            sentinel_names: vec!["tercet".to_owned(), "mymaster".to_owned()],
             rest_listen: SocketAddr::from(([127, 0, 0, 1], Self::REST_PORT)),
             grpc_listen: SocketAddr::from(([127, 0, 0, 1], Self::GRPC_PORT)),
             advertise: None,

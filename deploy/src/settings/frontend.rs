@@ -39,6 +39,7 @@ impl Role for FrontendRole {
             "",
             "Where Sentinel clients ask for the active frontend, if not at `resp`",
         ),
+        Setting::new("sentinel-names", "NAME,…", "tercet,mymaster", "The master names that Sentinel lists"),
         Setting::new(
             "rest",
             "HOST:PORT",
@@ -171,6 +172,7 @@ pub(crate) fn read(
     let mut c = Config::new(workers.unwrap_or_default());
     r.apply("resp", &mut c.resp_listen, address::listen);
     c.sentinel_listen = r.get("sentinel", address::listen);
+    r.apply("sentinel-names", &mut c.sentinel_names, |text| list(text, name));
     r.apply("rest", &mut c.rest_listen, address::listen);
     r.apply("listen", &mut c.grpc_listen, address::listen);
     c.advertise = r.get("advertise", |text| advertised(text, c.grpc_listen));
@@ -350,6 +352,7 @@ mod tests {
             ("resp", "[::1]:1"),
             ("rest", "[::1]:2"),
             ("sentinel", "[::1]:5"),
+            ("sentinel-names", "orders,jobs"),
             ("listen", "[::1]:3"),
             ("advertise", "f1"),
             ("resp-advertise", "kv:4"),

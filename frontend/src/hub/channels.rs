@@ -137,6 +137,15 @@ impl Channels {
         }
     }
 
+    /// Gives a message to one client, as far as that has subscribed to it.
+    pub(crate) fn publish_to(&self, inbox: &Inbox, message: &Message) {
+        for (pattern, subscribers) in self.0.lock().matching(message) {
+            if let Some(inbox) = subscribers.get(&inbox.id) {
+                inbox.push(Arc::new(Push::Message(message.clone(), pattern.cloned())));
+            }
+        }
+    }
+
     pub(super) fn receivers(&self, message: &Message) -> usize {
         self.0.lock().matching(message).map(|(_, subscribers)| subscribers.len()).sum()
     }

@@ -4,12 +4,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tercet_commands::Message;
 use tokio::sync::Notify;
 
 use crate::coordinator::status::FrontendStatus;
 
 /// How soon a command that [`Failover::holds`] is looked at again.
 pub(crate) const HOLD: Duration = Duration::from_millis(2);
+/// Limits on the remembered master names, which every report to a standby carries.
+const MASTER_NAMES_MAX: usize = 64;
+const MASTER_NAME_BYTES_MAX: usize = 256;
 
 /// `standby` writes this; connections and commands read it.
 pub struct Failover {
@@ -21,6 +25,13 @@ pub struct Failover {
     trusted_until: AtomicU64,
     awaited_listeners: AtomicUsize,
     frontends: Mutex<Vec<FrontendStatus>>,
+    /// The Redis address of the last standby that was ready, or else of the previous active frontend.
+    last_peer: Mutex<Option<String>>,
+    /// The names that Sentinel clients have asked for: each once, the latest last.
+    master_names: Mutex<Vec<String>>,
+    /// The `+switch-master` messages of this take-over, for subscribers that move here after them.
+    /// Locked while they are published and while a subscriber moves, so that it gets them either way.
+    pub(crate) announced: Mutex<Vec<Message>>,
     successor: Mutex<String>,
     ordered: Notify,
 }
@@ -35,6 +46,9 @@ impl Default for Failover {
             trusted_until: u64::MAX.into(),
             awaited_listeners: 0.into(),
             frontends: Mutex::default(),
+            last_peer: Mutex::default(),
+            master_names: Mutex::default(),
+            announced: Mutex::default(),
             successor: Mutex::default(),
             ordered: Notify::new(),
         }
@@ -103,7 +117,36 @@ impl Failover {
     }
 
     pub(crate) fn set_frontends(&self, frontends: Vec<FrontendStatus>) {
+        if let Some(standby) = frontends.iter().find(|frontend| frontend.ready && !frontend.active) {
+            self.set_last_peer(&standby.address);
+        }
         *self.frontends.lock() = frontends;
+    }
+
+    /// Where a standby is likely to appear while there is none.
+    pub(crate) fn last_peer(&self) -> Option<String> {
+        self.last_peer.lock().clone()
+    }
+
+    pub(crate) fn set_last_peer(&self, address: &str) {
+        *self.last_peer.lock() = Some(address.to_owned());
+    }
+
+    pub(crate) fn master_names(&self) -> Vec<String> {
+        self.master_names.lock().clone()
+    }
+
+    /// Ignores a name that cannot be a word of an announcement.
+    pub(crate) fn remember_master_name(&self, name: &str) {
+        if !(1..=MASTER_NAME_BYTES_MAX).contains(&name.len()) || name.contains(char::is_whitespace) {
+            return;
+        }
+        let mut names = self.master_names.lock();
+        names.retain(|known| known != name);
+        if names.len() == MASTER_NAMES_MAX {
+            names.remove(0);
+        }
+        names.push(name.to_owned());
     }
 
     /// Asks for a hand-over to the standby of this name, or to any. Returns the successor's name,
@@ -120,5 +163,21 @@ impl Failover {
     pub(crate) async fn ordered(&self) -> String {
         self.ordered.notified().await;
         self.successor.lock().clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_latest_usable_master_names_are_remembered() {
+        let failover = Failover::default();
+        for n in 0..100 {
+            for name in [&n.to_string(), "orders", "", "two words", &"x".repeat(MASTER_NAME_BYTES_MAX + 1)] {
+                failover.remember_master_name(name);
+            }
+        }
+        assert_eq!(failover.master_names()[MASTER_NAMES_MAX - 3..], ["98", "99", "orders"]);
     }
 }

@@ -102,6 +102,7 @@ impl Gateways {
             last_client_id: self.resp.clients.last_id(),
             parameters: changed_parameters(&self.resp).collect(),
             resp_address,
+            master_names: self.resp.failover.master_names(),
             ..Inheritance::default()
         }
     }
@@ -109,6 +110,8 @@ impl Gateways {
     pub(super) fn inherit(&self, inheritance: &Inheritance) {
         self.resp.clients.skip_ids(inheritance.last_client_id.saturating_add(CLIENT_ID_GAP));
         self.resp.failover.await_listeners(inheritance.listeners as usize);
+        self.resp.failover.set_last_peer(&inheritance.resp_address);
+        inheritance.master_names.iter().for_each(|name| self.resp.failover.remember_master_name(name));
         for (name, value) in &inheritance.parameters {
             restore_parameter(&self.resp, name, value);
         }

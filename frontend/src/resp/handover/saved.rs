@@ -151,11 +151,15 @@ impl SavedSession {
             let mut labels = client.labels.lock();
             (labels.name, labels.lib_name, labels.lib_ver) = (self.name, self.lib_name, self.lib_ver);
         }
-        for (name, kinds) in &subscriptions {
-            for kind in Kind::ALL.into_iter().filter(|kind| kinds & bit(*kind) != 0) {
-                session.account.user().allows_channel(name, kind == Kind::Pattern).then_some(())?;
-                gateway.hub().channels().subscribe(&client.inbox, kind, name, || ());
+        if !subscriptions.is_empty() {
+            let announced = gateway.failover.announced.lock();
+            for (name, kinds) in &subscriptions {
+                for kind in Kind::ALL.into_iter().filter(|kind| kinds & bit(*kind) != 0) {
+                    session.account.user().allows_channel(name, kind == Kind::Pattern).then_some(())?;
+                    gateway.hub().channels().subscribe(&client.inbox, kind, name, || ());
+                }
             }
+            announced.iter().for_each(|message| gateway.hub().channels().publish_to(&client.inbox, message));
         }
         session.is_subscribed = client.is_subscribed();
         if self.is_monitor {

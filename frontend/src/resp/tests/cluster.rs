@@ -52,3 +52,18 @@ async fn the_active_frontend_is_the_master_of_one_shard() {
     let info = client.answer("INFO").await;
     assert!(info.contains("redis_mode:cluster\r\n") && info.contains("cluster_enabled:1\r\n"), "{info}");
 }
+
+#[tokio::test]
+async fn only_redis_py_is_reminded_of_a_standby_that_has_gone() {
+    let server = TestServer::with(|config| config.cluster_enabled = true);
+    let (mut python, mut other) = (server.connect(), server.connect());
+    python.ok("CLIENT SETINFO LIB-NAME redis-py(django)").await;
+    let frontends = [frontend("a", "a:1", true, true), frontend("b", "b:2", false, true)];
+    for (running, is_reminded) in [(1, false), (2, false), (1, true), (2, false)] {
+        server.gateway.failover.set_frontends(frontends[..running].to_vec());
+        let (slots, plain) = (python.answer("CLUSTER SLOTS").await, other.answer("CLUSTER SLOTS").await);
+        assert_eq!(plain.contains("[b 2 "), running == 2);
+        let rest = slots.strip_prefix(plain.strip_suffix(']').unwrap()).unwrap();
+        assert_eq!((rest.starts_with(" [0 0 [a 1 "), rest.contains("[b 2 ")), (is_reminded, is_reminded));
+    }
+}

@@ -15,6 +15,7 @@ use crate::config::Secret;
 use crate::coordinator::Coordinator;
 use crate::resp::tests::support::{GatedEngine, TestClient, engine, frame};
 use crate::session::clients;
+use crate::session::command::server::announce_switch;
 use crate::session::command::table::TABLE;
 use crate::session::gateway::Gateway;
 use crate::standby::instance::Gateways;
@@ -183,6 +184,24 @@ async fn a_transaction_is_queued_across_changes_and_a_watch_cancels_it() {
         .play("MULTI => OK\nINCR w => QUEUED\nEXEC => nil\nMULTI => OK\nINCR w => QUEUED\nEXEC => [1]")
         .await;
     broken.play("EXEC => -EXECABORT…").await;
+}
+
+#[tokio::test]
+async fn a_subscriber_that_arrives_after_the_announcement_of_a_change_gets_it_once() {
+    let mut rig = Rig::new(There).await;
+    let (mut sentinel, mut other) = (rig.connect(), rig.connect());
+    sentinel.play("SUBSCRIBE +switch-master => [subscribe…").await;
+    other.play("SUBSCRIBE news => [subscribe…").await;
+    for change in TOUR {
+        rig.change(change).await;
+        announce_switch(&rig.active.as_ref().unwrap().resp, "a:1", "b:2");
+        for text in ["tercet a 1 b 2", "mymaster a 1 b 2"] {
+            let head = "*3\r\n$7\r\nmessage\r\n$14\r\n+switch-master\r\n";
+            sentinel.expect(format!("{head}${}\r\n{text}\r\n", text.len())).await;
+        }
+        sentinel.play("PING => [pong…").await;
+        other.play("PING => [pong…").await;
+    }
 }
 
 #[tokio::test]

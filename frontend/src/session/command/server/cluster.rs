@@ -59,11 +59,20 @@ pub(super) const READWRITE: Spec = Spec { name: "readwrite", ..READONLY };
 pub(super) const ASKING: Spec =
     Spec { flags: &[Flag::Fast], ..row("asking", 1, "Does nothing: slots never move.", accept) };
 
+#[derive(Clone)]
 struct Node {
     id: String,
     host: String,
     port: i64,
     is_master: bool,
+}
+
+impl Node {
+    fn new(context: &SessionContext<'_>, name: &str, address: &str, is_master: bool) -> Self {
+        let (host, port) = split(address);
+        let id = id_of(&context.gateway.config.cluster_id, name);
+        Self { id, host: host.to_owned(), port: port.parse().unwrap_or(0), is_master }
+    }
 }
 
 /// The active frontend first, then the standbys that are ready.
@@ -88,9 +97,7 @@ impl Shard {
         // Behind a translated address no frontend matches. The master answers for all of them then.
         let asked = all.iter().position(|frontend| frontend.address == context.session.client.peer.local);
         let node = |frontend: &FrontendStatus| {
-            let (host, port) = split(&frontend.address);
-            let id = id_of(&context.gateway.config.cluster_id, &frontend.name);
-            Node { id, host: host.to_owned(), port: port.parse().unwrap_or(0), is_master: frontend.active }
+            Node::new(context, &frontend.name, &frontend.address, frontend.active)
         };
         let epoch = context.gateway.recent_status(std::time::Instant::now()).epoch;
         Ok(Self { nodes: all.iter().map(node).collect(), asked: asked.unwrap_or(0), epoch })
@@ -197,8 +204,24 @@ fn slots(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandEr
     let describe = |Node { id, host, port, .. }| {
         Reply::array([Reply::bulk(host), Reply::Integer(port), Reply::bulk(id), Reply::Map(Vec::new())])
     };
-    let nodes = Shard::of(context)?.nodes.into_iter().map(describe);
-    Ok(Pending::Ready(Reply::array([Reply::array(
-        [0, LAST_SLOT].map(Reply::Integer).into_iter().chain(nodes),
-    )])))
+    let range = |last, nodes: &[Node]| {
+        Reply::array([0, last].map(Reply::Integer).into_iter().chain(nodes.iter().cloned().map(describe)))
+    };
+    let nodes = Shard::of(context)?.nodes;
+    let reminder = absent_peer(context, &nodes).map(|peer| range(0, &[nodes[0].clone(), peer]));
+    Ok(Pending::Ready(Reply::array([range(LAST_SLOT, &nodes)].into_iter().chain(reminder))))
+}
+
+/// The frontend that redis-py has to be reminded of while there is no standby.
+///
+/// That library replaces its configured addresses with those of CLUSTER SLOTS, and asks again only
+/// after an error. Told of one frontend alone, it could not find that one's successor. It keeps the
+/// nodes of a repeated range, but sends them no keys. Other libraries keep their configured
+/// addresses, and ioredis would send reads to the dead node.
+fn absent_peer(context: &SessionContext<'_>, nodes: &[Node]) -> Option<Node> {
+    let [master] = nodes else { return None };
+    let is_redis_py = context.session.client.labels.lock().lib_name.starts_with("redis-py");
+    let address = context.gateway.failover.last_peer().filter(|_| is_redis_py)?;
+    let peer = Node::new(context, &address, &address, false);
+    ((&peer.host, peer.port) != (&master.host, master.port)).then_some(peer)
 }

@@ -3,7 +3,6 @@
 use tercet_commands::{Args, CommandError, Flag, Reply};
 
 use super::ROW;
-use super::sentinel::MASTER_NAMES;
 use crate::runner::Pending;
 use crate::session::clients::Port;
 use crate::session::command::{Handler, SessionContext, Spec};
@@ -19,8 +18,9 @@ pub(super) const ROLE: Spec = Spec {
 };
 
 fn role(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    let names = context.gateway.config.sentinel_names.iter().cloned().map(Reply::bulk);
     let role = match context.session.client.peer.port {
-        Port::Sentinel => vec![Reply::bulk("sentinel"), Reply::array(MASTER_NAMES.map(Reply::bulk))],
+        Port::Sentinel => vec![Reply::bulk("sentinel"), Reply::array(names)],
         Port::Combined | Port::Data => {
             vec![Reply::bulk("master"), Reply::Integer(0), Reply::Array(Vec::new())]
         }

@@ -10,9 +10,6 @@ use crate::session::command::help::help;
 use crate::session::command::{Handler, SessionContext, Spec};
 use crate::session::gateway::Gateway;
 
-/// The names that the master is listed under. The second one is the default of many tools.
-pub(super) const MASTER_NAMES: [&str; 2] = ["tercet", "mymaster"];
-
 type Run = fn(&mut SessionContext<'_>, Args) -> Result<Pending, CommandError>;
 
 /// Questions are not administrative, because applications ask them with their own users.
@@ -37,7 +34,7 @@ pub(super) const SENTINEL: Spec = Spec {
         },
         Spec { run: Some(Handler::Session(|context, _| help(context, "sentinel"))), ..HELP },
         question("master", 3, "Describes the active frontend.", master),
-        question("masters", 2, "Lists the active frontend, as `tercet` and as `mymaster`.", masters),
+        question("masters", 2, "Lists the active frontend under each of `sentinel-names`.", masters),
         question("myid", 2, "Returns the run ID of the active frontend.", my_id),
         question("replicas", 3, "Lists the standbys.", replicas),
         question("sentinels", 3, "Lists the other frontends.", sentinels),
@@ -46,14 +43,19 @@ pub(super) const SENTINEL: Spec = Spec {
     ..ROW
 };
 
-/// Tells subscribers of `+switch-master` that the active frontend has another address.
+/// Tells subscribers of `+switch-master` that the active frontend has another address. Clients
+/// ignore other names than their own, so it is said for every name that is listed or was asked for.
 pub(crate) fn announce_switch(gateway: &Gateway, old: &str, new: &str) {
     let ((old_host, old_port), (host, port)) = (split(old), split(new));
-    let notices = MASTER_NAMES.map(|name| {
+    let (listed, asked) = (&gateway.config.sentinel_names, gateway.failover.master_names());
+    let names = listed.iter().chain(asked.iter().filter(|name| !listed.contains(name)));
+    let messages = names.map(|name| {
         let payload = format!("{name} {old_host} {old_port} {host} {port}").into();
-        Notice::Message(Message { channel: "+switch-master".into(), payload, is_sharded: false })
+        Message { channel: "+switch-master".into(), payload, is_sharded: false }
     });
-    gateway.hub().send(notices.into());
+    let mut announced = gateway.failover.announced.lock();
+    *announced = messages.collect();
+    gateway.hub().send(announced.iter().cloned().map(Notice::Message).collect());
 }
 
 /// Host and port.
@@ -93,18 +95,27 @@ fn describe_master(context: &SessionContext<'_>, name: Bytes) -> Result<Reply, C
     Ok(describe(&active, name, "master", &more))
 }
 
-fn address(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+/// Takes the client's name for the master, and remembers it for [`announce_switch`].
+fn master_name(context: &SessionContext<'_>, mut args: Args) -> Result<Bytes, CommandError> {
+    let name = args.next_bytes()?;
+    context.gateway.failover.remember_master_name(str::from_utf8(&name).unwrap_or_default());
+    Ok(name)
+}
+
+fn address(context: &mut SessionContext<'_>, args: Args) -> Result<Pending, CommandError> {
+    master_name(context, args)?;
     let (active, _) = frontends(context)?;
     let (host, port) = split(&active.address);
     Ok(Pending::Ready(Reply::array([host, port].map(|part| Reply::bulk(part.to_owned())))))
 }
 
-fn master(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
-    describe_master(context, args.next_bytes()?).map(Pending::Ready)
+fn master(context: &mut SessionContext<'_>, args: Args) -> Result<Pending, CommandError> {
+    describe_master(context, master_name(context, args)?).map(Pending::Ready)
 }
 
 fn masters(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let masters = MASTER_NAMES.into_iter().map(|name| describe_master(context, name.into()));
+    let names = context.gateway.config.sentinel_names.iter().cloned();
+    let masters = names.map(|name| describe_master(context, name.into()));
     Ok(Pending::Ready(Reply::Array(masters.collect::<Result<_, _>>()?)))
 }
 
