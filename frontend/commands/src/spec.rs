@@ -73,6 +73,7 @@ pub enum Flag {
     SkipSlowlog,
     SkipMonitor,
     NoMandatoryKeys,
+    Asking,
 }
 
 /// Positions of the keys among the arguments, the command's name at 0. `last` may count from the

@@ -36,6 +36,8 @@ pub(super) struct History {
     pub(super) saves: u64,
     pub(super) last_took: Option<Duration>,
     pub(super) has_failed: bool,
+    /// Calls of BGREWRITEAOF. Scripts wait for this number to rise.
+    pub(super) rewrites: u64,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -57,6 +59,10 @@ pub(super) enum SaveError {
 impl Saving {
     pub(super) fn new(dir: Option<&Path>) -> Self {
         Self(Mutex::new(History { saved_at: dir.map_or(0, written_at), ..History::default() }))
+    }
+
+    pub(super) fn count_rewrite(&self) {
+        self.0.lock().rewrites += 1;
     }
 
     pub(super) fn history(&self) -> History {

@@ -152,7 +152,7 @@ fn a_dry_run_names_what_the_import_then_refuses_and_the_commands_that_tercet_lac
     let Some(mut redis) = Node::redis(&["--databases", "20"]) else { return };
     let mut target = Node::tercet_with_limit(128 * 1024);
     let long = "x".repeat(200_000);
-    for line in ["SET fits 1", "SET far 1", "MOVE far 17", "REPLICAOF NO ONE", "CLIENT ID"] {
+    for line in ["SET fits 1", "SET far 1", "MOVE far 17", "MIGRATE 127.0.0.1 0 missing 0 1", "CLIENT ID"] {
         redis.run(line);
     }
     for line in [format!("SET string {long}"), format!("RPUSH list a {long}"), format!("SET {long} 1")] {
@@ -160,7 +160,7 @@ fn a_dry_run_names_what_the_import_then_refuses_and_the_commands_that_tercet_lac
     }
     let plan = plan(Origin::Live(whole(&redis).into()), &mut target.client).unwrap();
     assert_eq!((plan.keys, plan.refused), (1, 4));
-    assert_eq!(Vec::from_iter(plan.missing_commands.unwrap()), [("replicaof".to_owned(), 1)]);
+    assert_eq!(Vec::from_iter(plan.missing_commands.unwrap()), [("migrate".to_owned(), 1)]);
     assert!(target.contents().is_empty());
     let loaded = live::import(&mut whole(&redis), &mut target.client, &live::Options::default()).unwrap();
     assert_eq!((loaded.keys, loaded.refused), (1, 4));

@@ -120,6 +120,7 @@ pub const DATA: &[&str] = &[
     "RENAME text new",
     "RENAMENX text new",
     "RESTORE text 0 payload REPLACE",
+    "RESTORE-ASKING text 0 payload REPLACE",
     "RPOP list",
     "RPOP list 2",
     "RPOPLPUSH list list",

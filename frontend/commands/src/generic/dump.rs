@@ -36,6 +36,14 @@ pub(super) const RESTORE: Command = Command {
     run: Some(restore),
 };
 
+pub(super) const RESTORE_ASKING: Command = Command {
+    name: "restore-asking",
+    flags: &[Flag::Write, Flag::DenyOom, Flag::Asking],
+    summary: "RESTORE, as MIGRATE sends it from a node of a Redis Cluster.",
+    since: "3.0.0",
+    ..RESTORE
+};
+
 fn dump(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     args.finish()?;
@@ -158,6 +166,7 @@ mod tests {
             r#"
             restore k 0 "\x00\x01v\x06\x00\x07\xe5\xa62\xecm\xb6]" => +OK
             get k => "v"
+            restore-asking moved 0 "\x00\x01v\x06\x00\x07\xe5\xa62\xecm\xb6]" => +OK
             restore k 0 "\x00\x01v\x06\x00\x07\xe5\xa62\xecm\xb6]" => -BUSYKEY Target key name already exists.
             restore k 0 "\x00\x01v\x06\x00\x07\xe5\xa62\xecm\xb6]" replace => +OK
             restore k 5000 "\x00\x01v\x06\x00\x07\xe5\xa62\xecm\xb6]" replace => +OK

@@ -32,6 +32,7 @@ pub const COMMANDS: &[Command] = &[
     rename::RENAME,
     rename::RENAMENX,
     dump::RESTORE,
+    dump::RESTORE_ASKING,
     exists::TOUCH,
     ttl::TTL,
     type_of::TYPE,

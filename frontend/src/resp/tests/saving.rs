@@ -76,3 +76,20 @@ async fn a_save_that_fails_leaves_the_last_file() {
     assert_eq!(last_save(&mut client).await, saved_at);
     assert!(holds(dir.path(), "kept") && dir.path().read_dir().unwrap().count() == 1);
 }
+
+#[tokio::test]
+async fn scripts_that_rewrite_the_log_or_promote_a_replica_come_to_an_end() {
+    let mut client = TestServer::new().connect();
+    client
+        .play(
+            "BGREWRITEAOF => Background append only file rewriting started
+            REPLICAOF no one => OK
+            SLAVEOF NO ONE => OK
+            REPLICAOF no 6379 => -ERR Tercet cannot be a replica…",
+        )
+        .await;
+    let info = client.answer("INFO persistence").await;
+    for field in ["rewrite_in_progress:0", "rewrite_scheduled:0", "last_bgrewrite_status:ok", "rewrites:1"] {
+        assert!(info.contains(&format!("aof_{field}\r\n")), "{info}");
+    }
+}

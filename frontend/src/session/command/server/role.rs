@@ -1,4 +1,4 @@
-//! `ROLE`
+//! `ROLE`, `REPLICAOF NO ONE`
 
 use tercet_commands::{Args, CommandError, Flag, Reply};
 
@@ -16,6 +16,27 @@ pub(super) const ROLE: Spec = Spec {
     run: Some(Handler::Session(role)),
     ..ROW
 };
+
+pub(super) const REPLICAOF: Spec = Spec {
+    name: "replicaof",
+    arity: 3,
+    flags: &[Flag::Admin, Flag::NoScript, Flag::Stale, Flag::NoAsyncLoading],
+    summary: "Confirms that the server is a master.",
+    since: "5.0.0",
+    notes: "Only `NO ONE`. [`tercet import --follow`](backup.md#from-a-running-server) follows a Redis.",
+    run: Some(Handler::Session(replica_of)),
+    ..ROW
+};
+
+pub(super) const SLAVEOF: Spec =
+    Spec { name: "slaveof", since: "1.0.0", notes: "As REPLICAOF.", ..REPLICAOF };
+
+fn replica_of(_: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    match args.take_keyword("NO") && args.take_keyword("ONE") {
+        true => Ok(Pending::Ready(Reply::OK)),
+        false => Err(CommandError::text("ERR Tercet cannot be a replica; use `tercet import URL --follow`")),
+    }
+}
 
 fn role(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     let names = context.gateway.config.sentinel_names.iter().cloned().map(Reply::bulk);

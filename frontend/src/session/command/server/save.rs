@@ -1,4 +1,4 @@
-//! `SAVE`, `BGSAVE [SCHEDULE]`, `LASTSAVE`
+//! `SAVE`, `BGSAVE [SCHEDULE]`, `BGREWRITEAOF`, `LASTSAVE`
 
 use tercet_commands::{Args, CommandError, Flag, Reply};
 use tokio::sync::oneshot;
@@ -28,6 +28,15 @@ pub(super) const BGSAVE: Spec = Spec {
     notes: "[Writes no file](backup.md#save-and-bgsave) without `snapshot-dir`.",
     run: Some(Handler::Session(save_in_background)),
     ..ROW
+};
+
+pub(super) const BGREWRITEAOF: Spec = Spec {
+    name: "bgrewriteaof",
+    arity: 1,
+    summary: "Does nothing: the logs are compacted all the time.",
+    notes: "Succeeds at once and writes no file.",
+    run: Some(Handler::Session(rewrite)),
+    ..BGSAVE
 };
 
 pub(super) const LASTSAVE: Spec = Spec {
@@ -66,6 +75,12 @@ fn save_in_background(context: &mut SessionContext<'_>, mut args: Args) -> Resul
         }
         Ok(reply)
     }))
+}
+
+fn rewrite(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    context.gateway.saving.count_rewrite();
+    let state = if context.may_wait { "started" } else { "scheduled" };
+    Ok(Pending::Ready(Reply::Simple(format!("Background append only file rewriting {state}").into())))
 }
 
 fn claim(context: &SessionContext<'_>) -> Result<Option<Save>, CommandError> {

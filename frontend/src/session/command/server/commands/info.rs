@@ -75,6 +75,7 @@ fn flag_name(flag: Flag) -> &'static str {
         Flag::SkipSlowlog => "skip_slowlog",
         Flag::SkipMonitor => "skip_monitor",
         Flag::NoMandatoryKeys => "no_mandatory_keys",
+        Flag::Asking => "asking",
     }
 }
 
@@ -154,4 +155,5 @@ pub(crate) fn categories(entry: &Entry) -> Vec<&'static str> {
 /// Commands on all keys that are not of the group `generic`.
 const WHOLE_KEYSPACE: &[&str] = &["dbsize", "flushall", "flushdb", "swapdb"];
 /// What may do harm or tell too much, beside administration.
-const DANGEROUS: &[&str] = &["flushall", "flushdb", "info", "keys", "lastsave", "restore", "role", "swapdb"];
+const DANGEROUS: &[&str] =
+    &["flushall", "flushdb", "info", "keys", "lastsave", "restore", "restore-asking", "role", "swapdb"];

@@ -188,7 +188,8 @@ fn flags_of(entry: &Entry) -> (Flags, Option<Flags>) {
         "del" | "delifeq" | "unlink" => REMOVE,
         "json.arrpop" => READ_REMOVE,
         "json.numincrby" | "json.nummultby" | "json.numpowby" | "json.toggle" => READ_CHANGE,
-        "mset" | "psetex" | "restore" | "setex" | "zdiffstore" | "zinterstore" | "zunionstore" => REPLACE,
+        "mset" | "psetex" | "restore" | "restore-asking" | "setex" | "zdiffstore" | "zinterstore"
+        | "zunionstore" => REPLACE,
         "msetnx" | "setnx" => CREATE,
         "exists" | "hexists" | "hlen" | "hstrlen" | "llen" | "memory|usage" | "scard" | "sismember"
         | "strlen" | "touch" | "type" | "watch" | "xlen" | "zcard" => LOOK,

@@ -150,6 +150,11 @@ fn persistence(facts: &Facts<'_>, out: &mut String) {
     field(out, "rdb_saves", saves.saves);
     field(out, "aof_enabled", 1);
     field(out, "aof_rewrite_in_progress", 0);
+    field(out, "aof_rewrite_scheduled", 0);
+    field(out, "aof_last_rewrite_time_sec", seconds((saves.rewrites > 0).then_some(Duration::ZERO)));
+    field(out, "aof_current_rewrite_time_sec", seconds(None));
+    field(out, "aof_last_bgrewrite_status", "ok");
+    field(out, "aof_rewrites", saves.rewrites);
     field(out, "aof_last_write_status", "ok");
 }
 
