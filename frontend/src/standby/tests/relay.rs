@@ -187,15 +187,18 @@ async fn a_transaction_is_queued_across_changes_and_a_watch_cancels_it() {
 }
 
 #[tokio::test]
-async fn a_subscriber_that_arrives_after_the_announcement_of_a_change_gets_it_once() {
+async fn even_a_late_subscriber_hears_of_a_change_once_for_each_name_in_use() {
     let mut rig = Rig::new(There).await;
     let (mut sentinel, mut other) = (rig.connect(), rig.connect());
+    for question in ["GET-MASTER-ADDR-BY-NAME x", "MASTER tercet", "MASTER y"] {
+        other.answer(&format!("SENTINEL {question}")).await;
+    }
     sentinel.play("SUBSCRIBE +switch-master => [subscribe…").await;
     other.play("SUBSCRIBE news => [subscribe…").await;
     for change in TOUR {
         rig.change(change).await;
         announce_switch(&rig.active.as_ref().unwrap().resp, "a:1", "b:2");
-        for text in ["tercet a 1 b 2", "mymaster a 1 b 2"] {
+        for text in ["tercet a 1 b 2", "mymaster a 1 b 2", "x a 1 b 2", "y a 1 b 2"] {
             let head = "*3\r\n$7\r\nmessage\r\n$14\r\n+switch-master\r\n";
             sentinel.expect(format!("{head}${}\r\n{text}\r\n", text.len())).await;
         }
