@@ -19,6 +19,7 @@ mod failures;
 mod frontends;
 mod healing;
 mod hostile;
+mod image;
 mod json;
 mod large;
 mod lifecycle;
