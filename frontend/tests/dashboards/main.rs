@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 
 mod promql;
+mod rendering;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
