@@ -72,6 +72,8 @@ x-database: &database
     - -cmax_parallel_workers_per_gather=0
     - -cjit=off
   environment:
+    # From version 18 on, the image's default is outside the volumes below.
+    PGDATA: /var/lib/postgresql/data
     POSTGRES_USER: tercet
     POSTGRES_DB: tercet
     POSTGRES_PASSWORD_FILE: /run/secrets/db_password
