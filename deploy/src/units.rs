@@ -5,15 +5,29 @@ use std::time::Duration;
 const DURATION_UNITS: &[(&str, u64)] =
     &[("ms", 1), ("s", 1_000), ("min", 60_000), ("m", 60_000), ("h", 3_600_000)];
 
+/// Decimal in exactly these spellings, which existing settings rely on.
+const SI_BYTE_UNITS: &[(&str, u64)] =
+    &[("kB", 1_000), ("KB", 1_000), ("MB", 1_000_000), ("GB", 1_000_000_000), ("TB", 1_000_000_000_000)];
+
+/// The units of redis.conf and the binary ones, in any case.
 const BYTE_UNITS: &[(&str, u64)] = &[
-    ("B", 1),
-    ("KiB", 1 << 10),
-    ("MiB", 1 << 20),
-    ("GiB", 1 << 30),
-    ("kB", 1_000),
-    ("KB", 1_000),
-    ("MB", 1_000_000),
-    ("GB", 1_000_000_000),
+    ("b", 1),
+    ("k", 1_000),
+    ("kb", 1 << 10),
+    ("ki", 1 << 10),
+    ("kib", 1 << 10),
+    ("m", 1_000_000),
+    ("mb", 1 << 20),
+    ("mi", 1 << 20),
+    ("mib", 1 << 20),
+    ("g", 1_000_000_000),
+    ("gb", 1 << 30),
+    ("gi", 1 << 30),
+    ("gib", 1 << 30),
+    ("t", 1_000_000_000_000),
+    ("tb", 1 << 40),
+    ("ti", 1 << 40),
+    ("tib", 1 << 40),
 ];
 
 /// `500ms`, `1.5s`, `2m`, `1h`; `0` needs no unit. To the millisecond.
@@ -22,10 +36,13 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     scaled(text, DURATION_UNITS, false).map(Duration::from_millis).ok_or_else(expected)
 }
 
-/// `64MiB`, `1.5GiB`, `500kB`, or a plain number of bytes.
+/// `64MiB`, `1.5GiB`, `500kB`, `512mb`, `2G`, or a plain number of bytes.
 pub(crate) fn bytes(text: &str) -> Result<usize, String> {
     let expected = || "a size such as 65536, 64KiB, 256MiB or 1GiB".to_owned();
-    scaled(text, BYTE_UNITS, true).and_then(|n| usize::try_from(n).ok()).ok_or_else(expected)
+    scaled(text, SI_BYTE_UNITS, true)
+        .or_else(|| scaled(&text.to_ascii_lowercase(), BYTE_UNITS, true))
+        .and_then(|n| usize::try_from(n).ok())
+        .ok_or_else(expected)
 }
 
 /// Multiplies a decimal number by its unit; `None` if the text is malformed or overflows.
@@ -73,12 +90,21 @@ mod tests {
 
     #[test]
     fn sizes() {
-        for (text, n) in
-            [("65536", 65_536), ("64KiB", 65_536), ("1.5GiB", 1_610_612_736), ("2 MB", 2_000_000), ("0", 0)]
-        {
+        for (text, n) in [
+            ("65536", 65_536),
+            ("64KiB", 65_536),
+            ("1.5GiB", 1_610_612_736),
+            ("2 MB", 2_000_000),
+            ("512mb", 512 << 20),
+            ("1Gb", 1 << 30),
+            ("2G", 2_000_000_000),
+            ("1TiB", 1 << 40),
+            ("64Mi", 64 << 20),
+            ("0", 0),
+        ] {
             assert_eq!(bytes(text), Ok(n), "{text}");
         }
-        for text in ["", "MiB", "64mib", "1.5", "-1", "18446744073709551616", "20000000000GiB"] {
+        for text in ["", "MiB", "64mibs", "1.5", "-1", "18446744073709551616", "20000000000GiB"] {
             assert!(bytes(text).is_err(), "{text}");
         }
     }
