@@ -74,11 +74,16 @@ pub(crate) struct Server {
 impl Server {
     /// Takes `host:port` or a Redis URL. Errors do not repeat the text, which may hold a password.
     pub(crate) fn parse(text: &str, tls: Option<Tls>) -> anyhow::Result<Self> {
-        if !text.contains("://") {
+        let Some((_, rest)) = text.split_once("://") else {
             let address =
                 address::dial(text).ok().context("the address must be HOST:PORT or a redis:// URL")?;
             return Ok(Self { address, tls, ..Self::default() });
-        }
+        };
+        // These end the host's part of a URL, so the start of the password would be dialled.
+        ensure!(
+            !rest.rsplit_once('@').is_some_and(|(login, _)| login.contains(['#', '/', '?'])),
+            "the URL's user or password contains #, / or ?: write them as %23, %2F and %3F"
+        );
         let url = Url::parse(text).context("reading the URL")?;
         let tls = match url.scheme() {
             "rediss" | "valkeys" if tls.is_none() => Some(Tls::load(Files::default())?),
@@ -123,5 +128,14 @@ mod tests {
         for wrong in ["http://:secret@kv", "redis://:secret@kv/x", "redis://:secret@kv:x", ":secret@kv"] {
             assert!(!format!("{:#}", Server::parse(wrong, None).err().unwrap()).contains("secret"));
         }
+    }
+
+    #[test]
+    fn a_password_that_needs_escaping_is_named_as_the_cause() {
+        for login in [":a#b", "a#b", "ada:12#b", ":a/b", "ada:a?b", ":a@b#c"] {
+            let error = Server::parse(&format!("redis://{login}@kv"), None).err().unwrap();
+            assert!(error.to_string().contains("%23"), "{login}");
+        }
+        assert_eq!(Server::parse("redis://:a%23@b@kv", None).unwrap().password.unwrap(), b"a#@b");
     }
 }
