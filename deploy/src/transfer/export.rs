@@ -1,5 +1,6 @@
 //! `tercet export`: writes a snapshot in a format that other programs read.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -30,11 +31,16 @@ pub(super) struct Exported {
     /// The keys that were left out.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     damaged: Vec<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    left_out: BTreeMap<&'static str, u64>,
 }
 
 impl fmt::Display for Exported {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "exported {} keys as of {}{}", self.keys, self.moment, left_out(&self.damaged))
+        write!(f, "exported {} keys as of {}{}", self.keys, self.moment, left_out(&self.damaged))?;
+        self.left_out.iter().try_for_each(|(what, count)| {
+            write!(f, "\nNOT EXPORTED: {what}: {count} (an .rdb file holds them)")
+        })
     }
 }
 
@@ -62,10 +68,15 @@ pub(super) fn export(client: &mut Client, path: &Path) -> anyhow::Result<Exporte
 }
 
 fn json_lines(client: &mut Client, out: impl Write) -> anyhow::Result<Exported> {
-    let mut out = BufWriter::new(out);
-    let exported = copy(client, &mut json::Lines(&mut out))?;
-    out.flush()?;
-    Ok(exported)
+    let mut lines = json::Lines { out: BufWriter::new(out), left_out: BTreeMap::new() };
+    match client.libraries() {
+        Ok(libraries) => lines.leave_out("function libraries", libraries.len()),
+        // The user need not have the right to list them.
+        Err(error) => eprintln!("function libraries are not exported, and cannot be counted: {error:#}"),
+    }
+    let exported = copy(client, &mut lines)?;
+    lines.out.flush()?;
+    Ok(Exported { left_out: lines.left_out, ..exported })
 }
 
 fn copy(client: &mut Client, sink: &mut impl Sink) -> anyhow::Result<Exported> {
@@ -77,5 +88,10 @@ fn copy(client: &mut Client, sink: &mut impl Sink) -> anyhow::Result<Exported> {
         bar.set_position(snapshot.keys_read);
     }
     snapshot.end(client);
-    result.map(|()| Exported { keys: snapshot.keys_read, moment: snapshot.moment, damaged: snapshot.damaged })
+    result.map(|()| Exported {
+        keys: snapshot.keys_read,
+        moment: snapshot.moment,
+        damaged: snapshot.damaged,
+        left_out: BTreeMap::new(),
+    })
 }

@@ -1,12 +1,13 @@
 //! Keys as JSON lines. The format is described in `docs/backup.md`.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 use tercet_commands::double;
-use tercet_common::value::StreamId;
+use tercet_common::value::{Stream, StreamId};
 use tercet_common::{UnixMillis, Value};
 
 use super::Record;
@@ -22,10 +23,34 @@ struct Line<'a> {
     value: Contents<'a>,
 }
 
-pub(super) struct Lines<W>(pub(super) W);
+pub(super) struct Lines<W> {
+    pub(super) out: W,
+    /// Counts of the things that this format has no place for. None is zero.
+    pub(super) left_out: BTreeMap<&'static str, u64>,
+}
+
+impl<W> Lines<W> {
+    pub(super) fn leave_out(&mut self, what: &'static str, count: usize) {
+        if count > 0 {
+            *self.left_out.entry(what).or_default() += count as u64;
+        }
+    }
+}
+
+/// Whether a stream has state, apart from its groups, that does not follow from its entries.
+fn has_history(stream: &Stream) -> bool {
+    let counters = stream.counters();
+    counters.entries_added != stream.len() as u64
+        || counters.last_id != stream.last().map_or(StreamId::MIN, |entry| entry.id)
+        || stream.idempotence().is_some()
+}
 
 impl<W: Write> Sink for Lines<W> {
     fn record(&mut self, record: &Record) -> io::Result<()> {
+        if let Value::Stream(stream) = &record.value {
+            self.leave_out("consumer groups", stream.group_count());
+            self.leave_out("stream histories", has_history(stream).into());
+        }
         let line = Line {
             db: record.database,
             key: Text(&record.key),
@@ -33,12 +58,13 @@ impl<W: Write> Sink for Lines<W> {
             expires_at: record.expires_at.map(|at| at.0),
             value: Contents(&record.value),
         };
-        serde_json::to_writer(&mut self.0, &line)?;
-        self.0.write_all(b"\n")
+        serde_json::to_writer(&mut self.out, &line)?;
+        self.out.write_all(b"\n")
     }
 
     /// Every line is a key, so content types are left out.
     fn media_type(&mut self, _: &[u8]) -> io::Result<()> {
+        self.leave_out("content types", 1);
         Ok(())
     }
 }

@@ -43,3 +43,15 @@ fn documents_come_back_from_exports_and_backups() {
     restore(&mut target.client, &path, false).unwrap();
     assert!(target.contents() == contents);
 }
+
+#[test]
+fn an_export_names_what_json_lines_cannot_hold() {
+    let (dir, mut source) = (tempdir().unwrap(), Node::tercet());
+    for command in ["XADD whole 1-1 f v", "XADD s 1-1 f v", "XDEL s 1-1", "XGROUP CREATE s g 0"] {
+        source.run(command);
+    }
+    let mut report = |name| export(&mut source.client, &dir.path().join(name)).unwrap().to_string();
+    let text = report("keys.jsonl");
+    assert!(text.contains("consumer groups: 1") && text.contains("stream histories: 1"), "{text}");
+    assert!(!report("dump.rdb").contains("NOT EXPORTED"));
+}
