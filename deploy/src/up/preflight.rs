@@ -54,6 +54,7 @@ pub(crate) fn check(report: &mut Report, args: &UpArgs) -> anyhow::Result<()> {
         Err(error) if args.postgres_bin.is_some() => {
             report.problem("PostgreSQL", error, "check --postgres-bin")
         }
+        Err(error @ find::NotFound::Broken { .. }) => report.problem("PostgreSQL", error, ""),
         Err(error) => report.warning("PostgreSQL", error, "install it, or let `tercet up` download it"),
     }
     Ok(())
@@ -63,7 +64,9 @@ pub(crate) fn check(report: &mut Report, args: &UpArgs) -> anyhow::Result<()> {
 pub(crate) fn workers(dir: &DataDir) -> Vec<Config> {
     let (Some(running), Ok(Some(manifest))) = (dir.running(), dir.manifest()) else { return Vec::new() };
     let config = |id: &String| {
-        Some(Config::new(WorkerId::new(id).ok()?, Server::new(dir, &running.run_dir, id).connection()))
+        let config =
+            Config::new(WorkerId::new(id).ok()?, Server::new(dir, &running.run_dir, id).connection());
+        Some(Config { cluster_id: manifest.cluster_id.clone(), ..config })
     };
     manifest.workers.iter().filter_map(config).collect()
 }

@@ -64,6 +64,11 @@ pub(in crate::up) enum NotFound {
     OtherMajor { wanted: u32, found: Version },
     #[error("{0} has no programs of PostgreSQL (initdb, postgres)")]
     NotThere(PathBuf),
+    #[error(
+        "{program} does not run: {reason}\nIf that names a library, install its package. Or install your system's \
+         PostgreSQL: {hint}"
+    )]
+    Broken { program: PathBuf, reason: String, hint: String },
 }
 
 /// Searches this machine, or only `explicit` if it is given. `fetched` holds earlier downloads, and
@@ -74,15 +79,25 @@ pub(in crate::up) fn find(
     major: Option<u32>,
 ) -> Result<Installation, NotFound> {
     if let Some(dir) = explicit {
-        let version = probe(dir).ok_or_else(|| NotFound::NotThere(dir.to_owned()))?;
-        return choose(vec![Installation { bin: dir.to_owned(), version }], major);
+        return choose(vec![probe(dir, major)?], major);
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = candidates(pg_config_bindir(), std::env::split_paths(&path), fetched)
-        .into_iter()
-        .filter_map(|bin| probe(&bin).map(|version| Installation { bin, version }))
-        .collect();
-    choose(found, major)
+    let downloads = fetched.canonicalize().ok();
+    let wanted = format!("{}.", major.unwrap_or(super::fetch::MAJOR));
+    let is_wanted_download = |bin: &Path| {
+        let version = downloads.as_ref().and_then(|downloads| bin.strip_prefix(downloads).ok());
+        version.is_some_and(|version| version.to_string_lossy().starts_with(&wanted))
+    };
+    let (mut found, mut broken) = (Vec::new(), None);
+    for bin in candidates(pg_config_bindir(), std::env::split_paths(&path), fetched) {
+        match probe(&bin, major) {
+            Ok(installation) => found.push(installation),
+            Err(error) if is_wanted_download(&bin) => broken = Some(error),
+            // A download can take its place.
+            Err(_) => {}
+        }
+    }
+    choose(found, major).map_err(|error| broken.unwrap_or(error))
 }
 
 /// The directories to search, without duplicates.
@@ -140,12 +155,23 @@ fn pg_config_bindir() -> Option<PathBuf> {
     output.status.success().then(|| PathBuf::from(text.trim()))
 }
 
-fn probe(bin: &Path) -> Option<Version> {
-    if !bin.join("initdb").is_file() {
-        return None;
+/// Runs `postgres --version`. `major` is for the advice in an error.
+fn probe(bin: &Path, major: Option<u32>) -> Result<Installation, NotFound> {
+    let program = bin.join("postgres");
+    if !bin.join("initdb").is_file() || !program.is_file() {
+        return Err(NotFound::NotThere(bin.to_owned()));
     }
-    let output = Command::new(bin.join("postgres")).arg("--version").stdin(Stdio::null()).output().ok()?;
-    version(&String::from_utf8_lossy(&output.stdout))
+    let reason = match Command::new(&program).arg("--version").stdin(Stdio::null()).output() {
+        Ok(output) => match version(&String::from_utf8_lossy(&output.stdout)) {
+            Some(version) => return Ok(Installation { bin: bin.to_owned(), version }),
+            None => format!("{} ({})", String::from_utf8_lossy(&output.stderr).trim(), output.status),
+        },
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            "this system lacks the dynamic loader that it was built for".to_owned()
+        }
+        Err(error) => error.to_string(),
+    };
+    Err(NotFound::Broken { program, reason, hint: install_hint(major) })
 }
 
 /// From `postgres (PostgreSQL) 15.13 (Debian 15.13-0+deb12u1)`, also `17beta2`.
@@ -157,8 +183,14 @@ fn version(text: &str) -> Option<Version> {
     Some(Version { major, minor })
 }
 
+/// The command that installs PostgreSQL on this machine.
+pub(super) fn install_hint(major: Option<u32>) -> String {
+    let os_release = std::fs::read_to_string("/etc/os-release").unwrap_or_default();
+    package_hint(&os_release, cfg!(target_os = "macos"), major)
+}
+
 /// The command that installs PostgreSQL, from the text of `/etc/os-release`.
-pub(in crate::up) fn package_hint(os_release: &str, macos: bool, major: Option<u32>) -> String {
+fn package_hint(os_release: &str, macos: bool, major: Option<u32>) -> String {
     let field = |name: &str| {
         os_release
             .lines()
@@ -278,5 +310,19 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let missing = temp.path().to_owned();
         assert_eq!(find(Some(&missing), &missing, None), Err(NotFound::NotThere(missing.clone())));
+    }
+
+    #[test]
+    fn a_download_that_does_not_run_shows_the_loader_s_error() {
+        let temp = tempfile::tempdir().unwrap();
+        let bin = temp.path().join("99.1.0/bin");
+        std::fs::create_dir_all(&bin).unwrap();
+        std::fs::write(bin.join("initdb"), "#!/bin/sh\necho libxml2.so.2: not found >&2; exit 127").unwrap();
+        // A file that this process has written may still be open in another test's child, and cannot run.
+        Command::new("install").args(["initdb", "postgres"]).current_dir(&bin).status().unwrap();
+        for explicit in [Some(&*bin), None] {
+            let error = find(explicit, temp.path(), Some(99)).unwrap_err().to_string();
+            assert!(error.contains("libxml2.so.2: not found") && error.contains("install"), "{error}");
+        }
     }
 }

@@ -86,7 +86,8 @@ impl Server {
             path.strip_prefix(dir.root())
                 .map_or_else(|_| path.display().to_string(), |p| p.display().to_string())
         };
-        let settings = settings(&self.socket_dir, shared_buffers_mib(memory_bytes()));
+        let settings =
+            settings(&self.socket_dir, shared_buffers_mib(memory_bytes()), cfg!(target_os = "macos"));
         dir.write(&relative(&self.config), settings.as_bytes(), 0o644)?;
         dir.write(
             &relative(&self.hba),
@@ -151,7 +152,9 @@ fn memory_bytes() -> Option<u64> {
 
 /// The server's settings. What makes a commit durable (fsync, synchronous_commit, full_page_writes)
 /// is not touched: the worker refuses a server without it.
-fn settings(socket_dir: &Path, shared_buffers_mib: u64) -> String {
+fn settings(socket_dir: &Path, shared_buffers_mib: u64, macos: bool) -> String {
+    // On macOS, every other method leaves commits in the drive's cache.
+    let sync_method = if macos { "wal_sync_method = fsync_writethrough\n" } else { "" };
     let socket_dir = listed(socket_dir);
     format!(
         "# Written by `tercet up` at every start. Use ALTER SYSTEM for settings of your own.
@@ -173,7 +176,7 @@ maintenance_work_mem = 64MB
 effective_cache_size = 1GB
 
 # The log. Tercet replicates by itself: nothing is shipped, nothing is archived.
-wal_level = minimal
+{sync_method}wal_level = minimal
 max_wal_senders = 0
 wal_buffers = 16MB
 min_wal_size = 64MB
@@ -214,7 +217,7 @@ mod tests {
 
     #[test]
     fn durable_settings_stay_untouched() {
-        let text = settings(Path::new("/run/it's"), 128);
+        let text = settings(Path::new("/run/it's"), 128, false);
         assert!(text.contains("unix_socket_directories = '\"/run/it''s\"'\n"));
         for name in ["fsync", "synchronous_commit", "full_page_writes", "commit_delay", "wal_sync_method"] {
             assert!(!text.lines().any(|line| line.starts_with(name)), "{name}");
@@ -234,5 +237,10 @@ mod tests {
         assert!(!Server::fits(Path::new("/a,b"), "w1") && !Server::fits(Path::new(&"/x".repeat(60)), "w1"));
         assert!(Server::fits(Path::new(r#"/a b\c"d'e"#), "w1"));
         assert_eq!(quoted(Path::new(r"/a b/it's\")), r"'/a b/it\'s\\'");
+    }
+
+    #[test]
+    fn commits_flush_the_drive_s_cache_on_macos() {
+        assert!(settings(Path::new("/run"), 128, true).contains("\nwal_sync_method = fsync_writethrough\n"));
     }
 }
