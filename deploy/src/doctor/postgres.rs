@@ -1,31 +1,40 @@
 //! Checks of a worker's PostgreSQL.
 
 use tercet_worker::Config;
-use tercet_worker::store::{Inspection, inspect};
+use tercet_worker::store::{Inspection, StoreError, inspect};
 
 use super::{Report, machine};
 
 /// The oldest major version that the README promises.
 const MAJOR_SUPPORTED: usize = 15;
-/// Beside readers and writers: the worker's control connection, and one for a person.
-const OTHER_CONNECTIONS: usize = 2;
+/// Beside the worker's: two for the doctor, or for people.
+const SPARE_CONNECTIONS: usize = 2;
 
 pub(super) async fn check(report: &mut Report, worker: &Config) {
     let subject = format!("{}-db", worker.id);
     match Box::pin(inspect(worker)).await {
-        Ok(found) => judge(report, &subject, &found, worker.readers + worker.writers + OTHER_CONNECTIONS),
+        Ok(found) => judge(report, &subject, &found),
+        Err(StoreError::Refused(reason)) => {
+            report.problem(&subject, reason, "correct that, or the setting `postgres`")
+        }
+        Err(StoreError::Unreachable(reason)) if reason.contains("SQLSTATE 53300") => {
+            report.problem(&subject, reason, "raise the CONNECTION LIMIT, or max_connections")
+        }
         Err(error) => report.problem(&subject, error, "start PostgreSQL, or correct the setting `postgres`"),
     }
 }
 
-fn judge(report: &mut Report, subject: &str, found: &Inspection, connections: usize) {
+fn judge(report: &mut Report, subject: &str, found: &Inspection) {
     let setting = |name: &str| found.settings.get(name).map_or("", String::as_str);
     let number = |name: &str| setting(name).parse::<usize>().unwrap_or_default();
     let major = number("server_version_num") / 10_000;
     match &found.refusal {
-        Some(reason) => {
-            report.problem(subject, reason, "correct that in PostgreSQL: the worker refuses to start")
-        }
+        Some(reason) => report.problem(subject, reason, "correct that: the worker refuses to start"),
+        None if found.stops_at_drive_cache => report.problem(
+            subject,
+            "a power cut can lose commits: they stay in the drive's cache",
+            "ALTER SYSTEM SET wal_sync_method = fsync_writethrough, and reload PostgreSQL",
+        ),
         None => report.ok(subject, format!("PostgreSQL {major} commits durably")),
     }
     if major < MAJOR_SUPPORTED {
@@ -35,7 +44,16 @@ fn judge(report: &mut Report, subject: &str, found: &Inspection, connections: us
             "upgrade one worker at a time",
         );
     }
-    let needed = connections + number("superuser_reserved_connections");
+    let connections = found.connections_max + SPARE_CONNECTIONS;
+    for (object, limit) in found.connection_limits.iter().filter(|(_, limit)| *limit < found.connections_max)
+    {
+        let finding = format!(
+            "{object} allows {limit} connections, and the worker opens up to {}",
+            found.connections_max
+        );
+        report.problem(subject, finding, &format!("ALTER {object} CONNECTION LIMIT {connections}"));
+    }
+    let needed = connections + number("superuser_reserved_connections") + number("reserved_connections");
     if number("max_connections") < needed {
         let advice = format!("ALTER SYSTEM SET max_connections = {needed}, and restart PostgreSQL");
         report.problem(subject, "max_connections is too low for `readers` and `writers`", &advice);
@@ -79,16 +97,20 @@ mod tests {
         let found = Inspection {
             refusal: Some("fsync is off".to_owned()),
             settings: settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+            stops_at_drive_cache: true,
+            connections_max: 12,
+            connection_limits: vec![("ROLE kv".to_owned(), 3), ("DATABASE kv".to_owned(), 12)],
             clock_ahead_ms: -2_500,
             disk: Some(Disk { free_bytes: 1 << 20, total_bytes: 1 << 40 }),
         };
         let mut report = Report::default();
-        judge(&mut report, "w1-db", &found, 8);
+        judge(&mut report, "w1-db", &found);
         let text = report.to_string();
         for part in [
             "fsync",
             "13 is out of",
-            "max_connections = 8",
+            "max_connections = 14",
+            "ALTER ROLE kv CONNECTION LIMIT 14",
             "autovacuum",
             "pg_checksums",
             "-2.5 s",
@@ -96,6 +118,8 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part} is not in:\n{text}");
         }
-        assert!(text.ends_with("problems: 4, warnings: 3"), "{text}");
+        assert!(text.ends_with("problems: 5, warnings: 3"), "{text}");
+        judge(&mut report, "w1-db", &Inspection { refusal: None, ..found });
+        assert!(report.to_string().contains("fsync_writethrough"));
     }
 }

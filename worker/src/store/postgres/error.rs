@@ -66,7 +66,7 @@ fn lost_connection(error: &Error) -> bool {
     error.is_closed() || timeout || source.is_some_and(|source| source.is::<io::Error>())
 }
 
-fn describe(error: &Error) -> String {
+pub(super) fn describe(error: &Error) -> String {
     match std::error::Error::source(error) {
         Some(source) => format!("{error}: {source}"),
         None => error.to_string(),

@@ -6,15 +6,21 @@ use std::collections::BTreeMap;
 use tercet_common::UnixMillis;
 
 use super::super::{Disk, StoreError};
-use super::connect::{Target, connect, within};
-use super::error::connect_error;
-use super::{disk, open};
+use super::checks::{self, Owner};
+use super::connect::{Target, connect_within, within};
+use super::disk;
 use crate::Config;
 
 #[derive(Debug, Default)]
 pub struct Inspection {
     /// Why a worker would refuse this server.
     pub refusal: Option<String>,
+    /// Commits stay in the drive's cache, as by default on macOS.
+    pub stops_at_drive_cache: bool,
+    /// The most connections that the worker opens.
+    pub connections_max: usize,
+    /// The `CONNECTION LIMIT`s that bind the worker, each with its object in SQL, such as `ROLE tercet`.
+    pub connection_limits: Vec<(String, usize)>,
     /// All settings that the worker's role may see, in their base units.
     pub settings: BTreeMap<String, String>,
     /// By how many milliseconds the server's clock is at least ahead of this machine's.
@@ -25,17 +31,27 @@ pub struct Inspection {
 pub async fn inspect(config: &Config) -> Result<Inspection, StoreError> {
     const SETTINGS: &str = "SELECT name, coalesce(setting, '') FROM pg_catalog.pg_settings";
     const CLOCK: &str = "SELECT (extract(epoch FROM pg_catalog.clock_timestamp()) * 1000)::bigint";
+    const LIMITS: &str = "SELECT * FROM ( \
+           SELECT format('ROLE %I', rolname), rolconnlimit AS max FROM pg_roles WHERE rolname = session_user UNION ALL \
+           SELECT format('DATABASE %I', datname), datconnlimit FROM pg_database WHERE datname = current_database() \
+         ) AS limits WHERE max >= 0 AND current_setting('is_superuser') = 'off'";
     let target = Target::new(config)?;
     let timeout = target.statement_timeout;
-    let connected = tokio::time::timeout(timeout, connect(&target, drop)).await;
-    let connected = connected.map_err(|_| StoreError::Unreachable("no answer".to_owned()))?;
-    let (client, _driver) = connected.map_err(|error| connect_error(&error))?;
+    let (client, _driver) = connect_within(&target, drop).await?;
+    checks::own_backend(&client, &target).await?;
+    let limits = within(timeout, client.query(LIMITS, &[])).await?;
     let settings = within(timeout, client.query(SETTINGS, &[])).await?;
     let asked = UnixMillis::now().0;
     let clock: i64 = within(timeout, client.query_one(CLOCK, &[])).await?.get(0);
     Ok(Inspection {
         clock_ahead_ms: clock - clock.max(asked).min(UnixMillis::now().0),
-        refusal: open::check_server(&client, timeout).await.err().map(|error| error.to_string()),
+        refusal: checks::database(&client, &Owner::of(config), timeout)
+            .await
+            .err()
+            .map(|error| error.to_string()),
+        stops_at_drive_cache: checks::stops_at_drive_cache(&client, timeout).await?,
+        connections_max: target.connections_max(),
+        connection_limits: limits.iter().map(|row| (row.get(0), row.get::<_, i32>(1) as usize)).collect(),
         settings: settings.iter().map(|row| (row.get(0), row.get(1))).collect(),
         disk: disk::data_directory(&client, &target, timeout).await?.and_then(|data| disk::space(&data)),
     })

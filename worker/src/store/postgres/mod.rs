@@ -16,10 +16,12 @@
 
 mod bodies;
 mod change;
+mod checks;
 mod columns;
 mod commit;
 mod conflict;
 mod connect;
+mod conninfo;
 mod control;
 mod count;
 mod digest;
@@ -34,12 +36,12 @@ mod maintain;
 mod memory;
 mod metrics;
 mod open;
+mod pool;
 mod purge;
 mod read;
 mod redo;
 #[cfg(test)]
 mod tests;
-mod tls;
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -56,11 +58,12 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinHandle;
 use tokio_postgres::Client;
 
-use self::connect::{Connections, Lost, Role, Target, connect_within, set_up, within};
+use self::checks::Owner;
+use self::connect::{Lost, Role, Target, connect_within, set_up, within};
 use self::control::ControlStatements;
 use self::error::connect_error;
 use self::metrics::Metrics;
-use self::open::Owner;
+use self::pool::Connections;
 use self::purge::Purge;
 use self::redo::Settle;
 use super::ledger::Ledger;
@@ -146,7 +149,7 @@ impl PostgresStore {
     pub fn new(config: &Config) -> Result<Self, StoreError> {
         Ok(Self {
             target: Target::new(config)?,
-            owner: Owner { worker_id: config.id.to_string(), cluster_id: config.cluster_id.clone() },
+            owner: Owner::of(config),
             lock_patience: LOCK_PATIENCE,
             metrics: Arc::new(Metrics::new()),
             opened: RwLock::new(None),
@@ -174,25 +177,28 @@ impl PostgresStore {
         };
         let (mut control, control_driver) = connect_within(target, on_end).await?;
 
-        open::check_own_backend(&control, &connect_within(target, drop).await?.0, patience).await?;
-        open::check_server(&control, patience).await?;
+        checks::own_backend(&control, target).await?;
+        checks::database(&control, &self.owner, patience).await?;
+        if checks::stops_at_drive_cache(&control, patience).await? {
+            tracing::warn!(
+                "a power cut can lose acknowledged writes: set wal_sync_method = fsync_writethrough in PostgreSQL"
+            );
+        }
         within(patience, set_up(&control, Role::Control, target)).await?;
         open::lock(&control, target, self.lock_patience).await?;
         open::end_other_backends(&control, patience).await?;
-        open::migrate(&mut control, patience).await?;
+        open::migrate(&mut control, target).await?;
         let generation = open::start_generation(&control, &self.owner, patience).await?;
         open::end_other_backends(&control, patience).await?;
         let (loaded, ledger) = open::load(&control, patience).await?;
         let data_directory = disk::data_directory(&control, target, patience).await?;
 
-        let connections = |role, size| Connections::new(target, role, size, generation, &lost, &self.metrics);
+        let [writers, readers] = Connections::pair(target, generation, &lost, &self.metrics)?;
         let session = Arc::new(Session {
             statements: within(patience, ControlStatements::prepare(&control)).await?,
             control,
-            // Extra connections for checkpoints, purges, the redo log and repairs, so that commits
-            // never wait for one.
-            writers: connections(Role::Writer, target.writers + 3 + REPAIRS_MAX)?,
-            readers: connections(Role::Reader, target.readers)?,
+            writers,
+            readers,
             ledger: Mutex::new(ledger),
             checkpoint_due: Notify::new(),
             purge: Mutex::new(Purge::new(&loaded.partitions)),

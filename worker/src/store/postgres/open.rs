@@ -13,83 +13,24 @@ use futures_util::{TryStreamExt, pin_mut};
 use tercet_common::{Ballot, Epoch, Incarnation, PARTITIONS, Promise, Term};
 use tokio::time::{Instant, sleep};
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{Client, Row, SimpleQueryMessage};
+use tokio_postgres::{Client, Row};
 
 use super::super::codec::{FORMAT_VERSION, decode_advances, decode_clock};
 use super::super::ledger::{Ledger, Seen};
 use super::super::{Identity, Loaded, PartitionRecord, RingRegister, StoreError};
+use super::checks::Owner;
 use super::columns::{ballot_at, promise_at, unsigned};
-use super::connect::{APPLICATION, Target, within};
+use super::connect::{APPLICATION, Role, Target, set_up, within};
 use super::error::statement_error;
 use super::redo;
 
 /// `pg_advisory_lock` key: "tercet" in ASCII.
 const LOCK_KEY: i64 = 0x7465_7263_6574;
-const SERVER_VERSION_MIN: i32 = 130_000;
 /// How often a condition on the server's side is looked at again; PostgreSQL has no event for it.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 pub(super) mod migrations {
     refinery::embed_migrations!("migrations");
-}
-
-/// The worker and cluster ids from the settings.
-pub(super) struct Owner {
-    pub(super) worker_id: String,
-    pub(super) cluster_id: String,
-}
-
-/// Refuses a pooler that lends a backend for one transaction at a time, as PgBouncer's transaction
-/// mode does. The advisory lock belongs to a backend, so two workers could both hold it.
-///
-/// Such a pooler either gives the same idle backend to both clients, or another one each time.
-pub(super) async fn check_own_backend(
-    client: &Client,
-    other: &Client,
-    patience: Duration,
-) -> Result<(), StoreError> {
-    let backend_of = async |client: &Client| {
-        // A prepared statement might not reach the backend that prepared it.
-        let messages = within(patience, client.simple_query("SELECT pg_catalog.pg_backend_pid()")).await?;
-        Ok::<_, StoreError>(messages.iter().find_map(|message| match message {
-            SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
-            _ => None,
-        }))
-    };
-    let backend = backend_of(client).await?;
-    if backend == backend_of(client).await? && backend != backend_of(other).await? {
-        return Ok(());
-    }
-    Err(StoreError::Refused(
-        "the database must not be used: connections share their backends, as behind PgBouncer in transaction \
-         mode, so the lock against a second worker would not hold. Connect directly, or pool by session"
-            .to_owned(),
-    ))
-}
-
-/// The settings that "acknowledged means durable" rests on. Asked before the session changes any.
-pub(super) async fn check_server(client: &Client, patience: Duration) -> Result<(), StoreError> {
-    const SETTINGS: &str = "SELECT current_setting('server_version_num')::int, current_setting('server_version'), \
-         current_setting('fsync'), current_setting('full_page_writes'), current_setting('synchronous_commit'), \
-         pg_is_in_recovery()";
-    let row = within(patience, client.query_one(SETTINGS, &[])).await?;
-    let refuse =
-        |reason: String| Err(StoreError::Refused(format!("the database must not be used: {reason}")));
-    if row.get::<_, i32>(0) < SERVER_VERSION_MIN {
-        return refuse(format!("PostgreSQL {} is older than 13", row.get::<_, &str>(1)));
-    }
-    for (name, column) in [("fsync", 2), ("full_page_writes", 3), ("synchronous_commit", 4)] {
-        let value: &str = row.get(column);
-        // `remote_apply` is `on` and more; `local` and `remote_write` do less than a standby was
-        // configured for.
-        if value != "on" && !(name == "synchronous_commit" && value == "remote_apply") {
-            return refuse(format!("{name} is {value} and must be on, or acknowledged writes could be lost"));
-        }
-    }
-    if row.get(5) {
-        return refuse("the server is a standby".to_owned());
-    }
-    Ok(())
 }
 
 /// Takes the advisory lock for the life of the connection. Waits up to `lock_patience`, because a
@@ -148,28 +89,18 @@ pub(super) async fn end_other_backends(client: &Client, patience: Duration) -> R
     }
 }
 
-/// Brings the schema up to date, or refuses one from the future.
-pub(super) async fn migrate(client: &mut Client, patience: Duration) -> Result<(), StoreError> {
+/// Brings the schema up to date. A migration may read every row, so only its waits for locks have a
+/// deadline.
+pub(super) async fn migrate(client: &mut Client, target: &Target) -> Result<(), StoreError> {
+    let patience = target.patience();
     let mut runner = migrations::migrations::runner();
     runner.set_migration_table_name("tercet.schema_history");
-    let known = runner.get_migrations().iter().map(|m| m.version()).max().unwrap_or_default();
-
-    let exists =
-        "SELECT to_regnamespace('tercet') IS NOT NULL, to_regclass('tercet.schema_history') IS NOT NULL";
-    let exists = within(patience, client.query_one(exists, &[])).await?;
-    if !exists.get::<_, bool>(0) {
+    let exists = client.query_one("SELECT to_regnamespace('tercet') IS NOT NULL", &[]);
+    if !within(patience, exists).await?.get::<_, bool>(0) {
         within(patience, client.batch_execute("CREATE SCHEMA tercet")).await?;
     }
-    if exists.get(1) {
-        let version = "SELECT coalesce(max(version), 0) FROM tercet.schema_history";
-        let found: i32 = within(patience, client.query_one(version, &[])).await?.get(0);
-        if i64::from(found) > i64::from(known) {
-            return Err(StoreError::Refused(format!(
-                "the database has schema version {found}, this binary knows up to {known}"
-            )));
-        }
-    }
-    runner.run_async(client).await.map(drop).map_err(|error| {
+    within(patience, client.batch_execute("SET statement_timeout = 0")).await?;
+    runner.run_async(client).await.map_err(|error| {
         let mut source = std::error::Error::source(&error);
         while let Some(cause) = source {
             if let Some(cause) = cause.downcast_ref::<tokio_postgres::Error>() {
@@ -178,7 +109,8 @@ pub(super) async fn migrate(client: &mut Client, patience: Duration) -> Result<(
             source = cause.source();
         }
         StoreError::Refused(format!("the database's schema is not one that this binary knows: {error}"))
-    })
+    })?;
+    within(patience, set_up(client, Role::Control, target)).await
 }
 
 /// Starts a new boot generation. The first call assigns the database to `owner`.
@@ -195,18 +127,10 @@ pub(super) async fn start_generation(
          ON CONFLICT (one) DO UPDATE SET boot_generation = i.boot_generation + 1 + floor(random() * 4294967296)::bigint \
          WHERE (i.worker_id, i.cluster_id, i.format_version) = ($1, $2, $3) RETURNING boot_generation";
     let params: [&(dyn ToSql + Sync); 3] = [&owner.worker_id, &owner.cluster_id, &FORMAT_VERSION];
-    if let Some(row) = within(patience, client.query_opt(START, &params)).await? {
-        return Ok(row.get(0));
-    }
-    let found = "SELECT worker_id, cluster_id, format_version FROM tercet.identity";
-    let found = within(patience, client.query_one(found, &[])).await?;
-    let (worker, cluster, format) =
-        (found.get::<_, &str>(0), found.get::<_, &str>(1), found.get::<_, i32>(2));
-    Err(StoreError::Refused(format!(
-        "the database belongs to worker `{worker}` of cluster `{cluster}` (format version {format}), \
-         this is worker `{}` of cluster `{}` (format version {FORMAT_VERSION})",
-        owner.worker_id, owner.cluster_id
-    )))
+    let started = within(patience, client.query_opt(START, &params)).await?;
+    started
+        .map(|row| row.get(0))
+        .ok_or_else(|| StoreError::Refused("another worker has just claimed this database".to_owned()))
 }
 
 /// Loads the last checkpoint, replays the journal after it, and applies the redo log.

@@ -8,7 +8,10 @@ use futures_util::future::{BoxFuture, join};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tercet_common::sync::Changes;
-use tercet_common::{Content, Database, Key, KeyHash, Row, UnixMillis, VectorClock, WorkerId};
+use tercet_common::value::{Field, Hash};
+use tercet_common::{
+    Content, DataType, Database, Key, KeyHash, Row, UnixMillis, Value, VectorClock, WorkerId,
+};
 use tokio_postgres::Client;
 
 use super::super::suite::{self, Fixture, batch, promise, read_one, row};
@@ -17,11 +20,13 @@ use super::super::{
     RowOutcome, ScanOptions, Store, StoreError, Write, place_of,
 };
 use super::columns::{HashColumn, RowColumns, smallint};
+use super::inspect::inspect;
 use super::{PostgresStore, change, commit, digest, leftovers, list, maintain, open, read, redo};
 use crate::Config;
 use crate::testing::TestPostgres;
 
 mod formats;
+mod limits;
 mod pooler;
 mod tls;
 
@@ -143,15 +148,23 @@ async fn refusal(store: &PostgresStore) -> String {
 /// not show those that have connected since it was first read.
 const BLOCKED: &str = "pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid))";
 
-/// Waits until a backend waits for a lock of `admin`; PostgreSQL has no event for it.
-async fn wait_until_blocked(admin: &Client) {
-    let sql = format!("SELECT count(*) FROM {BLOCKED}");
-    let blocked = async {
-        while admin.query_one(&sql, &[]).await.unwrap().get::<_, i64>(0) == 0 {
+/// Polls a condition for which there is no event. Fails the test if it does not come true.
+async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+    let polling = async {
+        while !holds().await {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), blocked).await.expect("a backend waits for the lock");
+    tokio::time::timeout(Duration::from_secs(60), polling).await.expect(what);
+}
+
+/// Waits until a backend waits for a lock of `admin`; PostgreSQL has no event for it.
+async fn wait_until_blocked(admin: &Client) {
+    let sql = format!("SELECT count(*) FROM {BLOCKED}");
+    until("a backend waits for the lock", async || {
+        admin.query_one(&sql, &[]).await.unwrap().get::<_, i64>(0) > 0
+    })
+    .await;
 }
 
 const LOCK_ALL_ROWS: &str = "BEGIN; SELECT FROM tercet.entry FOR UPDATE";
@@ -263,13 +276,7 @@ async fn a_backend_that_does_not_end_keeps_the_store_shut() {
     kill(pid, Signal::SIGCONT).unwrap();
     assert!(matches!(stopped, Err(StoreError::Timeout(_))), "{stopped:?}");
     // It ends when it gets to it.
-    let opened = loop {
-        match store.open().await {
-            Err(StoreError::Timeout(_)) => {}
-            opened => break opened,
-        }
-    };
-    opened.unwrap();
+    until("the store opens", async || store.open().await.is_ok()).await;
     assert!(orphan.batch_execute("COMMIT").await.is_err());
     assert_eq!(read_one(&store, "k").await, Some(row("k", 1, "v")));
 }
@@ -315,7 +322,7 @@ async fn a_schema_from_the_future_is_refused() {
                  VALUES (999, 'future', '2026-01-01T00:00:00Z', '1')";
     admin.batch_execute(newer).await.unwrap();
     let reason = refusal(&store).await;
-    assert_eq!(reason, "the database has schema version 999, this binary knows up to 13");
+    assert_eq!(reason, "the database has schema version 999, this binary knows up to 14");
 }
 
 #[tokio::test]
@@ -331,6 +338,7 @@ async fn a_database_of_another_worker_or_cluster_is_refused() {
     other_worker.id = WorkerId::new("w2").unwrap();
     let reason = refusal(&PostgresStore::new(&other_worker).unwrap()).await;
     assert!(reason.contains("belongs to worker `w1`"), "{reason}");
+    assert_eq!(inspect(&other_worker).await.unwrap().refusal, Some(reason));
     let mut other_cluster = config(&database);
     other_cluster.cluster_id = "other".to_owned();
     refusal(&PostgresStore::new(&other_cluster).unwrap()).await;
@@ -346,7 +354,7 @@ async fn what_waiting_cures_is_told_from_what_it_does_not() {
     let late = store(&database.replace("dbname=", "dbname=late_")).open().await;
     assert!(matches!(&late, Err(StoreError::Unreachable(why)) if why.contains("does not exist")), "{late:?}");
     refusal(&store(&database.replace("user=tercet", "user=nobody_of_that_name"))).await;
-    refusal(&store(&format!("{database} sslmode=require"))).await;
+    refusal(&store(&format!("{database} channel_binding=require"))).await;
     assert!(matches!(PostgresStore::new(&config("port=many")), Err(StoreError::Refused(_))));
 }
 
@@ -428,9 +436,7 @@ async fn what_a_flush_hides_is_deleted_in_the_end() {
     let stored =
         async || -> i64 { admin.query_one("SELECT count(*) FROM tercet.entry", &[]).await.unwrap().get(0) };
     let stored_become = async |expected: i64| {
-        while stored().await != expected {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        until("flushed rows are deleted", async || stored().await == expected).await;
     };
     assert_eq!(stored().await, 4_502);
     let clock = VectorClock::new();
@@ -477,10 +483,7 @@ async fn rows_below_a_flush_that_was_lowered_stay() {
     store.change(PartitionChange { rows, ..none.clone() }).await;
     // All of the partition is looked at again.
     put(&store, row("{t}late", 9, "v")).await;
-    let stored = "SELECT count(*) FROM tercet.entry";
-    while admin.query_one(stored, &[]).await.unwrap().get::<_, i64>(0) != 1 {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("flushed rows are deleted", async || count(&admin, "entry").await == 1).await;
     assert_eq!(read_one(&store, "{t}installed").await, Some(row("{t}installed", 15, "v")));
 }
 
@@ -642,11 +645,10 @@ async fn rows_are_estimated() {
     let (database, admin) = database().await;
     let store = opened(&database).await;
     store.commit(batch((0..100).map(|i| row(&i.to_string(), 1, "v")))).await;
+    assert_eq!(count(&admin, "entry").await, 100);
     admin.batch_execute("ANALYZE tercet.entry").await.unwrap();
     store.open().await.unwrap();
-    while store.usage().keys < 100 {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("the estimate has all rows", async || store.usage().keys >= 100).await;
 }
 
 /// Hundreds of keys may be asked for at once, before anybody knows how large their values are.
@@ -894,9 +896,10 @@ async fn rows_go_to_the_log_and_then_to_the_table_and_the_log_is_emptied() {
     log(&store, [row("a", 1, "old"), row("b", 1, "v")]).await;
     log(&store, [row("a", 2, "new")]).await;
     assert_eq!(read_one(&store, "a").await, Some(row("a", 2, "new")));
-    while (count(&admin, "entry").await, count(&admin, "redo").await) != (2, 0) {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("the log is applied", async || {
+        (count(&admin, "entry").await, count(&admin, "redo").await) == (2, 0)
+    })
+    .await;
     assert_eq!(read_one(&store, "a").await, Some(row("a", 2, "new")), "from the table");
 }
 
@@ -1101,4 +1104,26 @@ async fn an_estimate_includes_the_redo_log_and_folding_changes_no_count() {
         super::count::fold(&store.session().unwrap()).await.unwrap();
     }
     assert_eq!(count(&admin, "key_count_change").await, 0);
+}
+
+#[tokio::test]
+async fn the_view_of_elements_shows_only_live_ones() {
+    let (database, admin) = database().await;
+    let store = opened(&database).await;
+    let times = [("past", Some(UnixMillis(5))), ("future", Some(UnixMillis(4 << 40))), ("none", None)];
+    let mut hash = Hash::default();
+    for (name, expires_at) in times {
+        hash.insert(name.into(), Field { value: "v".into(), expires_at }, UnixMillis(0));
+    }
+    let data = Value::Hash(hash).encode();
+    for (key, expires_at) in times {
+        let content = Content::Value { data_type: DataType::Hash, data: data.clone(), expires_at };
+        put(&store, Row { content, ..row(key, 1, "") }).await;
+    }
+    store.close().await;
+    let sql = "SELECT string_agg(key || '.' || name, ' ' ORDER BY key, name) FROM tercet.element";
+    let shown = async || admin.query_one(sql, &[]).await.unwrap().get::<_, Option<String>>(0);
+    assert_eq!(shown().await.unwrap(), "future.future future.none none.future none.none");
+    admin.batch_execute("UPDATE tercet.partition SET flush.epoch = 9").await.unwrap();
+    assert_eq!(shown().await, None);
 }

@@ -61,6 +61,7 @@ async fn pooling_by_transaction_is_refused() {
         }
         let reason = refusal(&store(&pooler.database())).await;
         assert!(reason.contains("PgBouncer in transaction mode"), "{reason}");
+        assert_eq!(inspect(&config(&pooler.database())).await.unwrap_err().to_string(), reason);
     }
 }
 

@@ -1,0 +1,261 @@
+//! Connection strings and URLs as libpq reads them.
+//!
+//! The driver lacks some of libpq's options and spells others differently. Those are taken out, and
+//! applied after it has parsed the rest. It refuses any other option that it does not know by name.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use percent_encoding::percent_decode_str;
+use tercet_tls::{Files, Identity, Tls, Verify};
+use tokio_postgres::Config;
+use tokio_postgres::config::{ChannelBinding, Host, SslMode, SslNegotiation, TargetSessionAttrs};
+
+use super::error::describe;
+
+/// A dead peer is noticed after about idle + retries × interval, on both sides.
+pub(super) const KEEPALIVE_IDLE_SECS: u32 = 5;
+pub(super) const KEEPALIVE_INTERVAL_SECS: u32 = 3;
+pub(super) const KEEPALIVE_RETRIES: u32 = 3;
+
+/// Where the system's packages put the socket.
+const SOCKET_DIR: &str = if cfg!(target_os = "linux") { "/var/run/postgresql" } else { "/tmp" };
+
+const APPLIED: &[&str] = &[
+    "sslmode",
+    "sslrootcert",
+    "sslcert",
+    "sslkey",
+    "keepalives_idle",
+    "keepalives_interval",
+    "keepalives_count",
+    "target_session_attrs",
+];
+/// Options that make no difference to a worker.
+const IGNORED: &[&str] = &[
+    "client_encoding",
+    "fallback_application_name",
+    "gssdelegation",
+    "gsslib",
+    "krbsrvname",
+    "sslcompression",
+];
+/// Options with the values that a worker's connections meet anyway. Other values are refused.
+const MET: &[(&str, &[&str])] = &[
+    ("gssencmode", &["disable", "prefer"]),
+    ("sslcertmode", &["allow"]),
+    ("sslsni", &["1"]),
+    ("ssl_min_protocol_version", &["TLSv1", "TLSv1.1", "TLSv1.2"]),
+    ("ssl_max_protocol_version", &["TLSv1.3"]),
+];
+
+/// Returns the driver's configuration, and the certificates if the connection uses TLS.
+pub(super) fn parse(connection: &str) -> Result<(Config, Option<Tls>), String> {
+    let (options, rest) = Options::extract(connection.trim_start());
+    let mut config: Config = rest.parse().map_err(|error| describe(&error))?;
+    options.apply(&mut config)?;
+    if config.get_hosts().is_empty() {
+        // The driver starts TLS only with a host's name.
+        let addresses = Vec::from_iter(config.get_hostaddrs().iter().map(ToString::to_string));
+        for host in if addresses.is_empty() { vec![SOCKET_DIR.to_owned()] } else { addresses } {
+            config.host(host);
+        }
+    }
+    let tls = options.load_tls(&config)?;
+    if tls.is_some() {
+        config.ssl_mode(SslMode::Require);
+    }
+    Ok((config, tls))
+}
+
+/// The options that the driver is not given.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Options(BTreeMap<String, String>);
+
+impl Options {
+    /// Splits a connection string or URL into these options and the rest. Malformed text stays in
+    /// the rest, for the driver to report.
+    fn extract(connection: &str) -> (Self, String) {
+        let mut options = Self::default();
+        let is_url = ["postgres://", "postgresql://"].iter().any(|scheme| connection.starts_with(scheme));
+        let rest =
+            if is_url { options.take_from_url(connection) } else { options.take_from_pairs(connection) };
+        (options, rest)
+    }
+
+    /// An empty value is an unset one.
+    fn get(&self, key: &str) -> Option<&str> {
+        self.0.get(key).map(String::as_str).filter(|value| !value.is_empty())
+    }
+
+    /// Zero stands for the default.
+    fn number(&self, key: &str, default: u32) -> Result<u32, String> {
+        match self.get(key).map(str::parse) {
+            None | Some(Ok(0)) => Ok(default),
+            Some(number) => number.map_err(|_| format!("{key} must be a whole number")),
+        }
+    }
+
+    fn apply(&self, config: &mut Config) -> Result<(), String> {
+        for (key, values) in MET {
+            if let Some(value) = self.get(key).filter(|value| !values.contains(value)) {
+                return Err(format!("{key}={value} is not supported: use {}", values.join(" or ")));
+            }
+        }
+        let seconds = |key, default| self.number(key, default).map(|n| Duration::from_secs(n.into()));
+        config
+            .keepalives(true)
+            .keepalives_idle(seconds("keepalives_idle", KEEPALIVE_IDLE_SECS)?)
+            .keepalives_interval(seconds("keepalives_interval", KEEPALIVE_INTERVAL_SECS)?)
+            .keepalives_retries(self.number("keepalives_count", KEEPALIVE_RETRIES)?);
+        config.target_session_attrs(match self.get("target_session_attrs") {
+            None | Some("any") => TargetSessionAttrs::Any,
+            // They differ only for a read-only primary, which a worker cannot use.
+            Some("primary" | "read-write") => TargetSessionAttrs::ReadWrite,
+            Some(other) => {
+                return Err(format!("target_session_attrs is {other:?}, but a worker writes: use primary"));
+            }
+        });
+        Ok(())
+    }
+
+    /// Loads the certificates. `None` means a plain connection.
+    fn load_tls(&self, config: &Config) -> Result<Option<Tls>, String> {
+        let is_socket = |host: &Host| matches!(host, Host::Unix(_));
+        if config.get_hostaddrs().is_empty() && config.get_hosts().iter().all(is_socket) {
+            return Ok(None);
+        }
+        let (root, cert) = (self.get("sslrootcert"), self.get("sslcert"));
+        let implies_tls = root.or(cert).is_some()
+            || config.get_channel_binding() == ChannelBinding::Require
+            || config.get_ssl_negotiation() == SslNegotiation::Direct;
+        let mode = self.get("sslmode").unwrap_or("prefer");
+        let verify = match (mode, root) {
+            ("disable", _) => return Ok(None),
+            ("allow" | "prefer", _) if !implies_tls => return Ok(None),
+            ("allow" | "prefer" | "require", None) => Verify::Nothing,
+            // Public authorities sign for anyone, so without the name they prove nothing.
+            ("allow" | "prefer" | "require" | "verify-ca", None | Some("system")) => Verify::Full,
+            ("allow" | "prefer" | "require" | "verify-ca", Some(_)) => Verify::Authority,
+            ("verify-full", _) => Verify::Full,
+            _ => {
+                return Err(format!(
+                    "sslmode is {mode:?}, expected disable, require, verify-ca or verify-full"
+                ));
+            }
+        };
+        let identity = match (cert, self.get("sslkey")) {
+            (Some(cert), Some(key)) => Some(Identity { cert: cert.into(), key: key.into() }),
+            (None, None) => None,
+            _ => return Err("sslcert and sslkey must be given together".to_owned()),
+        };
+        let ca = root.filter(|root| *root != "system").map(PathBuf::from);
+        Tls::load_verifying(Files { identity, ca }, verify).map(Some).map_err(|error| error.to_string())
+    }
+
+    /// Stores the value unless the option is left to the driver, and returns whether it did.
+    fn take(&mut self, key: &str, value: String) -> bool {
+        // JDBC's spelling, which libpq accepts.
+        let (key, value) =
+            if key == "ssl" && value == "true" { ("sslmode", "require".into()) } else { (key, value) };
+        let is_ours = APPLIED.contains(&key) || IGNORED.contains(&key) || MET.iter().any(|met| met.0 == key);
+        if is_ours {
+            self.0.insert(key.to_owned(), value);
+        }
+        is_ours
+    }
+
+    fn take_from_url(&mut self, url: &str) -> String {
+        // The driver allows a bare `?` in the password.
+        let (credentials, location) = url.split_at(url.find('@').unwrap_or(0));
+        let Some((location, query)) = location.split_once('?') else { return url.to_owned() };
+        let mut pairs: Vec<&str> = query.split('&').collect();
+        pairs.retain(|pair| {
+            let Some((key, value)) = pair.split_once('=') else { return true };
+            !self.take(key, percent_decode_str(value).decode_utf8_lossy().into_owned())
+        });
+        format!("{credentials}{location}?{}", pairs.join("&"))
+    }
+
+    fn take_from_pairs(&mut self, mut text: &str) -> String {
+        let mut kept = String::new();
+        while let Some((key, value, rest)) = next_pair(text) {
+            if !self.take(key, value) {
+                kept.push_str(&text[..text.len() - rest.len()]);
+            }
+            text = rest;
+        }
+        kept + text
+    }
+}
+
+/// Parses `key = value` or `key = 'value'`, with backslash escapes. Also returns what follows.
+fn next_pair(text: &str) -> Option<(&str, String, &str)> {
+    let (key, text) = text.split_once('=')?;
+    let (key, text) = (key.trim(), text.trim_start());
+    let is_quoted = text.starts_with('\'');
+    let mut value = String::new();
+    let mut chars = text.char_indices().skip(usize::from(is_quoted));
+    while let Some((at, c)) = chars.next() {
+        match c {
+            '\\' => value.push(chars.next()?.1),
+            '\'' if is_quoted => return Some((key, value, &text[at + 1..])),
+            c if c.is_whitespace() && !is_quoted => return Some((key, value, &text[at..])),
+            c => value.push(c),
+        }
+    }
+    (!is_quoted).then_some((key, value, ""))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_are_found_in_both_forms_but_not_inside_values() {
+        let expected =
+            Options([("sslmode".into(), "verify-full".into()), ("sslrootcert".into(), "/a b".into())].into());
+        for (text, rest) in [
+            ("host=h sslmode = verify-full sslrootcert='/a b' user=u", "host=h user=u"),
+            (r"password='\' sslkey=x' sslmode=verify-full sslrootcert=/a\ b", r"password='\' sslkey=x'"),
+            ("postgres://u:?@h/d?sslmode=verify-full&port=1&sslrootcert=/a%20b", "postgres://u:?@h/d?port=1"),
+            ("postgresql://h?sslmode=verify-full&sslrootcert=/a%20b", "postgresql://h?"),
+        ] {
+            let (options, kept) = Options::extract(text);
+            assert_eq!((&options, kept.as_str()), (&expected, rest));
+            kept.parse::<tokio_postgres::Config>().unwrap();
+        }
+    }
+
+    #[test]
+    fn options_of_libpq_are_applied_or_refused_by_name() {
+        let url =
+            "postgres://h/d?gssencmode=disable&keepalives_count=9&target_session_attrs=primary&sslcert=";
+        let (config, tls) = parse(url).unwrap();
+        assert_eq!((config.get_keepalives_retries(), tls.is_some()), (Some(9), false));
+        assert_eq!(config.get_target_session_attrs(), TargetSessionAttrs::ReadWrite);
+        for (text, has_tls) in [
+            ("host=h channel_binding=require", true),
+            ("host=h sslnegotiation=direct", true),
+            ("postgres://h?ssl=true", true),
+            ("host=/run sslmode=require", false),
+            ("postgres:///d?sslmode=require", false),
+            ("host=/run,h sslmode=require", true),
+            ("host=/run hostaddr=::1 sslmode=require", true),
+        ] {
+            assert_eq!(parse(text).unwrap().1.is_some(), has_tls, "{text}");
+        }
+        for (key, value) in [("gssencmode", "require"), ("target_session_attrs", "standby"), ("sslcrl", "f")]
+        {
+            assert!(parse(&format!("host=h {key}={value}")).unwrap_err().contains(key));
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn text_without_options_is_unchanged(text in r"(postgres://)?[aé ='\\?&@%]{0,24}") {
+            assert_eq!(Options::extract(&text), (Options::default(), text));
+        }
+    }
+}

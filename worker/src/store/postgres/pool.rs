@@ -1,0 +1,196 @@
+//! The pools of writers and readers.
+//!
+//! A server may refuse a new connection and go on serving the open ones, as at a connection limit.
+//! Callers then share those. Only the control connection tells whether the server is gone.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use deadpool_postgres::{
+    Client as Pooled, Connect, Hook, HookError, Manager, ManagerConfig, Pool, PoolError, QueueMode,
+    RecyclingMethod, Runtime, TimeoutType,
+};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+use tokio_postgres::{Client, Error};
+
+use super::super::StoreError;
+use super::connect::{Lost, Role, Target, connect, set_up};
+use super::error::{TAKEN_OVER, connect_error};
+use super::metrics::Metrics;
+
+/// A pooled connection that was idle for longer is tried before it is used.
+const TRY_AFTER_IDLE: Duration = Duration::from_secs(15);
+/// How long a pool waits after a refusal before it connects again: with open connections, and without.
+const GROW_PAUSE: Duration = Duration::from_secs(5);
+const EMPTY_PAUSE: Duration = Duration::from_millis(50);
+/// The pool has no event for a returned connection.
+const IDLE_POLL: Duration = Duration::from_millis(1);
+/// A refusal is logged if there was none for this long.
+const WARN_AFTER: Duration = Duration::from_secs(60);
+
+/// Creates pooled connections and rejects them if another worker has taken over the database. A
+/// connection that passes the check before a take-over is terminated by it.
+struct Connector {
+    target: Target,
+    role: Role,
+    boot_generation: i64,
+}
+
+impl Connect for Connector {
+    fn connect(&self, _: &tokio_postgres::Config) -> BoxFuture<'_, Result<(Client, JoinHandle<()>), Error>> {
+        Box::pin(async {
+            let (client, driver) = connect(&self.target, |reason| {
+                if let Some(error) = reason {
+                    tracing::debug!(%error, "a pooled connection to the database ended");
+                }
+            })
+            .await?;
+            set_up(&client, self.role, &self.target).await?;
+            let check = format!(
+                "DO $$ BEGIN \
+                 IF (SELECT boot_generation FROM tercet.identity) IS DISTINCT FROM {} THEN \
+                 RAISE EXCEPTION 'another worker has taken this database over' USING ERRCODE = '{TAKEN_OVER}'; \
+                 END IF; END $$",
+                self.boot_generation
+            );
+            client.batch_execute(&check).await?;
+            Ok((client, driver))
+        })
+    }
+}
+
+/// A bounded pool of connections of one role.
+pub(super) struct Connections {
+    pool: Pool,
+    /// The other role's pool. It gives up a connection if this one can get none.
+    sibling: Pool,
+    /// When a new connection was last refused. Shared with the sibling, which would otherwise take
+    /// back the room that it has made.
+    refused_at: Arc<Mutex<Option<Instant>>>,
+    /// Keeps callers in order while they wait after a refusal.
+    queue: tokio::sync::Mutex<()>,
+    patience: Duration,
+    lost: Lost,
+    metrics: Arc<Metrics>,
+}
+
+impl Connections {
+    /// The writers and the readers.
+    pub(super) fn pair(
+        target: &Target,
+        boot_generation: i64,
+        lost: &Lost,
+        metrics: &Arc<Metrics>,
+    ) -> Result<[Self; 2], StoreError> {
+        let writers = Self::pool(target, Role::Writer, target.writers, boot_generation)?;
+        let readers = Self::pool(target, Role::Reader, target.readers, boot_generation)?;
+        let refused_at = Arc::default();
+        Ok([(writers.clone(), readers.clone()), (readers, writers)].map(|(pool, sibling)| Self {
+            pool,
+            sibling,
+            refused_at: Arc::clone(&refused_at),
+            queue: tokio::sync::Mutex::default(),
+            patience: target.patience(),
+            lost: lost.clone(),
+            metrics: metrics.clone(),
+        }))
+    }
+
+    fn pool(target: &Target, role: Role, size: usize, boot_generation: i64) -> Result<Pool, StoreError> {
+        let connector = Connector { target: target.clone(), role, boot_generation };
+        // `Fast` looks only at whether the driver has noticed the end; the hook asks the server.
+        let manager_config = ManagerConfig { recycling_method: RecyclingMethod::Fast };
+        let manager = Manager::from_connect(target.config.clone(), connector, manager_config);
+        Pool::builder(manager)
+            .max_size(size)
+            // Reuse the most recent connection, whose backend has warm caches.
+            .queue_mode(QueueMode::Lifo)
+            .runtime(Runtime::Tokio1)
+            .wait_timeout(Some(target.patience()))
+            .create_timeout(Some(target.connect_timeout))
+            .recycle_timeout(Some(target.connect_timeout))
+            .pre_recycle(Hook::async_fn(|client, metrics| {
+                Box::pin(async move {
+                    if metrics.last_used() > TRY_AFTER_IDLE {
+                        client.simple_query("").await.map_err(HookError::Backend)?;
+                    }
+                    Ok(())
+                })
+            }))
+            .build()
+            .map_err(|e| StoreError::Failed(e.to_string()))
+    }
+
+    /// A connection that was alive a moment ago. Nothing was sent on it for the caller yet.
+    pub(super) async fn get(&self) -> Result<Pooled, StoreError> {
+        let started = Instant::now();
+        // Around the pool's own time-outs: the hook has none.
+        let client = tokio::time::timeout(self.patience, self.acquire())
+            .await
+            .unwrap_or_else(|_| Err(StoreError::Timeout("no connection was free".to_owned())));
+        self.metrics.pool_wait.record(started.elapsed());
+        if let Err(StoreError::Refused(reason)) = &client {
+            self.lost.lose(reason);
+        }
+        client
+    }
+
+    async fn acquire(&self) -> Result<Pooled, StoreError> {
+        loop {
+            self.wait_for_turn().await;
+            self.lost.check()?;
+            let reason = match self.pool.get().await {
+                Ok(client) => return Ok(client),
+                Err(PoolError::Backend(error)) => match connect_error(&error) {
+                    StoreError::Unreachable(reason) => reason,
+                    error => return Err(error),
+                },
+                // A pooler at its limit makes a new client wait.
+                Err(PoolError::Timeout(TimeoutType::Create)) => "connecting took too long".to_owned(),
+                Err(PoolError::Closed) => {
+                    return Err(StoreError::Unreachable("the pool is closed".to_owned()));
+                }
+                Err(error) => return Err(StoreError::Timeout(error.to_string())),
+            };
+            if self.refused_at.lock().replace(Instant::now()).is_none_or(|at| at.elapsed() > WARN_AFTER) {
+                tracing::warn!(
+                    reason,
+                    "cannot open another connection to the database; sharing the open ones"
+                );
+            }
+        }
+    }
+
+    /// Returns once a connection is idle, or a new one may be tried.
+    async fn wait_for_turn(&self) {
+        let is_pausing = |pause| self.refused_at.lock().is_some_and(|at| at.elapsed() < pause);
+        if !is_pausing(GROW_PAUSE) {
+            return;
+        }
+        let _first = self.queue.lock().await;
+        let mut has_made_room = false;
+        while self.lost.check().is_ok() {
+            let status = self.pool.status();
+            if status.available > 0 || !is_pausing(if status.size == 0 { EMPTY_PAUSE } else { GROW_PAUSE }) {
+                return;
+            }
+            if status.size == 0 {
+                // Closes one idle connection.
+                self.sibling.retain(|_, _| std::mem::replace(&mut has_made_room, true));
+            }
+            tokio::time::sleep(IDLE_POLL).await;
+        }
+    }
+
+    /// (in use, idle)
+    pub(super) fn occupancy(&self) -> (usize, usize) {
+        let status = self.pool.status();
+        (status.size.saturating_sub(status.available), status.available)
+    }
+
+    pub(super) fn close(&self) {
+        self.pool.close();
+    }
+}
