@@ -26,6 +26,7 @@ pub mod ring_register;
 pub mod row;
 mod row_id;
 pub mod sync;
+pub mod text;
 pub mod time;
 pub mod value;
 pub mod worker_id;

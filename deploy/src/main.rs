@@ -54,6 +54,7 @@ mod role;
 mod settings;
 mod signals;
 mod status;
+mod text_file;
 mod top;
 mod traces;
 mod transfer;

@@ -18,6 +18,8 @@ use crate::{Entry, Input, Part, jsonl, rdb, shown};
 
 /// Enough to tell the formats apart, and to show in an error.
 const START_BYTES: usize = 16;
+/// How much white space may precede the first JSON line.
+const BLANK_BYTES_MAX: usize = 64 * 1024;
 
 pub struct Dataset {
     parts: Vec<Part>,
@@ -136,10 +138,11 @@ fn read_part(
     value_bytes_max: usize,
     mut take: impl FnMut(Item<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<Option<u64>> {
-    let start = input.peek(START_BYTES)?;
+    let start = input.peek(BLANK_BYTES_MAX)?;
+    let is_json = start.trim_ascii_start().starts_with(b"{");
     let start = &start[..start.len().min(START_BYTES)];
     match start {
-        [b'{', ..] => {
+        _ if is_json => {
             jsonl::read(input, value_bytes_max, |record| take(Item::Entry(Entry::Record(Box::new(record)))))?;
             return Ok(None);
         }

@@ -9,14 +9,16 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tercet_commands::double;
 use tercet_common::value::{Field, Hash, Json, List, Score, SortedSet, Stream, StreamEntry, StreamId, json};
-use tercet_common::{UnixMillis, Value};
+use tercet_common::{UnixMillis, Value, text};
 
 use crate::{Input, Record, shown};
 
 /// A time at which no field has expired.
 const BEFORE_ALL: UnixMillis = UnixMillis(i64::MIN);
 
+/// An unknown member is an error: it may be another tool's name for the expiry or the database.
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Line<'a> {
     #[serde(default)]
     db: u64,
@@ -32,7 +34,7 @@ struct Line<'a> {
 struct Text(Bytes);
 
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "expected a string or {\"base64\":…}")]
+#[serde(untagged, deny_unknown_fields, expecting = "expected a string or {\"base64\":…}")]
 enum Written {
     Plain(String),
     Encoded { base64: String },
@@ -56,31 +58,60 @@ impl TryFrom<Written> for Text {
 #[derive(Deserialize)]
 struct HashField(Text, Text, #[serde(default)] Option<i64>);
 
-/// Gives the record of each line to `take`. No line may be longer than `line_bytes_max`.
+/// Gives each record to `take`. None may be longer than `line_bytes_max`. A record whose first line
+/// is only `{`, as `jq` prints it, goes on until its braces are closed.
 pub(crate) fn read(
     input: &mut Input<impl Read>,
     line_bytes_max: usize,
     mut take: impl FnMut(Record) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let (mut line, mut number) = (Vec::new(), 0_u64);
+    let (mut lines, mut number) = (Vec::new(), 0_u64);
     loop {
-        let position = input.position();
-        line.clear();
+        // Files that were joined with `cat` have a mark at the start of each.
+        if input.peek(text::MARK.len())?.starts_with(text::MARK) {
+            input.consume(text::MARK.len());
+        }
         number += 1;
-        if input.take(line_bytes_max as u64).read_until(b'\n', &mut line)? == 0 {
+        let position = input.position();
+        let place = move || format!("line {number}, at byte {position}");
+        let mut input = input.take(line_bytes_max as u64);
+        lines.clear();
+        if input.read_until(b'\n', &mut lines)? == 0 {
             return Ok(());
         }
-        let place = || format!("line {number}, at byte {position}");
-        ensure!(line.len() < line_bytes_max, "{}: it is longer than {line_bytes_max} bytes", place());
-        if !line.trim_ascii().is_empty() {
-            take(record(&line).with_context(place)?)?;
+        let mut depth = i64::from(lines.trim_ascii() == b"{");
+        while depth > 0
+            && let len @ 1.. = input.read_until(b'\n', &mut lines)?
+        {
+            depth += braces_opened(&lines[lines.len() - len..]);
+            number += 1;
+        }
+        ensure!(lines.len() < line_bytes_max, "{}: it is longer than {line_bytes_max} bytes", place());
+        if !lines.trim_ascii().is_empty() {
+            take(record(&lines).with_context(place)?)?;
         }
     }
+}
+
+/// Opening braces less closing ones, outside strings.
+fn braces_opened(line: &[u8]) -> i64 {
+    let (mut bytes, mut opened, mut in_string) = (line.iter(), 0, false);
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'"' => in_string = !in_string,
+            b'{' if !in_string => opened += 1,
+            b'}' if !in_string => opened -= 1,
+            _ => {}
+        }
+    }
+    opened
 }
 
 fn record(line: &[u8]) -> anyhow::Result<Record> {
     let line: Line<'_> = serde_json::from_slice(line).map_err(|error| match error.is_eof() {
         true => anyhow!("it is cut off"),
+        false if error.line() > 1 => anyhow!("{}, in line {} of the record", cause(&error), error.line()),
         false => anyhow!("{}, in column {}", cause(&error), error.column()),
     })?;
     let value = value(&line.r#type, line.value.get());

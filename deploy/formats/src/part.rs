@@ -7,8 +7,9 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use flate2::read::MultiGzDecoder;
+use tercet_common::text;
 
 use crate::Input;
 use crate::aof::manifest;
@@ -63,7 +64,7 @@ impl Part {
         Ok(Self { name: name.to_owned(), data: Box::new(data), len, is_gzipped: start == GZIP_MAGIC })
     }
 
-    /// For messages. Their positions count unpacked bytes.
+    /// For messages. Their positions count unpacked bytes, and text as UTF-8.
     pub(crate) fn label(&self) -> String {
         if self.is_gzipped { format!("{} (unpacked)", self.name) } else { self.name.clone() }
     }
@@ -76,9 +77,9 @@ impl Part {
         self.data.rewind()?;
         let stored = Reporting((&mut self.data).take(self.len), progress);
         Ok(Input::new(if self.is_gzipped {
-            Box::new(Gunzip(MultiGzDecoder::new(stored)))
+            text::decode(Gunzip(MultiGzDecoder::new(stored)))?
         } else {
-            Box::new(stored)
+            text::decode(stored)?
         }))
     }
 }
@@ -104,10 +105,7 @@ fn manifest_at(path: &Path) -> anyhow::Result<Option<PathBuf>> {
 }
 
 fn listed_in(manifest: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    let mut text = Vec::new();
-    let len = File::open(manifest)?.take(MANIFEST_BYTES_MAX).read_to_end(&mut text)?;
-    ensure!((len as u64) < MANIFEST_BYTES_MAX, "it is too long for a manifest");
-    let names = manifest::file_names(&text)?;
+    let names = manifest::file_names(&text::read(File::open(manifest)?, MANIFEST_BYTES_MAX)?)?;
     Ok(names.iter().map(|name| manifest.with_file_name(OsStr::from_bytes(name))).collect())
 }
 

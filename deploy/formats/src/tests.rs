@@ -254,3 +254,32 @@ fn errors_name_the_cause_and_the_position() {
         assert!(error.split_once(": ").unwrap().1.starts_with(expected), "{error}");
     }
 }
+
+#[test]
+fn json_lines_are_read_however_they_were_saved() {
+    let a = r#"{"key":{"base64":"YQ=="},"type":"string","value":"é\"}"}"#;
+    let b = r#"{"key":"b","type":"string","value":"2"}"#;
+    let pretty = format!("{:#}", a.parse::<serde_json::Value>().unwrap());
+    for text in
+        [format!("\u{feff}{a}\r\n\u{feff}{b}"), format!("\r\n\n{a:>99}\n\t{b}\n\n"), format!("{pretty}\n{b}")]
+    {
+        let utf16 = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+        for file in [text.as_bytes(), &utf16, &gzip(&utf16)] {
+            assert_eq!(contents(&[file]), r#"0:a=é"} 0:b=2"#, "{text}");
+        }
+    }
+}
+
+#[test]
+fn no_member_of_a_json_line_is_dropped() {
+    for (members, expected) in [
+        (r#""key":"a","ttl":3600"#, "unknown field `ttl`"),
+        (r#""key":"a","DB":7"#, "unknown field `DB`"),
+        (r#""key":"a","key":"b""#, "duplicate field `key`"),
+        (r#""key":{"base64":"YQ==","gzip":true}"#, "expected a string or"),
+    ] {
+        let line = format!(r#"{{{members},"type":"string","value":""}}"#);
+        let error = check(&[line.as_bytes()]).err().unwrap();
+        assert!(error.contains(expected), "{error}");
+    }
+}

@@ -1,11 +1,12 @@
 //! Checks of ports, disks, clocks and certificates.
 
+use std::fs::File;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
 use indicatif::HumanBytes;
-use tercet_common::UnixMillis;
+use tercet_common::{UnixMillis, text};
 use tercet_tls::Files;
 use x509_parser::pem::Pem;
 
@@ -15,6 +16,7 @@ use super::report::{Level, Report};
 const FREE_BYTES_MIN: u64 = 1 << 30;
 const FREE_BYTES_LOW: u64 = 5 << 30;
 const CLOCK_SKEW_MAX_MS: u64 = 1_000;
+const PEM_BYTES_MAX: u64 = 4 << 20;
 const RENEW_DAYS: i64 = 30;
 const DAY_SECONDS: i64 = 86_400;
 
@@ -58,7 +60,8 @@ pub(super) fn certificates(report: &mut Report, files: &Files) {
 }
 
 pub(super) fn certificate_file(report: &mut Report, path: &Path) {
-    let first = || anyhow::Ok(Pem::read(std::io::Cursor::new(std::fs::read(path)?))?.0);
+    let first =
+        || anyhow::Ok(Pem::read(std::io::Cursor::new(text::read(File::open(path)?, PEM_BYTES_MAX)?))?.0);
     match first() {
         Ok(pem) => certificate(report, &path.display().to_string(), &pem.contents, UnixMillis::now()),
         Err(error) => {
@@ -96,6 +99,7 @@ fn certificate(report: &mut Report, name: &str, der: &[u8], now: UnixMillis) {
 #[cfg(test)]
 mod tests {
     use tercet_tls::authority::Authority;
+    use tercet_tls::{Identity, Tls};
 
     use super::*;
 
@@ -115,5 +119,32 @@ mod tests {
             );
         }
         assert_eq!(report.levels(), [Level::Problem, Level::Ok, Level::Warning, Level::Problem]);
+    }
+
+    #[test]
+    fn pem_files_may_have_byte_order_marks() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = Authority::open(dir.path()).unwrap().issue_host("kv", &[], 100).unwrap();
+        let Identity { cert, key } = files.identity.unwrap();
+        let marked = [&cert, &key].map(|path| [text::MARK, &std::fs::read(path).unwrap()].concat());
+        std::fs::write(&cert, marked.concat()).unwrap();
+        let tls = Tls::load(Files { identity: Some(Identity { key: cert.clone(), cert }), ca: None });
+        let mut report = Report::default();
+        certificates(&mut report, tls.unwrap().files());
+        assert_eq!(report.levels(), [Level::Ok]);
+    }
+
+    #[test]
+    fn an_unsupported_type_of_key_is_named() {
+        if tercet_harness::tools::skip_without("openssl") {
+            return;
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let args =
+            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-521 -nodes -subj /CN=kv -keyout key -out cert";
+        std::process::Command::new("openssl").args(args.split(' ')).current_dir(&dir).output().unwrap();
+        let identity = Some(Identity { cert: dir.path().join("cert"), key: dir.path().join("key") });
+        let error = Tls::load(Files { identity, ca: None }).unwrap_err().to_string();
+        assert!(error.contains("ECDSA P-521 is not supported: use ECDSA P-256"), "{error}");
     }
 }

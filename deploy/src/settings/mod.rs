@@ -20,8 +20,8 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 
-/// A larger configuration or secret file is assumed to be a mistake.
-const FILE_BYTES_MAX: u64 = 1024 * 1024;
+use crate::text_file::read_text;
+
 const FILE_SUFFIX: &str = "-file";
 
 /// One row of a role's table.
@@ -224,7 +224,7 @@ impl<'a> Reader<'a> {
             Self { flags: flags.values, environment, file: BTreeMap::new(), problems: Vec::new() };
         let path = flags.config.or_else(|| environment.set("TERCET_CONFIG").map(PathBuf::from));
         if let Some(path) = path {
-            match read_bounded(&path) {
+            match read_text(&path) {
                 Ok(text) => reader.load::<R>(&path, &text),
                 Err(error) => reader.problem(format!("--config {}: {error}", path.display())),
             }
@@ -315,7 +315,7 @@ impl<'a> Reader<'a> {
                     return None;
                 }
                 (Some(secret), None) => secret,
-                (None, Some(path)) => match read_bounded(Path::new(&path)) {
+                (None, Some(path)) => match read_text(Path::new(&path)) {
                     Ok(text) => text.trim_end_matches(['\r', '\n']).to_owned(),
                     Err(error) => {
                         self.problem(format!("`{twin}` {path}: {error} ({})", forms(&twin)));
@@ -341,22 +341,12 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn read_bounded(path: &Path) -> Result<String, String> {
-    use std::io::Read;
-    let file = std::fs::File::open(path).map_err(|error| error.to_string())?;
-    let mut text = String::new();
-    file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(|error| error.to_string())?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(format!("larger than {FILE_BYTES_MAX} bytes"));
-    }
-    Ok(text)
-}
-
 /// A TOML value as a flag would give it; lists are joined with commas.
 fn toml_text(value: &toml::Value) -> Option<String> {
     match value {
         toml::Value::String(text) => Some(text.clone()),
         toml::Value::Integer(number) => Some(number.to_string()),
+        toml::Value::Float(number) => Some(format!("{number:?}")),
         toml::Value::Boolean(yes) => Some(yes.to_string()),
         toml::Value::Array(items) => {
             let texts: Option<Vec<&str>> = items.iter().map(toml::Value::as_str).collect();
@@ -539,5 +529,16 @@ pub(crate) mod tests {
         for text in ["", "a:1,,b:2", "a:1,a:1", "a", "a:0", "http://a:1"] {
             assert!(list(text, address::dial).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn files_may_have_a_byte_order_mark_and_fractions() {
+        let secret = file("\u{feff}hunter2\r\n");
+        let (config, empty) = (file(""), BTreeMap::new());
+        let text = format!("\u{feff}trace-sample = 0.01\r\npassword-file = {:?}\r\n", secret.path());
+        std::fs::write(&config, Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
+        let mut reader = Reader::new(with_file(flags::<frontend::FrontendRole>(&[]), config.path()), &empty);
+        assert_eq!(reader.secret("password").unwrap(), "hunter2");
+        assert_eq!(reader.get("trace-sample", |text| Ok(text.to_owned())).unwrap(), "0.01");
     }
 }

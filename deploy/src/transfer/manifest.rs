@@ -19,6 +19,7 @@ use sha2::{Digest, Sha256};
 use super::rdb_writer::for_each_chunk;
 use super::snapshot::{Snapshot, left_out};
 use super::write_whole;
+use crate::text_file::read_text;
 
 pub(super) const DATA: &str = "data.rdb";
 pub(super) const USERS: &str = "users.acl";
@@ -87,7 +88,7 @@ fn checksums(dir: &Path) -> anyhow::Result<BTreeMap<String, String>> {
 }
 
 pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
-    let read = || anyhow::Ok(serde_json::from_reader(std::io::BufReader::new(File::open(path)?))?);
+    let read = || anyhow::Ok(serde_json::from_str(&read_text(path)?)?);
     read().with_context(|| format!("reading {}", path.display()))
 }
 

@@ -19,7 +19,7 @@
 //! holds the lock. A directory that we have used before is accepted even if it holds foreign files.
 
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -31,6 +31,7 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
 use super::account::create_dir;
+use crate::text_file::read_text;
 
 /// Raised when an older `tercet` could not read the directory any more.
 const FORMAT: u32 = 2;
@@ -38,7 +39,6 @@ const FORMAT: u32 = 2;
 const FORMAT_NUMBERED: u32 = 1;
 pub(crate) const WORKERS_DEFAULT: u16 = 4;
 const SECRET_CHARS: usize = 43; // 256 bits
-const FILE_BYTES_MAX: u64 = 64 * 1024;
 /// Every entry that we create, except the temporary files of [`DataDir::write`].
 const ENTRIES: &[&str] = &[
     "tercet.json",
@@ -457,12 +457,6 @@ fn default_root(root: bool, xdg: Option<PathBuf>, home: Option<PathBuf>) -> Opti
     // The XDG specification says that relative paths are to be ignored.
     let base = xdg.filter(|path| path.is_absolute()).or_else(|| Some(home?.join(".local/share")))?;
     Some(base.join("tercet"))
-}
-
-pub(super) fn read_text(path: &Path) -> std::io::Result<String> {
-    let mut text = String::new();
-    File::open(path)?.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
-    Ok(text)
 }
 
 #[cfg(test)]

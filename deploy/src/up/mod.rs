@@ -54,6 +54,7 @@ use self::welcome::Call;
 use crate::cli::{PasswordArgs, UpArgs};
 use crate::progress::Progress;
 use crate::signals;
+use crate::text_file::read_text;
 
 /// The capacity of the queue of part events to print.
 const NEWS: usize = 64;
@@ -266,8 +267,9 @@ async fn installation(
 ) -> anyhow::Result<Installation> {
     match find::find(explicit, programs, major) {
         Ok(installation) => Ok(installation),
-        Err(error @ NotFound::NotThere(_)) => Err(error).context("--postgres-bin"),
         Err(error) if explicit.is_some() => Err(error).context("--postgres-bin"),
+        // Another download would fail in the same way.
+        Err(error @ NotFound::Broken { .. }) => Err(error.into()),
         Err(error) => {
             let wanted = major.unwrap_or(fetch::MAJOR);
             progress.step(&format!("{error}; fetching PostgreSQL {wanted} (about 12 MB, once)"));
@@ -402,8 +404,7 @@ impl PasswordArgs {
         let password = match (&self.password, &self.password_file) {
             (Some(password), _) => Some(password.clone()),
             (None, Some(path)) => {
-                let text = datadir::read_text(path)
-                    .with_context(|| format!("--password-file {}", path.display()))?;
+                let text = read_text(path).with_context(|| format!("--password-file {}", path.display()))?;
                 Some(text.trim_end_matches(['\r', '\n']).to_owned())
             }
             (None, None) => None,

@@ -2,7 +2,6 @@
 
 use std::fmt::Display;
 use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,12 +12,15 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use serde::{Deserialize, Serialize};
+use tercet_common::text;
 use time::OffsetDateTime;
 
 use crate::verify::{Verifier, Verify};
 
 /// A bundle of all public authorities has about 200 KiB.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// The keys that `ring` signs with.
+const KEY_TYPES: &str = "ECDSA P-256 or P-384, Ed25519, or RSA of 2048, 3072 or 4096 bits";
 
 /// The PEM files of one side of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,6 +126,7 @@ impl Identity {
         let chain = certificates(&self.cert, &contents.cert)?;
         let key = PrivateKeyDer::from_pem_slice(&contents.key)
             .map_err(|_| FileError::new(&self.key, "no unencrypted private key in PEM format"))?;
+        let key_type = chain.first().and_then(key_type).unwrap_or("this type of key");
         CertifiedKey::from_der(chain, key, provider).map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {
                 FileError::new(&self.key, format!("not the key of {}", self.cert.display()))
@@ -131,20 +134,34 @@ impl Identity {
             rustls::Error::InvalidCertificate(error) => {
                 FileError::new(&self.cert, format!("not a usable X.509 v3 certificate: {error}"))
             }
+            rustls::Error::General(_) => {
+                FileError::new(&self.key, format!("{key_type} is not supported: use {KEY_TYPES}"))
+            }
             error => FileError::new(&self.key, error),
         })
     }
 }
 
+/// Names the type of a certificate's key, for errors.
+fn key_type(certificate: &CertificateDer<'_>) -> Option<&'static str> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    let algorithm = &parsed.public_key().algorithm;
+    let curve = algorithm.parameters.as_ref().and_then(|parameters| parameters.as_oid().ok());
+    Some(match &*curve.as_ref().unwrap_or(&algorithm.algorithm).to_id_string() {
+        "1.3.132.0.35" => "ECDSA P-521",
+        "1.3.132.0.10" => "ECDSA secp256k1",
+        "1.3.101.113" => "Ed448",
+        "1.2.840.113549.1.1.10" => "RSA-PSS",
+        "1.2.840.113549.1.1.1" => "RSA of this size",
+        _ => return None,
+    })
+}
+
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FileError> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(|error| FileError::new(path, error))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(FileError::new(path, format!("larger than {FILE_BYTES_MAX} bytes")));
-    }
-    Ok(bytes)
+    let bytes = File::open(path).and_then(|file| text::read(file, FILE_BYTES_MAX));
+    let bytes = bytes.map_err(|error| FileError::new(path, error))?;
+    // In a bundle made with `cat`, a mark would hide the certificate behind it.
+    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
 }
 
 /// The certificates in `pem`, at least one. `path` is for the error.

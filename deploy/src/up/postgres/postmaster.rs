@@ -10,7 +10,7 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::up::datadir::read_text;
+use crate::text_file::read_text;
 
 const POLL: Duration = Duration::from_millis(20);
 const FAST_SHUTDOWN: Duration = Duration::from_secs(30);
