@@ -25,11 +25,13 @@ pub(crate) fn listen(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// Parses a `host:port` to connect to. The name is resolved when connecting. No host means this
-/// machine.
+/// machine, and so does `[::]`, which tools inherit from a frontend's environment.
 pub(crate) fn dial(text: &str) -> Result<String, String> {
     let (host, digits) = text.rsplit_once(':').unwrap_or(("", text));
     match port(digits).filter(|port| *port > 0) {
-        Some(port) if host.is_empty() => Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string()),
+        Some(port) if matches!(host, "" | "[::]") => {
+            Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string())
+        }
         Some(_) if is_host(host) => Ok(text.to_owned()),
         _ => Err("host:port, such as kv-controller:7379".to_owned()),
     }
@@ -116,6 +118,7 @@ mod tests {
             ("kv-controller:7379", "kv-controller:7379"),
             ("[::1]:7379", "[::1]:7379"),
             (":7379", "127.0.0.1:7379"),
+            ("[::]:7379", "127.0.0.1:7379"),
             ("7379", "127.0.0.1:7379"),
         ] {
             assert_eq!(dial(text).as_deref(), Ok(address), "{text}");

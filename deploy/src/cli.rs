@@ -160,6 +160,8 @@ Examples:
         shell: clap_complete::Shell,
     },
     Man(manual::ManArgs),
+    #[command(hide = true)]
+    Rollout(crate::rollout::RolloutArgs),
 }
 
 #[derive(Args, Debug, Clone)]

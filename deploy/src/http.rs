@@ -69,7 +69,24 @@ impl Client {
         bearer: Option<&str>,
         timeout: Duration,
     ) -> anyhow::Result<(u16, Vec<u8>)> {
-        let mut request = self.for_url(url)?.request(method, url).timeout(timeout);
+        Self::exchange(self.for_url(url)?.request(method, url).timeout(timeout), bearer).await
+    }
+
+    /// Like [`Self::get`], but posts a JSON document.
+    pub(crate) async fn post(
+        &self,
+        url: &str,
+        bearer: Option<&str>,
+        timeout: Duration,
+        body: &serde_json::Value,
+    ) -> anyhow::Result<(u16, Vec<u8>)> {
+        Self::exchange(self.for_url(url)?.post(url).json(body).timeout(timeout), bearer).await
+    }
+
+    async fn exchange(
+        mut request: reqwest::RequestBuilder,
+        bearer: Option<&str>,
+    ) -> anyhow::Result<(u16, Vec<u8>)> {
         if let Some(token) = bearer {
             request = request.bearer_auth(token);
         }

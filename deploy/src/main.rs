@@ -9,6 +9,7 @@
 //! | `tercet frontend`, `tercet worker` | the two roles, for real deployments |
 //! | `tercet certs DIR` | a private authority and certificates for TLS |
 //! | `tercet healthcheck` | asks `/readyz`, for containers |
+//! | `tercet rollout` | replaces outdated pods, for the Helm chart |
 //! | `tercet backup`, `restore`, `import`, `export` | move data in and out |
 //! | `tercet doctor`, `tercet top` | checks with advice; a live view |
 //! | `tercet completions SHELL`, `tercet man DIR` | completions, man pages |
@@ -51,6 +52,7 @@ mod node;
 mod output;
 mod progress;
 mod role;
+mod rollout;
 mod settings;
 mod signals;
 mod status;
@@ -102,6 +104,7 @@ fn main() -> ExitCode {
         }
         Command::Certs(args) => certs::run(args),
         Command::Healthcheck(args) => healthcheck::run(&args),
+        Command::Rollout(args) => rollout::run(&args).map(done),
         Command::Man(args) => manual::run(&args).map(done),
         Command::Completions { shell } => {
             let mut script = Vec::new();

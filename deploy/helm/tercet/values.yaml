@@ -16,6 +16,9 @@ tls:
   # *.NAME-worker.NAMESPACE.svc.
   clusterSecret: ""
 
+# The parts listen on IPv4 and IPv6. Set this if the nodes' kernels have no IPv6 (ipv6.disable=1).
+ipv4Only: false
+
 service:
   type: ClusterIP
   annotations: {}
@@ -23,7 +26,7 @@ service:
 frontend:
   # One is active, the others stand by.
   replicas: 2
-  # Overrides image.tag, to upgrade the frontends before the workers.
+  # Overrides image.tag, to upgrade only the frontends.
   tag: ""
   # Any of `tercet frontend --help`, such as {request-timeout: 2s}.
   settings: {}

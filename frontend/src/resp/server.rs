@@ -113,7 +113,7 @@ pub(crate) async fn accept(listener: TcpListener, config: &Config, mut serve: im
                             stream,
                             Peer {
                                 remote: remote.to_string(),
-                                local: local.to_string(),
+                                local: tercet_tls::canonical(local).to_string(),
                                 fd,
                                 ..Peer::default()
                             },

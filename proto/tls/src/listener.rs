@@ -78,12 +78,19 @@ impl Listener {
                 },
                 accepted = accept(&self.tcp, self.gate.as_mut()), if has_room => accepted?,
             };
+            let remote = canonical(remote);
             // Fails only if the peer is already gone, which the first read reports.
             let _ = tcp.set_nodelay(true);
             let Some(tls) = self.tls.clone() else { return Ok((Stream::Plain(tcp), remote)) };
             self.handshakes.spawn(self.protocol.clone().handshake(tcp, remote, tls));
         }
     }
+}
+
+/// A socket on `[::]` reports IPv4 addresses as `::ffff:a.b.c.d`. This gives them their usual form.
+pub fn canonical(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
 }
 
 async fn accept(

@@ -13,6 +13,15 @@
 {{- end }}
 {{- end }}
 
+{{- define "tercet.listenHost" -}}
+{{ empty .Values.ipv4Only | ternary "[::]" "0.0.0.0" }}
+{{- end }}
+
+{{/* The job in rollout.yaml replaces the pods. The null removes the default of an installed StatefulSet. */}}
+{{- define "tercet.updateStrategy" -}}
+updateStrategy: {type: OnDelete, rollingUpdate: null}
+{{- end }}
+
 {{/* The templates below take a list of the root context and a role, "frontend" or "worker". */}}
 
 {{- define "tercet.labels" -}}
@@ -51,22 +60,27 @@ volumes:
   {{- end }}
 {{- end }}
 
+{{- define "tercet.image" -}}
+{{- $values := (first .).Values }}
+{{- $tag := (get $values (last .)).tag | default $values.image.tag | default (first .).Chart.AppVersion -}}
+image: "{{ required "set image.repository to your image of Tercet" $values.image.repository }}:{{ $tag }}"
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
+
 {{/* Ends in `volumeMounts`, to which the caller may add. */}}
 {{- define "tercet.container" -}}
 {{- $values := (first .).Values }}
 {{- $own := get $values (last .) }}
-{{- $tag := $own.tag | default $values.image.tag | default (first .).Chart.AppVersion -}}
-image: "{{ required "set image.repository to your image of Tercet" $values.image.repository }}:{{ $tag }}"
+{{- include "tercet.image" . }}
 args:
   - {{ last . }}
   {{- range $key, $value := $own.settings }}
   - {{ printf "--%s=%s" $key (include "tercet.scalar" $value) | quote }}
   {{- end }}
 resources: {{ toJson $own.resources }}
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: {drop: [ALL]}
 volumeMounts:
   - {name: secrets, mountPath: /etc/tercet/secrets, readOnly: true}
   {{- if $values.tls.clusterSecret }}

@@ -18,6 +18,7 @@ spec:
   replicas: {{ .Values.frontend.replicas }}
   podManagementPolicy: Parallel
   minReadySeconds: 10
+  {{- include "tercet.updateStrategy" $ | nindent 2 }}
   selector:
     matchLabels: {{- include "tercet.labels" $role | nindent 6 }}
   template:
@@ -38,9 +39,9 @@ spec:
           env:
             {{- include "tercet.env" $role | nindent 12 }}
             - {name: TERCET_WORKERS, value: {{ join "," $workers | quote }}}
-            - {name: TERCET_RESP, value: ":6379"}
-            - {name: TERCET_REST, value: ":8080"}
-            - {name: TERCET_LISTEN, value: ":7379"}
+            - {name: TERCET_RESP, value: "{{ include "tercet.listenHost" $ }}:6379"}
+            - {name: TERCET_REST, value: "{{ include "tercet.listenHost" $ }}:8080"}
+            - {name: TERCET_LISTEN, value: "{{ include "tercet.listenHost" $ }}:7379"}
             - {name: TERCET_FRONTEND_NAME, value: $(POD)}
             {{- if .Values.tls.clusterSecret }}
             {{- $domain := include "tercet.domain" $role }}

@@ -31,10 +31,7 @@ spec:
   replicas: {{ $.Values.worker.replicas }}
   podManagementPolicy: Parallel
   minReadySeconds: 10
-  {{- if $zone }}
-  # Kubernetes would roll all zones at once, which would take away the quorum.
-  updateStrategy: {type: OnDelete}
-  {{- end }}
+  {{- include "tercet.updateStrategy" $ | nindent 2 }}
   selector:
     matchLabels:
       {{- include "tercet.labels" $role | nindent 6 }}
@@ -112,9 +109,9 @@ spec:
             {{- include "tercet.env" $role | nindent 12 }}
             - {name: TERCET_ID, value: $(POD)}
             - {name: TERCET_ZONE, value: {{ quote $zone }}}
-            - {name: TERCET_LISTEN, value: ":7380"}
+            - {name: TERCET_LISTEN, value: "{{ include "tercet.listenHost" $ }}:7380"}
             - {name: TERCET_ADVERTISE, value: $(POD).{{ include "tercet.domain" $role }}}
-            - {name: TERCET_METRICS_LISTEN, value: ":9380"}
+            - {name: TERCET_METRICS_LISTEN, value: "{{ include "tercet.listenHost" $ }}:9380"}
             - {name: TERCET_FRONTENDS, value: {{ join "," $frontends | quote }}}
             {{- if $postgres.secret }}
             - {name: TERCET_POSTGRES_PASSWORD_FILE, value: /etc/tercet/postgres/password}
@@ -128,7 +125,7 @@ spec:
           ports:
             - {name: grpc, containerPort: 7380}
             - {name: http, containerPort: 9380}
-          # Rolling updates and node drains wait for this before they stop the next worker.
+          # Upgrades and node drains wait for this before they stop the next worker.
           readinessProbe:
             httpGet: {path: "/readyz?scope=replica", port: http}
             periodSeconds: 5
