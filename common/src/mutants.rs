@@ -4,6 +4,9 @@
 //! A switch works only with the `mutants` feature, on the thread that set it. Without the feature
 //! [`on`] is a constant `false`, so release builds contain none of this.
 
+/// Whether this build has the switches, and the other hooks of the simulation.
+pub const ARE_BUILT: bool = cfg!(any(test, feature = "mutants"));
+
 macro_rules! mutants {
     ($($(#[$doc:meta])* $name:ident => $label:literal,)*) => {
         /// A rule that is broken.

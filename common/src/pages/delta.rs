@@ -4,12 +4,12 @@
 //! an LSM tree are. So a scattered edit is written a few times in all, where writing the segment anew
 //! would cost hundreds of times its length.
 
-use super::SEGMENT_PAGES_MAX;
 use super::block::Records;
 use super::format::Location;
 use super::name::PageId;
 use super::node::{Child, Loaded, blocks, totals};
 use super::pager::{Lengths, Owner};
+use super::sizes;
 use crate::encoding::put_record;
 
 pub(super) struct Delta {
@@ -61,10 +61,10 @@ pub(super) fn read_merged(owner: &Owner, deltas: &mut [Option<Delta>]) {
 /// page is merged, and so is each earlier one that is no longer than all that follows it.
 fn pages_to_keep(lengths: &[usize], added: usize) -> usize {
     let (mut count, mut merged) = (lengths.len(), added);
-    if count < SEGMENT_PAGES_MAX || added == 0 {
+    if count < sizes().segment_pages_max || added == 0 {
         return count;
     }
-    while count >= SEGMENT_PAGES_MAX || count > 0 && lengths[count - 1] <= merged {
+    while count >= sizes().segment_pages_max || count > 0 && lengths[count - 1] <= merged {
         count -= 1;
         merged += lengths[count];
     }
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn only_a_full_segment_merges_pages_and_only_its_short_ones() {
-        assert_eq!(SEGMENT_PAGES_MAX, 4);
+        assert_eq!(sizes().segment_pages_max, 4);
         assert_eq!(pages_to_keep(&[500, 10, 10], 10), 3);
         assert_eq!(pages_to_keep(&[500, 10, 10, 10], 0), 4);
         assert_eq!(pages_to_keep(&[500, 10, 10, 10], 10), 1);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::name::PageId;
 use super::node::{Child, Children};
 use super::pager::Owner;
-use super::{Builder, INDEX_CHILDREN_MAX, Pager, Tree};
+use super::{Builder, Pager, Tree, sizes};
 use crate::encoding::{Damaged, net, parse_records, put_number, put_record, take_number};
 use crate::{DataType, Incarnation, Key};
 
@@ -58,7 +58,7 @@ pub(super) fn put_reference(out: &mut Vec<u8>, first: &[u8], child: &Child, loca
 
 /// Parses an index, whose `height` is at least 1.
 pub(super) fn parse_index(height: u8, content: &[u8]) -> Result<Vec<Reference<'_>>, Damaged> {
-    let mut references = Vec::with_capacity(INDEX_CHILDREN_MAX);
+    let mut references = Vec::with_capacity(sizes().index_children_max);
     let mut bytes_left = BYTES_MAX;
     for (first, data) in parse_records(content)? {
         let mut data = data.ok_or(Damaged)?;

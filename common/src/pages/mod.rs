@@ -26,6 +26,7 @@ mod node;
 mod pager;
 mod prefetch;
 mod run;
+mod sizes;
 mod splice;
 #[cfg(test)]
 mod tests;
@@ -39,25 +40,10 @@ pub use self::name::{PageName, owner_of};
 pub use self::pager::{MemorySource, Pager, SUSPECTS_MAX, Source};
 pub use self::run::{Interrupt, blocking, catch_damage, inline, spend};
 pub(crate) use self::run::{intact, leave_inline};
+pub use self::sizes::Sizes;
+pub(crate) use self::sizes::sizes;
 pub(crate) use self::tree::{Builder, Tree};
 pub(crate) use self::writer::{Root, Writer};
 
-/// Unit tests use smaller nodes, so that a few hundred records make a tree of several levels.
-const fn size(real: usize, in_tests: usize) -> usize {
-    if cfg!(test) { in_tests } else { real }
-}
-
-/// A larger record has a block of its own.
-const BLOCK_BYTES_MAX: usize = size(4 * 1024, 128);
-const BLOCK_RECORDS_MAX: usize = size(32, 8);
-const SEGMENT_BYTES_MAX: usize = size(64 * 1024, 512);
-const SEGMENT_BLOCKS_MAX: usize = size(64, 8);
-const INDEX_CHILDREN_MAX: usize = size(32, 8);
-/// A larger tree moves its records into nodes, and takes them back at half this size.
-pub(crate) const ROOT_BYTES_MAX: usize = size(16 * 1024, 256);
-/// A segment's newest pages are merged rather than let it have more than this.
-const SEGMENT_PAGES_MAX: usize = size(10, 4);
 /// The most nodes that a prefetch reads at once. Other clients' reads wait behind them.
 const PREFETCH_NODES_MAX: usize = 32;
-/// A longer node is cut into several pages, so that no page needs a body.
-const PAGE_BYTES_MAX: usize = size(512 * 1024, 600);

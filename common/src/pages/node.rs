@@ -268,8 +268,9 @@ fn load(siblings: &[Child], nth: usize) -> Arc<Loaded> {
     } else {
         0..0
     };
-    let is_cheap =
-        |nth: usize| node_at(siblings, nth).height > 0 || siblings[nth].bytes <= super::PAGE_BYTES_MAX;
+    let is_cheap = |nth: usize| {
+        node_at(siblings, nth).height > 0 || siblings[nth].bytes <= super::sizes().page_bytes_max
+    };
     let wanted = neighbours.filter(|nth| !is_in_memory(*nth) && is_cheap(*nth)).chain([nth]);
     read(&Vec::from_iter(wanted.map(|nth| &siblings[nth])), misses)
 }

@@ -6,11 +6,8 @@ use bytes::Bytes;
 
 use super::block::{Pair, join, offset};
 use super::node::{Child, Children, edit, height_above, open, totals};
+use super::sizes;
 use super::tree::locate;
-use super::{
-    BLOCK_BYTES_MAX, BLOCK_RECORDS_MAX, INDEX_CHILDREN_MAX, ROOT_BYTES_MAX, SEGMENT_BLOCKS_MAX,
-    SEGMENT_BYTES_MAX,
-};
 use crate::encoding::record_len;
 
 /// Where a record is added. A split at an end leaves the other part full, so that queues are
@@ -82,13 +79,13 @@ fn spliced(block: &[u8], count: usize, ranks: Range<usize>, record: Option<Pair<
 }
 
 fn block_fits(count: usize, bytes: usize) -> bool {
-    count == 1 || count <= BLOCK_RECORDS_MAX && bytes <= BLOCK_BYTES_MAX
+    count == 1 || count <= sizes().block_records_max && bytes <= sizes().block_bytes_max
 }
 
 fn fits(height: u8, width: usize, bytes: usize) -> bool {
     match height {
-        0 => width <= 1 || width <= SEGMENT_BLOCKS_MAX && bytes <= SEGMENT_BYTES_MAX,
-        _ => width <= INDEX_CHILDREN_MAX,
+        0 => width <= 1 || width <= sizes().segment_blocks_max && bytes <= sizes().segment_bytes_max,
+        _ => width <= sizes().index_children_max,
     }
 }
 
@@ -166,17 +163,17 @@ fn merge(children: &mut Children, nth: usize) {
 /// Whether these children are too large for the row of a key.
 pub(super) fn overflows_root(root: &[Child]) -> bool {
     if height_above(root) == 0 {
-        return totals(root).1 > ROOT_BYTES_MAX;
+        return totals(root).1 > sizes().root_bytes_max;
     }
     // The first child's key is not stored.
-    root.len() > INDEX_CHILDREN_MAX
-        || root[1..].iter().map(|child| child.first().len()).sum::<usize>() > ROOT_BYTES_MAX
+    root.len() > sizes().index_children_max
+        || root[1..].iter().map(|child| child.first().len()).sum::<usize>() > sizes().root_bytes_max
 }
 
 /// Adds or removes levels at the top after an edit.
 pub(super) fn shape_root(root: &mut Children) {
     while let height @ 1.. = height_above(root) {
-        let is_small = totals(root).1 <= ROOT_BYTES_MAX / 2;
+        let is_small = totals(root).1 <= sizes().root_bytes_max / 2;
         let is_redundant = height > 1 && root.len() == 1 && !overflows_root(&open(root, 0));
         if !is_small && !is_redundant {
             break;

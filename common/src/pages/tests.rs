@@ -207,7 +207,7 @@ fn a_cold_edit_reads_and_writes_one_path() {
     let next = blocking(|| edited(&cold, |list| drop(list.replace(2_500, "new".into())))).unwrap();
     assert_eq!(store.disk.reads.load(Ordering::Relaxed), 3);
     let next = store.write(&next);
-    assert!(store.bytes() - before < SEGMENT_BYTES_MAX, "two indexes, and a difference");
+    assert!(store.bytes() - before < sizes().segment_bytes_max, "two indexes, and a difference");
     assert_eq!(inline(|| list(&next).get(2_500)), Ok(Some("new".into())));
 }
 
@@ -216,10 +216,10 @@ fn a_full_segment_merges_its_short_pages_and_keeps_the_first() {
     let store = Store::new(usize::MAX);
     let mut open = store.write(&numbers(40));
     let first: Vec<_> = store.disk.pages.0.lock().keys().cloned().collect();
-    for round in 0..3 * SEGMENT_PAGES_MAX {
+    for round in 0..3 * sizes().segment_pages_max {
         open = store.write(&edited(&open, |list| drop(list.replace(3, format!("{round:02}").into()))));
         store.sweep();
-        assert!(store.disk.pages.0.lock().len() < first.len() + SEGMENT_PAGES_MAX);
+        assert!(store.disk.pages.0.lock().len() < first.len() + sizes().segment_pages_max);
     }
     assert!(first.iter().all(|page| store.disk.pages.0.lock().contains_key(page)));
     let cold = Open::from_root(&store.pager, &store.key, DataType::List, &open.root(&store.key).unwrap().1);

@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use super::block::{Item, Pair, Records};
 use super::node::{Child, Children, Link, open, totals};
 use super::splice::{group, overflows_root, shape_root, splice};
-use super::{BLOCK_BYTES_MAX, BLOCK_RECORDS_MAX, spend};
+use super::{sizes, spend};
 use crate::encoding::{put_record, record_len};
 
 /// The cost of a search or an edit, in records visited.
@@ -160,7 +160,7 @@ impl Tree {
         let (mut rank, end, mut found) = (ranks.start, ranks.end.min(self.len), None);
         while rank < end && found.is_none() {
             found = self.block_at(rank, |block, first| {
-                spend(BLOCK_RECORDS_MAX / 4 + block.len() / BYTES_PER_WORK);
+                spend(sizes().block_records_max / 4 + block.len() / BYTES_PER_WORK);
                 for record in Records(block).skip(rank - first).take(end - rank) {
                     if is_wanted(record.0, record.1) {
                         return Some((rank, Item::new(block, record)));
@@ -255,7 +255,7 @@ pub(crate) struct Iter<'a> {
     /// The block that was used last, its first rank, and where its records start.
     block: Bytes,
     first: usize,
-    offsets: SmallVec<[u32; BLOCK_RECORDS_MAX]>,
+    offsets: SmallVec<[u32; super::Sizes::REAL.block_records_max]>,
 }
 
 impl Iter<'_> {
@@ -306,7 +306,9 @@ pub(crate) struct Builder {
 
 impl Builder {
     pub(crate) fn push(&mut self, key: &[u8], data: &[u8]) {
-        if self.count == BLOCK_RECORDS_MAX || self.block.len() + record_len(key, data) > BLOCK_BYTES_MAX {
+        if self.count == sizes().block_records_max
+            || self.block.len() + record_len(key, data) > sizes().block_bytes_max
+        {
             self.end_block();
         }
         put_record(&mut self.block, key, Some(data));

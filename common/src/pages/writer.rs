@@ -10,7 +10,7 @@ use super::name::page;
 use super::node::{Child, Node, blocks, height_above, node_at, open};
 use super::pager::{Lengths, Owner, Pin};
 use super::run::interrupt;
-use super::{Interrupt, PAGE_BYTES_MAX, Pager, Tree};
+use super::{Interrupt, Pager, Tree, sizes};
 use crate::Key;
 use crate::encoding::put_record;
 use crate::mutants::{self, Mutant};
@@ -111,7 +111,7 @@ impl Writer {
             Some(Delta { kept, lengths, records, .. }) => (kept, lengths, records),
             None => (Vec::new(), Vec::new(), self.content(&open(siblings, nth), false, sink)),
         };
-        for part in content.chunks(PAGE_BYTES_MAX) {
+        for part in content.chunks(sizes().page_bytes_max) {
             let id = self.owner.pager.next_id();
             if !sink(self.owner.page_key(id), page(&self.owner.key, part)) {
                 interrupt(Interrupt::Unavailable);

@@ -119,7 +119,7 @@ impl Value {
     /// Whether it is large enough to be stored in pages. Any other value is wholly in memory.
     pub fn is_paged(&self) -> bool {
         // A sparse bitmap may be long although it has few chunks.
-        matches!(self, Self::Rope(rope) if rope.len() > crate::pages::ROOT_BYTES_MAX)
+        matches!(self, Self::Rope(rope) if rope.len() > crate::pages::sizes().root_bytes_max)
             || self
                 .collection()
                 .is_some_and(|collection| collection.trees().iter().any(|tree| tree.is_paged()))

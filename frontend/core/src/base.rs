@@ -9,6 +9,7 @@ use super::arena::Id;
 use super::key_queue::{Batch, Origin, Phase};
 use super::{Answer, Core, Replicas, Target, WorkerIx};
 use crate::op::OpError;
+use crate::rare::Branch;
 
 pub(super) struct Base {
     pub(super) batch: Batch,
@@ -172,6 +173,7 @@ impl Core {
         let holders = base.answers.iter().filter(|(_, held)| held.ballot == highest.ballot);
         let holders: Replicas = holders.map(|(worker, _)| *worker).collect();
         let chosen = self.is_quorum(partition, |w| holders.contains(&w));
+        Branch::MinorityBase.reached_if(!chosen);
         // The take-over saw all chosen versions, but may have missed this minority version.
         if let Some(p) = self.partition_mut(partition).filter(|_| !chosen) {
             let rows = base.answers.iter().filter_map(|(_, held)| held.row.as_ref());
@@ -195,16 +197,19 @@ impl Core {
                 self.fail_batch(id, batch, OpError::Uncertain);
                 return self.advance(id);
             };
+            Branch::PutFound.reached();
             return self.put_again(id, batch, row);
         }
         // If no row is found, the put may have been applied, deleted and collected.
         let collected = base.answers.iter().map(|(_, held)| held.floor).max().unwrap_or_default();
         let again = mutants::on(Mutant::RetryOverCollected);
         if !again && sent().any(|ballot| collected >= *ballot) {
+            Branch::PutBelowFloor.reached();
             return self.judge_uncertain(id, batch);
         }
         let again = mutants::on(Mutant::RetryUncertain);
         if !again && sent().next().is_some() && sent().any(|ballot| highest.ballot >= *ballot) {
+            Branch::PutOverwritten.reached();
             return self.judge_uncertain(id, batch);
         }
         // Below all that was sent: a quorum has promised a higher term, so those puts can never be

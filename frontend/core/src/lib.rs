@@ -49,6 +49,7 @@ mod partition;
 mod pins;
 mod proof;
 mod put;
+pub mod rare;
 mod read;
 mod reconfigure;
 mod spared;

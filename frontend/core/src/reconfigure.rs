@@ -28,6 +28,7 @@ use super::group::Group;
 use super::key_queue::{Batch, KeyQueue, Phase, Queued};
 use super::timer::Timer;
 use super::{Core, FlushDone, WorkerIx};
+use crate::rare::Branch;
 
 /// A hold ends by itself after this long, so that a ring change that is given up cannot stop writes
 /// for good.
@@ -143,6 +144,7 @@ impl Core {
         match &queue.phase {
             Phase::Put(_) => {
                 let Some(mut put) = self.abandon_put(id) else { return };
+                Branch::PutCutOffByEpoch.reached();
                 put.batch.touched |= put.may_be_stored();
                 self.resume(id, put.batch);
                 self.put_ended(partition);

@@ -5,6 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use tercet_core::rare::Branch;
+
+use crate::aim::Reached;
+use crate::plan::Kind;
 use crate::schedule::{Report, run};
 
 /// Seeds that a thread takes at once.
@@ -15,6 +19,8 @@ const SHARE: u64 = 64;
 pub struct Campaign {
     pub from: u64,
     pub seeds: u64,
+    /// Skips the seeds of other kinds.
+    pub kind: Option<Kind>,
     /// Ends early after this long.
     pub time: Option<Duration>,
     pub threads: usize,
@@ -29,6 +35,7 @@ pub struct Totals {
     pub events: u64,
     pub answered: u64,
     pub uncertain: u64,
+    pub reached: Reached,
     pub violations: Vec<Report>,
     pub took: Duration,
 }
@@ -38,11 +45,17 @@ impl Totals {
         self.schedules as f64 / self.took.as_secs_f64().max(1e-9)
     }
 
+    /// The rare branches that no schedule has reached.
+    pub fn unreached(&self) -> Vec<Branch> {
+        Branch::ALL.iter().copied().filter(|branch| !self.reached.contains_key(branch)).collect()
+    }
+
     fn add(&mut self, report: Report) {
         self.schedules += 1;
         self.events += report.events;
         self.answered += report.answered;
         self.uncertain += report.uncertain;
+        report.reached.iter().for_each(|(branch, count)| *self.reached.entry(*branch).or_default() += count);
         if report.violation.is_some() {
             self.violations.push(report);
         }
@@ -77,7 +90,11 @@ impl Campaign {
                             return;
                         }
                         let seeds = share..(share + SHARE).min(self.seeds);
-                        let reports = seeds.map(|nth| run_caught(self.from.wrapping_add(nth))).collect();
+                        let reports = seeds
+                            .map(|nth| self.from.wrapping_add(nth))
+                            .filter(|seed| self.kind.is_none_or(|kind| kind == Kind::of(*seed)))
+                            .map(run_caught)
+                            .collect();
                         // Nobody listens any more: the campaign has ended.
                         if sender.send(reports).is_err() {
                             return;

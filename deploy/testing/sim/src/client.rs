@@ -9,7 +9,7 @@ use tercet_core::op::{Change, Found, Op, OpError, ReadLevel, ReadOp, Update, Wri
 
 use crate::agenda::{MILLISECOND, Time};
 use crate::model::{Answer, Command};
-use crate::values;
+use crate::values::Values;
 
 /// The true time of day at which schedules begin.
 const BEGAN: i64 = 1_700_000_000_000;
@@ -40,7 +40,7 @@ pub(crate) struct Told {
 }
 
 /// Collects answers. Clones share their state.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Answers(Arc<Mutex<State>>);
 
 #[derive(Default)]
@@ -48,10 +48,14 @@ struct State {
     ended: Vec<Ended>,
     /// The bytes of each body, as its frontend wrote them.
     bodies: BTreeMap<BodyId, Bytes>,
-    collections: bool,
+    values: Values,
 }
 
 impl Answers {
+    pub(crate) fn new(values: Values) -> Self {
+        Self(Arc::new(Mutex::new(State { values, ..State::default() })))
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -76,16 +80,12 @@ impl Answers {
         !self.state().bodies.is_empty()
     }
 
-    /// Makes clients write hashes instead of strings.
-    pub(crate) fn use_collections(&self) {
-        self.state().collections = true;
-    }
-
     /// The number that a row holds or names.
     fn number(&self, row: &Row) -> Option<u128> {
+        let State { values, bodies, .. } = &*self.state();
         match row.content.body() {
-            Some(body) => values::number(&row.content.with_bytes(self.body(body.id)?)),
-            None => values::number(&row.content),
+            Some(body) => values.number(&row.content.with_bytes(bodies.get(&body.id)?.clone())),
+            None => values.number(&row.content),
         }
     }
 
@@ -137,8 +137,7 @@ impl Update for Running {
                 let end = self.command.expiry(end).map(wall_of);
                 Change::Write(match current.map(|row| &row.content) {
                     Some(before) if !self.looks_at_bytes() => before.expiring(end),
-                    before if self.answers.state().collections => values::hash(before, value, end),
-                    _ => Content::string(value.to_string(), end),
+                    before => self.answers.state().values.content(self.operation, before, value, end),
                 })
             }
         }
@@ -149,7 +148,7 @@ impl Update for Running {
     }
 
     fn needs_ballots(&self) -> bool {
-        self.operation.is_multiple_of(3)
+        self.operation.is_multiple_of(11)
     }
 
     fn finish(self: Box<Self>, outcome: Result<Written, OpError>) {

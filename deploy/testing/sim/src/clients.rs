@@ -9,6 +9,7 @@ use crate::agenda::MILLISECOND;
 use crate::client::{Ended, Told};
 use crate::history::{Issued, Purpose, Version};
 use crate::model::{Answer, Command};
+use crate::values::TORN;
 use crate::world::{Event, World};
 
 /// A key with this many uncertain writes gets only reads.
@@ -30,17 +31,18 @@ impl World {
             frontend = all.find(|nth| self.frontends[*nth].serves()).unwrap_or(first);
         }
         if !self.frontends[frontend].serves() {
-            self.agenda.plan(self.now + 20 * MILLISECOND, Event::Client(client));
+            self.agenda.plan(self.now + self.plan.think_time.max(5 * MILLISECOND), Event::Client(client));
             return;
         }
         let nth = self.plan.operations - self.to_issue;
         self.to_issue -= 1;
-        let key = self.random.index(self.keys.len());
+        let is_hot = self.random.percent(self.plan.hot_key);
+        let key = if is_hot { self.keys.len() - 1 } else { self.random.index(self.keys.len()) };
         let drawn = self.draw_command(key, nth as u64);
         // Each uncertain outcome doubles the checker's search space.
         let uncertain =
             self.record.uncertain(|o| o.key == key || o.command == Command::Flush || self.plan.transactions);
-        if self.plan.transactions && self.random.percent(55) {
+        if self.plan.transactions && self.random.percent(self.plan.transacts) {
             return self.issue_transaction(frontend, client, key, uncertain >= 2 * UNCERTAIN_MAX);
         }
         let command = if uncertain < UNCERTAIN_MAX { drawn } else { Command::Get };
@@ -64,8 +66,8 @@ impl World {
         let expires = self.plan.expiry && random.percent(40);
         let deletes = self.plan.deletes;
         match random.below(100) {
-            0..24 => Command::Set { value, expires_at: expires.then_some(end) },
-            24..40 => Command::Incr,
+            n if n < self.plan.sets => Command::Set { value, expires_at: expires.then_some(end) },
+            0..40 => Command::Incr,
             40..50 => Command::SetNx { value },
             50..58 => Command::Append { digit: (1 + nth % 9) as u8 },
             n if (58..58 + deletes).contains(&n) => Command::Del,
@@ -136,6 +138,9 @@ impl World {
             return self.violate(format!("#{operation} was answered twice"));
         }
         match (&result, purpose) {
+            (Ok(Told { answer: Answer::Saw(Some(TORN)), .. }), _) => {
+                self.violate(format!("#{operation} saw a value that nobody wrote"));
+            }
             (Err(error), Purpose::Final) => {
                 self.violate(format!("#{operation} failed although all is well: {error}"));
             }
@@ -145,7 +150,10 @@ impl World {
                 self.frontends[frontend].note_missed(missed);
                 self.plan_repair(frontend);
             }
-            (_, Purpose::Client(client)) => self.let_think(client),
+            (_, Purpose::Client(client)) => {
+                self.approach_sequel();
+                self.let_think(client);
+            }
             _ => {}
         }
         // What went through the transaction log has no ballot of its own yet.

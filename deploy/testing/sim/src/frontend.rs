@@ -10,6 +10,7 @@ use tercet_common::{Ballot, Epoch, Incarnation, Key, PartitionId, RingConfig, Ve
 use tercet_core::{Core, FilterBudget, Group, Missed, Tuning, WorkerIx};
 
 use crate::agenda::Time;
+use crate::aim::Leftover;
 use crate::client::wall;
 use crate::council::Council;
 use crate::driver::Driver;
@@ -44,6 +45,7 @@ pub(crate) struct Frontend {
     pub core: Option<Core>,
     pub pager: Option<Arc<Pager>>,
     pub tenure: Option<Tenure>,
+    pub leftover: Option<Leftover>,
     /// The configuration whose successor it has claimed last.
     pub claimed: Option<Epoch>,
     pub incarnation: Incarnation,
@@ -74,6 +76,7 @@ impl Frontend {
             core: None,
             pager: None,
             tenure: None,
+            leftover: None,
             claimed: None,
             incarnation: Incarnation(0),
             began: 0,
@@ -139,7 +142,7 @@ impl Frontend {
 
     pub(crate) fn kill(&mut self) {
         self.council = None;
-        (self.core, self.tenure, self.claimed) = (None, None, None);
+        (self.core, self.tenure, self.claimed, self.leftover) = (None, None, None, None);
         self.driver = Driver::default();
         self.missed_keys.clear();
         self.missed_flushes.clear();
@@ -148,6 +151,7 @@ impl Frontend {
         self.configuration = None;
         for link in &mut self.links {
             (link.generation, link.up, link.usable) = (link.generation + 1, false, false);
+            link.suspected_until = 0;
         }
     }
 

@@ -19,6 +19,7 @@
 
 mod acceptor;
 pub mod agenda;
+mod aim;
 mod bodies;
 mod calls;
 pub mod campaign;
@@ -51,7 +52,8 @@ mod values;
 mod worker;
 mod world;
 
+pub use aim::Reached;
 pub use campaign::{Campaign, Totals};
-pub use plan::TRANSACTION_SEEDS;
+pub use plan::Kind;
 pub use schedule::{Report, run, run_traced};
 pub use trace::Trace;

@@ -7,12 +7,14 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 use tercet_common::mutants::{self, Mutant};
-use tercet_sim::{Campaign, Report, Totals, Trace, run_traced};
+use tercet_sim::{Campaign, Kind, Report, Totals, Trace, run_traced};
 
 /// Between two lines of progress where there is no terminal.
 const LINE_EVERY: Duration = Duration::from_secs(10);
 /// Stop after this many violations, which is enough to debug.
 const VIOLATIONS_MAX: usize = 10;
+/// A run of this many schedules of all kinds has to reach every rare branch.
+const THOROUGH_SCHEDULES: u64 = 20_000;
 
 /// Runs seeded schedules of the real coordinator and replica through a simulated network, and
 /// judges every history.
@@ -22,9 +24,12 @@ struct Arguments {
     /// How many schedules
     #[arg(long, default_value_t = 100_000)]
     seeds: u64,
-    /// The first seed; from 1000000000 on, schedules have transactions
+    /// The first seed
     #[arg(long, default_value_t = 0)]
     from: u64,
+    /// Only the seeds of this kind
+    #[arg(long)]
+    kind: Option<Kind>,
     /// End after this many seconds
     #[arg(long)]
     seconds: Option<u64>,
@@ -66,6 +71,7 @@ fn main() -> ExitCode {
     let campaign = Campaign {
         from: arguments.from,
         seeds: arguments.seeds,
+        kind: arguments.kind,
         time: arguments.seconds.map(Duration::from_secs),
         threads: threads.unwrap_or(1),
         violations_max: VIOLATIONS_MAX,
@@ -73,7 +79,7 @@ fn main() -> ExitCode {
     if arguments.mutant.as_deref() == Some("all") {
         return kill_all(campaign);
     }
-    conclude(&run(campaign, mutant, true))
+    conclude(campaign, &run(campaign, mutant, true))
 }
 
 /// Runs a campaign with a rule broken, or none, showing progress and, if wanted, each violation as
@@ -134,9 +140,14 @@ fn show(seed: u64) -> ExitCode {
 }
 
 #[expect(clippy::print_stdout, reason = "the output of a command")]
-fn conclude(totals: &Totals) -> ExitCode {
+fn conclude(campaign: Campaign, totals: &Totals) -> ExitCode {
+    totals.reached.iter().for_each(|(branch, count)| println!("{count:>12} {branch:?}"));
+    let unreached = totals.unreached();
+    unreached.iter().for_each(|branch| println!("{:>12} {branch:?}", "never"));
     println!("{}", line(totals));
-    if totals.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    let is_thorough = campaign.kind.is_none() && totals.schedules >= THOROUGH_SCHEDULES;
+    let has_failed = !totals.violations.is_empty() || is_thorough && !unreached.is_empty();
+    if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
 fn line(totals: &Totals) -> String {

@@ -50,7 +50,9 @@ impl Command {
                 Err(Unchanged)
             }
             (Self::Set { value, .. } | Self::SetNx { value }, _) => Ok(Some(value)),
-            (Self::Append { digit }, _) => Ok(Some(before.unwrap_or(0) * 10 + u128::from(digit))),
+            (Self::Append { digit }, _) => {
+                Ok(Some(before.unwrap_or(0) % 10_u128.pow(30) * 10 + u128::from(digit)))
+            }
             (Self::Incr, _) => Ok(Some(before.unwrap_or(0) + 1)),
             (Self::Del | Self::Flush, _) => Ok(None),
             (Self::Expire { .. }, Some(value)) => Ok(Some(value)),

@@ -46,7 +46,7 @@ impl World {
         let worker = usize::from(worker);
         let link = self.frontends[frontend].links[worker];
         let (stream, worker_life) = (self.frontends[frontend].stream(frontend, worker), link.worker_life);
-        let lost = link.cut_to > self.now || !self.calm && self.random.permille(self.plan.lost);
+        let lost = self.is_held_back(frontend, worker, &request) || self.is_lost(link.cut_to > self.now);
         self.trace.say(self.now, || {
             let lost = if lost { "  LOST" } else { "" };
             format!("f{}→w{} {} {}{lost}", frontend + 1, worker + 1, call.raw(), show_request(&request))

@@ -127,7 +127,7 @@ impl World {
     /// Sometimes starts a sweep. Sweeps rely on there being one active frontend, as transactions do.
     pub(crate) fn maybe_sweep(&mut self, frontend: usize) {
         let may_sweep = self.plan.transactions && !self.calm && self.frontends[frontend].serves();
-        if !may_sweep || self.pages.durable.0.lock().is_empty() || !self.random.percent(5) {
+        if !may_sweep || self.pages.durable.0.lock().is_empty() || !self.random.permille(self.plan.sweeps) {
             return;
         }
         let listed = self.pages.durable.0.lock().keys().filter_map(PageName::parse).collect();

@@ -6,16 +6,34 @@
 
 use std::time::Duration;
 
+use tercet_common::DataType;
+use tercet_common::pages::Sizes;
 use tercet_core::Tuning;
+use tercet_core::rare::Branch;
 
 use crate::agenda::{MILLISECOND, SECOND, Time};
+use crate::aim::Aim;
 use crate::random::Random;
 
-/// Schedules from this seed on have transactions and one active frontend at a time. Below it, all
-/// frontends write single keys at once.
-pub const TRANSACTION_SEEDS: u64 = 1_000_000_000;
+/// The kinds of schedules. Consecutive seeds take turns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Kind {
+    /// Several frontends write single keys at once
+    Registers,
+    /// Transactions, one active frontend at a time, and faults of all kinds
+    Transactions,
+    /// Transactions, and one failover after the other
+    Recoveries,
+}
 
-/// A kind of trouble, which comes at random moments.
+impl Kind {
+    pub fn of(seed: u64) -> Self {
+        let all = <Self as clap::ValueEnum>::value_variants();
+        all[(seed % all.len() as u64) as usize]
+    }
+}
+
+/// A kind of trouble, which comes at a random moment or at a rare branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trouble {
     /// A worker process dies at once, and comes back with its disk.
@@ -42,6 +60,12 @@ pub(crate) enum Trouble {
     Backup,
     /// Another frontend claims the cluster, although the active one may be well.
     Claim,
+    /// The active frontend dies, and another one starts at once.
+    Failover,
+    /// A partition's puts reach one replica only. See [`crate::aim`].
+    Leftover,
+    /// The active frontend loses the quorum of one partition.
+    Outage,
 }
 
 impl Trouble {
@@ -96,8 +120,24 @@ pub(crate) struct Plan {
     /// The first key is a counter that sees only INCR and GET.
     pub counter: bool,
     pub flushes: bool,
-    /// See [`TRANSACTION_SEEDS`].
+    /// One frontend is active at a time, and it has a transaction log.
     pub transactions: bool,
+    /// The percentage of clients' turns that begin a transaction, and the most keys that it has.
+    pub transacts: u64,
+    pub transaction_keys: usize,
+    pub aims: Vec<Aim>,
+    /// The types of values, and the length of the element that makes a collection large.
+    pub types: Vec<DataType>,
+    pub padding: usize,
+    pub page_sizes: Sizes,
+    /// Sweeps per 1,000 events of a core.
+    pub sweeps: u64,
+    /// The percentage of commands that overwrite their key.
+    pub sets: u64,
+    /// The percentage of commands that go to the last key.
+    pub hot_key: u64,
+    /// Checkpoints come so late that most frontends leave their whole log to the next.
+    pub lazy_checkpoints: bool,
     /// Replicas are compared, tombstones collected and journals read all the time.
     pub chores: bool,
     /// The percentage of commands that delete.
@@ -150,20 +190,75 @@ impl Plan {
     }
 
     /// Clients use several keys at once, while frontends take the cluster from each other.
-    pub(crate) fn transact(&mut self, random: &mut Random) {
+    fn transact(&mut self, random: &mut Random) {
         (self.transactions, self.counter) = (true, false);
         // With more than three workers, the log can lose its quorum while other keys keep theirs. A
         // frontend that starts while a disk is lost needs five to check the others.
         let loses_disks = self.troubles.contains(&Trouble::LostDisk);
         self.workers = if loses_disks { 5 } else { random.between(3, 5) as usize };
         self.troubles.extend(vec![Trouble::Claim; random.between(1, 3) as usize]);
+        self.troubles.extend(
+            [Trouble::Failover, Trouble::Leftover, Trouble::Outage]
+                .into_iter()
+                .filter(|_| random.percent(25)),
+        );
         (self.frontends, self.partitions, self.keys) = (3, 2, random.between(2, 3) as usize);
         self.operations = random.between(24, 48) as usize;
         // Long enough for most claims to succeed.
         self.trouble_every = self.trouble_every.max(10 * (self.commit_time + self.delay.0));
     }
 
-    pub(crate) fn draw(random: &mut Random) -> Self {
+    /// Frontends follow each other faster than checkpoints empty the log, over a network that is
+    /// otherwise quick. Few clients write, so that few outcomes are unknown.
+    fn recover(&mut self, random: &mut Random) {
+        self.troubles = vec![Trouble::Failover, Trouble::Leftover, Trouble::Outage];
+        self.troubles.extend(
+            [Trouble::Outage, Trouble::Claim, Trouble::WorkerCrash]
+                .into_iter()
+                .filter(|_| random.percent(25)),
+        );
+        (self.workers, self.spares, self.keys) = (5, 0, 2);
+        (self.late, self.lost, self.doubled, self.failing_commits) = (0, 0, 0, 0);
+        (self.planned, self.chores, self.flushes) = (false, random.percent(5), false);
+        self.lazy_checkpoints = random.percent(60);
+        if random.percent(60) {
+            (self.sets, self.transacts, self.transaction_keys, self.hot_key) = (4, 90, 1, 80);
+        }
+        self.expiry &= random.percent(40);
+        (self.delay, self.commit_time) = ((400, 10 * MILLISECOND), MILLISECOND);
+        self.clients = random.between(1, 3) as usize;
+        self.think_time = random.spread(2 * MILLISECOND, 30 * MILLISECOND);
+        self.trouble_every = self.think_time * random.between(2, 10) + 40 * MILLISECOND;
+        self.trouble_lasts = random.spread(200 * MILLISECOND, SECOND);
+        self.types.extend([*random.pick(&[DataType::Hash, DataType::List]); 4]);
+    }
+
+    /// Picks a few rare branches, and for each the trouble that strikes there.
+    fn aim(&mut self, random: &mut Random) {
+        let share = *random.pick(&[0, 10, 20, 30]);
+        for &branch in Branch::ALL {
+            if !self.troubles.is_empty() && random.percent(share) {
+                let (trouble, percent) = (*random.pick(&self.troubles), *random.pick(&[10, 30, 80]));
+                self.aims.push(Aim { branch, trouble, percent });
+            }
+        }
+    }
+
+    pub(crate) fn draw(kind: Kind, random: &mut Random) -> Self {
+        let mut plan = Self::draw_registers(random);
+        if kind != Kind::Registers {
+            plan.transact(random);
+        }
+        if kind == Kind::Recoveries {
+            plan.recover(random);
+        }
+        plan.aim(random);
+        plan
+    }
+
+    fn draw_registers(random: &mut Random) -> Self {
+        let page_sizes = *random.pick(&[Sizes::REAL, Sizes::REAL, Sizes::SMALL, Sizes::TINY]);
+        let types = [DataType::String, DataType::String, DataType::Hash, DataType::List];
         let trouble = random.percent(85);
         let mut troubles = Vec::new();
         if trouble {
@@ -211,8 +306,18 @@ impl Plan {
             counter: random.percent(25),
             flushes: random.percent(40),
             chores: random.percent(40),
-            deletes: 9,
+            deletes: *random.pick(&[0, 9, 9]),
             transactions: false,
+            transacts: *random.pick(&[30, 55, 90]),
+            transaction_keys: random.between(1, 3) as usize,
+            aims: Vec::new(),
+            types: (0..random.between(1, 2)).map(|_| *random.pick(&types)).collect(),
+            padding: *random.pick(&[0, 0, 150, 150, page_sizes.root_bytes_max]),
+            page_sizes,
+            sweeps: *random.pick(&[0, 5, 50]),
+            hot_key: *random.pick(&[0, 80]),
+            lazy_checkpoints: false,
+            sets: *random.pick(&[4, 24, 24]),
             expiry: random.percent(50),
             planned: changes && random.percent(20),
             rivals: *random.pick(&[0, 50, 100]),

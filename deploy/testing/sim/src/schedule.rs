@@ -3,6 +3,7 @@
 use tercet_frontend::coordinator::ReadLevel;
 
 use crate::agenda::SECOND;
+use crate::aim::Reached;
 use crate::history::Purpose;
 use crate::model::Command;
 use crate::trace::Trace;
@@ -20,12 +21,13 @@ pub struct Report {
     pub events: u64,
     pub answered: u64,
     pub uncertain: u64,
+    pub reached: Reached,
 }
 
 impl Report {
     /// An empty report.
     pub(crate) fn of(seed: u64) -> Self {
-        Self { seed, violation: None, events: 0, answered: 0, uncertain: 0 }
+        Self { seed, violation: None, events: 0, answered: 0, uncertain: 0, reached: Reached::new() }
     }
 }
 
@@ -43,8 +45,14 @@ pub fn run_traced(seed: u64, trace: Trace) -> (Report, Trace) {
     };
     let answered = count(|i| matches!(i.outcome, Some(tercet_check::Outcome::Answered { .. })));
     let uncertain = count(|i| matches!(i.outcome, Some(tercet_check::Outcome::Uncertain)));
-    let report =
-        Report { seed, violation: world.violation.take(), events: world.events, answered, uncertain };
+    let report = Report {
+        seed,
+        violation: world.violation.take(),
+        events: world.events,
+        answered,
+        uncertain,
+        reached: world.aiming.reached,
+    };
     (report, world.trace)
 }
 
@@ -62,19 +70,11 @@ impl World {
         }
         // Writes reported as not applied must not appear, either now or after tombstones are
         // collected.
-        for level in [ReadLevel::All, ReadLevel::Quorum] {
-            for frontend in 0..self.lasting_frontends() {
-                for key in 0..self.keys.len() {
-                    if self.violation.is_none() {
-                        self.issue(frontend, Purpose::Final, key, Command::Get, level);
-                    }
-                }
-                self.settle("while reading");
-            }
-            if level == ReadLevel::All && self.violation.is_none() {
-                self.collect_all();
-            }
+        self.use_every_key(Command::Get, ReadLevel::All);
+        if self.violation.is_none() {
+            self.collect_all();
         }
+        self.use_every_key(Command::Get, ReadLevel::Quorum);
         if self.violation.is_none() && self.now < self.quiet_at {
             // Messages that were still in flight may have made the replicas differ again.
             self.run(self.quiet_at, |_| false);
@@ -85,6 +85,8 @@ impl World {
             self.check_converged();
             self.check_roots();
         }
+        self.use_every_key(Command::Incr, ReadLevel::Quorum);
+        self.use_every_key(Command::Get, ReadLevel::Quorum);
         if self.violation.is_none() {
             self.check_clocks();
         }
@@ -93,6 +95,18 @@ impl World {
         }
         if self.violation.is_none() && self.plan.transactions {
             self.check_serializable();
+        }
+    }
+
+    /// Checks that a command succeeds on every key, through every frontend.
+    fn use_every_key(&mut self, command: Command, level: ReadLevel) {
+        for frontend in 0..self.lasting_frontends() {
+            for key in 0..self.keys.len() {
+                if self.violation.is_none() {
+                    self.issue(frontend, Purpose::Final, key, command, level);
+                }
+            }
+            self.settle("at the end");
         }
     }
 

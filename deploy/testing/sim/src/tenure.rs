@@ -72,19 +72,25 @@ impl World {
     pub(crate) fn begin_tenure(&mut self, nth: usize) {
         let mailbox = Mailbox::default();
         let sender = mailbox.clone();
-        let limits = LogLimits {
-            inline_value_max: *self.random.pick(&[0, 100, 100_000]),
-            whole_collection_max: 128,
-            batch_max: *self.random.pick(&[0, 100, 100_000]),
-            segment_max: *self.random.pick(&[4_000, 20_000, 1_000_000]),
-            segment_age_max: Duration::from_millis(self.random.spread(20, 1_000)),
-            quiet: Duration::from_millis(self.random.spread(1, 300)),
+        let mut limits = LogLimits {
+            inline_value_max: *self.random.pick(&[0, 100, 100_000, 100_000]),
+            whole_collection_max: *self.random.pick(&[0, 0, 128]),
+            carried_whole_max: *self.random.pick(&[0, 8_192]),
+            batch_max: *self.random.pick(&[0, 100, 100_000, 100_000]),
+            segment_max: *self.random.pick(&[1, 4_000, 20_000, 1_000_000, 1_000_000]),
+            segment_age_max: Duration::from_millis(*self.random.pick(&[20, 100, 500, 500])),
+            quiet: Duration::from_millis(*self.random.pick(&[1, 20, 200, 200])),
             slice_keys: *self.random.pick(&[1, 2, 100, 100]),
         };
+        if self.plan.lazy_checkpoints {
+            let late = Duration::from_millis(300);
+            limits = LogLimits { segment_max: 1_000_000, segment_age_max: late, quiet: late, ..limits };
+        }
         let (me, inbox) = (self.frontends[nth].incarnation, Arc::new(move |event| sender.send(event)));
         let mut transactions = Transactions::new(me, &self.plan.tuning, limits, inbox);
         transactions.store_log();
         self.frontends[nth].tenure = Some(Tenure { transactions, mailbox, turn_at: None });
+        self.choose_quorum(nth);
         self.plan_turn(nth);
     }
 

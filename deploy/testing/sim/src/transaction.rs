@@ -158,7 +158,9 @@ impl World {
         let (id, life) = (self.record.issued.len(), self.frontends[nth].life);
         let only_reads = only_reads || self.random.percent(25);
         let mut parts = Vec::new();
-        for place in 0..self.random.between(1, self.keys.len() as u64) as usize {
+        for place in
+            0..self.random.between(1, self.keys.len().min(self.plan.transaction_keys) as u64) as usize
+        {
             let key = (first + place) % self.keys.len();
             let drawn = self.draw_command(key, (self.plan.operations + id + place) as u64);
             let command = if only_reads || drawn == Command::Flush { Command::Get } else { drawn };

@@ -15,10 +15,17 @@ impl World {
     }
 
     pub(crate) fn trouble(&mut self) {
+        if !self.calm {
+            let trouble = *self.random.pick(&self.plan.troubles);
+            self.strike(trouble);
+            self.plan_trouble();
+        }
+    }
+
+    pub(crate) fn strike(&mut self, trouble: Trouble) {
         if self.calm {
             return;
         }
-        let trouble = *self.random.pick(&self.plan.troubles);
         let worker = self.random.index(self.workers.len());
         let frontend = self.random.index(self.frontends.len());
         let lasts = self.random.spread(MILLISECOND, self.plan.trouble_lasts);
@@ -51,8 +58,10 @@ impl World {
             Trouble::LostDisk => self.lose_disk(worker, until),
             Trouble::Backup => self.back_up(worker),
             Trouble::Pause => self.workers[worker].paused_until = until,
+            Trouble::Failover => self.fail_over(),
+            Trouble::Leftover => self.leave_leftover(),
+            Trouble::Outage => self.cut_quorum(until + self.plan.trouble_lasts / 4),
         }
-        self.plan_trouble();
     }
 
     pub(crate) fn set_disk_full(&mut self, worker: usize, full: bool) {
@@ -86,7 +95,7 @@ impl World {
         }
     }
 
-    fn crash_frontend(&mut self, frontend: usize, until: Time) {
+    pub(crate) fn crash_frontend(&mut self, frontend: usize, until: Time) {
         if !self.frontends[frontend].is_running() || !self.can_spare(frontend) {
             return;
         }
@@ -116,7 +125,7 @@ impl World {
     }
 
     /// Acts like an open breaker: requests in flight continue, and no new ones are sent.
-    fn suspect(&mut self, frontend: usize, worker: usize, until: Time) {
+    pub(crate) fn suspect(&mut self, frontend: usize, worker: usize, until: Time) {
         self.frontends[frontend].links[worker].suspected_until = until;
         self.look_at_peers(frontend);
         let life = self.frontends[frontend].life;

@@ -1,56 +1,104 @@
-//! How the model's numbers are stored: as strings, or as hashes with a field for each digit.
+//! How the model's numbers are stored: as strings, hashes or lists.
 //!
-//! A command edits only the digits that change. If a replica loses an edit, or applies it to the
-//! wrong version, it holds a number that no history explains.
+//! A command edits a few elements of a collection, and the whole result is recorded. So a lost edit,
+//! or one that is applied to the wrong version, shows as a value that nobody wrote.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tercet_common::value::{Field, Hash, Open};
-use tercet_common::{Content, UnixMillis, Value};
+use tercet_common::value::{Field, Hash, List, Open};
+use tercet_common::{Content, DataType, UnixMillis, Value};
 
-/// Makes a hash large enough to be stored in pages.
-static PADDING: [u8; 16_400] = [b'.'; 16_400];
+use crate::random::Random;
+
+/// The number of any value that nobody wrote.
+pub(crate) const TORN: u128 = 10_u128.pow(35);
 /// No field expires, so any time will do.
 const NOW: UnixMillis = UnixMillis(0);
 
-/// The content that holds `number`, made by editing `before` if that is a decoded hash.
-pub(crate) fn hash(before: Option<&Content>, number: u128, expires_at: Option<UnixMillis>) -> Content {
-    let mut hash = match before.and_then(Content::open).map(|open| open.value()) {
-        Some(Value::Hash(hash)) => hash.clone(),
-        _ => Hash::default(),
-    };
-    // Some hashes start small, and become large with a later command.
-    let padding = (!number.is_multiple_of(7)).then(|| ("padding".into(), Bytes::from_static(&PADDING)));
-    let digits = number.to_string();
-    let digits = (0..).zip(digits.bytes().rev()).map(|(place, digit)| (name(place), vec![digit].into()));
-    for (name, value) in digits.chain(padding) {
-        let field = Field { value, expires_at: None };
-        if hash.get(&name, NOW).as_ref() != Some(&field) {
-            hash.insert(name, field, NOW);
-        }
+/// The values of one schedule.
+#[derive(Default)]
+pub(crate) struct Values {
+    /// A new value has one of these types.
+    types: Vec<DataType>,
+    /// An element that most collections get, to make them large.
+    padding: Bytes,
+    /// The number of each collection that a command has made, by its elements.
+    written: BTreeMap<Vec<Bytes>, u128>,
+}
+
+impl Values {
+    pub(crate) fn new(types: Vec<DataType>, padding: usize) -> Self {
+        Self { types, padding: vec![b'.'; padding].into(), written: BTreeMap::new() }
     }
-    Content::Open { open: Arc::new(Open::made(Value::Hash(hash))), expires_at }
-}
 
-fn name(place: u8) -> Bytes {
-    place.to_string().into()
-}
-
-/// The number in a string or hash. `None` for a tombstone, or if the bytes were not fetched.
-pub(crate) fn number(content: &Content) -> Option<u128> {
-    let value = match content {
-        Content::Open { open, .. } => open.value().clone(),
-        Content::Value { data_type, data, .. } => Value::decode(*data_type, data).ok()?,
-        Content::Tombstone | Content::Large { .. } => return None,
-    };
-    let digits = match value {
-        Value::String(digits) => digits.to_vec(),
-        Value::Hash(hash) => {
-            let fields: Vec<_> = (0..).map_while(|place| hash.get(&name(place), NOW)).collect();
-            fields.iter().rev().map(|field| field.value[0]).collect()
+    /// The content that holds `number`, made by editing `before` if that is an open collection.
+    pub(crate) fn content(
+        &mut self,
+        operation: usize,
+        before: Option<&Content>,
+        number: u128,
+        expires_at: Option<UnixMillis>,
+    ) -> Content {
+        let random = &mut Random::new((operation as u64) << 32 ^ number as u64);
+        let mut value = match (before.and_then(Content::open), random.pick(&self.types)) {
+            (Some(open), _) => open.value().clone(),
+            (None, DataType::Hash) => Value::Hash(Hash::default()),
+            (None, DataType::List) => Value::List(List::default()),
+            (None, _) => return Content::string(number.to_string(), expires_at),
+        };
+        // Some collections start small, and become large with a later command.
+        let pads = value.stored_len() < self.padding.len() && random.percent(80);
+        let element = Bytes::from(format!("{number} by {operation}"));
+        match &mut value {
+            Value::Hash(hash) => {
+                hash.remove(&[b'a' + random.below(5) as u8], NOW);
+                let other = vec![b'a' + random.below(5) as u8].into();
+                let padding = pads.then(|| ("padding".into(), self.padding.clone()));
+                for (name, value) in
+                    [("n".into(), element.clone()), (other, element)].into_iter().chain(padding)
+                {
+                    hash.insert(name, Field { value, expires_at: None }, NOW);
+                }
+            }
+            Value::List(list) => {
+                list.remove_range(0..random.index(list.len().min(4)));
+                let copies = std::iter::repeat_n(element, 1 + random.index(2));
+                for item in pads.then(|| self.padding.clone()).into_iter().chain(copies) {
+                    list.insert(list.len(), item);
+                }
+            }
+            other => panic!("no command writes {other:?}"),
         }
-        _ => return None,
-    };
-    String::from_utf8(digits).ok()?.parse().ok()
+        self.written.insert(elements(&value), number);
+        Content::Open { open: Arc::new(Open::made(value)), expires_at }
+    }
+
+    /// `None` for a tombstone, or if the bytes were not fetched.
+    pub(crate) fn number(&self, content: &Content) -> Option<u128> {
+        let of = |value: &Value| match value {
+            Value::String(digits) => str::from_utf8(digits).ok()?.parse().ok(),
+            collection => self.written.get(&elements(collection)).copied(),
+        };
+        let number = match content {
+            Content::Open { open, .. } => of(open.value()),
+            Content::Value { data_type, data, .. } => {
+                Value::decode(*data_type, data).ok().as_ref().and_then(of)
+            }
+            Content::Tombstone | Content::Large { .. } => return None,
+        };
+        Some(number.unwrap_or(TORN))
+    }
+}
+
+fn elements(collection: &Value) -> Vec<Bytes> {
+    match collection {
+        Value::List(list) => list.iter().collect(),
+        Value::Hash(hash) => {
+            let fields: BTreeMap<_, _> = hash.iter(NOW).collect();
+            fields.into_iter().flat_map(|(name, field)| [name, field.value]).collect()
+        }
+        _ => Vec::new(),
+    }
 }

@@ -13,6 +13,7 @@ use tercet_core::{CallId, Core, Lacking, Outgoing, Transfer, WorkerIx};
 use tercet_frontend::membership::council::{Errand, Reply};
 
 use crate::agenda::{Agenda, MILLISECOND, SECOND, Time};
+use crate::aim::Aiming;
 use crate::calls::Parcel;
 use crate::client::Answers;
 use crate::council::Council;
@@ -23,10 +24,11 @@ use crate::keys::{SimKey, keys};
 use crate::loss::Backup;
 use crate::network::Stream;
 use crate::pages::{PageStep, Pages};
-use crate::plan::Plan;
+use crate::plan::{Kind, Plan, Trouble};
 use crate::random::Random;
 use crate::ring::first;
 use crate::trace::Trace;
+use crate::values::Values;
 use crate::worker::{Step, Worker};
 
 /// After this many heartbeat intervals without faults, every worker has been heard from again.
@@ -135,6 +137,7 @@ pub(crate) enum Event {
     /// Some healing procedure begins somewhere.
     Chore,
     Trouble,
+    Strike(Trouble),
 }
 
 pub(crate) struct World {
@@ -156,6 +159,7 @@ pub(crate) struct World {
     pub(crate) workers: Vec<Worker>,
     pub(crate) answers: Answers,
     pub(crate) pages: Pages,
+    pub(crate) aiming: Aiming,
     pub(crate) record: Record,
     /// Operations that clients have not begun yet.
     pub(crate) to_issue: usize,
@@ -174,10 +178,9 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(seed: u64, trace: Trace) -> Self {
         let mut random = Random::new(seed);
-        let mut plan = Plan::draw(&mut random);
-        if seed >= crate::TRANSACTION_SEEDS {
-            plan.transact(&mut random);
-        }
+        let plan = Plan::draw(Kind::of(seed), &mut random);
+        plan.page_sizes.use_on_this_thread();
+        tercet_core::rare::take_reached();
         let names: Vec<WorkerId> =
             (1..=plan.workers + plan.spares).filter_map(|n| WorkerId::new(&format!("w{n}")).ok()).collect();
         let voter = |id: &WorkerId| Voter { id: id.clone(), uuid: id.to_string() };
@@ -204,7 +207,8 @@ impl World {
             backups: vec![None; plan.workers + plan.spares],
             frontends,
             workers,
-            answers: Answers::default(),
+            answers: Answers::new(Values::new(plan.types.clone(), plan.padding)),
+            aiming: Aiming::default(),
             pages: Pages::default(),
             record: Record::default(),
             to_issue: plan.operations,
@@ -218,10 +222,6 @@ impl World {
             plan,
         };
         world.trace.say(0, || format!("{:?}", world.plan));
-        // Every fifth schedule works on collections.
-        if seed % 5 == 1 {
-            world.answers.use_collections();
-        }
         world.begin();
         world
     }
@@ -341,6 +341,7 @@ impl World {
             Event::Turn { .. } => {}
             Event::Chore => self.chore(),
             Event::Trouble => self.trouble(),
+            Event::Strike(trouble) => self.strike(trouble),
         }
     }
 
@@ -444,6 +445,7 @@ impl World {
         if out.counts.clock_conflicts > 0 {
             self.violate("clock order contradicts ballot order");
         }
+        self.strike_at_branches();
         self.plan_tick(nth, next.map(|at| at.as_micros() as Time));
         for Outgoing { worker, call, request, .. } in out.sends {
             self.send(nth, worker, call, request);

@@ -1,19 +1,11 @@
-//! A thousand schedules, as every change must survive them; `tercet-sim` runs the millions.
+//! Some hundred schedules, as every change must survive them; `tercet-sim` runs the millions.
 
-use tercet_sim::{Campaign, TRANSACTION_SEEDS, Trace, run_traced};
+use tercet_sim::{Campaign, Trace, run_traced};
 
 #[test]
 fn schedules_break_no_promise() {
-    check(0, 600);
-}
-
-#[test]
-fn transactions_are_strictly_serializable() {
-    check(TRANSACTION_SEEDS, 400);
-}
-
-fn check(from: u64, seeds: u64) {
-    let campaign = Campaign { from, seeds, time: None, threads: 2, violations_max: 1 };
+    let seeds = 800;
+    let campaign = Campaign { from: 0, seeds, kind: None, time: None, threads: 2, violations_max: 1 };
     let totals = campaign.run(|| (), |_| ());
     let first = totals
         .violations
@@ -26,7 +18,7 @@ fn check(from: u64, seeds: u64) {
 
 #[test]
 fn a_seed_replays_exactly() {
-    for seed in (0..10).flat_map(|n| [n, TRANSACTION_SEEDS + n]) {
+    for seed in 0..24 {
         let traces = [(), ()].map(|()| match run_traced(seed, Trace::Keep(Vec::new())) {
             (_, Trace::Keep(lines)) => lines,
             _ => Vec::new(),

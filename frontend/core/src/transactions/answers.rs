@@ -14,6 +14,7 @@ use tercet_common::{Key, PartitionId};
 use super::log::BatchNumber;
 use super::{Caller, Cores, Transactions, names};
 use crate::op::{CommitError, OpError, Written};
+use crate::rare::Branch;
 
 /// Where the versions that a transaction was shown come from.
 #[derive(Default)]
@@ -136,6 +137,7 @@ impl Transactions {
     /// Proves reads without the log: a successor fences a partition before it uses any of its keys.
     fn probe_each(&mut self, cores: &mut impl Cores, reads: Vec<Waiting>) {
         for read in reads {
+            Branch::ReadProvenWithoutLog.reached();
             let partitions = read.seen.partitions.iter().copied().collect();
             self.begin_round(cores, vec![read], partitions, None);
         }

@@ -10,6 +10,7 @@ use super::record::{Position, Redo};
 use super::working_set::{EntryId, State, Step};
 use super::{Cores, TICK, Transactions};
 use crate::op::{CommitError, Written};
+use crate::rare::Branch;
 
 impl Transactions {
     /// Adds a step of the open segment. Steps of one segment are merged, so that a hot key's many
@@ -57,6 +58,9 @@ impl Transactions {
             }
         };
         let Some((key, write, purpose)) = next else { return self.postponed.push(at) };
+        Branch::StepsPut.reached_if(self.entries[at].state == State::Ready);
+        Branch::StepsReplayed.reached_if(matches!(self.entries[at].state, State::Replaying(_)));
+        Branch::ExitConfirming.reached_if(self.entries[at].state == State::ConfirmingExit);
         self.entries[at].is_working = true;
         self.start(cores, key, write, purpose);
     }

@@ -14,6 +14,7 @@ use super::log::{BatchNumber, Put};
 use super::record::Redo;
 use super::working_set::{Entry, EntryId, State};
 use super::{Cores, Transactions};
+use crate::rare::Branch;
 
 /// The bytes of values that a checkpoint has in flight. Clients' puts wait behind them.
 const WINDOW_BYTES: usize = 512 * 1024;
@@ -165,6 +166,7 @@ impl Transactions {
                 }
             }
             Stage::Trimming => {
+                Branch::LogTrimmed.reached();
                 (self.log.head.first_segment, self.log.head_put) = (self.segment.number, Put::Due);
                 self.log.head_steps = Vec::new();
                 checkpoint.stage = Stage::Unpinning;
@@ -228,6 +230,7 @@ impl Transactions {
         if !self.entries.contains(at) || !self.entries[at].needs_segment(checkpoint.segment.number) {
             return;
         }
+        Branch::StepsCarried.reached();
         let (entry, mut records) = (&mut self.entries[at], Vec::new());
         for step in &mut entry.steps {
             step.segment = self.segment.number;

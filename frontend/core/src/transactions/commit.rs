@@ -14,9 +14,8 @@ use super::record::{self, Position, Redo};
 use super::working_set::{EntryId, Step};
 use super::{Caller, Cores, Phase, Transaction, TransactionId, Transactions, names};
 use crate::op::{CommitError, OpError, Written};
+use crate::rare::Branch;
 
-/// The step of a larger value keeps its edits, in case it has to be logged again.
-const APPLIED_WHOLE_BYTES_MAX: usize = 8 * 1024;
 /// The puts that one commit has under way, so that other clients' puts do not wait behind many.
 const PUTS_MAX: usize = 8;
 
@@ -182,6 +181,7 @@ impl Transactions {
         })?;
         let (content, len, expires_at) = (&row.content, row.content.data_len(), row.content.expires_at());
         if commit.is_direct {
+            Branch::DirectCommit.reached();
             (entry.version, entry.is_fenced) = (None, false);
             self.put_for(cores, id, commit, key, Write::Put(content.clone()));
             return Ok(());
@@ -201,10 +201,12 @@ impl Transactions {
         let mut redo = match edits.filter(|_| !has_bytes || len > whole_max || content.is_paged()) {
             Some(edits) => {
                 if !is_sealed {
+                    Branch::BaseSealed.reached();
                     let (ballot, is_open) = base.ok_or(OpError::NotTaken)?;
                     entry.version = None;
                     self.put_for(cores, id, commit, key.clone(), Write::Seal { ballot, is_open });
                 }
+                Branch::EditLogged.reached();
                 Redo::Edit { edits, expires_at }
             }
             None if !has_bytes => return Err(OpError::NotTaken),
@@ -233,7 +235,7 @@ impl Transactions {
             let name = self.attach(cores, id, commit, part);
             record::encode_part(&name, &mut commit.parts);
         }
-        if !redo.replaces() && has_bytes && paged.is_none() && len <= APPLIED_WHOLE_BYTES_MAX {
+        if !redo.replaces() && has_bytes && paged.is_none() && len <= self.limits.carried_whole_max {
             redo = Redo::Put(content.clone());
         }
         commit.staged.push(Staged { entry: at, row, redo });

@@ -21,6 +21,7 @@ use super::record::{ExitMarker, Position};
 use super::working_set::{Entry, EntryId, State};
 use super::{Cores, Transactions, names};
 use crate::op::CommitError;
+use crate::rare::Branch;
 
 impl Transactions {
     /// Whether the key has to leave the log before a command on it alone can run, and is able to.
@@ -99,6 +100,7 @@ impl Transactions {
                 // A key takes no new step until the earlier ones are applied.
                 applied = Some(last);
             } else if !steps.any(|step| step.redo.replaces()) {
+                Branch::ExitOnlyAnnounced.reached();
                 unless = Some(ballot);
             }
         }
@@ -106,6 +108,7 @@ impl Transactions {
             self.exits.insert(entry.key.clone(), (Some(last), self.segment.number));
         }
         entry.steps.retain(|step| Some(step.position) > applied || mutants::on(Mutant::ExitMarkerIgnored));
+        Branch::ExitVoidsAllSteps.reached_if(entry.steps.is_empty());
         entry.state = if entry.steps.is_empty() { State::Ready } else { State::Replaying(unless) };
     }
 

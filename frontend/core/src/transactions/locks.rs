@@ -15,6 +15,7 @@ use super::working_set::{Entry, EntryId, Rank, State};
 use super::{Caller, Cores, KeyChange, Lock, Phase, Transaction, TransactionId, Transactions};
 use crate::key_queue::{Item, Queued};
 use crate::op::{Change, CommitError, Need, OpError, Versions};
+use crate::rare::Branch;
 
 /// A read of this many keys overlaps the CPU cache misses of their lookups.
 const PREFETCHED_KEYS_MIN: usize = 4;
@@ -157,6 +158,7 @@ impl Transactions {
         }
         self.open.insert(id, transaction);
         if must_restart {
+            Branch::DeadlockAvoided.reached();
             self.finish(cores, id, Err(CommitError::Again))
         } else {
             self.run_if_ready(cores, id)
@@ -177,6 +179,7 @@ impl Transactions {
                 && let Some(Transaction { phase: Phase::Locking { missing, .. }, wall: None, .. }) =
                     self.open.get_mut(&first)
             {
+                Branch::LockGivenBack.reached();
                 *missing += usize::from(std::mem::take(&mut entry.is_granted));
                 place = 0;
             }

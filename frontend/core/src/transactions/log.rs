@@ -15,6 +15,7 @@ use super::operations::{Purpose, Write};
 use super::record::{self, Head, Position, Slot};
 use super::{Cores, Transactions, names};
 use crate::op::{OpError, Written};
+use crate::rare::Branch;
 
 /// Counts the batches of this frontend, from 1.
 pub(super) type BatchNumber = u64;
@@ -198,6 +199,7 @@ impl Transactions {
     pub(super) fn batch_written(&mut self, number: BatchNumber, written: Option<Written>) {
         let log = &mut self.log;
         let Some(nth) = number.checked_sub(log.durable + 1).map(|nth| nth as usize) else { return };
+        Branch::BatchFailed.reached_if(written.is_none());
         log.closed[nth].put = log.put_ended(written);
         if mutants::on(Mutant::BatchPastGap) && log.closed[nth].put == Put::Stored {
             log.closed.range_mut(..nth).for_each(|batch| batch.put = Put::Stored);

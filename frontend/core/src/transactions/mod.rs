@@ -137,6 +137,8 @@ pub struct Lock {
 pub struct LogLimits {
     /// A larger collection is logged as edits.
     pub whole_collection_max: usize,
+    /// The step of a larger value keeps its edits, in case it has to be logged again.
+    pub carried_whole_max: usize,
     /// A larger value is stored as an attachment.
     pub inline_value_max: usize,
     /// A batch takes no further transaction once it has this size. A larger transaction is stored
@@ -155,6 +157,7 @@ impl Default for LogLimits {
     fn default() -> Self {
         Self {
             whole_collection_max: 128,
+            carried_whole_max: 8 * 1024,
             inline_value_max: 32 * 1024,
             batch_max: 128 * 1024,
             segment_max: 16 * 1024 * 1024,

@@ -16,6 +16,7 @@ use super::record::{self, Head, Position, Record, Redo, Slot, Stored};
 use super::working_set::{State, Step};
 use super::{Cores, Transactions, names};
 use crate::op::CommitError;
+use crate::rare::Branch;
 
 /// The length of the log is not known, so each round reads more slots, within these limits.
 const READS_MIN: u64 = 2;
@@ -67,10 +68,11 @@ impl Recovery {
             }
             let is_sealed = slot < head.own_from;
             let counts = |batch: &&Stored| {
-                batch.segment == slot.segment
-                    && (is_sealed || batch.position.tenure == head.tenure || mutants::on(Mutant::LogUnsealed))
+                is_sealed || batch.position.tenure == head.tenure || mutants::on(Mutant::LogUnsealed)
             };
-            let batch = match self.get(&name(slot.index))?.filter(counts) {
+            let found = self.get(&name(slot.index))?.filter(|batch| batch.segment == slot.segment);
+            Branch::BatchBehindGap.reached_if(found.is_some_and(|batch| !counts(&batch)));
+            let batch = match found.filter(counts) {
                 Some(batch) => batch,
                 None if is_sealed => return Err(Obstacle::Damaged),
                 None => break,
@@ -164,6 +166,7 @@ impl Transactions {
                         .records
                         .into_iter()
                         .for_each(|step| self.replay_step(cores, step, position));
+                    Branch::RecoveredPart.reached();
                     self.segment.attachments.push(name);
                 } else {
                     self.replay_step(cores, record, position);
@@ -171,9 +174,11 @@ impl Transactions {
             }
             self.segment.grow(0, self.now);
             if ends_segment {
+                Branch::RecoveredTwoSegments.reached();
                 self.begin_checkpoint(0);
             }
         }
+        Branch::LogTakenOver.reached();
         // Each claim raises the epoch, which makes the tenure unique even where there was no head.
         let epoch = cores.with(names::PARTITION, |core| {
             core.partition(names::PARTITION).map_or(0, |partition| partition.group.epoch.0)
@@ -193,6 +198,7 @@ impl Transactions {
         if let Redo::Put(content) = &redo
             && content.root().is_some()
         {
+            Branch::RecoveredRoot.reached();
             let key = self.entries[at].key.clone();
             self.segment.roots.extend(cores.with(key.partition(), |core| {
                 let row = core.provisional_row(key, content.clone());
@@ -200,9 +206,11 @@ impl Transactions {
             }));
         }
         if let Redo::Attached { name, .. } = &redo {
+            Branch::RecoveredAttachment.reached();
             self.segment.attachments.push(name.clone());
         }
         self.segment.grow(0, self.now);
+        Branch::RecoveredCarriedStep.reached_if(origin.is_some());
         let position = origin.unwrap_or(position);
         self.add_step(
             at,

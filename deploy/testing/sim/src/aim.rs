@@ -1,0 +1,161 @@
+//! Faults that are aimed instead of drawn evenly.
+//!
+//! The worst cases need several rare things in a row. So trouble strikes right at the rare branches
+//! of the core, which lead to further rare branches. And quorums are chosen on purpose:
+//!
+//! ```text
+//! a put reaches one replica ─▶ the next frontend hears the other two ─▶ the one after it hears that one
+//! ```
+
+use std::collections::{BTreeMap, VecDeque};
+
+use tercet_common::{PartitionId, ReplicaRequest};
+use tercet_core::rare::{self, Branch};
+
+use crate::agenda::Time;
+use crate::plan::Trouble;
+use crate::world::{Event, World};
+
+/// Aimed faults of one schedule. Without a limit, one that is aimed at recovery would never end.
+const STRIKES_MAX: u32 = 8;
+
+/// Trouble that strikes in `percent` of the times that a branch is reached.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Aim {
+    pub branch: Branch,
+    pub trouble: Trouble,
+    pub percent: u64,
+}
+
+/// How often each branch was reached.
+pub type Reached = BTreeMap<Branch, u64>;
+
+#[derive(Default)]
+pub(crate) struct Aiming {
+    pub reached: Reached,
+    strikes: u32,
+    /// For each of the next active frontends, a worker that it does not use.
+    unheard: VecDeque<usize>,
+    /// Trouble that strikes once so many more operations of clients have ended.
+    sequel: Option<(u64, Trouble)>,
+}
+
+/// A frontend's puts to this partition reach only the `keeper`.
+#[derive(Clone, Copy)]
+pub(crate) struct Leftover {
+    partition: PartitionId,
+    keeper: usize,
+    /// Another replica.
+    other: usize,
+    /// `None` until the first put.
+    ends_at: Option<Time>,
+}
+
+impl World {
+    /// Counts the branches that were just reached, and strikes before their requests are sent.
+    pub(crate) fn strike_at_branches(&mut self) {
+        for branch in rare::take_reached() {
+            *self.aiming.reached.entry(branch).or_default() += 1;
+            self.trace.say(self.now, || format!("{branch:?}"));
+            let Some(&aim) = self.plan.aims.iter().find(|aim| aim.branch == branch) else { continue };
+            if self.calm || self.aiming.strikes == STRIKES_MAX || !self.random.percent(aim.percent) {
+                continue;
+            }
+            self.aiming.strikes += 1;
+            match aim.trouble {
+                Trouble::Leftover => self.leave_leftover(),
+                trouble => self.strike_within(8, trouble),
+            }
+        }
+    }
+
+    fn strike_within(&mut self, round_trips: u64, trouble: Trouble) {
+        let delay = self.random.below(round_trips * (2 * self.plan.delay.0 + self.plan.commit_time));
+        self.agenda.plan(self.now + delay, Event::Strike(trouble));
+    }
+
+    /// The frontend with the latest claim.
+    pub(crate) fn active(&self) -> Option<usize> {
+        let formed = (0..self.frontends.len()).filter(|nth| self.frontends[*nth].core.is_some());
+        formed.max_by_key(|nth| self.frontends[*nth].number())
+    }
+
+    /// The replicas of a partition as a frontend knows them, from a random one on.
+    fn replicas_at(&mut self, nth: usize, partition: usize) -> Vec<usize> {
+        let groups = self.frontends[nth].configuration.iter().map(|known| &known.groups[partition]);
+        let mut replicas: Vec<_> =
+            groups.flat_map(|group| &group.replicas).map(|ix| usize::from(*ix)).collect();
+        let first = self.random.index(replicas.len());
+        replicas.rotate_left(first);
+        replicas
+    }
+
+    pub(crate) fn fail_over(&mut self) {
+        if let Some(nth) = self.active() {
+            self.crash_frontend(nth, self.now + 1);
+        }
+    }
+
+    /// Takes two replicas of one partition away, and spares the other partition if it can.
+    pub(crate) fn cut_quorum(&mut self, until: Time) {
+        let Some(nth) = self.active() else { return };
+        let partition = usize::from(self.random.percent(30));
+        let (mut replicas, spared) = (self.replicas_at(nth, partition), self.replicas_at(nth, 1 - partition));
+        replicas.sort_by_key(|worker| spared.contains(worker));
+        replicas.into_iter().take(2).for_each(|worker| self.suspect(nth, worker, until));
+        let sequel = *self.random.pick(&self.plan.troubles);
+        self.follow_with(sequel);
+    }
+
+    pub(crate) fn leave_leftover(&mut self) {
+        let Some(nth) = self.active().filter(|_| self.aiming.unheard.is_empty()) else { return };
+        let partition = usize::from(self.random.percent(70));
+        let mut replicas = self.replicas_at(nth, partition);
+        replicas.sort_by_key(|worker| !self.frontends[nth].links[*worker].usable);
+        let (partition, keeper, other) = (self.partition_id(partition), replicas[0], replicas[1]);
+        self.frontends[nth].leftover = Some(Leftover { partition, keeper, other, ends_at: None });
+    }
+
+    /// Whether a request is lost to make a leftover. Its frontend usually dies soon after.
+    pub(crate) fn is_held_back(&mut self, nth: usize, worker: usize, request: &ReplicaRequest) -> bool {
+        let (Some(leftover), ReplicaRequest::Put { row }) = (&mut self.frontends[nth].leftover, request)
+        else {
+            return false;
+        };
+        let Leftover { partition, keeper, other, ends_at } = *leftover;
+        if self.calm || row.key.partition() != partition || ends_at.is_some_and(|at| at <= self.now) {
+            return false;
+        }
+        if ends_at.is_none() {
+            leftover.ends_at = Some(self.now + self.plan.trouble_lasts);
+            self.aiming.unheard =
+                [keeper, other].into_iter().skip(usize::from(self.random.percent(20))).collect();
+            if self.random.percent(80) {
+                self.strike_within(4, Trouble::Failover);
+            }
+        }
+        worker != keeper
+    }
+
+    /// Makes a new active frontend miss the last leftover, or find it.
+    pub(crate) fn choose_quorum(&mut self, nth: usize) {
+        let Some(worker) = self.aiming.unheard.pop_front().filter(|_| !self.calm) else { return };
+        self.suspect(nth, worker, self.now + self.plan.trouble_lasts);
+        if !self.aiming.unheard.is_empty() {
+            self.follow_with(Trouble::Failover);
+        }
+    }
+
+    /// After a fault, the next one is likely to come as soon as clients have built on its effects.
+    fn follow_with(&mut self, trouble: Trouble) {
+        self.aiming.sequel = Some((self.random.below(4), trouble)).filter(|_| self.random.percent(80));
+    }
+
+    /// Counts an operation of a client towards the sequel of the last fault.
+    pub(crate) fn approach_sequel(&mut self) {
+        match self.aiming.sequel.take() {
+            Some((0, trouble)) => self.strike_within(0, trouble),
+            later => self.aiming.sequel = later.map(|(left, trouble)| (left - 1, trouble)),
+        }
+    }
+}
