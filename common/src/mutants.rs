@@ -167,10 +167,10 @@ mutants! {
     ExitMarkerIgnored => "exit-marker-ignored",
     /// Recovery replays edits onto the version that a key was leaving the log with.
     ExitBallotIgnored => "exit-ballot-ignored",
-    /// A key's edits are logged again without the whole value that was put ahead of them.
-    EditsWithoutBase => "edits-without-base",
-    /// A key leaves the log with its part of a transaction that is not durable.
-    ExitAmidTransaction => "exit-amid-transaction",
+    /// A recovered key whose steps are all void is used without a put in the present term.
+    RecoveredAsSealed => "recovered-as-sealed",
+    /// Recovery puts a key's whole value first, and its edits afterwards.
+    ReplayInParts => "replay-in-parts",
     /// A read of several keys is answered without a proof that the frontend is still active.
     MultiReadUnproven => "multi-read-unproven",
     /// A read of several keys is answered before the changes that it saw are durable.

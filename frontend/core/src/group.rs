@@ -118,7 +118,7 @@ impl Core {
     }
 
     /// Whether a quorum is reachable, or was within the grace period.
-    pub(super) fn is_at_hand(&self, id: PartitionId) -> bool {
+    pub(super) fn has_quorum(&self, id: PartitionId) -> bool {
         let grace = self.tuning.quorum_grace;
         let just_left = |w: WorkerIx| {
             let left = self.left_at.get(usize::from(w)).copied().flatten();

@@ -258,7 +258,7 @@ impl Core {
     pub(super) fn expire_queue(&mut self, id: Id) {
         let (now, grace) = (self.now, self.tuning.quorum_grace);
         let Some(partition) = self.queues.get(id).map(|queue| queue.partition) else { return };
-        let hopeless = !self.is_at_hand(partition);
+        let hopeless = !self.has_quorum(partition);
         let Some(queue) = self.queues.get_mut(id) else { return };
         let late = |op: &Queued| now >= op.deadline || (hopeless && now >= op.since + grace);
         let mut expired = Vec::new();

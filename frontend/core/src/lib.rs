@@ -40,7 +40,7 @@ mod base;
 mod cache;
 mod filter;
 mod group;
-
+mod invariants;
 mod key_queue;
 pub mod op;
 mod opened;
@@ -425,7 +425,9 @@ pub struct Core {
     /// Repairs in flight, by worker.
     repairs: Vec<usize>,
     partitions: Vec<Option<Partition>>,
+    /// None is idle between two events.
     queues: Arena<KeyQueue>,
+    /// Has the key of each queue, and no other.
     queue_of: HashMap<Key, Id>,
     /// Pinned keys, and the operations that are parked at each.
     pins: HashMap<Key, VecDeque<Queued>>,

@@ -36,10 +36,11 @@ pub(super) struct Partition {
     owned_in: Term,
     /// Whether a later term of another frontend has been seen.
     had_rival: bool,
+    /// Its promise is of the group's epoch, and names this frontend.
     ownership: Ownership,
-    /// Key queues that wait for ownership or for the end of a flush.
-    waiting: BTreeSet<Id>,
-    /// Puts under way; a flush waits until there are none.
+    /// Key queues that wait for ownership or for the end of a flush. Each is in that phase.
+    pub(super) waiting: BTreeSet<Id>,
+    /// The number of its key queues with a put under way; a flush waits until there are none.
     pub(super) puts: usize,
     /// The total number of puts started.
     pub(super) puts_begun: u64,

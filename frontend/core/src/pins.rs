@@ -50,7 +50,7 @@ impl Core {
     }
 
     /// Starts an operation on behalf of the transactions. It passes the pin.
-    pub(super) fn submit_past_pin(&mut self, op: WriteOp) {
+    pub fn submit_past_pin(&mut self, op: WriteOp) {
         let (since, deadline) = (self.now, self.now + self.tuning.request_timeout);
         self.out.internal_operations += 1;
         self.enqueue_past_pin(Queued::write(op, since, deadline));

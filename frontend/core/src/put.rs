@@ -16,6 +16,7 @@ use crate::op::{Change, OpError, Written};
 
 pub(super) struct Put {
     pub(super) batch: Batch,
+    /// Its ballot is this frontend's, of the partition's present epoch, and the last of `batch.sent`.
     pub(super) row: Row,
     pub(super) replicas: SmallVec<[(WorkerIx, Delivery); 3]>,
     pub(super) tracker: QuorumTracker,
@@ -228,6 +229,8 @@ impl Core {
         let Some(queue) = self.queues.get_mut(id) else { return };
         queue.round += 1;
         let (round, partition) = (queue.round, queue.partition);
+        assert!(row.ballot.term.incarnation == self.me, "a frontend puts only under its own terms");
+        assert!(batch.sent.last().is_none_or(|last| *last < row.ballot), "each put has a higher ballot");
         batch.sent.push(row.ballot);
         let Some(tracker) = self.partition(partition).map(|p| p.group.tracker()) else { return };
         self.out.counts.tombstones += u64::from(matches!(row.content, Content::Tombstone));
@@ -337,7 +340,7 @@ impl Core {
         put.attempts += 1;
         let untouched = !put.may_be_stored();
         let (busy, began, deadline) = (put.only_busy == Some(true), put.began, put.batch.deadline());
-        let hopeless = !self.is_at_hand(partition);
+        let hopeless = !self.has_quorum(partition);
         if untouched && now >= began + grace && (busy || hopeless) {
             // No replica has the put or is likely to take it, so it certainly failed. Refusals
             // other than `Busy` are retried, since they may be brief, as during a ring change.

@@ -50,7 +50,6 @@ branches! {
     RecoveredAttachment,
     /// Recovered steps are put to their key.
     StepsReplayed,
-    ExitConfirming,
     /// Recovery finds an exit marker.
     ExitVoidsAllSteps,
     ExitOnlyAnnounced,

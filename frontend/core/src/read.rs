@@ -317,7 +317,7 @@ impl Core {
         let attempts = read.attempts;
         read.attempts += 1;
         let (since, deadline, partition) = (read.since, read.deadline, read.partition);
-        let hopeless = !self.is_at_hand(partition);
+        let hopeless = !self.has_quorum(partition);
         if now >= deadline || (hopeless && now >= since + self.tuning.quorum_grace && !self.awaits_more(id)) {
             let Some(read) = self.take_read(id) else { return };
             return self.complete_read(read.op, read.since, Err(OpError::ReadUnavailable));

@@ -70,7 +70,7 @@ impl World {
     }
 
     fn strike_within(&mut self, round_trips: u64, trouble: Trouble) {
-        let delay = self.random.below(round_trips * (2 * self.plan.delay.0 + self.plan.commit_time));
+        let delay = self.random.below(round_trips * self.plan.round_trip());
         self.agenda.plan(self.now + delay, Event::Strike(trouble));
     }
 

@@ -103,22 +103,34 @@ impl World {
         // A flush would delete the counter too.
         let counter = self.plan.counter && self.keys[key].partition == self.keys[0].partition;
         let command = if command == Command::Flush && counter { Command::Get } else { command };
-        let life = frontend.life;
-        let issued = Issued { purpose, frontend: nth, life, key, command, called: self.now, outcome: None };
-        let operation = self.record.begin(issued);
-        self.trace.say(self.now, || {
-            let name = String::from_utf8_lossy(self.keys[key].key.as_bytes()).into_owned();
-            format!("#{operation} {purpose:?} asks f{}: {command:?} {name} {level:?}", nth + 1)
-        });
-        if command == Command::Flush && self.plan.transactions {
-            self.flush_after_pause(nth, operation);
-        } else if command == Command::Flush {
+        let operation = self.begin_operation(nth, purpose, key, command);
+        if command == Command::Flush {
             let (partition, done) = (self.keys[key].partition, self.answers.flushed(operation));
-            self.with_core(nth, |core| core.flush(partition, done));
+            let mailbox = self.frontends[nth].tenure.as_ref().map(|tenure| tenure.mailbox.clone());
+            self.with_core(nth, |core| match mailbox {
+                Some(mailbox) => mailbox.flush(partition, done),
+                None => core.flush(partition, done),
+            });
         } else {
             let op = self.answers.operation(operation, self.keys[key].key.clone(), command, level);
             self.with_core(nth, |core| core.submit(op));
         }
+    }
+
+    /// Adds an operation to the history, and returns its number.
+    pub(crate) fn begin_operation(
+        &mut self,
+        frontend: usize,
+        purpose: Purpose,
+        key: usize,
+        command: Command,
+    ) -> usize {
+        let (life, called) = (self.frontends[frontend].life, self.now);
+        let operation =
+            self.record.begin(Issued { purpose, frontend, life, key, command, called, outcome: None });
+        self.trace
+            .say(called, || format!("#{operation} {purpose:?} asks f{}: {command:?} {key}", frontend + 1));
+        operation
     }
 
     /// A frontend has answered.

@@ -128,7 +128,7 @@ impl Frontend {
     }
 
     pub(crate) fn serves(&self) -> bool {
-        self.core.is_some() && self.tenure.as_ref().is_none_or(|tenure| tenure.transactions.is_ready())
+        self.core.is_some() && self.tenure.as_ref().is_none_or(Tenure::serves)
     }
 
     pub(crate) fn is_running(&self) -> bool {

@@ -30,6 +30,7 @@ mod clients;
 mod council;
 mod decide;
 mod driver;
+mod exit;
 mod frontend;
 mod history;
 mod judge;

@@ -66,6 +66,8 @@ pub(crate) enum Trouble {
     Leftover,
     /// The active frontend loses the quorum of one partition.
     Outage,
+    /// See [`crate::exit`].
+    Exit,
 }
 
 impl Trouble {
@@ -156,6 +158,11 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
+    /// About the longest that a put takes without trouble.
+    pub(crate) fn round_trip(&self) -> Time {
+        2 * self.delay.0 + self.commit_time
+    }
+
     /// Rings change, disks are lost and tombstones are collected all the time.
     fn heal(&mut self, random: &mut Random) {
         self.troubles = vec![Trouble::RingChange, Trouble::RingChange, Trouble::Backup, Trouble::LostDisk];
@@ -217,6 +224,7 @@ impl Plan {
                 .into_iter()
                 .filter(|_| random.percent(25)),
         );
+        self.troubles.extend(vec![Trouble::Exit; *random.pick(&[0, 0, 4])]);
         (self.workers, self.spares, self.keys) = (5, 0, 2);
         (self.late, self.lost, self.doubled, self.failing_commits) = (0, 0, 0, 0);
         (self.planned, self.chores, self.flushes) = (false, random.percent(5), false);

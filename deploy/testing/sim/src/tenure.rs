@@ -1,12 +1,14 @@
 //! Schedules with transactions: a frontend serves only after it has claimed the cluster and taken
 //! the transaction log over. The frontend before it goes on serving until it learns of that.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_common::RingConfig;
 use tercet_common::ring_config::Active;
+use tercet_common::{PartitionId, RingConfig};
 use tercet_core::transactions::{self, LogLimits, Transactions};
+use tercet_core::{Core, FlushDone};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::agenda::{MILLISECOND, Time};
 use crate::client::wall;
@@ -15,20 +17,45 @@ use crate::world::{Event, World};
 /// What callbacks leave for the frontend's next turn.
 pub(crate) enum Mail {
     Event(transactions::Event),
-    /// Transactions are paused, so the flush of this operation may begin.
-    Flush(usize),
+    Core(Box<dyn FnOnce(&mut Core) + Send>),
+    /// Runs after the turn.
+    Later(Box<dyn FnOnce(&mut World) + Send>),
 }
 
-#[derive(Clone, Default)]
-pub(crate) struct Mailbox(Arc<Mutex<Vec<Mail>>>);
+impl Mail {
+    pub(crate) fn core(work: impl FnOnce(&mut Core) + Send + 'static) -> Self {
+        Self::Core(Box::new(work))
+    }
+
+    pub(crate) fn later(work: impl FnOnce(&mut World) + Send + 'static) -> Self {
+        Self::Later(Box::new(work))
+    }
+}
+
+/// Mail is dropped once the tenure has ended.
+#[derive(Clone)]
+pub(crate) struct Mailbox(UnboundedSender<Mail>);
 
 impl Mailbox {
-    pub(crate) fn with<T>(&self, change: impl FnOnce(&mut Vec<Mail>) -> T) -> T {
-        change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    pub(crate) fn post(&self, mail: Mail) {
+        let _ = self.0.send(mail);
     }
 
     pub(crate) fn send(&self, event: transactions::Event) {
-        self.with(|mail| mail.push(Mail::Event(event)));
+        self.post(Mail::Event(event));
+    }
+
+    /// Flushes a partition as the real frontend does: between transactions.
+    pub(crate) fn flush(&self, partition: PartitionId, flushed: FlushDone) {
+        let (paused, resumed) = (self.clone(), self.clone());
+        let done = move |result| {
+            resumed.send(transactions::Event::Resume);
+            flushed(result);
+        };
+        self.send(transactions::Event::Pause(Box::new(move |result| match result {
+            Ok(()) => paused.post(Mail::core(move |core| core.flush(partition, Box::new(done)))),
+            Err(_) => done(result),
+        })));
     }
 }
 
@@ -36,12 +63,19 @@ impl Mailbox {
 pub(crate) struct Tenure {
     pub transactions: Transactions,
     pub mailbox: Mailbox,
+    mail: UnboundedReceiver<Mail>,
+    /// Its transactions stand still for good: see [`crate::exit`].
+    pub has_left_log: bool,
     turn_at: Option<Time>,
 }
 
 impl Tenure {
+    pub(crate) fn serves(&self) -> bool {
+        self.transactions.is_ready() && !self.has_left_log
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
-        self.transactions.next_timer().is_none() && self.mailbox.with(|mail| mail.is_empty())
+        self.serves() && self.transactions.next_timer().is_none() && self.mail.is_empty()
     }
 }
 
@@ -70,7 +104,8 @@ impl World {
     }
 
     pub(crate) fn begin_tenure(&mut self, nth: usize) {
-        let mailbox = Mailbox::default();
+        let (sender, mail) = unbounded_channel();
+        let mailbox = Mailbox(sender);
         let sender = mailbox.clone();
         let mut limits = LogLimits {
             inline_value_max: *self.random.pick(&[0, 100, 100_000, 100_000]),
@@ -89,7 +124,8 @@ impl World {
         let (me, inbox) = (self.frontends[nth].incarnation, Arc::new(move |event| sender.send(event)));
         let mut transactions = Transactions::new(me, &self.plan.tuning, limits, inbox);
         transactions.store_log();
-        self.frontends[nth].tenure = Some(Tenure { transactions, mailbox, turn_at: None });
+        self.frontends[nth].tenure =
+            Some(Tenure { transactions, mailbox, mail, has_left_log: false, turn_at: None });
         self.choose_quorum(nth);
         self.plan_turn(nth);
     }
@@ -97,10 +133,8 @@ impl World {
     pub(crate) fn plan_turn(&mut self, nth: usize) {
         let life = self.frontends[nth].life;
         let Some(tenure) = &mut self.frontends[nth].tenure else { return };
-        let at = match tenure.transactions.next_timer() {
-            _ if tenure.mailbox.with(|mail| !mail.is_empty()) => {
-                self.now + self.random.spread(1, 3 * MILLISECOND)
-            }
+        let at = match tenure.transactions.next_timer().filter(|_| !tenure.has_left_log) {
+            _ if !tenure.mail.is_empty() => self.now + self.random.spread(1, 3 * MILLISECOND),
             Some(at) => (at.as_micros() as Time).max(self.now + 1),
             None => return,
         };
@@ -117,37 +151,23 @@ impl World {
         if tenure.turn_at.take_if(|at| *at <= self.now).is_none() {
             return;
         }
-        let mut events = Vec::new();
-        for mail in tenure.mailbox.with(std::mem::take) {
+        let mail: Vec<_> = std::iter::from_fn(|| tenure.mail.try_recv().ok()).collect();
+        let (transactions, mut later) = (&mut tenure.transactions, Vec::new());
+        transactions.at(Duration::from_micros(self.now), wall(self.now, frontend.skew));
+        for mail in mail {
             match mail {
-                Mail::Event(event) => events.push(event),
-                Mail::Flush(operation) => {
-                    let (mailbox, flushed) = (tenure.mailbox.clone(), self.answers.flushed(operation));
-                    let done = move |result| {
-                        mailbox.send(transactions::Event::Resume);
-                        flushed(result);
-                    };
-                    core.flush(self.keys[self.record.issued[operation].key].partition, Box::new(done));
-                }
+                Mail::Event(_) if tenure.has_left_log => {}
+                Mail::Event(event) => transactions.handle(core, event),
+                Mail::Core(work) => work(core),
+                Mail::Later(work) => later.push(work),
             }
+            transactions.check_invariants(core);
         }
-        tenure.transactions.at(Duration::from_micros(self.now), wall(self.now, frontend.skew));
-        events.into_iter().for_each(|event| tenure.transactions.handle(core, event));
-        tenure.transactions.turn(core);
+        if !tenure.has_left_log {
+            transactions.turn(core);
+            transactions.check_invariants(core);
+        }
+        later.into_iter().for_each(|work| work(self));
         self.with_core(nth, |_| {});
-    }
-
-    /// Starts a flush as the real frontend does: between transactions.
-    pub(crate) fn flush_after_pause(&mut self, nth: usize, operation: usize) {
-        let Some(tenure) = &self.frontends[nth].tenure else { return };
-        let (mailbox, flushed) = (tenure.mailbox.clone(), self.answers.flushed(operation));
-        tenure.mailbox.send(transactions::Event::Pause(Box::new(move |paused| match paused {
-            Ok(()) => mailbox.with(|mail| mail.push(Mail::Flush(operation))),
-            Err(error) => {
-                mailbox.send(transactions::Event::Resume);
-                flushed(Err(error));
-            }
-        })));
-        self.plan_turn(nth);
     }
 }

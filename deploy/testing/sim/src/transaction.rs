@@ -155,7 +155,7 @@ impl World {
         only_reads: bool,
         mailbox: Mailbox,
     ) -> Running {
-        let (id, life) = (self.record.issued.len(), self.frontends[nth].life);
+        let id = self.record.issued.len();
         let only_reads = only_reads || self.random.percent(25);
         let mut parts = Vec::new();
         for place in
@@ -165,10 +165,7 @@ impl World {
             let drawn = self.draw_command(key, (self.plan.operations + id + place) as u64);
             let command = if only_reads || drawn == Command::Flush { Command::Get } else { drawn };
             let purpose = if place == 0 { purpose } else { Purpose::Part };
-            let called = self.now;
-            let issued = Issued { purpose, frontend: nth, life, key, command, called, outcome: None };
-            let operation = self.record.begin(issued);
-            self.trace.say(called, || format!("#{operation} of #{id} asks f{}: {command:?} {key}", nth + 1));
+            let operation = self.begin_operation(nth, purpose, key, command);
             parts.push(self.answers.write(operation, self.keys[key].key.clone(), command));
         }
         // Some find out their keys one by one, as scripts do.

@@ -138,6 +138,11 @@ pub(crate) enum Event {
     Chore,
     Trouble,
     Strike(Trouble),
+    /// A frontend dies, and starts again at once.
+    Crash {
+        frontend: usize,
+        life: u64,
+    },
 }
 
 pub(crate) struct World {
@@ -338,7 +343,10 @@ impl World {
             }
             Event::AskTimeout { .. } => {}
             Event::Turn { frontend, life } if self.lives(frontend, life) => self.turn(frontend),
-            Event::Turn { .. } => {}
+            Event::Crash { frontend, life } if self.lives(frontend, life) => {
+                self.crash_frontend(frontend, self.now)
+            }
+            Event::Turn { .. } | Event::Crash { .. } => {}
             Event::Chore => self.chore(),
             Event::Trouble => self.trouble(),
             Event::Strike(trouble) => self.strike(trouble),
@@ -437,6 +445,7 @@ impl World {
         if core.out.proof_due {
             core.prove();
         }
+        core.check_invariants();
         let out = std::mem::take(&mut core.out);
         let next = core.next_timer();
         if let Some(tenure) = frontend.tenure.as_ref().filter(|_| !out.parked.is_empty()) {

@@ -87,8 +87,8 @@ const DIRECTED: &[Mutant] = &[
     Mutant::TrimWithoutCarry,
     Mutant::ExitMarkerIgnored,
     Mutant::ExitBallotIgnored,
-    Mutant::EditsWithoutBase,
-    Mutant::ExitAmidTransaction,
+    Mutant::RecoveredAsSealed,
+    Mutant::ReplayInParts,
 ];
 
 #[test]

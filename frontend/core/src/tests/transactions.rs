@@ -1,5 +1,7 @@
 //! Each rule of transactions, in the schedule that needs it. `deploy/testing/sim` has the random ones.
 
+mod exits;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,7 +65,7 @@ impl Tenures {
         let member = Member::named(WorkerId::new("w").unwrap(), 1, "");
         let ring = RingConfig::new("c", Epoch(1), 3, vec![member]).unwrap();
         let mut all = Self {
-            world: World::with_workers(3, 5, 1024 * 1024),
+            world: World::with_workers(4, 5, 1024 * 1024),
             ring,
             frontends: Vec::new(),
             last_id: 0,
@@ -112,6 +114,8 @@ impl Tenures {
                 let parked = Event::Parked(vec![key("a"), key("b")]);
                 std::iter::once(parked).chain(due).for_each(|event| transactions.handle(core, event));
                 transactions.turn(core);
+                transactions.check_invariants(core);
+                core.check_invariants();
             });
             world.run(|packet| {
                 matches!(packet, Packet::Request { request: ReplicaRequest::Put { row }, worker, .. }
@@ -415,61 +419,16 @@ fn a_key_takes_writes_however_its_load_has_gone() {
 }
 
 #[test]
-fn a_logged_key_is_written_while_the_log_has_no_quorum() {
+fn only_keys_that_the_log_names_wait_for_its_quorum() {
     let mut all = Tenures::new();
-    all.set_both(0, "new").take().unwrap().unwrap();
+    all.set(0, "a", Content::string("new", None)).take().unwrap().unwrap();
     all.cut_off(0, LOG_ONLY);
-    all.set(0, "a", Content::string("later", None)).take().unwrap().unwrap();
-    assert_eq!(all.texts(0), ["later", "new"]);
+    all.pass(0, TUNING.quorum_grace);
+    assert!(all.set(0, "a", Content::string("later", None)).take().unwrap().is_err());
+    all.set(0, "b", Content::string("later", None)).take().unwrap().unwrap();
+    assert_eq!(all.texts(0), ["new", "later"]);
     all.claim(&[]);
-    assert_eq!(all.texts(1), ["later", "new"]);
-}
-
-#[test]
-fn half_a_transaction_does_not_leave_the_log() {
-    let mut all = Tenures::new();
-    all.loses = |row, _| is_log(row);
-    all.set_both(0, "new");
-    all.cut_off(0, LOG_ONLY);
-    all.transact(0, &["a"], |_| Vec::new());
-    all.claim(&[]);
-    assert_eq!(all.texts(1), ["old", "old"]);
-}
-
-#[test]
-fn a_crash_while_a_key_leaves_the_log_mixes_no_edits() {
-    let mut all = Tenures::new();
-    all.set(0, "a", content(set_of(&["o"])));
-    all.checkpoint(0);
-    all.edit(0, &["x"], &[]).take().unwrap().unwrap();
-    // The second marker is the short one.
-    all.loses =
-        |row, _| is_log(row) || row.key.database() == Database::TRANSACTIONS && row.content.data_len() < 10;
-    all.edit(0, &["y"], &["x"]);
-    all.cut_off(0, LOG_ONLY);
-    assert!(!all.edit(0, &["z"], &[]).is_given());
-    all.claim(&[]);
-    assert!(first_set(&all.read_both(1).unwrap()) == set_of(&["o", "y"]));
-}
-
-#[test]
-fn edits_survive_a_successor_that_puts_only_their_base() {
-    let mut all = Tenures::new();
-    let has_edits = |row: &Row, _| row.key == key("a") && row.content.data_len() > 300;
-    all.set(0, "a", content(set_of(&["o"])));
-    all.edit(0, &["x"], &[]).take().unwrap().unwrap();
-    // The key announces its exit, and gets no further.
-    all.loses = has_edits;
-    all.cut_off(0, LOG_ONLY);
-    assert!(!all.edit(0, &["z"], &[]).is_given());
-    all.claim(&[]);
-    all.loses = has_edits;
-    all.checkpoint(1);
-    all.cut_off(1, KEYS_ONLY);
-    all.world.pass(TUNING.request_timeout * 2, |_| true);
-    (0..3).for_each(|_| all.pass(1, LogLimits::default().segment_age_max));
-    all.claim(&[]);
-    assert!(first_set(&all.read_both(2).unwrap()) == set_of(&["o", "x"]));
+    assert_eq!(all.texts(1), ["new", "later"]);
 }
 
 #[test]
@@ -538,10 +497,10 @@ fn every_broken_rule_is_noticed() {
         (Mutant::ClaimWithoutEpochs, a_deposed_frontend_answers_no_read_of_several_keys),
         (Mutant::FlushAmidTransactions, a_pause_waits_for_steps_that_are_not_applied),
         (Mutant::TrimWithoutCarry, steps_that_cannot_be_applied_outlive_their_segment),
-        (Mutant::ExitMarkerIgnored, a_logged_key_is_written_while_the_log_has_no_quorum),
-        (Mutant::ExitAmidTransaction, half_a_transaction_does_not_leave_the_log),
-        (Mutant::ExitBallotIgnored, a_crash_while_a_key_leaves_the_log_mixes_no_edits),
-        (Mutant::EditsWithoutBase, edits_survive_a_successor_that_puts_only_their_base),
+        (Mutant::ExitMarkerIgnored, exits::void_steps_are_not_replayed_and_their_marker_goes_with_them),
+        (Mutant::ExitBallotIgnored, exits::a_crash_while_a_key_left_the_log_mixes_no_edits),
+        (Mutant::RecoveredAsSealed, exits::edits_after_a_recovery_are_not_replayed_onto_a_leftover),
+        (Mutant::ReplayInParts, exits::a_marker_that_turns_up_late_loses_no_edit),
         (Mutant::LoggedRootUnpinned, a_root_in_the_log_keeps_its_pages_until_it_is_trimmed),
         (Mutant::EditUnsealed, edits_are_not_replayed_onto_a_leftover),
     ];

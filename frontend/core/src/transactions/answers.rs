@@ -79,6 +79,11 @@ impl Answers {
         self.awaiting_batch.len() + self.unproven.len() + self.rounds.len()
     }
 
+    pub(super) fn check_invariants(&self) {
+        assert!(self.awaiting_batch.iter().is_sorted_by_key(|waiting| waiting.seen.batch));
+        assert!(self.rounds.values().all(|round| round.missing > 0));
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.len() == 0
     }

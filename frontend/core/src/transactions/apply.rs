@@ -3,28 +3,76 @@
 use std::sync::Arc;
 
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Key, Row};
+use tercet_common::{Ballot, Key, Row, VectorClock};
 
+use super::exit::Marker;
 use super::operations::{Purpose, Write};
 use super::record::{Position, Redo};
-use super::working_set::{EntryId, State, Step};
-use super::{Cores, TICK, Transactions};
+use super::working_set::{Entry, EntryId, Logged, Setback, Step, Version};
+use super::{Cores, TICK, Transactions, names};
 use crate::op::{CommitError, Written};
 use crate::rare::Branch;
 
+impl Entry {
+    /// The next register operation on the way to applying the steps up to a position. All of them go
+    /// into one put, so the replicas never hold a part of a replay.
+    fn next_operation(&self, at: EntryId, durable: Position) -> Option<(Key, Write, Purpose)> {
+        let mut steps = &self.steps[..self.steps.partition_point(|step| step.position <= durable)];
+        if mutants::on(Mutant::ReplayInParts) && self.is_recovered() && steps[0].redo.replaces() {
+            steps = &steps[..steps.partition_point(|step| step.position == steps[0].position)];
+        }
+        let upto = steps.last()?.position;
+        let read = |name, purpose| Some((name, Write::Nothing { whole: true }, purpose));
+        let put = |write| {
+            (if self.is_recovered() { Branch::StepsReplayed } else { Branch::StepsPut }).reached();
+            Some((self.key.clone(), write, Purpose::Apply(at, upto)))
+        };
+        let (steps, unless) = match &self.logged {
+            Logged::Recovered { marker: Marker::Unread, .. } => {
+                return read(names::exit_marker(&self.key), Purpose::ReadMarker(at));
+            }
+            Logged::Recovered { marker: Marker::Found(marker), .. } => marker.remaining(steps),
+            _ => (steps, None),
+        };
+        let whole = steps.iter().rposition(|step| step.result.is_some() || step.redo.replaces());
+        let (mut base, mut edits, mut expires_at) = (None, Vec::new(), None);
+        for step in &steps[whole.unwrap_or(0)..] {
+            match (&step.result, &step.redo) {
+                (Some(row), _) => base = Some(row.content.clone()),
+                (_, Redo::Put(content) | Redo::Attached { content: Some(content), .. }) => {
+                    base = Some(content.clone())
+                }
+                (_, Redo::Attached { name, .. }) => return read(name.clone(), Purpose::Attachment(at)),
+                (_, Redo::Edit { edits: more, expires_at: next }) => {
+                    edits.extend_from_slice(more);
+                    expires_at = *next;
+                }
+            }
+        }
+        put(match base {
+            None => Write::Edit { base: None, edits, expires_at, unless },
+            Some(content) if whole == Some(steps.len() - 1) => Write::Put(content),
+            Some(content) => {
+                let base =
+                    Row { key: self.key.clone(), ballot: Ballot::ZERO, clock: VectorClock::new(), content };
+                Write::Edit { base: Some(Box::new(base)), edits, expires_at, unless: None }
+            }
+        })
+    }
+}
+
 impl Transactions {
-    /// Adds a step of the open segment. Steps of one segment are merged, so that a hot key's many
+    /// Adds a step that was just logged. Steps of one segment are merged, so that a hot key's many
     /// changes become one put.
     pub(super) fn add_step(&mut self, at: EntryId, step: Step) {
         self.name_in_segment(at);
         let entry = &mut self.entries[at];
-        let is_recovered = entry.state == State::Recovered;
+        assert!(!entry.is_recovered(), "a recovered key is put before it takes a new step");
+        assert!(entry.steps.last().is_none_or(|last| last.position <= step.position), "steps are in order");
         if step.redo.replaces() {
-            entry.steps.retain(|earlier| earlier.segment != step.segment && !is_recovered);
+            entry.steps.retain(|earlier| earlier.segment != step.segment);
         }
-        // Recovered edits stay apart, since an exit marker may void some of them.
-        let last = entry.steps.last_mut().filter(|last| last.segment == step.segment && !is_recovered);
-        match (last, &step.redo) {
+        match (entry.steps.last_mut().filter(|last| last.segment == step.segment), &step.redo) {
             (
                 Some(Step { redo: Redo::Edit { edits, expires_at }, position, result, .. }),
                 Redo::Edit { edits: more, expires_at: next },
@@ -39,129 +87,65 @@ impl Transactions {
         }
     }
 
-    /// Starts the next register operation that brings a key closer to being ready and applied.
+    /// Starts the next register operation that brings a key's steps closer to being applied.
     pub(super) fn work_on(&mut self, cores: &mut impl Cores, at: EntryId) {
-        let entry = &self.entries[at];
-        if entry.is_working {
-            return;
-        }
-        let next = match entry.state {
-            _ if entry.failed_at.is_some_and(|failed_at| self.now < failed_at + TICK) => None,
-            State::Ready if !mutants::on(Mutant::ApplyBeforeLog) => {
-                self.next_put(at, self.log.durable_position())
-            }
-            State::Ready | State::Replaying(_) | State::Exiting => {
-                self.next_put(at, self.log.open_position())
-            }
-            State::Recovered | State::AnnouncingExit(_) | State::ConfirmingExit => {
-                Some(self.marker_operation(at))
-            }
+        let entry = &mut self.entries[at];
+        let next = match entry.setback {
+            _ if entry.is_working => return,
+            Some(Setback::NotApplied { retry_at }) if self.now < retry_at => None,
+            _ if mutants::on(Mutant::ApplyBeforeLog) => entry.next_operation(at, self.log.open_position()),
+            _ => entry.next_operation(at, self.log.durable_position()),
         };
         let Some((key, write, purpose)) = next else { return self.postponed.push(at) };
-        Branch::StepsPut.reached_if(self.entries[at].state == State::Ready);
-        Branch::StepsReplayed.reached_if(matches!(self.entries[at].state, State::Replaying(_)));
-        Branch::ExitConfirming.reached_if(self.entries[at].state == State::ConfirmingExit);
-        self.entries[at].is_working = true;
+        entry.is_working = true;
         self.start(cores, key, write, purpose);
     }
 
-    /// The put of the key's last whole value up to a position, or else of all its edits together.
-    fn next_put(&self, at: EntryId, upto: Position) -> Option<(Key, Write, Purpose)> {
-        let entry = &self.entries[at];
-        let steps = &entry.steps[..entry.steps.partition_point(|step| step.position <= upto)];
-        if let Some(Step { result: Some(row), position, .. }) = steps.last() {
-            let applied = Applied { upto: *position, is_whole: false };
-            return Some((entry.key.clone(), Write::Put(row.content.clone()), Purpose::Apply(at, applied)));
-        }
-        let step = steps.iter().rfind(|step| step.redo.replaces() && !step.is_applied).or(steps.last())?;
-        let applied = Applied { upto: step.position, is_whole: step.redo.replaces() };
-        let write = match &step.redo {
-            Redo::Put(content) | Redo::Attached { content: Some(content), .. } => Write::Put(content.clone()),
-            Redo::Attached { name, .. } => {
-                return Some((
-                    name.clone(),
-                    Write::Nothing { whole: true },
-                    Purpose::Attachment(at, applied),
-                ));
-            }
-            Redo::Edit { expires_at, .. } => {
-                let mut all = Vec::new();
-                for step in steps {
-                    if let Redo::Edit { edits, .. } = &step.redo {
-                        all.extend_from_slice(edits);
-                    }
-                }
-                let unless = if let State::Replaying(ballot) = entry.state { ballot } else { None };
-                Write::Edit { edits: all, expires_at: *expires_at, unless }
-            }
-        };
-        Some((entry.key.clone(), write, Purpose::Apply(at, applied)))
+    /// Ends an operation of [`Self::work_on`].
+    pub(super) fn apply_ended(&mut self, at: EntryId, succeeded: bool) -> &mut Entry {
+        self.due.push_back(at);
+        let entry = &mut self.entries[at];
+        entry.work_ended((!succeeded).then_some(Setback::NotApplied { retry_at: self.now + TICK }), self.now);
+        entry
     }
 
-    pub(super) fn attachment_read(
-        &mut self,
-        at: EntryId,
-        applied: Applied,
-        row: Result<Option<Arc<Row>>, CommitError>,
-    ) {
-        let entry = &mut self.entries[at];
-        entry.work_ended(row.is_ok(), self.now);
-        self.due.push_back(at);
-        match (row, entry.steps.first_mut().map(|step| &mut step.redo)) {
-            (Ok(Some(row)), Some(Redo::Attached { content, expires_at, .. })) => {
-                *content = Some(row.content.expiring(*expires_at))
-            }
+    pub(super) fn attachment_read(&mut self, at: EntryId, row: Result<Option<Arc<Row>>, CommitError>) {
+        // Recovery keeps no step ahead of a whole value.
+        let redo = &mut self.apply_ended(at, row.is_ok()).steps[0].redo;
+        let (Ok(row), Redo::Attached { content, expires_at, .. }) = (row, &mut *redo) else { return };
+        match row {
+            Some(row) => *content = Some(row.content.expiring(*expires_at)),
             // An attachment is deleted only after it has been applied.
-            (Ok(None), _) => self.drop_steps(at, applied),
-            _ => {}
+            None => *redo = Redo::Edit { edits: Vec::new(), expires_at: *expires_at },
         }
     }
 
-    pub(super) fn applied(&mut self, at: EntryId, applied: Applied, outcome: Result<Written, CommitError>) {
-        let entry = &mut self.entries[at];
-        if outcome == Err(CommitError::Again) {
-            tracing::error!(key_hash = ?entry.key.hash(), "the edits of a transaction do not fit the stored value");
-        }
-        entry.work_ended(outcome.is_ok(), self.now);
-        self.due.push_back(at);
+    pub(super) fn applied(&mut self, at: EntryId, upto: Position, outcome: Result<Written, CommitError>) {
+        let entry = self.apply_ended(at, outcome.is_ok());
         let Ok(Written { ballot, clock, .. }) = outcome else { return };
-        self.drop_steps(at, applied);
-        let entry = &mut self.entries[at];
-        if entry.steps.is_empty()
-            && let Some(Some(row)) = &mut entry.version
-        {
+        entry.steps.retain(|step| step.position > upto);
+        if !entry.steps.is_empty() {
+            return;
+        }
+        if let Version::Loaded(Some(row)) = &mut entry.version {
             let row = Arc::make_mut(row);
             (row.ballot, row.clock) = (ballot, clock);
         }
+        if mutants::on(Mutant::UnpinWhileLogged) {
+            entry.logged = Logged::No;
+        }
+        self.end_replay(at);
     }
 
-    fn drop_steps(&mut self, at: EntryId, Applied { upto, is_whole }: Applied) {
+    /// Lets transactions use a recovered key that has been put.
+    pub(super) fn end_replay(&mut self, at: EntryId) {
         let entry = &mut self.entries[at];
-        let is_last = |step: &Step| step.position <= upto && (step.redo.replaces() || !is_whole);
-        let mut count = entry.steps.iter().rposition(is_last).map_or(0, |last| last + 1);
-        // This put is above the ballot of the key's exit marker, and lacks the edits. A successor that
-        // found only those in the log would take them for applied.
-        if is_whole
-            && (1..entry.steps.len()).contains(&count)
-            && entry.state != State::Ready
-            && !mutants::on(Mutant::EditsWithoutBase)
-        {
-            count -= 1;
-            entry.steps[count].is_applied = true;
+        let Logged::Recovered { segment, ref marker } = entry.logged else { return };
+        if matches!(marker, Marker::Found(_)) {
+            // No later segment has a step that it voids.
+            self.segment.hidden_keys.push(names::exit_marker(&entry.key));
+            self.segment.grow(0, self.now);
         }
-        entry.steps.drain(..count);
-        if entry.steps.is_empty() {
-            entry.state = if entry.state == State::Exiting { State::ConfirmingExit } else { State::Ready };
-            if mutants::on(Mutant::UnpinWhileLogged) {
-                entry.segment = None;
-            }
-        }
+        entry.logged = Logged::Sealed { segment };
     }
-}
-
-/// The steps that a put covers. Edits may follow a whole value within its batch.
-#[derive(Clone, Copy)]
-pub(super) struct Applied {
-    upto: Position,
-    is_whole: bool,
 }

@@ -12,7 +12,7 @@ use tercet_common::{Key, Row};
 
 use super::log::{BatchNumber, Put};
 use super::record::Redo;
-use super::working_set::{Entry, EntryId, State};
+use super::working_set::{Entry, EntryId, Logged};
 use super::{Cores, Transactions};
 use crate::rare::Branch;
 
@@ -28,9 +28,10 @@ const PAGED_SHARE: usize = WINDOW_BYTES / 32;
 #[derive(Default)]
 pub(super) struct Segment {
     pub(super) number: u64,
-    keys: Vec<EntryId>,
-    /// To be deleted when the segment is trimmed.
-    pub(super) attachments: Vec<Key>,
+    /// Has every entry whose last segment this is.
+    pub(super) keys: Vec<EntryId>,
+    /// Attachments and exit markers, to be deleted when the segment is trimmed.
+    pub(super) hidden_keys: Vec<Key>,
     /// The versions whose roots it names. They pin their pages, which a replay would need.
     pub(super) roots: Vec<Arc<Row>>,
     /// Roughly the memory that it holds, and the work of recovering it.
@@ -53,13 +54,15 @@ impl Segment {
 }
 
 pub(super) struct Checkpoint {
-    segment: Segment,
+    /// The one before the open segment.
+    pub(super) segment: Segment,
     stage: Stage,
     /// The stage waits until this batch is durable.
     after: BatchNumber,
     /// The number of the segment's keys whose puts have begun.
     begun: usize,
-    in_flight: usize,
+    /// The sum of the entries' shares.
+    pub(super) in_flight: usize,
     failed: Vec<EntryId>,
     progress_at: Duration,
 }
@@ -73,15 +76,20 @@ enum Stage {
 
 impl Entry {
     fn needs_segment(&self, number: u64) -> bool {
-        self.state != State::Ready || self.steps.first().is_some_and(|step| step.segment <= number)
+        self.is_recovered() || self.steps.first().is_some_and(|step| step.segment <= number)
     }
 }
 
 impl Transactions {
     /// Keeps a key pinned until the open segment is trimmed.
     pub(super) fn name_in_segment(&mut self, at: EntryId) {
-        if self.entries[at].segment.replace(self.segment.number) != Some(self.segment.number) {
+        let (logged, open) = (&mut self.entries[at].logged, self.segment.number);
+        if logged.segment() != Some(open) {
             self.segment.keys.push(at);
+        }
+        match logged {
+            Logged::No => *logged = Logged::Sealed { segment: open },
+            Logged::Recovered { segment, .. } | Logged::Sealed { segment } => *segment = open,
         }
     }
 
@@ -177,9 +185,9 @@ impl Transactions {
             Stage::Unpinning => {
                 let Segment { keys, number, .. } = &mut checkpoint.segment;
                 for at in keys.drain(keys.len().saturating_sub(self.limits.slice_keys)..) {
-                    if self.entries.contains(at)
-                        && self.entries[at].segment.take_if(|last| last == number).is_some()
-                    {
+                    if self.entries.contains(at) && self.entries[at].logged.segment() == Some(*number) {
+                        assert!(self.entries[at].steps.is_empty(), "only applied steps are trimmed");
+                        self.entries[at].logged = Logged::No;
                         self.due.push_back(at);
                     }
                 }
@@ -195,14 +203,14 @@ impl Transactions {
                 return;
             }
             checkpoint.begun += 1;
-            // A key that has left the log may be gone, or named twice.
-            if self.entries.contains(at) && self.entries[at].checkpoint_share.is_none() {
+            if self.entries.contains(at) {
                 let entry = &mut self.entries[at];
                 let bytes = |row: &Arc<Row>| {
                     if row.content.is_paged() { PAGED_SHARE } else { row.content.data_len() }
                 };
                 let share = entry.row().map_or(0, bytes).clamp(SHARE_MIN, SHARE_MAX);
-                (entry.checkpoint_share, entry.failed_at) = (Some(share), None);
+                // Each checkpoint makes an attempt of its own.
+                (entry.checkpoint_share, entry.setback) = (Some(share), None);
                 checkpoint.in_flight += share;
                 self.due.push_back(at);
             }
@@ -214,7 +222,7 @@ impl Transactions {
         let entry = &mut self.entries[at];
         let (Some(share), Some(checkpoint)) = (entry.checkpoint_share, &mut self.checkpoint) else { return };
         if entry.needs_segment(checkpoint.segment.number) {
-            if entry.failed_at.is_none()
+            if entry.setback.is_none()
                 && cores.with(entry.partition, |core| core.is_reachable(entry.partition))
             {
                 return self.work_on(cores, at);
@@ -239,16 +247,13 @@ impl Transactions {
             }
             if let Redo::Attached { name, .. } = &step.redo {
                 self.segment
-                    .attachments
-                    .extend(checkpoint.segment.attachments.extract_if(.., |other| other == name));
+                    .hidden_keys
+                    .extend(checkpoint.segment.hidden_keys.extract_if(.., |other| other == name));
             }
         }
         self.segment
             .roots
             .extend(checkpoint.segment.roots.iter().filter(|row| row.key == entry.key).cloned());
-        if let Some((_, segment)) = self.exits.get_mut(&entry.key) {
-            *segment = self.segment.number;
-        }
         // Carried steps add no weight, or they would keep other keys out of the log.
         let weight = self.segment.weight;
         checkpoint.after = self.append(&records, 0).batch;
@@ -257,8 +262,7 @@ impl Transactions {
     }
 
     fn end_checkpoint(&mut self, cores: &mut impl Cores, trimmed: Segment) {
-        trimmed.attachments.into_iter().for_each(|name| self.delete(cores, name));
-        self.delete_markers(cores, trimmed.number);
+        trimmed.hidden_keys.into_iter().for_each(|name| self.delete(cores, name));
         if !self.segment.has_carried {
             self.barriers.applied_before(self.segment.number);
         }

@@ -11,7 +11,7 @@ use tercet_common::{Content, Key, Row};
 use super::answers::Waiting;
 use super::operations::{Purpose, Write};
 use super::record::{self, Position, Redo};
-use super::working_set::{EntryId, Step};
+use super::working_set::{EntryId, Logged, Setback, Step, Version};
 use super::{Caller, Cores, Phase, Transaction, TransactionId, Transactions, names};
 use crate::op::{CommitError, OpError, Written};
 use crate::rare::Branch;
@@ -85,7 +85,8 @@ impl Transactions {
             changes.extend(expired.map(|key| KeyChange::new(key.clone(), Content::Tombstone, None)));
         }
         let Some(first) = changes.first() else { return self.end_unchanged(cores, id, keeps_order) };
-        let is_independent = matches!(transaction.keys[..], [only] if self.entries[only].segment.is_none());
+        let is_independent =
+            matches!(transaction.keys[..], [only] if self.entries[only].logged == Logged::No);
         let is_large = first.edits.is_none() && first.content.data_len() > self.limits.inline_value_max;
         let is_direct = !self.log.is_stored
             || is_independent && (is_large || transaction.caller.needs_ballots() || !self.log.is_up(cores));
@@ -162,7 +163,8 @@ impl Transactions {
         change: KeyChange,
     ) -> Result<(), OpError> {
         let KeyChange { key, content, edits } = change;
-        let at = self.entries.find(&key).ok_or(OpError::NotTaken)?;
+        let at =
+            self.entries.find(&key).filter(|at| self.entries[*at].is_held_by(id)).ok_or(OpError::NotTaken)?;
         let wall = self.open.get(&id).and_then(|transaction| transaction.wall).unwrap_or(self.wall);
         let (content, edits) =
             if content.is_live(wall) { (content, edits) } else { (Content::Tombstone, None) };
@@ -170,7 +172,8 @@ impl Transactions {
         let (row, promise, in_pages) = cores.with(entry.partition, |core| {
             core.tuning.check(&content)?;
             // More steps that cannot be applied would only fill the log.
-            if !core.is_at_hand(entry.partition) || entry.failed_at.is_some() && !entry.steps.is_empty() {
+            if !core.has_quorum(entry.partition) || matches!(entry.setback, Some(Setback::NotApplied { .. }))
+            {
                 return Err(core.no_quorum(entry.partition));
             }
             Ok((
@@ -182,14 +185,15 @@ impl Transactions {
         let (content, len, expires_at) = (&row.content, row.content.data_len(), row.content.expires_at());
         if commit.is_direct {
             Branch::DirectCommit.reached();
-            (entry.version, entry.is_fenced) = (None, false);
+            assert_eq!(entry.logged, Logged::No, "a replay would overwrite a direct put");
+            entry.version = Version::Unfenced;
             self.put_for(cores, id, commit, key, Write::Put(content.clone()));
             return Ok(());
         }
         // A minority may hold a higher version than the base, left over from an uncertain put. A put
         // in the present term outranks it, so that the edits never meet it.
         let base = entry.row().map(|base| (base.ballot, base.content.open().is_some()));
-        let is_sealed = entry.segment.is_some()
+        let is_sealed = matches!(entry.logged, Logged::Sealed { .. })
             || base.map(|(ballot, _)| ballot.promise()) == promise
             || mutants::on(Mutant::EditUnsealed);
         let whole_max =
@@ -203,7 +207,7 @@ impl Transactions {
                 if !is_sealed {
                     Branch::BaseSealed.reached();
                     let (ballot, is_open) = base.ok_or(OpError::NotTaken)?;
-                    entry.version = None;
+                    entry.version = Version::Unread;
                     self.put_for(cores, id, commit, key.clone(), Write::Seal { ballot, is_open });
                 }
                 Branch::EditLogged.reached();
@@ -307,7 +311,7 @@ impl Transactions {
         let Commit { staged, parts, mut records, attachments, roots, weight, .. } = commit;
         records.extend_from_slice(&parts);
         let position = self.append(&records, weight + staged.len() * size_of::<Row>());
-        self.segment.attachments.extend(attachments);
+        self.segment.hidden_keys.extend(attachments);
         if !mutants::on(Mutant::LoggedRootUnpinned) {
             self.segment.roots.extend(roots);
         }
@@ -333,14 +337,8 @@ impl Transactions {
         {
             let entry = &mut self.entries[at];
             let result = row.content.open().is_some().then(|| row.clone());
-            (entry.version, entry.changed_in) = (Some(Some(row)), position.batch);
-            if keys.len() > 1 {
-                entry.shared_in = position.batch;
-            }
-            self.add_step(
-                at,
-                Step { redo, result, position: *position, segment: self.segment.number, is_applied: false },
-            );
+            (entry.version, entry.changed_in) = (Version::Loaded(Some(row)), position.batch);
+            self.add_step(at, Step { redo, result, position: *position, segment: self.segment.number });
         }
         let kept =
             if staged.is_empty() { keys.len().saturating_sub(self.limits.slice_keys) } else { keys.len() };

@@ -11,7 +11,7 @@ use tercet_common::{Key, Row, UnixMillis};
 
 use super::answers::Seen;
 use super::operations::{Purpose, Write};
-use super::working_set::{Entry, EntryId, Rank, State};
+use super::working_set::{Entry, EntryId, Logged, Rank, Setback, Version};
 use super::{Caller, Cores, KeyChange, Lock, Phase, Transaction, TransactionId, Transactions};
 use crate::key_queue::{Item, Queued};
 use crate::op::{Change, CommitError, Need, OpError, Versions};
@@ -27,9 +27,10 @@ fn suffices(row: Option<&Arc<Row>>, need: Need, wall: UnixMillis) -> bool {
 
 impl Entry {
     fn satisfies(&self, need: Need, wall: UnixMillis) -> bool {
-        match need {
-            Need::Nothing => self.is_fenced,
-            _ => self.version.is_some() && suffices(self.row(), need, wall),
+        match &self.version {
+            Version::Unfenced => false,
+            Version::Unread => need == Need::Nothing,
+            Version::Loaded(row) => suffices(row.as_ref(), need, wall),
         }
     }
 }
@@ -101,11 +102,9 @@ impl Transactions {
                 seen.add(partition, entry.changed_in);
                 let is_running =
                     |id| matches!(self.open.get(id), Some(Transaction { phase: Phase::Running, .. }));
-                let is_current = entry.state == State::Ready
-                    && !self.log.has_failed
-                    && entry.queue.iter().all(|(_, id)| is_running(id))
+                let is_current = entry.queue.iter().all(|(_, id)| is_running(id))
                     && !cores.with(partition, |core| core.has_parked(key));
-                entry.version.clone().filter(|_| is_current)?
+                entry.loaded().filter(|_| is_current)?.clone()
             }
         };
         // An expired key needs its tombstone first.
@@ -220,9 +219,9 @@ impl Transactions {
     pub(super) fn grant(&mut self, cores: &mut impl Cores, at: EntryId) {
         let entry = &self.entries[at];
         let Some(id) = entry.first_in_queue() else {
-            if entry.state != State::Ready {
+            if entry.is_recovered() {
                 self.work_on(cores, at);
-            } else if entry.segment.is_none() && !entry.is_working {
+            } else if entry.logged == Logged::No && !entry.is_working {
                 self.entries.unpin(cores, at);
             }
             return;
@@ -241,15 +240,12 @@ impl Transactions {
             && needs_register
             && self.now >= self.tuning.quorum_grace
             && let Some(error) = cores.with(entry.partition, |core| {
-                (!core.is_at_hand(entry.partition)).then(|| core.no_quorum(entry.partition))
+                (!core.has_quorum(entry.partition)).then(|| core.no_quorum(entry.partition))
             })
         {
             return self.finish(cores, id, Err(error.into()));
         }
-        if transaction.keys.len() == 1 && self.must_exit(cores, at) {
-            return self.begin_exit(cores, at);
-        }
-        if entry.state != State::Ready || needs_register && !entry.steps.is_empty() {
+        if entry.is_recovered() || needs_register && !entry.steps.is_empty() {
             return self.work_on(cores, at);
         }
         if !self.load(cores, at, need, wall) {
@@ -271,17 +267,19 @@ impl Transactions {
         if entry.is_working || entry.satisfies(need, wall) {
             return entry.satisfies(need, wall);
         }
+        assert!(entry.steps.is_empty(), "a key is loaded only when its replicas have all its changes");
         cores.with(entry.partition, |core| {
             if core.is_settled(&entry.key) {
                 // This is as good as a load that succeeds, even if an earlier one has failed.
-                (entry.is_fenced, entry.failed_at) = (true, None);
-                entry.version = if need == Need::Nothing { None } else { core.peek(&entry.key, whole) };
+                entry.setback = None;
+                let cached = if need == Need::Nothing { None } else { core.peek(&entry.key, whole) };
+                entry.version = cached.map_or(Version::Unread, Version::Loaded);
             }
         });
         if entry.satisfies(need, wall) {
             return true;
         }
-        (entry.is_working, entry.is_fenced, entry.version) = (true, false, None);
+        (entry.is_working, entry.version) = (true, Version::Unfenced);
         let key = entry.key.clone();
         self.start(cores, key, Write::Nothing { whole }, Purpose::Load(at));
         false
@@ -294,10 +292,10 @@ impl Transactions {
         row: Result<Option<Arc<Row>>, CommitError>,
     ) {
         let entry = &mut self.entries[at];
-        entry.work_ended(row.is_ok(), self.now);
+        entry.work_ended(row.is_err().then_some(Setback::NotLoaded), self.now);
         self.due.push_back(at);
         match (row, entry.first_in_queue()) {
-            (Ok(row), _) => (entry.is_fenced, entry.version) = (true, Some(row)),
+            (Ok(row), _) => entry.version = Version::Loaded(row),
             (Err(CommitError::Failed(error)), Some(id)) => {
                 // Loading may put the same content again, which changes nothing for the client.
                 let error = if error == OpError::Uncertain { OpError::NotTaken } else { error };
@@ -355,7 +353,7 @@ impl Transactions {
         let holder = entry.first_in_queue().map(|id| self.open.get(&id).map(|holder| &holder.phase));
         let is_moving = entry.is_working
             || matches!(holder, Some(None | Some(Phase::Committing(_) | Phase::Locking { rank: Rank::Large(_), .. })) if entry.is_granted);
-        entry.failed_at.is_some() || !is_moving && self.now >= entry.progress_at + self.tuning.replica_timeout
+        entry.setback.is_some() || !is_moving && self.now >= entry.progress_at + self.tuning.replica_timeout
     }
 
     /// Ends the transactions that have waited past their deadline.
@@ -367,11 +365,10 @@ impl Transactions {
         for id in late {
             let Transaction { keys, phase, .. } = &self.open[&id];
             let mut entries = keys.iter().rev().take(self.limits.slice_keys).map(|at| &self.entries[*at]);
-            let is_held = |entry: &Entry| entry.is_granted && entry.first_in_queue() == Some(id);
             let error = match phase {
                 Phase::Locking { .. } => {
-                    match entries.find(|entry| !is_held(entry) && self.is_stalled(entry)) {
-                        Some(&Entry { failed_at: Some(_), partition, .. }) => {
+                    match entries.find(|entry| !entry.is_held_by(id) && self.is_stalled(entry)) {
+                        Some(&Entry { setback: Some(_), partition, .. }) => {
                             cores.with(partition, |core| core.no_quorum(partition))
                         }
                         Some(_) => OpError::Busy,

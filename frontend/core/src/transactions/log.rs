@@ -46,7 +46,7 @@ pub(super) struct Log {
     /// The records of the open batch, if anything waits for it, and its slot.
     open: Option<Vec<u8>>,
     pub(super) slot: Slot,
-    /// The closed batches after `durable`.
+    /// The closed batches after `durable`, in consecutive slots. The first is not stored.
     closed: VecDeque<Batch>,
     closed_at: Duration,
     /// When the last batch became durable, and how many transactions are worth lingering for.
@@ -109,8 +109,18 @@ impl Log {
     /// Why no more transactions are logged for the time being.
     pub(super) fn refusal(&self, cores: &mut impl Cores) -> Option<OpError> {
         cores.with(names::PARTITION, |core| {
-            (self.has_failed || !core.is_at_hand(names::PARTITION)).then(|| core.no_quorum(names::PARTITION))
+            (self.has_failed || !core.has_quorum(names::PARTITION)).then(|| core.no_quorum(names::PARTITION))
         })
+    }
+
+    pub(super) fn check_invariants(&self) {
+        assert!(self.closed.front().is_none_or(|batch| batch.put != Put::Stored));
+        let next_slots = self.closed.iter().skip(1).map(|batch| batch.slot).chain([self.slot]);
+        for (Batch { slot, .. }, next) in self.closed.iter().zip(next_slots) {
+            assert!(next == slot.next(false) || next == slot.next(true));
+            assert!(*slot >= self.head.own_from && slot.segment >= self.head.first_segment);
+        }
+        assert!(self.slot.segment <= self.head.first_segment + 1, "two segments share the slots");
     }
 
     fn put_ended(&mut self, written: Option<Written>) -> Put {
@@ -130,6 +140,7 @@ impl Transactions {
     /// Adds records that become durable together, and returns the position of their batch. `weight`
     /// is the memory that they stand for beside their bytes.
     pub(super) fn append(&mut self, records: &[u8], weight: usize) -> Position {
+        assert!(self.log.is_stored, "batches follow the head that seals the log");
         let position = self.log.open_position();
         // One large transaction must not use up the room that others have during its checkpoint.
         self.segment.grow((records.len() + weight).min(self.limits.segment_max), self.now);
@@ -200,6 +211,7 @@ impl Transactions {
         let log = &mut self.log;
         let Some(nth) = number.checked_sub(log.durable + 1).map(|nth| nth as usize) else { return };
         Branch::BatchFailed.reached_if(written.is_none());
+        assert!(log.closed[nth].put == Put::Sent, "a batch has one put at a time");
         log.closed[nth].put = log.put_ended(written);
         if mutants::on(Mutant::BatchPastGap) && log.closed[nth].put == Put::Stored {
             log.closed.range_mut(..nth).for_each(|batch| batch.put = Put::Stored);

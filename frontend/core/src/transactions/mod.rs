@@ -20,6 +20,7 @@ mod barriers;
 mod checkpoint;
 mod commit;
 mod exit;
+mod invariants;
 mod locks;
 mod log;
 pub mod names;
@@ -28,7 +29,7 @@ pub mod record;
 mod recovery;
 mod working_set;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,9 +44,8 @@ pub use self::commit::KeyChange;
 use self::commit::{Commit, Unlock};
 use self::log::Log;
 pub use self::operations::Outcome;
-use self::record::Position;
 use self::recovery::Recovery;
-use self::working_set::{EntryId, Rank, State, WorkingSet};
+use self::working_set::{EntryId, Rank, WorkingSet};
 use crate::key_queue::Queued;
 use crate::op::{CommitError, Need, OpError, Versions};
 use crate::{Core, FlushDone, Tuning};
@@ -170,7 +170,8 @@ impl Default for LogLimits {
 
 /// A transaction that has not released its locks yet.
 struct Transaction {
-    /// The keys that it holds or waits for.
+    /// The keys that it holds or waits for. It is in the queue of each, and holds all unless it is
+    /// [`Phase::Locking`].
     keys: SmallVec<[EntryId; 4]>,
     need: Need,
     /// The time by which it judges expiry, fixed when it begins to run.
@@ -226,14 +227,12 @@ pub struct Transactions {
     unlocking: Vec<Unlock>,
     /// Numbers single operations, attachments and rounds of probes.
     last_own_id: u64,
-    /// `None` once the previous frontend's log has been taken over.
+    /// `None` once the previous frontend's log has been taken over. No transaction is open until then.
     recovery: Option<Recovery>,
     log: Log,
+    /// The open segment. It has the slot of the open batch.
     segment: Segment,
     checkpoint: Option<Checkpoint>,
-    /// Keys with an exit marker: how far their steps are applied, and the last segment that may
-    /// hold such steps.
-    exits: BTreeMap<Key, (Option<Position>, u64)>,
     answers: Answers,
     barriers: Barriers,
 }
@@ -261,7 +260,6 @@ impl Transactions {
             log: Log::default(),
             segment: Segment::default(),
             checkpoint: None,
-            exits: BTreeMap::new(),
             answers: Answers::default(),
             barriers: Barriers::default(),
         }
@@ -356,8 +354,8 @@ impl Transactions {
 
     fn peek(&self, key: &Key) -> Option<Option<Arc<Row>>> {
         let entry = &self.entries[self.entries.find(key)?];
-        let is_durable = entry.state == State::Ready && entry.changed_in <= self.log.durable;
-        let version = entry.version.clone().filter(|_| is_durable && self.unlocking.is_empty())?;
+        let is_durable = entry.changed_in <= self.log.durable;
+        let version = entry.loaded().cloned().filter(|_| is_durable && self.unlocking.is_empty())?;
         Some(version.filter(|row| row.content.is_live(self.wall)))
     }
 

@@ -28,7 +28,7 @@ pub fn slot(segment: u64, index: u64) -> Key {
 }
 
 /// The exit marker of a key, in the key's own partition.
-pub(super) fn exit_marker(of: &Key) -> Key {
+pub fn exit_marker(of: &Key) -> Key {
     let (tag, hash) = (tag_of(of.partition()), u128::from_be_bytes(of.hash().0));
     key(Database::TRANSACTIONS, format!("{{{tag}}}exit.{hash:032x}"))
 }

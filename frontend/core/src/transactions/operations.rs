@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tercet_common::{Ballot, Content, Key, PartitionId, Row, UnixMillis};
 
-use super::apply::Applied;
 use super::log::BatchNumber;
+use super::record::Position;
 use super::working_set::EntryId;
 use super::{Cores, Event, Inbox, TransactionId, Transactions, names};
 use crate::op::{Change, CommitError, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written};
@@ -27,10 +27,10 @@ pub(super) enum Purpose {
     /// A seal, an attachment or a direct put.
     Commit(TransactionId),
     Pages(TransactionId),
-    Apply(EntryId, Applied),
-    Attachment(EntryId, Applied),
+    /// The put of a key's steps up to this position.
+    Apply(EntryId, Position),
+    Attachment(EntryId),
     ReadMarker(EntryId),
-    WriteMarker(EntryId),
     /// A probe of this round.
     Probe(u64),
     Cleanup,
@@ -45,6 +45,8 @@ pub(super) enum Write {
     Put(Content),
     /// A version at or above the ballot `unless` has these edits, and is only put again.
     Edit {
+        /// The version to edit in place of the stored one.
+        base: Option<Box<Row>>,
         edits: Vec<u8>,
         expires_at: Option<UnixMillis>,
         unless: Option<Ballot>,
@@ -68,6 +70,8 @@ struct Operation {
 
 impl Update for Operation {
     fn apply(&mut self, current: Option<&Row>, now: UnixMillis) -> Change {
+        let current =
+            if let Write::Edit { base: Some(base), .. } = &self.write { Some(&**base) } else { current };
         let content = match (&self.write, current) {
             (Write::Nothing { .. }, row) => {
                 self.seen = row.map(|row| (row.clone(), row.content.is_expired(now)));
@@ -96,7 +100,7 @@ impl Update for Operation {
     fn looks_at_bytes(&self) -> bool {
         match &self.write {
             Write::Nothing { whole } => *whole,
-            Write::Put(_) => false,
+            Write::Put(_) | Write::Edit { base: Some(_), .. } => false,
             Write::Edit { edits, .. } => !edits.is_empty(),
             // Otherwise the core would close the collection.
             Write::Seal { is_open, .. } => *is_open,
@@ -128,7 +132,8 @@ impl Update for Operation {
 
 impl Transactions {
     pub(super) fn start(&self, cores: &mut impl Cores, key: Key, write: Write, purpose: Purpose) {
-        let (partition, blind) = (key.partition(), matches!(write, Write::Put(_)));
+        let (partition, blind) =
+            (key.partition(), matches!(write, Write::Put(_) | Write::Edit { base: Some(_), .. }));
         let update =
             Box::new(Operation { write, seen: None, is_refused: false, purpose, inbox: self.inbox.clone() });
         cores.with(partition, |core| core.submit_past_pin(WriteOp { key, blind, update }));
@@ -184,10 +189,9 @@ impl Transactions {
             Purpose::Batch(number) => self.batch_written(number, result.ok()),
             Purpose::Load(at) => self.loaded(cores, at, result.map(|_| row)),
             Purpose::Commit(id) => self.commit_put_ended(cores, id, result),
-            Purpose::Apply(at, applied) => self.applied(at, applied, result),
-            Purpose::Attachment(at, applied) => self.attachment_read(at, applied, result.map(|_| row)),
+            Purpose::Apply(at, upto) => self.applied(at, upto, result),
+            Purpose::Attachment(at) => self.attachment_read(at, result.map(|_| row)),
             Purpose::ReadMarker(at) => self.marker_read(at, result.map(|_| row)),
-            Purpose::WriteMarker(at) => self.marker_written(at, result.is_ok()),
             Purpose::Probe(round) => self.probed(cores, round, result.is_ok()),
             Purpose::Pages(id) => self.pages_written(cores, id, row),
             Purpose::Cleanup => {}

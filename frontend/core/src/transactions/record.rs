@@ -177,12 +177,6 @@ fn decode_record(step: v1::RedoStep) -> Option<Record> {
 }
 
 impl ExitMarker {
-    pub(super) fn encode(self) -> Vec<u8> {
-        let (applying, ballot) =
-            self.applying.map(|(position, ballot)| (position.into(), ballot.into())).unzip();
-        v1::ExitMarker { applied: self.applied.map(Into::into), applying, ballot }.encode_to_vec()
-    }
-
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, Damaged> {
         let v1::ExitMarker { applied, applying, ballot } = Message::decode(bytes).map_err(|_| Damaged)?;
         let ballot = ballot.map(Ballot::try_from).transpose().map_err(|_| Damaged)?;
@@ -252,8 +246,7 @@ mod tests {
         assert_eq!(decode(stored), Ok(Stored { records, position, segment: 1, ends_segment: true }));
 
         let marker = ExitMarker { applied: Some(position), applying: None };
-        assert_eq!(marker.encode(), b"\x0a\x04\x08\x02\x10\x05");
-        assert_eq!(ExitMarker::decode(&marker.encode()), Ok(marker));
+        assert_eq!(ExitMarker::decode(b"\x0a\x04\x08\x02\x10\x05"), Ok(marker));
     }
 
     #[test]

@@ -10,10 +10,11 @@ use tercet_common::mutants::{self, Mutant};
 use tercet_common::value::Damaged;
 use tercet_common::{Key, Row};
 
+use super::exit::Marker;
 use super::log::Put;
 use super::operations::{Purpose, Write};
 use super::record::{self, Head, Position, Record, Redo, Slot, Stored};
-use super::working_set::{State, Step};
+use super::working_set::{Logged, Step};
 use super::{Cores, Transactions, names};
 use crate::op::CommitError;
 use crate::rare::Branch;
@@ -167,7 +168,7 @@ impl Transactions {
                         .into_iter()
                         .for_each(|step| self.replay_step(cores, step, position));
                     Branch::RecoveredPart.reached();
-                    self.segment.attachments.push(name);
+                    self.segment.hidden_keys.push(name);
                 } else {
                     self.replay_step(cores, record, position);
                 }
@@ -194,27 +195,30 @@ impl Transactions {
             return;
         }
         let at = self.entries.find(&key).unwrap_or_else(|| self.entries.pin(cores, key, self.now));
-        self.entries[at].state = State::Recovered;
-        if let Redo::Put(content) = &redo
-            && content.root().is_some()
-        {
-            Branch::RecoveredRoot.reached();
-            let key = self.entries[at].key.clone();
-            self.segment.roots.extend(cores.with(key.partition(), |core| {
-                let row = core.provisional_row(key, content.clone());
+        self.name_in_segment(at);
+        let (entry, segment) = (&mut self.entries[at], self.segment.number);
+        entry.logged = Logged::Recovered { segment, marker: Marker::Unread };
+        let result = match &redo {
+            Redo::Put(content) if content.root().is_some() => cores.with(entry.partition, |core| {
+                Branch::RecoveredRoot.reached();
+                let row = core.provisional_row(entry.key.clone(), content.clone());
                 core.opened.open(&row)
-            }));
-        }
+            }),
+            _ => None,
+        };
+        self.segment.roots.extend(result.clone());
         if let Redo::Attached { name, .. } = &redo {
             Branch::RecoveredAttachment.reached();
-            self.segment.attachments.push(name.clone());
+            self.segment.hidden_keys.push(name.clone());
         }
         self.segment.grow(0, self.now);
         Branch::RecoveredCarriedStep.reached_if(origin.is_some());
         let position = origin.unwrap_or(position);
-        self.add_step(
-            at,
-            Step { redo, result: None, position, segment: self.segment.number, is_applied: false },
-        );
+        // A step that was carried over is followed by all later ones once more. Edits are not merged,
+        // since an exit marker may void some of them.
+        let kept =
+            if redo.replaces() { 0 } else { entry.steps.partition_point(|step| step.position <= position) };
+        entry.steps.truncate(kept);
+        entry.steps.push(Step { redo, result, position, segment });
     }
 }

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hashbrown::HashMap;
-use tercet_common::{Ballot, Database, Key, PartitionId, Row};
+use tercet_common::{Database, Key, PartitionId, Row};
 
+use super::exit::Marker;
 use super::log::BatchNumber;
 use super::record::{Position, Redo};
 use super::{Cores, TransactionId};
@@ -24,58 +25,73 @@ const INDEX_PARTS: usize = 32;
 pub(super) struct Entry {
     pub(super) key: Key,
     pub(super) partition: PartitionId,
-    /// The transaction that holds the lock, and those that wait for it.
+    /// The transaction that holds the lock, and those that wait for it. Each is there once.
     pub(super) queue: VecDeque<(Rank, TransactionId)>,
-    /// The first transaction in the queue has counted this key as ready.
+    /// The first transaction in the queue has counted this key as ready. Never set while the queue is
+    /// empty or the key is [`Logged::Recovered`].
     pub(super) is_granted: bool,
-    /// The partition has been taken over, so no earlier frontend can read or write the key.
-    pub(super) is_fenced: bool,
-    /// The latest version, steps included. `None`: not loaded. `Some(None)`: there is no such key.
-    pub(super) version: Option<Option<Arc<Row>>>,
-    /// Changes that the key's replicas may lack, oldest first.
+    pub(super) version: Version,
+    /// Changes that the key's replicas may lack, sorted by position and by segment. Empty unless the
+    /// log names the key, and none is in a later segment than `logged` says.
     pub(super) steps: Vec<Step>,
-    /// The last segment that names the key, until it is trimmed.
-    pub(super) segment: Option<u64>,
-    /// The batch of its last change.
+    pub(super) logged: Logged,
+    /// The batch of its last change. It is durable if there are no steps.
     pub(super) changed_in: BatchNumber,
-    /// The batch of its last change by a transaction that used other keys too.
-    pub(super) shared_in: BatchNumber,
-    pub(super) state: State,
     /// Its share of the checkpoint's window, while the checkpoint waits for it.
     pub(super) checkpoint_share: Option<usize>,
-    /// A register operation for it is under way.
+    /// A load, or an operation that applies steps, is under way. There is one at a time.
     pub(super) is_working: bool,
-    /// When the last such operation failed, if it did.
-    pub(super) failed_at: Option<Duration>,
+    pub(super) setback: Option<Setback>,
     pub(super) progress_at: Duration,
+}
+
+/// How much is known of a key's latest version.
+pub(super) enum Version {
+    /// An earlier frontend may still be able to read and write the key.
+    Unfenced,
+    /// The partition has been taken over, which is enough to overwrite the key.
+    Unread,
+    /// With all steps. `None`: there is no such key.
+    Loaded(Option<Arc<Row>>),
+}
+
+/// Whether the log names a key, and the last segment that does. Until that one is trimmed, the key
+/// stays pinned and every write to it goes through the log.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) enum Logged {
+    No,
+    /// It has steps of earlier frontends and no others, and is not loaded. The only way out is a put
+    /// that a quorum has acknowledged.
+    Recovered {
+        segment: u64,
+        marker: Marker,
+    },
+    /// Edits may be logged, because no replay can start from the leftover of an uncertain write: the
+    /// log has a whole value, or a chosen put outranks all such leftovers.
+    Sealed {
+        segment: u64,
+    },
+}
+
+/// The last operation for a key has failed. It stays set while the next attempt is under way.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Setback {
+    /// The key has no steps.
+    NotLoaded,
+    /// The key has steps, and takes no more.
+    NotApplied { retry_at: Duration },
 }
 
 /// One or several merged changes of a key.
 pub(super) struct Step {
     pub(super) redo: Redo,
     /// The open version that it has made. It is put in place of the steps, so that later versions
-    /// share its pages. A recovered step has none.
+    /// share its pages. Of recovered steps, only a root has one.
     pub(super) result: Option<Arc<Row>>,
     /// The batch in which the last of them was first logged.
     pub(super) position: Position,
     /// The segment that must not be trimmed before they are applied.
     pub(super) segment: u64,
-    /// It is a whole value that has been put, and stays only to be logged again with its edits.
-    pub(super) is_applied: bool,
-}
-
-/// Only a key that is `Ready` can be locked. The other states belong to [`super::exit`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum State {
-    Ready,
-    /// Its steps come from a recovery, and its exit marker has yet to be read.
-    Recovered,
-    /// The recovered steps are being applied. A version at or above this ballot has their edits.
-    Replaying(Option<Ballot>),
-    /// It is leaving the log: writes the first marker, applies its steps, writes the second marker.
-    AnnouncingExit(Ballot),
-    Exiting,
-    ConfirmingExit,
 }
 
 /// Decides the order in the queues of keys: lower ranks first, equal ones in order of arrival.
@@ -90,18 +106,43 @@ pub(super) enum Rank {
     Ordinary,
 }
 
+impl Logged {
+    pub(super) fn segment(&self) -> Option<u64> {
+        match *self {
+            Self::No => None,
+            Self::Recovered { segment, .. } | Self::Sealed { segment } => Some(segment),
+        }
+    }
+}
+
 impl Entry {
+    pub(super) fn loaded(&self) -> Option<&Option<Arc<Row>>> {
+        match &self.version {
+            Version::Loaded(row) => Some(row),
+            Version::Unfenced | Version::Unread => None,
+        }
+    }
+
     pub(super) fn row(&self) -> Option<&Arc<Row>> {
-        self.version.as_ref()?.as_ref()
+        self.loaded()?.as_ref()
+    }
+
+    pub(super) fn is_recovered(&self) -> bool {
+        matches!(self.logged, Logged::Recovered { .. })
+    }
+
+    pub(super) fn is_held_by(&self, id: TransactionId) -> bool {
+        self.is_granted && self.first_in_queue() == Some(id)
     }
 
     pub(super) fn first_in_queue(&self) -> Option<TransactionId> {
         self.queue.front().map(|(_, id)| *id)
     }
 
-    pub(super) fn work_ended(&mut self, succeeded: bool, now: Duration) {
-        (self.is_working, self.failed_at) = (false, (!succeeded).then_some(now));
-        if succeeded {
+    pub(super) fn work_ended(&mut self, setback: Option<Setback>, now: Duration) {
+        assert!(self.is_working, "an operation ends once");
+        (self.is_working, self.setback) = (false, setback);
+        if setback.is_none() {
             self.progress_at = now;
         }
     }
@@ -109,6 +150,7 @@ impl Entry {
 
 pub(super) struct WorkingSet {
     entries: Arena<Box<Entry>>,
+    /// Has the key of each entry, and no other.
     index: [HashMap<Key, EntryId>; INDEX_PARTS],
     /// The number of entries in database 0, which flush ballots concern.
     pub(super) flushable: usize,
@@ -123,6 +165,10 @@ impl Default for WorkingSet {
 impl WorkingSet {
     pub(super) fn is_empty(&self) -> bool {
         self.entries.len() == 0
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (EntryId, &Entry)> {
+        self.entries.iter().map(|(id, entry)| (id, &**entry))
     }
 
     pub(super) fn contains(&self, id: EntryId) -> bool {
@@ -143,24 +189,23 @@ impl WorkingSet {
             partition,
             queue: VecDeque::new(),
             is_granted: false,
-            is_fenced: false,
-            version: None,
+            version: Version::Unfenced,
             steps: Vec::new(),
-            segment: None,
+            logged: Logged::No,
             changed_in: 0,
-            shared_in: 0,
-            state: State::Ready,
             checkpoint_share: None,
             is_working: false,
-            failed_at: None,
+            setback: None,
             progress_at: now,
         }));
-        self.index[part_of(&key)].insert(key, id);
+        let earlier = self.index[part_of(&key)].insert(key, id);
+        assert!(earlier.is_none(), "a key has one entry");
         id
     }
 
     pub(super) fn unpin(&mut self, cores: &mut impl Cores, id: EntryId) {
         if let Some(entry) = self.entries.remove(id) {
+            assert!(entry.steps.is_empty(), "a key is unpinned only when its replicas have all its changes");
             self.flushable -= usize::from(entry.key.database() == Database::ZERO);
             self.index[part_of(&entry.key)].remove(&entry.key);
             cores.with(entry.partition, |core| core.unpin(&entry.key));

@@ -11,6 +11,7 @@ mod bodies;
 mod census;
 mod damage;
 mod engine;
+mod fail_stop;
 mod gather;
 pub(crate) mod healing;
 mod inspect;
@@ -49,6 +50,7 @@ use self::asks::Asks;
 use self::bodies::Bodies;
 use self::census::Census;
 pub use self::engine::ClusterEngine;
+use self::fail_stop::or_abort;
 use self::gather::Survey;
 use self::healing::Healing;
 use self::instruments::Instruments;
@@ -604,12 +606,12 @@ impl Cluster {
         let (completions, ended, counts, missed, side_effects) = {
             let mut core = formed.shards[shard].core.lock();
             core.at(self.origin.elapsed(), UnixMillis::now());
-            result = event(&mut core);
+            result = or_abort(|| event(&mut core));
             if core.out.internal_operations > 0 {
                 self.in_flight
                     .fetch_add(std::mem::take(&mut core.out.internal_operations), Ordering::Relaxed);
             }
-            send_all(&mut core, formed, shard);
+            or_abort(|| send_all(&mut core, formed, shard));
             let next = core.next_timer().map_or(u64::MAX, |at| at.as_micros() as u64);
             let before = formed.shards[shard].next_timer.swap(next, Ordering::Relaxed);
             if before == u64::MAX && next != u64::MAX {

@@ -16,6 +16,7 @@ use tercet_core::transactions::{Cores, Event, Lock, LogLimits, TransactionId, Tr
 use tercet_core::{Core, FlushDone};
 use tokio::sync::{Notify, mpsc, oneshot};
 
+use super::fail_stop::or_abort;
 use super::{CORES_MAX, Cluster, Formed};
 use crate::coordinator::api::{Coordinator, OpError, RowId};
 use crate::coordinator::databases::numbering::Layout;
@@ -252,7 +253,7 @@ impl Cluster {
             due: SmallVec::new(),
         };
         transactions.at(time.0, time.1);
-        let output = work(transactions, &mut shards);
+        let output = or_abort(|| work(transactions, &mut shards));
         self.transactor.in_flight.store(transactions.in_flight(), Ordering::Relaxed);
         shards.unlock();
         drop(guard);
