@@ -144,10 +144,10 @@ impl Waiters {
     }
 }
 
+/// Rings the clients in the order in which they came.
 fn ring_all<'a>(lines: impl Iterator<Item = &'a Line>) {
-    lines
-        .flat_map(|line| line.clients.values())
-        .for_each(|waiter| waiter.change(|state| state.is_rung = true));
+    let clients: BTreeMap<_, _> = lines.flat_map(|line| &line.clients).collect();
+    clients.values().for_each(|waiter| waiter.change(|state| state.is_rung = true));
 }
 
 impl Waiter {

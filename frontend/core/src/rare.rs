@@ -53,6 +53,13 @@ branches! {
     /// Recovery finds an exit marker.
     ExitVoidsAllSteps,
     ExitOnlyAnnounced,
+    /// A flush swaps a database for a spare, and later the emptied database becomes one.
+    DatabaseRetired,
+    SpareFreed,
+    /// The numbering is read again after an uncertain flush or swap.
+    LayoutUncertain,
+    /// A blocked client is served inside a transaction.
+    WaiterServed,
 }
 
 thread_local! {

@@ -5,7 +5,7 @@ use tercet_common::WorkerId;
 
 pub use crate::membership::Health;
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct ClusterStatus {
     pub cluster_id: String,
     /// Every partition has a quorum of reachable replicas.

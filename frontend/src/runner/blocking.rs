@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tercet_commands::{Awaited, Call, Reply, Wait};
 use tercet_common::{DataType, Key, Value};
+use tercet_core::rare::Branch;
 use tokio::time::Instant;
 
 use super::atomic::{self, Keys};
@@ -181,6 +182,7 @@ fn serve(waiters: &Waiters, draft: &mut Draft, mut keys: VecDeque<Key>) {
             let changed_before = draft.changed().len();
             match try_serve(&waiter, draft, if is_group { 0 } else { waiter.keys.len() }) {
                 Some(true) => {
+                    Branch::WaiterServed.reached();
                     note_unblocked(draft, &waiter, changed_before);
                     keys.extend(waiter.destination.clone());
                 }

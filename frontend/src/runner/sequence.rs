@@ -4,11 +4,12 @@
 //! has to wait, its keys are fetched, so a pipeline's misses overlap.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use tercet_commands::{Access, Call, CommandError, Part, Reply};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::atomic::{self, Keys};
 use super::program::Program;

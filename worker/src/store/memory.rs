@@ -223,7 +223,8 @@ impl MemoryDisk {
     pub fn peek(&self, partition: PartitionId, hash: KeyHash) -> Peeked {
         let data = self.0.data.lock();
         let PartitionRecord { flush, floor, .. } = data.durable.partition(partition);
-        let row = data.durable.rows.get(&(partition, hash)).filter(|row| row.ballot > flush);
+        let is_kept = |row: &&Row| row.ballot > flush || row.key.database() != tercet_common::Database::ZERO;
+        let row = data.durable.rows.get(&(partition, hash)).filter(is_kept);
         Peeked { ballot: row.map_or(flush, |row| row.ballot), row: row.cloned(), floor }
     }
 

@@ -60,7 +60,11 @@ impl Answers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn give(&self, operation: usize, result: Result<Told, OpError>) {
+    pub(crate) fn with_values<T>(&self, work: impl FnOnce(&mut Values) -> T) -> T {
+        work(&mut self.state().values)
+    }
+
+    pub(crate) fn give(&self, operation: usize, result: Result<Told, OpError>) {
         self.state().ended.push(Ended { operation, result });
     }
 

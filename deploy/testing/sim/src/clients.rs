@@ -42,6 +42,11 @@ impl World {
         // Each uncertain outcome doubles the checker's search space.
         let uncertain =
             self.record.uncertain(|o| o.key == key || o.command == Command::Flush || self.plan.transactions);
+        if self.runtime.is_some() {
+            let command =
+                if uncertain < 2 * UNCERTAIN_MAX && drawn != Command::Flush { drawn } else { Command::Get };
+            return self.issue_to_gateway(frontend, Purpose::Client(client), key, command);
+        }
         if self.plan.transactions && self.random.percent(self.plan.transacts) {
             return self.issue_transaction(frontend, client, key, uncertain >= 2 * UNCERTAIN_MAX);
         }

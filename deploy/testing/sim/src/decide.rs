@@ -283,6 +283,10 @@ impl World {
             self.plan_drive(nth, self.now);
         }
         self.plan_pulse(nth);
+        if self.runtime.is_some() {
+            // Its tasks may have timers.
+            self.with_core(nth, |_| ());
+        }
     }
 
     pub(crate) fn plan_pulse(&mut self, nth: usize) {

@@ -28,13 +28,14 @@ fn key(tag: &str, nth: usize) -> Key {
     Key::new(Database::ZERO, format!("{{{tag}}}{nth}")).expect("a short key")
 }
 
-/// The keys of a schedule, one partition after the other.
-pub(crate) fn keys(count: usize, partitions: usize) -> Vec<SimKey> {
-    let sim_key = |nth: usize| {
-        let key = key(&TAGS[nth % partitions], nth);
+/// The keys of a schedule, one partition after the other, and then the same in the next database.
+pub(crate) fn keys(count: usize, partitions: usize, databases: u16) -> Vec<SimKey> {
+    let sim_key = |database, nth: usize| {
+        let key = key(&TAGS[nth % partitions], nth).within(database);
         SimKey { partition: key.partition(), hash: key.hash(), key }
     };
-    (0..count).map(sim_key).collect()
+    let databases = (0..databases).filter_map(Database::new);
+    databases.flat_map(|database| (0..count).map(move |nth| sim_key(database, nth))).collect()
 }
 
 #[cfg(test)]
@@ -43,7 +44,7 @@ mod tests {
 
     #[test]
     fn keys_lie_in_the_first_partitions() {
-        let places: Vec<u16> = keys(4, 2).iter().map(|key| key.partition.get()).collect();
+        let places: Vec<u16> = keys(4, 2, 1).iter().map(|key| key.partition.get()).collect();
         assert_eq!(places, [0, 1, 0, 1]);
     }
 }

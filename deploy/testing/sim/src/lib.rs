@@ -12,10 +12,9 @@
 //! several frontends change it concurrently, and each acts on the configuration that it knows
 //! (`council`, `decide`, `change`).
 //!
-//! No thread, no runtime, no real time: futures are polled by hand, and the next event comes from
-//! an [agenda](agenda::Agenda) in simulated microseconds. So a million schedules run in minutes,
-//! and each replays from its seed. Clients' histories go through the checker of `tercet-check`; the
-//! disks are looked at too.
+//! No thread and no real time: the next event comes from an [agenda](agenda::Agenda) in simulated
+//! microseconds, so each schedule replays from its seed. The cores' invariants are checked after every
+//! step. Clients' histories go through the checker of `tercet-check`; the disks are looked at too.
 
 mod acceptor;
 pub mod agenda;
@@ -32,6 +31,7 @@ mod decide;
 mod driver;
 mod exit;
 mod frontend;
+mod gateway;
 mod history;
 mod judge;
 mod keys;

@@ -29,6 +29,9 @@ pub(crate) enum Command {
     },
     /// Deletes all keys of the partition.
     Flush,
+    /// This key's part of a flush of its database, and of a swap of both databases.
+    Clear,
+    Swap,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,21 +43,21 @@ pub(crate) enum Answer {
 
 impl Command {
     pub(crate) fn is_blind(self) -> bool {
-        matches!(self, Self::Set { .. } | Self::Flush)
+        matches!(self, Self::Set { .. } | Self::Flush | Self::Clear | Self::Swap)
     }
 
     /// The value after this command, or `Err` if the command changes nothing.
     pub(crate) fn apply(self, before: Option<u128>) -> Result<Option<u128>, Unchanged> {
         match (self, before) {
-            (Self::Get, _) | (Self::SetNx { .. }, Some(_)) | (Self::Del | Self::Expire { .. }, None) => {
-                Err(Unchanged)
-            }
+            (Self::Get | Self::Swap, _)
+            | (Self::SetNx { .. }, Some(_))
+            | (Self::Del | Self::Expire { .. }, None) => Err(Unchanged),
             (Self::Set { value, .. } | Self::SetNx { value }, _) => Ok(Some(value)),
             (Self::Append { digit }, _) => {
                 Ok(Some(before.unwrap_or(0) % 10_u128.pow(30) * 10 + u128::from(digit)))
             }
             (Self::Incr, _) => Ok(Some(before.unwrap_or(0) + 1)),
-            (Self::Del | Self::Flush, _) => Ok(None),
+            (Self::Del | Self::Flush | Self::Clear, _) => Ok(None),
             (Self::Expire { .. }, Some(value)) => Ok(Some(value)),
         }
     }

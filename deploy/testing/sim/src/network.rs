@@ -44,6 +44,11 @@ impl World {
 
     pub(crate) fn send(&mut self, frontend: usize, worker: WorkerIx, call: CallId, request: ReplicaRequest) {
         let worker = usize::from(worker);
+        if let ReplicaRequest::Put { row } = &request
+            && !row.key.database().is_hidden()
+        {
+            self.stored_keys.insert(row.key.clone());
+        }
         let link = self.frontends[frontend].links[worker];
         let (stream, worker_life) = (self.frontends[frontend].stream(frontend, worker), link.worker_life);
         let lost = self.is_held_back(frontend, worker, &request) || self.is_lost(link.cut_to > self.now);

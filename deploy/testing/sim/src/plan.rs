@@ -24,6 +24,8 @@ pub enum Kind {
     Transactions,
     /// Transactions, and one failover after the other
     Recoveries,
+    /// Flushes, swaps and blocked clients, through the real runner
+    Databases,
 }
 
 impl Kind {
@@ -122,6 +124,8 @@ pub(crate) struct Plan {
     /// The first key is a counter that sees only INCR and GET.
     pub counter: bool,
     pub flushes: bool,
+    pub swaps: bool,
+    pub blocks: bool,
     /// One frontend is active at a time, and it has a transaction log.
     pub transactions: bool,
     /// The percentage of clients' turns that begin a transaction, and the most keys that it has.
@@ -241,6 +245,19 @@ impl Plan {
         self.types.extend([*random.pick(&[DataType::Hash, DataType::List]); 4]);
     }
 
+    /// Values are small lists, because the runner would move work on pages to other threads. Some
+    /// schedules are slow enough for a flushed database to be emptied and used again.
+    fn use_databases(&mut self, random: &mut Random) {
+        self.troubles.retain(|trouble| *trouble != Trouble::Exit);
+        (self.flushes, self.swaps, self.blocks) =
+            (random.percent(70), random.percent(50), random.percent(60));
+        (self.keys, self.expiry, self.clients) = (2, false, self.clients.max(2));
+        (self.types, self.padding, self.page_sizes) = (vec![DataType::List], 0, Sizes::REAL);
+        self.tuning.inline_bytes_max = usize::MAX;
+        let slowdown = *random.pick(&[1, 2, 10]);
+        (self.think_time, self.trouble_every) = (self.think_time * slowdown, self.trouble_every * slowdown);
+    }
+
     /// Picks a few rare branches, and for each the trouble that strikes there.
     fn aim(&mut self, random: &mut Random) {
         let share = *random.pick(&[0, 10, 20, 30]);
@@ -257,8 +274,11 @@ impl Plan {
         if kind != Kind::Registers {
             plan.transact(random);
         }
-        if kind == Kind::Recoveries {
+        if kind == Kind::Recoveries || kind == Kind::Databases && random.percent(70) {
             plan.recover(random);
+        }
+        if kind == Kind::Databases {
+            plan.use_databases(random);
         }
         plan.aim(random);
         plan
@@ -313,6 +333,8 @@ impl Plan {
             },
             counter: random.percent(25),
             flushes: random.percent(40),
+            swaps: false,
+            blocks: false,
             chores: random.percent(40),
             deletes: *random.pick(&[0, 9, 9]),
             transactions: false,

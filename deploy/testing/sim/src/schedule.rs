@@ -39,6 +39,8 @@ pub fn run(seed: u64) -> Report {
 /// Like [`run`], but traces every event.
 pub fn run_traced(seed: u64, trace: Trace) -> (Report, Trace) {
     let mut world = World::new(seed, trace);
+    let runtime = world.runtime.as_ref().map(|runtime| runtime.tokio.handle().clone());
+    let _entered = runtime.as_ref().map(|runtime| runtime.enter());
     world.live();
     let count = |wanted: fn(&crate::history::Issued) -> bool| {
         world.record.issued.iter().filter(|issued| wanted(issued)).count() as u64
@@ -90,7 +92,7 @@ impl World {
         if self.violation.is_none() {
             self.check_clocks();
         }
-        if self.violation.is_none() {
+        if self.violation.is_none() && !self.plan.swaps {
             self.check_histories();
         }
         if self.violation.is_none() && self.plan.transactions {
@@ -102,8 +104,10 @@ impl World {
     fn use_every_key(&mut self, command: Command, level: ReadLevel) {
         for frontend in 0..self.lasting_frontends() {
             for key in 0..self.keys.len() {
-                if self.violation.is_none() {
-                    self.issue(frontend, Purpose::Final, key, command, level);
+                match self.runtime {
+                    _ if self.violation.is_some() => return,
+                    Some(_) => self.call(frontend, Purpose::Final, vec![(key, command)]),
+                    None => self.issue(frontend, Purpose::Final, key, command, level),
                 }
             }
             self.settle("at the end");

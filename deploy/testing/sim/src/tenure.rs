@@ -12,6 +12,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::agenda::{MILLISECOND, Time};
 use crate::client::wall;
+use crate::gateway::Gateway;
 use crate::world::{Event, World};
 
 /// What callbacks leave for the frontend's next turn.
@@ -61,6 +62,7 @@ impl Mailbox {
 
 /// A frontend's state while it believes it is active.
 pub(crate) struct Tenure {
+    pub gateway: Option<Gateway>,
     pub transactions: Transactions,
     pub mailbox: Mailbox,
     mail: UnboundedReceiver<Mail>,
@@ -71,11 +73,16 @@ pub(crate) struct Tenure {
 
 impl Tenure {
     pub(crate) fn serves(&self) -> bool {
-        self.transactions.is_ready() && !self.has_left_log
+        self.transactions.is_ready()
+            && !self.has_left_log
+            && self.gateway.as_ref().is_none_or(Gateway::serves)
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.serves() && self.transactions.next_timer().is_none() && self.mail.is_empty()
+        self.serves()
+            && self.transactions.next_timer().is_none()
+            && self.mail.is_empty()
+            && self.gateway.as_ref().is_none_or(Gateway::is_idle)
     }
 }
 
@@ -124,8 +131,9 @@ impl World {
         let (me, inbox) = (self.frontends[nth].incarnation, Arc::new(move |event| sender.send(event)));
         let mut transactions = Transactions::new(me, &self.plan.tuning, limits, inbox);
         transactions.store_log();
+        let gateway = self.runtime.as_ref().map(|_| Gateway::new(nth, mailbox.clone()));
         self.frontends[nth].tenure =
-            Some(Tenure { transactions, mailbox, mail, has_left_log: false, turn_at: None });
+            Some(Tenure { gateway, transactions, mailbox, mail, has_left_log: false, turn_at: None });
         self.choose_quorum(nth);
         self.plan_turn(nth);
     }

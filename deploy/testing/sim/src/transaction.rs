@@ -77,12 +77,16 @@ impl Running {
     }
 
     fn finish(self, outcome: Result<(), CommitError>) {
-        let outcome = outcome.map(|()| Written::default()).map_err(|error| match error {
-            CommitError::Again => OpError::Busy,
-            CommitError::Failed(error) => error,
-        });
+        let outcome = outcome.map(|()| Written::default()).map_err(refusal);
         self.parts.into_iter().for_each(|part| part.update.finish(outcome.clone()));
         self.next.into_iter().for_each(|next| next.start());
+    }
+}
+
+pub(crate) fn refusal(error: CommitError) -> OpError {
+    match error {
+        CommitError::Again => OpError::Busy,
+        CommitError::Failed(error) => error,
     }
 }
 
@@ -93,7 +97,7 @@ struct Store {
 }
 
 /// Commands, each with the index of its key.
-type Commands = Vec<(usize, Command)>;
+pub(crate) type Commands = Vec<(usize, Command)>;
 
 impl Model for Store {
     type Command = Commands;
@@ -115,6 +119,10 @@ impl Model for Store {
         answers: Option<&Vec<Answer>>,
         span: Span,
     ) -> Vec<Vec<State>> {
+        if commands[0].1 == Command::Swap {
+            let (first, second) = state.split_at(self.keys / 2);
+            return vec![[second, first].concat()];
+        }
         let mut states = vec![state.clone()];
         for (nth, (key, command)) in commands.iter().enumerate() {
             let afters =

@@ -41,12 +41,20 @@ impl Values {
         number: u128,
         expires_at: Option<UnixMillis>,
     ) -> Content {
+        let before = before.and_then(Content::open).map(|open| open.value().clone());
+        match self.value(operation, before, number) {
+            Value::String(digits) => Content::string(digits, expires_at),
+            collection => Content::Open { open: Arc::new(Open::made(collection)), expires_at },
+        }
+    }
+
+    pub(crate) fn value(&mut self, operation: usize, before: Option<Value>, number: u128) -> Value {
         let random = &mut Random::new((operation as u64) << 32 ^ number as u64);
-        let mut value = match (before.and_then(Content::open), random.pick(&self.types)) {
-            (Some(open), _) => open.value().clone(),
+        let mut value = match (before, random.pick(&self.types)) {
+            (Some(collection), _) => collection,
             (None, DataType::Hash) => Value::Hash(Hash::default()),
             (None, DataType::List) => Value::List(List::default()),
-            (None, _) => return Content::string(number.to_string(), expires_at),
+            (None, _) => return Value::String(number.to_string().into()),
         };
         // Some collections start small, and become large with a later command.
         let pads = value.stored_len() < self.padding.len() && random.percent(80);
@@ -72,23 +80,25 @@ impl Values {
             other => panic!("no command writes {other:?}"),
         }
         self.written.insert(elements(&value), number);
-        Content::Open { open: Arc::new(Open::made(value)), expires_at }
+        value
     }
 
     /// `None` for a tombstone, or if the bytes were not fetched.
     pub(crate) fn number(&self, content: &Content) -> Option<u128> {
-        let of = |value: &Value| match value {
-            Value::String(digits) => str::from_utf8(digits).ok()?.parse().ok(),
-            collection => self.written.get(&elements(collection)).copied(),
-        };
-        let number = match content {
-            Content::Open { open, .. } => of(open.value()),
+        match content {
+            Content::Open { open, .. } => Some(self.number_in(open.value())),
             Content::Value { data_type, data, .. } => {
-                Value::decode(*data_type, data).ok().as_ref().and_then(of)
+                Some(Value::decode(*data_type, data).map_or(TORN, |value| self.number_in(&value)))
             }
-            Content::Tombstone | Content::Large { .. } => return None,
-        };
-        Some(number.unwrap_or(TORN))
+            Content::Tombstone | Content::Large { .. } => None,
+        }
+    }
+
+    pub(crate) fn number_in(&self, value: &Value) -> u128 {
+        match value {
+            Value::String(digits) => String::from_utf8_lossy(digits).parse().unwrap_or(TORN),
+            collection => self.written.get(&elements(collection)).copied().unwrap_or(TORN),
+        }
     }
 }
 

@@ -3,12 +3,13 @@
 //! Events run one at a time from the agenda, and schedule their consequences at times that the seed
 //! decides. Nothing else changes state, so a seed replays exactly.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_common::ring_proposer::Voter;
-use tercet_common::{PartitionId, ReplicaReply, ReplicaRequest, RingConfig, WorkerId};
+use tercet_common::{Key, PartitionId, ReplicaReply, ReplicaRequest, RingConfig, WorkerId};
 use tercet_core::{CallId, Core, Lacking, Outgoing, Transfer, WorkerIx};
 use tercet_frontend::membership::council::{Errand, Reply};
 
@@ -19,6 +20,7 @@ use crate::client::Answers;
 use crate::council::Council;
 use crate::decide::Ledger;
 use crate::frontend::Frontend;
+use crate::gateway::Runtime;
 use crate::history::Record;
 use crate::keys::{SimKey, keys};
 use crate::loss::Backup;
@@ -151,6 +153,8 @@ pub(crate) struct World {
     pub(crate) now: Time,
     pub(crate) agenda: Agenda<Event>,
     pub(crate) keys: Vec<SimKey>,
+    /// Every client's key that was ever put, under its stored database.
+    pub(crate) stored_keys: BTreeSet<Key>,
     pub(crate) names: Vec<WorkerId>,
     /// The initial ring, from the frontends' settings.
     first: Arc<RingConfig>,
@@ -178,12 +182,15 @@ pub(crate) struct World {
     pub(crate) trace: Trace,
     /// The first violation found.
     pub(crate) violation: Option<String>,
+    /// Present if clients go through a [`crate::gateway`].
+    pub(crate) runtime: Option<Runtime>,
 }
 
 impl World {
     pub(crate) fn new(seed: u64, trace: Trace) -> Self {
         let mut random = Random::new(seed);
         let plan = Plan::draw(Kind::of(seed), &mut random);
+        let runtime = (Kind::of(seed) == Kind::Databases).then(Runtime::new);
         plan.page_sizes.use_on_this_thread();
         tercet_core::rare::take_reached();
         let names: Vec<WorkerId> =
@@ -204,7 +211,9 @@ impl World {
         let mut world = Self {
             now: 0,
             agenda: Agenda::default(),
-            keys: keys(plan.keys, plan.partitions),
+            keys: keys(plan.keys, plan.partitions, if runtime.is_some() { 2 } else { 1 }),
+            stored_keys: BTreeSet::new(),
+            runtime,
             names,
             first: Arc::new(first),
             ledger: Ledger::default(),
@@ -478,6 +487,7 @@ impl World {
         for completion in out.completions {
             self.complete(nth, completion);
         }
+        self.run_gateways();
         for ended in self.answers.take() {
             self.conclude(ended);
         }

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use tercet_common::{DataType, Database, Databases, Key, PartitionId};
+use tercet_core::rare::Branch;
 
 use super::renaming::Renaming;
 use crate::coordinator::api::{Coordinator, OpError, RowId};
@@ -105,6 +106,7 @@ impl Renaming {
 
     /// Retires the first stored database of each pair. Returns the client databases to be swapped.
     fn retire(&mut self, pairs: &[(Database, Database)]) -> Vec<(Database, Database)> {
+        Branch::DatabaseRetired.reached_if(!pairs.is_empty());
         self.layout.retired.extend(pairs.iter().map(|(stored, _)| *stored));
         self.spares.extend(pairs.iter().map(|(_, spare)| *spare));
         let shown = |stored: &Database| self.layout.numbering.shown(*stored);

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Database, Key};
+use tercet_core::rare::Branch;
 use tercet_core::transactions::names;
 use tokio::sync::oneshot;
 
@@ -96,6 +97,7 @@ impl Renaming {
     /// can select no retired database in it.
     pub(super) async fn resolve(self) {
         let Self { coordinator, .. } = self;
+        Branch::LayoutUncertain.reached();
         coordinator.exclusive().inspect(|exclusive| exclusive.refuse_others());
         loop {
             let resolved = async {

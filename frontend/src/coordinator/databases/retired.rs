@@ -1,12 +1,14 @@
 //! Empties the stored databases that flushes have retired, and makes them spares again.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Database, Databases, Key, PartitionId, Row, UnixMillis};
+use tercet_core::rare::Branch;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::renaming::{Renaming, refusal};
 use crate::coordinator::api::{Change, Coordinator, Op, OpError, RowId, Update, WriteOp, Written};
@@ -130,6 +132,7 @@ impl Coordinator {
             emptied.append(&mut retired);
             return Ok(());
         }
+        Branch::SpareFreed.reached();
         emptied.clear();
         // The last count must not show their keys any more.
         self.count().await?;

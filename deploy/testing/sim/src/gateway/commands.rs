@@ -1,0 +1,132 @@
+//! The commands of clients that use two databases, as calls of the real runner.
+
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, pending};
+use futures_util::{FutureExt, TryFutureExt};
+use tercet_commands::{Awaited, Call, Entry, KeyUse, Reply, Wait};
+use tercet_common::Databases;
+use tercet_frontend::coordinator::{Coordinator, OpError};
+use tercet_frontend::runner::{self, Failure, blocking};
+
+use crate::client::Told;
+use crate::history::Purpose;
+use crate::model::{Answer, Command};
+use crate::transaction::Commands;
+use crate::world::World;
+
+type Started = BoxFuture<'static, Result<Reply, Failure>>;
+
+impl World {
+    /// Draws a client's next request and starts it.
+    pub(crate) fn issue_to_gateway(&mut self, nth: usize, purpose: Purpose, key: usize, command: Command) {
+        let count = self.keys.len();
+        let other = (key + 1 + self.random.index(count - 1)) % count;
+        let ok = |()| Reply::OK;
+        match self.random.below(100) {
+            _ if command == Command::Get => self.call(nth, purpose, vec![(key, command)]),
+            0..14 if self.plan.flushes => {
+                let flushed = *self.random.pick(&[Databases::CLIENTS, self.keys[key].key.database().into()]);
+                let keys = (0..count).filter(|key| flushed.has(self.keys[*key].key.database()));
+                self.start(nth, purpose, keys.map(|key| (key, Command::Clear)).collect(), |coordinator| {
+                    async move { coordinator.flush(flushed).await }.map_ok(ok).err_into().boxed()
+                });
+            }
+            14..24 if self.plan.swaps => {
+                let [one, other] = [0, count - 1].map(|key| self.keys[key].key.database());
+                self.start(
+                    nth,
+                    purpose,
+                    (0..count).map(|key| (key, Command::Swap)).collect(),
+                    |coordinator| {
+                        async move { coordinator.swap(one, other).await }.map_ok(ok).err_into().boxed()
+                    },
+                );
+            }
+            24..44 if self.plan.blocks => {
+                // As BLPOP, or as BLMOVE.
+                let mut commands = vec![(key, Command::Del), (other, Command::Incr)];
+                commands.truncate(1 + self.random.index(2));
+                let patience = Some(Duration::from_micros(self.random.below(10 * self.plan.think_time)));
+                let wait = Wait { patience, awaited: Awaited::Items, keys: 1, bookmark: None };
+                let call = self.as_call(commands.clone(), true);
+                self.start(nth, purpose, commands, |coordinator| {
+                    blocking::start(&coordinator, call, wait, pending()).boxed()
+                });
+            }
+            44..60 => self.call(nth, purpose, vec![(key, command), (other, Command::Incr)]),
+            _ => self.call(nth, purpose, vec![(key, command)]),
+        }
+    }
+
+    pub(crate) fn call(&mut self, nth: usize, purpose: Purpose, commands: Commands) {
+        let call = self.as_call(commands.clone(), false);
+        self.start(nth, purpose, commands, |coordinator| {
+            runner::start(&coordinator, call).expect("few keys").boxed()
+        });
+    }
+
+    /// The call answers the numbers that it saw. One that `blocks` does nothing without its first key.
+    fn as_call(&self, commands: Commands, blocks: bool) -> Call {
+        let used = |(key, command): &(usize, Command)| match (command, self.keys[*key].key.clone()) {
+            (Command::Get, key) => KeyUse::read(key),
+            (Command::Set { .. }, key) => KeyUse::overwrite(key),
+            (_, key) => KeyUse::update(key),
+        };
+        let (answers, first) = (self.answers.clone(), self.record.issued.len());
+        Call::new(commands.iter().map(used).collect::<Vec<_>>(), move |view| {
+            if blocks && !view.exists(0) {
+                return Ok(Reply::Null);
+            }
+            let mut replies = Vec::new();
+            for (at, (_, command)) in commands.iter().enumerate() {
+                let before =
+                    if command.is_blind() { None } else { view.entry(at).map(|entry| entry.value.clone()) };
+                let saw = before.as_ref().map(|value| answers.with_values(|values| values.number_in(value)));
+                match command.apply(saw) {
+                    Ok(Some(number)) => {
+                        let value = answers.with_values(|values| values.value(first + at, before, number));
+                        view.set(at, Entry { value, expires_at: None });
+                    }
+                    Ok(None) => view.delete(at),
+                    Err(_) => {}
+                }
+                replies.push(saw.map_or(Reply::Null, |number| Reply::Number(number.to_string())));
+            }
+            Ok(Reply::Array(replies))
+        })
+    }
+
+    /// Records the commands as one transaction, whose outcome is that of the request.
+    fn start(
+        &mut self,
+        nth: usize,
+        purpose: Purpose,
+        commands: Commands,
+        request: impl FnOnce(Coordinator) -> Started,
+    ) {
+        let (answers, first) = (self.answers.clone(), self.record.issued.len());
+        for (at, &(key, command)) in commands.iter().enumerate() {
+            self.begin_operation(nth, if at == 0 { purpose } else { Purpose::Part }, key, command);
+        }
+        let gateway = self.frontends[nth].tenure.as_mut().and_then(|tenure| tenure.gateway.as_mut());
+        let gateway = gateway.expect("the frontend serves");
+        gateway.tasks.spawn(request(gateway.coordinator.clone()).map(move |reply| {
+            for (at, (_, command)) in commands.iter().enumerate() {
+                let answer = match &reply {
+                    Ok(_) if command.is_blind() => Ok(Answer::Done),
+                    Ok(Reply::Array(saw)) => Ok(Answer::Saw(match &saw[at] {
+                        Reply::Number(digits) => digits.parse().ok(),
+                        _ => None,
+                    })),
+                    // A blocked client's time has passed, so nothing may have been taken for it.
+                    Ok(_) => Err(OpError::NotTaken),
+                    Err(Failure::Op(error)) => Err(error.clone()),
+                    Err(Failure::Command(error)) => panic!("{error}"),
+                };
+                answers.give(first + at, answer.map(|answer| Told { answer, version: None }));
+            }
+        }));
+        self.with_core(nth, |_| ());
+    }
+}

@@ -1,0 +1,175 @@
+//! The engine under a simulated frontend's real coordinator. It passes everything on as mail.
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use futures_util::future::{BoxFuture, join_all, ready};
+use futures_util::{FutureExt, TryFutureExt};
+use tercet_common::{Content, Database, Databases, Key, KeyFilter, PartitionId, RowId};
+use tercet_core::transactions::{Committed, Event, KeyChange, Lock};
+use tercet_frontend::coordinator::databases::numbering::CurrentNumbering;
+use tercet_frontend::coordinator::status::{ClusterStatus, PartitionStatus};
+use tercet_frontend::coordinator::transaction::{Intent, Locked, Locks, Versions};
+use tercet_frontend::coordinator::{
+    CommitError, DrainError, Engine, KeyCounts, KeyPage, Need, Op, OpError, ScanFilter, ScanPage,
+    WorkerReadError,
+};
+use tokio::sync::oneshot;
+
+use crate::keys::PARTITIONS_MAX;
+use crate::tenure::{Mail, Mailbox};
+use crate::world::World;
+
+/// A listing that takes this many pages makes a database count as large.
+const LARGE_PAGES: usize = 10;
+
+type Asked<T, E = OpError> = BoxFuture<'static, Result<T, E>>;
+
+/// Makes a request at once, and awaits what its callback is told.
+fn ask<T: Send + 'static, E: From<OpError> + Send + 'static>(
+    request: impl FnOnce(Box<dyn FnOnce(Result<T, E>) + Send>),
+) -> Asked<T, E> {
+    let (tell, told) = oneshot::channel();
+    request(Box::new(move |outcome| drop(tell.send(outcome))));
+    told.map(|told| told.unwrap_or(Err(OpError::Loading.into()))).boxed()
+}
+
+pub(super) struct SimEngine {
+    pub frontend: usize,
+    pub mailbox: Mailbox,
+    pub numbering: CurrentNumbering,
+    pub next_id: AtomicU64,
+    pub under_replicated: AtomicUsize,
+}
+
+struct Held {
+    id: u64,
+    mailbox: Mailbox,
+    is_committed: bool,
+}
+
+impl Locks for Held {
+    fn extend(&mut self, keys: Vec<Key>) -> Asked<Versions, CommitError> {
+        ask(|granted| {
+            self.mailbox.send(Event::Extend(Lock { id: self.id, keys, need: Need::Whole, granted }))
+        })
+    }
+
+    fn commit(mut self: Box<Self>, changes: Vec<KeyChange>, keeps_order: bool, done: Committed) {
+        self.is_committed = true;
+        self.mailbox.send(Event::Commit { id: self.id, changes, keeps_order, done });
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        if !self.is_committed {
+            self.mailbox.send(Event::Abort(self.id));
+        }
+    }
+}
+
+impl Engine for SimEngine {
+    fn submit(&self, op: Op) {
+        self.mailbox.post(Mail::core(|core| core.submit(op)));
+    }
+
+    fn begin(&self, keys: Vec<Key>, need: Need, intent: Intent) -> Asked<Locked> {
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let locks = Box::new(Held { id, mailbox: self.mailbox.clone(), is_committed: false });
+        let event = if intent == Intent::Read { Event::BeginRead } else { Event::Begin };
+        let granted = ask(|granted| self.mailbox.send(event(Lock { id, keys, need, granted })));
+        Box::pin(granted.map_ok(|versions| Locked { versions, locks }).map_err(crate::transaction::refusal))
+    }
+
+    fn flush(&self) -> Asked<()> {
+        let flushes =
+            PartitionId::all().take(PARTITIONS_MAX).map(|id| ask(|done| self.mailbox.flush(id, done)));
+        join_all(flushes).map(|outcomes| outcomes.into_iter().collect()).boxed()
+    }
+
+    fn copies(&self, from: RowId, _: usize, databases: Databases) -> Asked<ScanPage> {
+        let (mailbox, nth) = (self.mailbox.clone(), self.frontend);
+        Box::pin(async move {
+            if from.partition == PartitionId::MIN {
+                ask(|done| mailbox.send(Event::AwaitApplied(done))).await?;
+            }
+            ask(|done| {
+                mailbox.post(Mail::later(move |world| done(world.copies(nth, from.partition, databases))))
+            })
+            .await
+        })
+    }
+
+    /// Flushes count keys only to find spares that an earlier setting has filled. There are none.
+    fn count(&self) -> Asked<KeyCounts> {
+        ready(Ok(KeyCounts::new())).boxed()
+    }
+
+    fn scan(&self, _: RowId, _: ScanFilter) -> Asked<ScanPage> {
+        unreachable!("simulated clients do not list keys")
+    }
+
+    fn keys(&self, _: RowId, _: usize, _: KeyFilter) -> Asked<KeyPage> {
+        unreachable!("simulated clients do not list keys")
+    }
+
+    fn worker_page(&self, _: &str, _: RowId, _: usize, _: Database) -> Asked<ScanPage, WorkerReadError> {
+        unreachable!("simulated clients do not list keys")
+    }
+
+    fn drain(&self, _: &str, _: bool) -> Asked<(), DrainError> {
+        unreachable!("the simulation changes the ring by itself")
+    }
+
+    fn status(&self) -> ClusterStatus {
+        let under_replicated = self.under_replicated.load(Ordering::Relaxed);
+        let partitions = PartitionStatus { under_replicated, ..PartitionStatus::default() };
+        ClusterStatus { partitions, ..ClusterStatus::default() }
+    }
+
+    fn numbering(&self) -> CurrentNumbering {
+        self.numbering.clone()
+    }
+
+    fn value_bytes_max(&self) -> usize {
+        usize::MAX
+    }
+
+    fn databases(&self) -> u16 {
+        2
+    }
+}
+
+impl World {
+    /// The values of one partition on the disks that a frontend can reach. Half of the listings go on
+    /// through empty partitions, so that a few keys take the path of a million.
+    fn copies(
+        &mut self,
+        nth: usize,
+        partition: PartitionId,
+        databases: Databases,
+    ) -> Result<ScanPage, OpError> {
+        let (frontend, pages) = (&self.frontends[nth], partition.index() + 1);
+        let is_last = pages == LARGE_PAGES || pages == PARTITIONS_MAX && self.random.percent(50);
+        let next = PartitionId::all().nth(pages).filter(|_| !is_last).map(RowId::start_of);
+        let group = frontend.configuration.as_ref().and_then(|known| known.groups.get(partition.index()));
+        let Some(group) = group else { return Ok(ScanPage { rows: Vec::new(), next }) };
+        let answers = |worker| {
+            frontend.links[usize::from(worker)].usable && self.workers[usize::from(worker)].is_open()
+        };
+        if !group.is_quorum(answers) {
+            return Err(OpError::ReadUnavailable);
+        }
+        let copy = |key: &Key| {
+            let disks = group.everyone().into_iter().filter(|worker| answers(*worker));
+            let mut rows = disks
+                .filter_map(|worker| self.workers[usize::from(worker)].disk.peek(partition, key.hash()).row);
+            rows.find(|row| row.content != Content::Tombstone)
+        };
+        let keys = self
+            .stored_keys
+            .iter()
+            .filter(|key| key.partition() == partition && databases.has(key.database()));
+        Ok(ScanPage { rows: keys.filter_map(copy).collect(), next })
+    }
+}
