@@ -238,7 +238,7 @@ impl RingConfig {
     }
 
     pub fn joint_partitions(&self) -> impl Iterator<Item = PartitionId> {
-        PartitionId::all().filter(|id| self.assignment(*id).is_joint())
+        PartitionId::all().zip(&self.partitions).filter(|(_, row)| row.is_joint()).map(|(id, _)| id)
     }
 
     /// Which members decide what follows, in the order of [`RingConfig::members`]: those that

@@ -49,7 +49,11 @@ impl Membership {
             Place { epoch: row.epoch, joint: row.is_joint(), role }
         };
         let displaced = config.members.iter().any(|member| member.id == *id && !member.is(id, uuid));
-        Self(Some(Held { number: config.epoch, displaced, places: PartitionId::all().map(place).collect() }))
+        Self(Some(Held {
+            number: config.epoch,
+            displaced,
+            places: PartitionId::all().take(config.partitions.len()).map(place).collect(),
+        }))
     }
 
     /// For a replica made by [`super::Replica::with_partitions`].

@@ -230,7 +230,7 @@ impl World {
                 wanted.then(|| self.replacement(group.replicas.to_vec(), lost)).flatten()
             };
             if let Some(step) = step {
-                let mut next = after(&configuration.ring, partitions, partition, &step);
+                let mut next = after(&configuration.ring, partition, &step);
                 if next.is_stable() {
                     let gone = |slot: &usize| self.workers[*slot].is_gone;
                     let dead: Vec<_> =

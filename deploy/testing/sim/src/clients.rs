@@ -31,7 +31,10 @@ impl World {
             frontend = all.find(|nth| self.frontends[*nth].serves()).unwrap_or(first);
         }
         if !self.frontends[frontend].serves() {
-            self.agenda.plan(self.now + self.plan.think_time.max(5 * MILLISECOND), Event::Client(client));
+            self.agenda.plan(
+                self.now + self.plan.think_time.max(10 * MILLISECOND).max(self.now / 32),
+                Event::Client(client),
+            );
             return;
         }
         let nth = self.plan.operations - self.to_issue;

@@ -274,7 +274,9 @@ impl World {
         for worker in 0..self.workers.len() {
             self.beat(nth, worker);
         }
-        if let Some(council) = &mut self.frontends[nth].council {
+        // Fresh journal marks matter only where a disk may be rolled back, and they cost many events.
+        let reminds = !self.calm && self.backups.iter().any(Option::is_some) || self.random.percent(10);
+        if let Some(council) = self.frontends[nth].council.as_mut().filter(|_| reminds) {
             council.remind();
         }
         self.plan_attend(nth, self.now);

@@ -1,19 +1,17 @@
 //! Ring configurations, and how they look from the simulation.
 //!
-//! These are real [`RingConfig`]s, decided by the real register (`decide`). Each has all 1024
-//! partitions, so they are shared in an [`Arc`]. A schedule has keys only in the first one or two
-//! partitions. Tables that the simulation builds itself repeat the rows of those, so that every
-//! voter holds data.
+//! These are real [`RingConfig`]s, decided by the real register (`decide`). A schedule has keys
+//! only in the first one or two partitions. Unless the real planner is used, tables end after those,
+//! because walking 1,024 rows would be a third of the run time.
 //!
 //! A worker is identified by its *slot*, its index in the list of workers. A worker that loses its
 //! data returns with the same id in a new slot.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use tercet_common::ring_config::Replicas as Indexes;
 use tercet_common::ring_proposer::Voter;
-use tercet_common::{Assignment, Epoch, Member, PARTITIONS, REPLICAS, RingConfig};
+use tercet_common::{Assignment, Epoch, Member, REPLICAS, RingConfig};
 use tercet_core::{Group, Replicas, WorkerIx};
 
 use crate::random::Random;
@@ -104,8 +102,15 @@ pub(crate) fn first(
         };
         let drawn: Vec<Indexes> = (0..partitions).map(|_| draw()).collect();
         let row = |replicas: &Indexes| Assignment { epoch: Epoch(1), replicas: replicas.clone(), next: None };
-        let rows = drawn.iter().cycle().take(usize::from(PARTITIONS)).map(row).collect();
-        RingConfig::from_table(CLUSTER, Epoch(1), REPLICAS, members, rows)
+        let partitions = drawn.iter().map(row).collect();
+        Ok(RingConfig {
+            cluster_id: CLUSTER.into(),
+            epoch: Epoch(1),
+            replicas: REPLICAS,
+            members,
+            partitions,
+            active: None,
+        })
     };
     ring.expect("within every limit")
 }
@@ -121,40 +126,22 @@ pub(crate) enum Step {
     Abort,
 }
 
-/// Applies `step` to a partition and to all rows that repeat it. Builds the table row by row,
-/// because cloning and then editing it would take a third of a schedule's run time.
-pub(crate) fn after(ring: &RingConfig, partitions: usize, partition: usize, step: &Step) -> RingConfig {
-    let epoch = Epoch(ring.epoch.0 + 1);
-    let (mut base, mut newcomer) = (Cow::Borrowed(ring), None);
-    if let Step::Begin { newcomer: voter, .. } = step {
-        let index = ring.index_of_identity(&voter.id, &voter.uuid).map(|index| index as u16);
-        newcomer = Some(index.unwrap_or_else(|| place(base.to_mut(), voter)));
-    }
-    let row = base.partitions[partition].clone();
-    let changed = match (step, newcomer) {
-        (Step::Begin { out, .. }, Some(newcomer)) => {
-            let mut wanted = row.replicas.clone();
-            wanted[*out] = newcomer;
-            Assignment { epoch, replicas: row.replicas, next: Some(wanted) }
+/// The next configuration, with `step` applied to a partition.
+pub(crate) fn after(ring: &RingConfig, partition: usize, step: &Step) -> RingConfig {
+    let mut next = RingConfig { epoch: Epoch(ring.epoch.0 + 1), ..ring.clone() };
+    let wanted = next.partitions[partition].next.take();
+    match step {
+        Step::Begin { out, newcomer } => {
+            let index = ring.index_of_identity(&newcomer.id, &newcomer.uuid).map(|index| index as u16);
+            let index = index.unwrap_or_else(|| place(&mut next, newcomer));
+            let row = &mut next.partitions[partition];
+            row.next.insert(row.replicas.clone())[*out] = index;
         }
-        (Step::Complete, _) => Assignment { epoch, replicas: row.next.unwrap_or(row.replicas), next: None },
-        _ => Assignment { epoch, replicas: row.replicas, next: None },
-    };
-    let copy = |row: &Assignment| Assignment {
-        epoch: row.epoch,
-        replicas: Indexes::from_slice(&row.replicas),
-        next: row.next.as_deref().map(Indexes::from_slice),
-    };
-    let rows = base.partitions.iter().enumerate();
-    let rows = rows.map(|(n, row)| copy(if n % partitions == partition { &changed } else { row })).collect();
-    RingConfig {
-        cluster_id: base.cluster_id.clone(),
-        epoch,
-        replicas: base.replicas,
-        members: base.members.clone(),
-        partitions: rows,
-        active: base.active.clone(),
+        Step::Complete => wanted.into_iter().for_each(|wanted| next.partitions[partition].replicas = wanted),
+        Step::Abort => {}
     }
+    next.partitions[partition].epoch = next.epoch;
+    next
 }
 
 /// Adds a worker as a member and returns its index.
@@ -191,7 +178,7 @@ pub(crate) fn without(ring: &mut RingConfig, gone: impl Fn(&Member) -> bool) {
 
 #[cfg(test)]
 mod tests {
-    use tercet_common::WorkerId;
+    use tercet_common::{PARTITIONS, WorkerId};
 
     use super::*;
 
@@ -202,29 +189,30 @@ mod tests {
     /// Runs the production validation that decoded tables must pass.
     fn is_sound(ring: &RingConfig) -> bool {
         let RingConfig { cluster_id, epoch, replicas, members, partitions, .. } = ring.clone();
-        RingConfig::from_table(cluster_id, epoch, replicas, members, partitions).is_ok()
+        let rows = partitions.into_iter().cycle().take(usize::from(PARTITIONS)).collect();
+        RingConfig::from_table(cluster_id, epoch, replicas, members, rows).is_ok()
     }
 
     #[test]
     fn a_replica_is_replaced_and_its_rows_follow() {
         let voters: Vec<Voter> = [1, 3, 4].map(voter).to_vec();
         let first = first(&voters, 2, 1, false, &mut Random::new(7));
-        assert!(is_sound(&first) && first.partitions.len() == usize::from(PARTITIONS));
+        assert!(is_sound(&first));
         let begin = Step::Begin { out: 1, newcomer: voter(2) };
-        let joint = after(&first, 2, 1, &begin);
+        let joint = after(&first, 1, &begin);
         assert!(is_sound(&joint));
         let rows = |ring: &RingConfig| ring.partitions.iter().filter(|row| row.is_joint()).count();
-        assert_eq!(rows(&joint), usize::from(PARTITIONS) / 2);
+        assert_eq!(rows(&joint), 1);
         assert_eq!(joint.member_list(), "w1, w2, w3, w4");
         let mut voters = voters;
         voters.push(voter(2));
         let seen = Configuration::of(Arc::new(joint.clone()), &voters, 2);
         assert!(seen.groups[1].next.as_ref().is_some_and(|next| next.contains(&3)), "slot 3 is w2");
         let left = seen.groups[1].replicas[1];
-        let done = after(&joint, 2, 1, &Step::Complete);
+        let done = after(&joint, 1, &Step::Complete);
         let seen = Configuration::of(Arc::new(done.clone()), &voters, 2);
         assert!(!seen.groups[1].contains(left) && seen.groups[1].contains(3) && !seen.is_joint());
-        let mut given_up = after(&joint, 2, 1, &Step::Abort);
+        let mut given_up = after(&joint, 1, &Step::Abort);
         without(&mut given_up, |member| member.id == voter(2).id);
         assert!(is_sound(&given_up));
         let old = Configuration::of(Arc::new(first), &voters, 2);

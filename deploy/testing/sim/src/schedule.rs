@@ -7,10 +7,11 @@ use crate::aim::Reached;
 use crate::history::Purpose;
 use crate::model::Command;
 use crate::trace::Trace;
+use crate::worker::Worker;
 use crate::world::World;
 
 /// Simulated time that the clients of one schedule may take.
-const RUSH_MAX: u64 = 60 * SECOND;
+const RUSH_MAX: u64 = 5 * SECOND;
 
 /// The result of a schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,7 +65,12 @@ impl World {
         self.calm_down();
         if self.plan.transactions {
             // A claim of a frontend that has stopped may still be decided.
-            self.run(self.quiet_at + self.plan.trouble_lasts + 16 * self.plan.pulse, |_| false);
+            let until = self.quiet_at + self.plan.trouble_lasts + 16 * self.plan.pulse;
+            let has_voted =
+                |worker: &Worker| worker.register().is_some_and(|register| register.vote.is_some());
+            self.run(until, |world| {
+                world.now > world.quiet_at && world.is_idle() && !world.workers.iter().any(has_voted)
+            });
         }
         self.settle("after trouble");
         if self.violation.is_none() {
