@@ -10,8 +10,7 @@ use crate::{
 pub const KNOWS_COLLECTIONS: u32 = 1;
 /// The feature level that adds databases other than 0.
 pub const KNOWS_DATABASES: u32 = 2;
-/// The feature level that adds [`ReplicaRequest::Grow`].
-pub const KNOWS_GROWTH: u32 = 3;
+// Level 3 added growths, which only frontends of format 2 send.
 /// It stores values in pages.
 pub const KNOWS_PAGES: u32 = 4;
 /// The feature level that adds JSON documents.

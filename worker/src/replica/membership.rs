@@ -56,11 +56,6 @@ impl Membership {
         }))
     }
 
-    /// For a replica made by [`super::Replica::with_partitions`].
-    pub fn from_places(number: Epoch, places: impl IntoIterator<Item = Place>) -> Self {
-        Self(Some(Held { number, displaced: false, places: places.into_iter().collect() }))
-    }
-
     /// The number of the configuration.
     pub fn number(&self) -> Option<Epoch> {
         self.0.as_ref().map(|held| held.number)
