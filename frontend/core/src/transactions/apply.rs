@@ -69,6 +69,7 @@ impl Transactions {
         let entry = &mut self.entries[at];
         assert!(!entry.is_recovered(), "a recovered key is put before it takes a new step");
         assert!(entry.steps.last().is_none_or(|last| last.position <= step.position), "steps are in order");
+        assert!(entry.put_upto < step.position, "a put covers only batches whose steps have all arrived");
         if step.redo.replaces() {
             entry.steps.retain(|earlier| earlier.segment != step.segment);
         }
@@ -89,15 +90,18 @@ impl Transactions {
 
     /// Starts the next register operation that brings a key's steps closer to being applied.
     pub(super) fn work_on(&mut self, cores: &mut impl Cores, at: EntryId) {
-        let entry = &mut self.entries[at];
+        let (complete, entry) = (self.complete_position(), &mut self.entries[at]);
         let next = match entry.setback {
             _ if entry.is_working => return,
             Some(Setback::NotApplied { retry_at }) if self.now < retry_at => None,
             _ if mutants::on(Mutant::ApplyBeforeLog) => entry.next_operation(at, self.log.open_position()),
-            _ => entry.next_operation(at, self.log.durable_position()),
+            _ => entry.next_operation(at, complete),
         };
         let Some((key, write, purpose)) = next else { return self.postponed.push(at) };
         entry.is_working = true;
+        if let Purpose::Apply(_, upto) = purpose {
+            entry.put_upto = upto;
+        }
         self.start(cores, key, write, purpose);
     }
 

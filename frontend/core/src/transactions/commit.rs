@@ -356,6 +356,15 @@ impl Transactions {
         }
     }
 
+    /// The last durable batch whose steps have all reached their entries. Those of a large transaction
+    /// arrive slice by slice.
+    pub(super) fn complete_position(&self) -> Position {
+        let arriving = self.unlocking.iter().filter(|unlock| !unlock.staged.is_empty());
+        let ahead =
+            arriving.map(|Unlock { position, .. }| Position { batch: position.batch - 1, ..*position });
+        ahead.fold(self.log.durable_position(), Position::min)
+    }
+
     /// Answers an operation whose logged change has got its real ballot.
     pub(super) fn finish_applied(&mut self, cores: &mut impl Cores, id: TransactionId, at: EntryId) {
         let entry = &self.entries[at];

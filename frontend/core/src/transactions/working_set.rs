@@ -37,6 +37,9 @@ pub(super) struct Entry {
     pub(super) logged: Logged,
     /// The batch of its last change. It is durable if there are no steps.
     pub(super) changed_in: BatchNumber,
+    /// The last position that a put has covered. Every step that is added lies behind it, because the
+    /// end of a put drops all steps up to its position.
+    pub(super) put_upto: Position,
     /// Its share of the checkpoint's window, while the checkpoint waits for it.
     pub(super) checkpoint_share: Option<usize>,
     /// A load, or an operation that applies steps, is under way. There is one at a time.
@@ -193,6 +196,7 @@ impl WorkingSet {
             steps: Vec::new(),
             logged: Logged::No,
             changed_in: 0,
+            put_upto: Position::default(),
             checkpoint_share: None,
             is_working: false,
             setback: None,
