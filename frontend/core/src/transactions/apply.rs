@@ -32,6 +32,11 @@ impl Entry {
                 return read(names::exit_marker(&self.key), Purpose::ReadMarker(at));
             }
             Logged::Recovered { marker: Marker::Found(marker), .. } => marker.remaining(steps),
+            Logged::Recovered { marker: Marker::Undecodable, .. } => {
+                let mut records = Vec::new();
+                steps.iter().for_each(|step| step.redo.encode(&self.key, Some(step.position), &mut records));
+                return put(Write::Quarantine(records));
+            }
             _ => (steps, None),
         };
         let whole = steps.iter().rposition(|step| step.result.is_some() || step.redo.replaces());
@@ -145,7 +150,7 @@ impl Transactions {
     pub(super) fn end_replay(&mut self, at: EntryId) {
         let entry = &mut self.entries[at];
         let Logged::Recovered { segment, ref marker } = entry.logged else { return };
-        if matches!(marker, Marker::Found(_)) {
+        if *marker != Marker::Absent {
             // No later segment has a step that it voids.
             self.segment.hidden_keys.push(names::exit_marker(&entry.key));
             self.segment.grow(0, self.now);

@@ -27,6 +27,8 @@ pub(super) enum Marker {
     Unread,
     Absent,
     Found(Box<ExitMarker>),
+    /// Nobody can tell which steps are void, so the key counts as damaged.
+    Undecodable,
 }
 
 impl ExitMarker {
@@ -47,9 +49,10 @@ impl ExitMarker {
 
 impl Transactions {
     pub(super) fn marker_read(&mut self, at: EntryId, row: Result<Option<Arc<Row>>, CommitError>) {
-        let read = row.ok().and_then(|row| match row {
-            None => Some(Marker::Absent),
-            Some(row) => ExitMarker::decode(row.content.inline_data()).ok().map(Box::new).map(Marker::Found),
+        let read = row.ok().map(|row| match row.map(|row| ExitMarker::decode(row.content.inline_data())) {
+            None => Marker::Absent,
+            Some(Ok(marker)) => Marker::Found(Box::new(marker)),
+            Some(Err(_)) => Marker::Undecodable,
         });
         let entry = self.apply_ended(at, read.is_some());
         let (Some(read), Logged::Recovered { marker, .. }) = (read, &mut entry.logged) else { return };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tercet_common::{Ballot, Content, Key, PartitionId, Row, UnixMillis};
+use tercet_common::{Ballot, Content, DataType, Key, PartitionId, Row, UnixMillis};
 
 use super::log::BatchNumber;
 use super::record::Position;
@@ -51,6 +51,8 @@ pub(super) enum Write {
         expires_at: Option<UnixMillis>,
         unless: Option<Ballot>,
     },
+    /// A damaged value that keeps the stored one and these steps.
+    Quarantine(Vec<u8>),
     /// The present content again. Fails with [`CommitError::Again`] unless it has this ballot.
     Seal {
         ballot: Ballot,
@@ -78,6 +80,16 @@ impl Update for Operation {
                 return Change::Keep;
             }
             (Write::Put(content), _) => Some(content.clone()),
+            (Write::Quarantine(steps), row) => {
+                let stored = row
+                    .map(|row| row.content.as_root(&row.key).unwrap_or_else(|| row.content.clone().packed()));
+                let stored = stored.unwrap_or(Content::Tombstone);
+                Some(Content::quarantined(
+                    stored.data_type().unwrap_or(DataType::String),
+                    stored.inline_data(),
+                    steps,
+                ))
+            }
             (Write::Seal { ballot, .. }, row) => {
                 row.filter(|row| row.ballot == *ballot).map(|row| row.content.clone())
             }
@@ -100,6 +112,7 @@ impl Update for Operation {
     fn looks_at_bytes(&self) -> bool {
         match &self.write {
             Write::Nothing { whole } => *whole,
+            Write::Quarantine(_) => true,
             Write::Put(_) | Write::Edit { base: Some(_), .. } => false,
             Write::Edit { edits, .. } => !edits.is_empty(),
             // Otherwise the core would close the collection.

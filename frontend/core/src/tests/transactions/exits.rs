@@ -99,3 +99,15 @@ pub(super) fn a_marker_that_turns_up_late_loses_no_edit() {
     all.claim(&[3]);
     assert!(all.has_members(2, &["o", "x"]));
 }
+
+#[test]
+fn an_undecodable_marker_damages_only_its_key() {
+    let mut all = Tenures::with_logged_edit(false);
+    all.plant(names::exit_marker(&key("a")), Content::string(&b"\xff"[..], None), ALL);
+    all.claim(&[]);
+    (0..2).for_each(|_| all.checkpoint(1));
+    assert!(all.world.replicas[2].rows[&key("a")].content.is_quarantined());
+    all.set(1, "a", Content::string("new", None)).take().unwrap().unwrap();
+    all.claim(&[]);
+    assert_eq!(all.texts(2), ["new", "old"]);
+}
