@@ -48,6 +48,9 @@ impl World {
             && !row.key.database().is_hidden()
         {
             self.stored_keys.insert(row.key.clone());
+            if row.content.is_quarantined() {
+                self.violate("logged edits do not fit the stored value");
+            }
         }
         let link = self.frontends[frontend].links[worker];
         let (stream, worker_life) = (self.frontends[frontend].stream(frontend, worker), link.worker_life);

@@ -12,6 +12,8 @@ use crate::world::World;
 
 /// Simulated time that the clients of one schedule may take.
 const RUSH_MAX: u64 = 5 * SECOND;
+/// Faults end after this many events. Longer schedules are mostly frontends that outbid each other.
+const RUSH_EVENTS_MAX: u64 = 5_000;
 
 /// The result of a schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +63,9 @@ pub fn run_traced(seed: u64, trace: Trace) -> (Report, Trace) {
 
 impl World {
     fn live(&mut self) {
-        self.run(RUSH_MAX, |world| world.to_issue == 0 && world.record.unanswered() == 0);
+        self.run(RUSH_MAX, |world| {
+            world.to_issue == 0 && world.record.unanswered() == 0 || world.events > RUSH_EVENTS_MAX
+        });
         self.calm_down();
         if self.plan.transactions {
             // A claim of a frontend that has stopped may still be decided.
