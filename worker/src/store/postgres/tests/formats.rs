@@ -255,3 +255,14 @@ async fn large_values_of_earlier_releases_count_with_their_length() {
         assert_eq!(bytes as i64, client.query_one(sql, &[]).await.unwrap().get::<_, i64>(0));
     }
 }
+
+#[tokio::test]
+async fn a_quarantined_value_keeps_its_bytes_and_edits() {
+    let store =
+        left(include_str!("../../../../testdata/format_1_damaged.sql"), 14, "local-vSA15HdxKqvN").await;
+    store.open().await.unwrap();
+    assert_eq!(string(&store, "intact").await, (b"v".to_vec(), None));
+    let kept =
+        tercet_common::Content::quarantined(DataType::List, b"\x01\xff", b"\x08\x80\0\0\0\0\x10\0\0\x02y");
+    assert_eq!(read_one(&store, "damaged").await.unwrap().content, kept);
+}
