@@ -3,29 +3,32 @@
 //! directed test next to it.
 
 use tercet_common::mutants::{Mutant, switch};
+use tercet_sim::Kind;
 use tercet_sim::campaign::run_caught;
 
 /// For each mutant, a seed that catches it. Unrelated changes shift schedules, so the following
 /// seeds are accepted too.
 const KILLERS: &[(Mutant, u64)] = &[
     (Mutant::GetFromOwnerMemory, 0),
-    (Mutant::ProofOfOne, 1_126),
-    (Mutant::GetUnrewritten, 8),
-    (Mutant::NoJointQuorums, 272),
+    (Mutant::ProofOfOne, 4_224),
+    (Mutant::GetUnrewritten, 32),
+    (Mutant::NoJointQuorums, 56),
     (Mutant::RetryUncertain, 8),
-    (Mutant::CopyFromOne, 445),
-    (Mutant::PrepareWithoutBarrier, 16),
-    (Mutant::OrphansNotEnded, 62),
-    (Mutant::AnswerBeforeCommit, 0),
-    (Mutant::MemoryOverGenerations, 313),
-    (Mutant::FlushWithoutHold, 469),
-    (Mutant::UnansweredAsRefused, 9),
-    (Mutant::VoteWithoutPromises, 3),
-    (Mutant::VoteUnbound, 26),
+    (Mutant::CopyFromOne, 616),
+    (Mutant::PrepareWithoutBarrier, 168),
+    (Mutant::OrphansNotEnded, 64),
+    (Mutant::AnswerBeforeCommit, 4),
+    (Mutant::MemoryOverGenerations, 4_232),
+    (Mutant::FlushWithoutHold, 208),
+    (Mutant::UnansweredAsRefused, 28),
+    (Mutant::VoteWithoutPromises, 0),
+    (Mutant::VoteUnbound, 292),
+    (Mutant::RecoveredAsSealed, 2_682),
+    (Mutant::ReplayInParts, 1_866),
 ];
 
-/// How many seeds to try if the listed one no longer catches the mutant.
-const SEEDS_MAX: u64 = 300;
+/// How many seeds of the same kind to try if the listed one no longer catches the mutant.
+const SEEDS_MAX: usize = 300;
 
 /// Mutants that fewer than one schedule in a thousand catches. `tests::mutants` in each rule's
 /// module covers them.
@@ -87,15 +90,14 @@ const DIRECTED: &[Mutant] = &[
     Mutant::TrimWithoutCarry,
     Mutant::ExitMarkerIgnored,
     Mutant::ExitBallotIgnored,
-    Mutant::RecoveredAsSealed,
-    Mutant::ReplayInParts,
 ];
 
 #[test]
 fn every_broken_rule_is_noticed() {
     let is_noticed = |mutant: Mutant, seed: u64| {
         switch(Some(mutant));
-        let noticed = (seed..seed + SEEDS_MAX).find(|seed| run_caught(*seed).violation.is_some());
+        let alike = (seed..).filter(|next| Kind::of(*next) == Kind::of(seed));
+        let noticed = alike.take(SEEDS_MAX).find(|seed| run_caught(*seed).violation.is_some());
         switch(None);
         noticed.is_some()
     };

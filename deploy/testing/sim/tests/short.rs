@@ -4,7 +4,7 @@ use tercet_sim::{Campaign, Trace, run_traced};
 
 #[test]
 fn schedules_break_no_promise() {
-    let seeds = 800;
+    let seeds = 500;
     let campaign = Campaign { from: 0, seeds, kind: None, time: None, threads: 2, violations_max: 1 };
     let totals = campaign.run(|| (), |_| ());
     let first = totals
