@@ -371,11 +371,11 @@ mod tests {
         lines.iter().for_each(|line| drop(parse(line)));
         let words: Vec<_> = lines.iter().flat_map(|line| line.split([' ', '(', '|', ')'])).collect();
         // A run sends transactions, scripts and flushes itself. PFSELFTEST takes seconds. Redis 7
-        // has no JSON.
+        // has no JSON. RESTORE-ASKING is another name of RESTORE, and has an example.
         let drawn = TABLE.commands().filter(|entry| {
             entry.is_data()
                 && !matches!(entry.spec.group, "transactions" | "scripting" | "pubsub" | "json")
-                && !matches!(entry.name, "flushall" | "flushdb" | "pfselftest")
+                && !matches!(entry.name, "flushall" | "flushdb" | "pfselftest" | "restore-asking")
         });
         let names = drawn.map(|entry| entry.name.to_uppercase());
         let missing: Vec<_> = names.filter(|name| !words.contains(&name.as_str())).collect();
