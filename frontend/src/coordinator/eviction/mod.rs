@@ -10,6 +10,7 @@
 //! [`crate::hub::size_limit`] whether they have to wait for it, or are refused.
 
 mod candidates;
+mod pace;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -21,6 +22,7 @@ use tercet_common::{Content, Row};
 use tokio::time::{Instant, sleep};
 
 use self::candidates::{Candidate, Candidates};
+use self::pace::Pace;
 use super::announced::Sight;
 use super::api::{Change, Coordinator, KeyCounts, OpError};
 use crate::activity::ACTIVITY;
@@ -34,8 +36,6 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// An estimate that has not changed for this long is checked, unless a count has given it.
 const QUIET_INTERVAL: Duration = Duration::from_secs(1);
-/// The size is counted again after evicting for this long.
-const ROUND_MAX: Duration = Duration::from_secs(2);
 /// Eviction ends one part in this many below the limit, so that not every write starts a round.
 const MARGIN_SHARE: i64 = 64;
 /// Deletions under way at once.
@@ -51,7 +51,7 @@ pub async fn run(coordinator: Coordinator) {
         candidates.clear();
         while settings.bytes_max > 0 && limit.settings() == settings {
             match round(&coordinator, settings, &mut candidates).await {
-                Ok((counted, count_took)) => until_due(limit, settings, counted, count_took).await,
+                Ok((counted, pause_min)) => until_due(limit, settings, counted, pause_min).await,
                 Err(error) => {
                     tracing::debug!(%error, "maxmemory cannot be enforced; will try again");
                     limit.suspend();
@@ -63,7 +63,7 @@ pub async fn run(coordinator: Coordinator) {
 }
 
 /// Unless writers wait, at most half of the time goes into counts.
-async fn until_due(limit: &SizeLimit, settings: Settings, counted: i64, count_took: Duration) {
+async fn until_due(limit: &SizeLimit, settings: Settings, counted: i64, pause_min: Duration) {
     let began = Instant::now();
     let (mut size, mut changed_at) = (limit.size(), began);
     while limit.settings() == settings {
@@ -74,8 +74,8 @@ async fn until_due(limit: &SizeLimit, settings: Settings, counted: i64, count_to
         let pause = match limit.verdict() {
             Verdict::Wait => return,
             Verdict::Refuse => RETRY_INTERVAL,
-            Verdict::Proceed if limit.is_stuck() || limit.size() > Some(settings.bytes_max) => count_took,
-            Verdict::Proceed if size != Some(counted) && changed_at.elapsed() >= QUIET_INTERVAL => count_took,
+            Verdict::Proceed if limit.is_stuck() || limit.size() > Some(settings.bytes_max) => pause_min,
+            Verdict::Proceed if size != Some(counted) && changed_at.elapsed() >= QUIET_INTERVAL => pause_min,
             Verdict::Proceed => COUNT_INTERVAL,
         };
         if began.elapsed() >= pause {
@@ -84,7 +84,7 @@ async fn until_due(limit: &SizeLimit, settings: Settings, counted: i64, count_to
     }
 }
 
-/// Counts, and evicts what is too much. Returns the counted size, and how long the count took.
+/// Counts, and evicts what is too much. Returns the counted size, and the least pause before the next count.
 async fn round(
     coordinator: &Coordinator,
     settings: Settings,
@@ -96,16 +96,16 @@ async fn round(
     let counts = coordinator.count().await?;
     let (keys, bytes) = totals(&counts);
     end_count(bytes.cast_signed());
-    let count_took = began.elapsed();
+    let (pace, began) = (Pace { count_took: began.elapsed() }, Instant::now());
 
     if settings.policy.order().is_some() && !hub.usage_table().suits(keys) {
         _ = tokio::task::spawn_blocking(move || hub.usage_table().grow_for(keys)).await;
     }
     match bytes.cast_signed() > settings.bytes_max {
-        true => make_room(coordinator, settings, &counts, candidates).await?,
+        true => make_room(coordinator, settings, &counts, candidates, pace).await?,
         false => limit.conclude(settings, false),
     }
-    Ok((bytes.cast_signed(), count_took))
+    Ok((bytes.cast_signed(), pace.pause(began.elapsed())))
 }
 
 /// The number of keys, and their size.
@@ -118,12 +118,15 @@ async fn make_room(
     settings: Settings,
     counts: &KeyCounts,
     candidates: &mut Candidates,
+    pace: Pace,
 ) -> Result<(), OpError> {
     let (limit, began) = (coordinator.hub().size_limit(), Instant::now());
     let (keys, bytes) = totals(counts);
     let mut excess = bytes.cast_signed() - settings.bytes_max + settings.bytes_max / MARGIN_SHARE;
     while excess > 0 {
-        if began.elapsed() > ROUND_MAX || limit.settings() != settings {
+        if pace.is_count_due(began.elapsed(), limit.size() > Some(settings.bytes_max))
+            || limit.settings() != settings
+        {
             return Ok(());
         }
         let wanted = excess.cast_unsigned().div_ceil(bytes.div_ceil(keys.max(1))).min(BATCH_KEYS_MAX);
