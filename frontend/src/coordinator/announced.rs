@@ -3,7 +3,7 @@
 use tercet_common::{Key, Row, UnixMillis};
 use tokio::sync::oneshot;
 
-use super::api::{Answer, Change, Coordinator, Engine, Op, OpError, Update, WriteOp, Written};
+use super::api::{Answer, Change, Coordinator, Op, OpError, Update, WriteOp, Written};
 use super::databases::locks::Shares;
 use super::room::Taken;
 use crate::coordinator::snapshot::Ticket;

@@ -2,7 +2,7 @@
 //!
 //! A gateway holds a [`Coordinator`] and thinks in "read this key, compute, put this version". It
 //! never sees ballots being made, quorums being counted or gRPC. The engine is the real one or, in
-//! tests of the gateways, [`super::memory::MemoryEngine`].
+//! tests of the gateways, `MemoryEngine`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,7 +12,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 pub use tercet_common::RowId;
 use tercet_common::{Content, DataType, Database, Databases, Key, KeyFilter, ListedKey, Row, UnixMillis};
 use tercet_core::op::is_provisional;
@@ -21,9 +20,9 @@ use tokio::sync::oneshot;
 
 use super::ahead::ReadAhead;
 use super::announced::Sight;
+use super::engine::Engine;
 use super::room::{Room, Taken};
 use super::status::ClusterStatus;
-use super::transaction::{Intent, Locked, Need};
 use crate::coordinator::databases::locks::Exclusive;
 use crate::coordinator::databases::numbering::{CurrentNumbering, Numbering};
 use crate::coordinator::databases::renumbered::Renumbered;
@@ -91,128 +90,6 @@ pub enum DrainError {
     Undecided(String),
 }
 
-/// The implementation behind a [`Coordinator`].
-pub trait Engine: Send + Sync + 'static {
-    /// Starts an operation. Within one frontend, operations on a key take effect in the order of
-    /// submission, which pipelining relies on. The exception: a read may see a later write that is
-    /// submitted before the read is answered. To rule that out, wait for the read first.
-    fn submit(&self, op: Op);
-    /// Fetches part of a value that was read without its bytes ([`ReadOp::whole`]). `None` if it
-    /// has been replaced since.
-    ///
-    /// The default suits engines that always return whole rows.
-    fn bytes(
-        &self,
-        row: Arc<Row>,
-        range: Range<usize>,
-    ) -> BoxFuture<'static, Result<Option<Bytes>, OpError>> {
-        let bytes = data_of(&row);
-        let bytes = bytes.slice(range.start.min(bytes.len())..range.end.min(bytes.len()));
-        Box::pin(async move { Ok(Some(bytes)) })
-    }
-    /// Rises while large values move to or from workers.
-    fn pieces_moved(&self) -> u64 {
-        0
-    }
-    /// Whether this frontend remembers that there is no such key, and is not writing it. Unlike a
-    /// read, this asks no worker, and so does not prove that the frontend is still the active one.
-    fn remembers_absence(&self, _: &Key) -> bool {
-        false
-    }
-    /// Locks keys, each named once, for a transaction, and reads what it needs of them.
-    fn begin(
-        &self,
-        keys: Vec<Key>,
-        need: Need,
-        intent: Intent,
-    ) -> BoxFuture<'static, Result<Locked, OpError>>;
-    /// Deletes all keys of database 0 by flush ballots. After an error some partitions may still hold
-    /// theirs, so [`Coordinator::flush`] retires the database first.
-    fn flush(&self) -> BoxFuture<'static, Result<(), OpError>>;
-    /// Takes these stored databases out of [`Self::recent_count`], because they were flushed.
-    fn emptied(&self, _: Databases) {}
-    /// A page of the keys at or after `from`. Weak: a key that lives through the whole scan is seen
-    /// at least once.
-    fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>>;
-    /// A page of about `limit` live keys at or after `from`. It may come short, even empty,
-    /// although more follow. Weak in the same way.
-    fn keys(
-        &self,
-        from: RowId,
-        limit: usize,
-        filter: KeyFilter,
-    ) -> BoxFuture<'static, Result<KeyPage, OpError>>;
-    fn count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>>;
-    /// Like a scan without data, but it shows every key of which any replica has a value, even an
-    /// outdated or expired one.
-    fn copies(
-        &self,
-        from: RowId,
-        limit: usize,
-        databases: Databases,
-    ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
-        self.scan(from, ScanFilter { limit, with_data: false, expired_by: None, databases })
-    }
-
-    /// The last count, however old, or else an estimate.
-    fn last_count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
-        self.count()
-    }
-
-    /// A count from the last few seconds, unless an exact one is needed.
-    fn recent_count(&self) -> Option<KeyCounts> {
-        None
-    }
-
-    /// Has a deleted key's pages removed soon, without waiting for the slow round over all pages.
-    fn reclaim_pages(&self, _: Key) {}
-
-    /// Has a key checked, and shown in the status if it is damaged.
-    fn suspect(&self, _: Key) {}
-
-    /// A page of what one worker itself holds of a database, whether current or not: live rows with
-    /// data.
-    fn worker_page(
-        &self,
-        worker: &str,
-        from: RowId,
-        limit: usize,
-        database: Database,
-    ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>>;
-    /// Starts (`leaving`) or cancels draining a worker. Returns once that is decided;
-    /// [`ClusterStatus`] shows the progress.
-    fn drain(&self, worker: &str, leaving: bool) -> BoxFuture<'static, Result<(), DrainError>>;
-    fn status(&self) -> ClusterStatus;
-    /// Where the engine reports changes that no command has made, such as expiry.
-    fn hub(&self) -> Hub {
-        Hub::default()
-    }
-    /// Which databases have been swapped. The engine itself only knows stored numbers.
-    fn numbering(&self) -> CurrentNumbering {
-        CurrentNumbering::default()
-    }
-    /// Read-only access to single workers. `None` if the engine has no workers.
-    fn inspect(&self) -> Option<Arc<dyn super::inspect::Inspect>> {
-        None
-    }
-    fn value_bytes_max(&self) -> usize;
-    /// How many numbered databases clients have.
-    fn databases(&self) -> u16 {
-        Database::CLIENTS_DEFAULT
-    }
-    /// Whether all workers of the ring know a type. One from an earlier release would refuse every
-    /// row that has it.
-    fn stores(&self, _: DataType) -> bool {
-        true
-    }
-    /// Waits until every replica has all writes acknowledged so far. Returns `false` if `patience`
-    /// runs out first.
-    fn copied(&self, patience: Option<Duration>) -> BoxFuture<'static, bool> {
-        let _ = patience;
-        Box::pin(std::future::ready(true))
-    }
-}
-
 /// The gateways' handle. Cheap to clone. Futures may be dropped at any time: a write that was
 /// submitted goes on.
 #[derive(Clone)]
@@ -234,10 +111,11 @@ struct Shared {
 }
 
 impl Coordinator {
-    pub fn new(engine: Arc<dyn Engine>) -> Self {
+    pub fn new(engine: impl Into<Engine>) -> Self {
+        let engine = engine.into();
         Self {
-            hub: engine.hub(),
-            engine: Arc::new(Renumbered::new(engine.numbering(), engine)),
+            hub: engine.properties.hub(),
+            engine: Arc::new(Renumbered::new(engine.properties.numbering(), engine)),
             shared: Arc::default(),
             taken: None,
         }
@@ -319,8 +197,8 @@ impl Coordinator {
         self.engine.exclusive.as_ref()
     }
 
-    pub fn engine(&self) -> &dyn Engine {
-        &*self.engine
+    pub(crate) fn engine(&self) -> &Renumbered {
+        &self.engine
     }
 
     /// The live version of a key. The operation is submitted when this is called, not when the
@@ -372,7 +250,7 @@ impl Coordinator {
         self.submit_read(key, ReadLevel::Quorum, false)
     }
 
-    /// See [`Engine::bytes`].
+    /// See [`super::engine::Values::bytes`].
     pub async fn bytes(&self, row: Arc<Row>, range: Range<usize>) -> Result<Option<Bytes>, OpError> {
         self.engine.bytes(row, range).await
     }
@@ -438,11 +316,11 @@ impl Coordinator {
     }
 
     pub fn value_bytes_max(&self) -> usize {
-        self.engine.value_bytes_max()
+        self.engine.stored.properties.value_bytes_max()
     }
 
     pub fn databases(&self) -> u16 {
-        self.engine.databases()
+        self.engine.stored.properties.databases()
     }
 
     pub async fn scan(&self, from: RowId, filter: ScanFilter) -> Result<ScanPage, OpError> {
@@ -461,7 +339,7 @@ impl Coordinator {
         self.engine.count().await
     }
 
-    /// As [`Engine::recent_count`], and else an exact count. That waits for a checkpoint, so a new
+    /// A count from the last few seconds, or else an exact count. That waits for a checkpoint, so a new
     /// frontend asks for an estimate first.
     pub async fn quick_count(&self) -> Result<KeyCounts, OpError> {
         self.engine.last_count().await?;
@@ -482,16 +360,16 @@ impl Coordinator {
     }
 
     pub async fn drain(&self, worker: &str, leaving: bool) -> Result<(), DrainError> {
-        self.engine.drain(worker, leaving).await
+        self.engine.stored.admin.drain(worker, leaving).await
     }
 
-    /// See [`Engine::copied`].
+    /// See [`super::engine::Admin::copied`].
     pub async fn copied(&self, patience: Option<Duration>) -> bool {
-        self.engine.copied(patience).await
+        self.engine.stored.admin.copied(patience).await
     }
 
     pub fn status(&self) -> ClusterStatus {
-        self.engine.status()
+        self.engine.stored.admin.status()
     }
 }
 

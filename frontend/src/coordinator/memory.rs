@@ -1,13 +1,15 @@
 //! An engine of one map, for tests of the gateways.
 //!
-//! It keeps the contract of [`super::api::Engine`] (order per key, expiry, scans in hash order)
+//! It keeps the contract of [`super::engine`] (order per key, expiry, scans in hash order)
 //! without replicas. Time can be moved by hand.
 
 mod locks;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::ops::Range;
 use std::sync::atomic::{AtomicI64, AtomicU16, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -20,11 +22,15 @@ use tercet_common::{
 
 use self::locks::Waiting;
 use super::api::{
-    Change, DrainError, Engine, Found, KeyCounts, KeyPage, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage,
-    Update, WorkerReadError, WriteOp, Written,
+    Change, DrainError, Found, KeyCounts, KeyPage, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage, Update,
+    WorkerReadError, WriteOp, Written, data_of,
 };
+use super::databases::numbering::CurrentNumbering;
+use super::engine::{Admin, Flushes, Listings, Operations, Properties, Values};
+use super::inspect::Inspect;
 use super::status::{ClusterStatus, DamagedKeys, HealingStatus, NextFailure, PartitionStatus, RingStatus};
 use super::transaction::{Intent, Locked, Need};
+use crate::hub::Hub;
 
 /// An engine that keeps all keys in one map.
 pub struct MemoryEngine {
@@ -214,7 +220,7 @@ fn place(key: &Key) -> (PartitionId, KeyHash) {
     (key.partition(), key.hash())
 }
 
-impl Engine for MemoryEngine {
+impl Operations for MemoryEngine {
     fn submit(&self, op: Op) {
         match op {
             Op::Read(op) => self.read(op),
@@ -227,16 +233,32 @@ impl Engine for MemoryEngine {
         Box::pin(async move { this.ok_or(OpError::Loading)?.lock(keys, need).await })
     }
 
-    fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
-        let mut state = self.state.lock();
-        let outcome = state.admit_write();
-        // A flush that fails has reached some partitions.
-        let is_missed = |key: &Key| outcome.is_err() && key.partition().get().is_multiple_of(2);
-        state.rows.retain(|_, row| row.key.database() != Database::ZERO || is_missed(&row.key));
-        state.flushes += 1;
-        Box::pin(async { outcome })
+    fn pieces_moved(&self) -> u64 {
+        0
+    }
+}
+
+impl Values for MemoryEngine {
+    fn bytes(
+        &self,
+        row: Arc<Row>,
+        range: Range<usize>,
+    ) -> BoxFuture<'static, Result<Option<Bytes>, OpError>> {
+        let bytes = data_of(&row);
+        let bytes = bytes.slice(range.start.min(bytes.len())..range.end.min(bytes.len()));
+        Box::pin(async move { Ok(Some(bytes)) })
     }
 
+    fn remembers_absence(&self, _: &Key) -> bool {
+        false
+    }
+
+    fn reclaim_pages(&self, _: Key) {}
+
+    fn suspect(&self, _: Key) {}
+}
+
+impl Listings for MemoryEngine {
     fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         let page = self.page(from, filter);
         Box::pin(async move { Ok(page) })
@@ -266,6 +288,39 @@ impl Engine for MemoryEngine {
         Box::pin(async move { Ok(counts) })
     }
 
+    fn last_count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
+        self.count()
+    }
+
+    fn recent_count(&self) -> Option<KeyCounts> {
+        None
+    }
+}
+
+impl Flushes for MemoryEngine {
+    fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
+        let mut state = self.state.lock();
+        let outcome = state.admit_write();
+        // A flush that fails has reached some partitions.
+        let is_missed = |key: &Key| outcome.is_err() && key.partition().get().is_multiple_of(2);
+        state.rows.retain(|_, row| row.key.database() != Database::ZERO || is_missed(&row.key));
+        state.flushes += 1;
+        Box::pin(async { outcome })
+    }
+
+    fn emptied(&self, _: Databases) {}
+
+    fn copies(
+        &self,
+        from: RowId,
+        limit: usize,
+        databases: Databases,
+    ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+        self.scan(from, ScanFilter { limit, with_data: false, expired_by: None, databases })
+    }
+}
+
+impl Admin for MemoryEngine {
     fn worker_page(
         &self,
         worker: &str,
@@ -304,6 +359,24 @@ impl Engine for MemoryEngine {
             damaged: DamagedKeys::default(),
             start_obstacles: Vec::new(),
         }
+    }
+
+    fn inspect(&self) -> Option<Arc<dyn Inspect>> {
+        None
+    }
+
+    fn copied(&self, _: Option<Duration>) -> BoxFuture<'static, bool> {
+        Box::pin(std::future::ready(true))
+    }
+}
+
+impl Properties for MemoryEngine {
+    fn hub(&self) -> Hub {
+        Hub::default()
+    }
+
+    fn numbering(&self) -> CurrentNumbering {
+        CurrentNumbering::default()
     }
 
     fn value_bytes_max(&self) -> usize {

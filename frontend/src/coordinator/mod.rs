@@ -5,10 +5,12 @@ pub mod announced;
 pub mod api;
 pub mod cluster;
 pub mod databases;
+pub mod engine;
 pub mod eviction;
 pub mod feed;
 pub mod hedge;
 pub mod inspect;
+#[cfg(feature = "testing")]
 pub mod memory;
 pub mod room;
 pub mod snapshot;
@@ -18,9 +20,8 @@ pub mod sweeper;
 pub mod transaction;
 
 pub use api::{
-    Answer, Change, Coordinator, DrainError, Engine, Found, KeyCount, KeyCounts, KeyPage, Op, OpError,
-    ReadLevel, ReadOp, RowId, ScanFilter, ScanPage, Update, WorkerReadError, WriteOp, Written,
-    check_loadable, loaded,
+    Answer, Change, Coordinator, DrainError, Found, KeyCount, KeyCounts, KeyPage, Op, OpError, ReadLevel,
+    ReadOp, RowId, ScanFilter, ScanPage, Update, WorkerReadError, WriteOp, Written, check_loadable, loaded,
 };
 pub use transaction::{CommitError, Need, Transaction};
 

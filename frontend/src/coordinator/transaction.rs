@@ -19,7 +19,7 @@ pub use tercet_core::op::{CommitError, Need, Versions};
 pub use tercet_core::transactions::{Committed, KeyChange};
 use tokio::sync::oneshot;
 
-use super::api::{Change, Coordinator, Engine, OpError};
+use super::api::{Change, Coordinator, OpError};
 use super::databases::locks::{DatabaseSet, Shares, databases_of};
 use super::databases::renaming::Renaming;
 use super::databases::renumbered::Renumbered;
@@ -175,7 +175,7 @@ impl Transaction {
     /// Has the open values among its keys checked, because one of them is damaged.
     pub fn suspect_collections(&self) {
         let open = self.rows.iter().flatten().filter(|row| row.content.open().is_some());
-        open.for_each(|row| self.engine.stored.suspect(row.key.clone()));
+        open.for_each(|row| self.engine.stored.values.suspect(row.key.clone()));
     }
 
     pub(super) fn renaming(&mut self) -> Result<&mut Renaming, OpError> {

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -13,15 +14,14 @@ use hyper::body::{Body, Incoming};
 use hyper_util::rt::TokioIo;
 use metrics_exporter_prometheus::PrometheusHandle;
 use parking_lot::Mutex;
-use tercet_common::{Database, Key, KeyFilter, WorkerId};
+use tercet_common::{Database, Key, WorkerId};
 use tercet_frontend::config::Config;
+use tercet_frontend::coordinator::engine::{Admin, Engine, Operations};
+use tercet_frontend::coordinator::inspect::Inspect;
 use tercet_frontend::coordinator::memory::MemoryEngine;
 use tercet_frontend::coordinator::status::{Breaker, ClusterStatus, Health, Role, WorkerStatus};
 use tercet_frontend::coordinator::transaction::{Intent, Locked, Need};
-use tercet_frontend::coordinator::{
-    Coordinator, DrainError, Engine, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage,
-    WorkerReadError,
-};
+use tercet_frontend::coordinator::{Coordinator, DrainError, Op, OpError, RowId, ScanPage, WorkerReadError};
 use tercet_frontend::session::command::table::TABLE;
 use tercet_frontend::{rest, session};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -39,26 +39,16 @@ pub(crate) struct TestEngine {
     pub(crate) status: Mutex<ClusterStatus>,
     /// Operations are kept here and never answered.
     pub(crate) silent: Mutex<Option<Vec<Op>>>,
-    pub(crate) value_bytes_max: usize,
     /// A transfer makes progress this many times, and then the silent operations are answered.
     pub(crate) pieces_left: Mutex<u64>,
 }
 
-impl Engine for TestEngine {
+impl Operations for TestEngine {
     fn submit(&self, op: Op) {
         match &mut *self.silent.lock() {
             Some(kept) => kept.push(op),
             None => self.memory.submit(op),
         }
-    }
-
-    fn pieces_moved(&self) -> u64 {
-        let mut left = self.pieces_left.lock();
-        if *left == 1 {
-            self.silent.lock().take().into_iter().flatten().for_each(|op| self.memory.submit(op));
-        }
-        *left = left.saturating_sub(1);
-        u64::MAX - *left
     }
 
     fn begin(
@@ -70,27 +60,17 @@ impl Engine for TestEngine {
         self.memory.begin(keys, need, intent)
     }
 
-    fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
-        self.memory.flush()
+    fn pieces_moved(&self) -> u64 {
+        let mut left = self.pieces_left.lock();
+        if *left == 1 {
+            self.silent.lock().take().into_iter().flatten().for_each(|op| self.memory.submit(op));
+        }
+        *left = left.saturating_sub(1);
+        u64::MAX - *left
     }
+}
 
-    fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
-        self.memory.scan(from, filter)
-    }
-
-    fn keys(
-        &self,
-        from: RowId,
-        limit: usize,
-        filter: KeyFilter,
-    ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
-        self.memory.keys(from, limit, filter)
-    }
-
-    fn count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
-        self.memory.count()
-    }
-
+impl Admin for TestEngine {
     fn worker_page(
         &self,
         worker: &str,
@@ -114,8 +94,12 @@ impl Engine for TestEngine {
         self.status.lock().clone()
     }
 
-    fn value_bytes_max(&self) -> usize {
-        self.value_bytes_max
+    fn inspect(&self) -> Option<Arc<dyn Inspect>> {
+        self.memory.inspect()
+    }
+
+    fn copied(&self, patience: Option<Duration>) -> BoxFuture<'static, bool> {
+        self.memory.copied(patience)
     }
 }
 
@@ -163,9 +147,9 @@ pub(crate) async fn start_with(
     configure: impl FnOnce(&mut Config),
     prometheus: Option<PrometheusHandle>,
 ) -> Gateway {
-    let memory = MemoryEngine::new();
     let mut config = Config::new(Vec::new());
     configure(&mut config);
+    let memory = MemoryEngine::with_value_bytes_max(config.value_bytes_max);
     let engine = Arc::new(TestEngine {
         status: Mutex::new(memory.status()),
         memory,
@@ -173,12 +157,15 @@ pub(crate) async fn start_with(
         pages_fail_from: AtomicUsize::new(usize::MAX),
         pieces_left: Mutex::new(0),
         silent: Mutex::new(None),
-        value_bytes_max: config.value_bytes_max,
     });
     let listener = TcpListener::bind(listen).await.unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], listener.local_addr().unwrap().port()));
     let shutdown = CancellationToken::new();
-    let coordinator = Coordinator::new(engine.clone());
+    let coordinator = Coordinator::new(Engine {
+        operations: engine.clone(),
+        admin: engine.clone(),
+        ..engine.memory.clone().into()
+    });
     let resp = Arc::new(session::gateway::Gateway::new(Arc::new(config), coordinator, &TABLE, 0));
     resp.users.load().await.unwrap();
     let served = rest::serve(listener, resp, prometheus, shutdown.clone());

@@ -7,7 +7,7 @@ use futures_util::stream;
 use http::Request;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
-use tercet_frontend::coordinator::Engine as _;
+use tercet_frontend::coordinator::engine::Operations as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

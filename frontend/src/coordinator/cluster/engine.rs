@@ -13,37 +13,20 @@ use tokio::sync::oneshot;
 
 use super::{Cluster, TICK};
 use crate::coordinator::api::{
-    DrainError, Engine, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
+    DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
 };
 use crate::coordinator::databases::numbering::CurrentNumbering;
+use crate::coordinator::engine::{Admin, Flushes, Listings, Operations, Properties, Values};
 use crate::coordinator::status::ClusterStatus;
 use crate::coordinator::transaction::{Intent, Locked, Need};
 use crate::hub::Hub;
 
-/// The [`Engine`] over a [`Cluster`].
+/// The engine over a [`Cluster`].
 pub struct ClusterEngine(pub Arc<Cluster>);
 
-impl Engine for ClusterEngine {
+impl Operations for ClusterEngine {
     fn submit(&self, op: Op) {
         self.0.start(op);
-    }
-
-    fn bytes(
-        &self,
-        row: Arc<Row>,
-        range: Range<usize>,
-    ) -> BoxFuture<'static, Result<Option<Bytes>, OpError>> {
-        let cluster = self.0.clone();
-        Box::pin(async move { cluster.bytes(&row, range).await })
-    }
-
-    fn pieces_moved(&self) -> u64 {
-        self.0.bodies.pieces_moved() + self.0.pages.moved()
-    }
-
-    fn remembers_absence(&self, key: &Key) -> bool {
-        let shard = self.0.shard_of(key.partition());
-        self.0.serving([key]).is_ok_and(|formed| formed.shards[shard].core.lock().remembers_absence(key))
     }
 
     fn begin(
@@ -60,15 +43,36 @@ impl Engine for ClusterEngine {
         Box::pin(async { Err(refusal) })
     }
 
-    fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
+    fn pieces_moved(&self) -> u64 {
+        self.0.bodies.pieces_moved() + self.0.pages.moved()
+    }
+}
+
+impl Values for ClusterEngine {
+    fn bytes(
+        &self,
+        row: Arc<Row>,
+        range: Range<usize>,
+    ) -> BoxFuture<'static, Result<Option<Bytes>, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move { cluster.flush_all().await })
+        Box::pin(async move { cluster.bytes(&row, range).await })
     }
 
-    fn emptied(&self, databases: Databases) {
-        self.0.census.emptied(databases);
+    fn remembers_absence(&self, key: &Key) -> bool {
+        let shard = self.0.shard_of(key.partition());
+        self.0.serving([key]).is_ok_and(|formed| formed.shards[shard].core.lock().remembers_absence(key))
     }
 
+    fn reclaim_pages(&self, key: Key) {
+        self.0.pages.sweep_soon(&key);
+    }
+
+    fn suspect(&self, key: Key) {
+        self.0.pages.pager.suspect(&key);
+    }
+}
+
+impl Listings for ClusterEngine {
     fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         let cluster = self.0.clone();
         Box::pin(async move {
@@ -107,6 +111,17 @@ impl Engine for ClusterEngine {
         let retired = self.0.numbering.layout().retired;
         self.0.census.recent(|stored| !retired.contains(&stored))
     }
+}
+
+impl Flushes for ClusterEngine {
+    fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move { cluster.flush_all().await })
+    }
+
+    fn emptied(&self, databases: Databases) {
+        self.0.census.emptied(databases);
+    }
 
     fn copies(
         &self,
@@ -123,15 +138,9 @@ impl Engine for ClusterEngine {
             crate::coordinator::cluster::scan::copies(&cluster, from, limit, databases).await
         })
     }
+}
 
-    fn reclaim_pages(&self, key: Key) {
-        self.0.pages.sweep_soon(&key);
-    }
-
-    fn suspect(&self, key: Key) {
-        self.0.pages.pager.suspect(&key);
-    }
-
+impl Admin for ClusterEngine {
     fn worker_page(
         &self,
         worker: &str,
@@ -152,14 +161,6 @@ impl Engine for ClusterEngine {
         Box::pin(async move { cluster.healing.drain(worker, leaving).await })
     }
 
-    fn numbering(&self) -> CurrentNumbering {
-        self.0.numbering.clone()
-    }
-
-    fn hub(&self) -> Hub {
-        self.0.hub.clone()
-    }
-
     fn status(&self) -> ClusterStatus {
         self.0.status()
     }
@@ -168,13 +169,23 @@ impl Engine for ClusterEngine {
         Some(self.0.clone())
     }
 
-    fn value_bytes_max(&self) -> usize {
-        self.0.config.value_bytes_max
-    }
-
     fn copied(&self, patience: Option<Duration>) -> BoxFuture<'static, bool> {
         let cluster = self.0.clone();
         Box::pin(async move { cluster.copied(patience).await })
+    }
+}
+
+impl Properties for ClusterEngine {
+    fn hub(&self) -> Hub {
+        self.0.hub.clone()
+    }
+
+    fn numbering(&self) -> CurrentNumbering {
+        self.0.numbering.clone()
+    }
+
+    fn value_bytes_max(&self) -> usize {
+        self.0.config.value_bytes_max
     }
 
     fn databases(&self) -> u16 {
@@ -187,7 +198,7 @@ impl Engine for ClusterEngine {
 }
 
 impl Cluster {
-    /// See [`Engine::copied`].
+    /// See [`Admin::copied`].
     async fn copied(&self, patience: Option<Duration>) -> bool {
         let Some(formed) = self.formed() else { return false };
         let copied = async {

@@ -46,7 +46,7 @@ impl Renaming {
     ) -> Result<Option<Vec<Key>>, OpError> {
         let (mut from, mut keys) = (RowId::start_of(PartitionId::MIN), Vec::new());
         for _ in 0..pages_max {
-            let page = self.coordinator.engine.stored.copies(from, SMALL_KEYS_MAX + 1, range).await?;
+            let page = self.coordinator.engine.stored.flushes.copies(from, SMALL_KEYS_MAX + 1, range).await?;
             let found = page.rows.into_iter().map(|row| row.key);
             keys.extend(found.filter(|key| !self.layout.retired.contains(&key.database())));
             match page.next {
@@ -67,7 +67,7 @@ impl Renaming {
             return Ok(Plan::Delete(keys));
         }
         // A database out of reach has keys if the setting `databases` was once higher.
-        let occupied = engine.last_count().await?;
+        let occupied = engine.listings.last_count().await?;
         let all = || (0..Database::CLIENTS_MAX).rev().filter_map(Database::new);
         let is_free = |stored: &Database| self.is_spare(*stored) && !occupied.contains_key(stored);
         let is_flushed = |stored: &Database| {
@@ -76,7 +76,7 @@ impl Renaming {
                 && !self.layout.retired.contains(stored)
                 && !self.spares.contains(stored)
         };
-        let mut spares = all().filter(|stored| stored.get() >= engine.databases()).filter(is_free);
+        let mut spares = all().filter(|stored| stored.get() >= engine.properties.databases()).filter(is_free);
         let with_spare = |stored| {
             if self.is_spare(stored) || !self.coordinator.has_log() {
                 return (stored, stored);
@@ -98,7 +98,7 @@ impl Renaming {
             })
             .collect();
         if !pairs.is_empty() {
-            let occupied = self.coordinator.engine.stored.last_count().await?;
+            let occupied = self.coordinator.engine.stored.listings.last_count().await?;
             pairs.retain(|(_, own)| !occupied.contains_key(own));
         }
         Ok(pairs)
@@ -151,7 +151,7 @@ impl Transaction {
 impl Coordinator {
     /// Workers of the first release store only strings in database 0, so neither log nor layout.
     fn has_log(&self) -> bool {
-        self.engine.stored.stores(DataType::Hash)
+        self.engine.stored.properties.stores(DataType::Hash)
     }
 
     /// Deletes all keys of one client database or of all, at one moment. After an error other than
@@ -164,7 +164,7 @@ impl Coordinator {
         let outcome = match this.has_log() {
             true => Box::pin(this.flush_stored(stored)).await,
             false if stored.has(Database::ZERO) => {
-                this.engine.stored.flush().await.map_err(|_| OpError::Uncertain)
+                this.engine.stored.flushes.flush().await.map_err(|_| OpError::Uncertain)
             }
             false => Ok(()),
         };
@@ -193,7 +193,7 @@ impl Coordinator {
             renaming.layout.numbering = renaming.layout.numbering.swapped(&swaps);
         }
         renaming.commit(keys).await?;
-        self.engine.stored.emptied(stored);
+        self.engine.stored.flushes.emptied(stored);
         // The flush is durable. The remaining steps only free its rows.
         if self.shows_retired() {
             if self.empty_shown().await.is_err() {
@@ -210,7 +210,7 @@ impl Coordinator {
     /// Empties stored database 0 by flush ballots, whose cost does not depend on its size, and swaps it
     /// back for its unused spare. So SQL queries find the next keys under the same number.
     async fn return_to_zero(&self, spare: Database) -> Result<(), OpError> {
-        self.engine.stored.flush().await?;
+        self.engine.stored.flushes.flush().await?;
         let mut renaming = Renaming::new(self.clone());
         let numbering = &mut renaming.layout.numbering;
         *numbering = numbering.swapped(&[(numbering.shown(Database::ZERO), numbering.shown(spare))]);

@@ -67,7 +67,7 @@ impl Renaming {
         changes.extend(self.layout.changes_from(&engine.numbering.layout()));
         let changes = changes.into_iter().map(|(key, content)| KeyChange::new(key, content, None)).collect();
         let (locked, (tell, told)) =
-            (engine.stored.begin(keys, need, Intent::Write).await?, oneshot::channel());
+            (engine.stored.operations.begin(keys, need, Intent::Write).await?, oneshot::channel());
         locked.locks.commit(changes, false, Box::new(|outcome| drop(tell.send(outcome))));
         told.await.unwrap_or(Err(OpError::Uncertain.into()))
     }

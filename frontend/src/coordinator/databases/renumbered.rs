@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryFutureExt;
@@ -10,20 +9,19 @@ use futures_util::future::BoxFuture;
 use tercet_common::{DataType, Database, Key, KeyFilter, Row};
 
 use crate::coordinator::api::{
-    DrainError, Engine, Found, KeyCounts, KeyPage, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage,
-    WorkerReadError, WriteOp,
+    Found, KeyCounts, KeyPage, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage, WorkerReadError, WriteOp,
 };
 use crate::coordinator::databases::locks::{DatabaseLocks, Exclusive, Shares};
 use crate::coordinator::databases::numbering::{CurrentNumbering, Layout, Numbering};
+use crate::coordinator::engine::Engine;
 use crate::coordinator::inspect::Inspect;
-use crate::coordinator::status::ClusterStatus;
 use crate::coordinator::transaction::{
     CommitError, Committed, Intent, KeyChange, Locked, Locks, Need, Versions,
 };
 
 /// Rows that updates and transactions are shown keep their stored keys.
 pub(crate) struct Renumbered {
-    pub(crate) stored: Arc<dyn Engine>,
+    pub(in crate::coordinator) stored: Engine,
     pub(crate) numbering: CurrentNumbering,
     pub(crate) locks: Arc<DatabaseLocks>,
     /// Set in the handle of a flush or a swap, whose commands need no shares.
@@ -31,7 +29,7 @@ pub(crate) struct Renumbered {
 }
 
 impl Renumbered {
-    pub(crate) fn new(numbering: CurrentNumbering, stored: Arc<dyn Engine>) -> Self {
+    pub(crate) fn new(numbering: CurrentNumbering, stored: Engine) -> Self {
         Self { stored, numbering, locks: Arc::default(), exclusive: None }
     }
 
@@ -84,10 +82,11 @@ fn stored_keys(numbering: &Numbering, keys: Vec<Key>) -> Vec<Key> {
     keys.into_iter().map(|key| numbering.stored_key(key)).collect()
 }
 
-impl Engine for Renumbered {
-    fn submit(&self, op: Op) {
+/// The methods of [`Engine`]'s parts, in the numbers of clients.
+impl Renumbered {
+    pub(crate) fn submit(&self, op: Op) {
         let numbering = self.numbering.get();
-        self.stored.submit(match op {
+        self.stored.operations.submit(match op {
             op if numbering.is_identity() => op,
             Op::Write(op) => Op::Write(WriteOp { key: numbering.stored_key(op.key), ..op }),
             Op::Read(ReadOp { key, level, whole, done }) => {
@@ -101,52 +100,51 @@ impl Engine for Renumbered {
         });
     }
 
-    fn bytes(
+    pub(crate) fn bytes(
         &self,
         row: Arc<Row>,
         range: Range<usize>,
     ) -> BoxFuture<'static, Result<Option<Bytes>, OpError>> {
         let database = self.numbering.get().stored(row.key.database());
-        self.stored.bytes(within(row, database), range)
+        self.stored.values.bytes(within(row, database), range)
     }
 
-    fn pieces_moved(&self) -> u64 {
-        self.stored.pieces_moved()
+    pub(crate) fn pieces_moved(&self) -> u64 {
+        self.stored.operations.pieces_moved()
     }
 
-    fn remembers_absence(&self, key: &Key) -> bool {
-        self.stored.remembers_absence(&self.numbering.get().stored_key(key.clone()))
+    pub(crate) fn remembers_absence(&self, key: &Key) -> bool {
+        self.stored.values.remembers_absence(&self.numbering.get().stored_key(key.clone()))
     }
 
-    fn begin(
+    pub(crate) fn begin(
         &self,
         keys: Vec<Key>,
         need: Need,
         intent: Intent,
     ) -> BoxFuture<'static, Result<Locked, OpError>> {
         let current = self.numbering.clone();
-        let locked = self.stored.begin(stored_keys(&current.get(), keys), need, intent);
+        let locked = self.stored.operations.begin(stored_keys(&current.get(), keys), need, intent);
         Box::pin(locked.map_ok(|Locked { versions, locks }| Locked {
             versions,
             locks: Box::new(RenumberedLocks { locks, current }),
         }))
     }
 
-    /// Flushes what is stored as database 0.
-    fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
-        self.stored.flush()
-    }
-
-    fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+    pub(crate) fn scan(
+        &self,
+        from: RowId,
+        filter: ScanFilter,
+    ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         let Layout { numbering, retired } = self.numbering.layout();
         let filter = ScanFilter { databases: numbering.stored_range(filter.databases), ..filter };
-        Box::pin(self.stored.scan(from, filter).map_ok(move |mut page| {
+        Box::pin(self.stored.listings.scan(from, filter).map_ok(move |mut page| {
             page.rows.retain(|row| !retired.contains(&row.key.database()));
             shown_page(&numbering, page)
         }))
     }
 
-    fn keys(
+    pub(crate) fn keys(
         &self,
         from: RowId,
         limit: usize,
@@ -157,37 +155,39 @@ impl Engine for Renumbered {
         if retired.contains(&database) {
             return Box::pin(std::future::ready(Ok(KeyPage::default())));
         }
-        Box::pin(self.stored.keys(from, limit, KeyFilter { database, ..filter }).map_ok(move |mut page| {
-            if shown != database {
-                page.keys.iter_mut().for_each(|listed| listed.key = listed.key.clone().within(shown));
-            }
-            page
-        }))
+        Box::pin(self.stored.listings.keys(from, limit, KeyFilter { database, ..filter }).map_ok(
+            move |mut page| {
+                if shown != database {
+                    page.keys.iter_mut().for_each(|listed| listed.key = listed.key.clone().within(shown));
+                }
+                page
+            },
+        ))
     }
 
-    fn count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
+    pub(crate) fn count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
         let layout = self.numbering.layout();
-        Box::pin(self.stored.count().map_ok(move |counts| shown_counts(&layout, counts)))
+        Box::pin(self.stored.listings.count().map_ok(move |counts| shown_counts(&layout, counts)))
     }
 
-    fn last_count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
+    pub(crate) fn last_count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
         let layout = self.numbering.layout();
-        Box::pin(self.stored.last_count().map_ok(move |counts| shown_counts(&layout, counts)))
+        Box::pin(self.stored.listings.last_count().map_ok(move |counts| shown_counts(&layout, counts)))
     }
 
-    fn recent_count(&self) -> Option<KeyCounts> {
-        Some(shown_counts(&self.numbering.layout(), self.stored.recent_count()?))
+    pub(crate) fn recent_count(&self) -> Option<KeyCounts> {
+        Some(shown_counts(&self.numbering.layout(), self.stored.listings.recent_count()?))
     }
 
-    fn reclaim_pages(&self, key: Key) {
-        self.stored.reclaim_pages(self.numbering.get().stored_key(key));
+    pub(crate) fn reclaim_pages(&self, key: Key) {
+        self.stored.values.reclaim_pages(self.numbering.get().stored_key(key));
     }
 
-    fn suspect(&self, key: Key) {
-        self.stored.suspect(self.numbering.get().stored_key(key));
+    pub(crate) fn suspect(&self, key: Key) {
+        self.stored.values.suspect(self.numbering.get().stored_key(key));
     }
 
-    fn worker_page(
+    pub(crate) fn worker_page(
         &self,
         worker: &str,
         from: RowId,
@@ -195,40 +195,20 @@ impl Engine for Renumbered {
         database: Database,
     ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>> {
         let numbering = self.numbering.get();
-        let page = self.stored.worker_page(worker, from, limit, numbering.stored(database));
+        let page = self.stored.admin.worker_page(worker, from, limit, numbering.stored(database));
         Box::pin(page.map_ok(move |page| shown_page(&numbering, page)))
     }
 
-    fn drain(&self, worker: &str, leaving: bool) -> BoxFuture<'static, Result<(), DrainError>> {
-        self.stored.drain(worker, leaving)
-    }
-
-    fn numbering(&self) -> CurrentNumbering {
+    pub(crate) fn numbering(&self) -> CurrentNumbering {
         self.numbering.clone()
     }
 
-    fn status(&self) -> ClusterStatus {
-        self.stored.status()
+    pub(crate) fn inspect(&self) -> Option<Arc<dyn Inspect>> {
+        self.stored.admin.inspect()
     }
 
-    fn inspect(&self) -> Option<Arc<dyn Inspect>> {
-        self.stored.inspect()
-    }
-
-    fn value_bytes_max(&self) -> usize {
-        self.stored.value_bytes_max()
-    }
-
-    fn databases(&self) -> u16 {
-        self.stored.databases()
-    }
-
-    fn stores(&self, data_type: DataType) -> bool {
-        self.stored.stores(data_type)
-    }
-
-    fn copied(&self, patience: Option<Duration>) -> BoxFuture<'static, bool> {
-        self.stored.copied(patience)
+    pub(crate) fn stores(&self, data_type: DataType) -> bool {
+        self.stored.properties.stores(data_type)
     }
 }
 

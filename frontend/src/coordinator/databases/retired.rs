@@ -39,7 +39,7 @@ impl Coordinator {
     async fn delete_stored(&self, keys: Vec<Key>) -> Result<(), OpError> {
         let delete = |key| {
             let (tell, told) = oneshot::channel();
-            self.engine.stored.submit(Op::Write(WriteOp {
+            self.engine.stored.operations.submit(Op::Write(WriteOp {
                 key,
                 blind: true,
                 update: Box::new(Delete(tell)),
@@ -55,7 +55,7 @@ impl Coordinator {
             return Ok(());
         }
         if retired.contains(&Database::ZERO) {
-            self.engine.stored.flush().await?;
+            self.engine.stored.flushes.flush().await?;
         }
         let Some((&first, &last)) = retired.range(Databases::OTHERS.first..).next().zip(retired.last())
         else {
@@ -64,7 +64,7 @@ impl Coordinator {
         let mut from = Some(RowId::start_of(PartitionId::MIN));
         while let Some(at) = from {
             let began = Instant::now();
-            let page = self.engine.stored.copies(at, PAGE_KEYS, Databases { first, last }).await?;
+            let page = self.engine.stored.flushes.copies(at, PAGE_KEYS, Databases { first, last }).await?;
             let keys =
                 page.rows.into_iter().map(|row| row.key).filter(|key| retired.contains(&key.database()));
             self.delete_stored(keys.collect()).await?;

@@ -148,7 +148,8 @@ mod tests {
     use tercet_common::{Database, UnixMillis};
 
     use super::*;
-    use crate::coordinator::{Change, Coordinator, Engine, Transaction};
+    use crate::coordinator::engine::Flushes;
+    use crate::coordinator::{Change, Coordinator, Transaction};
 
     fn key(name: &'static str) -> Key {
         Key::new(Database::ZERO, name).unwrap()

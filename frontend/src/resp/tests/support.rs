@@ -7,20 +7,17 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tercet_common::{Database, Key, KeyFilter};
+use tercet_common::Key;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::Config;
 use crate::config::Secret;
+use crate::coordinator::engine::{Engine, Operations};
 use crate::coordinator::memory::MemoryEngine;
-use crate::coordinator::status::ClusterStatus;
 use crate::coordinator::transaction::{Intent, Locked, Need};
-use crate::coordinator::{
-    Coordinator, DrainError, Engine, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage,
-    WorkerReadError,
-};
+use crate::coordinator::{Coordinator, Op, OpError};
 use crate::resp::connection::{Connection, End};
 use crate::session::clients::Peer;
 use crate::session::command::table::TABLE;
@@ -39,6 +36,10 @@ pub(crate) struct GatedEngine {
 }
 
 impl GatedEngine {
+    pub(crate) fn coordinator(self: &Arc<Self>) -> Coordinator {
+        Coordinator::new(Engine { operations: self.clone(), ..self.inner.clone().into() })
+    }
+
     pub(crate) fn hold(&self) {
         self.held.lock().get_or_insert_default();
     }
@@ -81,7 +82,7 @@ impl GatedEngine {
     }
 }
 
-impl Engine for GatedEngine {
+impl Operations for GatedEngine {
     fn submit(&self, op: Op) {
         self.pass(Box::new(|engine| engine.submit(op)));
     }
@@ -97,47 +98,8 @@ impl Engine for GatedEngine {
         Box::pin(async { tokio::task::unconstrained(told).await.map_err(|_| OpError::Loading)?.await })
     }
 
-    fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
-        self.inner.flush()
-    }
-
-    fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
-        self.inner.scan(from, filter)
-    }
-
-    fn keys(
-        &self,
-        from: RowId,
-        limit: usize,
-        filter: KeyFilter,
-    ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
-        self.inner.keys(from, limit, filter)
-    }
-
-    fn count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
-        self.inner.count()
-    }
-
-    fn worker_page(
-        &self,
-        worker: &str,
-        from: RowId,
-        limit: usize,
-        database: Database,
-    ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>> {
-        self.inner.worker_page(worker, from, limit, database)
-    }
-
-    fn drain(&self, worker: &str, leaving: bool) -> BoxFuture<'static, Result<(), DrainError>> {
-        self.inner.drain(worker, leaving)
-    }
-
-    fn status(&self) -> ClusterStatus {
-        self.inner.status()
-    }
-
-    fn value_bytes_max(&self) -> usize {
-        self.inner.value_bytes_max()
+    fn pieces_moved(&self) -> u64 {
+        self.inner.pieces_moved()
     }
 }
 
@@ -205,7 +167,7 @@ pub(crate) fn engine() -> (Arc<GatedEngine>, Coordinator) {
         held: Mutex::default(),
         submitted: watch::Sender::new(0),
     });
-    (engine.clone(), Coordinator::new(engine))
+    (engine.clone(), engine.coordinator())
 }
 
 /// An array (`*`) or push (`>`) of bulk strings. A word that starts with `:` is an integer.

@@ -12,7 +12,6 @@ use tokio::net::TcpListener;
 
 use crate::Config;
 use crate::config::Secret;
-use crate::coordinator::Coordinator;
 use crate::resp::tests::support::{GatedEngine, TestClient, engine, frame};
 use crate::session::clients;
 use crate::session::command::server::announce_switch;
@@ -68,7 +67,7 @@ impl Rig {
     }
 
     fn gateways(&self) -> Arc<Gateways> {
-        let gateway = Gateway::new(Arc::new(config()), Coordinator::new(self.engine.clone()), &TABLE, 0);
+        let gateway = Gateway::new(Arc::new(config()), self.engine.coordinator(), &TABLE, 0);
         Gateways::new(Arc::new(gateway), None)
     }
 

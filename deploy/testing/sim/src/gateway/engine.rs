@@ -1,18 +1,25 @@
 //! The engine under a simulated frontend's real coordinator. It passes everything on as mail.
 
+use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all, ready};
 use futures_util::{FutureExt, TryFutureExt};
-use tercet_common::{Content, Database, Databases, Key, KeyFilter, PartitionId, RowId};
+use tercet_common::{Content, DataType, Database, Databases, Key, KeyFilter, PartitionId, Row, RowId};
 use tercet_core::transactions::{Committed, Event, KeyChange, Lock};
+use tercet_frontend::coordinator::api::data_of;
 use tercet_frontend::coordinator::databases::numbering::CurrentNumbering;
+use tercet_frontend::coordinator::engine::{Admin, Flushes, Listings, Operations, Properties, Values};
+use tercet_frontend::coordinator::inspect::Inspect;
 use tercet_frontend::coordinator::status::{ClusterStatus, PartitionStatus};
 use tercet_frontend::coordinator::transaction::{Intent, Locked, Locks, Versions};
 use tercet_frontend::coordinator::{
-    CommitError, DrainError, Engine, KeyCounts, KeyPage, Need, Op, OpError, ScanFilter, ScanPage,
-    WorkerReadError,
+    CommitError, DrainError, KeyCounts, KeyPage, Need, Op, OpError, ScanFilter, ScanPage, WorkerReadError,
 };
+use tercet_frontend::hub::Hub;
 use tokio::sync::oneshot;
 
 use crate::keys::PARTITIONS_MAX;
@@ -68,7 +75,7 @@ impl Drop for Held {
     }
 }
 
-impl Engine for SimEngine {
+impl Operations for SimEngine {
     fn submit(&self, op: Op) {
         self.mailbox.post(Mail::core(|core| core.submit(op)));
     }
@@ -81,11 +88,58 @@ impl Engine for SimEngine {
         Box::pin(granted.map_ok(|versions| Locked { versions, locks }).map_err(crate::transaction::refusal))
     }
 
+    fn pieces_moved(&self) -> u64 {
+        0
+    }
+}
+
+impl Values for SimEngine {
+    fn bytes(&self, row: Arc<Row>, range: Range<usize>) -> Asked<Option<Bytes>> {
+        let bytes = data_of(&row);
+        let bytes = bytes.slice(range.start.min(bytes.len())..range.end.min(bytes.len()));
+        Box::pin(async move { Ok(Some(bytes)) })
+    }
+
+    fn remembers_absence(&self, _: &Key) -> bool {
+        false
+    }
+
+    fn reclaim_pages(&self, _: Key) {}
+
+    fn suspect(&self, _: Key) {}
+}
+
+impl Listings for SimEngine {
+    fn scan(&self, _: RowId, _: ScanFilter) -> Asked<ScanPage> {
+        unreachable!("simulated clients do not list keys")
+    }
+
+    fn keys(&self, _: RowId, _: usize, _: KeyFilter) -> Asked<KeyPage> {
+        unreachable!("simulated clients do not list keys")
+    }
+
+    /// Flushes count keys only to find spares that an earlier setting has filled. There are none.
+    fn count(&self) -> Asked<KeyCounts> {
+        ready(Ok(KeyCounts::new())).boxed()
+    }
+
+    fn last_count(&self) -> Asked<KeyCounts> {
+        self.count()
+    }
+
+    fn recent_count(&self) -> Option<KeyCounts> {
+        None
+    }
+}
+
+impl Flushes for SimEngine {
     fn flush(&self) -> Asked<()> {
         let flushes =
             PartitionId::all().take(PARTITIONS_MAX).map(|id| ask(|done| self.mailbox.flush(id, done)));
         join_all(flushes).map(|outcomes| outcomes.into_iter().collect()).boxed()
     }
+
+    fn emptied(&self, _: Databases) {}
 
     fn copies(&self, from: RowId, _: usize, databases: Databases) -> Asked<ScanPage> {
         let (mailbox, nth) = (self.mailbox.clone(), self.frontend);
@@ -99,20 +153,9 @@ impl Engine for SimEngine {
             .await
         })
     }
+}
 
-    /// Flushes count keys only to find spares that an earlier setting has filled. There are none.
-    fn count(&self) -> Asked<KeyCounts> {
-        ready(Ok(KeyCounts::new())).boxed()
-    }
-
-    fn scan(&self, _: RowId, _: ScanFilter) -> Asked<ScanPage> {
-        unreachable!("simulated clients do not list keys")
-    }
-
-    fn keys(&self, _: RowId, _: usize, _: KeyFilter) -> Asked<KeyPage> {
-        unreachable!("simulated clients do not list keys")
-    }
-
+impl Admin for SimEngine {
     fn worker_page(&self, _: &str, _: RowId, _: usize, _: Database) -> Asked<ScanPage, WorkerReadError> {
         unreachable!("simulated clients do not list keys")
     }
@@ -127,6 +170,20 @@ impl Engine for SimEngine {
         ClusterStatus { partitions, ..ClusterStatus::default() }
     }
 
+    fn inspect(&self) -> Option<Arc<dyn Inspect>> {
+        None
+    }
+
+    fn copied(&self, _: Option<Duration>) -> BoxFuture<'static, bool> {
+        Box::pin(std::future::ready(true))
+    }
+}
+
+impl Properties for SimEngine {
+    fn hub(&self) -> Hub {
+        Hub::default()
+    }
+
     fn numbering(&self) -> CurrentNumbering {
         self.numbering.clone()
     }
@@ -137,6 +194,10 @@ impl Engine for SimEngine {
 
     fn databases(&self) -> u16 {
         2
+    }
+
+    fn stores(&self, _: DataType) -> bool {
+        true
     }
 }
 

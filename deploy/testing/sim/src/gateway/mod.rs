@@ -12,8 +12,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tercet_frontend::coordinator::databases::numbering::Layout;
+use tercet_frontend::coordinator::engine::Operations;
 use tercet_frontend::coordinator::transaction::Intent;
-use tercet_frontend::coordinator::{Coordinator, Engine, Need};
+use tercet_frontend::coordinator::{Coordinator, Need};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 

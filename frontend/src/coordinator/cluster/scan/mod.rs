@@ -33,7 +33,7 @@ pub(super) async fn scan(cluster: &Cluster, from: RowId, filter: ScanFilter) -> 
     Ok(merge(pages, filter, UnixMillis::now()))
 }
 
-/// See [`crate::coordinator::api::Engine::copies`].
+/// See [`crate::coordinator::engine::Flushes::copies`].
 pub(super) async fn copies(
     cluster: &Cluster,
     from: RowId,

@@ -1,0 +1,148 @@
+//! The implementation behind a [`super::Coordinator`]: one trait for each kind of caller.
+//!
+//! Engines name databases by their stored numbers. No method has a default, so an engine that wraps
+//! another cannot forget one.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tercet_common::{DataType, Database, Databases, Key, KeyFilter, Row};
+
+use super::api::{DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError};
+use super::databases::numbering::CurrentNumbering;
+use super::inspect::Inspect;
+use super::status::ClusterStatus;
+use super::transaction::{Intent, Locked, Need};
+use crate::hub::Hub;
+
+/// The parts are usually one object. A test may replace some of them.
+#[derive(Clone)]
+pub struct Engine {
+    pub operations: Arc<dyn Operations>,
+    pub values: Arc<dyn Values>,
+    pub listings: Arc<dyn Listings>,
+    pub flushes: Arc<dyn Flushes>,
+    pub admin: Arc<dyn Admin>,
+    pub properties: Arc<dyn Properties>,
+}
+
+impl<T: Operations + Values + Listings + Flushes + Admin + Properties + 'static> From<Arc<T>> for Engine {
+    fn from(all: Arc<T>) -> Self {
+        Self {
+            operations: all.clone(),
+            values: all.clone(),
+            listings: all.clone(),
+            flushes: all.clone(),
+            admin: all.clone(),
+            properties: all,
+        }
+    }
+}
+
+/// Reads, writes and transactions, for every command.
+pub trait Operations: Send + Sync {
+    /// Starts an operation. Within one frontend, operations on a key take effect in the order of
+    /// submission, which pipelining relies on. The exception: a read may see a later write that is
+    /// submitted before the read is answered. To rule that out, wait for the read first.
+    fn submit(&self, op: Op);
+    /// Locks keys, each named once, for a transaction, and reads what it needs of them.
+    fn begin(
+        &self,
+        keys: Vec<Key>,
+        need: Need,
+        intent: Intent,
+    ) -> BoxFuture<'static, Result<Locked, OpError>>;
+    /// Rises while large values move to or from workers.
+    fn pieces_moved(&self) -> u64;
+}
+
+/// Access to single values outside operations, for the runner, REST and eviction.
+pub trait Values: Send + Sync {
+    /// Fetches part of a value that was read without its bytes ([`super::ReadOp::whole`]). `None` if it
+    /// has been replaced since.
+    fn bytes(&self, row: Arc<Row>, range: Range<usize>)
+    -> BoxFuture<'static, Result<Option<Bytes>, OpError>>;
+    /// Whether this frontend remembers that there is no such key, and is not writing it. Unlike a
+    /// read, this asks no worker, and so does not prove that the frontend is still the active one.
+    fn remembers_absence(&self, key: &Key) -> bool;
+    /// Has a deleted key's pages removed soon, without waiting for the slow round over all pages.
+    fn reclaim_pages(&self, key: Key);
+    /// Has a key checked, and shown in the status if it is damaged.
+    fn suspect(&self, key: Key);
+}
+
+/// Pages and counts of keys, for SCAN, DBSIZE, snapshots and background sweeps.
+pub trait Listings: Send + Sync {
+    /// A page of the keys at or after `from`. Weak: a key that lives through the whole scan is seen
+    /// at least once.
+    fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>>;
+    /// A page of about `limit` live keys at or after `from`. It may come short, even empty,
+    /// although more follow. Weak in the same way.
+    fn keys(
+        &self,
+        from: RowId,
+        limit: usize,
+        filter: KeyFilter,
+    ) -> BoxFuture<'static, Result<KeyPage, OpError>>;
+    fn count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>>;
+    /// The last count, however old, or else an estimate.
+    fn last_count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>>;
+    /// A count from the last few seconds, unless an exact one is needed.
+    fn recent_count(&self) -> Option<KeyCounts>;
+}
+
+/// The steps of a flush, for [`super::databases`].
+pub trait Flushes: Send + Sync {
+    /// Deletes all keys of database 0 by flush ballots. After an error some partitions may still hold
+    /// theirs, so [`super::Coordinator::flush`] retires the database first.
+    fn flush(&self) -> BoxFuture<'static, Result<(), OpError>>;
+    /// Takes these stored databases out of [`Listings::recent_count`], because they were flushed.
+    fn emptied(&self, databases: Databases);
+    /// Like a scan without data, but it shows every key of which any replica has a value, even an
+    /// outdated or expired one.
+    fn copies(
+        &self,
+        from: RowId,
+        limit: usize,
+        databases: Databases,
+    ) -> BoxFuture<'static, Result<ScanPage, OpError>>;
+}
+
+/// The state of the workers, for operators and WAIT.
+pub trait Admin: Send + Sync {
+    /// A page of what one worker itself holds of a database, whether current or not: live rows with
+    /// data.
+    fn worker_page(
+        &self,
+        worker: &str,
+        from: RowId,
+        limit: usize,
+        database: Database,
+    ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>>;
+    /// Starts (`leaving`) or cancels draining a worker. Returns once that is decided;
+    /// [`ClusterStatus`] shows the progress.
+    fn drain(&self, worker: &str, leaving: bool) -> BoxFuture<'static, Result<(), DrainError>>;
+    fn status(&self) -> ClusterStatus;
+    /// Read-only access to single workers. `None` if the engine has no workers.
+    fn inspect(&self) -> Option<Arc<dyn Inspect>>;
+    /// Waits until every replica has all writes acknowledged so far. Returns `false` if `patience`
+    /// runs out first.
+    fn copied(&self, patience: Option<Duration>) -> BoxFuture<'static, bool>;
+}
+
+/// The limits of an engine, and the state that it shares with its coordinator.
+pub trait Properties: Send + Sync {
+    /// Where the engine reports changes that no command has made, such as expiry.
+    fn hub(&self) -> Hub;
+    /// Which databases have been swapped. The engine itself only knows stored numbers.
+    fn numbering(&self) -> CurrentNumbering;
+    fn value_bytes_max(&self) -> usize;
+    /// How many numbered databases clients have.
+    fn databases(&self) -> u16;
+    /// Whether all workers of the ring know a type. One from an earlier release would refuse every
+    /// row that has it.
+    fn stores(&self, data_type: DataType) -> bool;
+}
