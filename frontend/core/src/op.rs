@@ -166,6 +166,16 @@ pub enum CommitError {
     Failed(#[from] OpError),
 }
 
+impl CommitError {
+    /// The error for a caller that does not begin again.
+    pub fn refusal(self) -> OpError {
+        match self {
+            Self::Again => OpError::Busy,
+            Self::Failed(error) => error,
+        }
+    }
+}
+
 /// What a transaction has to know of its keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Need {

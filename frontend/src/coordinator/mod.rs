@@ -10,6 +10,7 @@ pub mod eviction;
 pub mod feed;
 pub mod hedge;
 pub mod inspect;
+pub mod locking;
 #[cfg(feature = "testing")]
 pub mod memory;
 pub mod room;

@@ -7,7 +7,7 @@
 use tercet_check::{Model, Operation, Outcome, Span, Verdict, check};
 use tercet_core::op::Versions;
 use tercet_core::transactions::{Event, KeyChange, Lock};
-use tercet_frontend::coordinator::{Change, CommitError, Need, OpError, WriteOp, Written};
+use tercet_frontend::coordinator::{Change, CommitError, Need, WriteOp, Written};
 
 use crate::agenda::MILLISECOND;
 use crate::history::{Issued, Purpose};
@@ -77,16 +77,9 @@ impl Running {
     }
 
     fn finish(self, outcome: Result<(), CommitError>) {
-        let outcome = outcome.map(|()| Written::default()).map_err(refusal);
+        let outcome = outcome.map(|()| Written::default()).map_err(CommitError::refusal);
         self.parts.into_iter().for_each(|part| part.update.finish(outcome.clone()));
         self.next.into_iter().for_each(|next| next.start());
-    }
-}
-
-pub(crate) fn refusal(error: CommitError) -> OpError {
-    match error {
-        CommitError::Again => OpError::Busy,
-        CommitError::Failed(error) => error,
     }
 }
 

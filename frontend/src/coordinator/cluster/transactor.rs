@@ -12,17 +12,16 @@ use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 use tercet_common::message::KNOWS_DATABASES;
 use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, Row, UnixMillis};
-use tercet_core::transactions::{Cores, Event, Lock, LogLimits, TransactionId, Transactions, names};
+use tercet_core::transactions::{Cores, Event, LogLimits, Transactions, names};
 use tercet_core::{Core, FlushDone};
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc};
 
 use super::fail_stop::or_abort;
 use super::{CORES_MAX, Cluster, Formed};
 use crate::coordinator::api::{Coordinator, OpError, RowId};
 use crate::coordinator::databases::numbering::Layout;
-use crate::coordinator::transaction::{
-    CommitError, Committed, Intent, KeyChange, Locked, Locks, Need, Versions,
-};
+use crate::coordinator::locking::{self, ask};
+use crate::coordinator::transaction::{Intent, Locked, Need};
 
 /// The most events of one turn; other tasks run between turns.
 const TURN_EVENTS_MAX: usize = 4_096;
@@ -41,17 +40,6 @@ impl Events {
         // If the task has ended, the event's callback is dropped and its caller gets an error.
         let _ = self.0.send(event);
     }
-}
-
-/// Makes a request at once, and awaits what its callback is told; `lost` if the callback is dropped.
-fn ask<T: Send + 'static, E: Send + 'static>(
-    lost: E,
-    request: impl FnOnce(Box<dyn FnOnce(Result<T, E>) + Send>),
-) -> BoxFuture<'static, Result<T, E>> {
-    let (tell, told) = oneshot::channel();
-    request(Box::new(move |outcome| drop(tell.send(outcome))));
-    // A lock that is free must not seem taken because the task has used up its turn.
-    Box::pin(async { tokio::task::unconstrained(told).await.unwrap_or(Err(lost)) })
 }
 
 pub(super) struct Transactor {
@@ -135,34 +123,6 @@ impl Transactor {
         }
         let paused = Paused(self.events.clone());
         self.barrier(Event::Pause).await.map(|()| paused)
-    }
-}
-
-struct Held {
-    id: TransactionId,
-    cluster: Arc<Cluster>,
-    is_committed: bool,
-}
-
-impl Locks for Held {
-    fn extend(&mut self, keys: Vec<Key>) -> BoxFuture<'static, Result<Versions, CommitError>> {
-        let (id, need) = (self.id, Need::Whole);
-        ask(OpError::Loading.into(), |granted| {
-            self.cluster.handle(Event::Extend(Lock { id, keys, need, granted }))
-        })
-    }
-
-    fn commit(mut self: Box<Self>, changes: Vec<KeyChange>, keeps_order: bool, done: Committed) {
-        self.is_committed = true;
-        self.cluster.handle(Event::Commit { id: self.id, changes, keeps_order, done });
-    }
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        if !self.is_committed {
-            self.cluster.handle(Event::Abort(self.id));
-        }
     }
 }
 
@@ -273,17 +233,8 @@ impl Cluster {
         intent: Intent,
     ) -> BoxFuture<'static, Result<Locked, OpError>> {
         let id = self.transactor.next_id.fetch_add(1, Ordering::Relaxed);
-        let locks = Box::new(Held { id, cluster: self.clone(), is_committed: false });
-        let event = if intent == Intent::Read { Event::BeginRead } else { Event::Begin };
-        let granted =
-            ask(OpError::Loading.into(), |granted| self.handle(event(Lock { id, keys, need, granted })));
-        Box::pin(async move {
-            match granted.await {
-                Ok(versions) => Ok(Locked { versions, locks }),
-                Err(CommitError::Again) => Err(OpError::Busy),
-                Err(CommitError::Failed(error)) => Err(error),
-            }
-        })
+        let this = self.clone();
+        locking::begin(id, keys, need, intent, move |event| this.handle(event))
     }
 
     /// Recovers the transaction log and runs transactions, for as long as it is polled. The cluster

@@ -52,7 +52,7 @@ impl Renaming {
     pub(super) async fn commit(self, deleted: Vec<Key>) -> Result<(), OpError> {
         let outcome = self.store(deleted).await;
         self.end(&outcome);
-        outcome.map_err(refusal)
+        outcome.map_err(CommitError::refusal)
     }
 
     /// Like [`Self::commit`], but the caller has to put the outcome into force.
@@ -114,19 +114,12 @@ impl Renaming {
     }
 }
 
-pub(super) fn refusal(error: CommitError) -> OpError {
-    match error {
-        CommitError::Again => OpError::Busy,
-        CommitError::Failed(error) => error,
-    }
-}
-
 impl Transaction {
     /// Swaps each pair of databases, which the transaction must hold exclusively. Its keys take
     /// their new names at once.
     pub async fn swap(&mut self, pairs: &[(Database, Database)]) -> Result<(), OpError> {
         if !pairs.is_empty() {
-            self.extend(Layout::keys()).await.map_err(refusal)?;
+            self.extend(Layout::keys()).await.map_err(CommitError::refusal)?;
             let Renaming { names, layout, .. } = self.renaming()?;
             (*names, layout.numbering) = (names.swapped(pairs), layout.numbering.swapped(pairs));
             let swaps = Numbering::default().swapped(pairs);
@@ -150,13 +143,13 @@ impl Coordinator {
         let mut transaction =
             self.excluding(vec![one.into(), other.into()]).await?.begin(Layout::keys()).await?;
         transaction.swap(&[(one, other)]).await?;
-        transaction.commit(Vec::new()).await.map_err(refusal)
+        transaction.commit(Vec::new()).await.map_err(CommitError::refusal)
     }
 
     async fn read_layout(&self) -> Result<Layout, OpError> {
         let transaction = self.begin(Layout::keys()).await?;
         let layout = Layout::decode(transaction.rows())?;
-        transaction.commit(Vec::new()).await.map(|()| layout).map_err(refusal)
+        transaction.commit(Vec::new()).await.map(|()| layout).map_err(CommitError::refusal)
     }
 
     /// Tells scans, client-side caches, blocked clients and eviction that any key may have changed.

@@ -10,8 +10,9 @@ use tercet_core::rare::Branch;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::renaming::{Renaming, refusal};
+use super::renaming::Renaming;
 use crate::coordinator::api::{Change, Coordinator, Op, OpError, RowId, Update, WriteOp, Written};
+use crate::coordinator::transaction::CommitError;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PAGE_KEYS: usize = 2_000;
@@ -94,7 +95,7 @@ impl Coordinator {
             self.empty(&shown, 0).await?;
             let mut renaming = Renaming::new(self.clone());
             renaming.layout.retired.retain(|stored| !shown.contains(stored));
-            renaming.store(Vec::new()).await.map_err(refusal)?;
+            renaming.store(Vec::new()).await.map_err(CommitError::refusal)?;
             renaming.adopt();
         }
         Ok(())

@@ -6,21 +6,21 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all, ready};
-use futures_util::{FutureExt, TryFutureExt};
 use tercet_common::{Content, DataType, Database, Databases, Key, KeyFilter, PartitionId, Row, RowId};
-use tercet_core::transactions::{Committed, Event, KeyChange, Lock};
+use tercet_core::transactions::Event;
 use tercet_frontend::coordinator::api::data_of;
 use tercet_frontend::coordinator::databases::numbering::CurrentNumbering;
 use tercet_frontend::coordinator::engine::{Admin, Flushes, Listings, Operations, Properties, Values};
 use tercet_frontend::coordinator::inspect::Inspect;
+use tercet_frontend::coordinator::locking::{self, ask};
 use tercet_frontend::coordinator::status::{ClusterStatus, PartitionStatus};
-use tercet_frontend::coordinator::transaction::{Intent, Locked, Locks, Versions};
+use tercet_frontend::coordinator::transaction::{Intent, Locked};
 use tercet_frontend::coordinator::{
-    CommitError, DrainError, KeyCounts, KeyPage, Need, Op, OpError, ScanFilter, ScanPage, WorkerReadError,
+    DrainError, KeyCounts, KeyPage, Need, Op, OpError, ScanFilter, ScanPage, WorkerReadError,
 };
 use tercet_frontend::hub::Hub;
-use tokio::sync::oneshot;
 
 use crate::keys::PARTITIONS_MAX;
 use crate::tenure::{Mail, Mailbox};
@@ -31,48 +31,12 @@ const LARGE_PAGES: usize = 10;
 
 type Asked<T, E = OpError> = BoxFuture<'static, Result<T, E>>;
 
-/// Makes a request at once, and awaits what its callback is told.
-fn ask<T: Send + 'static, E: From<OpError> + Send + 'static>(
-    request: impl FnOnce(Box<dyn FnOnce(Result<T, E>) + Send>),
-) -> Asked<T, E> {
-    let (tell, told) = oneshot::channel();
-    request(Box::new(move |outcome| drop(tell.send(outcome))));
-    told.map(|told| told.unwrap_or(Err(OpError::Loading.into()))).boxed()
-}
-
 pub(super) struct SimEngine {
     pub frontend: usize,
     pub mailbox: Mailbox,
     pub numbering: CurrentNumbering,
     pub next_id: AtomicU64,
     pub under_replicated: AtomicUsize,
-}
-
-struct Held {
-    id: u64,
-    mailbox: Mailbox,
-    is_committed: bool,
-}
-
-impl Locks for Held {
-    fn extend(&mut self, keys: Vec<Key>) -> Asked<Versions, CommitError> {
-        ask(|granted| {
-            self.mailbox.send(Event::Extend(Lock { id: self.id, keys, need: Need::Whole, granted }))
-        })
-    }
-
-    fn commit(mut self: Box<Self>, changes: Vec<KeyChange>, keeps_order: bool, done: Committed) {
-        self.is_committed = true;
-        self.mailbox.send(Event::Commit { id: self.id, changes, keeps_order, done });
-    }
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        if !self.is_committed {
-            self.mailbox.send(Event::Abort(self.id));
-        }
-    }
 }
 
 impl Operations for SimEngine {
@@ -82,10 +46,8 @@ impl Operations for SimEngine {
 
     fn begin(&self, keys: Vec<Key>, need: Need, intent: Intent) -> Asked<Locked> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let locks = Box::new(Held { id, mailbox: self.mailbox.clone(), is_committed: false });
-        let event = if intent == Intent::Read { Event::BeginRead } else { Event::Begin };
-        let granted = ask(|granted| self.mailbox.send(event(Lock { id, keys, need, granted })));
-        Box::pin(granted.map_ok(|versions| Locked { versions, locks }).map_err(crate::transaction::refusal))
+        let mailbox = self.mailbox.clone();
+        locking::begin(id, keys, need, intent, move |event| mailbox.send(event))
     }
 
     fn pieces_moved(&self) -> u64 {
@@ -134,8 +96,9 @@ impl Listings for SimEngine {
 
 impl Flushes for SimEngine {
     fn flush(&self) -> Asked<()> {
-        let flushes =
-            PartitionId::all().take(PARTITIONS_MAX).map(|id| ask(|done| self.mailbox.flush(id, done)));
+        let flushes = PartitionId::all()
+            .take(PARTITIONS_MAX)
+            .map(|id| ask(OpError::Loading, |done| self.mailbox.flush(id, done)));
         join_all(flushes).map(|outcomes| outcomes.into_iter().collect()).boxed()
     }
 
@@ -145,9 +108,9 @@ impl Flushes for SimEngine {
         let (mailbox, nth) = (self.mailbox.clone(), self.frontend);
         Box::pin(async move {
             if from.partition == PartitionId::MIN {
-                ask(|done| mailbox.send(Event::AwaitApplied(done))).await?;
+                ask(OpError::Loading, |done| mailbox.send(Event::AwaitApplied(done))).await?;
             }
-            ask(|done| {
+            ask(OpError::Loading, |done| {
                 mailbox.post(Mail::later(move |world| done(world.copies(nth, from.partition, databases))))
             })
             .await
