@@ -1,0 +1,155 @@
+//! Applies ring configurations and heartbeats to the cores and links.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use tercet_common::body::INLINE_BYTES_MAX;
+use tercet_common::message::{KNOWS_COLLECTIONS, KNOWS_PAGES};
+use tercet_common::{Member, RingConfig};
+use tercet_core::{Core, FilterBudget, Tuning};
+
+use super::gather::Survey;
+use super::repair::RepairQueue;
+use super::roster::{Peer, RingState, Roster};
+use super::{Cluster, Formed, OPENED_SHARE, Shard, gather};
+use crate::links::link::Link;
+
+/// Key filters may take this fraction of `recall-bytes`, in addition to the owner cache.
+const FILTER_SHARE: usize = 2;
+
+/// How long an operation waits without a reachable quorum. It outlasts the brief breaker openings
+/// of an overloaded worker while another one is dead.
+const QUORUM_GRACE: Duration = Duration::from_secs(2);
+
+impl Cluster {
+    /// Applies a decided configuration to the cores, unless it is outdated. Returns the new
+    /// members, whose links the caller must start.
+    pub(crate) fn apply(&self, config: &Arc<RingConfig>) -> Vec<Peer> {
+        let mut new = Vec::new();
+        let formed = match self.formed() {
+            Some(formed) if formed.ring().config.epoch >= config.epoch => return new,
+            Some(formed) => {
+                let ring = self.number(&formed.roster, &formed.repairs, config, &mut new);
+                for peer in &new {
+                    self.each_core(|core| {
+                        core.add_worker(peer.id.clone());
+                    });
+                }
+                for shard in 0..formed.shards.len() {
+                    self.with_core(formed, shard, |core| {
+                        for id in self.partitions_of(shard) {
+                            core.reconfigure(id, ring.group(id));
+                        }
+                    });
+                }
+                formed.repairs.retain(|worker| ring.workers.contains(&worker));
+                *formed.ring.write() = Arc::new(ring);
+                formed
+            }
+            None => self.formed.get_or_init(|| {
+                let (roster, repairs) = (Roster::default(), RepairQueue::default());
+                let ring = self.number(&roster, &repairs, config, &mut new);
+                let filters = FilterBudget::new(self.config.recall_bytes / FILTER_SHARE);
+                let shards = (0..self.cores).map(|shard| self.shard(shard, &ring, &new, &filters)).collect();
+                Formed { ring: RwLock::new(Arc::new(ring)), roster, shards, repairs }
+            }),
+        };
+        debug_assert_eq!(formed.ring().config.epoch, config.epoch);
+        new
+    }
+
+    /// Gives every member its index, and adds those that had none to `new`.
+    fn number(
+        &self,
+        roster: &Roster,
+        repairs: &RepairQueue,
+        config: &Arc<RingConfig>,
+        new: &mut Vec<Peer>,
+    ) -> RingState {
+        let mut number = |member: &Member| {
+            if let Some(known) = roster.find_member(&member.id, &member.uuid) {
+                return known;
+            }
+            let peer = roster.add(|ix| {
+                let seed = self.me.0.wrapping_add(u64::from(ix)) | 1;
+                let link = Link::new(ix, member.id.clone(), self.config.cluster_secret.clone(), seed);
+                Peer::new(ix, member.id.clone(), &member.uuid, link)
+            });
+            self.instruments.add_worker(&peer.id);
+            repairs.add_worker(&peer.id);
+            new.push(peer.clone());
+            peer.ix
+        };
+        let workers = config.members.iter().map(&mut number).collect();
+        RingState { config: config.clone(), workers }
+    }
+
+    pub(super) fn tuning(&self) -> Tuning {
+        Tuning {
+            hedge_after: self.config.hedge_after,
+            replica_timeout: self.config.replica_timeout,
+            request_timeout: self.config.request_timeout,
+            quorum_grace: QUORUM_GRACE,
+            value_bytes_max: self.config.value_bytes_max,
+            collection_len_max: self.config.collection_len_max,
+            collection_bytes_max: self.config.collection_bytes_max,
+            pages: self.features() >= KNOWS_PAGES,
+            inline_bytes_max: INLINE_BYTES_MAX,
+            cache_bytes: self.config.recall_bytes / self.cores,
+            opened_bytes: self.config.collection_memory_bytes / OPENED_SHARE / self.cores,
+        }
+    }
+
+    fn shard(&self, shard: usize, ring: &RingState, peers: &[Peer], filters: &FilterBudget) -> Shard {
+        let mine = self.partitions_of(shard).map(|id| (id, ring.group(id)));
+        let names = peers.iter().map(|peer| peer.id.clone()).collect();
+        let mut core = Core::new(self.me, self.tuning(), self.pages.pager.clone(), names, mine);
+        if self.config.recall_bytes > 0 {
+            core.keep_filters(filters.clone());
+        }
+        Shard {
+            core: Mutex::new(core),
+            next_timer: AtomicU64::new(u64::MAX),
+            proof_due: AtomicBool::new(false),
+            replies: Mutex::default(),
+        }
+    }
+
+    /// Applies the latest heartbeats to links and cores, divides the caches between the cores, and
+    /// updates the partition gauges.
+    pub fn refresh(&self) {
+        let Some(formed) = self.formed() else { return };
+        let members = self.membership.members_now();
+        for peer in formed.roster.all() {
+            let seen = members.get(&peer.id).and_then(|worker| worker.seen.as_ref());
+            peer.link.set_healthy(seen.is_none_or(|seen| seen.report.database_commits), self);
+        }
+        let ring = formed.ring();
+        let features_of = |member: &Member| {
+            let seen = members.get(&member.id).and_then(|worker| worker.seen.as_ref());
+            seen.map_or(u32::MAX, |seen| seen.report.features)
+        };
+        let features = ring.config.members.iter().map(features_of).min().unwrap_or(u32::MAX);
+        let knows_bodies = features >= KNOWS_COLLECTIONS;
+        let before = self.features.swap(features, Ordering::Relaxed);
+        if (before >= KNOWS_PAGES) != (features >= KNOWS_PAGES) {
+            self.each_core(|core| core.keep_pages(features >= KNOWS_PAGES));
+        }
+        if (before >= KNOWS_COLLECTIONS) != knows_bodies {
+            // Workers without bodies must be sent whole values.
+            let inline_bytes_max = if knows_bodies { INLINE_BYTES_MAX } else { usize::MAX };
+            self.each_core(|core| core.keep_inline(inline_bytes_max));
+        }
+        self.membership.set_caught_up(gather::caught_up(self, &ring, &members));
+        self.pages.update_gauge();
+        formed.share(self.config.recall_bytes, Core::cache_bytes, Core::resize_cache);
+        formed.share(
+            self.config.collection_memory_bytes / OPENED_SHARE,
+            Core::opened_bytes,
+            Core::resize_opened,
+        );
+        self.instruments.partitions(&Survey::of(formed, &ring).partitions);
+    }
+}

@@ -1,0 +1,151 @@
+//! Which workers and partitions can be reached, and which replicas lag.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tercet_common::{PARTITIONS, PartitionId, RingConfig, WorkerId};
+use tercet_core::{Group, WorkerIx};
+
+use super::gather::Survey;
+use super::repair::{RepairQueue, Standing};
+use super::roster::{Peer, RingState};
+use super::{Cluster, Formed, Shard, TICK};
+use crate::links::link::Link;
+
+impl Formed {
+    /// The link of a member of this configuration.
+    pub(super) fn link(&self, ring: &RingState, member: usize) -> Option<Arc<Link>> {
+        self.roster.get(*ring.workers.get(member)?).map(|peer| peer.link)
+    }
+
+    /// Which members can be asked now.
+    pub(super) fn up(&self, ring: &RingState) -> Vec<bool> {
+        self.ask_links(ring, Link::is_available)
+    }
+
+    fn ask_links(&self, ring: &RingState, question: fn(&Link) -> bool) -> Vec<bool> {
+        self.roster.with_links(|peers| {
+            ring.workers.iter().map(|ix| question(&peers[usize::from(*ix)].link)).collect()
+        })
+    }
+
+    /// The (partition, worker) pairs with unanswered writes.
+    pub(super) fn being_written(&self) -> HashSet<(PartitionId, WorkerIx)> {
+        self.shards.iter().flat_map(|shard| shard.core.lock().being_written().collect::<Vec<_>>()).collect()
+    }
+
+    /// The (partition, worker) pairs with unanswered or missed writes.
+    pub(super) fn behind(&self) -> HashSet<(PartitionId, WorkerIx)> {
+        // Read the cores first, because a failed write moves from them to the repair queue.
+        let mut behind = self.being_written();
+        behind.extend(self.repairs.missed());
+        behind
+    }
+
+    /// Partitions owned now.
+    pub(super) fn owned(&self) -> usize {
+        self.shards.iter().map(|shard| shard.core.lock().owned()).sum()
+    }
+}
+
+impl Cluster {
+    /// A partition's replicas by number; `None` before the cluster has formed.
+    pub(crate) fn group(&self, id: PartitionId) -> Option<Group> {
+        self.formed().map(|formed| formed.ring().group(id))
+    }
+
+    /// The number of a member of the configuration that the cores work with.
+    pub(crate) fn number_of(&self, config: &RingConfig, member: u16) -> Option<WorkerIx> {
+        let ring = self.formed()?.ring();
+        (ring.config.epoch == config.epoch).then(|| ring.workers.get(usize::from(member)).copied())?
+    }
+
+    /// The index of the worker with this id and uuid, if it is or was a member.
+    pub(crate) fn find_worker(&self, id: &WorkerId, uuid: &str) -> Option<WorkerIx> {
+        self.formed()?.roster.find(id, uuid)
+    }
+
+    /// Partitions without a quorum in reach; all of them before the cluster has formed.
+    pub(crate) fn unavailable_partitions(&self) -> usize {
+        let survey = |formed: &Formed| Survey::of(formed, &formed.ring()).partitions.unavailable;
+        self.formed().map_or(usize::from(PARTITIONS), survey)
+    }
+
+    /// Keys that workers missed and that wait to be repaired.
+    pub(crate) fn missed_keys(&self) -> usize {
+        self.formed().map_or(0, |formed| formed.repairs.len())
+    }
+
+    pub(crate) fn repairs_of(&self, worker: WorkerIx) -> Standing {
+        let Some(formed) = self.formed() else { return Standing::default() };
+        // In this order: a key leaves the queue once its repair is under way.
+        let mut standing = formed.repairs.standing(usize::from(worker));
+        standing.is_done &= !formed.shards.iter().any(|shard| shard.core.lock().is_repairing(worker));
+        standing
+    }
+
+    /// Whether all partitions are owned. If so, earlier owners can no longer commit anything that
+    /// becomes chosen.
+    pub(crate) fn owns_all(&self) -> bool {
+        self.formed().is_some_and(|formed| formed.owned() == usize::from(PARTITIONS))
+    }
+
+    /// Whether most of the workers that are not leaving can be asked now.
+    pub(crate) fn reaches_majority(&self) -> bool {
+        self.most_links(Link::is_available)
+    }
+
+    /// Whether most of them send replies, however late.
+    pub(crate) fn hears_majority(&self) -> bool {
+        self.most_links(Link::is_heard)
+    }
+
+    fn most_links(&self, question: fn(&Link) -> bool) -> bool {
+        self.formed().is_some_and(|formed| {
+            let ring = formed.ring();
+            let staying = ring.config.members.iter().filter(|member| !member.leaving).count();
+            2 * formed.ask_links(&ring, question).into_iter().filter(|is_so| *is_so).count() > staying
+        })
+    }
+
+    pub(crate) fn reaches_a_worker(&self) -> bool {
+        self.formed().is_some_and(|formed| formed.up(&formed.ring()).contains(&true))
+    }
+
+    /// Whether a worker has refused an epoch since the last call. Another frontend may be active.
+    pub(crate) fn take_epoch_refusal(&self) -> bool {
+        self.is_epoch_refused.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether a worker can be asked now.
+    pub(crate) fn is_available(&self, worker: WorkerIx) -> bool {
+        let peer = self.formed().and_then(|formed| formed.roster.get(worker));
+        peer.is_some_and(|peer| peer.link.is_available())
+    }
+
+    pub(super) fn repairs(&self) -> Option<&RepairQueue> {
+        self.formed().map(|formed| &formed.repairs)
+    }
+
+    /// Workers that missed something and can be asked now.
+    pub(super) fn workers_to_repair(&self) -> Vec<usize> {
+        let Some(formed) = self.formed() else { return Vec::new() };
+        let wants = |peer: &Peer| formed.repairs.depth(usize::from(peer.ix)) > 0 && peer.link.is_available();
+        let peers = formed.roster.all().into_iter().filter(wants);
+        peers.map(|peer| usize::from(peer.ix)).collect()
+    }
+
+    /// Returns once every replica has answered every write, or after `patience`. Cancel-safe.
+    pub async fn writes_answered(&self, patience: Duration) {
+        let unanswered = |shard: &Shard| shard.core.lock().being_written().next().is_some();
+        let answered = async {
+            while self.formed().is_some_and(|formed| formed.shards.iter().any(unanswered)) {
+                tokio::time::sleep(TICK).await;
+            }
+        };
+        // A later comparison repairs any copy that is still missing.
+        let _ = tokio::time::timeout(patience, answered).await;
+    }
+}

@@ -1,0 +1,123 @@
+//! Starts operations in the cores, and sends requests that belong to no core.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tercet_common::message::KNOWS_DATABASES;
+use tercet_common::{Ballot, Database, Key, PartitionId, ReplicaReply, ReplicaRequest, VectorClock};
+use tercet_core::WorkerIx;
+use tercet_proto::v1::replica_client::ReplicaClient;
+use tokio::sync::oneshot;
+use tonic::transport::Channel;
+
+use super::asks::Asks;
+use super::{Cluster, Formed};
+use crate::coordinator::api::{Op, OpError};
+use crate::links::link::Link;
+
+impl Cluster {
+    /// Sends one request outside any core and waits up to `patience`. On `None` there was no reply,
+    /// but the request may have taken effect.
+    pub(crate) async fn ask(
+        &self,
+        worker: WorkerIx,
+        request: ReplicaRequest,
+        patience: Duration,
+    ) -> Option<ReplicaReply> {
+        let link = self.formed()?.roster.get(worker)?.link;
+        if !link.is_available() {
+            return None;
+        }
+        let (id, reply) = self.asks.register(worker);
+        let forgotten = GiveUp { asks: &self.asks, id };
+        link.push(id, request, false).ok()?;
+        link.wake();
+        let reply = tokio::time::timeout(patience, reply).await;
+        drop(forgotten);
+        reply.ok()?.ok()
+    }
+
+    /// Puts the highest version of a key again, under a fresh ballot.
+    pub(crate) async fn rewrite(&self, key: Key) -> Result<(), OpError> {
+        let formed = self.serving([&key])?;
+        let (tx, rx) = oneshot::channel();
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
+        // The caller may have stopped waiting.
+        let done = Box::new(move |result| drop(tx.send(result)));
+        self.with_core(formed, self.shard_of(key.partition()), |core| core.rewrite(key, done));
+        rx.await.unwrap_or(Err(OpError::Uncertain))
+    }
+
+    /// Checks that operations on these keys may start.
+    pub(super) fn serving<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) -> Result<&Formed, OpError> {
+        let formed = self.formed().filter(|_| self.transactor.is_ready()).ok_or(OpError::Loading)?;
+        if self.features() < KNOWS_DATABASES && keys.into_iter().any(|key| key.database() != Database::ZERO) {
+            return Err(OpError::OldWorkers);
+        }
+        Ok(formed)
+    }
+
+    /// Starts an operation of a client.
+    pub(super) fn start(&self, op: Op) {
+        let key = match &op {
+            Op::Read(op) => &op.key,
+            Op::Write(op) => &op.key,
+        };
+        let formed = match self.serving([key]) {
+            Ok(formed) => formed,
+            Err(error) => return refuse(op, error),
+        };
+        let shard = self.shard_of(key.partition());
+        if self.in_flight.fetch_add(1, Ordering::Relaxed) >= self.config.operations_max {
+            self.in_flight.fetch_sub(1, Ordering::Relaxed);
+            return refuse(op, OpError::Busy);
+        }
+        self.with_core(formed, shard, |core| core.submit(op));
+    }
+
+    /// A worker's link with a client for its unary calls, if it can be asked.
+    pub(super) fn client(&self, worker: WorkerIx) -> Option<(Arc<Link>, ReplicaClient<Channel>)> {
+        let link = self.formed()?.roster.get(worker)?.link;
+        let client = link.client().filter(|_| link.is_available())?;
+        Some((link, client))
+    }
+
+    /// Operations of clients under way.
+    pub(crate) fn load(&self) -> usize {
+        self.in_flight.load(Ordering::Relaxed) + self.transactor.in_flight()
+    }
+
+    pub(super) fn repair_flush(
+        &self,
+        worker: WorkerIx,
+        partition: PartitionId,
+        ballot: Ballot,
+        clock: VectorClock,
+    ) {
+        if let Some(formed) = self.formed() {
+            self.with_core(formed, self.shard_of(partition), |core| {
+                core.repair_flush(worker, partition, ballot, clock)
+            });
+        }
+    }
+}
+
+/// Forgets a pending request when its caller stops waiting.
+struct GiveUp<'a> {
+    asks: &'a Asks,
+    id: u64,
+}
+
+impl Drop for GiveUp<'_> {
+    fn drop(&mut self) {
+        self.asks.give_up(self.id);
+    }
+}
+
+fn refuse(op: Op, error: OpError) {
+    match op {
+        Op::Read(op) => (op.done)(Err(error)),
+        Op::Write(op) => op.update.finish(Err(error)),
+    }
+}
