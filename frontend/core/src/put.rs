@@ -5,7 +5,9 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::quorum::QuorumTracker;
-use tercet_common::{Ballot, Content, PartitionId, Refusal, ReplicaReply, ReplicaRequest, Row, VectorClock};
+use tercet_common::{
+    Ballot, Content, Key, PartitionId, Refusal, ReplicaReply, ReplicaRequest, Row, VectorClock,
+};
 
 use super::arena::Id;
 use super::key_queue::{Batch, Item, LastPut, Origin, Phase, Queued};
@@ -57,6 +59,15 @@ impl Put {
     }
 }
 
+/// The result of running a batch's operations.
+enum Applied {
+    /// The version that the last write has made.
+    Changed(Row),
+    Unchanged,
+    /// A blind write failed, so the operations after it need the real base.
+    NeedsBase,
+}
+
 impl Core {
     /// Puts the content of an earlier put of the same batch again, under a fresh ballot.
     pub(super) fn put_again(&mut self, id: Id, mut batch: Batch, row: Row) {
@@ -90,10 +101,7 @@ impl Core {
         if self.partition(partition).is_none_or(|p| p.promise().is_none()) {
             return self.wait(id, Some(batch));
         }
-        let wall = self.wall;
-        // Transactions judge expiry themselves.
-        let is_internal = batch.ops.iter().all(Queued::is_replay);
-        let expired = !is_internal && base.as_ref().is_some_and(|row| row.content.is_expired(wall));
+        let expired = self.is_base_expired(&batch, base.as_ref());
         batch.expires |= expired;
         let opened = batch.opened.take();
         let open = base.as_ref().and_then(|row| {
@@ -101,10 +109,6 @@ impl Core {
                 .filter(|opened| opened.ballot == row.ballot)
                 .or_else(|| self.opened.show(row, batch.looks_at_bytes()))
         });
-        let shown = open.as_deref().or(base.as_ref());
-        let mut next: Option<Row> = None;
-        let mut bytes = 0;
-        let mut applied = 0;
         let mut must_put = batch.touched;
         if batch.ops.iter().any(Queued::is_seal) {
             if !matches!(origin, Origin::Replicas { .. }) {
@@ -127,6 +131,40 @@ impl Core {
             }
             must_put |= !is_sealed;
         }
+        let shown = open.as_deref().or(base.as_ref());
+        match self.run_operations(id, &key, &mut batch, shown, origin) {
+            Applied::Changed(row) => {
+                batch.open = row.content.open().cloned();
+                self.start_put(id, batch, row);
+            }
+            Applied::Unchanged => {
+                batch.open = open.and_then(|row| row.content.open().cloned());
+                // Put even if the quorum has no row: a tombstone supersedes the minority's version.
+                must_put |= batch.ops.iter().any(|op| matches!(op.item, Item::Rewrite(_)));
+                self.confirm_base(id, key, batch, base, origin, must_put);
+            }
+            Applied::NeedsBase => self.start_base(id, batch),
+        }
+    }
+
+    /// Transactions judge expiry themselves.
+    fn is_base_expired(&self, batch: &Batch, base: Option<&Row>) -> bool {
+        !batch.ops.iter().all(Queued::is_replay) && base.is_some_and(|row| row.content.is_expired(self.wall))
+    }
+
+    /// Runs the operations in order, the first one over `shown`.
+    fn run_operations(
+        &mut self,
+        id: Id,
+        key: &Key,
+        batch: &mut Batch,
+        shown: Option<&Row>,
+        origin: Origin,
+    ) -> Applied {
+        let wall = self.wall;
+        let mut next: Option<Row> = None;
+        let mut bytes = 0;
+        let mut applied = 0;
         for op in &mut batch.ops {
             if bytes > COMBINE_BYTES_MAX && batch.abandoned.is_empty() {
                 break;
@@ -140,8 +178,7 @@ impl Core {
             let live = before.filter(|row| counts(&row.content));
             match &mut op.item {
                 Item::Confirm { seen, .. } => *seen = live.cloned().map(Box::new),
-                // Put even if the quorum has no row: a tombstone supersedes the minority's version.
-                Item::Rewrite(_) => must_put = true,
+                Item::Rewrite(_) => {}
                 Item::Write { update, blind, .. } => {
                     let mut change = update.apply(if *blind { None } else { live }, wall);
                     let made = match &mut change {
@@ -172,8 +209,7 @@ impl Core {
                 }
             }
             if origin == Origin::Blind && next.is_none() {
-                // The blind write failed, so the operations after it need the real base.
-                return self.start_base(id, batch);
+                return Applied::NeedsBase;
             }
         }
         if let Some(queue) = self.queues.get_mut(id) {
@@ -182,11 +218,21 @@ impl Core {
                 queue.waiting.push_front(op);
             }
         }
-        if let Some(row) = next {
-            batch.open = row.content.open().cloned();
-            return self.start_put(id, batch, row);
-        }
-        batch.open = open.and_then(|row| row.content.open().cloned());
+        next.map_or(Applied::Unchanged, Applied::Changed)
+    }
+
+    /// Answers a batch that has changed nothing, once its base is known to be chosen.
+    fn confirm_base(
+        &mut self,
+        id: Id,
+        key: Key,
+        mut batch: Batch,
+        base: Option<Row>,
+        origin: Origin,
+        must_put: bool,
+    ) {
+        let is_internal = batch.ops.iter().all(Queued::is_replay);
+        let expired = self.is_base_expired(&batch, base.as_ref());
         match origin {
             // Nothing changed, and a quorum holds this very version: it is the answer, as for a
             // read (`docs/protocol.md#puts`). Not after an earlier attempt that did change
@@ -212,7 +258,7 @@ impl Core {
             Origin::Replicas { .. } => {
                 self.out.counts.expired += u64::from(expired);
                 self.out.counts.repairs_rewritten += u64::from(!expired);
-                let promise = self.partition(partition).and_then(Partition::promise);
+                let promise = self.partition(key.partition()).and_then(Partition::promise);
                 batch.adopts |= base.as_ref().is_some_and(|row| Some(row.ballot.promise()) != promise);
                 let content = base.filter(|_| !expired).map_or(Content::Tombstone, |row| row.content);
                 let Some((ballot, clock)) = self.next_version(id) else {
