@@ -255,7 +255,7 @@ impl Coordinator {
         self.engine.bytes(row, range).await
     }
 
-    /// As [`Self::update`], for a change that does not depend on the value's bytes: a large value
+    /// As [`Self::write`], for a change that does not depend on the value's bytes: a large value
     /// may be shown without them.
     pub fn update_outline<T, F>(&self, key: Key, f: F) -> Answer<(Written, T)>
     where
@@ -281,18 +281,8 @@ impl Coordinator {
         async move { answer.await.map(|(written, ())| written) }
     }
 
-    /// A linearizable read-modify-write; see [`Update::apply`] for what `f` may do. Submitted at
-    /// once.
-    pub fn update<T, F>(&self, key: Key, f: F) -> impl Future<Output = Result<T, OpError>> + Send + use<T, F>
-    where
-        T: Send + 'static,
-        F: FnMut(Option<&Row>, UnixMillis) -> (Change, T) + Send + 'static,
-    {
-        let answer = self.write(key, false, f);
-        async move { answer.await.map(|(_, out)| out) }
-    }
-
-    /// The general form of [`Self::set`] and [`Self::update`].
+    /// A linearizable read-modify-write for callers that need stored ballots; see [`Update::apply`] for
+    /// the rules of `f`. Submitted at once.
     pub fn write<T, F>(&self, key: Key, blind: bool, f: F) -> Answer<(Written, T)>
     where
         T: Send + 'static,

@@ -155,7 +155,7 @@ async fn remove_if_unused(coordinator: &Coordinator, record: Row) -> Result<bool
         Some(current) if current.ballot == record.ballot => (Change::Write(Content::Tombstone), true),
         _ => (Change::Keep, false),
     };
-    coordinator.update(record.key, remove).await
+    Ok(coordinator.update_outline(record.key, remove).await?.1)
 }
 
 fn described_key(record: &Row) -> Option<Key> {
