@@ -1,17 +1,16 @@
 //! The command line.
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
-
 use clap::builder::Resettable;
-use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::certs::{CertsArgs, ClientTlsArgs};
-use crate::settings::Flags;
-use crate::settings::frontend::FrontendRole;
-use crate::settings::worker::WorkerRole;
-use crate::up::tls::TlsArgs;
-use crate::{address, doctor, failover, manual, top, transfer};
+use crate::certs::CertsArgs;
+use crate::drain::DrainArgs;
+use crate::healthcheck::HealthcheckArgs;
+use crate::node::NodeArgs;
+use crate::role::{FrontendArgs, WorkerArgs};
+use crate::status::StatusArgs;
+use crate::up::args::UpArgs;
+use crate::{doctor, failover, manual, top, transfer};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -162,174 +161,6 @@ Examples:
     Man(manual::ManArgs),
     #[command(hide = true)]
     Rollout(crate::rollout::RolloutArgs),
-}
-
-#[derive(Args, Debug, Clone)]
-pub(crate) struct UpArgs {
-    /// Workers, each with a PostgreSQL of its own; at least three. A data directory keeps its
-    /// number
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(3..=64))]
-    pub(crate) workers: Option<u16>,
-    /// Frontends: one is active, and the others stand by on the next ports
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16))]
-    pub(crate) frontends: u16,
-    #[command(flatten)]
-    pub(crate) place: PlaceArgs,
-    /// Keep the data in a temporary directory and remove it at the end
-    #[arg(long, conflicts_with = "data_dir")]
-    pub(crate) ephemeral: bool,
-    /// Where Redis clients connect; port 0 takes a free one
-    #[arg(long, value_name = "HOST:PORT", env = "TERCET_RESP")]
-    #[arg(default_value = "127.0.0.1:6379", value_parser = address::listen)]
-    pub(crate) resp: SocketAddr,
-    /// Where REST clients, metrics and health checks connect; port 0 takes a free one
-    #[arg(long, value_name = "HOST:PORT", env = "TERCET_REST")]
-    #[arg(default_value = "127.0.0.1:8080", value_parser = address::listen)]
-    pub(crate) rest: SocketAddr,
-    #[command(flatten)]
-    pub(crate) password: PasswordArgs,
-    #[command(flatten)]
-    pub(crate) tls: TlsArgs,
-    /// Directory with PostgreSQL's programs (initdb, postgres), instead of looking for it
-    #[arg(long, value_name = "DIR", env = "TERCET_POSTGRES_BIN")]
-    pub(crate) postgres_bin: Option<PathBuf>,
-    /// First move the data to the newest PostgreSQL on this machine, or to that of --postgres-bin
-    #[arg(long)]
-    pub(crate) upgrade_postgres: bool,
-    /// Directory with the programs of the PostgreSQL to upgrade from, instead of looking for it
-    #[arg(long, value_name = "DIR", requires = "upgrade_postgres")]
-    pub(crate) old_postgres_bin: Option<PathBuf>,
-}
-
-/// Which local cluster is meant.
-#[derive(Args, Debug, Clone, Default)]
-pub(crate) struct PlaceArgs {
-    /// The cluster's data directory [default: $XDG_DATA_HOME/tercet or ~/.local/share/tercet; as
-    /// root /var/lib/tercet]
-    #[arg(long, value_name = "DIR", env = "TERCET_DATA_DIR")]
-    pub(crate) data_dir: Option<PathBuf>,
-}
-
-/// The password of clients.
-#[derive(Args, Debug, Clone, Default)]
-pub(crate) struct PasswordArgs {
-    /// The clients' password. In the process list everybody can read it: the variable or
-    /// --password-file is better
-    #[arg(long, value_name = "SECRET", env = "TERCET_PASSWORD", hide_env_values = true)]
-    pub(crate) password: Option<String>,
-    /// File that holds the password
-    #[arg(long, value_name = "FILE", env = "TERCET_PASSWORD_FILE", conflicts_with = "password")]
-    pub(crate) password_file: Option<PathBuf>,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct NodeArgs {
-    #[command(subcommand)]
-    pub(crate) action: NodeAction,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum NodeAction {
-    /// Show the parts and their states
-    List {
-        #[command(flatten)]
-        place: PlaceArgs,
-    },
-    /// Stop a part gracefully (SIGTERM; PostgreSQL: a fast shutdown)
-    Stop(NodeTarget),
-    /// Kill a part (SIGKILL)
-    Kill(NodeTarget),
-    /// Start a part that is stopped, killed or has exited
-    Start(NodeTarget),
-    /// Add a worker with a PostgreSQL of its own; it joins the ring and gets its share of the data
-    Add {
-        #[command(flatten)]
-        place: PlaceArgs,
-    },
-    /// Give a worker (w1, w2, …) an empty database in place of one that is lost or damaged; it gets
-    /// its share from the others
-    #[command(
-        long_about = "Gives a worker an empty database in place of one that is lost or damaged. What is there is set aside, \
-                            under a name that says when, and not deleted. The worker gets its share of the data from the others."
-    )]
-    Replace(NodeTarget),
-    /// The same as `tercet failover`
-    MoveFrontend(Box<failover::FailoverArgs>),
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct NodeTarget {
-    /// w1, w1-db, frontend, …
-    pub(crate) id: String,
-    #[command(flatten)]
-    pub(crate) place: PlaceArgs,
-}
-
-/// Selects the frontend to talk to.
-#[derive(Args, Debug)]
-pub(crate) struct FrontendAt {
-    /// The frontend's REST address [default: that of the local cluster, else http://127.0.0.1:8080]
-    #[arg(long, value_name = "URL", env = "TERCET_REST")]
-    pub(crate) rest: Option<String>,
-    /// The user to log in as [default: default]
-    #[arg(long, value_name = "NAME", env = "TERCET_USER")]
-    pub(crate) user: Option<String>,
-    #[command(flatten)]
-    pub(crate) place: PlaceArgs,
-    #[command(flatten)]
-    pub(crate) password: PasswordArgs,
-    #[command(flatten)]
-    pub(crate) tls: ClientTlsArgs,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct DrainArgs {
-    /// w1, w2, …
-    pub(crate) worker: String,
-    #[command(flatten)]
-    pub(crate) frontend: FrontendAt,
-    /// Do not wait until it has handed over
-    #[arg(long)]
-    pub(crate) no_wait: bool,
-    /// Cancel the drain and keep the worker
-    #[arg(long)]
-    pub(crate) cancel: bool,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct StatusArgs {
-    #[command(flatten)]
-    pub(crate) frontend: FrontendAt,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct FrontendArgs {
-    #[command(flatten)]
-    pub(crate) flags: Flags<FrontendRole>,
-    /// Exit when standard input closes (used by `tercet up`)
-    #[arg(long, hide = true)]
-    pub(crate) exit_with_parent: bool,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct WorkerArgs {
-    #[command(flatten)]
-    pub(crate) flags: Flags<WorkerRole>,
-    /// Exit when standard input closes (used by `tercet up`)
-    #[arg(long, hide = true)]
-    pub(crate) exit_with_parent: bool,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct HealthcheckArgs {
-    /// What to ask; a worker's is http://127.0.0.1:9380/readyz
-    #[arg(default_value = "http://127.0.0.1:8080/readyz", env = "TERCET_HEALTHCHECK_URL")]
-    pub(crate) url: String,
-    /// How long to wait for the answer
-    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = crate::units::duration)]
-    pub(crate) timeout: std::time::Duration,
-    #[command(flatten)]
-    pub(crate) tls: ClientTlsArgs,
 }
 
 /// Parses the command line and its environment variables. On an error, prints it and exits.

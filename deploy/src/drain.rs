@@ -6,11 +6,24 @@ use std::time::Duration;
 use anyhow::bail;
 use tercet_frontend::coordinator::status::ClusterStatus;
 
-use crate::cli::{DrainArgs, FrontendAt};
-use crate::frontend::Frontend;
+use crate::frontend::{Frontend, FrontendAt};
 use crate::progress::Progress;
 use crate::up::control::{Request, ask};
 use crate::up::datadir::DataDir;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct DrainArgs {
+    /// w1, w2, …
+    pub(crate) worker: String,
+    #[command(flatten)]
+    pub(crate) frontend: FrontendAt,
+    /// Do not wait until it has handed over
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+    /// Cancel the drain and keep the worker
+    #[arg(long)]
+    pub(crate) cancel: bool,
+}
 
 /// How often the status is polled.
 const POLL: Duration = Duration::from_millis(500);
@@ -31,7 +44,7 @@ pub(crate) fn run(args: &DrainArgs) -> anyhow::Result<ExitCode> {
         }
         Ok(Err(refused)) => {
             eprintln!("tercet: {refused:#}");
-            Ok(ExitCode::from(crate::FAILED))
+            Ok(ExitCode::from(crate::exit::FAILED))
         }
         Err(error) => unusable(&error),
     }
@@ -48,7 +61,7 @@ fn tell_supervisor(at: &FrontendAt) {
 
 fn unusable(error: &anyhow::Error) -> anyhow::Result<ExitCode> {
     eprintln!("tercet: {error:#}");
-    Ok(ExitCode::from(crate::UNUSABLE))
+    Ok(ExitCode::from(crate::exit::UNUSABLE))
 }
 
 /// The outer error means that the frontend did not answer, the inner one that it refused.

@@ -7,9 +7,9 @@ use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tercet_frontend::coordinator::status::FrontendStatus;
 
-use crate::cli::FrontendAt;
-use crate::frontend::Frontend;
-use crate::{Unreached, output};
+use crate::exit::Unreached;
+use crate::frontend::{Frontend, FrontendAt};
+use crate::output;
 
 const POLL: Duration = Duration::from_millis(100);
 const DEADLINE: Duration = Duration::from_secs(30);

@@ -7,9 +7,27 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tercet_frontend::coordinator::status::ClusterStatus;
 use tercet_tls::Tls;
 
-use crate::cli::FrontendAt;
+use crate::args::{PasswordArgs, PlaceArgs};
+use crate::certs::ClientTlsArgs;
 use crate::http;
 use crate::up::datadir::DataDir;
+
+/// Selects the frontend to talk to.
+#[derive(clap::Args, Debug)]
+pub(crate) struct FrontendAt {
+    /// The frontend's REST address [default: that of the local cluster, else http://127.0.0.1:8080]
+    #[arg(long, value_name = "URL", env = "TERCET_REST")]
+    pub(crate) rest: Option<String>,
+    /// The user to log in as [default: default]
+    #[arg(long, value_name = "NAME", env = "TERCET_USER")]
+    pub(crate) user: Option<String>,
+    #[command(flatten)]
+    pub(crate) place: PlaceArgs,
+    #[command(flatten)]
+    pub(crate) password: PasswordArgs,
+    #[command(flatten)]
+    pub(crate) tls: ClientTlsArgs,
+}
 
 const STATUS: &str = "/admin/status";
 const TIMEOUT: Duration = Duration::from_secs(10);

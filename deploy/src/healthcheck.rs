@@ -4,7 +4,19 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 
-use crate::cli::HealthcheckArgs;
+use crate::certs::ClientTlsArgs;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct HealthcheckArgs {
+    /// What to ask; a worker's is http://127.0.0.1:9380/readyz
+    #[arg(default_value = "http://127.0.0.1:8080/readyz", env = "TERCET_HEALTHCHECK_URL")]
+    pub(crate) url: String,
+    /// How long to wait for the answer
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = crate::units::duration)]
+    pub(crate) timeout: std::time::Duration,
+    #[command(flatten)]
+    pub(crate) tls: ClientTlsArgs,
+}
 
 /// 0 if the part says that it is ready.
 pub(crate) fn run(args: &HealthcheckArgs) -> anyhow::Result<ExitCode> {
@@ -25,5 +37,5 @@ pub(crate) fn run(args: &HealthcheckArgs) -> anyhow::Result<ExitCode> {
         args.url,
         String::from_utf8_lossy(&body[..body.len().min(1024)]).trim()
     );
-    Ok(ExitCode::from(crate::FAILED))
+    Ok(ExitCode::from(crate::exit::FAILED))
 }

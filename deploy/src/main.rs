@@ -37,12 +37,15 @@
 
 mod address;
 mod allocator;
+mod args;
 mod certs;
 mod cli;
 mod client;
 mod doctor;
 mod drain;
+mod exit;
 mod failover;
+mod findings;
 mod frontend;
 mod healthcheck;
 mod http;
@@ -68,17 +71,8 @@ use std::process::ExitCode;
 use clap::CommandFactory;
 
 use crate::cli::{Cli, Command};
+use crate::exit::{FAILED, UNUSABLE, Unreached, done};
 use crate::settings::{Problems, ProcessEnvironment};
-
-/// Failed, or not ready.
-const FAILED: u8 = 1;
-/// Bad usage or settings (clap's exit code for that), or the server is unreachable.
-const UNUSABLE: u8 = 2;
-
-/// Error context that selects the exit code [`UNUSABLE`].
-#[derive(Debug, thiserror::Error)]
-#[error("cannot use the cluster")]
-struct Unreached;
 
 fn main() -> ExitCode {
     allocator::configure();
@@ -105,7 +99,7 @@ fn main() -> ExitCode {
         Command::Certs(args) => certs::run(args),
         Command::Healthcheck(args) => healthcheck::run(&args),
         Command::Rollout(args) => rollout::run(&args).map(done),
-        Command::Man(args) => manual::run(&args).map(done),
+        Command::Man(args) => manual::run(&args, Cli::command()).map(done),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "tercet", &mut script);
@@ -117,8 +111,4 @@ fn main() -> ExitCode {
         eprintln!("tercet: {error:#}");
         ExitCode::from(if error.is::<Problems>() || error.is::<Unreached>() { UNUSABLE } else { FAILED })
     })
-}
-
-fn done((): ()) -> ExitCode {
-    ExitCode::SUCCESS
 }

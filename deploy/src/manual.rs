@@ -3,9 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
-use clap::CommandFactory;
 
-use crate::cli::Cli;
 use crate::output;
 
 /// Write a man page for every command
@@ -15,9 +13,9 @@ pub(crate) struct ManArgs {
     dir: PathBuf,
 }
 
-pub(crate) fn run(ManArgs { dir }: &ManArgs) -> anyhow::Result<()> {
+pub(crate) fn run(ManArgs { dir }: &ManArgs, command: clap::Command) -> anyhow::Result<()> {
     std::fs::create_dir_all(dir)
-        .and_then(|()| clap_mangen::generate_to(Cli::command(), dir))
+        .and_then(|()| clap_mangen::generate_to(command, dir))
         .with_context(|| format!("writing to {}", dir.display()))?;
     output::message(&format!("the man pages are in {}", dir.display()));
     Ok(())

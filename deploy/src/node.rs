@@ -4,11 +4,54 @@ use std::process::ExitCode;
 
 use comfy_table::{Table, presets};
 
-use crate::cli::{NodeAction, NodeArgs, NodeTarget};
-use crate::output;
+use crate::args::PlaceArgs;
 use crate::up::control::{Answer, Request, ask};
 use crate::up::datadir::DataDir;
 use crate::up::part::{Action, PartStatus};
+use crate::{failover, output};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct NodeArgs {
+    #[command(subcommand)]
+    pub(crate) action: NodeAction,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum NodeAction {
+    /// Show the parts and their states
+    List {
+        #[command(flatten)]
+        place: PlaceArgs,
+    },
+    /// Stop a part gracefully (SIGTERM; PostgreSQL: a fast shutdown)
+    Stop(NodeTarget),
+    /// Kill a part (SIGKILL)
+    Kill(NodeTarget),
+    /// Start a part that is stopped, killed or has exited
+    Start(NodeTarget),
+    /// Add a worker with a PostgreSQL of its own; it joins the ring and gets its share of the data
+    Add {
+        #[command(flatten)]
+        place: PlaceArgs,
+    },
+    /// Give a worker (w1, w2, …) an empty database in place of one that is lost or damaged; it gets
+    /// its share from the others
+    #[command(
+        long_about = "Gives a worker an empty database in place of one that is lost or damaged. What is there is set aside, \
+                            under a name that says when, and not deleted. The worker gets its share of the data from the others."
+    )]
+    Replace(NodeTarget),
+    /// The same as `tercet failover`
+    MoveFrontend(Box<failover::FailoverArgs>),
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct NodeTarget {
+    /// w1, w1-db, frontend, …
+    pub(crate) id: String,
+    #[command(flatten)]
+    pub(crate) place: PlaceArgs,
+}
 
 pub(crate) fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
     let (place, request) = match args.action {
@@ -16,7 +59,7 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
         NodeAction::Stop(target) => act(target, Action::Stop),
         NodeAction::Kill(target) => act(target, Action::Kill),
         NodeAction::Start(target) => act(target, Action::Start),
-        NodeAction::MoveFrontend(args) => return crate::failover::run(&args).map(crate::done),
+        NodeAction::MoveFrontend(args) => return failover::run(&args).map(crate::exit::done),
         NodeAction::Add { place } => (place, Request::Add),
         NodeAction::Replace(target) => (target.place, Request::Replace { id: target.id }),
     };
@@ -26,7 +69,7 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
             "tercet: no cluster runs in {}: start it with `tercet up`, or name its directory with --data-dir",
             dir.root().display()
         );
-        return Ok(ExitCode::from(crate::UNUSABLE));
+        return Ok(ExitCode::from(crate::exit::UNUSABLE));
     };
     match ask(&running.control, &request)? {
         Answer::Failed { error } => anyhow::bail!(error),
@@ -37,7 +80,7 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn act(target: NodeTarget, action: Action) -> (crate::cli::PlaceArgs, Request) {
+fn act(target: NodeTarget, action: Action) -> (PlaceArgs, Request) {
     (target.place, Request::Act { action, id: target.id })
 }
 
@@ -53,7 +96,7 @@ fn table(parts: &[PartStatus]) -> Table {
             part.pid.map_or_else(|| "–".to_owned(), |pid| pid.to_string()),
             part.told(),
             part.address.clone(),
-            format!("{} ago", crate::status::age(part.age_ms())),
+            format!("{} ago", crate::units::age(part.age_ms())),
         ]);
     }
     table

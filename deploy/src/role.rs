@@ -14,6 +14,24 @@ use crate::logging;
 use crate::settings::process::Process;
 use crate::settings::{Environment, Flags, frontend::FrontendRole, worker::WorkerRole};
 
+#[derive(clap::Args, Debug)]
+pub(crate) struct FrontendArgs {
+    #[command(flatten)]
+    pub(crate) flags: Flags<FrontendRole>,
+    /// Exit when standard input closes (used by `tercet up`)
+    #[arg(long, hide = true)]
+    pub(crate) exit_with_parent: bool,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct WorkerArgs {
+    #[command(flatten)]
+    pub(crate) flags: Flags<WorkerRole>,
+    /// Exit when standard input closes (used by `tercet up`)
+    #[arg(long, hide = true)]
+    pub(crate) exit_with_parent: bool,
+}
+
 /// More than clients, listeners and links ever take; some systems have no hard limit and refuse an
 /// infinite soft one.
 const OPEN_FILES_MAX: u64 = 1 << 20;

@@ -6,11 +6,17 @@ use std::process::ExitCode;
 use comfy_table::{CellAlignment, Table, presets};
 use tercet_frontend::coordinator::status::{Breaker, ClusterStatus, Health, Role};
 
-use crate::cli::{FrontendAt, StatusArgs};
-use crate::frontend::Frontend;
+use crate::frontend::{Frontend, FrontendAt};
+use crate::units::age;
 use crate::up::control::{self, Answer, Request};
 use crate::up::datadir::DataDir;
 use crate::up::part::{Kind, PartStatus};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct StatusArgs {
+    #[command(flatten)]
+    pub(crate) frontend: FrontendAt,
+}
 
 pub(crate) fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
     match ask(&args) {
@@ -20,11 +26,11 @@ pub(crate) fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
             // A closed pipe (`| head`) is not an error.
             let _ = std::io::Write::write_all(&mut std::io::stdout(), text.trim_end().as_bytes());
             let _ = std::io::Write::write_all(&mut std::io::stdout(), b"\n");
-            Ok(ExitCode::from(if status.ready { 0 } else { crate::FAILED }))
+            Ok(ExitCode::from(if status.ready { 0 } else { crate::exit::FAILED }))
         }
         Err(error) => {
             eprintln!("tercet: {error:#}{}", missing(&args.frontend));
-            Ok(ExitCode::from(crate::UNUSABLE))
+            Ok(ExitCode::from(crate::exit::UNUSABLE))
         }
     }
 }
@@ -216,17 +222,6 @@ fn breaker(breaker: Breaker) -> &'static str {
         Breaker::Open => "held back",
         Breaker::HalfOpen => "probing",
         Breaker::Disconnected => "no link",
-    }
-}
-
-/// `350 ms`, `12 s`, `3 min`, `5 h`, `2 d`.
-pub(crate) fn age(ms: u64) -> String {
-    match ms {
-        0..1_000 => format!("{ms} ms"),
-        1_000..120_000 => format!("{} s", ms / 1_000),
-        120_000..7_200_000 => format!("{} min", ms / 60_000),
-        7_200_000..172_800_000 => format!("{} h", ms / 3_600_000),
-        _ => format!("{} d", ms / 86_400_000),
     }
 }
 

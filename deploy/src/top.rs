@@ -11,9 +11,9 @@ use serde::Serialize;
 use tercet_common::metrics::{CLIENTS, COMMAND_SECONDS, COMMANDS};
 use tercet_frontend::coordinator::status::ClusterStatus;
 
-use crate::cli::FrontendAt;
-use crate::frontend::Frontend;
-use crate::{Unreached, output, settings, status};
+use crate::exit::Unreached;
+use crate::frontend::{Frontend, FrontendAt};
+use crate::{output, settings, status};
 
 const METRICS: &str = "/metrics";
 const COMMANDS_SHOWN: usize = 10;

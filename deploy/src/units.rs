@@ -71,6 +71,17 @@ fn scaled(text: &str, units: &[(&str, u64)], plain: bool) -> Option<u64> {
     whole.checked_mul(factor)?.checked_add(part)
 }
 
+/// `350 ms`, `12 s`, `3 min`, `5 h`, `2 d`.
+pub(crate) fn age(ms: u64) -> String {
+    match ms {
+        0..1_000 => format!("{ms} ms"),
+        1_000..120_000 => format!("{} s", ms / 1_000),
+        120_000..7_200_000 => format!("{} min", ms / 60_000),
+        7_200_000..172_800_000 => format!("{} h", ms / 3_600_000),
+        _ => format!("{} d", ms / 86_400_000),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,10 +7,11 @@ use tercet_frontend::Config;
 use tercet_tls::{Files, Tls};
 
 use super::Client;
+use crate::address;
+use crate::args::{PasswordArgs, PlaceArgs};
 use crate::certs::ClientTlsArgs;
-use crate::cli::{PasswordArgs, PlaceArgs};
+use crate::exit::Unreached;
 use crate::up::datadir::DataDir;
-use crate::{Unreached, address};
 
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "The cluster")]

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use tercet_common::UnixMillis;
 use tercet_frontend::coordinator::status::{Breaker, ClusterStatus, Health, Role, WorkerStatus};
 
-use super::{Report, machine, postgres};
-use crate::cli::FrontendAt;
-use crate::frontend::Frontend;
+use super::postgres;
+use crate::findings::{Report, machine};
+use crate::frontend::{Frontend, FrontendAt};
 use crate::up::datadir::DataDir;
 use crate::up::preflight;
 

@@ -1,15 +1,15 @@
 //! `tercet doctor`: looks for trouble and says what to do about it. It changes nothing.
 
 mod cluster;
-pub(crate) mod machine;
 mod postgres;
-mod report;
 mod roles;
 
 use std::process::ExitCode;
 
-pub(crate) use self::report::Report;
-use crate::cli::{FrontendArgs, FrontendAt, UpArgs, WorkerArgs};
+use crate::findings::Report;
+use crate::frontend::FrontendAt;
+use crate::role::{FrontendArgs, WorkerArgs};
+use crate::up::args::UpArgs;
 use crate::{output, up};
 
 /// Check ports, clocks, disks, PostgreSQL and certificates, and say what to do
@@ -44,5 +44,5 @@ pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
         Some(Part::Worker(args)) => roles::worker(&mut report, args).await,
     }
     output::print(&report);
-    Ok(ExitCode::from(if report.has_problem() { crate::FAILED } else { 0 }))
+    Ok(ExitCode::from(if report.has_problem() { crate::exit::FAILED } else { 0 }))
 }

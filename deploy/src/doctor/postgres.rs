@@ -3,7 +3,7 @@
 use tercet_worker::Config;
 use tercet_worker::store::{Inspection, StoreError, inspect};
 
-use super::{Report, machine};
+use crate::findings::{Report, machine};
 
 /// The oldest major version that the README promises.
 const MAJOR_SUPPORTED: usize = 15;

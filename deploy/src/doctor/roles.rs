@@ -2,9 +2,10 @@
 
 use nix::sys::resource::{Resource, getrlimit};
 
-use super::{Report, machine, postgres};
-use crate::cli::{FrontendArgs, WorkerArgs};
+use super::postgres;
 use crate::client::dial;
+use crate::findings::{Report, machine};
+use crate::role::{FrontendArgs, WorkerArgs};
 use crate::settings::{self, ProcessEnvironment};
 
 pub(super) fn frontend(report: &mut Report, args: FrontendArgs) {

@@ -86,7 +86,11 @@ impl Plan {
 
     pub(super) fn report(self) -> ExitCode {
         output::print(&self);
-        ExitCode::from(if self.refused == 0 && self.exceeded_limit.is_none() { 0 } else { crate::FAILED })
+        ExitCode::from(if self.refused == 0 && self.exceeded_limit.is_none() {
+            0
+        } else {
+            crate::exit::FAILED
+        })
     }
 }
 

@@ -157,7 +157,7 @@ fn on_signal() -> anyhow::Result<CancellationToken> {
             });
             stop.cancel();
         }
-        std::process::exit(crate::FAILED.into());
+        std::process::exit(crate::exit::FAILED.into());
     });
     Ok(token)
 }

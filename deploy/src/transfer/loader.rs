@@ -41,7 +41,7 @@ pub(super) struct Loaded {
 impl Loaded {
     pub(super) fn report(self) -> ExitCode {
         output::print(&self);
-        ExitCode::from(if self.refused == 0 { 0 } else { crate::FAILED })
+        ExitCode::from(if self.refused == 0 { 0 } else { crate::exit::FAILED })
     }
 }
 

@@ -39,7 +39,7 @@ impl Compared {
 
     pub(super) fn report(self) -> ExitCode {
         output::print(&self);
-        ExitCode::from(if self.differences() == 0 { 0 } else { crate::FAILED })
+        ExitCode::from(if self.differences() == 0 { 0 } else { crate::exit::FAILED })
     }
 }
 

@@ -14,6 +14,7 @@
 //! second Ctrl-C cuts the deadlines short.
 
 mod account;
+pub(crate) mod args;
 mod cluster;
 pub(crate) mod control;
 pub(crate) mod datadir;
@@ -23,7 +24,7 @@ pub(crate) mod part;
 mod ports;
 mod postgres;
 pub(crate) mod preflight;
-pub(crate) mod tls;
+mod tls;
 mod welcome;
 
 use std::io::ErrorKind;
@@ -51,10 +52,9 @@ use self::postgres::server::Server;
 use self::postgres::{create, fetch, upgrade};
 use self::tls::LocalTls;
 use self::welcome::Call;
-use crate::cli::{PasswordArgs, UpArgs};
 use crate::progress::Progress;
 use crate::signals;
-use crate::text_file::read_text;
+use crate::up::args::UpArgs;
 
 /// The capacity of the queue of part events to print.
 const NEWS: usize = 64;
@@ -395,24 +395,5 @@ impl RunDir {
         };
         account::create_dir(&path, account.passage_mode())?;
         Ok(Self { path, _short: short })
-    }
-}
-
-impl PasswordArgs {
-    /// The password, however it was given.
-    pub(crate) fn read(&self) -> anyhow::Result<Option<String>> {
-        let password = match (&self.password, &self.password_file) {
-            (Some(password), _) => Some(password.clone()),
-            (None, Some(path)) => {
-                let text = read_text(path).with_context(|| format!("--password-file {}", path.display()))?;
-                Some(text.trim_end_matches(['\r', '\n']).to_owned())
-            }
-            (None, None) => None,
-        };
-        if password.as_deref() == Some("") && self.password_file.is_some() {
-            bail!("the password file is empty");
-        }
-        // An empty variable is an unset one.
-        Ok(password.filter(|password| !password.is_empty()))
     }
 }

@@ -121,7 +121,7 @@ impl PartStatus {
             times => text.push_str(&format!("; restarted {times} times")),
         }
         if let Some(at) = self.retry_at {
-            text.push_str(&format!("; tried again in {}", crate::status::age(at.saturating_sub(now_ms()))));
+            text.push_str(&format!("; tried again in {}", crate::units::age(at.saturating_sub(now_ms()))));
         }
         text
     }

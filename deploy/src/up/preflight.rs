@@ -11,8 +11,8 @@ use super::datadir::DataDir;
 use super::ports::Ports;
 use super::postgres::server::Server;
 use super::postgres::{find, upgrade};
-use crate::cli::UpArgs;
-use crate::doctor::{Report, machine};
+use crate::findings::{Report, machine};
+use crate::up::args::UpArgs;
 
 /// Checks whether `tercet up` could start, without creating anything.
 pub(crate) fn check(report: &mut Report, args: &UpArgs) -> anyhow::Result<()> {

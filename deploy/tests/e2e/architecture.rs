@@ -36,6 +36,18 @@ fn sources(path: &Path) -> Vec<PathBuf> {
     }
 }
 
+/// The module of a file below `dir`, and its text without comments and tests.
+fn module_and_code(dir: &Path, file: &Path) -> (PathBuf, String) {
+    let mut module = file.strip_prefix(dir).expect("a file below the directory").with_extension("");
+    if module.ends_with("mod") {
+        module.pop();
+    }
+    let text = fs::read_to_string(file).expect("a readable file");
+    let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
+    let code = lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
+    (module, code)
+}
+
 /// The paths that `code` in `module` names through `crate::` or `super::`, with braces expanded.
 fn imports(module: &Path, code: &str) -> Vec<PathBuf> {
     let is_path = |c: char| c.is_alphanumeric() || "_:".contains(c);
@@ -79,6 +91,36 @@ fn a_cycle_is_rejected() {
     assert_eq!(upward_imports(&rules).collect::<Vec<_>>(), ["a has no row below c"]);
 }
 
+/// The pairs of importer and imported that lie on a cycle, or between two.
+fn cyclic<T: Ord + Clone>(mut edges: BTreeSet<(T, T)>) -> BTreeSet<(T, T)> {
+    loop {
+        let (importers, imported): (BTreeSet<T>, BTreeSet<T>) = edges.iter().cloned().unzip();
+        let before = edges.len();
+        edges.retain(|(from, to)| from != to && imported.contains(from) && importers.contains(to));
+        if edges.len() == before {
+            return edges;
+        }
+    }
+}
+
+#[test]
+fn the_modules_of_the_binary_form_no_cycle() {
+    assert_eq!(cyclic([(0, 1), (1, 2), (2, 1), (2, 3), (3, 3)].into()), [(1, 2), (2, 1)].into());
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let top = |path: &Path| path.iter().take(1).collect::<PathBuf>();
+    let files: Vec<_> = sources(&dir).iter().map(|file| module_and_code(&dir, file)).collect();
+    let modules: BTreeSet<_> = files.iter().map(|(module, _)| top(module)).collect();
+    let mut edges = BTreeSet::new();
+    for (module, code) in &files {
+        // A glob of `super` belongs to an inline module, and names the file itself.
+        for import in imports(module, &code.replace("super::*", "")) {
+            assert!(modules.contains(&top(&import)), "{module:?} imports {import:?} from main.rs");
+            edges.insert((top(module), top(&import)));
+        }
+    }
+    assert_eq!(cyclic(edges), BTreeSet::new());
+}
+
 #[test]
 fn every_form_of_import_is_seen() {
     let code = "use crate::{a, b::C as D}; use super::super::e::F; fn g() { crate::h::i(); }";
@@ -101,15 +143,8 @@ fn modules_import_only_what_the_table_allows() {
             rules.iter().filter(|rule| path.starts_with(&rule.module)).max_by_key(|rule| rule.module.clone())
         };
         for file in sources(&dir) {
-            let mut module = file.strip_prefix(&dir).unwrap().with_extension("");
-            if module.ends_with("mod") {
-                module.pop();
-            }
+            let (module, code) = module_and_code(&dir, &file);
             let Some(rule) = rule_of(&module) else { continue };
-            let text = fs::read_to_string(&file).unwrap();
-            let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
-            let code =
-                lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
             for import in imports(&module, &code) {
                 let is_allowed = match rule_of(&import) {
                     Some(other) => other.module == rule.module || rule.may_import.contains(&other.module),

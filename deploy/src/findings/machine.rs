@@ -10,7 +10,7 @@ use tercet_common::{UnixMillis, text};
 use tercet_tls::Files;
 use x509_parser::pem::Pem;
 
-use super::report::{Level, Report};
+use super::{Level, Report};
 
 /// PostgreSQL's write-ahead log alone may grow by this much.
 const FREE_BYTES_MIN: u64 = 1 << 30;
@@ -20,7 +20,7 @@ const PEM_BYTES_MAX: u64 = 4 << 20;
 const RENEW_DAYS: i64 = 30;
 const DAY_SECONDS: i64 = 86_400;
 
-pub(super) fn port(report: &mut Report, setting: &str, address: SocketAddr) {
+pub(crate) fn port(report: &mut Report, setting: &str, address: SocketAddr) {
     let advice = format!("change the setting `{setting}`");
     match TcpListener::bind(address) {
         Ok(_) => report.ok("port", format!("{address} is free")),
@@ -45,7 +45,7 @@ pub(crate) fn disk(report: &mut Report, subject: &str, free_bytes: u64) {
     report.add(level, subject, format!("{} of disk are free", HumanBytes(free_bytes)), advice);
 }
 
-pub(super) fn clock(report: &mut Report, subject: &str, ahead_ms: i64) {
+pub(crate) fn clock(report: &mut Report, subject: &str, ahead_ms: i64) {
     if ahead_ms.unsigned_abs() <= CLOCK_SKEW_MAX_MS {
         return report.ok(subject, "its clock agrees with this machine's");
     }
@@ -53,13 +53,13 @@ pub(super) fn clock(report: &mut Report, subject: &str, ahead_ms: i64) {
     report.warning(subject, finding, "run NTP on every machine: keys and certificates expire by the clock");
 }
 
-pub(super) fn certificates(report: &mut Report, files: &Files) {
+pub(crate) fn certificates(report: &mut Report, files: &Files) {
     for path in files.identity.iter().map(|identity| &identity.cert).chain(&files.ca) {
         certificate_file(report, path);
     }
 }
 
-pub(super) fn certificate_file(report: &mut Report, path: &Path) {
+pub(crate) fn certificate_file(report: &mut Report, path: &Path) {
     let first =
         || anyhow::Ok(Pem::read(std::io::Cursor::new(text::read(File::open(path)?, PEM_BYTES_MAX)?))?.0);
     match first() {

@@ -1,5 +1,7 @@
 //! What the doctor has found.
 
+pub(crate) mod machine;
+
 use std::fmt::{self, Display};
 
 use clap::builder::styling::{AnsiColor, Style};
@@ -9,7 +11,7 @@ use crate::output;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Level {
+pub(crate) enum Level {
     Ok,
     Warning,
     Problem,
@@ -41,16 +43,16 @@ impl Report {
         self.add(Level::Problem, subject, finding, advice);
     }
 
-    pub(super) fn add(&mut self, level: Level, subject: &str, finding: impl Display, advice: &str) {
+    pub(crate) fn add(&mut self, level: Level, subject: &str, finding: impl Display, advice: &str) {
         let advice = if level == Level::Ok { String::new() } else { advice.to_owned() };
         self.0.push(Finding { level, subject: subject.to_owned(), finding: format!("{finding:#}"), advice });
     }
 
-    pub(super) fn has_problem(&self) -> bool {
+    pub(crate) fn has_problem(&self) -> bool {
         self.levels().contains(&Level::Problem)
     }
 
-    pub(super) fn levels(&self) -> Vec<Level> {
+    pub(crate) fn levels(&self) -> Vec<Level> {
         self.0.iter().map(|finding| finding.level).collect()
     }
 }

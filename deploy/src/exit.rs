@@ -1,0 +1,17 @@
+//! Exit codes.
+
+use std::process::ExitCode;
+
+/// Failed, or not ready.
+pub(crate) const FAILED: u8 = 1;
+/// Bad usage or settings (clap's exit code for that), or the server is unreachable.
+pub(crate) const UNUSABLE: u8 = 2;
+
+/// Error context that selects the exit code [`UNUSABLE`].
+#[derive(Debug, thiserror::Error)]
+#[error("cannot use the cluster")]
+pub(crate) struct Unreached;
+
+pub(crate) fn done((): ()) -> ExitCode {
+    ExitCode::SUCCESS
+}
