@@ -1,5 +1,5 @@
 # One image for every part: the command says which. Built from the root of the repository:
-#   docker build -f deploy/Dockerfile -t tercet .
+#   docker build -f deploy/Dockerfile --build-arg TERCET_COMMIT=$(git rev-parse HEAD) -t tercet .
 ARG RUST_IMAGE=rust:1.95-slim-bookworm
 ARG BASE_IMAGE=debian:bookworm-slim
 # Where the program and the CA certificates are copied from. If this names an image, nothing is compiled.
@@ -8,6 +8,8 @@ ARG PROGRAM_IMAGE=build
 FROM ${RUST_IMAGE} AS build
 WORKDIR /src
 COPY . .
+# For `tercet --version`, since the context has no .git. It may be left out.
+ARG TERCET_COMMIT
 # The registry and the target directory outlive the build in caches, so a change of ours compiles our crates only.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target,sharing=locked \

@@ -15,7 +15,7 @@ use crate::{doctor, failover, manual, top, transfer};
 #[derive(Debug, Parser)]
 #[command(
     name = "tercet",
-    version,
+    version = crate::role::VERSION,
     about = "A distributed, fault-tolerant key-value store: the Redis protocol and REST in front, PostgreSQL behind, \
              three copies of every key in between.",
     long_about = "A distributed, fault-tolerant key-value store: the Redis protocol and REST in front, PostgreSQL \

@@ -32,6 +32,9 @@ pub(crate) struct WorkerArgs {
     pub(crate) exit_with_parent: bool,
 }
 
+/// The release and, if the build knew it, the commit.
+pub(crate) const VERSION: &str = env!("TERCET_VERSION");
+
 /// More than clients, listeners and links ever take; some systems have no hard limit and refuse an
 /// infinite soft one.
 const OPEN_FILES_MAX: u64 = 1 << 20;
@@ -42,7 +45,8 @@ pub(crate) fn frontend(
     env: &dyn Environment,
     exit_with_parent: bool,
 ) -> anyhow::Result<()> {
-    let (config, process) = crate::settings::frontend::read(flags, env)?;
+    let (mut config, process) = crate::settings::frontend::read(flags, env)?;
+    config.version = VERSION;
     run("frontend", &process, exit_with_parent, async move |metrics, shutdown| {
         linked::frontend(config, metrics, shutdown).await
     })
@@ -54,7 +58,8 @@ pub(crate) fn worker(
     env: &dyn Environment,
     exit_with_parent: bool,
 ) -> anyhow::Result<()> {
-    let (config, process) = crate::settings::worker::read(flags, env)?;
+    let (mut config, process) = crate::settings::worker::read(flags, env)?;
+    config.version = VERSION;
     end_on_panic();
     run("worker", &process, exit_with_parent, async move |metrics, shutdown| {
         linked::worker(config, metrics, shutdown).await
@@ -113,7 +118,7 @@ where
     }
     let ended = runtime.block_on(async {
         cancel_on_signals(&shutdown)?;
-        tracing::info!(role, version = env!("CARGO_PKG_VERSION"), threads = process.threads, "starting");
+        tracing::info!(role, version = VERSION, threads = process.threads, "starting");
         Box::pin(body(Some(handle), shutdown)).await
     });
     // Do not wait for tasks that have outlived their shutdown deadline.

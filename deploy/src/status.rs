@@ -78,6 +78,7 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
                 "NOT READY".to_owned()
             },
         ),
+        ("version", status.versions().to_string()),
         ("epoch", status.epoch.to_string()),
         (
             "ring",
@@ -238,7 +239,7 @@ mod tests {
                   "write_backlog":0,"disk_free_bytes":1,"keys":7,"version":"0","partitions":768,"primary_partitions":256},
                  {"id":"w2","address":null,"zone":"","health":"dead","breaker":"open","heartbeat_age_ms":null,
                   "last_heartbeat_ms":null,"database_commits":null,"commit_micros":null,"write_backlog":null,
-                  "disk_free_bytes":null,"keys":null,"version":null,"partitions":768,"primary_partitions":256},
+                  "disk_free_bytes":null,"keys":null,"version":"dead","partitions":768,"primary_partitions":256},
                  {"id":"w3","address":null,"zone":"","health":"dead","breaker":"disconnected","role":"spare",
                   "heartbeat_age_ms":null,"last_heartbeat_ms":null,"database_commits":null,"commit_micros":null,
                   "write_backlog":null,"disk_free_bytes":null,"keys":null,"version":null,"partitions":0,
@@ -247,6 +248,8 @@ mod tests {
                 "ring":{"change":{"what":"w2 goes out","copies":768,"copied":12,"rows":345,"bytes":2500000,
                   "since_seconds":4},"waiting":null},
                 "healing":{"missed_keys":8,"suspect_partitions":9,"oldest_compare_seconds":null},
+                "frontends":[{"name":"f1","address":"","incarnation":"","active":true,"ready":true,"version":"0"},
+                  {"name":"f2","address":"","incarnation":"","active":false,"ready":true}],
                 "next_failure":{"worker":"w1","partitions":10}}"#,
         )
         .unwrap();
@@ -255,6 +258,7 @@ mod tests {
             "NOT READY",
             "6 under-replicated, 7 unavailable",
             "up 2 min",
+            "version   MIXED: 0 on f1, w1; 0.1.0 on f2\n",
             "350 ms ago",
             "1.2 ms",
             "DEAD",

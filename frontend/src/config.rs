@@ -16,6 +16,8 @@ pub use self::policy::{EvictionOrder, EvictionPolicy};
 /// [`Config::new`].
 #[derive(Clone, Debug)]
 pub struct Config {
+    /// Shown in the status. The binary adds its commit.
+    pub version: &'static str,
     /// Workers keep it and refuse a frontend that names another.
     pub cluster_id: String,
     /// Shared by all parts of a cluster; demanded on listeners that are not loopback.
@@ -131,6 +133,7 @@ impl Config {
     /// The documented defaults.
     pub fn new(workers: Vec<RingWorker>) -> Self {
         Self {
+            version: env!("CARGO_PKG_VERSION"),
             cluster_id: "tercet".to_owned(),
             cluster_secret: None,
             cluster_tls: None,

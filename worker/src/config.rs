@@ -10,6 +10,8 @@ use tercet_tls::Tls;
 /// Everything a worker needs to know at start. Defaults are in [`Config::new`].
 #[derive(Clone, Debug)]
 pub struct Config {
+    /// Shown in the status. The binary adds its commit.
+    pub version: &'static str,
     pub id: WorkerId,
     pub cluster_id: String,
     /// Demanded from callers when set; must be set when `grpc_listen` is not loopback.
@@ -56,6 +58,7 @@ impl Config {
     pub fn new(id: WorkerId, postgres: impl Into<String>) -> Self {
         Self {
             id,
+            version: env!("CARGO_PKG_VERSION"),
             cluster_id: "tercet".to_owned(),
             cluster_secret: None,
             cluster_tls: None,

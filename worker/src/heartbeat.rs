@@ -111,7 +111,7 @@ pub(crate) fn first_beat(config: &Config, address: String) -> v1::HeartbeatReque
         address,
         zone: config.zone.clone(),
         virtual_nodes: config.virtual_nodes,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: config.version.to_owned(),
         frontends: u32::try_from(config.frontends.len()).unwrap_or(u32::MAX),
         features: FEATURES,
         ..Default::default()

@@ -1,7 +1,5 @@
 //! Checks of a running cluster, as its frontend sees it.
 
-use std::collections::BTreeSet;
-
 use tercet_common::UnixMillis;
 use tercet_frontend::coordinator::status::{Breaker, ClusterStatus, Health, Role, WorkerStatus};
 
@@ -70,15 +68,9 @@ fn judge(report: &mut Report, status: &ClusterStatus) {
     if status.workers.len() == status.replicas {
         report.warning("cluster", "no spare worker can take over from one that fails", "add a worker");
     }
-    let alive = status.workers.iter().filter(|worker| worker.health == Health::Alive);
-    let versions =
-        Vec::from_iter(alive.filter_map(|worker| worker.version.as_deref()).collect::<BTreeSet<_>>());
-    if versions.len() > 1 {
-        report.warning(
-            "cluster",
-            format!("workers run versions {}", versions.join(", ")),
-            "finish the upgrade",
-        );
+    let versions = status.versions();
+    if versions.are_mixed() {
+        report.warning("cluster", format!("versions are {versions}"), "finish the upgrade");
     }
     status.workers.iter().for_each(|worker| judge_worker(report, worker));
 }

@@ -1,5 +1,7 @@
 //! What `tercet status`, `/readyz` and INFO show of the cluster.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use tercet_common::WorkerId;
 
@@ -35,6 +37,40 @@ pub struct ClusterStatus {
     /// Why a frontend that starts or takes over answers LOADING, one sentence each.
     #[serde(default)]
     pub start_obstacles: Vec<String>,
+}
+
+impl ClusterStatus {
+    pub fn versions(&self) -> Versions<'_> {
+        let mut parts = BTreeMap::<_, Vec<_>>::new();
+        for frontend in &self.frontends {
+            parts.entry(frontend.version.as_deref().unwrap_or("0.1.0")).or_default().push(&*frontend.name);
+        }
+        for worker in self.workers.iter().filter(|worker| worker.health != Health::Dead) {
+            if let Some(version) = &worker.version {
+                parts.entry(version.as_str()).or_default().push(worker.id.as_str());
+            }
+        }
+        Versions(parts)
+    }
+}
+
+/// The names of the running frontends and workers, by version.
+pub struct Versions<'a>(BTreeMap<&'a str, Vec<&'a str>>);
+
+impl Versions<'_> {
+    pub fn are_mixed(&self) -> bool {
+        self.0.len() > 1
+    }
+}
+
+impl std::fmt::Display for Versions<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if !self.are_mixed() {
+            return f.write_str(self.0.keys().next().unwrap_or(&"unknown"));
+        }
+        let each = self.0.iter().map(|(version, parts)| format!("{version} on {}", parts.join(", ")));
+        write!(f, "MIXED: {}", each.collect::<Vec<_>>().join("; "))
+    }
 }
 
 /// The keys whose stored values are known to be unreadable.
@@ -75,6 +111,8 @@ pub struct FrontendStatus {
     pub active: bool,
     /// It is in touch with most workers, and is not stopping.
     pub ready: bool,
+    /// `None` from 0.1.0, whose frontends do not report it.
+    pub version: Option<String>,
 }
 
 /// What the ring is doing.

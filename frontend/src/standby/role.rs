@@ -318,6 +318,7 @@ impl Role {
             incarnation: format!("{:016x}", report.incarnation),
             active,
             ready: is_ready(report),
+            version: Some(report.program_version.clone()).filter(|version| !version.is_empty()),
         };
         let mut frontends = vec![status(&self.shared.report.borrow(), true)];
         frontends.extend(self.standbys.values().map(|(_, standby)| status(standby, false)));
@@ -484,6 +485,7 @@ impl Role {
             cluster_id: config.cluster_id.clone(),
             name: config.name.clone().unwrap_or_else(|| self.address()),
             resp_address: self.resp_address(),
+            program_version: self.shared.config.version.to_owned(),
             sentinel_port: self.shared.config.sentinel_listen.map_or(0, |address| address.port().into()),
             incarnation: self.instance.cluster.me.0,
             phase: self.phase.into(),

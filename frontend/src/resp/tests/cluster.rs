@@ -5,7 +5,15 @@ use crate::coordinator::status::FrontendStatus;
 
 fn frontend(name: &str, address: &str, active: bool, ready: bool) -> FrontendStatus {
     let (name, address) = (name.to_owned(), address.to_owned());
-    FrontendStatus { name, address, sentinel_port: None, incarnation: "1".to_owned(), active, ready }
+    FrontendStatus {
+        name,
+        address,
+        sentinel_port: None,
+        incarnation: "1".to_owned(),
+        active,
+        ready,
+        version: None,
+    }
 }
 
 #[tokio::test]
