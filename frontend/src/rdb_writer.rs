@@ -15,7 +15,7 @@ type Checksum = Digest<'static, u64, Table<16>>;
 
 /// A state of an unfinished file from which writing can be resumed.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Checkpoint {
+pub struct ResumePoint {
     len: u64,
     /// Of everything after the header.
     checksum: u64,
@@ -33,11 +33,11 @@ impl Writer {
     /// The file must be open for reading, too.
     pub fn new(file: File) -> io::Result<Self> {
         let checksum = CHECKSUM.checksum(&[]);
-        Self::resume(file, Checkpoint { len: HEADER_BYTES as u64, checksum, version: file::VERSION_MIN })
+        Self::resume(file, ResumePoint { len: HEADER_BYTES as u64, checksum, version: file::VERSION_MIN })
     }
 
-    /// Drops what was written after the checkpoint, and verifies the rest.
-    pub fn resume(mut file: File, at: Checkpoint) -> io::Result<Self> {
+    /// Drops what was written after the resume point, and verifies the rest.
+    pub fn resume(mut file: File, at: ResumePoint) -> io::Result<Self> {
         file.set_len(at.len)?;
         let checksum = checksum(&file, HEADER_BYTES as u64..at.len)?;
         if checksum.clone().finalize() != at.checksum {
@@ -84,11 +84,11 @@ impl Writer {
     }
 
     /// Makes everything so far durable.
-    pub fn checkpoint(&mut self) -> io::Result<Checkpoint> {
+    pub fn resume_point(&mut self) -> io::Result<ResumePoint> {
         self.out.flush()?;
         self.out.get_ref().sync_data()?;
         let len = self.out.stream_position()?;
-        Ok(Checkpoint { len, checksum: self.checksum.clone().finalize(), version: self.version })
+        Ok(ResumePoint { len, checksum: self.checksum.clone().finalize(), version: self.version })
     }
 
     /// The header is written last, so nobody takes an unfinished file for an RDB file.

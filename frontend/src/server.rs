@@ -21,7 +21,7 @@ use crate::standby::{self, LivenessThread, Role, Shared, listeners};
 /// How often histograms are drained.
 const UPKEEP: Duration = Duration::from_secs(1);
 /// How long tasks may take to end.
-const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -124,7 +124,7 @@ impl Frontend {
     /// Hands over to a standby if there is one, lets commands end, and closes the connections.
     pub async fn stop(self) {
         self.shutdown.cancel();
-        if tokio::time::timeout(SHUTDOWN_PATIENCE, self.tasks.wait()).await.is_err() {
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await.is_err() {
             tracing::warn!("some tasks did not end in time");
         }
         tracing::info!("frontend stopped");

@@ -226,10 +226,10 @@ impl Engine {
         Ok(register)
     }
 
-    /// Opens the store for the first time. Retries an unreachable database for up to `patience`,
+    /// Opens the store for the first time. Retries an unreachable database for up to `timeout`,
     /// but fails at once on an unusable one.
-    pub async fn open_within(&self, patience: Duration) -> Result<(), StoreError> {
-        let deadline = Instant::now() + patience;
+    pub async fn open_within(&self, timeout: Duration) -> Result<(), StoreError> {
+        let deadline = Instant::now() + timeout;
         let mut backoff = reopen_backoff();
         loop {
             match self.open().await {

@@ -32,7 +32,7 @@ use crate::store::{Store, StoreError};
 use crate::{heartbeat, http};
 
 /// How long a database that cannot be reached is waited for at start.
-const OPEN_PATIENCE: Duration = Duration::from_secs(60);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long streams may take to get their last answers at shutdown.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
@@ -143,7 +143,7 @@ impl Worker {
         }
         until(&tasks, &stop, publish_metrics(engine.clone(), metrics));
 
-        engine.open_within(OPEN_PATIENCE).await?;
+        engine.open_within(OPEN_TIMEOUT).await?;
         let (listener, local_addr) = port.listen()?;
         engine.spawn(config.writers, config.readers, &tasks, &stop);
         let stop_serving = stop.child_token();

@@ -1,4 +1,4 @@
-//! `tercet backup`: copies a snapshot into a directory, with a checkpoint after each page.
+//! `tercet backup`: copies a snapshot into a directory, with a resume point after each page.
 
 use std::fs::{DirBuilder, File};
 use std::io::Write;
@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::manifest::{DATA, MANIFEST, Manifest, PROGRESS, USERS, read_json, write_json};
-use super::rdb_writer::{Checkpoint, Writer};
+use super::rdb_writer::{ResumePoint, Writer};
 use super::snapshot::{Snapshot, is_gone};
 use super::{keys_bar, write_whole};
 use crate::client::{Client, ClusterAt};
@@ -63,7 +63,7 @@ pub(super) fn claim(dir: &Path) -> anyhow::Result<File> {
 #[derive(Serialize, Deserialize)]
 struct Progress {
     snapshot: Snapshot,
-    file: Checkpoint,
+    file: ResumePoint,
 }
 
 fn save(dir: &Path, progress: Option<Progress>) -> anyhow::Result<()> {
@@ -100,7 +100,10 @@ impl<'a> Backup<'a> {
     }
 
     pub(super) fn copy_page(&mut self, client: &mut Client) -> anyhow::Result<()> {
-        save(self.dir, Some(Progress { snapshot: self.snapshot.clone(), file: self.writer.checkpoint()? }))?;
+        save(
+            self.dir,
+            Some(Progress { snapshot: self.snapshot.clone(), file: self.writer.resume_point()? }),
+        )?;
         let copied = self.snapshot.read_page(client, &mut self.writer);
         if copied.as_ref().is_err_and(is_gone) {
             self.snapshot.end(client);

@@ -44,10 +44,10 @@ const ROLE_STOP: &[(Signal, Duration)] = &[(Signal::SIGTERM, Duration::from_secs
 const READY_POLL: Duration = Duration::from_millis(50);
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// If the cluster is not ready after this long, print what it is waiting for.
-const READY_PATIENCE: Duration = Duration::from_secs(20);
+const WAITING_REPORT_INTERVAL: Duration = Duration::from_secs(20);
 /// How long a ready cluster waits for parts that are still starting, such as a database that is
 /// replaying its log.
-const STRAGGLER_PATIENCE: Duration = Duration::from_secs(5);
+const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The initial and maximum backoff between attempts to start a part.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
@@ -74,13 +74,13 @@ pub(super) struct Cluster {
     client: http::Client,
     dir: DataDir,
     psql: String,
-    maker: RefCell<Maker>,
+    factory: RefCell<PartFactory>,
     /// One addition at a time.
     adding: tokio::sync::Mutex<()>,
 }
 
 /// Creates parts, including those added later.
-struct Maker {
+struct PartFactory {
     plan: Plan,
     exe: PathBuf,
     /// Where the frontends listen for workers.
@@ -90,7 +90,7 @@ struct Maker {
     news: mpsc::Sender<News>,
 }
 
-impl Maker {
+impl PartFactory {
     fn part(&self, spec: Spec) -> Handle {
         Handle::new(spec, self.hurry.clone(), self.news.clone())
     }
@@ -120,10 +120,11 @@ impl Cluster {
         let ids = plan.manifest.workers.clone();
         let psql = ids.first().map(|id| Server::new(&plan.dir, &plan.run_dir, id).psql());
         let dir = plan.dir.clone();
-        let mut maker = Maker { plan, exe, grpc, client: client.clone(), hurry: hurry.clone(), news };
-        let nodes: Vec<_> = ids.iter().map(|id| maker.node(id)).collect::<anyhow::Result<_>>()?;
+        let mut factory = PartFactory { plan, exe, grpc, client: client.clone(), hurry: hurry.clone(), news };
+        let nodes: Vec<_> = ids.iter().map(|id| factory.node(id)).collect::<anyhow::Result<_>>()?;
         let (databases, workers) = nodes.into_iter().unzip();
-        let frontends = (0..maker.grpc.len()).map(|index| maker.part(frontend(&maker, index))).collect();
+        let frontends =
+            (0..factory.grpc.len()).map(|index| factory.part(frontend(&factory, index))).collect();
         Ok(Self {
             databases: RefCell::new(databases),
             workers: RefCell::new(workers),
@@ -131,7 +132,7 @@ impl Cluster {
             client,
             dir,
             psql: psql.unwrap_or_default(),
-            maker: RefCell::new(maker),
+            factory: RefCell::new(factory),
             adding: tokio::sync::Mutex::new(()),
         })
     }
@@ -147,7 +148,7 @@ impl Cluster {
     async fn add_worker(&self, progress: &Progress) -> anyhow::Result<String> {
         let _one_at_a_time = self.adding.lock().await;
         let (dir, installation, account, id) = {
-            let plan = &self.maker.borrow().plan;
+            let plan = &self.factory.borrow().plan;
             let id = plan.manifest.next_worker();
             (plan.dir.clone(), plan.installation.clone(), plan.account.clone(), id)
         };
@@ -158,9 +159,9 @@ impl Cluster {
             create::create(&dir, &installation, &account, &missing).await?;
         }
         let (database, worker) = {
-            let mut maker = self.maker.borrow_mut();
-            let node = maker.node(&id)?;
-            let manifest = &mut maker.plan.manifest;
+            let mut factory = self.factory.borrow_mut();
+            let node = factory.node(&id)?;
+            let manifest = &mut factory.plan.manifest;
             manifest.workers.push(id.clone());
             dir.set_manifest(manifest)?;
             node
@@ -196,7 +197,7 @@ impl Cluster {
             part.act(Action::Stop).await.map_err(anyhow::Error::msg)?;
         }
         let (dir, installation, account) = {
-            let plan = &self.maker.borrow().plan;
+            let plan = &self.factory.borrow().plan;
             (plan.dir.clone(), plan.installation.clone(), plan.account.clone())
         };
         progress.step(&format!("making an empty database for {id}"));
@@ -230,7 +231,7 @@ impl Cluster {
         progress: &Progress,
     ) -> anyhow::Result<()> {
         let (databases, workers) = (self.databases.borrow().clone(), self.workers.borrow().clone());
-        let (n, version) = (workers.len(), self.maker.borrow().plan.installation.version.to_string());
+        let (n, version) = (workers.len(), self.factory.borrow().plan.installation.version.to_string());
         progress.step(&format!("starting {n} PostgreSQL {version}, {n} workers and the frontend"));
         let mut starts = JoinSet::new();
         let frontend = self.frontends[0].clone();
@@ -241,8 +242,8 @@ impl Cluster {
         let mut failed = BTreeSet::new();
         let mut ready = pin!(self.wait_until_ready(&self.frontends[0], progress));
         // The deadline for stragglers, set once the cluster is ready.
-        let mut patience = None;
-        while patience.is_none() || !starts.is_empty() {
+        let mut deadline = None;
+        while deadline.is_none() || !starts.is_empty() {
             tokio::select! {
                 biased;
                 Some(news) = news.recv() => {
@@ -262,14 +263,14 @@ impl Cluster {
                     let texts: Vec<String> = outcome.context("starting a part")?;
                     // Print only the unusual starts.
                     texts.iter().filter(|text| text.contains('(')).for_each(|text| progress.say(text));
-                    if starts.is_empty() && patience.is_none() {
+                    if starts.is_empty() && deadline.is_none() {
                         progress.step("waiting until every key has a quorum");
                     }
                 }
-                () = &mut ready, if patience.is_none() => {
-                    patience = Some(tokio::time::Instant::now() + STRAGGLER_PATIENCE);
+                () = &mut ready, if deadline.is_none() => {
+                    deadline = Some(tokio::time::Instant::now() + STRAGGLER_TIMEOUT);
                 }
-                () = until(patience) => {
+                () = until(deadline) => {
                     // The remaining starts continue in the background.
                     starts.detach_all();
                 }
@@ -279,7 +280,7 @@ impl Cluster {
         for (index, standby) in self.frontends.iter().enumerate().skip(1) {
             standby.act(Action::Start).await.map_err(anyhow::Error::msg)?;
             self.wait_until_ready(standby, progress).await;
-            let [resp, rest] = self.maker.borrow().plan.frontends[index];
+            let [resp, rest] = self.factory.borrow().plan.frontends[index];
             progress.say(&format!("{} stands by: resp={resp} rest={rest}", standby.id()));
         }
         Ok(())
@@ -295,8 +296,8 @@ impl Cluster {
         if status.epoch == 0 {
             return None;
         }
-        let mut maker = self.maker.borrow_mut();
-        let manifest = &mut maker.plan.manifest;
+        let mut factory = self.factory.borrow_mut();
+        let manifest = &mut factory.plan.manifest;
         if note_drained(manifest, &status)
             && let Err(error) = self.dir.set_manifest(manifest)
         {
@@ -307,13 +308,13 @@ impl Cluster {
 
     async fn wait_until_ready(&self, frontend: &Handle, progress: &Progress) {
         let url = frontend.status().address + "/readyz";
-        let mut patience = tokio::time::Instant::now() + READY_PATIENCE;
+        let mut deadline = tokio::time::Instant::now() + WAITING_REPORT_INTERVAL;
         loop {
             let answer = self.client.get(&url, None, READY_TIMEOUT).await;
             if matches!(answer, Ok((200, _))) {
                 return;
             }
-            if tokio::time::Instant::now() >= patience {
+            if tokio::time::Instant::now() >= deadline {
                 let text = match answer {
                     Ok((status, body)) => {
                         format!("{status} {}", String::from_utf8_lossy(&body[..body.len().min(300)]))
@@ -321,7 +322,7 @@ impl Cluster {
                     Err(error) => error.to_string(),
                 };
                 progress.say(&format!("not ready yet; {url} answers: {}", text.trim()));
-                patience += READY_PATIENCE;
+                deadline += WAITING_REPORT_INTERVAL;
             }
             tokio::time::sleep(READY_POLL).await;
         }
@@ -393,12 +394,12 @@ fn note_drained(manifest: &mut Manifest, status: &ClusterStatus) -> bool {
 }
 
 /// The supervisor's end of the control socket.
-pub(super) struct Desk {
+pub(super) struct ControlHandler {
     pub(super) cluster: Rc<Cluster>,
     pub(super) progress: Progress,
 }
 
-impl Supervised for Desk {
+impl Supervised for ControlHandler {
     fn parts(&self) -> Vec<Handle> {
         self.cluster.all_parts()
     }
@@ -475,8 +476,8 @@ fn worker(
     role(plan, exe, id.to_owned(), Kind::Worker, args, metrics, client)
 }
 
-fn frontend(maker: &Maker, index: usize) -> Spec {
-    let Maker { plan, exe, grpc, client, .. } = maker;
+fn frontend(factory: &PartFactory, index: usize) -> Spec {
+    let PartFactory { plan, exe, grpc, client, .. } = factory;
     let [resp, rest] = plan.frontends[index];
     let id = if index == 0 { "frontend".to_owned() } else { format!("frontend{}", index + 1) };
     let mut args = vec![

@@ -117,9 +117,9 @@ fn numbered(n: u16) -> Vec<String> {
 /// Whether a process serves this address. The kernel accepts connections for a paused one too, but
 /// only a running one closes them.
 fn answers(address: SocketAddr) -> std::io::Result<()> {
-    const PATIENCE: std::time::Duration = std::time::Duration::from_secs(1);
-    let stream = std::net::TcpStream::connect_timeout(&address, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    const PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+    let stream = std::net::TcpStream::connect_timeout(&address, PROBE_TIMEOUT)?;
+    stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
     stream.shutdown(std::net::Shutdown::Write)?;
     stream.peek(&mut [0]).map(drop)
 }

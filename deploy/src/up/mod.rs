@@ -43,7 +43,7 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use self::account::Account;
-use self::cluster::{Cluster, Desk, Plan, node_of};
+use self::cluster::{Cluster, ControlHandler, Plan, node_of};
 use self::datadir::{DataDir, Manifest, Running};
 use self::part::{Failure, Kind, News};
 use self::ports::Ports;
@@ -64,7 +64,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a run that was killed may take to let go of the clients' ports.
-const PORTS_PATIENCE: Duration = Duration::from_secs(3);
+const PORTS_TIMEOUT: Duration = Duration::from_secs(3);
 const PORTS_POLL: Duration = Duration::from_millis(20);
 
 /// Runs a cluster until SIGINT, SIGTERM or SIGHUP. A signal that `nohup` ignores stays ignored.
@@ -167,8 +167,8 @@ async fn up(args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
     let cluster = Rc::new(Cluster::new(plan, &interrupt.hurry, news)?);
     let control = run_dir.path.join("control.sock");
     let listener = control::listen(&control)?;
-    let desk = Desk { cluster: Rc::clone(&cluster), progress: progress.clone() };
-    let server = tokio::task::spawn_local(control::serve(listener, Rc::new(desk)));
+    let handler = ControlHandler { cluster: Rc::clone(&cluster), progress: progress.clone() };
+    let server = tokio::task::spawn_local(control::serve(listener, Rc::new(handler)));
     dir.set_running(&Running {
         pid: i32::try_from(std::process::id()).unwrap_or_default(),
         control,
@@ -210,7 +210,7 @@ async fn outlast_a_killed_run(dir: &DataDir, addresses: [SocketAddr; 2]) {
         address.port() != 0 && bound.is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
     };
     let begun = Instant::now();
-    while was_killed && begun.elapsed() < PORTS_PATIENCE && addresses.iter().any(is_taken) {
+    while was_killed && begun.elapsed() < PORTS_TIMEOUT && addresses.iter().any(is_taken) {
         tokio::time::sleep(PORTS_POLL).await;
     }
 }

@@ -468,7 +468,7 @@ impl Part {
             return Ok(format!("{id} does not run"));
         }
         self.set(State::Stopping, None);
-        for (signal, patience) in self.spec.stop {
+        for (signal, timeout) in self.spec.stop {
             if self.hurry.is_cancelled() {
                 break;
             }
@@ -482,7 +482,7 @@ impl Part {
                     return Ok(format!("{id} stopped"));
                 }
                 () = self.hurry.cancelled() => {}
-                () = tokio::time::sleep(*patience) => {}
+                () = tokio::time::sleep(*timeout) => {}
             }
         }
         self.end_at_once().await;

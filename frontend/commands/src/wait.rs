@@ -16,7 +16,7 @@ use super::{Args, CommandError, double, parse_i64};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Wait {
     /// `None`: for ever.
-    pub patience: Option<Duration>,
+    pub timeout: Option<Duration>,
     pub awaited: Awaited,
     /// So many of the call's first keys may give it something.
     pub keys: usize,
@@ -25,8 +25,8 @@ pub struct Wait {
 }
 
 impl Wait {
-    pub(crate) fn new(patience: Option<Duration>, awaited: Awaited, keys: usize) -> Self {
-        Self { patience, awaited, keys, bookmark: None }
+    pub(crate) fn new(timeout: Option<Duration>, awaited: Awaited, keys: usize) -> Self {
+        Self { timeout, awaited, keys, bookmark: None }
     }
 }
 

@@ -166,14 +166,14 @@ const STORED_BYTES_PER_SECOND: usize = 16 * 1024 * 1024;
 const AT_WORK_MAX: Duration = Duration::from_secs(4);
 
 /// How many replica timeouts a call may wait while its worker answers other calls.
-const CALL_PATIENCE: u32 = 4;
+const CALL_TIMEOUT_FACTOR: u32 = 4;
 
 /// The longest time from the start of a put until each replica has committed it or is known to have
 /// missed it.
 pub fn put_life(replica_timeout: Duration, request_timeout: Duration) -> Duration {
-    let call = (replica_timeout + AT_WORK_MAX) * CALL_PATIENCE;
+    let call = (replica_timeout + AT_WORK_MAX) * CALL_TIMEOUT_FACTOR;
     // A worker may still commit a call that timed out.
-    call.max(request_timeout) + replica_timeout * CALL_PATIENCE
+    call.max(request_timeout) + replica_timeout * CALL_TIMEOUT_FACTOR
 }
 
 /// A finished operation, which the shell delivers outside its lock.
@@ -646,7 +646,7 @@ impl Core {
         let at_work = Duration::from_millis((self.in_hand[worker] * 1_000 / STORED_BYTES_PER_SECOND) as u64);
         let timeout = self.tuning.replica_timeout + at_work.min(AT_WORK_MAX);
         let last_sign = self.last_reply[worker].max(call.sent);
-        let patient_until = (last_sign + timeout).min(call.sent + timeout * CALL_PATIENCE);
+        let patient_until = (last_sign + timeout).min(call.sent + timeout * CALL_TIMEOUT_FACTOR);
         if patient_until > self.now {
             self.timers.set(patient_until, Timer::Call(id));
         } else {

@@ -217,7 +217,7 @@ impl Core {
     /// Continues after a transfer has ended.
     pub fn moved(&mut self, TransferId { queue: id, round }: TransferId, moved: Moved) {
         let now = self.now;
-        let patience = self.tuning.request_timeout;
+        let timeout = self.tuning.request_timeout;
         let Some(queue) = self.queues.get_mut(id).filter(|queue| queue.round == round) else { return };
         let partition = queue.partition;
         let moving = match std::mem::replace(&mut queue.phase, Phase::Idle) {
@@ -248,7 +248,7 @@ impl Core {
         }
         // Time spent on a transfer that made progress does not count against the deadlines.
         for op in batch.ops.iter_mut().chain(&mut queue.waiting) {
-            op.deadline = op.deadline.max(now + patience);
+            op.deadline = op.deadline.max(now + timeout);
         }
         let current = self.partition(partition).map(|p| (p.open_promise(), p.generation()));
         if current != Some((Some(promise), generation)) && !mutants::on(Mutant::StaleBaseAfterTransfer) {

@@ -5,7 +5,7 @@ use tokio::sync::oneshot;
 
 use super::api::{Answer, Change, Coordinator, Op, OpError, Update, WriteOp, Written};
 use super::databases::locks::Shares;
-use super::room::Taken;
+use super::memory_budget::Reservation;
 use crate::coordinator::snapshot::Ticket;
 use crate::hub::Announcement;
 
@@ -55,7 +55,7 @@ impl Coordinator {
             announcement: Announcement::new(self.hub().clone()),
             out: None,
             tx,
-            _held: (self.taken(), ticket),
+            _held: (self.reservation(), ticket),
             shares: Shares::new(),
         });
         crate::trace::uses(&key);
@@ -83,7 +83,7 @@ struct Announced<F, T> {
     announcement: Announcement,
     out: Option<T>,
     tx: oneshot::Sender<Result<(Written, T), OpError>>,
-    _held: (Option<Taken>, Ticket),
+    _held: (Option<Reservation>, Ticket),
     shares: Shares,
 }
 

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use super::ahead::ReadAhead;
 use super::announced::Sight;
 use super::engine::Engine;
-use super::room::{Room, Taken};
+use super::memory_budget::{MemoryBudget, Reservation};
 use super::status::ClusterStatus;
 use crate::coordinator::databases::locks::Exclusive;
 use crate::coordinator::databases::numbering::{CurrentNumbering, Numbering};
@@ -97,14 +97,14 @@ pub struct Coordinator {
     pub(super) engine: Arc<Renumbered>,
     shared: Arc<Shared>,
     hub: Hub,
-    /// The room that this handle's writes hold until they end.
-    taken: Option<Taken>,
+    /// The reservation that this handle's writes hold until they end.
+    reservation: Option<Reservation>,
 }
 
 /// Behind one pointer, because every read clones the handle.
 #[derive(Default)]
 struct Shared {
-    room: Room,
+    memory_budget: MemoryBudget,
     snapshots: Snapshots,
     ahead: ReadAhead,
     waiters: Waiters,
@@ -117,13 +117,13 @@ impl Coordinator {
             hub: engine.properties.hub(),
             engine: Arc::new(Renumbered::new(engine.properties.numbering(), engine)),
             shared: Arc::default(),
-            taken: None,
+            reservation: None,
         }
     }
 
     /// Where commands with large values wait before they are begun.
-    pub fn room(&self) -> &Room {
-        &self.shared.room
+    pub fn memory_budget(&self) -> &MemoryBudget {
+        &self.shared.memory_budget
     }
 
     pub fn snapshots(&self) -> &Snapshots {
@@ -150,13 +150,13 @@ impl Coordinator {
         Self { hub: self.hub.for_caller(caller), ..self }
     }
 
-    /// A handle for one command: its writes keep the room until they have ended.
-    pub fn with_room(&self, taken: Option<Taken>) -> Self {
-        Self { taken, ..self.clone() }
+    /// A handle for one command: its writes keep the reservation until they have ended.
+    pub fn with_reservation(&self, reservation: Option<Reservation>) -> Self {
+        Self { reservation, ..self.clone() }
     }
 
-    pub(super) fn taken(&self) -> Option<Taken> {
-        self.taken.clone()
+    pub(super) fn reservation(&self) -> Option<Reservation> {
+        self.reservation.clone()
     }
 
     pub fn numbering(&self) -> Numbering {
@@ -354,8 +354,8 @@ impl Coordinator {
     }
 
     /// See [`super::engine::Admin::copied`].
-    pub async fn copied(&self, patience: Option<Duration>) -> bool {
-        self.engine.stored.admin.copied(patience).await
+    pub async fn copied(&self, timeout: Option<Duration>) -> bool {
+        self.engine.stored.admin.copied(timeout).await
     }
 
     pub fn status(&self) -> ClusterStatus {

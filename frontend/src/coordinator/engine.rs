@@ -128,9 +128,9 @@ pub trait Admin: Send + Sync {
     fn status(&self) -> ClusterStatus;
     /// Read-only access to single workers. `None` if the engine has no workers.
     fn inspect(&self) -> Option<Arc<dyn Inspect>>;
-    /// Waits until every replica has all writes acknowledged so far. Returns `false` if `patience`
+    /// Waits until every replica has all writes acknowledged so far. Returns `false` if `timeout`
     /// runs out first.
-    fn copied(&self, patience: Option<Duration>) -> BoxFuture<'static, bool>;
+    fn copied(&self, timeout: Option<Duration>) -> BoxFuture<'static, bool>;
 }
 
 /// The limits of an engine, and the state that it shares with its coordinator.

@@ -13,7 +13,7 @@ pub mod inspect;
 pub mod locking;
 #[cfg(feature = "testing")]
 pub mod memory;
-pub mod room;
+pub mod memory_budget;
 pub mod snapshot;
 pub mod stall;
 pub mod status;

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-/// Awaits `work`, unless `progress` stays the same for a whole period of `patience`.
+/// Awaits `work`, unless `progress` stays the same for a whole period of `timeout`.
 pub async fn unless_stalled<F: Future>(
-    patience: Duration,
+    timeout: Duration,
     progress: impl Fn() -> u64,
     work: F,
 ) -> Option<F::Output> {
     let mut work = std::pin::pin!(work);
     loop {
         let before = progress();
-        match tokio::time::timeout(patience, &mut work).await {
+        match tokio::time::timeout(timeout, &mut work).await {
             Err(_) if progress() != before => {}
             ended => return ended.ok(),
         }

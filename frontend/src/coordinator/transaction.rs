@@ -23,7 +23,7 @@ use super::api::{Change, Coordinator, OpError};
 use super::databases::locks::{DatabaseSet, Shares, databases_of};
 use super::databases::renaming::Renaming;
 use super::databases::renumbered::Renumbered;
-use super::room::Taken;
+use super::memory_budget::Reservation;
 use super::snapshot::Ticket;
 use crate::hub::{Announcement, Hub, Unblocked};
 use crate::trace;
@@ -95,7 +95,7 @@ pub struct Transaction {
     rows: Vec<Option<Arc<Row>>>,
     requested: Option<BoxFuture<'static, Result<Versions, CommitError>>>,
     locks: Box<dyn Locks>,
-    taken: Option<Taken>,
+    reservation: Option<Reservation>,
     ticket: Ticket,
     announcement: Announcement,
     /// See [`Self::hide_from_watchers`].
@@ -237,7 +237,7 @@ impl Transaction {
         let inclusion = self
             .ticket
             .save(written.iter().map(|change| (&change.key, self.get(&change.key).map(Arc::as_ref))));
-        let Self { locks, announcement, taken, ticket, shares, renaming, .. } = self;
+        let Self { locks, announcement, reservation, ticket, shares, renaming, .. } = self;
         if let Some(renaming) = &renaming {
             written.iter_mut().for_each(|change| change.key = renaming.names.stored_key(change.key.clone()));
         }
@@ -253,7 +253,7 @@ impl Transaction {
                 renaming.end(&outcome);
             }
             announcement.end(outcome.is_ok());
-            drop((taken, ticket, shares));
+            drop((reservation, ticket, shares));
             then(&outcome);
             // The caller may be gone.
             let _ = tell.send(outcome);
@@ -336,7 +336,7 @@ impl Coordinator {
             }
         };
         let renaming = self.exclusive().map(|_| Renaming::new(self.clone()));
-        let (taken, announcement) = (self.taken(), Announcement::new(self.hub().clone()));
+        let (reservation, announcement) = (self.reservation(), Announcement::new(self.hub().clone()));
         async move {
             let (shares, locked) = begun.await.unwrap_or(Err(OpError::Loading))?;
             let Locked { versions: Versions { now, rows }, locks } = locked.await?;
@@ -346,7 +346,7 @@ impl Coordinator {
                 rows,
                 requested: None,
                 locks,
-                taken,
+                reservation,
                 ticket,
                 announcement,
                 unwatched: HashSet::new(),

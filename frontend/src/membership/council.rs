@@ -101,7 +101,7 @@ pub enum Reply {
 
 /// A call to be made.
 #[derive(Clone, Debug)]
-pub struct Errand {
+pub struct WorkerCall {
     /// Unique among this council's calls.
     pub nr: u64,
     /// The worker to call. Its reply is ignored if it has registered again in the meantime.
@@ -176,14 +176,14 @@ impl Known {
 
     /// Records the witnesses' judgement. Returns whether the worker counts as sound only because
     /// the wait for a missing witness has run out.
-    fn settle(&mut self, judged: Soundness, patience: Duration, now: Duration) -> bool {
+    fn settle(&mut self, judged: Soundness, timeout: Duration, now: Duration) -> bool {
         self.soundness = judged;
         if judged != Soundness::Likely {
             self.likely_since = None;
             return false;
         }
         let since = *self.likely_since.get_or_insert(now);
-        let is_trusted = now.saturating_sub(since) >= patience;
+        let is_trusted = now.saturating_sub(since) >= timeout;
         self.soundness = if is_trusted { Soundness::Sound } else { Soundness::Likely };
         is_trusted
     }
@@ -367,7 +367,7 @@ impl Council {
 
     /// Returns up to `room` calls to make now. `workers` must be those of the last
     /// [`Council::step`].
-    pub fn due(&mut self, workers: &[Registered], room: usize, now: Duration) -> Vec<Errand> {
+    pub fn due(&mut self, workers: &[Registered], room: usize, now: Duration) -> Vec<WorkerCall> {
         let mut due = Vec::new();
         let mut reminders = self.known.values().filter(|known| known.has_under_way(Kind::Remember)).count();
         for worker in workers {
@@ -401,7 +401,7 @@ impl Council {
                 if kind == Kind::Recall {
                     self.witnesses.asks(known.voter.clone());
                 }
-                due.push(Errand { nr: self.last_call, to: worker.clone(), call });
+                due.push(WorkerCall { nr: self.last_call, to: worker.clone(), call });
             }
         }
         due
@@ -416,12 +416,12 @@ impl Council {
     }
 
     /// Records the outcome of a call. `reply` is `None` if it failed or was abandoned.
-    pub fn answered(&mut self, errand: &Errand, reply: Option<Reply>, now: Duration) -> Taken {
+    pub fn answered(&mut self, worker_call: &WorkerCall, reply: Option<Reply>, now: Duration) -> Taken {
         // Ignore the reply if the worker has restarted since: it may have lost data.
-        let known = self.known.get_mut(errand.to.id()).filter(|known| known.is(&errand.to));
+        let known = self.known.get_mut(worker_call.to.id()).filter(|known| known.is(&worker_call.to));
         let Some(known) = known else { return Taken::Void };
-        let attempt = known.attempts[errand.call.kind() as usize].as_mut();
-        let waiting = attempt.filter(|attempt| attempt.under_way == Some(errand.nr));
+        let attempt = known.attempts[worker_call.call.kind() as usize].as_mut();
+        let waiting = attempt.filter(|attempt| attempt.under_way == Some(worker_call.nr));
         let is_awaited = waiting.is_some();
         if let Some(attempt) = waiting {
             attempt.under_way = None;
@@ -440,7 +440,7 @@ impl Council {
             }
             Some(Reply::NewUuid(uuid)) => return Taken::Renewed(uuid),
             Some(Reply::Remembered) => {
-                if let Call::Remember(news) = &errand.call {
+                if let Call::Remember(news) = &worker_call.call {
                     known.told.extend(news.iter().map(|news| (news.worker.clone(), news.clone())));
                 }
             }
@@ -552,7 +552,7 @@ mod tests {
         }
 
         /// Steps until nothing changes, and returns the calls that are due.
-        fn due(&mut self, room: usize) -> Vec<Errand> {
+        fn due(&mut self, room: usize) -> Vec<WorkerCall> {
             loop {
                 self.workers = self.members.registered();
                 for (worker, findings) in self.council.step(&self.workers, self.now) {
@@ -567,10 +567,10 @@ mod tests {
             }
         }
 
-        fn reply(&mut self, errand: &Errand) -> Reply {
-            match &errand.call {
+        fn reply(&mut self, worker_call: &WorkerCall) -> Reply {
+            match &worker_call.call {
                 Call::Decide(ask) => {
-                    let register = self.registers.entry(errand.to.id().clone()).or_default();
+                    let register = self.registers.entry(worker_call.to.id().clone()).or_default();
                     register.step(ask).into_iter().for_each(|next| *register = next);
                     Reply::State(register.clone())
                 }
@@ -580,9 +580,9 @@ mod tests {
             }
         }
 
-        fn answer(&mut self, errand: &Errand) -> Taken {
-            let reply = self.reply(errand);
-            self.council.answered(errand, Some(reply), self.now)
+        fn answer(&mut self, worker_call: &WorkerCall) -> Taken {
+            let reply = self.reply(worker_call);
+            self.council.answered(worker_call, Some(reply), self.now)
         }
 
         /// Answers calls until none are left.
@@ -592,7 +592,7 @@ mod tests {
                 if due.is_empty() {
                     return;
                 }
-                due.iter().for_each(|errand| _ = self.answer(errand));
+                due.iter().for_each(|worker_call| _ = self.answer(worker_call));
             }
         }
 
@@ -616,10 +616,10 @@ mod tests {
 
         /// The reminders that are due: each recipient, and the workers whose marks it gets.
         fn told(&mut self) -> Vec<(String, Vec<String>)> {
-            let due = self.due(CALLS_MAX).into_iter().filter_map(|errand| {
-                _ = self.answer(&errand);
-                let Call::Remember(news) = errand.call else { return None };
-                Some((errand.to.id().to_string(), news.iter().map(|w| w.worker.to_string()).collect()))
+            let due = self.due(CALLS_MAX).into_iter().filter_map(|worker_call| {
+                _ = self.answer(&worker_call);
+                let Call::Remember(news) = worker_call.call else { return None };
+                Some((worker_call.to.id().to_string(), news.iter().map(|w| w.worker.to_string()).collect()))
             });
             due.collect()
         }
@@ -662,10 +662,10 @@ mod tests {
         rig.registers_at("w1", 1, 0, "elsewhere:1");
         let moved = rig.due(CALLS_MAX);
         assert_eq!(moved.len(), 2, "it is asked at its new address");
-        assert!(before.iter().all(|errand| rig.answer(errand) == Taken::Void));
+        assert!(before.iter().all(|worker_call| rig.answer(worker_call) == Taken::Void));
         rig.registers("w1", 2, 0);
         assert_eq!(rig.due(CALLS_MAX).len(), 2);
-        assert!(moved.iter().all(|errand| rig.answer(errand) == Taken::Void));
+        assert!(moved.iter().all(|worker_call| rig.answer(worker_call) == Taken::Void));
     }
 
     /// Otherwise a late reply to an earlier call would pass for the reply to the latest one.
@@ -710,9 +710,10 @@ mod tests {
         let mut rig = Rig::formed(&["w1", "w2"]);
         rig.council.remind();
         let due = rig.due(CALLS_MAX);
-        let told: Vec<_> = due.iter().filter(|errand| errand.call.kind() == Kind::Remember).collect();
+        let told: Vec<_> =
+            due.iter().filter(|worker_call| worker_call.call.kind() == Kind::Remember).collect();
         assert_eq!(told.len(), 2);
-        told.iter().for_each(|errand| _ = rig.council.answered(errand, None, rig.now));
+        told.iter().for_each(|worker_call| _ = rig.council.answered(worker_call, None, rig.now));
         rig.settle();
         assert!(rig.due(CALLS_MAX).is_empty());
         rig.now += ms(500);
@@ -726,11 +727,11 @@ mod tests {
         let mut rig = Rig::formed(&names.iter().map(String::as_str).collect::<Vec<_>>());
         rig.council.remind();
         let hang = rig.due(CALLS_MAX);
-        let reminders = hang.iter().filter(|errand| errand.call.kind() == Kind::Remember);
+        let reminders = hang.iter().filter(|worker_call| worker_call.call.kind() == Kind::Remember);
         assert_eq!(reminders.count(), REMINDERS_MAX);
         rig.council.remind();
         let more = rig.due(CALLS_MAX - hang.len());
-        assert!(more.iter().all(|errand| errand.call.kind() != Kind::Remember));
+        assert!(more.iter().all(|worker_call| worker_call.call.kind() != Kind::Remember));
         assert!(rig.council.wakes_at(true).is_none_or(|at| at > rig.now), "nothing is due that is not made");
     }
 
@@ -741,7 +742,7 @@ mod tests {
         rig.settle();
         rig.registers("w1", 2, 40);
         let due = rig.due(CALLS_MAX);
-        let to_w1: Vec<_> = due.iter().filter(|errand| *errand.to.id() == id("w1")).collect();
+        let to_w1: Vec<_> = due.iter().filter(|worker_call| *worker_call.to.id() == id("w1")).collect();
         assert_eq!(to_w1.iter().map(|e| e.call.clone()).collect::<Vec<_>>(), [Call::Renew]);
         assert!(!rig.council.is_at_rest());
         assert_eq!(rig.answer(to_w1[0]), Taken::Renewed("another".to_owned()));

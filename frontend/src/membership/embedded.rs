@@ -16,7 +16,7 @@ use tokio::time::MissedTickBehavior;
 use tonic::{Code, Status};
 
 use super::beat::described;
-use super::council::{CALLS_MAX, Call, Council, Errand, Kind, Reply, Taken, Waits};
+use super::council::{CALLS_MAX, Call, Council, Kind, Reply, Taken, Waits, WorkerCall};
 use super::shared::Shared;
 use super::{Formation, MembershipError, Timing};
 
@@ -108,11 +108,11 @@ impl Embedded {
         loop {
             members.borrow_and_update();
             let due = self.step(CALLS_MAX.saturating_sub(calls.len()));
-            calls.extend(due.into_iter().map(|errand| self.call(errand)));
+            calls.extend(due.into_iter().map(|worker_call| self.call(worker_call)));
             let wake = self.council.lock().wakes_at(calls.len() < CALLS_MAX);
             let wake = wake.map(|at| self.shared.instant(at));
             tokio::select! {
-                Some((errand, reply)) = calls.next() => self.take(&errand, reply),
+                Some((worker_call, reply)) = calls.next() => self.take(&worker_call, reply),
                 changed = members.changed() => if changed.is_err() { return },
                 () = self.proposed.notified() => {}
                 _ = reminders.tick() => self.council.lock().remind(),
@@ -124,7 +124,7 @@ impl Embedded {
     }
 
     /// Steps the council and publishes its findings. Returns up to `room` calls to make.
-    fn step(&self, room: usize) -> Vec<Errand> {
+    fn step(&self, room: usize) -> Vec<WorkerCall> {
         let workers = self.shared.read(|members, _| members.registered());
         self.shared.peers.keep(workers.iter().map(|worker| worker.address.as_str()));
         let findings = self.council.lock().step(&workers, self.shared.now());
@@ -143,11 +143,14 @@ impl Embedded {
         self.council.lock().due(&workers, room, self.shared.now())
     }
 
-    fn call(&self, errand: Errand) -> impl Future<Output = (Errand, Result<Reply, Status>)> + use<> {
+    fn call(
+        &self,
+        worker_call: WorkerCall,
+    ) -> impl Future<Output = (WorkerCall, Result<Reply, Status>)> + use<> {
         let shared = self.shared.clone();
         async move {
-            let (peers, to) = (&shared.peers, &errand.to);
-            let reply = match &errand.call {
+            let (peers, to) = (&shared.peers, &worker_call.to);
+            let reply = match &worker_call.call {
                 Call::Decide(ask) => peers.decide(to, ask).await.map(Reply::State),
                 Call::Recall => peers.recall(to).await.map(Reply::Marks),
                 Call::Renew => peers.renew(to).await.map(Reply::NewUuid),
@@ -155,17 +158,17 @@ impl Embedded {
                     peers.remember(to, witnesses.clone()).await.map(|()| Reply::Remembered)
                 }
             };
-            (errand, reply)
+            (worker_call, reply)
         }
     }
 
-    fn take(&self, errand: &Errand, reply: Result<Reply, Status>) {
+    fn take(&self, worker_call: &WorkerCall, reply: Result<Reply, Status>) {
         let (reply, error) = match reply {
             Ok(reply) => (Some(reply), None),
             Err(status) => (None, Some(status)),
         };
-        let taken = self.council.lock().answered(errand, reply, self.shared.now());
-        let (worker, call) = (&errand.to.mark, errand.call.kind());
+        let taken = self.council.lock().answered(worker_call, reply, self.shared.now());
+        let (worker, call) = (&worker_call.to.mark, worker_call.call.kind());
         let id = &worker.worker;
         match (taken, error) {
             (Taken::Void, _) | (Taken::Noted, None) => {}

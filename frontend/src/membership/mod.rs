@@ -69,7 +69,7 @@ const CALLS_PER_CONNECTION_MAX: u32 = 16 * 1024;
 pub(crate) const STREAM_WINDOW: u32 = 512 * 1024;
 pub(crate) const CONNECTION_WINDOW: u32 = i32::MAX as u32;
 /// How long [`MembershipHandle::shutdown`] waits for streams to end.
-const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
@@ -285,7 +285,7 @@ impl MembershipHandle {
     pub async fn shutdown(&self) {
         self.shared.stop.cancel();
         // What is still open then ends with the process.
-        let _ = tokio::time::timeout(SHUTDOWN_PATIENCE, self.tasks.wait()).await;
+        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await;
     }
 }
 

@@ -92,13 +92,13 @@ struct Beats {
 impl Beats {
     async fn next(&mut self) -> Result<Option<v1::HeartbeatReply>, Status> {
         let timing = &self.shared.timing;
-        let patience = if self.worker.is_none() { timing.first_beat } else { timing.heartbeat_timeout };
+        let timeout = if self.worker.is_none() { timing.first_beat } else { timing.heartbeat_timeout };
         let message = tokio::select! {
-            message = tokio::time::timeout(patience, self.inbound.message()) => message,
+            message = tokio::time::timeout(timeout, self.inbound.message()) => message,
             () = self.shared.stop.cancelled() => return Err(Status::unavailable("the frontend is stopping")),
         };
         let message =
-            message.map_err(|_| Status::deadline_exceeded(format!("no heartbeat within {patience:?}")))?;
+            message.map_err(|_| Status::deadline_exceeded(format!("no heartbeat within {timeout:?}")))?;
         let Some(message) = message? else { return Ok(None) };
         let identity =
             Identity { uuid: message.worker_uuid.clone(), boot_generation: message.boot_generation };

@@ -21,7 +21,7 @@ use super::*;
 use crate::config::{RingWorker, Secret};
 
 /// Long enough for a loaded machine; only a failing test waits for its end.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn id(id: &str) -> WorkerId {
     WorkerId::new(id).unwrap()
@@ -44,7 +44,7 @@ fn ring(number: u64, workers: &[&str]) -> Arc<RingConfig> {
 fn timing() -> Timing {
     let mut timing = Timing::new(Duration::from_secs(6));
     // Tests that form a cluster without all members shorten this.
-    timing.form_grace = PATIENCE;
+    timing.form_grace = TEST_TIMEOUT;
     timing.tick = Duration::from_millis(10);
     timing.remind_interval = Duration::from_millis(10);
     timing
@@ -219,7 +219,7 @@ impl Beating {
 }
 
 async fn within<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, what).await.expect("must happen")
+    tokio::time::timeout(TEST_TIMEOUT, what).await.expect("must happen")
 }
 
 async fn formed(frontend: &MembershipHandle) -> Arc<RingConfig> {

@@ -68,7 +68,7 @@ use crate::session::gateway::Gateway;
 const ANSWER_MARGIN: Duration = Duration::from_secs(1);
 /// Clients' lines are slower than the cluster: how much longer than an operation a body may take,
 /// its length apart.
-const BODY_PATIENCE: u32 = 2;
+const BODY_TIMEOUT_FACTOR: u32 = 2;
 
 /// What handlers share.
 struct App {
@@ -114,7 +114,7 @@ impl App {
             record_writes: RecordWrites::default(),
             rates: Rates::default(),
             shutdown,
-            body_time: config.request_timeout * BODY_PATIENCE,
+            body_time: config.request_timeout * BODY_TIMEOUT_FACTOR,
             answer_time: config.request_timeout.saturating_add(ANSWER_MARGIN),
         }
     }

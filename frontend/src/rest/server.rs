@@ -26,7 +26,7 @@ use tower::ServiceExt;
 
 use super::observe::PROTOCOL;
 use super::socket::{ClientSocket, SocketMetrics};
-use super::{ANSWER_MARGIN, App, BODY_PATIENCE, router};
+use super::{ANSWER_MARGIN, App, BODY_TIMEOUT_FACTOR, router};
 use crate::Config;
 use crate::session::gateway::Gateway;
 
@@ -78,7 +78,7 @@ pub(crate) async fn serve_with(
     handler: Handler,
     shutdown: CancellationToken,
 ) {
-    let grace = config.request_timeout * (1 + BODY_PATIENCE) + ANSWER_MARGIN;
+    let grace = config.request_timeout * (1 + BODY_TIMEOUT_FACTOR) + ANSWER_MARGIN;
     let server = Arc::new(Server {
         handler,
         sockets: SocketMetrics::new(),

@@ -30,7 +30,7 @@ const ALARM_DELAY_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 pub fn start(
     coordinator: &Coordinator,
     call: Call,
-    Wait { patience, awaited, keys, .. }: Wait,
+    Wait { timeout, awaited, keys, .. }: Wait,
     ended: impl Future<Output = Result<Reply, Failure>> + Send + 'static,
 ) -> Pending {
     coordinator.hub().track(&call);
@@ -39,7 +39,7 @@ pub fn start(
         coordinator: coordinator.clone(),
     };
     Pending::later(async move {
-        let mut passed = pin!(pass(patience));
+        let mut passed = pin!(pass(timeout));
         let mut ended = pin!(ended);
         let mut looking = Some(waiting.look(true));
         let otherwise = loop {
@@ -67,9 +67,9 @@ pub fn start(
     })
 }
 
-async fn pass(patience: Option<Duration>) {
-    match patience {
-        Some(patience) => tokio::time::sleep(patience).await,
+async fn pass(timeout: Option<Duration>) {
+    match timeout {
+        Some(timeout) => tokio::time::sleep(timeout).await,
         None => std::future::pending().await,
     }
 }

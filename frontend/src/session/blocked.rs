@@ -28,7 +28,7 @@ impl Blocked {
     pub(crate) fn begin(wait: &mut Wait, earlier: Option<Interrupted>, now: Instant) -> Self {
         let Interrupted { waited_ms, positions } = earlier.unwrap_or_default();
         let waited_elsewhere = Duration::from_millis(waited_ms);
-        wait.patience = wait.patience.map(|patience| patience.saturating_sub(waited_elsewhere));
+        wait.timeout = wait.timeout.map(|timeout| timeout.saturating_sub(waited_elsewhere));
         if let Some(bookmark) = wait.bookmark.as_ref().filter(|_| !positions.is_empty()) {
             bookmark.get_or_init(|| {
                 positions.as_chunks().0.iter().map(|&[ms, seq]| StreamId { ms, seq }).collect()
@@ -56,7 +56,7 @@ mod tests {
         for seconds_left in [10, 6, 2, 0] {
             let mut wait = tercet_commands::testing::call("blpop q 10").wait.unwrap();
             earlier = Some(Blocked::begin(&mut wait, earlier, now).interrupt(now + Duration::from_secs(4)));
-            assert_eq!(wait.patience, Some(Duration::from_secs(seconds_left)));
+            assert_eq!(wait.timeout, Some(Duration::from_secs(seconds_left)));
         }
     }
 }

@@ -21,7 +21,7 @@ use super::pipeline::{Call, Course, Footprint, Pipeline, Slot};
 use super::slowlog::Words;
 use super::stats::Outcome;
 use super::{Session, monitor};
-use crate::coordinator::room::{Line, Taken};
+use crate::coordinator::memory_budget::{BudgetQueue, Reservation};
 use crate::coordinator::{Coordinator, OpError};
 use crate::hub::Caller;
 use crate::runner::{self, Failure, Pending};
@@ -84,7 +84,7 @@ enum Decision {
 struct Admitted {
     footprint: Footprint,
     weight: usize,
-    taken: Option<Taken>,
+    taken: Option<Reservation>,
 }
 
 /// Runs one client's commands. Their answers are taken from `pipeline` and passed to
@@ -95,7 +95,7 @@ pub(crate) struct Dispatcher {
     pub(crate) pipeline: Pipeline,
     /// When the latest command was started.
     pub(crate) started_at: Instant,
-    room: Line,
+    room: BudgetQueue,
     memory: Reserved,
     operations: Reserved,
     /// The gateway has reserved the memory of the commands while it received them.
@@ -112,7 +112,7 @@ impl Dispatcher {
     pub(crate) fn new(gateway: Arc<Gateway>, session: Session) -> Self {
         let pipeline = Pipeline::new(gateway.config.pipeline_max);
         Self {
-            room: gateway.coordinator.room().line(),
+            room: gateway.coordinator.memory_budget().queue(),
             gateway,
             session,
             pipeline,
@@ -169,7 +169,7 @@ impl Dispatcher {
         let Decision::Run(admitted) = self.decide(entry, command, deadline, &(), Instant::now(), cx)? else {
             return Poll::Pending;
         };
-        let coordinator = self.gateway.coordinator.with_room(admitted.taken);
+        let coordinator = self.gateway.coordinator.with_reservation(admitted.taken);
         Poll::Ready(Ok(Permit { coordinator, _operation: std::mem::take(&mut self.operations) }))
     }
 
@@ -308,7 +308,8 @@ impl Dispatcher {
         self.session.reply_mode.next_command();
         let caller = self.session.caller(entry);
         let needs_handle = taken.is_some() || caller != Caller::default();
-        let handle = needs_handle.then(|| self.gateway.coordinator.with_room(taken).for_caller(caller));
+        let handle =
+            needs_handle.then(|| self.gateway.coordinator.with_reservation(taken).for_caller(caller));
         let coordinator = handle.as_ref().unwrap_or(&self.gateway.coordinator);
         let args = Args::new(entry.name, self.session.database(), words)
             .within(runner::limits(coordinator))

@@ -98,8 +98,8 @@ impl Admin for TestEngine {
         self.memory.inspect()
     }
 
-    fn copied(&self, patience: Option<Duration>) -> BoxFuture<'static, bool> {
-        self.memory.copied(patience)
+    fn copied(&self, timeout: Option<Duration>) -> BoxFuture<'static, bool> {
+        self.memory.copied(timeout)
     }
 }
 

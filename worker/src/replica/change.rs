@@ -20,7 +20,7 @@ use tercet_common::{KeyHash, PartitionId, Promise, Refusal, ReplicaReply, SyncRe
 
 use super::barrier::Generation;
 use super::copying::{Copied, Copying};
-use super::errand::Deed;
+use super::sync_job::Mutation;
 use super::{Replica, RowId, Ticket};
 use crate::store::{CommitOutcome, PartitionChange, RowOutcome, StoreError};
 
@@ -28,7 +28,7 @@ use crate::store::{CommitOutcome, PartitionChange, RowOutcome, StoreError};
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ChangeId(u64);
 
-/// An accepted errand that writes.
+/// An accepted sync job that writes.
 #[derive(Debug)]
 pub(super) struct Change {
     pub(super) ticket: Ticket,
@@ -37,7 +37,7 @@ pub(super) struct Change {
     /// The change is sent to the store only if this promise still holds.
     pub(super) need: Promise,
     pub(super) generation: Generation,
-    pub(super) deed: Deed,
+    pub(super) mutation: Mutation,
 }
 
 /// A change under way.
@@ -61,7 +61,7 @@ struct End {
 
 impl Change {
     pub(super) fn collects(&self) -> bool {
-        matches!(self.deed, Deed::Collect { .. })
+        matches!(self.mutation, Mutation::Collect { .. })
     }
 
     fn end(&self) -> End {
@@ -70,7 +70,7 @@ impl Change {
             weight: self.weight,
             partition: self.partition,
             generation: self.generation,
-            begins: matches!(self.deed, Deed::Begin { .. }),
+            begins: matches!(self.mutation, Mutation::Begin { .. }),
         }
     }
 }
@@ -151,8 +151,8 @@ impl Replica {
             let under_way = |copying: &Copying| copying.begun == Some(copy) && !copying.is_whole();
             partition.copying.filter(under_way).ok_or(INVALID)
         };
-        let copying = match change.deed {
-            Deed::Begin { copy, flush, clock } => {
+        let copying = match change.mutation {
+            Mutation::Begin { copy, flush, clock } => {
                 let copying = partition.copying.ok_or(INVALID)?;
                 if copying.is_whole() {
                     return Err(NotSent::Whole);
@@ -167,7 +167,7 @@ impl Replica {
                 }
                 Some(Copying { begun: Some(copy), copied: Copied::NOTHING, ..copying })
             }
-            Deed::Install { copy, rows, evict, copied_to } => {
+            Mutation::Install { copy, rows, evict, copied_to } => {
                 let copying = begun(copy)?;
                 sent.highest = rows.iter().map(|row| row.ballot).max().unwrap_or_default();
                 sent.vector = rows.iter().fold(VectorClock::new(), |mut vector, row| {
@@ -178,13 +178,13 @@ impl Replica {
                 let copied = copied_to.map_or(copying.copied, |end| copying.copied.max(Copied::Below(end)));
                 Some(Copying { copied, ..copying })
             }
-            Deed::Finish { copy, floor, vector, highest } => {
+            Mutation::Finish { copy, floor, vector, highest } => {
                 let copying = begun(copy)?;
                 (sent.floor, sent.vector, sent.highest) = (floor, vector, highest);
                 sent.copied = copying.since;
                 Some(Copying { copied: Copied::All, ..copying })
             }
-            Deed::Collect { floor, tombstones } => {
+            Mutation::Collect { floor, tombstones } => {
                 (sent.floor, sent.evict) = (floor, tombstones);
                 partition.copying
             }
@@ -265,7 +265,7 @@ impl Replica {
         partition.barrier.leave(end.generation);
         partition.changes -= 1;
         partition.beginning -= usize::from(end.begins);
-        self.end_errand(end.ticket, end.weight, reply);
+        self.end_sync_job(end.ticket, end.weight, reply);
     }
 
     /// Refuses a change that was not sent. The caller must release the requests waiting behind it.

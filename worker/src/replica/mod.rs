@@ -37,7 +37,6 @@ mod change;
 mod commit;
 mod conflict;
 mod copying;
-mod errand;
 mod membership;
 mod partition;
 mod promise;
@@ -45,6 +44,7 @@ mod read;
 mod reads;
 mod scan;
 mod summary;
+mod sync_job;
 #[cfg(test)]
 mod tests;
 mod writes;
@@ -61,7 +61,6 @@ pub use self::change::ChangeId;
 use self::change::{ChangeQueue, Changing};
 pub use self::commit::CommitId;
 use self::conflict::Conflicts;
-use self::errand::{Errand, Errands};
 pub use self::membership::{Membership, Place, Role};
 use self::partition::Partition;
 pub use self::read::ReadId;
@@ -69,6 +68,7 @@ use self::reads::{LookUp, ReadQueue};
 pub use self::scan::{ScanId, ScanJob, ScanResult};
 use self::scan::{ScanQueue, Scanning};
 pub use self::summary::SummaryFold;
+use self::sync_job::{SyncJob, SyncJobs};
 use self::writes::{WriteQueue, Writer};
 use crate::store::PartitionRecord;
 
@@ -179,7 +179,7 @@ enum Body {
     /// Any but a sync request.
     Request(ReplicaRequest),
     /// A sync request, after the stateless checks.
-    Sync(Result<Errand, Refusal>),
+    Sync(Result<SyncJob, Refusal>),
 }
 
 impl Arrival {
@@ -195,7 +195,7 @@ impl Arrival {
         };
         let partition = scope.map_or(PartitionId::MIN, |(partition, _)| partition);
         let body = match request {
-            ReplicaRequest::Sync(request) => Body::Sync(Errand::parse(*request)),
+            ReplicaRequest::Sync(request) => Body::Sync(SyncJob::parse(*request)),
             request => Body::Request(request),
         };
         Self { ticket, scope, row_id: RowId { partition, hash }, body }
@@ -231,7 +231,7 @@ pub struct Stats {
     pub waiting_writes: usize,
     pub waiting_reads: usize,
     /// Sync requests that are accepted and not ended.
-    pub errands: usize,
+    pub sync_jobs: usize,
     pub cache_hits: u64,
     pub cache_misses: u64,
     pub cache_bytes: usize,
@@ -261,7 +261,7 @@ pub struct Replica {
     commits: HashMap<CommitId, commit::InFlight>,
     reads: ReadQueue,
     looking_up: HashMap<ReadId, Vec<LookUp>>,
-    errands: Errands,
+    sync_jobs: SyncJobs,
     scans: ScanQueue,
     scanning: HashMap<ScanId, Scanning>,
     changes: ChangeQueue,
@@ -302,7 +302,7 @@ impl Replica {
             commits: HashMap::new(),
             reads: ReadQueue::default(),
             looking_up: HashMap::new(),
-            errands: Errands::default(),
+            sync_jobs: SyncJobs::default(),
             scans: ScanQueue::default(),
             scanning: HashMap::new(),
             changes: ChangeQueue::default(),
@@ -325,7 +325,7 @@ impl Replica {
     /// be in flight. Promises in memory are never lowered.
     pub fn open(&mut self, loaded: Vec<PartitionRecord>) {
         debug_assert!(self.commits.is_empty() && self.looking_up.is_empty() && self.keeping.is_none());
-        debug_assert!(self.scanning.is_empty() && self.changing.is_empty() && self.errands.len() == 0);
+        debug_assert!(self.scanning.is_empty() && self.changing.is_empty() && self.sync_jobs.len() == 0);
         debug_assert!(self.partitions.iter().all(|p| p.barrier.is_idle() && p.waiting.is_empty()));
         debug_assert_eq!(loaded.len(), self.partitions.len());
         for (partition, record) in self.partitions.iter_mut().zip(loaded) {
@@ -435,7 +435,7 @@ impl Replica {
         Stats {
             waiting_writes: self.writes.len(),
             waiting_reads: self.reads.len(),
-            errands: self.errands.len(),
+            sync_jobs: self.sync_jobs.len(),
             cache_hits: self.cache_hits,
             cache_misses: self.cache_misses,
             cache_bytes: self.cache.bytes(),
@@ -462,7 +462,7 @@ impl Replica {
             self.check_epoch(id, epoch)?;
         }
         let request = match body {
-            Body::Sync(errand) => return self.errand(ticket, errand?),
+            Body::Sync(sync_job) => return self.sync_job(ticket, sync_job?),
             Body::Request(request) => request,
         };
         match request {
@@ -493,7 +493,7 @@ impl Replica {
                 self.tell_promises(ticket, since);
                 Ok(())
             }
-            // Sync requests were turned into errands on arrival.
+            // Sync requests were turned into sync jobs on arrival.
             ReplicaRequest::Sync(_) => Err(Refusal::Invalid),
         }
     }

@@ -223,7 +223,7 @@ impl Replica {
         self.waiting_promises -= 1;
         match then {
             Then::AnswerPrepared | Then::Read { .. } => self.answer(ticket, ReplicaReply::Refused(refusal)),
-            Then::Scan(scan) => self.end_errand(ticket, scan.weight, ReplicaReply::Refused(refusal)),
+            Then::Scan(scan) => self.end_sync_job(ticket, scan.weight, ReplicaReply::Refused(refusal)),
             Then::Change(change) => self.refuse_change(&change, refusal),
         }
     }

@@ -1,4 +1,4 @@
-//! Scans: errands that only read, or that concern the worker as a whole.
+//! Scans: sync jobs that only read, or that concern the worker as a whole.
 
 use std::collections::VecDeque;
 
@@ -44,7 +44,7 @@ pub enum ScanResult {
     Recalled(RecoveryNotes),
 }
 
-/// An accepted errand that scans.
+/// An accepted sync job that scans.
 #[derive(Debug)]
 pub(super) struct Scan {
     pub(super) ticket: Ticket,
@@ -123,7 +123,7 @@ impl Replica {
         match (reply, about) {
             (Some(reply), _) => self.synced(ticket, weight, reply),
             // The notes may have been stored.
-            (None, About::Remember) => self.end_errand(ticket, weight, ReplicaReply::Unknown),
+            (None, About::Remember) => self.end_sync_job(ticket, weight, ReplicaReply::Unknown),
             (None, _) => self.refuse_scan(ticket, weight),
         }
     }
@@ -170,7 +170,7 @@ impl Replica {
     }
 
     pub(super) fn refuse_scan(&mut self, ticket: Ticket, weight: usize) {
-        self.end_errand(ticket, weight, ReplicaReply::Refused(Refusal::Unavailable));
+        self.end_sync_job(ticket, weight, ReplicaReply::Refused(Refusal::Unavailable));
     }
 
     pub(super) fn refuse_waiting_scans(&mut self) {

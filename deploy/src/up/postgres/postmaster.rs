@@ -70,13 +70,13 @@ pub(in crate::up) async fn make_way(place: &Place) -> anyhow::Result<Option<Stri
     }
     let postmaster = named.filter(|pid| ours.contains(pid));
     let steps = [(Signal::SIGINT, FAST_SHUTDOWN), (Signal::SIGQUIT, IMMEDIATE_SHUTDOWN)];
-    for (signal, patience) in steps {
+    for (signal, timeout) in steps {
         match postmaster {
             Some(pid) => send(pid, signal),
             // The postmaster is gone, so these backends are exiting anyway.
             None => processes(database, None).into_iter().for_each(|pid| send(pid, Signal::SIGQUIT)),
         }
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         while Instant::now() < deadline {
             if processes(database, postmaster).is_empty() {
                 return Ok(Some(format!(

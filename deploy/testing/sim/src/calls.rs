@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tercet_frontend::membership::council::{Call, Errand};
+use tercet_frontend::membership::council::{Call, WorkerCall};
 
 use crate::network::Stream;
 
@@ -10,20 +10,20 @@ use crate::network::Stream;
 #[derive(Clone, Debug)]
 pub(crate) struct Parcel {
     pub stream: Stream,
-    pub errand: Arc<Errand>,
+    pub worker_call: Arc<WorkerCall>,
 }
 
 impl Parcel {
     pub(crate) fn nr(&self) -> u64 {
-        self.errand.nr
+        self.worker_call.nr
     }
 
     pub(crate) fn call(&self) -> &Call {
-        &self.errand.call
+        &self.worker_call.call
     }
 
     /// The uuid and boot generation that the caller expects the worker to have.
     pub(crate) fn life(&self) -> (&str, u64) {
-        (&self.errand.to.mark.uuid, self.errand.to.mark.boot_generation)
+        (&self.worker_call.to.mark.uuid, self.worker_call.to.mark.boot_generation)
     }
 }

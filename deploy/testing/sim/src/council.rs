@@ -18,7 +18,7 @@ use tercet_common::detector::DetectorConfig;
 use tercet_common::ring_proposer::StaleProposal;
 use tercet_common::{Epoch, Incarnation, RingConfig, UnixMillis};
 use tercet_frontend::membership::beat::Beat;
-use tercet_frontend::membership::council::{CALLS_MAX, Council as Rules, Errand, Reply, Taken, Waits};
+use tercet_frontend::membership::council::{CALLS_MAX, Council as Rules, Reply, Taken, Waits, WorkerCall};
 use tercet_frontend::membership::members::{Members, MembersView, Registered, Session, Standing};
 
 use crate::agenda::Time;
@@ -151,7 +151,7 @@ impl Council {
     }
 
     /// The calls to make now.
-    pub(crate) fn due(&mut self, now: Time) -> Vec<Errand> {
+    pub(crate) fn due(&mut self, now: Time) -> Vec<WorkerCall> {
         self.rules.due(&self.workers, CALLS_MAX, Duration::from_micros(now))
     }
 
@@ -161,10 +161,10 @@ impl Council {
     }
 
     /// Handles a call's reply, or `None` if it failed. Returns true if there may be new work.
-    pub(crate) fn answered(&mut self, errand: &Errand, reply: Option<Reply>, now: Time) -> bool {
-        let taken = self.rules.answered(errand, reply, Duration::from_micros(now));
+    pub(crate) fn answered(&mut self, worker_call: &WorkerCall, reply: Option<Reply>, now: Time) -> bool {
+        let taken = self.rules.answered(worker_call, reply, Duration::from_micros(now));
         if let Taken::Renewed(_) = taken {
-            self.members.renewed(&errand.to.mark);
+            self.members.renewed(&worker_call.to.mark);
             self.stale = true;
         }
         taken != Taken::Void

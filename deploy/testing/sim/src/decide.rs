@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tercet_common::RingConfig;
 use tercet_core::{Core, WorkerIx};
 use tercet_frontend::membership::beat::Beat;
-use tercet_frontend::membership::council::{Call, Errand, Reply};
+use tercet_frontend::membership::council::{Call, Reply, WorkerCall};
 
 use crate::agenda::{MILLISECOND, Time};
 use crate::calls::Parcel;
@@ -141,18 +141,18 @@ impl World {
         let (now, life) = (self.now, self.frontends[nth].life);
         let patience = self.plan.tuning.replica_timeout.as_micros() as Time * 4;
         let due = self.frontends[nth].council.as_mut().map(|council| council.due(now)).unwrap_or_default();
-        for errand in due.into_iter().map(Arc::new) {
-            let Some(worker) = slot_of(&errand.to.address) else { continue };
+        for worker_call in due.into_iter().map(Arc::new) {
+            let Some(worker) = slot_of(&worker_call.to.address) else { continue };
             let frontend = &mut self.frontends[nth];
             if let Some(council) = frontend.council.as_mut().filter(|_| !frontend.links[worker].up) {
                 // The worker is unreachable.
-                council.answered(&errand, None, now);
+                council.answered(&worker_call, None, now);
                 continue;
             }
-            let gives_up = Event::CallTimeout { frontend: nth, life, errand: errand.clone() };
+            let gives_up = Event::CallTimeout { frontend: nth, life, worker_call: worker_call.clone() };
             self.agenda.plan(now + patience, gives_up);
             let stream = self.frontends[nth].stream(nth, worker);
-            self.send_parcel(Parcel { stream, errand });
+            self.send_parcel(Parcel { stream, worker_call });
         }
     }
 
@@ -215,10 +215,10 @@ impl World {
     }
 
     /// Tells the council that the caller has given up on a call.
-    pub(crate) fn call_failed(&mut self, nth: usize, errand: &Errand) {
+    pub(crate) fn call_failed(&mut self, nth: usize, worker_call: &WorkerCall) {
         let now = self.now;
         let council = self.frontends[nth].council.as_mut();
-        if council.is_some_and(|council| council.answered(errand, None, now)) {
+        if council.is_some_and(|council| council.answered(worker_call, None, now)) {
             self.plan_attend(nth, now);
         }
     }
@@ -228,7 +228,7 @@ impl World {
         let now = self.now;
         let frontend = &mut self.frontends[nth];
         let Some(council) = frontend.council.as_mut().filter(|_| frontend.life == life) else { return };
-        if !council.answered(&parcel.errand, Some(reply), now) {
+        if !council.answered(&parcel.worker_call, Some(reply), now) {
             return;
         }
         if let Some(ring) = council.decided().cloned() {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tercet_common::ring_proposer::Voter;
 use tercet_common::{Key, PartitionId, ReplicaReply, ReplicaRequest, RingConfig, WorkerId};
 use tercet_core::{CallId, Core, Lacking, Outgoing, Transfer, WorkerIx};
-use tercet_frontend::membership::council::{Errand, Reply};
+use tercet_frontend::membership::council::{Reply, WorkerCall};
 
 use crate::agenda::{Agenda, MILLISECOND, SECOND, Time};
 use crate::aim::Aiming;
@@ -119,7 +119,7 @@ pub(crate) enum Event {
     CallTimeout {
         frontend: usize,
         life: u64,
-        errand: Arc<Errand>,
+        worker_call: Arc<WorkerCall>,
     },
     /// A frontend runs its council (`Attend`) or its ring change driver (`Drive`).
     Attend {
@@ -340,8 +340,8 @@ impl World {
                 let (parcel, reply) = *answer;
                 self.call_answered(&parcel, reply);
             }
-            Event::CallTimeout { frontend, life, errand } if self.lives(frontend, life) => {
-                self.call_failed(frontend, &errand);
+            Event::CallTimeout { frontend, life, worker_call } if self.lives(frontend, life) => {
+                self.call_failed(frontend, &worker_call);
             }
             Event::Attend { frontend, life } if self.lives(frontend, life) => self.attend(frontend),
             Event::Drive { frontend, life } if self.lives(frontend, life) => self.drive(frontend),

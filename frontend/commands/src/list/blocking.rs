@@ -68,8 +68,8 @@ pub(super) const BRPOPLPUSH: Command = Command {
 
 fn pop(mut args: Args, end: End) -> Result<Call, CommandError> {
     let keys = (1..args.len()).map(|_| args.next_key()).collect::<Result<Vec<_>, _>>()?;
-    let patience = next_seconds(&mut args)?;
-    let wait = Wait::new(patience, Awaited::Items, keys.len());
+    let timeout = next_seconds(&mut args)?;
+    let wait = Wait::new(timeout, Awaited::Items, keys.len());
     let pop = Call::new(keys.into_iter().map(KeyUse::update), move |view| {
         let popped = pop_first(view, end, 1)?;
         let popped = popped.and_then(|(at, mut items)| Some((at, items.pop()?)));
@@ -82,10 +82,10 @@ fn pop(mut args: Args, end: End) -> Result<Call, CommandError> {
 
 fn multi_pop(mut args: Args) -> Result<Call, CommandError> {
     // What is wrong with the rest is said first.
-    let patience = next_seconds(&mut args);
+    let timeout = next_seconds(&mut args);
     let call = lmpop(args)?;
-    let patience = patience?;
-    let wait = Wait::new(patience, Awaited::Items, call.keys.len());
+    let timeout = timeout?;
+    let wait = Wait::new(timeout, Awaited::Items, call.keys.len());
     Ok(call.waiting(wait))
 }
 

@@ -39,13 +39,13 @@ pub(super) fn call(mut args: Args, ends: Option<(End, End)>, waits: bool) -> Res
         Some(ends) => ends,
         None => (End::parse(&mut args)?, End::parse(&mut args)?),
     };
-    let patience = waits.then(|| next_seconds(&mut args)).transpose()?;
+    let timeout = waits.then(|| next_seconds(&mut args)).transpose()?;
     let keys = if source == destination { vec![source] } else { vec![source, destination] };
     let call = Call::new(keys.into_iter().map(KeyUse::update), move |view| {
         Ok(Reply::bulk_or_null(move_item(view, from, to)?))
     });
-    Ok(match patience {
-        Some(patience) => call.waiting(Wait::new(patience, Awaited::Items, 1)),
+    Ok(match timeout {
+        Some(timeout) => call.waiting(Wait::new(timeout, Awaited::Items, 1)),
         None => call,
     })
 }

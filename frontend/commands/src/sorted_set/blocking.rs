@@ -44,8 +44,8 @@ pub(super) const BZMPOP: Command = Command {
 
 fn pop(mut args: Args, end: End) -> Result<Call, CommandError> {
     let keys = (1..args.len()).map(|_| args.next_key()).collect::<Result<Vec<_>, _>>()?;
-    let patience = next_seconds(&mut args)?;
-    let wait = Wait::new(patience, Awaited::Members, keys.len());
+    let timeout = next_seconds(&mut args)?;
+    let wait = Wait::new(timeout, Awaited::Members, keys.len());
     let pop = Call::new(keys.into_iter().map(KeyUse::update), move |view| {
         let places = view.places();
         let popped = pop_first(view, places, end, 1)?;
@@ -59,10 +59,10 @@ fn pop(mut args: Args, end: End) -> Result<Call, CommandError> {
 
 fn pop_many(mut args: Args) -> Result<Call, CommandError> {
     // What is wrong with the rest is said first.
-    let patience = next_seconds(&mut args);
+    let timeout = next_seconds(&mut args);
     let call = multi_pop(args)?;
-    let patience = patience?;
-    let wait = Wait::new(patience, Awaited::Members, call.keys.len());
+    let timeout = timeout?;
+    let wait = Wait::new(timeout, Awaited::Members, call.keys.len());
     Ok(call.waiting(wait))
 }
 

@@ -105,8 +105,8 @@ impl Reading {
         let awaited = member
             .as_ref()
             .map_or(Awaited::Entries, |to| Awaited::GroupEntries { group: to.group.clone(), claim_after_ms });
-        let wait = block.map(|patience| Wait {
-            patience,
+        let wait = block.map(|timeout| Wait {
+            timeout,
             awaited,
             keys: keys.len(),
             bookmark: (!grouped).then(Bookmark::default),

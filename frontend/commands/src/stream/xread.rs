@@ -92,7 +92,7 @@ mod tests {
             parse(Args::new("xread", Store::DATABASE, crate::testing::words("block 1500 streams s $")))
                 .unwrap();
         let wait = Wait {
-            patience: Some(Duration::from_millis(1_500)),
+            timeout: Some(Duration::from_millis(1_500)),
             awaited: Awaited::Entries,
             keys: 1,
             bookmark: Some(Default::default()),

@@ -7,7 +7,7 @@ use std::ops::Range;
 const CAPTURES_MAX: usize = 32;
 /// Nested tries; each is a frame on the stack.
 const DEPTH_MAX: usize = 200;
-/// Steps between two looks at whether to go on.
+/// Number of steps between cancellation checks.
 const STEPS_PER_LOOK: u32 = 10_000;
 
 #[derive(Debug, PartialEq, Eq)]

@@ -95,11 +95,11 @@ impl Bodies {
     }
 
     /// Waits in line for memory, for as long as the fetches ahead make progress.
-    async fn reserve(&self, bytes: usize, patience: Duration) -> Result<OwnedSemaphorePermit, Missing> {
+    async fn reserve(&self, bytes: usize, timeout: Duration) -> Result<OwnedSemaphorePermit, Missing> {
         let units = bytes.div_ceil(1024).min(FETCHED_KIB_MAX) as u32;
         let room = self.room.clone().acquire_many_owned(units);
         let fetched = || self.pieces_fetched.load(Ordering::Relaxed);
-        unless_stalled(patience, fetched, room).await.and_then(Result::ok).ok_or(Missing::Full)
+        unless_stalled(timeout, fetched, room).await.and_then(Result::ok).ok_or(Missing::Full)
     }
 
     pub(super) fn pieces_moved(&self) -> u64 {
@@ -177,8 +177,8 @@ struct Tries {
 }
 
 impl Tries {
-    fn new(patience: Duration) -> Self {
-        Self { until: Instant::now() + patience, pause: RETRY_MIN }
+    fn new(timeout: Duration) -> Self {
+        Self { until: Instant::now() + timeout, pause: RETRY_MIN }
     }
 
     /// Waits before the next try. Returns `false` if it is time to give up.
@@ -524,16 +524,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_fetch_waits_for_memory_while_others_make_progress() {
-        let (bodies, patience) = (Bodies::new(Weak::new()), Duration::from_secs(2));
-        let all = bodies.reserve(usize::MAX, patience).await.unwrap();
-        assert_eq!(bodies.reserve(1, patience).await.err(), Some(Missing::Full));
+        let (bodies, timeout) = (Bodies::new(Weak::new()), Duration::from_secs(2));
+        let all = bodies.reserve(usize::MAX, timeout).await.unwrap();
+        assert_eq!(bodies.reserve(1, timeout).await.err(), Some(Missing::Full));
         let slow_fetch = async {
             for _ in 0..10 {
-                tokio::time::sleep(patience / 3).await;
+                tokio::time::sleep(timeout / 3).await;
                 bodies.pieces_fetched.fetch_add(1, Ordering::Relaxed);
             }
             drop(all);
         };
-        assert!(tokio::join!(bodies.reserve(1, patience), slow_fetch).0.is_ok());
+        assert!(tokio::join!(bodies.reserve(1, timeout), slow_fetch).0.is_ok());
     }
 }

@@ -169,9 +169,9 @@ impl Admin for ClusterEngine {
         Some(self.0.clone())
     }
 
-    fn copied(&self, patience: Option<Duration>) -> BoxFuture<'static, bool> {
+    fn copied(&self, timeout: Option<Duration>) -> BoxFuture<'static, bool> {
         let cluster = self.0.clone();
-        Box::pin(async move { cluster.copied(patience).await })
+        Box::pin(async move { cluster.copied(timeout).await })
     }
 }
 
@@ -199,7 +199,7 @@ impl Properties for ClusterEngine {
 
 impl Cluster {
     /// See [`Admin::copied`].
-    async fn copied(&self, patience: Option<Duration>) -> bool {
+    async fn copied(&self, timeout: Option<Duration>) -> bool {
         let Some(formed) = self.formed() else { return false };
         let copied = async {
             while self.transactor.applied().await.is_err() {
@@ -213,8 +213,8 @@ impl Cluster {
                 behind.retain(|replica| still.contains(replica));
             }
         };
-        match patience {
-            Some(patience) => tokio::time::timeout(patience, copied).await.is_ok(),
+        match timeout {
+            Some(timeout) => tokio::time::timeout(timeout, copied).await.is_ok(),
             None => {
                 copied.await;
                 true

@@ -137,8 +137,8 @@ impl Cluster {
         peers.map(|peer| usize::from(peer.ix)).collect()
     }
 
-    /// Returns once every replica has answered every write, or after `patience`. Cancel-safe.
-    pub async fn writes_answered(&self, patience: Duration) {
+    /// Returns once every replica has answered every write, or after `timeout`. Cancel-safe.
+    pub async fn writes_answered(&self, timeout: Duration) {
         let unanswered = |shard: &Shard| shard.core.lock().being_written().next().is_some();
         let answered = async {
             while self.formed().is_some_and(|formed| formed.shards.iter().any(unanswered)) {
@@ -146,6 +146,6 @@ impl Cluster {
             }
         };
         // A later comparison repairs any copy that is still missing.
-        let _ = tokio::time::timeout(patience, answered).await;
+        let _ = tokio::time::timeout(timeout, answered).await;
     }
 }

@@ -17,13 +17,13 @@ use crate::coordinator::api::{Op, OpError};
 use crate::links::link::Link;
 
 impl Cluster {
-    /// Sends one request outside any core and waits up to `patience`. On `None` there was no reply,
+    /// Sends one request outside any core and waits up to `timeout`. On `None` there was no reply,
     /// but the request may have taken effect.
     pub(crate) async fn ask(
         &self,
         worker: WorkerIx,
         request: ReplicaRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<ReplicaReply> {
         let link = self.formed()?.roster.get(worker)?.link;
         if !link.is_available() {
@@ -33,7 +33,7 @@ impl Cluster {
         let forgotten = GiveUp { asks: &self.asks, id };
         link.push(id, request, false).ok()?;
         link.wake();
-        let reply = tokio::time::timeout(patience, reply).await;
+        let reply = tokio::time::timeout(timeout, reply).await;
         drop(forgotten);
         reply.ok()?.ok()
     }

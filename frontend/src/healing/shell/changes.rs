@@ -43,10 +43,10 @@ const COMPLETE_SHARE: usize = 4;
 const COMPLETE_EVERY: Duration = Duration::from_secs(5);
 /// How long to wait for puts in flight before changing their partition anyway. They are not lost:
 /// the new epoch determines their outcome.
-const DRAIN_PATIENCE: Duration = Duration::from_millis(300);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
 const DRAIN_POLL: Duration = Duration::from_millis(5);
 /// How long a configuration may take to be decided.
-const DECIDE_PATIENCE: Duration = Duration::from_secs(5);
+const DECIDE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Plans and carries out ring changes and healing, from the configuration `first` until one
 /// names another frontend. Links and transactions run until `until` is cancelled.
@@ -272,7 +272,7 @@ impl Driver {
         let (expected, next, drained) = (self.config.epoch, next.clone(), held.clone());
         let outcome = tokio::spawn(async move {
             drain(&cluster, &drained).await;
-            match tokio::time::timeout(DECIDE_PATIENCE, register.compare_and_swap(expected, next)).await {
+            match tokio::time::timeout(DECIDE_TIMEOUT, register.compare_and_swap(expected, next)).await {
                 Ok(decided) => decided.map_err(|error| error.to_string()),
                 Err(_) => Err("too few workers have answered".to_owned()),
             }
@@ -331,7 +331,7 @@ impl Driver {
 /// Holds new puts of these partitions and waits a moment for those under way.
 async fn drain(cluster: &Cluster, partitions: &[PartitionId]) {
     cluster.with_partitions(partitions, |core, id| core.hold(id));
-    let deadline = Instant::now() + DRAIN_PATIENCE;
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
     loop {
         let mut left = 0;
         cluster.with_partitions(partitions, |core, id| left += usize::from(!core.is_drained(id)));

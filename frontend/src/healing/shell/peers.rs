@@ -13,7 +13,7 @@ use crate::coordinator::OpError;
 use crate::coordinator::cluster::Cluster;
 
 /// A stretch of large values, or a database that is busy with clients, may take this long.
-const PATIENCE: Duration = Duration::from_secs(20);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
 /// While clients are active, each request is followed by a pause of this many times its duration
 /// ...
 const PAUSE_FACTOR: u32 = 1;
@@ -34,13 +34,13 @@ impl Cluster {
             request.bodies().into_iter().map(|(key, body)| (key.clone(), body)).collect();
         let again = (!bodies.is_empty()).then(|| request.clone());
         let began = Instant::now();
-        let mut reply = self.ask(worker, request, PATIENCE).await;
+        let mut reply = self.ask(worker, request, SYNC_TIMEOUT).await;
         if let (Some(ReplicaReply::Refused(Refusal::NoBody)), Some(request)) = (&reply, again) {
             // One after the other: clients come first.
             for (key, body) in &bodies {
                 self.provide(worker, key, *body).await;
             }
-            reply = self.ask(worker, request, PATIENCE).await;
+            reply = self.ask(worker, request, SYNC_TIMEOUT).await;
         }
         self.yield_to_clients(began).await;
         match reply {

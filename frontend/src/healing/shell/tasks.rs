@@ -35,7 +35,7 @@ const TUNING: Tuning = Tuning {
 };
 
 /// A new frontend owns all partitions by then, if each has a quorum.
-const OWNING_PATIENCE: Duration = Duration::from_secs(30);
+const OWNING_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Identifies a copy by partition, joint epoch and newcomer.
 pub(super) type CopyName = (PartitionId, Epoch, WorkerIx);
@@ -167,7 +167,7 @@ impl Tasks {
                 life: seen.get(&worker).map(|seen| seen.identity.boot_generation),
                 forgotten: repairs.forgotten,
             });
-            if self.owned_all || now > OWNING_PATIENCE {
+            if self.owned_all || now > OWNING_TIMEOUT {
                 match self.absences.observe(worker, present, self.owned_all) {
                     Some(Compare::AtOnce) => self.schedule.touched_worker(worker),
                     Some(Compare::InPassing) => self.schedule.started(worker),

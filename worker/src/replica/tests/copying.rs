@@ -301,7 +301,7 @@ fn what_does_not_belong_into_an_install_is_invalid() {
     assert_eq!(rig.ask(install(&[], &[&row, &row], None)), refused(Refusal::Invalid));
     assert_eq!(rig.ask(begin(promise_in(JOINT + 1, 1).ballot(1))), refused(Refusal::Invalid));
     assert_eq!(rig.ask(finish(promise_in(JOINT + 1, 1).ballot(1))), refused(Refusal::Invalid));
-    assert_eq!(rig.replica.stats().errands, 0);
+    assert_eq!(rig.replica.stats().sync_jobs, 0);
 }
 
 #[test]
@@ -466,7 +466,7 @@ fn a_change_of_unknown_outcome_loses_the_store_and_an_aborted_one_does_not() {
     rig.replica.on_change(change, lost());
     assert_eq!(rig.answers(), [(id, ReplicaReply::Unknown), (queued, refused(Refusal::Unavailable))]);
     assert_eq!(rig.replica.work(), Work { reopen: true, ..Work::default() });
-    assert_eq!(rig.replica.stats().errands, 0);
+    assert_eq!(rig.replica.stats().sync_jobs, 0);
 }
 
 #[test]

@@ -69,7 +69,7 @@ fn who_waits_for_an_epoch_that_ends_is_told_so() {
     rig.hold(3, &Says::Replica);
     let ended = refused(Refusal::Epoch { current: Epoch(3) });
     assert_eq!(rig.answers(), [(1, ended.clone()), (2, ended.clone()), (3, ended)]);
-    assert_eq!(rig.replica.stats().errands, 0);
+    assert_eq!(rig.replica.stats().sync_jobs, 0);
 }
 
 #[test]

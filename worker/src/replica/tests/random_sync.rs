@@ -438,7 +438,7 @@ impl World {
             }
         }
         assert!(self.asked.is_empty(), "somebody waits for ever");
-        assert_eq!(self.rig.replica.stats().errands, 0);
+        assert_eq!(self.rig.replica.stats().sync_jobs, 0);
     }
 
     fn check_end(&mut self) {

@@ -174,7 +174,7 @@ fn a_failed_scan_is_refused_and_a_memory_may_have_been_kept() {
 }
 
 #[test]
-fn a_lost_store_answers_every_errand_once() {
+fn a_lost_store_answers_every_sync_job_once() {
     let mut rig = Rig::new();
     rig.submit(put("a", 1, 1));
     rig.submit(digest(10));
@@ -193,7 +193,7 @@ fn a_lost_store_answers_every_errand_once() {
     assert_eq!(rig.answers(), expected);
     rig.replica.on_scan(under_way, Ok(ScanResult::Remembered));
     assert_eq!(rig.answers(), [(5, done())], "it was kept, whatever became of the store");
-    assert_eq!(rig.replica.stats().errands, 0);
+    assert_eq!(rig.replica.stats().sync_jobs, 0);
     rig.open(PartitionRecord { promise: term(1), ..Default::default() });
     assert_eq!(rig.replica.work(), Work::default());
 }
@@ -209,7 +209,7 @@ fn a_digest_that_outlived_the_store_is_not_answered() {
 }
 
 #[test]
-fn errands_are_bounded_in_number_and_bytes_until_they_have_ended() {
+fn sync_jobs_are_bounded_in_number_and_bytes_until_they_have_ended() {
     let mut rig = Rig::with_limits(Limits { queue_len_max: 2, ..LIMITS });
     rig.open(PartitionRecord { promise: term(1), ..Default::default() });
     rig.submit(digest(10));

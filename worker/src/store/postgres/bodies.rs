@@ -80,9 +80,9 @@ pub(super) async fn keep(session: &Session, at: PieceOf, data: &[u8]) -> Result<
     let (partition, hash, body, nth) =
         (smallint(place.0), HashColumn(place.1.0), id_column(body.root), signed(nth.into())? as i32);
     let client = session.writers.get().await?;
-    let statement = within(session.patience, client.prepare_cached(KEEP)).await?;
+    let statement = within(session.timeout, client.prepare_cached(KEEP)).await?;
     let params: [&(dyn ToSql + Sync); 5] = [&partition, &hash, &body, &nth, &data];
-    within(session.patience, client.execute(&statement, &params)).await.map(drop)
+    within(session.timeout, client.execute(&statement, &params)).await.map(drop)
 }
 
 pub(super) async fn read(

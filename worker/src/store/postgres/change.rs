@@ -106,14 +106,14 @@ async fn run(session: &Session, change: &PartitionChange) -> Result<CommitOutcom
             return Err(error);
         }
     };
-    let error = match tokio::time::timeout(session.patience, client.batch_execute("COMMIT")).await {
+    let error = match tokio::time::timeout(session.timeout, client.batch_execute("COMMIT")).await {
         Ok(Ok(())) => return Ok(CommitOutcome::Committed { journal_seq: flight.committed(), rows }),
         Ok(Err(error)) if is_clean_abort(&error) => {
             flight.aborted();
             return Ok(CommitOutcome::Aborted(statement_error(&error)));
         }
         Ok(Err(error)) => statement_error(&error),
-        Err(_) => StoreError::Timeout(format!("no answer to a commit within {:?}", session.patience)),
+        Err(_) => StoreError::Timeout(format!("no answer to a commit within {:?}", session.timeout)),
     };
     let error = flight.unknown(error);
     drop(Object::take(client));
@@ -190,16 +190,16 @@ impl<'a> Statements<'a> {
         client: &Client,
         flight: &InFlight<'_>,
     ) -> Result<Vec<RowOutcome>, StoreError> {
-        let patience = session.patience;
-        within(patience, client.batch_execute("BEGIN")).await?;
+        let timeout = session.timeout;
+        within(timeout, client.batch_execute("BEGIN")).await?;
         let (seq, advances) = (flight.seq(), encode_advances(flight.advances()));
         let mut params = self.journal_params(&seq, &advances);
         params.extend(self.all.params());
-        let statement = within(patience, client.prepare_cached(&COMMIT_ROWS)).await?;
-        let written = within(patience, client.query_one(&statement, &params)).await?;
+        let statement = within(timeout, client.prepare_cached(&COMMIT_ROWS)).await?;
+        let written = within(timeout, client.query_one(&statement, &params)).await?;
         let written: Option<Vec<HashColumn>> = written.get(0);
-        within(patience, self.evict(client)).await?;
-        let again = within(patience, self.write_again(client)).await?;
+        within(timeout, self.evict(client)).await?;
+        let again = within(timeout, self.write_again(client)).await?;
         let rows = match written {
             None => vec![RowOutcome::Stored; self.change.rows.len()],
             Some(written) => {
@@ -207,7 +207,7 @@ impl<'a> Statements<'a> {
                 outcomes(session, client, &RowColumns::of_rows(&self.change.rows)?, written).await?
             }
         };
-        within(patience, self.set_partition(client, seq)).await?;
+        within(timeout, self.set_partition(client, seq)).await?;
         Ok(rows)
     }
 

@@ -29,10 +29,10 @@ impl Owner {
 ///
 /// Such a pooler either gives the same idle backend to both clients, or another one each time.
 pub(super) async fn own_backend(client: &Client, target: &Target) -> Result<(), StoreError> {
-    let (other, patience) = (&connect_within(target, drop).await?.0, target.patience());
+    let (other, timeout) = (&connect_within(target, drop).await?.0, target.timeout());
     let backend_of = async |client: &Client| {
         // A prepared statement might not reach the backend that prepared it.
-        let messages = within(patience, client.simple_query("SELECT pg_catalog.pg_backend_pid()")).await?;
+        let messages = within(timeout, client.simple_query("SELECT pg_catalog.pg_backend_pid()")).await?;
         Ok::<_, StoreError>(messages.iter().find_map(|message| match message {
             SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
             _ => None,
@@ -50,17 +50,17 @@ pub(super) async fn own_backend(client: &Client, target: &Target) -> Result<(), 
 }
 
 /// Checks the server's settings, the role's rights, the schema's version and the data's owner.
-pub(super) async fn database(client: &Client, owner: &Owner, patience: Duration) -> Result<(), StoreError> {
-    server(client, patience).await?;
-    schema(client, owner, patience).await
+pub(super) async fn database(client: &Client, owner: &Owner, timeout: Duration) -> Result<(), StoreError> {
+    server(client, timeout).await?;
+    schema(client, owner, timeout).await
 }
 
 /// The settings that "acknowledged means durable" rests on. Asked before the session changes any.
-async fn server(client: &Client, patience: Duration) -> Result<(), StoreError> {
+async fn server(client: &Client, timeout: Duration) -> Result<(), StoreError> {
     const SETTINGS: &str = "SELECT current_setting('server_version_num')::int, current_setting('server_version'), \
          current_setting('fsync'), current_setting('full_page_writes'), current_setting('synchronous_commit'), \
          pg_is_in_recovery(), current_setting('default_transaction_read_only')::boolean";
-    let row = within(patience, client.query_one(SETTINGS, &[])).await?;
+    let row = within(timeout, client.query_one(SETTINGS, &[])).await?;
     let refuse =
         |reason: String| Err(StoreError::Refused(format!("the database must not be used: {reason}")));
     if row.get::<_, i32>(0) < SERVER_VERSION_MIN {
@@ -83,12 +83,12 @@ async fn server(client: &Client, patience: Duration) -> Result<(), StoreError> {
     Ok(())
 }
 
-async fn schema(client: &Client, owner: &Owner, patience: Duration) -> Result<(), StoreError> {
+async fn schema(client: &Client, owner: &Owner, timeout: Duration) -> Result<(), StoreError> {
     const STATE: &str = "SELECT to_regnamespace('tercet') IS NOT NULL OR has_database_privilege(current_database(), 'CREATE'), \
          to_regclass('tercet.identity') IS NOT NULL";
     const VERSION: &str = "SELECT coalesce(max(version), 0) FROM tercet.schema_history";
     const IDENTITY: &str = "SELECT worker_id, cluster_id, format_version FROM tercet.identity";
-    let state = within(patience, client.query_one(STATE, &[])).await?;
+    let state = within(timeout, client.query_one(STATE, &[])).await?;
     let (may_have_schema, has_tables): (bool, bool) = (state.get(0), state.get(1));
     if !may_have_schema {
         return Err(StoreError::Refused(
@@ -104,13 +104,13 @@ async fn schema(client: &Client, owner: &Owner, patience: Duration) -> Result<()
         .map(|m| m.version())
         .max()
         .unwrap_or_default();
-    let found: i32 = within(patience, client.query_one(VERSION, &[])).await?.get(0);
+    let found: i32 = within(timeout, client.query_one(VERSION, &[])).await?.get(0);
     if found > known {
         return Err(StoreError::Refused(format!(
             "the database has schema version {found}, this binary knows up to {known}"
         )));
     }
-    let Some(identity) = within(patience, client.query_opt(IDENTITY, &[])).await? else { return Ok(()) };
+    let Some(identity) = within(timeout, client.query_opt(IDENTITY, &[])).await? else { return Ok(()) };
     let (worker, cluster, format): (&str, &str, i32) = (identity.get(0), identity.get(1), identity.get(2));
     if (worker, cluster, format) == (&owner.worker_id, &owner.cluster_id, FORMAT_VERSION) {
         return Ok(());
@@ -123,8 +123,8 @@ async fn schema(client: &Client, owner: &Owner, patience: Duration) -> Result<()
 }
 
 /// Whether the server runs on macOS without the one `wal_sync_method` that flushes the drive's cache.
-pub(super) async fn stops_at_drive_cache(client: &Client, patience: Duration) -> Result<bool, StoreError> {
+pub(super) async fn stops_at_drive_cache(client: &Client, timeout: Duration) -> Result<bool, StoreError> {
     const SQL: &str =
         "SELECT version() LIKE '%darwin%' AND current_setting('wal_sync_method') <> 'fsync_writethrough'";
-    Ok(within(patience, client.query_one(SQL, &[])).await?.get(0))
+    Ok(within(timeout, client.query_one(SQL, &[])).await?.get(0))
 }

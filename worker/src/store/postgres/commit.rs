@@ -315,7 +315,7 @@ pub(super) async fn execute(
     rows: &RowColumns<'_>,
     landed: impl FnOnce(u64),
 ) -> CommitOutcome {
-    let answer = tokio::time::timeout(session.patience, client.query_one(statement, params)).await;
+    let answer = tokio::time::timeout(session.timeout, client.query_one(statement, params)).await;
     let written: Option<Vec<HashColumn>> = match answer {
         Ok(Ok(row)) => row.get(0),
         Ok(Err(error)) if is_clean_abort(&error) => {
@@ -324,7 +324,7 @@ pub(super) async fn execute(
         }
         Ok(Err(error)) => return unknown(client, flight, statement_error(&error)),
         Err(_) => {
-            let error = StoreError::Timeout(format!("no answer to a commit within {:?}", session.patience));
+            let error = StoreError::Timeout(format!("no answer to a commit within {:?}", session.timeout));
             return unknown(client, flight, error);
         }
     };
@@ -347,7 +347,7 @@ pub(super) async fn execute(
 /// the next commit does not queue behind whatever blocks it.
 pub(super) async fn prepared(session: &Session, sql: &str) -> Result<(Client, Statement), StoreError> {
     let client = session.writers.get().await?;
-    match within(session.patience, client.prepare_cached(sql)).await {
+    match within(session.timeout, client.prepare_cached(sql)).await {
         Ok(statement) => Ok((client, statement)),
         Err(error) => {
             drop(Object::take(client));
@@ -364,12 +364,12 @@ pub(super) async fn execute_or_reopen(
     statement: &(impl ToStatement + ?Sized),
     params: &[&(dyn ToSql + Sync)],
 ) -> Result<(u64, Client), StoreError> {
-    let outcome = tokio::time::timeout(session.patience, client.execute(statement, params)).await;
+    let outcome = tokio::time::timeout(session.timeout, client.execute(statement, params)).await;
     let error = match outcome {
         Ok(Ok(rows)) => return Ok((rows, client)),
         Ok(Err(error)) if is_clean_abort(&error) => return Err(statement_error(&error)),
         Ok(Err(error)) => statement_error(&error),
-        Err(_) => StoreError::Timeout(format!("no answer within {:?}", session.patience)),
+        Err(_) => StoreError::Timeout(format!("no answer within {:?}", session.timeout)),
     };
     session.lost.lose(&error.to_string());
     drop(Object::take(client));
@@ -391,9 +391,9 @@ pub(super) async fn outcomes(
     rows: &RowColumns<'_>,
     written: HashSet<HashColumn>,
 ) -> Result<Vec<RowOutcome>, StoreError> {
-    let statement = within(session.patience, client.prepare_cached(STANDING)).await?;
+    let statement = within(session.timeout, client.prepare_cached(STANDING)).await?;
     let params: [&(dyn ToSql + Sync); 4] = [&rows.partition, &rows.hash, &rows.key, &rows.database];
-    let standing = within(session.patience, client.query(&statement, &params)).await?;
+    let standing = within(session.timeout, client.query(&statement, &params)).await?;
     let mut outcomes = vec![RowOutcome::Stored; rows.len()];
     for found in standing {
         let at = usize::try_from(found.get::<_, i64>(0)).unwrap_or_default().saturating_sub(1);

@@ -41,6 +41,6 @@ pub(super) async fn keep(session: &Session, conflict: &Conflict) -> Result<bool,
     let rows = RowColumns::of_rows([&conflict.higher, &conflict.lower])?;
     let _repair = session.repairs.acquire().await;
     let client = session.writers.get().await?;
-    let written = within(session.patience, client.execute(KEEP.as_str(), &rows.params()[..12])).await?;
+    let written = within(session.timeout, client.execute(KEEP.as_str(), &rows.params()[..12])).await?;
     Ok(written > 0)
 }

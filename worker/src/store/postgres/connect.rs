@@ -19,7 +19,7 @@ use crate::Config;
 
 /// Every application name of ours begins with it: `tercet <instance> <worker id>`.
 pub(super) const APPLICATION: &str = "tercet";
-/// Connections for checkpoints, purges, the redo log and repairs, so that commits never wait for one.
+/// Connections for rollups, purges, the redo log and repairs, so that commits never wait for one.
 const BACKGROUND_WRITERS: usize = 3 + REPAIRS_MAX;
 /// How much longer the worker waits for an answer than PostgreSQL should need for its own time-out.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
@@ -70,7 +70,7 @@ impl Target {
     }
 
     /// How long a call may take before it counts as unanswered.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn timeout(&self) -> Duration {
         self.statement_timeout + TIMEOUT_MARGIN
     }
 }
@@ -218,13 +218,13 @@ pub(super) async fn set_up(client: &Client, role: Role, target: &Target) -> Resu
     client.simple_query(&session_settings(role, target.statement_timeout)).await.map(drop)
 }
 
-/// Awaits one statement for no longer than `patience`.
+/// Awaits one statement for no longer than `timeout`.
 pub(super) async fn within<T>(
-    patience: Duration,
+    timeout: Duration,
     statement: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, StoreError> {
-    match tokio::time::timeout(patience, statement).await {
+    match tokio::time::timeout(timeout, statement).await {
         Ok(result) => result.map_err(|e| statement_error(&e)),
-        Err(_) => Err(StoreError::Timeout(format!("no answer within {patience:?}"))),
+        Err(_) => Err(StoreError::Timeout(format!("no answer within {timeout:?}"))),
     }
 }

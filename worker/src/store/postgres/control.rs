@@ -71,11 +71,11 @@ pub(super) async fn keep_register(session: &Session, register: &RingRegister) ->
 pub(super) async fn renew_identity(session: &Session) -> Result<String, StoreError> {
     session.lost.check()?;
     let renewed = session.control.query_one(&session.statements.renew, &[]);
-    let error = match tokio::time::timeout(session.patience, renewed).await {
+    let error = match tokio::time::timeout(session.timeout, renewed).await {
         Ok(Ok(row)) => return Ok(row.get(0)),
         Ok(Err(error)) if is_clean_abort(&error) => return Err(statement_error(&error)),
         Ok(Err(error)) => statement_error(&error),
-        Err(_) => StoreError::Timeout(format!("no answer within {:?}", session.patience)),
+        Err(_) => StoreError::Timeout(format!("no answer within {:?}", session.timeout)),
     };
     session.lost.lose(&error.to_string());
     Err(error)
@@ -93,7 +93,7 @@ async fn journaled(
     let (none, nothing): (&[u8], &[i16]) = (&[], &[]);
     let mut params: Vec<&(dyn ToSql + Sync)> = vec![&seq, &none, &nothing, &none];
     params.extend(rest);
-    match tokio::time::timeout(session.patience, session.control.execute(statement, &params)).await {
+    match tokio::time::timeout(session.timeout, session.control.execute(statement, &params)).await {
         Ok(Ok(_)) => {
             flight.committed();
             Ok(())
@@ -103,9 +103,7 @@ async fn journaled(
             Err(statement_error(&error))
         }
         Ok(Err(error)) => Err(flight.unknown(statement_error(&error))),
-        Err(_) => {
-            Err(flight.unknown(StoreError::Timeout(format!("no answer within {:?}", session.patience))))
-        }
+        Err(_) => Err(flight.unknown(StoreError::Timeout(format!("no answer within {:?}", session.timeout)))),
     }
 }
 
@@ -115,7 +113,7 @@ async fn on_control<T>(
     session: &Session,
     statement: impl Future<Output = Result<T, tokio_postgres::Error>>,
 ) -> Result<T, StoreError> {
-    let result = within(session.patience, statement).await;
+    let result = within(session.timeout, statement).await;
     if let Err(error @ (StoreError::Timeout(_) | StoreError::Unreachable(_))) = &result {
         session.lost.lose(&error.to_string());
     }

@@ -159,5 +159,5 @@ pub(super) async fn fold(session: &Session) -> Result<(), StoreError> {
     }
     let _repair = session.repairs.acquire().await;
     let client = session.writers.get().await?;
-    within(session.patience, client.batch_execute(&FOLD)).await
+    within(session.timeout, client.batch_execute(&FOLD)).await
 }

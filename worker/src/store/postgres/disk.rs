@@ -15,7 +15,7 @@ use super::connect::{Target, within};
 pub(super) async fn data_directory(
     client: &Client,
     target: &Target,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Option<PathBuf>, StoreError> {
     if target.data.is_some() {
         return Ok(target.data.clone());
@@ -26,7 +26,7 @@ pub(super) async fn data_directory(
     }
     // The view leaves out what a role may not see, where SHOW would fail.
     const SETTING: &str = "SELECT setting FROM pg_catalog.pg_settings WHERE name = 'data_directory'";
-    let row = within(patience, client.query_opt(SETTING, &[])).await?;
+    let row = within(timeout, client.query_opt(SETTING, &[])).await?;
     Ok(row.map(|row| row.get::<_, String>(0).into()))
 }
 

@@ -30,7 +30,7 @@ pub(super) async fn drop_leftovers(
         let step = STEP_ROWS_MAX.min(limit - dropped);
         let _repair = session.repairs.acquire().await;
         let client = session.writers.get().await?;
-        let gone = within(session.patience, client.execute(DROP, &[&partitions, &(step as i64)])).await?;
+        let gone = within(session.timeout, client.execute(DROP, &[&partitions, &(step as i64)])).await?;
         dropped += usize::try_from(gone).unwrap_or(usize::MAX);
         if gone < step as u64 {
             break;

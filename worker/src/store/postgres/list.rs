@@ -24,7 +24,7 @@ const STEP_ROWS_MAX: usize = 10_000;
 const STEP_ROWS_UNWEIGHED: usize = 1_000;
 const SHORT_KEY_BYTES: usize = 512;
 /// After this long, a listing returns what it has and where to continue.
-const PATIENCE: Duration = Duration::from_millis(100);
+const PAGE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// In database 0: by the primary key.
 pub(super) static LIST: LazyLock<String> = LazyLock::new(|| list_statement("true"));
@@ -71,7 +71,7 @@ pub(super) async fn list(
             reading.with(|memtable, flush| merge::listing(table, (at, next), memtable, flush, &mut lister));
         match next {
             _ if !has_room => return Ok(lister.listing),
-            Some(next) if began.elapsed() < PATIENCE && lister.missing() > 0 => at = next,
+            Some(next) if began.elapsed() < PAGE_TIMEOUT && lister.missing() > 0 => at = next,
             next => return Ok(Listing { next, ..lister.listing }),
         }
     }

@@ -1,4 +1,4 @@
-//! Background work: checkpoints and journal pruning, purging flushed rows, applying the redo log,
+//! Background work: rollups and journal pruning, purging flushed rows, applying the redo log,
 //! folding the key counters, and estimating the row count.
 
 use std::sync::Arc;
@@ -10,18 +10,18 @@ use tokio_postgres::types::ToSql;
 
 use super::super::StoreError;
 use super::super::codec::encode_clock;
-use super::super::ledger::Checkpoint;
+use super::super::ledger::Rollup;
 use super::columns::{Ballots, signed, smallint, unsigned};
 use super::connect::within;
 use super::{Session, purge, redo};
 
-/// Commits between two checkpoints. A restart replays at most about this many journal rows; a
-/// checkpoint writes to most partitions, and commits wait for a processor meanwhile.
-pub(super) const CHECKPOINT_EVERY: u64 = 16_384;
-/// Advances between two checkpoints. A commit has one per partition that it wrote to, so large
+/// Commits between two rollups. A restart replays at most about this many journal rows; a
+/// rollup writes to most partitions, and commits wait for a processor meanwhile.
+pub(super) const ROLLUP_EVERY: u64 = 16_384;
+/// Advances between two rollups. A commit has one per partition that it wrote to, so large
 /// commits have hundreds.
 pub(super) const ADVANCES_MAX: u64 = 262_144;
-/// What is kept of the journal from before the checkpoint, for peers that need a delta sync.
+/// What is kept of the journal from before the rollup, for peers that need a delta sync.
 const RETENTION: Retention = Retention { rows: 100_000, bytes: 128 << 20 };
 /// The journal's size is estimated from one row in this many.
 const SAMPLE_EVERY: i64 = 64;
@@ -30,7 +30,7 @@ const PRUNE_ROWS_MAX: i64 = 1_000;
 
 /// The insertion always turns into the update, as in `RAISE_PARTITIONS`; here too it is there for
 /// the order of locks.
-const CHECKPOINT: &str = "WITH sums AS ( \
+const ROLLUP: &str = "WITH sums AS ( \
        INSERT INTO tercet.partition AS p (id, vector, highest) \
        SELECT u.id, u.vector, ROW(u.e, u.n, u.i, u.s)::tercet.ballot \
        FROM unnest($2::smallint[], $3::bytea[], $4::bigint[], $5::bigint[], $6::bigint[], $7::bigint[]) \
@@ -44,7 +44,7 @@ const OVERSIZE: &str = "SELECT seq FROM ( \
                           FROM tercet.journal AS j WHERE j.seq = s.seq)) OVER (ORDER BY s.seq DESC) AS bytes \
        FROM generate_series($2::bigint, $1::bigint, -$3::bigint) AS s (seq) \
      ) AS sample WHERE bytes * $3::bigint > $4::bigint ORDER BY seq DESC LIMIT 1";
-/// Never prunes past the checkpoint, whatever the parameters. Records the pruned seq in the same
+/// Never prunes past the rollup, whatever the parameters. Records the pruned seq in the same
 /// transaction.
 const PRUNE: &str = "WITH gone AS ( \
        DELETE FROM tercet.journal WHERE seq IN ( \
@@ -71,12 +71,7 @@ pub(super) struct Retention {
 
 /// Until the session ends.
 pub(super) async fn run(session: Arc<Session>) {
-    tokio::join!(
-        make_checkpoints(&session),
-        purge::run(&session),
-        redo::run(&session),
-        update_counts(&session)
-    );
+    tokio::join!(make_rollups(&session), purge::run(&session), redo::run(&session), update_counts(&session));
 }
 
 async fn update_counts(session: &Session) {
@@ -97,55 +92,54 @@ async fn update_counts(session: &Session) {
 
 async fn estimate(session: &Session) -> Result<u64, StoreError> {
     let client = session.readers.get().await?;
-    let row = within(session.patience, client.query_one(ESTIMATE, &[])).await?;
+    let row = within(session.timeout, client.query_one(ESTIMATE, &[])).await?;
     unsigned(row.get(0))
 }
 
-async fn make_checkpoints(session: &Session) {
+async fn make_rollups(session: &Session) {
     loop {
-        session.checkpoint_due.notified().await;
+        session.rollup_due.notified().await;
         if let Err(error) = pass(session, RETENTION).await {
             // The journal just grows until the next pass succeeds.
-            tracing::warn!(%error, "a checkpoint of the journal failed");
+            tracing::warn!(%error, "a rollup of the journal failed");
         }
     }
 }
 
-/// Writes a checkpoint, then prunes the journal before it.
+/// Writes a rollup, then prunes the journal before it.
 pub(super) async fn pass(session: &Session, keep: Retention) -> Result<(), StoreError> {
-    let checkpoint = session.ledger.lock().checkpoint();
-    if let Err(error) = write(session, &checkpoint).await {
-        session.ledger.lock().not_checkpointed(checkpoint);
+    let rollup = session.ledger.lock().rollup();
+    if let Err(error) = write(session, &rollup).await {
+        session.ledger.lock().not_rolled_up(rollup);
         return Err(error);
     }
-    session.ledger.lock().checkpointed(&checkpoint);
-    let up_to = last_to_prune(session, checkpoint.seq, keep).await?;
+    session.ledger.lock().rolled_up(&rollup);
+    let up_to = last_to_prune(session, rollup.seq, keep).await?;
     loop {
         let client = session.writers.get().await?;
-        let deleted = within(session.patience, client.query_one(PRUNE, &[&up_to, &PRUNE_ROWS_MAX])).await?;
+        let deleted = within(session.timeout, client.query_one(PRUNE, &[&up_to, &PRUNE_ROWS_MAX])).await?;
         if deleted.get::<_, i64>(0) < PRUNE_ROWS_MAX {
             return Ok(());
         }
     }
 }
 
-async fn last_to_prune(session: &Session, checkpoint: u64, keep: Retention) -> Result<i64, StoreError> {
-    let by_rows = signed(checkpoint.saturating_sub(keep.rows))?;
-    let params: [&(dyn ToSql + Sync); 4] =
-        [&by_rows, &signed(checkpoint)?, &SAMPLE_EVERY, &signed(keep.bytes)?];
+async fn last_to_prune(session: &Session, rollup: u64, keep: Retention) -> Result<i64, StoreError> {
+    let by_rows = signed(rollup.saturating_sub(keep.rows))?;
+    let params: [&(dyn ToSql + Sync); 4] = [&by_rows, &signed(rollup)?, &SAMPLE_EVERY, &signed(keep.bytes)?];
     let client = session.readers.get().await?;
-    let by_bytes = within(session.patience, client.query_opt(OVERSIZE, &params)).await?;
+    let by_bytes = within(session.timeout, client.query_opt(OVERSIZE, &params)).await?;
     Ok(by_bytes.map_or(by_rows, |row| row.get(0)))
 }
 
-async fn write(session: &Session, checkpoint: &Checkpoint) -> Result<(), StoreError> {
-    let ids: Vec<i16> = checkpoint.partitions.iter().map(|p| smallint(p.0)).collect();
-    let vectors: Vec<Vec<u8>> = checkpoint.partitions.iter().map(|p| encode_clock(&p.1.vector)).collect();
+async fn write(session: &Session, rollup: &Rollup) -> Result<(), StoreError> {
+    let ids: Vec<i16> = rollup.partitions.iter().map(|p| smallint(p.0)).collect();
+    let vectors: Vec<Vec<u8>> = rollup.partitions.iter().map(|p| encode_clock(&p.1.vector)).collect();
     let mut highest = Ballots::default();
-    checkpoint.partitions.iter().try_for_each(|p| highest.push(p.1.highest))?;
-    let seq = signed(checkpoint.seq)?;
+    rollup.partitions.iter().try_for_each(|p| highest.push(p.1.highest))?;
+    let seq = signed(rollup.seq)?;
     let params: [&(dyn ToSql + Sync); 7] =
         [&seq, &ids, &vectors, &highest.epoch, &highest.n, &highest.incarnation, &highest.seq];
     let client = session.writers.get().await?;
-    within(session.patience, client.execute(CHECKPOINT, &params)).await.map(drop)
+    within(session.timeout, client.execute(ROLLUP, &params)).await.map(drop)
 }

@@ -38,7 +38,7 @@ pub(super) async fn remember(session: &Session, memory: &RecoveryNotes) -> Resul
     let params: [&(dyn ToSql + Sync); 6] = [&peers, &seqs, &workers, &uuids, &generations, &journal_seqs];
     let _repair = session.repairs.acquire().await;
     let client = session.writers.get().await?;
-    within(session.patience, client.execute(REMEMBER, &params)).await.map(drop)
+    within(session.timeout, client.execute(REMEMBER, &params)).await.map(drop)
 }
 
 pub(super) async fn recall(session: &Session) -> Result<RecoveryNotes, StoreError> {

@@ -75,9 +75,9 @@ use super::{
 use crate::Config;
 
 /// How long to wait for another holder to release the database's lock.
-const LOCK_PATIENCE: Duration = Duration::from_secs(3);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long [`Store::close`] waits for the control connection to end in order.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Concurrent repair transactions (changes, leftovers, recovery notes). More would take connections
 /// from commits.
@@ -87,7 +87,7 @@ const REPAIRS_MAX: usize = 2;
 pub struct PostgresStore {
     target: Target,
     owner: Owner,
-    lock_patience: Duration,
+    lock_timeout: Duration,
     metrics: Arc<Metrics>,
     opened: RwLock<Option<Opened>>,
 }
@@ -115,8 +115,8 @@ struct Session {
     writers: Connections,
     readers: Connections,
     ledger: Mutex<Ledger>,
-    /// A checkpoint is due.
-    checkpoint_due: Notify,
+    /// A rollup is due.
+    rollup_due: Notify,
     purge: Mutex<Purge>,
     /// Taken before a connection, and before `purge_turn`. Never closed.
     repairs: Semaphore,
@@ -138,7 +138,7 @@ struct Session {
     rows: AtomicU64,
     lost: Lost,
     /// How long one statement may take, its answer included.
-    patience: Duration,
+    timeout: Duration,
     /// The database's directory, if the worker can see it.
     data_directory: Option<PathBuf>,
     metrics: Arc<Metrics>,
@@ -150,7 +150,7 @@ impl PostgresStore {
         Ok(Self {
             target: Target::new(config)?,
             owner: Owner::of(config),
-            lock_patience: LOCK_PATIENCE,
+            lock_timeout: LOCK_TIMEOUT,
             metrics: Arc::new(Metrics::new()),
             opened: RwLock::new(None),
         })
@@ -165,7 +165,7 @@ impl PostgresStore {
 
     async fn connect_and_load(&self) -> Result<(Opened, Loaded), StoreError> {
         let target = &self.target;
-        let patience = target.patience();
+        let timeout = target.timeout();
         let lost = Lost::new(self.metrics.connected.clone());
 
         let on_end = {
@@ -178,29 +178,29 @@ impl PostgresStore {
         let (mut control, control_driver) = connect_within(target, on_end).await?;
 
         checks::own_backend(&control, target).await?;
-        checks::database(&control, &self.owner, patience).await?;
-        if checks::stops_at_drive_cache(&control, patience).await? {
+        checks::database(&control, &self.owner, timeout).await?;
+        if checks::stops_at_drive_cache(&control, timeout).await? {
             tracing::warn!(
                 "a power cut can lose acknowledged writes: set wal_sync_method = fsync_writethrough in PostgreSQL"
             );
         }
-        within(patience, set_up(&control, Role::Control, target)).await?;
-        open::lock(&control, target, self.lock_patience).await?;
-        open::end_other_backends(&control, patience).await?;
+        within(timeout, set_up(&control, Role::Control, target)).await?;
+        open::lock(&control, target, self.lock_timeout).await?;
+        open::end_other_backends(&control, timeout).await?;
         open::migrate(&mut control, target).await?;
-        let generation = open::start_generation(&control, &self.owner, patience).await?;
-        open::end_other_backends(&control, patience).await?;
-        let (loaded, ledger) = open::load(&control, patience).await?;
-        let data_directory = disk::data_directory(&control, target, patience).await?;
+        let generation = open::start_generation(&control, &self.owner, timeout).await?;
+        open::end_other_backends(&control, timeout).await?;
+        let (loaded, ledger) = open::load(&control, timeout).await?;
+        let data_directory = disk::data_directory(&control, target, timeout).await?;
 
         let [writers, readers] = Connections::pair(target, generation, &lost, &self.metrics)?;
         let session = Arc::new(Session {
-            statements: within(patience, ControlStatements::prepare(&control)).await?,
+            statements: within(timeout, ControlStatements::prepare(&control)).await?,
             control,
             writers,
             readers,
             ledger: Mutex::new(ledger),
-            checkpoint_due: Notify::new(),
+            rollup_due: Notify::new(),
             purge: Mutex::new(Purge::new(&loaded.partitions)),
             repairs: Semaphore::new(REPAIRS_MAX),
             purge_due: Notify::new(),
@@ -211,7 +211,7 @@ impl PostgresStore {
             table: tokio::sync::RwLock::new(()),
             rows: AtomicU64::new(0),
             lost,
-            patience,
+            timeout,
             data_directory,
             metrics: self.metrics.clone(),
         });
@@ -409,7 +409,7 @@ impl Store for PostgresStore {
             let driver = std::mem::replace(&mut opened.control_driver, tokio::spawn(async {}));
             drop(opened);
             // It ends once calls that are still under way have let go of the session.
-            let _ = tokio::time::timeout(CLOSE_PATIENCE, driver).await;
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, driver).await;
         })
     }
 }

@@ -33,30 +33,26 @@ pub(super) mod migrations {
     refinery::embed_migrations!("migrations");
 }
 
-/// Takes the advisory lock for the life of the connection. Waits up to `lock_patience`, because a
+/// Takes the advisory lock for the life of the connection. Waits up to `lock_timeout`, because a
 /// crashed predecessor holds it until PostgreSQL notices the closed socket.
-pub(super) async fn lock(
-    client: &Client,
-    target: &Target,
-    lock_patience: Duration,
-) -> Result<(), StoreError> {
+pub(super) async fn lock(client: &Client, target: &Target, lock_timeout: Duration) -> Result<(), StoreError> {
     const HOLDER: &str = "SELECT a.pid, a.application_name FROM pg_locks AS l JOIN pg_stat_activity AS a USING (pid) \
          WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1 \
          AND (l.classid::bigint << 32 | l.objid::bigint) = $1 AND a.datname = current_database()";
-    let patience = target.patience();
-    let deadline = Instant::now() + lock_patience;
+    let timeout = target.timeout();
+    let deadline = Instant::now() + lock_timeout;
     loop {
         let take = client.query_one("SELECT pg_try_advisory_lock($1)", &[&LOCK_KEY]);
-        if within(patience, take).await?.get(0) {
+        if within(timeout, take).await?.get(0) {
             return Ok(());
         }
-        let holder = within(patience, client.query_opt(HOLDER, &[&LOCK_KEY])).await?;
+        let holder = within(timeout, client.query_opt(HOLDER, &[&LOCK_KEY])).await?;
         let holder = holder.map(|row| (row.get::<_, i32>(0), row.get::<_, String>(1)));
         if let Some((pid, name)) = holder.as_ref()
             && name.starts_with(&target.instance)
         {
             // Our own, from before the connection was lost.
-            within(patience, client.query_one("SELECT pg_terminate_backend($1)", &[pid])).await?;
+            within(timeout, client.query_one("SELECT pg_terminate_backend($1)", &[pid])).await?;
         }
         if Instant::now() >= deadline {
             let who = holder.map_or_else(String::new, |(pid, name)| format!(": `{name}`, backend {pid}"));
@@ -69,15 +65,15 @@ pub(super) async fn lock(
 /// Ends every other backend of this role or of any worker in this database, and waits until they
 /// are gone, and with them their transactions. Sessions of other roles are left alone: no commit of
 /// a worker comes from them.
-pub(super) async fn end_other_backends(client: &Client, patience: Duration) -> Result<(), StoreError> {
+pub(super) async fn end_other_backends(client: &Client, timeout: Duration) -> Result<(), StoreError> {
     const END: &str = "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity \
          WHERE datname = current_database() AND pid <> pg_backend_pid() \
          AND coalesce(backend_type, 'client backend') = 'client backend' \
          AND (usename = current_user OR starts_with(application_name, $1))";
-    let end = within(patience, client.prepare(END)).await?;
-    let deadline = Instant::now() + patience;
+    let end = within(timeout, client.prepare(END)).await?;
+    let deadline = Instant::now() + timeout;
     loop {
-        let others = within(patience, client.query(&end, &[&APPLICATION])).await?;
+        let others = within(timeout, client.query(&end, &[&APPLICATION])).await?;
         if others.is_empty() {
             return Ok(());
         }
@@ -92,14 +88,14 @@ pub(super) async fn end_other_backends(client: &Client, patience: Duration) -> R
 /// Brings the schema up to date. A migration may read every row, so only its waits for locks have a
 /// deadline.
 pub(super) async fn migrate(client: &mut Client, target: &Target) -> Result<(), StoreError> {
-    let patience = target.patience();
+    let timeout = target.timeout();
     let mut runner = migrations::migrations::runner();
     runner.set_migration_table_name("tercet.schema_history");
     let exists = client.query_one("SELECT to_regnamespace('tercet') IS NOT NULL", &[]);
-    if !within(patience, exists).await?.get::<_, bool>(0) {
-        within(patience, client.batch_execute("CREATE SCHEMA tercet")).await?;
+    if !within(timeout, exists).await?.get::<_, bool>(0) {
+        within(timeout, client.batch_execute("CREATE SCHEMA tercet")).await?;
     }
-    within(patience, client.batch_execute("SET statement_timeout = 0")).await?;
+    within(timeout, client.batch_execute("SET statement_timeout = 0")).await?;
     runner.run_async(client).await.map_err(|error| {
         let mut source = std::error::Error::source(&error);
         while let Some(cause) = source {
@@ -110,7 +106,7 @@ pub(super) async fn migrate(client: &mut Client, target: &Target) -> Result<(), 
         }
         StoreError::Refused(format!("the database's schema is not one that this binary knows: {error}"))
     })?;
-    within(patience, set_up(client, Role::Control, target)).await
+    within(timeout, set_up(client, Role::Control, target)).await
 }
 
 /// Starts a new boot generation. The first call assigns the database to `owner`.
@@ -120,21 +116,21 @@ pub(super) async fn migrate(client: &mut Client, target: &Target) -> Result<(), 
 pub(super) async fn start_generation(
     client: &Client,
     owner: &Owner,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<i64, StoreError> {
     const START: &str = "INSERT INTO tercet.identity AS i (worker_id, cluster_id, format_version, boot_generation) \
          VALUES ($1, $2, $3, 1) \
          ON CONFLICT (one) DO UPDATE SET boot_generation = i.boot_generation + 1 + floor(random() * 4294967296)::bigint \
          WHERE (i.worker_id, i.cluster_id, i.format_version) = ($1, $2, $3) RETURNING boot_generation";
     let params: [&(dyn ToSql + Sync); 3] = [&owner.worker_id, &owner.cluster_id, &FORMAT_VERSION];
-    let started = within(patience, client.query_opt(START, &params)).await?;
+    let started = within(timeout, client.query_opt(START, &params)).await?;
     started
         .map(|row| row.get(0))
         .ok_or_else(|| StoreError::Refused("another worker has just claimed this database".to_owned()))
 }
 
-/// Loads the last checkpoint, replays the journal after it, and applies the redo log.
-pub(super) async fn load(client: &Client, patience: Duration) -> Result<(Loaded, Ledger), StoreError> {
+/// Loads the last rollup, replays the journal after it, and applies the redo log.
+pub(super) async fn load(client: &Client, timeout: Duration) -> Result<(Loaded, Ledger), StoreError> {
     const IDENTITY: &str = "SELECT worker_uuid::text, boot_generation, checkpoint_seq, \
          coalesce((SELECT max(seq) FROM tercet.journal), 0), \
          (register_promised).n, (register_promised).incarnation, \
@@ -147,11 +143,11 @@ pub(super) async fn load(client: &Client, patience: Duration) -> Result<(Loaded,
          FROM tercet.partition ORDER BY id";
     const JOURNAL: &str = "SELECT seq, advances FROM tercet.journal WHERE seq > $1 ORDER BY seq";
 
-    let identity = within(patience, client.query_one(IDENTITY, &[])).await?;
-    let checkpoint: i64 = identity.get(2);
-    let last_seq = unsigned(identity.get::<_, i64>(3).max(checkpoint))?;
+    let identity = within(timeout, client.query_one(IDENTITY, &[])).await?;
+    let rollup: i64 = identity.get(2);
+    let last_seq = unsigned(identity.get::<_, i64>(3).max(rollup))?;
 
-    let rows = within(patience, client.query(PARTITION_ROWS, &[])).await?;
+    let rows = within(timeout, client.query(PARTITION_ROWS, &[])).await?;
     if rows.len() != usize::from(PARTITIONS) {
         return Err(StoreError::Refused(format!(
             "the database has {} partitions, not {PARTITIONS}",
@@ -160,11 +156,11 @@ pub(super) async fn load(client: &Client, patience: Duration) -> Result<(Loaded,
     }
     let mut partitions = rows.iter().map(partition).collect::<Result<Vec<_>, _>>()?;
     let applied = rows.iter().map(|row| unsigned(row.get(19))).collect::<Result<Vec<_>, _>>()?;
-    redo::replay(client, &applied, patience).await?;
+    redo::replay(client, &applied, timeout).await?;
 
     let mut replayed = BTreeSet::new();
     let replay = async {
-        let journal = client.query_raw(JOURNAL, [checkpoint]).await.map_err(|e| statement_error(&e))?;
+        let journal = client.query_raw(JOURNAL, [rollup]).await.map_err(|e| statement_error(&e))?;
         pin_mut!(journal);
         while let Some(row) = journal.try_next().await.map_err(|e| statement_error(&e))? {
             for advance in decode_advances(row.get(1))? {
@@ -175,12 +171,12 @@ pub(super) async fn load(client: &Client, patience: Duration) -> Result<(Loaded,
         }
         Ok(())
     };
-    let replayed_in_time = tokio::time::timeout(patience, replay).await;
+    let replayed_in_time = tokio::time::timeout(timeout, replay).await;
     replayed_in_time.map_err(|_| StoreError::Timeout("reading the journal".to_owned()))??;
 
     let seen = |record: &PartitionRecord| Seen { vector: record.vector.clone(), highest: record.highest };
     let seen = partitions.iter().map(seen).collect();
-    let ledger = Ledger::new(last_seq, unsigned(checkpoint)?, seen, replayed);
+    let ledger = Ledger::new(last_seq, unsigned(rollup)?, seen, replayed);
     let identity = Identity {
         worker_uuid: identity.get(0),
         boot_generation: unsigned(identity.get(1))?,

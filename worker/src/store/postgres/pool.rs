@@ -71,7 +71,7 @@ pub(super) struct Connections {
     refused_at: Arc<Mutex<Option<Instant>>>,
     /// Keeps callers in order while they wait after a refusal.
     queue: tokio::sync::Mutex<()>,
-    patience: Duration,
+    timeout: Duration,
     lost: Lost,
     metrics: Arc<Metrics>,
 }
@@ -92,7 +92,7 @@ impl Connections {
             sibling,
             refused_at: Arc::clone(&refused_at),
             queue: tokio::sync::Mutex::default(),
-            patience: target.patience(),
+            timeout: target.timeout(),
             lost: lost.clone(),
             metrics: metrics.clone(),
         }))
@@ -108,7 +108,7 @@ impl Connections {
             // Reuse the most recent connection, whose backend has warm caches.
             .queue_mode(QueueMode::Lifo)
             .runtime(Runtime::Tokio1)
-            .wait_timeout(Some(target.patience()))
+            .wait_timeout(Some(target.timeout()))
             .create_timeout(Some(target.connect_timeout))
             .recycle_timeout(Some(target.connect_timeout))
             .pre_recycle(Hook::async_fn(|client, metrics| {
@@ -127,7 +127,7 @@ impl Connections {
     pub(super) async fn get(&self) -> Result<Pooled, StoreError> {
         let started = Instant::now();
         // Around the pool's own time-outs: the hook has none.
-        let client = tokio::time::timeout(self.patience, self.acquire())
+        let client = tokio::time::timeout(self.timeout, self.acquire())
             .await
             .unwrap_or_else(|_| Err(StoreError::Timeout("no connection was free".to_owned())));
         self.metrics.pool_wait.record(started.elapsed());

@@ -165,7 +165,7 @@ async fn purge(session: &Session, partition: PartitionId) -> Result<u64, StoreEr
         let client = session.writers.get().await?;
         let began = Instant::now();
         // Plan it afresh each time, because the table may shrink drastically.
-        let answer = within(session.patience, client.query_one(PURGE, &params)).await;
+        let answer = within(session.timeout, client.query_one(PURGE, &params)).await;
         drop(client);
         drop(turn);
         let took = began.elapsed();

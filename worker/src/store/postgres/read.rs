@@ -240,7 +240,7 @@ async fn query_once(
         client.query(&statement, params).await
     };
     let result = tokio::select! {
-        result = within(session.patience, rows) => result,
+        result = within(session.timeout, rows) => result,
         // Give up at once, since reopening the store waits for this call.
         () = session.lost.wait() => Err(StoreError::Unreachable("the connection was lost".to_owned())),
     };

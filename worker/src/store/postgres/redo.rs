@@ -73,7 +73,7 @@ pub(super) async fn settle(session: &Session, partitions: &[PartitionId]) -> Res
     session.settling.lock().push(Settle { partitions: unsettled, settled: sender });
     session.apply_due.notify_one();
     let settled = tokio::select! {
-        settled = tokio::time::timeout(session.patience, settled) => settled,
+        settled = tokio::time::timeout(session.timeout, settled) => settled,
         () = session.lost.wait() => return Err(session.lost.check().err().unwrap_or_else(gone)),
     };
     match settled {
@@ -229,9 +229,9 @@ async fn trim(session: &Session, trimmed: &mut u64) -> Result<(), StoreError> {
     let params: [&(dyn ToSql + Sync); 2] = [&signed(below)?, &TRIM_ROWS_MAX];
     loop {
         let client = session.writers.get().await?;
-        let statement = within(session.patience, client.prepare_cached(TRIM)).await?;
+        let statement = within(session.timeout, client.prepare_cached(TRIM)).await?;
         let deleted = client.execute(&statement, &params);
-        if within(session.patience, deleted).await? < TRIM_ROWS_MAX as u64 {
+        if within(session.timeout, deleted).await? < TRIM_ROWS_MAX as u64 {
             *trimmed = below;
             return Ok(());
         }
@@ -240,13 +240,13 @@ async fn trim(session: &Session, trimmed: &mut u64) -> Result<(), StoreError> {
 
 /// Applies the whole log. Must run before any table read. `applied` gives, per partition, the seq
 /// up to which the log is obsolete.
-pub(super) async fn replay(client: &Client, applied: &[u64], patience: Duration) -> Result<(), StoreError> {
+pub(super) async fn replay(client: &Client, applied: &[u64], timeout: Duration) -> Result<(), StoreError> {
     debug_assert_eq!(applied.len(), usize::from(PARTITIONS));
     const LOG: &str = "SELECT seq, rows FROM tercet.redo ORDER BY seq";
     let (mut memtable, now) = (Memtable::new(), Instant::now());
-    let log = within(patience, client.query_raw(LOG, std::iter::empty::<i64>())).await?;
+    let log = within(timeout, client.query_raw(LOG, std::iter::empty::<i64>())).await?;
     pin_mut!(log);
-    while let Some(stored) = within(patience, log.try_next()).await? {
+    while let Some(stored) = within(timeout, log.try_next()).await? {
         let (seq, bytes): (i64, &[u8]) = (stored.get(0), stored.get(1));
         let seq = unsigned(seq)?;
         let rows = decode_rows(bytes)?.into_iter().map(|row| (place_of(&row), Arc::new(row)));
@@ -260,11 +260,11 @@ pub(super) async fn replay(client: &Client, applied: &[u64], patience: Duration)
     if rows >= MANY_ROWS {
         tracing::info!(rows, "applying the redo log");
     }
-    let statement = within(patience, client.prepare(&APPLY)).await?;
+    let statement = within(timeout, client.prepare(&APPLY)).await?;
     let all: Vec<_> = PartitionId::all().collect();
     for part in memtable.all_of(&all).chunks(APPLY_ROWS) {
         let rows = RowColumns::new(part.iter().map(|(place, row)| (*place, &**row)))?;
-        within(patience, client.execute(&statement, &rows.params())).await?;
+        within(timeout, client.execute(&statement, &rows.params())).await?;
     }
     tracing::debug!(rows, took = ?now.elapsed(), "applied the redo log");
     Ok(())

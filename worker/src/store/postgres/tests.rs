@@ -81,7 +81,7 @@ fn config(database: &str) -> Config {
 
 fn store(database: &str) -> PostgresStore {
     let mut store = PostgresStore::new(&config(database)).unwrap();
-    store.lock_patience = Duration::from_millis(500);
+    store.lock_timeout = Duration::from_millis(500);
     store
 }
 
@@ -709,7 +709,7 @@ async fn a_commit_that_nobody_waits_for_loses_the_store() {
 }
 
 #[tokio::test]
-async fn a_checkpoint_lets_the_journal_be_pruned() {
+async fn a_rollup_lets_the_journal_be_pruned() {
     let (database, admin) = database().await;
     let store = opened(&database).await;
     let incarnation = row("k", 1, "").ballot.term.incarnation;
@@ -730,7 +730,7 @@ async fn a_checkpoint_lets_the_journal_be_pruned() {
         assert_eq!(loaded.partitions[partition].vector, VectorClock::new().with_dot(incarnation, 10));
         assert_eq!(loaded.partitions[partition].highest, row("k", 10, "").ballot);
         assert_eq!(loaded.identity.journal_seq, 10);
-        // What was replayed is part of the next checkpoint, and an empty journal loses nothing.
+        // What was replayed is part of the next rollup, and an empty journal loses nothing.
         maintain::pass(&store.session().unwrap(), last_rows(0)).await.unwrap();
         assert_eq!(journal().await, [0i64; 0]);
     }
@@ -739,7 +739,7 @@ async fn a_checkpoint_lets_the_journal_be_pruned() {
 }
 
 #[tokio::test]
-async fn a_checkpoint_beside_commits_loses_nothing() {
+async fn a_rollup_beside_commits_loses_nothing() {
     let (database, _) = database().await;
     let store = opened(&database).await;
     let commits = async {
@@ -748,12 +748,12 @@ async fn a_checkpoint_beside_commits_loses_nothing() {
             store.commit(CommitBatch { promises, ..batch([row(&format!("{{t}}{seq}"), seq, "v")]) }).await;
         }
     };
-    let checkpoints = async {
+    let rollups = async {
         for _ in 0..20 {
             maintain::pass(&store.session().unwrap(), last_rows(5)).await.unwrap();
         }
     };
-    join(commits, checkpoints).await;
+    join(commits, rollups).await;
     let loaded = store.open().await.unwrap();
     let record = &loaded.partitions[row("{t}", 0, "").key.partition().index()];
     assert_eq!((record.highest, record.promise), (row("k", 60, "").ballot, promise(1, 60, 1)));

@@ -48,13 +48,13 @@ pub(crate) struct Offer {
     pub(crate) rate: f64,
     pub(crate) span: Span,
     /// How long clients wait for replies after the last command was due, before they disconnect.
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl Offer {
     /// An offer that leaves time for every reply.
     pub(crate) fn new(rate: f64, span: Span) -> Self {
-        Self { rate, span, patience: DRAIN_DEADLINE }
+        Self { rate, span, timeout: DRAIN_DEADLINE }
     }
 }
 
@@ -144,7 +144,7 @@ async fn run(at: SocketAddr, work: Work, offer: Offer) -> anyhow::Result<Outcome
         std::thread::spawn(move || send(&schedule, work, writers, &over))
     };
     let mut all = JoinSet::new();
-    let deadline = tokio::time::Instant::from_std(schedule.due(schedule.total) + offer.patience);
+    let deadline = tokio::time::Instant::from_std(schedule.due(schedule.total) + offer.timeout);
     for (connection, stream) in readers.into_iter().enumerate() {
         all.spawn(read(schedule, connection as u64, stream, deadline));
     }

@@ -50,7 +50,7 @@ impl Bench<'_> {
                 // The onset of the flood counts, and its clients do not wait for outstanding
                 // replies.
                 let span = Span { warm_up: Duration::ZERO, ..span };
-                let offer = Offer { rate: rate * flood.times, span, patience: Duration::ZERO };
+                let offer = Offer { rate: rate * flood.times, span, timeout: Duration::ZERO };
                 let outcome = open::measure(tercet.resp(), all, offer).await?;
                 let calm = until_calm(tercet, work, rate, before).await?;
                 let Outcome { offered, sample, refused, unanswered } = outcome;
@@ -111,7 +111,7 @@ impl Flood {
 }
 
 async fn gentle(tercet: &Tercet, work: Work, peak: f64, span: Span) -> anyhow::Result<Outcome> {
-    open::measure(tercet.resp(), work, Offer { rate: peak * GENTLE, span, patience: WINDOW }).await
+    open::measure(tercet.resp(), work, Offer { rate: peak * GENTLE, span, timeout: WINDOW }).await
 }
 
 fn median_ms(outcome: &Outcome) -> Option<f64> {

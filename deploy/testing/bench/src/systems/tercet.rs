@@ -155,11 +155,11 @@ impl Tercet {
     /// Polls the status until the condition holds.
     pub(crate) async fn wait(
         &self,
-        patience: Duration,
+        timeout: Duration,
         wanted: &str,
         is: impl Fn(&Status) -> bool,
     ) -> anyhow::Result<()> {
-        until(patience, wanted, async || {
+        until(timeout, wanted, async || {
             let status = self.status().await?;
             Ok(if is(&status) { Ok(()) } else { Err(status.says()) })
         })
@@ -169,11 +169,11 @@ impl Tercet {
     /// Polls the metrics until the condition holds.
     pub(crate) async fn wait_for_metrics(
         &self,
-        patience: Duration,
+        timeout: Duration,
         wanted: &str,
         are: impl Fn(&Metrics) -> bool,
     ) -> anyhow::Result<()> {
-        until(patience, wanted, async || {
+        until(timeout, wanted, async || {
             let metrics = self.metrics().await?;
             let says = || {
                 let (missed, waiting, deltas) = (metrics.missed(), metrics.waiting(), metrics.delta_syncs());
@@ -262,13 +262,13 @@ impl Tercet {
 
 /// Polls until `look` is satisfied. On a timeout, the error includes the last state seen.
 pub(crate) async fn until(
-    patience: Duration,
+    timeout: Duration,
     wanted: &str,
     look: impl AsyncFn() -> anyhow::Result<Result<(), String>>,
 ) -> anyhow::Result<()> {
     let begun = Instant::now();
     while let Err(says) = look().await? {
-        ensure!(begun.elapsed() < patience, "{wanted}: not within {} s: {says}", patience.as_secs());
+        ensure!(begun.elapsed() < timeout, "{wanted}: not within {} s: {says}", timeout.as_secs());
         tokio::time::sleep(POLL).await;
     }
     Ok(())

@@ -22,7 +22,7 @@ use crate::Corpus;
 use crate::store::{Store, VALUE_BYTES_MAX};
 
 const KV: &str = "/api/kv/";
-const PATIENCE: Duration = Duration::from_millis(50);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(50);
 
 struct Server {
     store: Store,
@@ -87,7 +87,7 @@ impl Server {
             }
         }
         // Subscriptions and blocking commands have no end.
-        let answer = async { tokio::time::timeout(PATIENCE, self.gateway.answer(request)).await };
+        let answer = async { tokio::time::timeout(ANSWER_TIMEOUT, self.gateway.answer(request)).await };
         if let Ok(response) = self.store.runtime.block_on(answer) {
             let response = response.expect("memory does not break off");
             // A script may answer with any error, and a command may end its own connection.

@@ -47,8 +47,8 @@ impl World {
                 // As BLPOP, or as BLMOVE.
                 let mut commands = vec![(key, Command::Del), (other, Command::Incr)];
                 commands.truncate(1 + self.random.index(2));
-                let patience = Some(Duration::from_micros(self.random.below(10 * self.plan.think_time)));
-                let wait = Wait { patience, awaited: Awaited::Items, keys: 1, bookmark: None };
+                let timeout = Some(Duration::from_micros(self.random.below(10 * self.plan.think_time)));
+                let wait = Wait { timeout, awaited: Awaited::Items, keys: 1, bookmark: None };
                 let call = self.as_call(commands.clone(), true);
                 self.start(nth, purpose, commands, |coordinator| {
                     blocking::start(&coordinator, call, wait, pending()).boxed()

@@ -111,13 +111,13 @@ pub(super) async fn count(cluster: &Cluster, is_exact: bool) -> Result<KeyCounts
     let now_ms = UnixMillis::now().0;
     let mut total = KeyCounts::new();
     let mut left: Vec<PartitionId> = PartitionId::all().collect();
-    for patience in [cluster.config.replica_timeout * 2, PAGE_TIMEOUT] {
+    for timeout in [cluster.config.replica_timeout * 2, PAGE_TIMEOUT] {
         let mut up = view.up();
         while let Some(shares) = share_out(&view.ring, &left, &up, &being_written, &behind) {
             let counts = shares.into_iter().map(async |(ix, share)| {
                 let partitions = share.iter().map(|id| id.get().into()).collect();
                 let request = v1::CountRequest { partitions, now_ms, estimate: !is_exact };
-                (ix, count_at(&view.links[ix], request, patience).await, share)
+                (ix, count_at(&view.links[ix], request, timeout).await, share)
             });
             left.clear();
             for (ix, count, share) in join_all(counts).await {
@@ -163,10 +163,10 @@ fn share_out(
     Some(shares)
 }
 
-async fn count_at(link: &Link, request: v1::CountRequest, patience: Duration) -> Option<KeyCounts> {
+async fn count_at(link: &Link, request: v1::CountRequest, timeout: Duration) -> Option<KeyCounts> {
     let mut client = link.client()?;
     let call = client.count(link.authorize(request));
-    let reply = tokio::time::timeout(patience, call).await.ok()?.ok()?.into_inner();
+    let reply = tokio::time::timeout(timeout, call).await.ok()?.ok()?.into_inner();
     let zero = (Database::ZERO, KeyCount { live: reply.live, expiring: reply.expiring, bytes: reply.bytes });
     let others = reply.others.iter().map(count_from_wire).collect::<Option<Vec<_>>>()?;
     Some(std::iter::once(zero).filter(|(_, count)| count.live > 0).chain(others).collect())

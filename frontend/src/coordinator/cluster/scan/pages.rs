@@ -78,12 +78,12 @@ impl View {
         let deadline = Instant::now() + PAGE_TIMEOUT;
         loop {
             let covered = covers(&self.ring, from, &answered);
-            let patience = match covered {
+            let timeout = match covered {
                 true if grace.is_zero() => return Ok(pages),
                 true => grace,
                 false => hedge_after,
             };
-            match tokio::time::timeout(patience, calls.next()).await {
+            match tokio::time::timeout(timeout, calls.next()).await {
                 Ok(Some((ix, Ok(page)))) => {
                     answered[ix] = true;
                     pages.push((ix, page));

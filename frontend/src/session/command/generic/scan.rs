@@ -50,7 +50,7 @@ const COUNT_MAX: usize = 10_000;
 const COUNT_DEFAULT: usize = 10;
 
 /// A call that has found nothing yet goes on for so long before it answers an empty page.
-const PATIENCE: Duration = Duration::from_millis(100);
+const EMPTY_PAGE_TIMEOUT: Duration = Duration::from_millis(100);
 
 const PREFIX_BITS: u32 = 30;
 /// The bits of a hash that a cursor does not hold.
@@ -232,7 +232,7 @@ impl Scan {
     /// An empty page, if it takes too long.
     fn give_up(&self, elapsed: Duration) -> Option<Place> {
         let next = Place::before(self.ahead.as_ref()?.next?);
-        (elapsed >= PATIENCE && next > self.last).then_some(next)
+        (elapsed >= EMPTY_PAGE_TIMEOUT && next > self.last).then_some(next)
     }
 
     /// Keeps what is left for the next call.
@@ -441,11 +441,11 @@ mod tests {
         assert_eq!((scan.take(Instant::now()), scan.found.len()), (Some(Place::START), 10));
         // The page of the engine ends among them: it takes more reading, whatever the time.
         let mut scan = scan_of(crowd[..5].to_vec(), Some(position(&crowd[5])), 3);
-        assert_eq!((scan.take(Instant::now()), scan.give_up(PATIENCE)), (None, None));
+        assert_eq!((scan.take(Instant::now()), scan.give_up(EMPTY_PAGE_TIMEOUT)), (None, None));
         // It ends before them.
         let mut scan = scan_of(Vec::new(), Some(position(&crowd[0])), 3);
         assert_eq!(scan.take(Instant::now()), None);
-        assert_eq!(scan.give_up(PATIENCE), Some(Place::of(&crowd[0])));
+        assert_eq!(scan.give_up(EMPTY_PAGE_TIMEOUT), Some(Place::of(&crowd[0])));
     }
 
     #[test]

@@ -39,8 +39,8 @@ pub(super) const WAITAOF: Spec = Spec {
 
 fn wait(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     let wanted = args.next_i64()?;
-    let patience = next_patience(&mut args)?;
-    let copies = copies(context, wanted, patience);
+    let timeout = next_patience(&mut args)?;
+    let copies = copies(context, wanted, timeout);
     Ok(Pending::later(async move { Ok(Reply::Integer(copies.await?)) }))
 }
 
@@ -48,8 +48,8 @@ fn wait_aof(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending,
     let local = args.next_i64().ok().filter(|local| (0..=1).contains(local));
     local.ok_or(CommandError::text("ERR value is out of range, must be between 0 and 1"))?;
     let wanted = args.next_at_least(0, "ERR value is out of range, must be positive")?;
-    let patience = next_patience(&mut args)?;
-    let copies = copies(context, wanted, patience);
+    let timeout = next_patience(&mut args)?;
+    let copies = copies(context, wanted, timeout);
     Ok(Pending::later(async move { Ok(Reply::array([Reply::Integer(1), Reply::Integer(copies.await?)])) }))
 }
 
@@ -65,12 +65,12 @@ fn next_patience(args: &mut Args) -> Result<Option<Duration>, CommandError> {
 fn copies(
     context: &SessionContext<'_>,
     wanted: i64,
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
 ) -> impl Future<Output = Result<i64, Failure>> + Send + use<> {
     let replicas = context.coordinator.status().replicas;
     let further = |copies: usize| i64::try_from(copies.saturating_sub(1)).unwrap_or(i64::MAX);
     let (acknowledged, all) = (further(replicas / 2 + 1), further(replicas));
-    let patience = if context.may_wait { patience } else { Some(Duration::ZERO) };
+    let timeout = if context.may_wait { timeout } else { Some(Duration::ZERO) };
     let (coordinator, client) = (context.coordinator.clone(), context.session.client.clone());
     async move {
         if wanted <= acknowledged {
@@ -78,7 +78,7 @@ fn copies(
         }
         tokio::select! {
             biased;
-            are_copied = coordinator.copied(patience) => Ok(if are_copied { all } else { acknowledged }),
+            are_copied = coordinator.copied(timeout) => Ok(if are_copied { all } else { acknowledged }),
             unblocked = client.unblocked() => unblocked.map(|_| acknowledged),
         }
     }

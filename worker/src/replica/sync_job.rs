@@ -1,7 +1,7 @@
-//! Errands are the sync requests that healing sends. This file checks them and queues them as scans
+//! Sync jobs are the sync requests that healing sends. This file checks them and queues them as scans
 //! or changes.
 //!
-//! An errand for a partition waits like a prepare, until its epoch is durable and all earlier
+//! A sync job for a partition waits like a prepare, until its epoch is durable and all earlier
 //! writes have ended. So a digest misses nothing that an older epoch may still acknowledge, and a
 //! tombstone is deleted only after the older puts that it guards against.
 
@@ -19,7 +19,7 @@ use super::{Replica, Ticket, fence};
 
 /// A sync request that has passed the stateless checks.
 #[derive(Debug)]
-pub(super) struct Errand {
+pub(super) struct SyncJob {
     weight: usize,
     task: Task,
 }
@@ -29,32 +29,32 @@ enum Task {
     /// Concerns no partition.
     Worker(ScanJob),
     Scan(PartitionId, Epoch, ScanJob),
-    Change(PartitionId, Promise, Deed),
+    Change(PartitionId, Promise, Mutation),
 }
 
 /// What is to be changed in a partition. Versions are sorted by hash, each hash once.
 #[derive(Debug)]
-pub(super) enum Deed {
+pub(super) enum Mutation {
     Begin { copy: u64, flush: Ballot, clock: VectorClock },
     Install { copy: u64, rows: Vec<Row>, evict: Vec<(KeyHash, Ballot)>, copied_to: Option<KeyHash> },
     Finish { copy: u64, floor: Ballot, vector: VectorClock, highest: Ballot },
     Collect { floor: Ballot, tombstones: Vec<(KeyHash, Ballot)> },
 }
 
-/// Errands that are accepted and not ended.
+/// Sync jobs that are accepted and not ended.
 #[derive(Debug, Default)]
-pub(super) struct Errands {
+pub(super) struct SyncJobs {
     len: usize,
     bytes: usize,
 }
 
-impl Errands {
+impl SyncJobs {
     pub(super) fn len(&self) -> usize {
         self.len
     }
 }
 
-impl Errand {
+impl SyncJob {
     pub(super) fn parse(request: SyncRequest) -> Result<Self, Refusal> {
         let weight = request.weight();
         let task = match request {
@@ -75,7 +75,7 @@ impl Errand {
             }
             SyncRequest::Begin { partition, epoch, copy, flush, flush_clock } => {
                 check(flush.epoch <= epoch)?;
-                Task::Change(partition, fence(epoch), Deed::Begin { copy, flush, clock: flush_clock })
+                Task::Change(partition, fence(epoch), Mutation::Begin { copy, flush, clock: flush_clock })
             }
             SyncRequest::Install { partition, epoch, copy, rows, evict, copied_to } => {
                 let fits = |row: &Row| {
@@ -84,17 +84,18 @@ impl Errand {
                         && row.ballot.epoch <= epoch
                 };
                 check(rows.iter().all(fits))?;
-                let deed = Deed::Install { copy, rows: sorted_rows(rows)?, evict: sorted(evict)?, copied_to };
-                Task::Change(partition, fence(epoch), deed)
+                let mutation =
+                    Mutation::Install { copy, rows: sorted_rows(rows)?, evict: sorted(evict)?, copied_to };
+                Task::Change(partition, fence(epoch), mutation)
             }
             SyncRequest::Finish { partition, epoch, copy, floor, vector, highest } => {
                 check(floor.epoch <= epoch && highest.epoch <= epoch)?;
-                Task::Change(partition, fence(epoch), Deed::Finish { copy, floor, vector, highest })
+                Task::Change(partition, fence(epoch), Mutation::Finish { copy, floor, vector, highest })
             }
             SyncRequest::Collect { partition, promise, floor, tombstones } => {
                 // Collecting a tombstone above the floor would let older puts back in.
                 check(floor.promise() <= promise && tombstones.iter().all(|t| t.1 <= floor))?;
-                Task::Change(partition, promise, Deed::Collect { floor, tombstones: sorted(tombstones)? })
+                Task::Change(partition, promise, Mutation::Collect { floor, tombstones: sorted(tombstones)? })
             }
             SyncRequest::Changes { since, limit } => {
                 Task::Worker(ScanJob::Changes { since, limit: bounded(limit) })
@@ -130,11 +131,11 @@ fn sorted_rows(rows: Vec<Row>) -> Result<Vec<Row>, Refusal> {
 }
 
 impl Replica {
-    /// Accepts an errand whose epoch is the partition's.
-    pub(super) fn errand(&mut self, ticket: Ticket, errand: Errand) -> Result<(), Refusal> {
-        let Errand { weight, task } = errand;
-        let full = self.errands.len >= self.limits.queue_len_max
-            || (self.errands.bytes > 0 && self.errands.bytes + weight > self.limits.queue_bytes_max);
+    /// Accepts a sync job whose epoch is the partition's.
+    pub(super) fn sync_job(&mut self, ticket: Ticket, sync_job: SyncJob) -> Result<(), Refusal> {
+        let SyncJob { weight, task } = sync_job;
+        let full = self.sync_jobs.len >= self.limits.queue_len_max
+            || (self.sync_jobs.bytes > 0 && self.sync_jobs.bytes + weight > self.limits.queue_bytes_max);
         if full {
             return Err(Refusal::Busy);
         }
@@ -144,10 +145,10 @@ impl Replica {
                 let scan = Scan { ticket, weight, job };
                 self.await_promise(ticket, id, fence(epoch), Then::Scan(scan))?;
             }
-            Task::Change(id, need, deed) => self.await_change(ticket, weight, id, need, deed)?,
+            Task::Change(id, need, mutation) => self.await_change(ticket, weight, id, need, mutation)?,
         }
-        self.errands.len += 1;
-        self.errands.bytes += weight;
+        self.sync_jobs.len += 1;
+        self.sync_jobs.bytes += weight;
         Ok(())
     }
 
@@ -157,14 +158,14 @@ impl Replica {
         weight: usize,
         id: PartitionId,
         need: Promise,
-        deed: Deed,
+        mutation: Mutation,
     ) -> Result<(), Refusal> {
         if self.read_only {
             return Err(Refusal::Unavailable);
         }
         self.check_waiting()?;
-        match &deed {
-            Deed::Collect { floor, .. } => {
+        match &mutation {
+            Mutation::Collect { floor, .. } => {
                 let place = self.membership.place(id);
                 check(place.is_none_or(|place| place.role == Role::Replica && !place.joint))?;
                 self.check_promise(id, need)?;
@@ -173,16 +174,16 @@ impl Replica {
                 // here on.
                 partition.floor = partition.floor.max(*floor);
             }
-            Deed::Begin { .. } => {
+            Mutation::Begin { .. } => {
                 let partition = self.partition_mut(id);
                 check(partition.copying.is_some())?;
                 partition.beginning += 1;
             }
-            Deed::Install { rows, .. } => {
+            Mutation::Install { rows, .. } => {
                 check(rows.iter().all(|row| self.limits.allow(row)))?;
                 check(self.partition_mut(id).copying.is_some())?;
             }
-            Deed::Finish { .. } => check(self.partition_mut(id).copying.is_some())?,
+            Mutation::Finish { .. } => check(self.partition_mut(id).copying.is_some())?,
         }
         // Order it after earlier writes and before later waiters. Mark first, or it would wait for
         // itself.
@@ -190,19 +191,19 @@ impl Replica {
         partition.changes += 1;
         let behind = partition.barrier.mark();
         let generation = partition.barrier.enter();
-        let change = Change { ticket, weight, partition: id, need, generation, deed };
+        let change = Change { ticket, weight, partition: id, need, generation, mutation };
         self.wait(ticket, id, need, behind, Then::Change(Box::new(change)));
         Ok(())
     }
 
-    /// Ends an accepted errand.
-    pub(super) fn end_errand(&mut self, ticket: Ticket, weight: usize, reply: ReplicaReply) {
-        self.errands.len -= 1;
-        self.errands.bytes -= weight;
+    /// Ends an accepted sync job.
+    pub(super) fn end_sync_job(&mut self, ticket: Ticket, weight: usize, reply: ReplicaReply) {
+        self.sync_jobs.len -= 1;
+        self.sync_jobs.bytes -= weight;
         self.answer(ticket, reply);
     }
 
     pub(super) fn synced(&mut self, ticket: Ticket, weight: usize, reply: SyncReply) {
-        self.end_errand(ticket, weight, ReplicaReply::Synced(Box::new(reply)));
+        self.end_sync_job(ticket, weight, ReplicaReply::Synced(Box::new(reply)));
     }
 }

@@ -1,0 +1,130 @@
+//! The memory budget for large values on their way to replicas, shared by all gateways.
+//!
+//! A replica commits some tens of megabytes per second, and each value goes to three of them.
+//! Without a limit, large values would queue at the workers until calls time out and healthy
+//! workers look dead. So a command with a large value waits for room, first come, first served, and
+//! TCP slows its client. If the wait is too long, the gateway answers BUSY. The reservation is released
+//! when the command's last operation ends.
+//!
+//! Only the bytes in the command count. APPEND and RENAME can write a large value without taking
+//! room.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::PollSemaphore;
+
+/// Large values under way. At 10 MB/s they are written within the time that an operation has.
+const BUDGET_BYTES: usize = 32 * 1024 * 1024;
+/// Smaller commands need no room.
+const LARGE_BYTES: usize = 64 * 1024;
+const UNIT_BYTES: usize = 1024;
+
+/// The budget for large values in flight.
+#[derive(Clone)]
+pub struct MemoryBudget(Arc<Semaphore>);
+
+/// Held while a large value is under way.
+pub type Reservation = Arc<OwnedSemaphorePermit>;
+
+impl Default for MemoryBudget {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(BUDGET_BYTES / UNIT_BYTES)))
+    }
+}
+
+impl MemoryBudget {
+    /// Waits for room for a command of this size, which takes at most half of the total. `None` if
+    /// it needs none. Cancel-safe.
+    pub async fn enter(&self, bytes: usize) -> Option<Reservation> {
+        let units = units(bytes)?;
+        // Never closed.
+        self.0.clone().acquire_many_owned(units).await.ok().map(Arc::new)
+    }
+
+    /// A place in the queue, for callers that poll.
+    pub fn queue(&self) -> BudgetQueue {
+        BudgetQueue { budget: self.0.clone(), place: None }
+    }
+}
+
+/// One connection's place in the queue for room.
+pub struct BudgetQueue {
+    budget: Arc<Semaphore>,
+    place: Option<PollSemaphore>,
+}
+
+impl BudgetQueue {
+    /// Like [`MemoryBudget::enter`]. After `Pending`, room is reserved for the caller as it frees up, so a
+    /// caller that stops polling must call [`Self::leave`].
+    pub fn poll_enter(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<Option<Reservation>> {
+        let Some(units) = units(bytes) else { return Poll::Ready(None) };
+        let place = self.place.get_or_insert_with(|| PollSemaphore::new(self.budget.clone()));
+        let reservation = ready!(place.poll_acquire_many(cx, units)).map(Arc::new);
+        self.place = None;
+        Poll::Ready(reservation)
+    }
+
+    #[cfg(test)]
+    fn is_waiting(&self) -> bool {
+        self.place.is_some()
+    }
+
+    pub fn leave(&mut self) {
+        self.place = None;
+    }
+}
+
+/// Capped at half of the budget, so that one command never blocks all others.
+fn units(bytes: usize) -> Option<u32> {
+    let units = bytes.min(BUDGET_BYTES / 2) / UNIT_BYTES;
+    (bytes >= LARGE_BYTES).then_some(units as u32)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn small_commands_go_in_and_large_ones_wait_for_each_other() {
+        let budget = MemoryBudget::default();
+        let enter = |bytes| budget.enter(bytes).now_or_never();
+        let huge = enter(100 * BUDGET_BYTES).unwrap();
+        let quarter = enter(BUDGET_BYTES / 4).unwrap();
+        assert!(huge.is_some() && quarter.is_some());
+        assert!(enter(BUDGET_BYTES / 2).is_none());
+        assert!(enter(LARGE_BYTES - 1).unwrap().is_none(), "needs no room");
+        drop(huge);
+        assert!(enter(BUDGET_BYTES / 2).unwrap().is_some());
+    }
+
+    #[test]
+    fn a_reservation_is_kept_until_the_last_operation_has_ended() {
+        let budget = MemoryBudget::default();
+        let full = || [(); 2].map(|()| budget.enter(BUDGET_BYTES).now_or_never().unwrap());
+        let [reservation, _rest] = full();
+        let other = reservation.clone();
+        let (mut queue, mut cx) = (budget.queue(), Context::from_waker(std::task::Waker::noop()));
+        drop(reservation);
+        assert!(queue.poll_enter(&mut cx, LARGE_BYTES).is_pending());
+        drop(other);
+        assert!(queue.poll_enter(&mut cx, LARGE_BYTES).is_ready());
+    }
+
+    #[test]
+    fn who_leaves_the_line_keeps_nobody_waiting() {
+        let budget = MemoryBudget::default();
+        let full = [(); 2].map(|()| budget.enter(BUDGET_BYTES).now_or_never().unwrap());
+        let (mut queue, mut cx) = (budget.queue(), Context::from_waker(std::task::Waker::noop()));
+        assert!(queue.poll_enter(&mut cx, BUDGET_BYTES).is_pending() && queue.is_waiting());
+        drop(full);
+        let behind = budget.enter(BUDGET_BYTES).now_or_never().unwrap();
+        assert!(budget.enter(LARGE_BYTES).now_or_never().is_none(), "its half of the budget waits for it");
+        queue.leave();
+        assert!(!queue.is_waiting() && budget.enter(LARGE_BYTES).now_or_never().unwrap().is_some());
+        drop(behind);
+    }
+}
