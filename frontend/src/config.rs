@@ -56,7 +56,7 @@ pub struct Config {
     /// How many numbered databases clients have.
     pub databases: u16,
     /// The size of the owner cache; 0 turns it off.
-    pub recall_bytes: usize,
+    pub owner_cache_bytes: usize,
     /// The most elements of a collection, and their bytes.
     pub collection_len_max: usize,
     pub collection_bytes_max: usize,
@@ -154,7 +154,7 @@ impl Config {
             pipeline_max: 1_024,
             value_bytes_max: 64 * 1024 * 1024,
             databases: Database::CLIENTS_DEFAULT,
-            recall_bytes: 128 * 1024 * 1024,
+            owner_cache_bytes: 128 * 1024 * 1024,
             collection_len_max: 1_000_000_000,
             collection_bytes_max: 64 * 1024 * 1024 * 1024,
             collection_memory_bytes: 512 * 1024 * 1024,

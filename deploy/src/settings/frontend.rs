@@ -105,7 +105,7 @@ impl Role for FrontendRole {
         Setting::new("pipeline-max", "N", "1024", "Maximum commands in flight per connection"),
         Setting::new("value-bytes-max", "SIZE", "64MiB", "Largest value, at most 512MiB"),
         Setting::new("databases", "N", "16", "Numbered databases, for SELECT; at most 16384"),
-        Setting::new("recall-bytes", "SIZE", "128MiB", "Size of the cache for reads; 0 turns it off"),
+        Setting::new("owner-cache-bytes", "SIZE", "128MiB", "Size of the cache for reads; 0 turns it off"),
         Setting::new("collection-len-max", "N", "1000000000", "Maximum elements in a collection"),
         Setting::new("collection-bytes-max", "SIZE", "64GiB", "Largest collection"),
         Setting::new(
@@ -189,7 +189,7 @@ pub(crate) fn read(
     r.apply("pipeline-max", &mut c.pipeline_max, count);
     r.apply("value-bytes-max", &mut c.value_bytes_max, value_bytes);
     r.apply("databases", &mut c.databases, databases);
-    r.apply("recall-bytes", &mut c.recall_bytes, crate::units::bytes);
+    r.apply("owner-cache-bytes", &mut c.owner_cache_bytes, crate::units::bytes);
     r.apply("collection-len-max", &mut c.collection_len_max, count);
     r.apply("collection-bytes-max", &mut c.collection_bytes_max, crate::units::bytes);
     r.apply("collection-memory-bytes", &mut c.collection_memory_bytes, crate::units::bytes);
@@ -374,7 +374,7 @@ mod tests {
             ("pipeline-max", "5"),
             ("value-bytes-max", "6kB"),
             ("databases", "1"),
-            ("recall-bytes", "0"),
+            ("owner-cache-bytes", "0"),
             ("collection-len-max", "7"),
             ("collection-bytes-max", "7kB"),
             ("collection-memory-bytes", "7kB"),

@@ -24,6 +24,11 @@ use crate::text_file::read_text;
 
 const FILE_SUFFIX: &str = "-file";
 
+/// A setting's name in an earlier release. Every source takes it too.
+fn former_key(key: &str) -> Option<&'static str> {
+    (key == "owner-cache-bytes").then_some("recall-bytes")
+}
+
 /// One row of a role's table.
 #[derive(Debug)]
 pub(crate) struct Setting {
@@ -120,6 +125,7 @@ impl<R: Role> clap::Args for Flags<R> {
             command = command.arg(
                 clap::Arg::new(row.key)
                     .long(row.key)
+                    .aliases(former_key(row.key))
                     .value_name(row.value)
                     .allow_hyphen_values(true)
                     .help(help),
@@ -240,8 +246,11 @@ impl<'a> Reader<'a> {
             }
         };
         for (key, value) in table {
-            let known = rows::<R>()
-                .any(|row| row.key == key || (row.secret && key.strip_suffix(FILE_SUFFIX) == Some(row.key)));
+            let known = rows::<R>().any(|row| {
+                row.key == key
+                    || former_key(row.key) == Some(&key)
+                    || (row.secret && key.strip_suffix(FILE_SUFFIX) == Some(row.key))
+            });
             if !known {
                 self.problem(format!("{}: there is no setting `{key}`", path.display()));
             } else if let Some(text) = toml_text(&value) {
@@ -260,11 +269,11 @@ impl<'a> Reader<'a> {
     }
 
     fn layer(&self, origin: Origin, key: &str) -> Option<String> {
-        match origin {
+        std::iter::once(key).chain(former_key(key)).find_map(|key| match origin {
             Origin::Flag => self.flags.get(key).cloned(),
             Origin::Environment => self.environment.set(&variable(key)),
             Origin::File => self.file.get(key).cloned(),
-        }
+        })
     }
 
     /// The value of `key`, if it is set and valid.
@@ -451,6 +460,27 @@ pub(crate) mod tests {
         assert_eq!(with(&[], &[]), Some(3));
         let empty = BTreeMap::from([("TERCET_CONFIG", "")]);
         assert_eq!(problems(Reader::new(flags::<Toy>(&[]), &empty)), "", "so is that of the file itself");
+    }
+
+    #[test]
+    fn a_former_name_counts_in_every_source() {
+        use clap::{Args, FromArgMatches};
+        type FrontendFlags = Flags<frontend::FrontendRole>;
+        let file = file("recall-bytes = 4");
+        let with = |line: &str, env: &[(&'static str, &'static str)]| {
+            let command = FrontendFlags::augment_args(clap::Command::new("frontend"));
+            let flags =
+                FrontendFlags::from_arg_matches(&command.try_get_matches_from(line.split(' ')).unwrap());
+            let env: BTreeMap<&str, &str> = env.iter().copied().collect();
+            let mut reader = Reader::new(with_file(flags.unwrap(), file.path()), &env);
+            let bytes = reader.get("owner-cache-bytes", crate::units::bytes);
+            reader.finish(bytes).unwrap()
+        };
+        let both = [("TERCET_OWNER_CACHE_BYTES", "2"), ("TERCET_RECALL_BYTES", "3")];
+        assert_eq!(with("frontend --recall-bytes 1", &both), 1);
+        assert_eq!(with("frontend", &both), 2);
+        assert_eq!(with("frontend", &both[1..]), 3);
+        assert_eq!(with("frontend", &[]), 4);
     }
 
     #[test]

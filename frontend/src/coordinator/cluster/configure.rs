@@ -16,7 +16,7 @@ use super::roster::{Peer, RingState, Roster};
 use super::{Cluster, Formed, OPENED_SHARE, Shard, gather};
 use crate::links::link::Link;
 
-/// Key filters may take this fraction of `recall-bytes`, in addition to the owner cache.
+/// Key filters may take this fraction of `owner-cache-bytes`, in addition to the owner cache.
 const FILTER_SHARE: usize = 2;
 
 /// How long an operation waits without a reachable quorum. It outlasts the brief breaker openings
@@ -51,7 +51,7 @@ impl Cluster {
             None => self.formed.get_or_init(|| {
                 let (roster, repairs) = (Roster::default(), RepairQueue::default());
                 let ring = self.number(&roster, &repairs, config, &mut new);
-                let filters = FilterBudget::new(self.config.recall_bytes / FILTER_SHARE);
+                let filters = FilterBudget::new(self.config.owner_cache_bytes / FILTER_SHARE);
                 let shards = (0..self.cores).map(|shard| self.shard(shard, &ring, &new, &filters)).collect();
                 Formed { ring: RwLock::new(Arc::new(ring)), roster, shards, repairs }
             }),
@@ -97,7 +97,7 @@ impl Cluster {
             collection_bytes_max: self.config.collection_bytes_max,
             pages: self.features() >= KNOWS_PAGES,
             inline_bytes_max: INLINE_BYTES_MAX,
-            cache_bytes: self.config.recall_bytes / self.cores,
+            cache_bytes: self.config.owner_cache_bytes / self.cores,
             opened_bytes: self.config.collection_memory_bytes / OPENED_SHARE / self.cores,
         }
     }
@@ -106,7 +106,7 @@ impl Cluster {
         let mine = self.partitions_of(shard).map(|id| (id, ring.group(id)));
         let names = peers.iter().map(|peer| peer.id.clone()).collect();
         let mut core = Core::new(self.me, self.tuning(), self.pages.pager.clone(), names, mine);
-        if self.config.recall_bytes > 0 {
+        if self.config.owner_cache_bytes > 0 {
             core.keep_filters(filters.clone());
         }
         Shard {
@@ -144,7 +144,7 @@ impl Cluster {
         }
         self.membership.set_caught_up(gather::caught_up(self, &ring, &members));
         self.pages.update_gauge();
-        formed.share(self.config.recall_bytes, Core::cache_bytes, Core::resize_cache);
+        formed.share(self.config.owner_cache_bytes, Core::cache_bytes, Core::resize_cache);
         formed.share(
             self.config.collection_memory_bytes / OPENED_SHARE,
             Core::opened_bytes,
