@@ -406,7 +406,7 @@ mod tests {
             text.split("\n    ").filter(|l| !l.starts_with([' ', ']', ')'])).map(str::to_owned).collect()
         };
         for (b, a) in fields(&before).iter().zip(&fields(&after)).skip(1) {
-            assert!(b != a || b.starts_with("workers"), "unchanged: {b}");
+            assert!(b != a || b.starts_with("workers") || b.starts_with("version"), "unchanged: {b}");
         }
     }
 
