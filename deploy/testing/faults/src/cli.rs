@@ -3,15 +3,17 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Parser;
 use clap::builder::PossibleValuesParser;
+use clap::{Parser, Subcommand};
 
 use crate::faults::{KINDS, Kind};
+use crate::pressure;
 
 #[derive(Debug, Parser)]
 #[command(
     name = "tercet-faults",
     version,
+    args_conflicts_with_subcommands = true,
     about = "Breaks a local Tercet cluster under load and checks that nothing is lost",
     long_about = "Starts a cluster of its own with `tercet up` for each kind of fault, has many clients work on hot and \
                   cold keys, breaks parts and heals them, and then checks: every key's history is linearizable, \
@@ -50,11 +52,19 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DIR")]
     pub(crate) evidence: Option<PathBuf>,
     /// The program under test [default: the one of this workspace, built first if cargo runs this]
-    #[arg(long, value_name = "FILE", env = "TERCET_BIN")]
+    #[arg(long, value_name = "FILE", env = "TERCET_BIN", global = true)]
     pub(crate) tercet: Option<PathBuf>,
     /// Show the kinds of fault
     #[arg(long)]
     pub(crate) list: bool,
+    #[command(subcommand)]
+    pub(crate) command: Option<Command>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Overloads a cluster with two frontends, and checks that it only gets slower
+    Pressure(pressure::Args),
 }
 
 impl Args {
@@ -109,6 +119,9 @@ mod tests {
             "--minutes-per-fault 1e9",
             "--clients 0",
             "--workers 2",
+            "pressure --only pair",
+            "pressure --kills 0",
+            "--workers 5 pressure",
         ] {
             assert!(parse(line).is_err(), "{line}");
         }

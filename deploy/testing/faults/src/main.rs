@@ -9,12 +9,15 @@
 //! Each kind of fault ([`faults::KINDS`]) gets a fresh cluster and the same time. A seed decides
 //! what clients send and which fault comes when; the machine decides the rest, so a run cannot be
 //! replayed to the letter.
+//!
+//! `tercet-faults pressure` overloads the cluster instead: see [`pressure`].
 
 mod cli;
 mod cluster;
 mod faults;
 mod judge;
 mod load;
+mod pressure;
 mod proxy;
 mod replicas;
 mod report;
@@ -31,7 +34,7 @@ use tercet_harness::exit;
 use tercet_harness::progress::Progress;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::cli::Args;
+use self::cli::{Args, Command};
 use self::cluster::binary::Binary;
 use self::faults::{KINDS, Kind};
 use self::report::Report;
@@ -48,6 +51,9 @@ async fn main() -> ExitCode {
 }
 
 async fn try_all(args: &Args) -> anyhow::Result<ExitCode> {
+    if let Some(Command::Pressure(wanted)) = &args.command {
+        return pressure::run(wanted, &Binary::locate(args.tercet.clone()).await?).await;
+    }
     if args.list {
         println!("{}", list());
         return Ok(ExitCode::SUCCESS);

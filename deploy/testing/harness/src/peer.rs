@@ -17,9 +17,14 @@ pub struct Peer {
 
 impl Peer {
     pub fn tcp(address: SocketAddr) -> io::Result<Self> {
+        Self::with_timeout(address, REPLY_TIMEOUT)
+    }
+
+    pub fn with_timeout(address: SocketAddr, timeout: Duration) -> io::Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
         Ok(Self { stream: BufReader::new(stream), decoder: Decoder::default() })
     }
 

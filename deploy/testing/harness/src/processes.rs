@@ -38,8 +38,17 @@ pub fn arguments(pid: i32) -> Vec<String> {
 
 /// The resident memory of a process, in bytes.
 pub fn resident_bytes(pid: i32) -> Option<u64> {
+    memory(pid, "VmRSS:")
+}
+
+/// The highest [`resident_bytes`] since the process started.
+pub fn peak_resident_bytes(pid: i32) -> Option<u64> {
+    memory(pid, "VmHWM:")
+}
+
+fn memory(pid: i32, field: &str) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix(field))?;
     Some(line.trim_end_matches("kB").trim().parse::<u64>().ok()? << 10)
 }
 

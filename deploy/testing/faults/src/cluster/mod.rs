@@ -125,6 +125,10 @@ impl Cluster {
         self.up.active_and_standby().await
     }
 
+    pub(crate) async fn frontend_parts(&self) -> anyhow::Result<Vec<Part>> {
+        Ok(self.up.parts().await?.into_iter().filter(|part| self.frontends.contains(&part.id)).collect())
+    }
+
     pub(crate) fn workers(&self) -> &[String] {
         &self.workers
     }

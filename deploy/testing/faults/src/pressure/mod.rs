@@ -1,0 +1,124 @@
+//! `tercet-faults pressure`: checks that a busy cluster gets slower, and nothing else.
+//!
+//! Each [`Row`] gets a fresh cluster with two frontends and default settings. Times are reported and
+//! never judged, because they depend on the machine.
+
+mod burst;
+mod bystander;
+mod counting;
+mod outcome;
+mod rows;
+mod slow_disk;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::ValueEnum;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::outcome::Outcome;
+use self::rows::{Row, Trial};
+use self::slow_disk::SlowDisk;
+use crate::cluster::Cluster;
+use crate::cluster::binary::Binary;
+use crate::{NOT_TRIED, VIOLATED};
+
+const WORKERS: u16 = 4;
+/// A connection that stays silent for so long counts as lost.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// What a frontend logs when it has taken the cluster. Unlike a metric, it outlives the process.
+const ACTIVATION: &str = "this frontend is active";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Only these rows [default: all]
+    #[arg(long, value_name = "ROW,…", value_delimiter = ',')]
+    only: Vec<Row>,
+    /// How long the clients of a burst keep sending
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    seconds: u64,
+    /// How often the row `kills` kills the active frontend
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
+    kills: u64,
+    /// About how many keys of 1 kB a used or loaded cluster holds
+    #[arg(long, value_name = "N", default_value_t = 200_000)]
+    keys: u32,
+    /// The numbered database of the bystander; all other clients use 0
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    bystander_database: u16,
+    /// Keep the cluster's logs, in a directory for each row under this one
+    #[arg(long, value_name = "DIR")]
+    logs: Option<PathBuf>,
+}
+
+pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode> {
+    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, most, most).context("raising the limit on open files")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("watching for signals")?;
+    let mut terminate = signal(SignalKind::terminate()).context("watching for signals")?;
+    let mut code = ExitCode::SUCCESS;
+    for &row in if args.only.is_empty() { Row::value_variants() } else { &args.only } {
+        let name = row.name();
+        if row == Row::SlowDisk
+            && let Err(error) = SlowDisk::create()
+        {
+            println!("{name:<12} skipped: no cgroup can limit the disk here (it takes root): {error:#}");
+            continue;
+        }
+        let mut outcome = Outcome::default();
+        let result = tokio::select! {
+            result = Box::pin(try_row(row, args, binary, &mut outcome)) => result,
+            // Dropping the row ends its cluster and removes its cgroup.
+            _ = interrupt.recv() => return Ok(NOT_TRIED.into()),
+            _ = terminate.recv() => return Ok(NOT_TRIED.into()),
+        };
+        outcome.broken = result.err();
+        println!("{name:<12} {outcome}");
+        if !outcome.passes() {
+            code = VIOLATED.into();
+        }
+    }
+    Ok(code)
+}
+
+async fn try_row(row: Row, args: &Args, binary: &Binary, outcome: &mut Outcome) -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(binary, WORKERS, true).await?;
+    let result = async {
+        cluster.wait_until_whole(PATIENCE).await?;
+        let before = History::of(&cluster).await?;
+        Trial { args, cluster: &mut cluster, outcome }.run(row).await?;
+        let after = History::of(&cluster).await?;
+        outcome.failovers = after.activations.saturating_sub(before.activations);
+        // Each failover takes one configuration.
+        outcome.ring_changes = after.configuration.saturating_sub(before.configuration + outcome.failovers);
+        anyhow::Ok(())
+    }
+    .await;
+    if let Some(logs) = &args.logs {
+        cluster.copy_logs(&logs.join(row.name())).context("--logs")?;
+    }
+    result
+}
+
+/// What has happened to a cluster since it started.
+struct History {
+    activations: u64,
+    configuration: u64,
+}
+
+impl History {
+    async fn of(cluster: &Cluster) -> anyhow::Result<Self> {
+        cluster.active_and_standby().await?;
+        let status: serde_json::Value = serde_json::from_str(&cluster.tercet(&["status", "--json"]).await?)?;
+        let mut activations = 0;
+        for part in cluster.frontend_parts().await? {
+            activations +=
+                String::from_utf8_lossy(&std::fs::read(&part.log)?).matches(ACTIVATION).count() as u64;
+        }
+        anyhow::ensure!(activations > 0, "no frontend has logged `{ACTIVATION}`");
+        Ok(Self { activations, configuration: status["epoch"].as_u64().context("the status has no epoch")? })
+    }
+}
