@@ -1,6 +1,7 @@
 //! Each rule of transactions, in the schedule that needs it. `deploy/testing/sim` has the random ones.
 
 mod exits;
+mod slices;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,7 @@ struct Tenures {
     world: World,
     ring: RingConfig,
     frontends: Vec<(Transactions, Events)>,
+    limits: LogLimits,
     last_id: u64,
     /// Which puts the network loses.
     loses: fn(&Row, WorkerIx) -> bool,
@@ -68,6 +70,7 @@ impl Tenures {
             world: World::with_workers(4, 5, 1024 * 1024),
             ring,
             frontends: Vec::new(),
+            limits: LogLimits::default(),
             last_id: 0,
             loses: |_, _| false,
         };
@@ -96,7 +99,7 @@ impl Tenures {
         });
         let inbox = events.clone();
         let inbox = Arc::new(move |event| inbox.lock().push(event));
-        let mut transactions = Transactions::new(me, &TUNING, LogLimits::default(), inbox);
+        let mut transactions = Transactions::new(me, &TUNING, self.limits, inbox);
         transactions.store_log();
         self.frontends.push((transactions, events));
         self.loses = |_, _| false;
@@ -104,24 +107,30 @@ impl Tenures {
         assert!(self.frontends[nth].0.is_ready());
     }
 
+    /// One turn of a frontend. What it sends stays on the wire.
+    fn turn(&mut self, nth: usize) {
+        let (transactions, events) = &mut self.frontends[nth];
+        let due = std::mem::take(&mut *events.lock());
+        transactions.at(self.world.now, self.world.wall);
+        self.world.with(nth, |core| {
+            let parked = Event::Parked(vec![key("a"), key("b")]);
+            std::iter::once(parked).chain(due).for_each(|event| transactions.handle(core, event));
+            transactions.turn(core);
+            transactions.check_invariants(core);
+            core.check_invariants();
+        });
+    }
+
     /// Lets a frontend go on as far as it can without time passing.
     fn run(&mut self, nth: usize) {
-        let ((transactions, events), world) = (&mut self.frontends[nth], &mut self.world);
         loop {
-            let (now, wall, due) = (world.now, world.wall, std::mem::take(&mut *events.lock()));
-            transactions.at(now, wall);
-            world.with(nth, |core| {
-                let parked = Event::Parked(vec![key("a"), key("b")]);
-                std::iter::once(parked).chain(due).for_each(|event| transactions.handle(core, event));
-                transactions.turn(core);
-                transactions.check_invariants(core);
-                core.check_invariants();
-            });
+            self.turn(nth);
+            let ((transactions, events), world) = (&self.frontends[nth], &mut self.world);
             world.run(|packet| {
                 matches!(packet, Packet::Request { request: ReplicaRequest::Put { row }, worker, .. }
                     if (self.loses)(row, *worker))
             });
-            if events.lock().is_empty() && transactions.next_timer().is_none_or(|at| at > now) {
+            if events.lock().is_empty() && transactions.next_timer().is_none_or(|at| at > world.now) {
                 return;
             }
         }
@@ -161,6 +170,18 @@ impl Tenures {
         names: &[&'static str],
         decide: impl FnOnce(&Rows) -> Vec<(Key, Content)> + Send + 'static,
     ) -> Answer<Rows> {
+        let answer = self.begin(nth, names, decide);
+        self.run(nth);
+        answer
+    }
+
+    /// Leaves such a transaction for the next turn.
+    fn begin(
+        &mut self,
+        nth: usize,
+        names: &[&'static str],
+        decide: impl FnOnce(&Rows) -> Vec<(Key, Content)> + Send + 'static,
+    ) -> Answer<Rows> {
         self.last_id += 1;
         let (id, events, answer) = (self.last_id, self.frontends[nth].1.clone(), Answer::default());
         let given = answer.clone();
@@ -177,7 +198,6 @@ impl Tenures {
         let lock =
             Lock { id, keys: names.iter().map(|name| key(name)).collect(), need: Need::Whole, granted };
         self.frontends[nth].1.lock().push(Event::Begin(lock));
-        self.run(nth);
         answer
     }
 
