@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Ballot, Key, Row, VectorClock};
 
-use super::exit::Marker;
+use super::exit::{self, Marker};
 use super::operations::{Purpose, Write};
 use super::record::{Position, Redo};
 use super::working_set::{Entry, EntryId, Logged, Setback, Step, Version};
@@ -36,6 +36,10 @@ impl Entry {
                 let mut records = Vec::new();
                 steps.iter().for_each(|step| step.redo.encode(&self.key, Some(step.position), &mut records));
                 return put(Write::Quarantine(records));
+            }
+            Logged::Recovered { marker: Marker::Quarantined, .. } => {
+                let write = Write::Put(exit::voiding(upto));
+                return Some((names::exit_marker(&self.key), write, Purpose::Apply(at, upto)));
             }
             _ => (steps, None),
         };
@@ -132,6 +136,11 @@ impl Transactions {
     pub(super) fn applied(&mut self, at: EntryId, upto: Position, outcome: Result<Written, CommitError>) {
         let entry = self.apply_ended(at, outcome.is_ok());
         let Ok(Written { ballot, clock, .. }) = outcome else { return };
+        if let Logged::Recovered { marker: marker @ Marker::Undecodable, .. } = &mut entry.logged {
+            // The steps stay in the log until the new marker voids them.
+            *marker = Marker::Quarantined;
+            return;
+        }
         entry.steps.retain(|step| step.position > upto);
         if !entry.steps.is_empty() {
             return;

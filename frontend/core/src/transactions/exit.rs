@@ -1,7 +1,8 @@
 //! The exit markers that release 0.1 has left behind.
 //!
 //! While the log had no quorum, that release took keys out of it, with a marker in the key's own
-//! partition. Markers are never written here, but recovery must not replay the steps that one voids.
+//! partition. Recovery must not replay the steps that a marker voids. It writes one only to replace
+//! one that does not decode.
 //!
 //! ```text
 //! marker: "applied if the key has this ballot" ─▶ put the steps ─▶ marker: "applied" ─▶ direct puts
@@ -12,11 +13,13 @@
 
 use std::sync::Arc;
 
+use prost::Message;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Ballot, Row};
+use tercet_common::{Ballot, Content, Row};
+use tercet_proto::v1;
 
 use super::Transactions;
-use super::record::ExitMarker;
+use super::record::{ExitMarker, Position};
 use super::working_set::{EntryId, Logged, Step};
 use crate::op::CommitError;
 use crate::rare::Branch;
@@ -29,6 +32,14 @@ pub(super) enum Marker {
     Found(Box<ExitMarker>),
     /// Nobody can tell which steps are void, so the key counts as damaged.
     Undecodable,
+    /// It is undecodable, and the key has been quarantined. It must be replaced before the key is used,
+    /// or the next recovery would quarantine what clients have written since.
+    Quarantined,
+}
+
+/// A marker that voids a key's steps up to this position.
+pub(super) fn voiding(upto: Position) -> Content {
+    Content::string(v1::ExitMarker { applied: Some(upto.into()), ..Default::default() }.encode_to_vec(), None)
 }
 
 impl ExitMarker {

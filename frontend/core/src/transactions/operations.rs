@@ -27,7 +27,7 @@ pub(super) enum Purpose {
     /// A seal, an attachment or a direct put.
     Commit(TransactionId),
     Pages(TransactionId),
-    /// The put of a key's steps up to this position.
+    /// The put of a key's steps up to this position, or of the marker that voids them.
     Apply(EntryId, Position),
     Attachment(EntryId),
     ReadMarker(EntryId),
@@ -80,6 +80,12 @@ impl Update for Operation {
                 return Change::Keep;
             }
             (Write::Put(content), _) => Some(content.clone()),
+            // An earlier attempt has got this far.
+            (Write::Quarantine(steps), Some(Row { content, .. }))
+                if content.is_quarantined() && content.inline_data().ends_with(steps) =>
+            {
+                Some(content.clone())
+            }
             (Write::Quarantine(steps), row) => {
                 let stored = row
                     .map(|row| row.content.as_root(&row.key).unwrap_or_else(|| row.content.clone().packed()));

@@ -20,6 +20,12 @@ impl Tenures {
         all
     }
 
+    fn with_undecodable_marker() -> Self {
+        let mut all = Self::with_logged_edit(false);
+        all.plant(names::exit_marker(&key("a")), Content::string(&b"\xff"[..], None), ALL);
+        all
+    }
+
     fn next_ballot(&mut self) -> Ballot {
         let core = &mut self.world.cores[0];
         core.promise_of(key("a").partition()).unwrap().ballot(core.next_seq())
@@ -102,12 +108,47 @@ pub(super) fn a_marker_that_turns_up_late_loses_no_edit() {
 
 #[test]
 fn an_undecodable_marker_damages_only_its_key() {
-    let mut all = Tenures::with_logged_edit(false);
-    all.plant(names::exit_marker(&key("a")), Content::string(&b"\xff"[..], None), ALL);
+    let mut all = Tenures::with_undecodable_marker();
     all.claim(&[]);
     (0..2).for_each(|_| all.checkpoint(1));
     assert!(all.world.replicas[2].rows[&key("a")].content.is_quarantined());
     all.set(1, "a", Content::string("new", None)).take().unwrap().unwrap();
     all.claim(&[]);
     assert_eq!(all.texts(2), ["new", "old"]);
+}
+
+#[test]
+fn a_write_over_a_quarantined_key_survives_a_crash_before_the_trim() {
+    let mut all = Tenures::with_undecodable_marker();
+    all.claim(&[]);
+    all.set(1, "a", Content::string("new", None)).take().unwrap().unwrap();
+    all.claim(&[]);
+    assert_eq!(all.read_both(2).unwrap()[0].as_ref().unwrap().content, Content::string("new", None));
+}
+
+#[test]
+fn a_key_is_quarantined_once_wherever_its_recovery_crashes() {
+    let value = |all: &mut Tenures, nth| all.read_both(nth).unwrap().remove(0).unwrap().content.clone();
+    let mut undisturbed = Tenures::with_undecodable_marker();
+    undisturbed.claim(&[]);
+    let quarantined = value(&mut undisturbed, 1);
+    let losses: [fn(&Row, WorkerIx) -> bool; 4] = [
+        |row, _| row.key == key("a"),
+        |row, worker| row.key == key("a") && worker != 4,
+        |row, _| row.key == names::exit_marker(&key("a")),
+        |row, worker| row.key == names::exit_marker(&key("a")) && worker != 4,
+    ];
+    for loses in losses {
+        for (missed_first, missed_next) in [(3, 4), (4, 3)] {
+            let mut all = Tenures::with_undecodable_marker();
+            all.claim(&[]);
+            all.loses = loses;
+            assert!(!all.set(1, "a", Content::string("early", None)).is_given());
+            all.claim(&[missed_first]);
+            assert_eq!(value(&mut all, 2), quarantined);
+            all.set(2, "a", Content::string("new", None)).take().unwrap().unwrap();
+            all.claim(&[missed_next]);
+            assert_eq!(all.texts(3), ["new", "old"]);
+        }
+    }
 }
