@@ -37,3 +37,4 @@ mod tls;
 mod tools;
 mod traces;
 mod transactions;
+mod upgrade;

@@ -135,11 +135,7 @@ impl Cluster {
     /// A session in a worker's database. The worker ends it when it starts.
     pub(crate) async fn sql(&self, worker: &str) -> tokio_postgres::Client {
         let sockets = self.part(&format!("{worker}-db")).await.address;
-        let connection = format!("host={sockets} user=tercet dbname=postgres");
-        let (client, driver) =
-            tokio_postgres::connect(&connection, tokio_postgres::NoTls).await.expect("its database runs");
-        tokio::spawn(driver);
-        client
+        sql(&format!("host={sockets} user=tercet dbname=postgres")).await
     }
 
     pub(crate) async fn parts(&self) -> Vec<Part> {
@@ -232,6 +228,13 @@ impl Drop for Cluster {
             panic!("processes are left: {left:#?}");
         }
     }
+}
+
+pub(crate) async fn sql(connection: &str) -> tokio_postgres::Client {
+    let (client, driver) =
+        tokio_postgres::connect(connection, tokio_postgres::NoTls).await.expect("its database runs");
+    tokio::spawn(driver);
+    client
 }
 
 /// A connection of the redis crate that waits as long as a command may take, and no longer.

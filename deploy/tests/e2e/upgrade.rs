@@ -1,0 +1,119 @@
+//! Opens a cluster that release 0.1.0 left after a crash. `deploy/testing/upgrade/crashed/make` made
+//! the dumps, and shows what was written.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+
+use flate2::read::GzDecoder;
+use tercet_common::Database;
+use tercet_harness::ports::free_port;
+use tercet_worker::testing::TestPostgres;
+use tokio::net::TcpStream;
+use tokio::process::{Child, Command};
+
+use crate::support::cluster::{command, sql};
+use crate::support::resp::{Client, Reply};
+use crate::support::{eventually, tercet};
+
+const DUMPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testing/upgrade/crashed/format_4");
+/// One word of each write that only the log holds.
+const LOGGED: [&str; 7] = [
+    "logged-field",
+    "logged-item",
+    "logged-large",
+    "logged-small",
+    "logged-script",
+    "logged-receipt",
+    "logged-root",
+];
+
+fn start(line: &str, env: &[(&str, &str)]) -> Child {
+    let mut role = Command::from(command(&line.split(' ').collect::<Vec<_>>()));
+    role.arg("--log=error").envs(env.iter().copied()).kill_on_drop(true).spawn().expect("tercet can be run")
+}
+
+/// The stored databases in which a value has this word, or a key is named so.
+async fn databases_with(client: &tokio_postgres::Client, word: &str) -> BTreeSet<Database> {
+    let query = "SELECT database::smallint FROM tercet.entry WHERE key = $1 OR position($1 IN value) > 0";
+    client
+        .query(query, &[&word.as_bytes()])
+        .await
+        .expect("a valid query")
+        .iter()
+        .map(|row| Database::new(row.get::<_, i16>(0).cast_unsigned()).expect("a database"))
+        .collect()
+}
+
+#[tokio::test]
+async fn a_crashed_cluster_of_format_4_opens_with_every_write_in_its_log() {
+    let postgres = TestPostgres::start(&[]);
+    let [resp, grpc] = [(); 2].map(|()| free_port().unwrap());
+    let (mut parts, mut cluster_id) = (Vec::new(), String::new());
+    let items: Vec<String> = (1..=1000).map(|n| format!("{n:040}")).collect();
+    let mut logged = LOGGED.map(|_| BTreeSet::new());
+    for id in ["w1", "w2", "w3"] {
+        let (database, metrics) = (postgres.create_database(), free_port().unwrap());
+        let dump = GzDecoder::new(File::open(format!("{DUMPS}/{id}.sql.gz")).unwrap());
+        let client = sql(&database).await;
+        client.batch_execute(&std::io::read_to_string(dump).unwrap()).await.unwrap();
+        cluster_id = client.query_one("SELECT cluster_id FROM tercet.identity", &[]).await.unwrap().get(0);
+        parts.push(start(
+            &format!("worker --id={id} --listen=127.0.0.1:0 --frontends={grpc} --metrics-listen={metrics}"),
+            &[("TERCET_CLUSTER_ID", &cluster_id), ("TERCET_POSTGRES", &database)],
+        ));
+
+        // A ready worker has applied its own redo log, so its table has all its rows.
+        let url = format!("http://{metrics}/readyz");
+        eventually(id, async || tercet(&["healthcheck", &url]).await.status.success().then_some(())).await;
+        let client = sql(&database).await;
+        for (word, databases) in LOGGED.iter().zip(&mut logged) {
+            databases.extend(databases_with(&client, word).await);
+        }
+        assert_eq!(databases_with(&client, &items[499]).await, [Database::PAGES].into());
+    }
+    for (word, databases) in LOGGED.into_iter().zip(logged) {
+        // A script's text is stored, and so is the name of the key that a page belongs to.
+        let other = match word {
+            "logged-script" => Some(Database::SCRIPTS),
+            "logged-root" => Some(Database::PAGES),
+            _ => None,
+        };
+        assert_eq!(databases, other.into_iter().chain([Database::TRANSACTIONS]).collect(), "{word}");
+    }
+
+    parts.push(start(
+        &format!("frontend --workers=w1,w2,w3 --resp={resp} --rest=127.0.0.1:0 --listen={grpc}"),
+        &[("TERCET_CLUSTER_ID", &cluster_id)],
+    ));
+    eventually("the frontend listens", async || TcpStream::connect(resp).await.ok()).await;
+    let mut client = eventually("the frontend serves", async || {
+        let mut client = Client::connect(resp).await;
+        (!matches!(client.command("GET absent").await, Reply::Error(_))).then_some(client)
+    })
+    .await;
+
+    let list = |items: &[String]| Reply::Array(items.iter().map(Reply::bulk).collect());
+    let and = |items: &[String], last: &str| [items, &[last.to_owned()]].concat();
+    let every_other = |first| items.iter().skip(first).step_by(2).cloned().collect::<Vec<_>>();
+    for (line, expected) in [
+        ("MGET from to gone", Reply::Array(vec![Reply::bulk("70"), Reply::bulk("30"), Reply::Null])),
+        ("GET receipt", Reply::bulk("logged-receipt")),
+        ("PEXPIRETIME receipt", Reply::Integer(4_102_444_800_000)),
+        ("HLEN hash", Reply::Integer(501)),
+        (
+            &format!("HMGET hash {} field", every_other(0).join(" ")),
+            list(&and(&every_other(1), "logged-field")),
+        ),
+        ("LRANGE list 0 -1", list(&and(&items[1..], "logged-item"))),
+        ("LRANGE logged-root 0 -1", list(&items)),
+        ("JSON.GET large", Reply::bulk(serde_json::to_vec(&and(&items, "logged-large")).unwrap())),
+        ("JSON.GET small", Reply::bulk(r#"{"tags":["stored","logged-small"]}"#)),
+        ("RPUSH list new", Reply::Integer(1001)),
+        // It waits for a checkpoint.
+        ("DBSIZE", Reply::Integer(8)),
+        ("SELECT 3", Reply::ok()),
+        ("GET other", Reply::bulk("logged-script")),
+    ] {
+        assert_eq!(client.command(line).await, expected, "{line:.40}");
+    }
+}
