@@ -182,6 +182,7 @@ fn repair(status: &ClusterStatus) -> String {
 
 fn next_failure(status: &ClusterStatus) -> String {
     match &status.next_failure.worker {
+        None if !status.ready => "the cluster has to become ready first".to_owned(),
         None => "any one worker may fail, and every key can still be read and written".to_owned(),
         Some(worker) => {
             format!(
@@ -229,6 +230,11 @@ fn breaker(breaker: Breaker) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cluster_that_is_not_ready_promises_nothing() {
+        assert!(!render(&ClusterStatus::default()).contains("every key"));
+    }
 
     #[test]
     fn the_table_tells_who_is_dead_and_what_is_unknown() {

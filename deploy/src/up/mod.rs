@@ -190,6 +190,10 @@ async fn up(args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
         let psql = cluster.psql();
         let tls = tls.as_ref().map(LocalTls::client_options);
         progress.say(&welcome::welcome(resp, rest, &call, &psql, password.is_some(), tls.as_deref()));
+        progress.say(match args.ephemeral {
+            true => "Ctrl-C stops the cluster and deletes its data.",
+            false => "Ctrl-C stops the cluster; the next start finds the data again.",
+        });
         watch_over(&cluster, &interrupt, &mut told, &call, progress).await;
     }
     progress.say("stopping");

@@ -85,8 +85,7 @@ pub(super) fn welcome(
             let _ = writeln!(out, "  {line}");
         }
     }
-    let _ = write!(out, "{rule}\nCtrl-C stops the cluster; the next start finds the data again.");
-    out
+    out + &rule
 }
 
 /// An address that listens everywhere is dialled on loopback.
