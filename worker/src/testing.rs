@@ -7,6 +7,7 @@
 
 use std::io::{self, BufRead, BufReader};
 use std::net::TcpListener;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -207,7 +208,11 @@ impl TestPostgres {
 }
 
 fn private_dir(user: Option<&User>) -> tempfile::TempDir {
-    let dir = tempfile::Builder::new().prefix("tercet-pg").tempdir_in("/tmp").expect("a directory in /tmp");
+    // A socket's path must be short, and the server's user must be able to reach it.
+    let is_open = |dir: &Path| dir.metadata().is_ok_and(|metadata| metadata.mode() & 0o001 != 0);
+    let is_usable = |dir: &PathBuf| dir.as_os_str().len() <= 40 && dir.ancestors().all(is_open);
+    let within = Some(std::env::temp_dir()).filter(is_usable).unwrap_or_else(|| "/tmp".into());
+    let dir = tempfile::Builder::new().prefix("tercet-pg").tempdir_in(within).expect("a temporary directory");
     if let Some(user) = user {
         chown(dir.path(), Some(user.uid), Some(user.gid)).expect("root may give a directory away");
     }

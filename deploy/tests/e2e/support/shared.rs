@@ -28,12 +28,13 @@ pub(crate) struct Alone {
 }
 
 pub(crate) async fn shared() -> Shared {
+    // Hold a reference while waiting, so that the cluster does not stop between two tests.
+    let _kept = CLUSTER.lock().await.upgrade();
     let turn = TURN.read().await;
     Shared { cluster: cluster().await, _turn: turn }
 }
 
 pub(crate) async fn alone() -> Alone {
-    // Hold a reference while waiting, so that the cluster does not stop between two tests.
     let _kept = CLUSTER.lock().await.upgrade();
     let turn = TURN.write().await;
     Alone { cluster: Some(cluster().await), _turn: turn }
