@@ -154,6 +154,13 @@ impl Detector {
         }
     }
 
+    /// Restarts a worker's time without a commit, because the cause is not its own. It stays Suspect.
+    pub fn excuse(&mut self, id: &WorkerId) {
+        if let Some(beats) = self.workers.get_mut(id).filter(|beats| beats.reported != Verdict::Dead) {
+            beats.last_commit = beats.last;
+        }
+    }
+
     pub fn verdict(&self, id: &WorkerId, now: Duration) -> Verdict {
         self.workers.get(id).map_or(Verdict::Unknown, |beats| beats.verdict(&self.config, now))
     }

@@ -66,9 +66,10 @@ pub struct Config {
     pub hedge_after: Duration,
     /// A call to a replica ends after this long, plus a second per 16 MiB of it.
     pub replica_timeout: Duration,
-    /// The deadline of a client's command. The default is below client libraries' timeouts, because
-    /// some then resend a command that may have been applied.
+    /// The deadline of a client's command whose replicas have failed.
     pub request_timeout: Duration,
+    /// Its deadline while they are merely slow. Not below `request_timeout`.
+    pub slow_timeout: Duration,
     /// Commands and transactions that may be in flight; above it clients get BUSY.
     pub operations_max: usize,
     /// Bytes of commands and replies in flight in both gateways together; above it clients get BUSY.
@@ -161,6 +162,7 @@ impl Config {
             hedge_after: Duration::from_millis(50),
             replica_timeout: Duration::from_millis(500),
             request_timeout: Duration::from_millis(2_500),
+            slow_timeout: Duration::from_secs(30),
             operations_max: 100_000,
             operation_bytes_max: 1024 * 1024 * 1024,
             heartbeat_timeout: Duration::from_secs(6),

@@ -74,7 +74,7 @@ impl Config {
             cache_bytes: 256 * 1024 * 1024,
             queue_bytes_max: 256 * 1024 * 1024,
             queue_len_max: 65_536,
-            statement_timeout: Duration::from_secs(10),
+            statement_timeout: Duration::from_secs(30),
             connect_timeout: Duration::from_secs(3),
             heartbeat_interval: Duration::from_secs(2),
             value_bytes_max: 64 * 1024 * 1024,

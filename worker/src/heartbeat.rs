@@ -1,7 +1,7 @@
 //! Heartbeats: the worker checks that its database commits, and reports that to every frontend.
 //!
 //! One task runs a commit probe per interval, and every stream sends a heartbeat with its result.
-//! If the database hangs, heartbeats continue and report the failure.
+//! If the database hangs, heartbeats continue and say for how long the probe has been running.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -16,6 +16,7 @@ use tercet_proto::v1;
 use tercet_proto::v1::controller_client::ControllerClient;
 use tercet_tls::{Tls, grpc};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio::time::MissedTickBehavior;
 use tonic::transport::Endpoint;
 use tonic::{Request, Status};
@@ -52,21 +53,23 @@ pub(crate) async fn probe(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // Kept when it is overdue: a commit must not be dropped half-way, and a second one would only
     // queue behind it.
-    let mut overdue: Option<Probe> = None;
+    let mut overdue: Option<(Instant, Probe)> = None;
     let mut healthy = true;
     loop {
-        ticks.tick().await;
-        let mut probe = overdue.take().unwrap_or_else(|| {
-            let engine = engine.clone();
-            Box::pin(async move { engine.probe_commit().await })
-        });
-        let probed = match tokio::time::timeout(interval, &mut probe).await {
-            Ok(probed) => probed,
-            Err(_) => {
-                overdue = Some(probe);
-                Err(StoreError::Timeout(format!("no commit within {interval:?}")))
+        let (began, mut probe) = match overdue.take() {
+            Some(overdue) => overdue,
+            None => {
+                ticks.tick().await;
+                let engine = engine.clone();
+                (Instant::now(), Box::pin(async move { engine.probe_commit().await }) as Probe)
             }
         };
+        // If all databases pause, all workers have said so before the first one would count as dead.
+        let probed = tokio::time::timeout(interval / 2, &mut probe).await.unwrap_or_else(|_| {
+            overdue = Some((began, probe));
+            Err(StoreError::Timeout(format!("no commit within {:?}", interval / 2)))
+        });
+        let running = if overdue.is_some() { began.elapsed() } else { Duration::ZERO };
         match &probed {
             Err(error) if healthy => warn!(%error, "the database does not commit"),
             Ok(_) if !healthy => info!("the database commits again"),
@@ -95,6 +98,7 @@ pub(crate) async fn probe(
                 pool_size: usage.pool_size as u32,
                 read_only: stats.read_only,
                 keys: usage.keys,
+                commit_running_micros: running.as_micros() as u64,
             });
         });
     }

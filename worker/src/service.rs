@@ -28,7 +28,7 @@ use crate::store::{
 
 /// Rows of one scan page.
 const SCAN_ROWS_MAX: u32 = 10_000;
-/// Scans and counts that may run or wait at once; one more is refused.
+/// Scans and counts that may run at once. Others wait for as long as their callers do.
 const SCANS_MAX: usize = 32;
 
 pub(crate) struct Service {
@@ -52,8 +52,8 @@ impl Service {
         Ok(meant.boot_generation)
     }
 
-    fn scan_permit(&self) -> Result<SemaphorePermit<'_>, Status> {
-        self.scans.try_acquire().map_err(|_| Status::resource_exhausted("too many scans are under way"))
+    async fn scan_permit(&self) -> Result<SemaphorePermit<'_>, Status> {
+        self.scans.acquire().await.map_err(|closed| Status::unavailable(closed.to_string()))
     }
 }
 
@@ -121,7 +121,7 @@ impl ReplicaService for Service {
     async fn scan(&self, request: Request<v1::ScanRequest>) -> Result<Response<v1::ScanReply>, Status> {
         let request = request.into_inner();
         let (from, options) = scan_from_wire(&request)?;
-        let _permit = self.scan_permit()?;
+        let _permit = self.scan_permit().await?;
         if let Some(now) = request.live_at_ms {
             let options = ListOptions {
                 last_partition: options.last_partition,
@@ -172,7 +172,7 @@ impl ReplicaService for Service {
         let mut partitions: Vec<PartitionId> = partitions.collect::<Result<_, _>>().map_err(invalid)?;
         partitions.sort_unstable();
         partitions.dedup();
-        let _permit = self.scan_permit()?;
+        let _permit = self.scan_permit().await?;
         let counts =
             self.engine.count(partitions, UnixMillis(now_ms), estimate).await.map_err(store_status)?;
         Ok(Response::new(counts_to_wire(counts)))
@@ -220,6 +220,7 @@ impl Receiver {
         };
         tokio::select! {
             () = take_in => {}
+            () = self.replies.give_signs_of_life() => {}
             () = stop.cancelled() => {}
             () = gone.cancelled() => {}
         }

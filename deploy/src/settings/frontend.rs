@@ -122,6 +122,12 @@ impl Role for FrontendRole {
             "Deadline of a call to a replica, plus one second per 16 MiB",
         ),
         Setting::new("request-timeout", "DURATION", "2500ms", "Deadline of a client's command"),
+        Setting::new(
+            "slow-timeout",
+            "DURATION",
+            "30s",
+            "Its deadline while the workers are merely slow; if only `request-timeout` is set, the same as that",
+        ),
         Setting::new("operations-max", "N", "100000", "Commands in flight; above it clients get BUSY"),
         Setting::new(
             "operation-bytes-max",
@@ -195,7 +201,11 @@ pub(crate) fn read(
     r.apply("collection-memory-bytes", &mut c.collection_memory_bytes, crate::units::bytes);
     r.apply("hedge-after", &mut c.hedge_after, timeout);
     r.apply("replica-timeout", &mut c.replica_timeout, timeout);
-    r.apply("request-timeout", &mut c.request_timeout, timeout);
+    if let Some(deadline) = r.get("request-timeout", timeout) {
+        (c.request_timeout, c.slow_timeout) = (deadline, deadline);
+    }
+    r.apply("slow-timeout", &mut c.slow_timeout, timeout);
+    c.slow_timeout = c.slow_timeout.max(c.request_timeout);
     r.apply("operations-max", &mut c.operations_max, count);
     r.apply("operation-bytes-max", &mut c.operation_bytes_max, size);
     r.apply("heartbeat-timeout", &mut c.heartbeat_timeout, timeout);
@@ -381,6 +391,7 @@ mod tests {
             ("hedge-after", "7ms"),
             ("replica-timeout", "8ms"),
             ("request-timeout", "9ms"),
+            ("slow-timeout", "9s"),
             ("operations-max", "10"),
             ("operation-bytes-max", "11kB"),
             ("heartbeat-timeout", "12s"),

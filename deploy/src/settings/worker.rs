@@ -71,7 +71,7 @@ impl Role for WorkerRole {
             "Maximum bytes waiting for a commit; more get BUSY",
         ),
         Setting::new("queue-len-max", "N", "65536", "Maximum requests waiting for a commit; more get BUSY"),
-        Setting::new("statement-timeout", "DURATION", "10s", "Deadline of an SQL statement or commit"),
+        Setting::new("statement-timeout", "DURATION", "30s", "Deadline of an SQL statement or commit"),
         Setting::new("connect-timeout", "DURATION", "3s", "Deadline for connecting to PostgreSQL"),
         Setting::new(
             "heartbeat-interval",

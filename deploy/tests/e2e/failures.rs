@@ -192,6 +192,26 @@ async fn no_command_fails_while_a_database_dies_and_its_worker_heals_by_itself()
     assert_eq!(cluster.part_pid("w2").await, worker, "the worker was never restarted");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn no_command_fails_and_no_worker_is_replaced_while_all_commits_hang() {
+    let cluster = alone().await;
+    let mut load = Load::start(cluster.resp(), "paused", CLIENTS, Tolerance::Nothing);
+    load.proceed(STRETCH).await;
+    let (epoch, mut sessions) = (cluster.status().await.unwrap().epoch, Vec::new());
+    for worker in ["w1", "w2", "w3", "w4"] {
+        sessions.push(cluster.sql(worker).await);
+    }
+    // Longer than a command's deadline, and than the time after which a worker counts as dead.
+    let pause = "BEGIN; LOCK tercet.journal, tercet.proof; SELECT pg_sleep(7); COMMIT";
+    let pauses =
+        sessions.into_iter().map(|session| async move { session.batch_execute(pause).await.unwrap() });
+    pauses.collect::<tokio::task::JoinSet<_>>().join_all().await;
+    load.proceed(STRETCH).await;
+    cluster.wait_until_whole().await;
+    load.finish("paused").await.verify(cluster.resp()).await;
+    assert_eq!(cluster.status().await.unwrap().epoch, epoch);
+}
+
 /// Its clients' connections break, which leaves their last writes unknown; nothing else is lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_with_the_frontend() {

@@ -140,10 +140,9 @@ impl Core {
         let Phase::Base(base) = &mut queue.phase else { return };
         let attempts = base.attempts;
         base.attempts += 1;
-        let over = self.now >= base.batch.deadline();
         let Some(Phase::Base(base)) = self.queues.get(id).map(|queue| &queue.phase) else { return };
         let cut_off = !self.is_current(partition, base);
-        if over {
+        if self.is_late(partition, base.batch.deadline()) {
             let Some(base) = self.take_base(id) else { return };
             let error = base.batch.failure(self.no_quorum(partition));
             self.fail_batch(id, base.batch, error);

@@ -119,12 +119,13 @@ impl Core {
 
     /// Whether a quorum is reachable, or was within the grace period.
     pub(super) fn has_quorum(&self, id: PartitionId) -> bool {
-        let grace = self.tuning.quorum_grace;
-        let just_left = |w: WorkerIx| {
-            let left = self.left_at.get(usize::from(w)).copied().flatten();
-            left.is_some_and(|left| self.now < left + grace)
-        };
-        self.is_quorum(id, |w| self.is_available(w) || just_left(w))
+        self.is_quorum(id, |w| self.was_available(w))
+    }
+
+    /// Whether a worker is available, or was within the grace period.
+    pub(super) fn was_available(&self, worker: WorkerIx) -> bool {
+        let left_at = self.left_at.get(usize::from(worker)).copied().flatten();
+        self.is_available(worker) || left_at.is_some_and(|at| self.now < at + self.tuning.quorum_grace)
     }
 
     pub(super) fn is_quorum(&self, id: PartitionId, of: impl Fn(WorkerIx) -> bool) -> bool {

@@ -217,7 +217,7 @@ impl Core {
         };
         let partition = queue.partition;
         self.stop_waiting(partition, id);
-        if let Some(waited) = batch.take_if(|b| self.now >= b.deadline()) {
+        if let Some(waited) = batch.take_if(|b| self.is_late(partition, b.deadline())) {
             let error = waited.failure(self.no_quorum(partition));
             self.fail_batch(id, waited, error);
         }
@@ -258,9 +258,9 @@ impl Core {
     pub(super) fn expire_queue(&mut self, id: Id) {
         let (now, grace) = (self.now, self.tuning.quorum_grace);
         let Some(partition) = self.queues.get(id).map(|queue| queue.partition) else { return };
-        let hopeless = !self.has_quorum(partition);
+        let (hopeless, overtime) = (!self.has_quorum(partition), self.overtime(partition));
         let Some(queue) = self.queues.get_mut(id) else { return };
-        let late = |op: &Queued| now >= op.deadline || (hopeless && now >= op.since + grace);
+        let late = |op: &Queued| now >= op.deadline + overtime || (hopeless && now >= op.since + grace);
         let mut expired = Vec::new();
         // In order of arrival, so the late ones come first.
         while queue.waiting.front().is_some_and(late) {

@@ -38,6 +38,7 @@
 mod arena;
 mod base;
 mod cache;
+mod deadlines;
 mod filter;
 mod group;
 mod invariants;
@@ -75,6 +76,8 @@ use tercet_common::{
 
 use self::arena::{Arena, Id};
 use self::cache::OwnerCache;
+use self::deadlines::Signs;
+pub use self::deadlines::put_life;
 pub use self::filter::FilterBudget;
 use self::filter::Filters;
 pub use self::group::{Group, Replicas};
@@ -116,6 +119,8 @@ pub struct Tuning {
     pub replica_timeout: Duration,
     /// An operation without an outcome for this long ends with an error.
     pub request_timeout: Duration,
+    /// Takes the place of `request_timeout` while a quorum of the replicas is merely slow.
+    pub slow_timeout: Duration,
     /// With less than a quorum in reach, operations wait this long for a replica to come back.
     pub quorum_grace: Duration,
     pub value_bytes_max: usize,
@@ -160,21 +165,6 @@ const COMBINE_LEN_MAX: usize = 1_024;
 /// Bytes of values that combined operations may produce on the way; bounds the work of APPEND
 /// storms.
 const COMBINE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// The slowest expected storage rate. A worker's unanswered bytes extend its timeout accordingly.
-const STORED_BYTES_PER_SECOND: usize = 16 * 1024 * 1024;
-/// The cap on that extension, since unanswered bytes also pile up at a worker that hangs.
-const AT_WORK_MAX: Duration = Duration::from_secs(4);
-
-/// How many replica timeouts a call may wait while its worker answers other calls.
-const CALL_TIMEOUT_FACTOR: u32 = 4;
-
-/// The longest time from the start of a put until each replica has committed it or is known to have
-/// missed it.
-pub fn put_life(replica_timeout: Duration, request_timeout: Duration) -> Duration {
-    let call = (replica_timeout + AT_WORK_MAX) * CALL_TIMEOUT_FACTOR;
-    // A worker may still commit a call that timed out.
-    call.max(request_timeout) + replica_timeout * CALL_TIMEOUT_FACTOR
-}
 
 /// A finished operation, which the shell delivers outside its lock.
 ///
@@ -418,8 +408,8 @@ pub struct Core {
     available: Vec<bool>,
     /// When each unavailable worker was last available.
     left_at: Vec<Option<Duration>>,
-    /// When each worker last answered anything.
-    last_reply: Vec<Duration>,
+    /// By worker.
+    signs: Vec<Signs>,
     /// The weight of what each worker has been sent and not answered.
     in_hand: Vec<usize>,
     /// Repairs in flight, by worker.
@@ -465,7 +455,7 @@ impl Core {
             }
             table[id.index()] = Some(Partition::new(group));
         }
-        let (available, last_reply) = (vec![false; names.len()], vec![Duration::ZERO; names.len()]);
+        let (available, signs) = (vec![false; names.len()], vec![Signs::default(); names.len()]);
         let (in_hand, repairs) = (vec![0; names.len()], vec![0; names.len()]);
         let left_at = vec![None; names.len()];
         let cache = OwnerCache::new(tuning.cache_bytes);
@@ -481,7 +471,7 @@ impl Core {
             names,
             available,
             left_at,
-            last_reply,
+            signs,
             in_hand,
             repairs,
             partitions: table,
@@ -554,7 +544,7 @@ impl Core {
     /// Handles a replica's reply.
     pub fn reply(&mut self, call: CallId, reply: ReplicaReply) {
         if let Some(call) = self.calls.remove(Id::from_raw(call.0)) {
-            self.last_reply[usize::from(call.worker)] = self.now;
+            self.signs[usize::from(call.worker)].replied(&reply, self.now, &self.tuning);
             let outcome = match &reply {
                 ReplicaReply::Refused(_) => CallOutcome::Refused,
                 ReplicaReply::Unknown => CallOutcome::Unknown,
@@ -636,22 +626,6 @@ impl Core {
             _ => None,
         };
         self.calls.iter().filter_map(move |(_, call)| Some((partition(call)?, call.worker)))
-    }
-
-    /// Times a call out, unless its worker is answering others. Then the call is just queued there,
-    /// and resending it would lengthen that queue until a healthy worker's breaker opens.
-    fn call_timer(&mut self, id: Id) {
-        let Some(call) = self.calls.get(id) else { return };
-        let worker = usize::from(call.worker);
-        let at_work = Duration::from_millis((self.in_hand[worker] * 1_000 / STORED_BYTES_PER_SECOND) as u64);
-        let timeout = self.tuning.replica_timeout + at_work.min(AT_WORK_MAX);
-        let last_sign = self.last_reply[worker].max(call.sent);
-        let patient_until = (last_sign + timeout).min(call.sent + timeout * CALL_TIMEOUT_FACTOR);
-        if patient_until > self.now {
-            self.timers.set(patient_until, Timer::Call(id));
-        } else {
-            self.lose(id, CallOutcome::Timeout);
-        }
     }
 
     /// Key queues that wait for their partition.

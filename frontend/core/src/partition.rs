@@ -128,6 +128,14 @@ impl Partition {
         !matches!(before, Ownership::None) || self.flush.is_some() || self.paused_until.is_some()
     }
 
+    pub(super) fn awaits_prepare(&self, round: u32) -> bool {
+        self.round == round && matches!(self.ownership, Ownership::Preparing { .. })
+    }
+
+    pub(super) fn awaits_flush(&self, round: u32) -> bool {
+        self.flush_round == round && self.is_flush_sent()
+    }
+
     pub(super) fn has_promised(&self, worker: WorkerIx) -> bool {
         self.promised.contains(&worker)
     }

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Ballot, Content, Key, Row, VectorClock};
@@ -40,10 +41,9 @@ impl Core {
         self.pins.get_mut(key).map(std::mem::take).unwrap_or_default()
     }
 
-    /// Refuses the parked operations whose deadline has passed.
-    pub(super) fn expire_parked(&mut self, key: &Key) {
-        let now = self.now;
-        while let Some(op) = self.pins.get_mut(key).and_then(|ops| ops.pop_front_if(|op| now >= op.deadline))
+    /// Refuses the parked operations whose deadline is not after `due`.
+    pub(super) fn expire_parked(&mut self, key: &Key, due: Duration) {
+        while let Some(op) = self.pins.get_mut(key).and_then(|ops| ops.pop_front_if(|op| due >= op.deadline))
         {
             self.finish_op(op, Err(OpError::Busy));
         }

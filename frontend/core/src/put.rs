@@ -369,8 +369,16 @@ impl Core {
             }
             let error = if put.may_be_stored() { OpError::Uncertain } else { self.no_quorum(partition) };
             self.fail_put(id, error)
-        } else if has(Delivery::Again) && !put.timer_set {
-            put.timer_set = true;
+        } else if has(Delivery::Again) {
+            self.watch_put(id);
+        }
+    }
+
+    /// Sets the timer of a put that is not going smoothly. Most puts never need one.
+    pub(super) fn watch_put(&mut self, id: Id) {
+        if let Some(Phase::Put(put)) = self.queues.get_mut(id).map(|queue| &mut queue.phase)
+            && !std::mem::replace(&mut put.timer_set, true)
+        {
             let attempts = put.attempts;
             self.set_queue_timer(id, self.resend_delay(attempts));
         }
@@ -378,7 +386,7 @@ impl Core {
 
     /// Resends the put, under the same ballot, to replicas that lack it.
     pub(super) fn put_timer(&mut self, id: Id) {
-        let (now, grace) = (self.now, self.tuning.quorum_grace);
+        let grace = self.tuning.quorum_grace;
         let Some(queue) = self.queues.get_mut(id) else { return };
         let (partition, round) = (queue.partition, queue.round);
         let Phase::Put(put) = &mut queue.phase else { return };
@@ -387,13 +395,13 @@ impl Core {
         let untouched = !put.may_be_stored();
         let (busy, began, deadline) = (put.only_busy == Some(true), put.began, put.batch.deadline());
         let hopeless = !self.has_quorum(partition);
-        if untouched && now >= began + grace && (busy || hopeless) {
+        if untouched && self.is_late(partition, began + grace) && (busy || hopeless) {
             // No replica has the put or is likely to take it, so it certainly failed. Refusals
             // other than `Busy` are retried, since they may be brief, as during a ring change.
             let error = if hopeless { self.no_quorum(partition) } else { OpError::Busy };
             return self.fail_put(id, error);
         }
-        if now >= deadline {
+        if self.is_late(partition, deadline) {
             let error = if untouched { self.no_quorum(partition) } else { OpError::Uncertain };
             return self.fail_put(id, error);
         }

@@ -28,6 +28,12 @@ pub(super) struct Read {
     owned: Option<u64>,
 }
 
+impl Read {
+    pub(super) fn awaits_quorum(&self, round: u32) -> bool {
+        self.round == round && self.op.level == ReadLevel::Quorum
+    }
+}
+
 struct Asked {
     worker: WorkerIx,
     digest: bool,
@@ -317,8 +323,13 @@ impl Core {
         let attempts = read.attempts;
         read.attempts += 1;
         let (since, deadline, partition) = (read.since, read.deadline, read.partition);
+        let is_late = match read.op.level {
+            ReadLevel::Quorum => self.is_late(partition, deadline),
+            // A quorum is not enough for it, and no client waits for it.
+            ReadLevel::All => now >= deadline,
+        };
         let hopeless = !self.has_quorum(partition);
-        if now >= deadline || (hopeless && now >= since + self.tuning.quorum_grace && !self.awaits_more(id)) {
+        if is_late || (hopeless && now >= since + self.tuning.quorum_grace && !self.awaits_more(id)) {
             let Some(read) = self.take_read(id) else { return };
             return self.complete_read(read.op, read.since, Err(OpError::ReadUnavailable));
         }

@@ -40,7 +40,7 @@ impl Core {
         self.names.push(name);
         self.available.push(false);
         self.left_at.push(None);
-        self.last_reply.push(self.now);
+        self.signs.push(Default::default());
         self.in_hand.push(0);
         self.repairs.push(0);
         (self.names.len() - 1) as WorkerIx

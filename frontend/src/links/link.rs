@@ -71,6 +71,8 @@ pub struct Target {
 pub trait Events: Send + Sync + 'static {
     /// Replies of one batch, in the order of arrival. Ids are those given to [`Link::push`].
     fn replies(&self, worker: WorkerIx, replies: Vec<(u64, ReplicaReply)>);
+    /// The worker is still working on requests.
+    fn sign_of_life(&self, worker: WorkerIx);
     /// Everything that was pushed and not answered is lost.
     fn lost(&self, worker: WorkerIx);
     /// Whether the worker may be asked.
@@ -147,7 +149,7 @@ pub struct Link {
     connected: AtomicBool,
     /// The durable journal seq in the worker's last reply; 0 if there was none on this connection.
     journal_seq: AtomicU64,
-    /// Whether the worker's heartbeats report that its database commits.
+    /// Whether the worker's database is worth asking, by its heartbeats.
     healthy: AtomicBool,
     /// Nothing has arrived since a call timed out.
     silent: AtomicBool,
@@ -237,7 +239,7 @@ impl Link {
         self.tell(events);
     }
 
-    /// Records whether the worker's database commits.
+    /// Records whether the worker's database is worth asking.
     pub fn set_healthy(&self, healthy: bool, events: &dyn Events) {
         self.healthy.store(healthy, Ordering::SeqCst);
         self.tell(events);
@@ -441,6 +443,10 @@ impl Link {
         while let Some(batch) = stream.message().await? {
             self.silent.store(false, Ordering::Relaxed);
             self.journal_seq.fetch_max(batch.journal_seq, Ordering::Relaxed);
+            if batch.replies.is_empty() {
+                events.sign_of_life(self.worker);
+                continue;
+            }
             let mut replies = Vec::with_capacity(batch.replies.len());
             for reply in batch.replies {
                 match convert::reply_from_wire(reply) {
@@ -539,6 +545,7 @@ mod tests {
     }
 
     impl Events for Slow {
+        fn sign_of_life(&self, _: WorkerIx) {}
         fn replies(&self, _: WorkerIx, _: Vec<(u64, ReplicaReply)>) {}
 
         fn lost(&self, _: WorkerIx) {}

@@ -1,6 +1,8 @@
 //! A validated heartbeat. Its fields end up in logs, metrics and dial attempts, so each is checked
 //! against a limit.
 
+use std::time::Duration;
+
 use http::uri::Authority;
 use tercet_common::ring::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, VIRTUAL_NODES_MAX};
 use tercet_common::worker_id::InvalidWorkerId;
@@ -43,6 +45,8 @@ pub struct Report {
     /// The commit probe for this heartbeat succeeded.
     pub database_commits: bool,
     pub commit_micros: u64,
+    /// How long the probe has been running, if it has neither succeeded nor failed yet.
+    pub commit_running: Option<Duration>,
     pub write_backlog: u64,
     pub disk_free_bytes: u64,
     pub disk_total_bytes: u64,
@@ -104,6 +108,8 @@ impl Beat {
             report: Report {
                 database_commits: health.database_commits,
                 commit_micros: health.commit_micros,
+                commit_running: (health.commit_running_micros > 0)
+                    .then(|| Duration::from_micros(health.commit_running_micros)),
                 write_backlog: health.write_backlog,
                 disk_free_bytes: health.disk_free_bytes,
                 disk_total_bytes: health.disk_total_bytes,

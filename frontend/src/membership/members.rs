@@ -293,7 +293,21 @@ impl Members {
         entry.beat = beat;
         entry.beats += 1;
         entry.last_beat = wall;
+        if entry.beat.report.commit_running.is_some() {
+            self.excuse_shared_slowness(now);
+        }
         Ok(())
+    }
+
+    /// If the databases of half the live workers are slow, they share a cause, and replacing the
+    /// last one to recover would only add load.
+    fn excuse_shared_slowness(&mut self, now: Duration) {
+        let live = self.workers.iter().filter(|(id, _)| self.detector.verdict(id, now) != Verdict::Dead);
+        let (slow, others): (Vec<_>, Vec<_>) =
+            live.partition(|(_, entry)| entry.beat.report.commit_running.is_some());
+        if slow.len() >= others.len().max(2) {
+            slow.iter().for_each(|(id, _)| self.detector.excuse(id));
+        }
     }
 
     /// Members always fit. To fit another spare, evicts the dead one that has been silent longest.

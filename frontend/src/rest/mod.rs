@@ -115,7 +115,7 @@ impl App {
             rates: Rates::default(),
             shutdown,
             body_time: config.request_timeout * BODY_TIMEOUT_FACTOR,
-            answer_time: config.request_timeout.saturating_add(ANSWER_MARGIN),
+            answer_time: config.slow_timeout.saturating_add(ANSWER_MARGIN),
         }
     }
 

@@ -212,7 +212,7 @@ impl Dispatcher {
             return Ok(Decision::Wait);
         }
         if session.waits_for_eviction(gateway, entry, words)? {
-            let deadline = deadline.unwrap_or(now + gateway.config.request_timeout);
+            let deadline = deadline.unwrap_or(now + gateway.config.slow_timeout);
             if deadline <= now {
                 session.end_multi(entry);
                 return Err(OpError::Busy.into());
@@ -239,7 +239,7 @@ impl Dispatcher {
                 return Ok(Decision::Run(Admitted { footprint, weight, taken }));
             }
             self.release();
-            let deadline = deadline.unwrap_or(now + self.gateway.config.request_timeout);
+            let deadline = deadline.unwrap_or(now + self.gateway.config.slow_timeout);
             if deadline <= now || self.gateway.partial_bytes() > PARTIAL_BYTES_MAX {
                 self.session.end_multi(entry);
                 return Err(OpError::Busy.into());

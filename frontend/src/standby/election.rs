@@ -18,10 +18,6 @@ const OWN_PAUSE: Duration = Duration::from_millis(600);
 const SUCCESSOR_PATIENCE: Duration = Duration::from_millis(1_500);
 /// One failure may be a broken connection. The second is a failure to connect.
 const FAILURES: u32 = 2;
-/// Overloaded workers fail every frontend. One that they have failed waits this long before it
-/// deposes the next one for having lost them.
-const HOLD_DOWN: Duration = Duration::from_secs(10);
-
 /// Two heartbeats: how long the workers may take to report a frontend that has just become active.
 const HEARSAY_DELAY: Duration = Duration::from_secs(5);
 
@@ -29,7 +25,7 @@ const HEARSAY_DELAY: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum News {
     Alive,
-    /// Alive, but it cannot reach a majority of the workers.
+    /// Alive, but most workers send it neither replies nor signs of life.
     CutOff,
     /// It has handed over.
     Released {
@@ -51,19 +47,11 @@ pub(super) struct Workers {
     pub(super) know_only_us: bool,
 }
 
-/// What has happened to this process while it was active.
-#[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Past {
-    /// When it last lost the cluster without handing it over.
-    pub(super) deposed_at: Option<Duration>,
-    /// When the workers last counted as lost although their replies still arrived.
-    pub(super) overloaded_at: Option<Duration>,
-}
-
 /// What one standby knows about one active incarnation.
 #[derive(Debug)]
 pub(super) struct Election {
-    past: Past,
+    /// When this process last lost the cluster without handing it over.
+    deposed_at: Option<Duration>,
     looked_at: Duration,
     has_met: bool,
     heard_at: Duration,
@@ -73,8 +61,8 @@ pub(super) struct Election {
 }
 
 impl Election {
-    pub(super) fn new(past: Past, now: Duration) -> Self {
-        Self { past, looked_at: now, has_met: false, heard_at: now, failures: 0, answer: None }
+    pub(super) fn new(deposed_at: Option<Duration>, now: Duration) -> Self {
+        Self { deposed_at, looked_at: now, has_met: false, heard_at: now, failures: 0, answer: None }
     }
 
     pub(super) fn hear(&mut self, news: News, now: Duration) {
@@ -92,13 +80,12 @@ impl Election {
     /// Why to claim now, if at all. Call it several times a second.
     pub(super) fn look(&mut self, workers: Workers, now: Duration) -> Option<&'static str> {
         if now - std::mem::replace(&mut self.looked_at, now) > OWN_PAUSE {
-            *self = Self { has_met: self.has_met, ..Self::new(self.past, now) };
+            *self = Self { has_met: self.has_met, ..Self::new(self.deposed_at, now) };
         }
         if workers.know_only_us {
             return Some("the workers know no other frontend");
         }
-        let Past { deposed_at, overloaded_at } = self.past;
-        let may_depose = workers.are_alive && overloaded_at.is_none_or(|at| now - at >= HOLD_DOWN);
+        let deposed_at = self.deposed_at;
         let suspicion = match self.answer {
             Some((News::Released { to_us: true }, _)) => return Some("the active frontend has handed over"),
             Some((News::Released { .. }, since)) => {
@@ -109,7 +96,7 @@ impl Election {
                 return Some("the active frontend has restarted");
             }
             Some((News::Replaced, _)) => "another frontend answers at the active one's address",
-            Some((News::CutOff, since)) if may_depose && now - since >= WITHOUT_WORKERS => {
+            Some((News::CutOff, since)) if workers.are_alive && now - since >= WITHOUT_WORKERS => {
                 "the active frontend has lost the workers"
             }
             _ if self.failures >= FAILURES => "the active frontend cannot be reached",
@@ -129,14 +116,14 @@ mod tests {
 
     const USUAL: Workers = Workers { are_alive: true, hear_active: true, know_only_us: false };
 
-    const DEPOSED: Past = Past { deposed_at: Some(ms(0)), overloaded_at: None };
+    const DEPOSED: Option<Duration> = Some(ms(0));
 
     const fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
     }
 
     fn met() -> Election {
-        let mut election = Election::new(Past::default(), ms(0));
+        let mut election = Election::new(None, ms(0));
         election.hear(News::Alive, ms(0));
         election
     }
@@ -194,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_frontend_that_restarts_does_not_wait_for_its_former_self() {
-        let started = || Election::new(Past::default(), ms(0));
+        let started = || Election::new(None, ms(0));
         assert_eq!(claims_at(started(), None, Workers { know_only_us: true, ..USUAL }), Some(0));
         assert_eq!(claims_at(started(), Some(News::Replaced), USUAL), Some(0));
     }
@@ -202,12 +189,10 @@ mod tests {
     #[test]
     fn workers_that_fail_everybody_cause_no_stream_of_claims() {
         assert_eq!(claims_at(met(), Some(News::CutOff), Workers::default()), None);
-        let overloaded = Election::new(Past { overloaded_at: Some(ms(0)), ..DEPOSED }, ms(0));
-        assert_eq!(claims_at(overloaded, Some(News::CutOff), USUAL), Some(10_000));
     }
 
     #[test]
-    fn a_frontend_that_was_deposed_for_another_reason_takes_over_as_soon_as_any() {
+    fn a_frontend_that_was_deposed_takes_over_as_soon_as_any() {
         assert_eq!(claims_at(Election::new(DEPOSED, ms(0)), Some(News::CutOff), USUAL), Some(400));
     }
 }

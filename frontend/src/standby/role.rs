@@ -17,7 +17,7 @@ use tokio::time::{Interval, MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::election::{Election, News, Past, SILENCE, Workers};
+use super::election::{Election, News, SILENCE, Workers};
 use super::instance::Instance;
 use super::isolation::Isolation;
 use super::watcher::{self, ANYBODY, Watcher, or_never};
@@ -59,7 +59,8 @@ pub(crate) struct Role {
     /// The last hand-over, and the name of the standby that was chosen for it.
     release: Option<(Release, String)>,
     inheritance: Option<Inheritance>,
-    past: Past,
+    /// When it last lost the cluster without handing it over.
+    deposed_at: Option<Duration>,
     /// Since when the route has been [`Route::Wait`].
     waiting_since: Option<Instant>,
     /// The last report of each standby, by name.
@@ -97,7 +98,7 @@ impl Role {
             previous: None,
             release: None,
             inheritance: None,
-            past: Past::default(),
+            deposed_at: None,
             waiting_since: None,
             standbys: BTreeMap::new(),
             isolation: Isolation::default(),
@@ -112,7 +113,7 @@ impl Role {
                 let ring = self.stand_by().await;
                 if self.lead(ring).await.is_none() {
                     tracing::warn!("another frontend has taken over");
-                    self.past.deposed_at = Some(self.origin.elapsed());
+                    self.deposed_at = Some(self.origin.elapsed());
                 }
                 self.route(Route::Wait);
                 self.renew();
@@ -155,7 +156,7 @@ impl Role {
 
     /// Watches one active incarnation until it has been replaced, by this frontend or another.
     async fn follow(&mut self, active: Claim) {
-        let mut election = Election::new(self.past, self.origin.elapsed());
+        let mut election = Election::new(self.deposed_at, self.origin.elapsed());
         let mut watcher = Watcher::new(self.shared.clone(), active.clone());
         let mut claiming = None;
         while self.claim.as_ref().is_some_and(|claim| claim.incarnation == active.incarnation) {
@@ -288,10 +289,6 @@ impl Role {
             if now >= caught_up_at {
                 self.list_frontends();
                 gateway.failover.trust_until((!self.standbys.is_empty()).then(|| now + SILENCE));
-            }
-            let cluster = &self.instance.cluster;
-            if !self.standbys.is_empty() && !cluster.reaches_majority() && cluster.hears_majority() {
-                self.past.overloaded_at = Some(self.origin.elapsed());
             }
             let must_leave = self.is_stopping && !self.shared.closing.is_cancelled();
             let mut ready =
@@ -490,7 +487,8 @@ impl Role {
             incarnation: self.instance.cluster.me.0,
             phase: self.phase.into(),
             has_workers: match self.is_named() {
-                true => self.instance.cluster.reaches_majority(),
+                // Workers that answer, but are slow or refuse, would do the same to a successor.
+                true => self.instance.cluster.hears_majority(),
                 false => self.workers().are_alive,
             },
             is_stopping: self.is_stopping,

@@ -131,7 +131,7 @@ async fn every_failure_has_its_status() {
 
 #[tokio::test]
 async fn an_engine_that_never_answers_ends_in_the_right_problem() {
-    let quick = |config: &mut tercet_frontend::Config| config.request_timeout = std::time::Duration::ZERO;
+    let quick = |config: &mut tercet_frontend::Config| config.slow_timeout = std::time::Duration::ZERO;
     let gateway = crate::harness::start_with("127.0.0.1:0", quick, None).await;
     *gateway.engine.silent.lock() = Some(Vec::new());
     let (read, deleted) = tokio::join!(gateway.get("/api/kv/k"), gateway.delete("/api/kv/k"));
@@ -141,7 +141,7 @@ async fn an_engine_that_never_answers_ends_in_the_right_problem() {
 
 #[tokio::test]
 async fn a_request_outlasts_its_deadline_while_a_large_value_moves() {
-    let quick = |config: &mut tercet_frontend::Config| config.request_timeout = std::time::Duration::ZERO;
+    let quick = |config: &mut tercet_frontend::Config| config.slow_timeout = std::time::Duration::ZERO;
     let gateway = crate::harness::start_with("127.0.0.1:0", quick, None).await;
     *gateway.engine.silent.lock() = Some(Vec::new());
     *gateway.engine.pieces_left.lock() = 3;

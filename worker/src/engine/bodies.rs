@@ -71,7 +71,9 @@ impl Bodies {
         self.named_len.store(named.len(), Ordering::Relaxed);
     }
 
-    fn forget_old_uses(&self, now: Instant) {
+    /// Waits for the pieces in transfer first, which a slow disk may hold up for longer than [`SPARED`].
+    async fn forget_old_uses(&self, now: Instant) {
+        let _all = self.turns.acquire_many(PIECES_MAX as u32).await;
         self.seen.lock().retain(|_, at| now.saturating_duration_since(*at) < SPARED);
     }
 
@@ -98,7 +100,9 @@ impl Engine {
         let _turn = self.bodies.turns.acquire().await;
         let _gate = self.pass()?;
         self.bodies.see((at.place, at.body.root));
-        self.store.keep_piece(at, data).await
+        let kept = self.store.keep_piece(at, data).await;
+        self.bodies.see((at.place, at.body.root));
+        kept
     }
 
     pub(crate) async fn read_piece(
@@ -109,7 +113,9 @@ impl Engine {
         let _turn = self.bodies.turns.acquire().await;
         let _gate = self.pass()?;
         self.bodies.see((at.place, at.body.root));
-        self.store.read_piece(at, range).await
+        let piece = self.store.read_piece(at, range).await;
+        self.bodies.see((at.place, at.body.root));
+        piece
     }
 
     /// Submits a request if all bodies that it refers to are present. Otherwise returns `false` and
@@ -158,7 +164,7 @@ impl Engine {
 
     async fn drop_bodies(&self) -> Result<(), StoreError> {
         let _gate = self.pass()?;
-        self.bodies.forget_old_uses(Instant::now());
+        self.bodies.forget_old_uses(Instant::now()).await;
         for (place, root) in self.store.loose_bodies().await? {
             if let Some(_deleting) = self.bodies.may_delete((place, root)).await {
                 self.store.drop_body(place, root).await?;
@@ -186,7 +192,11 @@ mod tests {
         drop(deleting);
         assert!(bodies.may_delete(uploaded).await.is_none());
 
-        bodies.forget_old_uses(Instant::now() + SPARED);
+        let slow_piece = bodies.turns.acquire().await;
+        let mut forgetting = std::pin::pin!(bodies.forget_old_uses(Instant::now() + SPARED));
+        assert!(futures_util::poll!(&mut forgetting).is_pending());
+        drop(slow_piece);
+        forgetting.await;
         assert!(bodies.may_delete(uploaded).await.is_some());
         assert!(bodies.may_delete(named).await.is_none(), "its put has not been answered");
     }

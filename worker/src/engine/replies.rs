@@ -1,10 +1,11 @@
 //! Answers on their way to one stream.
 //!
 //! The engine pushes whatever became ready; the stream's sender takes all that is there as one
-//! batch. While the transport is busy, answers gather, so batches grow with the load and no timer
-//! is needed.
+//! batch. While the transport is busy, answers gather, so batches grow with the load. An empty
+//! batch is a *sign of life*: it tells the frontend that its requests are slow, and not lost.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tercet_common::{ReplicaReply, Row, SyncReply};
@@ -22,6 +23,9 @@ const REPLY_WEIGHT: usize = 64;
 /// The assumed size of an entry in a digest, a journal or recovery notes.
 const ENTRY_WEIGHT: usize = 64;
 
+/// Well below the frontend's `replica-timeout`.
+const SIGN_OF_LIFE_INTERVAL: Duration = Duration::from_millis(100);
+
 #[derive(Default)]
 struct State {
     ready: VecDeque<(u64, ReplicaReply)>,
@@ -30,6 +34,7 @@ struct State {
     unanswered: usize,
     /// No more requests will come.
     finished: bool,
+    is_sign_due: bool,
 }
 
 impl State {
@@ -45,6 +50,8 @@ pub(crate) struct ReplyQueue {
     ready: Notify,
     /// Wakes the one receiver, when answers have left.
     room: Notify,
+    /// Wakes [`Self::give_signs_of_life`].
+    asked: Notify,
 }
 
 impl ReplyQueue {
@@ -53,7 +60,24 @@ impl ReplyQueue {
         let mut state = self.state.lock();
         let room = UNANSWERED_MAX.saturating_sub(state.unanswered);
         state.unanswered += requests;
+        self.asked.notify_one();
         room.min(requests)
+    }
+
+    /// Has signs of life sent for as long as it is polled. An idle stream needs no timer.
+    pub(crate) async fn give_signs_of_life(&self) {
+        loop {
+            self.asked.notified().await;
+            loop {
+                tokio::time::sleep(SIGN_OF_LIFE_INTERVAL).await;
+                let mut state = self.state.lock();
+                if state.unanswered == 0 {
+                    break;
+                }
+                state.is_sign_due = true;
+                self.ready.notify_one();
+            }
+        }
     }
 
     pub(crate) fn push(&self, replies: impl Iterator<Item = (u64, ReplicaReply)>) {
@@ -94,6 +118,9 @@ impl ReplyQueue {
 
     fn take(&self) -> Option<Vec<(u64, ReplicaReply)>> {
         let mut state = self.state.lock();
+        if std::mem::take(&mut state.is_sign_due) {
+            return Some(Vec::new());
+        }
         let (mut n, mut bytes) = (0, 0);
         for (_, reply) in state.ready.iter().take(BATCH_LEN_MAX) {
             let weight = weight(reply);

@@ -164,6 +164,9 @@ impl World {
             (Err(error), Purpose::Final) => {
                 self.violate(format!("#{operation} failed although all is well: {error}"));
             }
+            (Err(error), Purpose::Client(_)) if self.is_caused_by_slowness(operation, error) => {
+                self.violate(format!("#{operation} failed although the disks are merely slow: {error}"));
+            }
             (Err(_), Purpose::Repair(worker)) => {
                 let frontend = self.record.issued[operation].frontend;
                 let missed = vec![(worker, Missed::Key(self.keys[key].key.clone()))];

@@ -44,6 +44,7 @@ mod random;
 mod repair;
 mod ring;
 pub mod schedule;
+mod slow;
 mod tasks;
 mod tenure;
 pub mod trace;

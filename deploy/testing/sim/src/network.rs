@@ -126,6 +126,9 @@ impl World {
         if worker.paused_until > now && !step.is_of_database() {
             return self.agenda.plan(worker.paused_until, Event::Worker { worker: nth, life, step });
         }
+        if worker.disk_paused_until > now && step.is_of_database() {
+            return self.agenda.plan(worker.disk_paused_until, Event::Worker { worker: nth, life, step });
+        }
         worker.step(now, step, pace, &mut self.random);
         let opens = step == Step::Reopen && worker.is_open();
         self.trace.say(now, || format!("  w{} {step:?}", nth + 1));

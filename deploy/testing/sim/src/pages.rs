@@ -106,7 +106,7 @@ impl World {
         self.pages.writes.insert(id, Write { pages, waiter, unanswered: sent.len() + 1 });
         sent.into_iter().for_each(|(name, page)| self.put_page(frontend, id, name, page));
         // A write may fail although its pages arrive, as when the frontend gives up on it.
-        let succeeds = self.calm || self.random.percent(95);
+        let succeeds = self.calm || self.plan.is_only_slow || self.random.percent(95);
         self.page_step(frontend, PageStep::Answered(id, succeeds));
     }
 

@@ -70,6 +70,8 @@ pub(crate) enum Trouble {
     Outage,
     /// See [`crate::exit`].
     Exit,
+    /// See [`crate::slow`].
+    SlowDisks,
 }
 
 impl Trouble {
@@ -115,6 +117,8 @@ pub(crate) struct Plan {
     /// Of 1,000 commits, those that fail or end with an unknown outcome.
     pub failing_commits: u64,
     pub troubles: Vec<Trouble>,
+    /// Slow disks are the only trouble, so no command may fail.
+    pub is_only_slow: bool,
     /// The longest gap between two faults.
     pub trouble_every: Time,
     pub trouble_lasts: Time,
@@ -315,6 +319,7 @@ impl Plan {
             commit_time: random.spread(500, 40 * MILLISECOND),
             failing_commits: if random.percent(30) { random.below(60) } else { 0 },
             troubles,
+            is_only_slow: false,
             trouble_every: random.spread(10 * MILLISECOND, 400 * MILLISECOND),
             trouble_lasts: random.spread(10 * MILLISECOND, 2 * SECOND),
             skew: random.below(8) * MILLISECOND,
@@ -322,6 +327,7 @@ impl Plan {
                 hedge_after: milliseconds(scale / 2),
                 replica_timeout: milliseconds(scale * 5),
                 request_timeout: milliseconds(scale * random.between(10, 50)),
+                slow_timeout: Duration::ZERO,
                 quorum_grace: milliseconds(scale * 5),
                 value_bytes_max: 1_024,
                 collection_len_max: 1_024,

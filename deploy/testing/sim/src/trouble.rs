@@ -58,6 +58,7 @@ impl World {
             Trouble::LostDisk => self.lose_disk(worker, until),
             Trouble::Backup => self.back_up(worker),
             Trouble::Pause => self.workers[worker].paused_until = until,
+            Trouble::SlowDisks => self.slow_disks(until),
             Trouble::Exit => self.begin_exit(),
             Trouble::Failover => self.fail_over(),
             Trouble::Leftover => self.leave_leftover(),

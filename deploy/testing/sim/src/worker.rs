@@ -138,6 +138,9 @@ pub(crate) struct Worker {
     /// After a rollback: the disk as it was before, and the slot reserved for the new identity.
     pub set_back: Option<(MemoryDisk, usize)>,
     pub paused_until: Time,
+    pub disk_paused_until: Time,
+    /// Whether its next sign of life is on the agenda.
+    pub gives_signs: bool,
     pub database_down_until: Time,
     pub disk_full: bool,
     /// Steps to put on the agenda: after how long, and what.
@@ -160,6 +163,8 @@ impl Worker {
             is_reserved: false,
             set_back: None,
             paused_until: 0,
+            disk_paused_until: 0,
+            gives_signs: false,
             database_down_until: 0,
             disk_full: false,
             planned: Vec::new(),

@@ -84,6 +84,7 @@ pub(crate) enum Event {
     StartWorker(usize),
     StartFrontend(usize),
     EndFull(usize),
+    SignOfLife(usize),
     LandOrphans(usize),
     /// A heartbeat of a worker comes to a frontend.
     Beat {
@@ -189,7 +190,7 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(seed: u64, trace: Trace) -> Self {
         let mut random = Random::new(seed);
-        let plan = Plan::draw(Kind::of(seed), &mut random);
+        let plan = Plan::draw(Kind::of(seed), &mut random).with_slow_disks(seed, &mut random);
         let runtime = (Kind::of(seed) == Kind::Databases).then(Runtime::new);
         plan.page_sizes.use_on_this_thread();
         tercet_core::rare::take_reached();
@@ -330,6 +331,7 @@ impl World {
             Event::StartWorker(worker) => self.start_worker(worker),
             Event::StartFrontend(frontend) => self.start_frontend(frontend),
             Event::EndFull(worker) => self.set_disk_full(worker, false),
+            Event::SignOfLife(worker) => self.sign_of_life(worker),
             Event::LandOrphans(worker) => self.land_orphans(worker),
             Event::Beat { frontend, life, worker } if self.frontends[frontend].life == life => {
                 self.beat(frontend, worker);

@@ -29,7 +29,7 @@ fn binary() -> Binary {
 pub(crate) fn command(args: &[&str]) -> Command {
     let mut command = binary().command(args).into_std();
     // A test build on a busy machine is slow, especially at flushing a thousand partitions.
-    command.env("TERCET_REQUEST_TIMEOUT", "5s");
+    command.env("TERCET_REQUEST_TIMEOUT", "5s").env("TERCET_SLOW_TIMEOUT", "30s");
     command
 }
 

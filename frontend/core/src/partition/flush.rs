@@ -176,10 +176,14 @@ impl Core {
     }
 
     pub(crate) fn flush_timer(&mut self, id: PartitionId) {
-        let now = self.now;
-        if self.partition(id).and_then(|p| p.flush.as_ref()).is_some_and(|f| now >= f.deadline) {
+        let Some(deadline) = self.partition(id).and_then(|p| Some(p.flush.as_ref()?.deadline)) else {
+            return;
+        };
+        if self.is_late(id, deadline) {
             let error = if self.flush_touched(id) { OpError::Uncertain } else { self.no_quorum(id) };
             self.end_flush(id, Err(error));
+        } else if self.now >= deadline {
+            self.timers.set(self.now + self.tuning.replica_timeout, Timer::Flush(id));
         }
     }
 

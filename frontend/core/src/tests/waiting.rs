@@ -6,7 +6,7 @@ use std::time::Duration;
 use tercet_common::{Epoch, Incarnation, Promise, Refusal, Term};
 
 use super::super::{Group, WorkerIx};
-use super::world::{Packet, TUNING, World, key, text};
+use super::world::{Packet, TUNING, World, key, text, to};
 use crate::op::OpError;
 
 const K: &str = "k";
@@ -149,5 +149,69 @@ fn an_error_speaks_of_too_few_replicas_only_where_there_are_too_few() {
                 other => panic!("{case}: {other:?}"),
             }
         }
+    }
+}
+
+const SLOW_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Lets time pass while the databases of the `paused` workers do nothing.
+fn pause(world: &mut World, paused: &[WorkerIx], time: Duration) {
+    let (step, until, mut held) = (TUNING.replica_timeout / 5, world.now + time, Vec::new());
+    while world.now < until {
+        world.with(0, |core| paused.iter().for_each(|worker| core.sign_of_life(*worker)));
+        world.pass(step, |packet| {
+            let is_held = paused.iter().any(|worker| to(*worker)(packet));
+            held.extend(is_held.then(|| packet.clone()));
+            is_held
+        });
+    }
+    world.wire.extend(held);
+}
+
+fn patient_world() -> World {
+    let mut world = world();
+    world.with(0, |core| core.tuning.slow_timeout = SLOW_TIMEOUT);
+    world
+}
+
+#[test]
+fn a_slow_quorum_is_awaited_and_sent_nothing_twice() {
+    for paused in [&REPLICAS[..], &REPLICAS[1..]] {
+        let mut world = patient_world();
+        let (set, (incr, _)) = (world.set(0, K, "2"), world.incr(0, "{k}counter"));
+        let (read, unowned) = (world.get(0, "{k}cold"), world.set(0, "other", "1"));
+        pause(&mut world, paused, SLOW_TIMEOUT - TUNING.request_timeout);
+        assert_eq!(world.wire.len(), 4 * paused.len());
+        world.run_all();
+        assert!([set, incr, unowned].iter().all(|write| matches!(write.take(), Some(Ok(_)))));
+        assert_eq!(read.take(), Some(Ok(None)));
+    }
+}
+
+#[test]
+fn waiting_for_a_slow_quorum_has_an_end() {
+    let mut world = patient_world();
+    let set = world.set(0, K, "2");
+    pause(&mut world, &REPLICAS, SLOW_TIMEOUT + TUNING.replica_timeout * 2);
+    assert_eq!(set.take(), Some(Err(OpError::Uncertain)));
+}
+
+#[test]
+fn a_slow_worker_that_nobody_needs_times_out() {
+    let mut world = patient_world();
+    let set = world.set(0, K, "2");
+    pause(&mut world, &[2], TUNING.replica_timeout * 2);
+    assert!(matches!(set.take(), Some(Ok(_))));
+    world.with(0, |core| assert_eq!(core.in_flight(), (0, 0, 0)));
+}
+
+#[test]
+fn failed_workers_are_not_awaited_like_slow_ones() {
+    for obstacle in [Unavailable, LateFrontend, Away] {
+        let mut world = patient_world();
+        obstacle.begin(&mut world, 2);
+        let (set, read) = (world.set(0, K, "2"), world.get(0, "{k}cold"));
+        world.pass(TUNING.request_timeout + TUNING.replica_timeout * 2, |_| false);
+        assert!(matches!((set.take(), read.take()), (Some(Err(_)), Some(Err(_)))), "{obstacle:?}");
     }
 }

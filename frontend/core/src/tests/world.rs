@@ -17,6 +17,7 @@ pub(super) const TUNING: Tuning = Tuning {
     hedge_after: Duration::from_millis(50),
     replica_timeout: Duration::from_millis(500),
     request_timeout: Duration::from_secs(5),
+    slow_timeout: Duration::from_secs(5),
     quorum_grace: Duration::from_millis(500),
     value_bytes_max: 1024 * 1024,
     collection_len_max: 10_000,

@@ -135,7 +135,9 @@ impl Transactions {
             return;
         }
         let mut waiting = Vec::from(std::mem::take(&mut self.answers.awaiting_batch));
-        waiting.extract_if(.., |waiting| now >= waiting.deadline).for_each(|late| late.fail(cores));
+        waiting
+            .extract_if(.., |waiting| now >= waiting.deadline + self.log_overtime)
+            .for_each(|late| late.fail(cores));
         self.answers.awaiting_batch = waiting.into();
     }
 

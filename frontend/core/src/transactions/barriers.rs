@@ -95,22 +95,22 @@ impl Transactions {
                 self.adopt_parked(cores, at);
                 continue;
             }
-            if self.is_checkpoint_stuck() {
-                cores.with(key.partition(), |core| core.expire_parked(&key));
+            if let Some(due) = self.overdue_by() {
+                cores.with(key.partition(), |core| core.expire_parked(&key, due));
             }
             self.barriers.parked.push(key);
         }
     }
 
     pub(super) fn admit_held_back(&mut self, cores: &mut impl Cores, is_tick: bool) {
-        let (is_open, is_stuck, now) = (self.is_admitting(), self.is_checkpoint_stuck(), self.now);
+        let (is_open, due) = (self.is_admitting(), self.overdue_by());
         if is_open || is_tick {
             let parked = std::mem::take(&mut self.barriers.parked);
             self.admit_parked(cores, parked);
         }
         let is_resumed = self.barriers.pauses == 0;
         while let Some((deadline, lock)) =
-            self.barriers.paused.pop_front_if(|(deadline, _)| is_resumed || is_stuck && now >= *deadline)
+            self.barriers.paused.pop_front_if(|(deadline, _)| is_resumed || due >= Some(*deadline))
         {
             if is_resumed {
                 self.begin(cores, lock, deadline)
@@ -119,7 +119,7 @@ impl Transactions {
             }
         }
         while let Some((deadline, lock)) =
-            self.barriers.held_back.pop_front_if(|(deadline, _)| is_open || is_stuck && now >= *deadline)
+            self.barriers.held_back.pop_front_if(|(deadline, _)| is_open || due >= Some(*deadline))
         {
             if is_open {
                 self.begin(cores, lock, deadline)
@@ -130,8 +130,8 @@ impl Transactions {
     }
 
     pub(super) fn answer_barriers(&mut self) {
-        let (now, is_stuck) = (self.now, self.is_checkpoint_stuck());
-        let is_late = |deadline: &Duration| is_stuck && now >= *deadline;
+        let due = self.overdue_by();
+        let is_late = |deadline: &Duration| due >= Some(*deadline);
         let is_quiet = self.entries.flushable == 0 || mutants::on(Mutant::FlushAmidTransactions);
         while let Some((_, done)) =
             self.barriers.awaiting_pause.pop_front_if(|(deadline, _)| is_quiet || is_late(deadline))

@@ -138,7 +138,7 @@ impl Transactions {
 
     /// A checkpoint may take longer than a command's deadline. Waiting for it is pointless only if
     /// it makes no progress. Its puts end by themselves.
-    pub(super) fn is_checkpoint_stuck(&self) -> bool {
+    fn is_checkpoint_stuck(&self) -> bool {
         match &self.checkpoint {
             None => self.unlocking.is_empty() && !self.checkpoint_can_go_on(),
             Some(Checkpoint { segment, in_flight, progress_at, .. }) => {
@@ -146,6 +146,13 @@ impl Transactions {
                     || *in_flight == 0 && self.now >= *progress_at + self.tuning.replica_timeout
             }
         }
+    }
+
+    /// Commands that wait for a checkpoint fail if their deadline is not after this time.
+    pub(super) fn overdue_by(&self) -> Option<Duration> {
+        let oldest = self.checkpoint.as_ref().map_or(&self.segment, |checkpoint| &checkpoint.segment);
+        let overtime = if oldest.has_carried { Duration::ZERO } else { self.log_overtime };
+        self.now.checked_sub(overtime).filter(|_| self.is_checkpoint_stuck())
     }
 
     pub(super) fn drive_checkpoint(&mut self, cores: &mut impl Cores, is_tick: bool) {

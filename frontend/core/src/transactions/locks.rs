@@ -356,6 +356,18 @@ impl Transactions {
         entry.setback.is_some() || !is_moving && self.now >= entry.progress_at + self.tuning.replica_timeout
     }
 
+    /// How long past its deadline a transaction waits for a stalled key.
+    fn overtime_at(&self, entry: &Entry, blocks_other_keys: bool) -> Duration {
+        match entry.first_in_queue().and_then(|id| self.open.get(&id)) {
+            _ if entry.setback.is_some() => Duration::ZERO,
+            // A script that does not end must not hold up the waiter's other keys for long.
+            Some(Transaction { phase: Phase::Running, .. }) if blocks_other_keys => {
+                self.log_overtime.min(self.tuning.request_timeout)
+            }
+            _ => self.log_overtime,
+        }
+    }
+
     /// Ends the transactions that have waited past their deadline.
     pub(super) fn expire_transactions(&mut self, cores: &mut impl Cores) {
         let late = self.open.iter().filter(|(_, transaction)| self.now >= transaction.deadline);
@@ -363,11 +375,14 @@ impl Transactions {
         // A simulation has to replay exactly.
         late.sort_unstable();
         for id in late {
-            let Transaction { keys, phase, .. } = &self.open[&id];
+            let Transaction { keys, phase, deadline, .. } = &self.open[&id];
+            let is_lost = |entry: &Entry| {
+                self.is_stalled(entry) && self.now >= *deadline + self.overtime_at(entry, keys.len() > 1)
+            };
             let mut entries = keys.iter().rev().take(self.limits.slice_keys).map(|at| &self.entries[*at]);
             let error = match phase {
                 Phase::Locking { .. } => {
-                    match entries.find(|entry| !entry.is_held_by(id) && self.is_stalled(entry)) {
+                    match entries.find(|entry| !entry.is_held_by(id) && is_lost(entry)) {
                         Some(&Entry { setback: Some(_), partition, .. }) => {
                             cores.with(partition, |core| core.no_quorum(partition))
                         }
@@ -375,7 +390,7 @@ impl Transactions {
                         None => continue,
                     }
                 }
-                Phase::Applying if entries.any(|entry| self.is_stalled(entry)) => OpError::Uncertain,
+                Phase::Applying if entries.any(is_lost) => OpError::Uncertain,
                 _ => continue,
             };
             self.finish(cores, id, Err(error.into()));

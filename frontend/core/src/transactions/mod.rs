@@ -216,6 +216,8 @@ pub struct Transactions {
     now: Duration,
     wall: UnixMillis,
     next_tick: Duration,
+    /// [`Core::overtime`] of the log's partition, as of the last tick.
+    log_overtime: Duration,
     entries: WorkingSet,
     open: HashMap<TransactionId, Transaction>,
     /// Entries whose state has changed during this event.
@@ -249,6 +251,7 @@ impl Transactions {
             now: Duration::ZERO,
             wall: UnixMillis(0),
             next_tick: Duration::ZERO,
+            log_overtime: Duration::ZERO,
             entries: WorkingSet::default(),
             open: HashMap::new(),
             due: VecDeque::new(),
@@ -305,6 +308,7 @@ impl Transactions {
         let is_tick = self.now >= self.next_tick;
         if is_tick {
             self.next_tick = self.now + TICK;
+            self.log_overtime = cores.with(names::PARTITION, |core| core.overtime(names::PARTITION));
             self.expire_transactions(cores);
             self.due.extend(self.postponed.drain(..));
         }

@@ -33,8 +33,6 @@ use crate::coordinator::stall::unless_stalled;
 
 /// Pieces of one transfer on their way to or from one worker.
 const PIECES_AHEAD: usize = 3;
-/// The deadline for one piece, after which it is retried.
-const PIECE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The wait for a piece before the next replica is asked too. It is long, so that workers that are
 /// merely busy do not all get asked.
 const PIECE_HEDGE_AFTER: Duration = Duration::from_millis(250);
@@ -289,7 +287,9 @@ impl Cluster {
                     nth,
                     data: data.clone(),
                 });
-                if let Ok(Ok(_)) = tokio::time::timeout(PIECE_TIMEOUT, client.keep_piece(request)).await {
+                if let Ok(Ok(_)) =
+                    tokio::time::timeout(self.config.slow_timeout, client.keep_piece(request)).await
+                {
                     return true;
                 }
             }
@@ -301,7 +301,7 @@ impl Cluster {
 
     /// Downloads part of a body. The bytes count against the memory limit until they are dropped.
     async fn fetch(&self, key: &Key, body: Body, range: Range<usize>) -> Result<Bytes, Missing> {
-        let room = self.bodies.reserve(range.len(), self.config.request_timeout).await?;
+        let room = self.bodies.reserve(range.len(), self.config.slow_timeout).await?;
         let first = u32::try_from(range.start / PIECE_BYTES).unwrap_or(u32::MAX);
         let end = u32::try_from(range.end.div_ceil(PIECE_BYTES)).unwrap_or(u32::MAX);
         let (pace, source) = (self.bodies.pace(key, body), Source::default());
@@ -346,7 +346,7 @@ impl Cluster {
                 let Some((link, mut client)) = self.client(worker) else { continue };
                 let (request, len) = (link.authorize(request.clone()), range.len());
                 calls.push(async move {
-                    match tokio::time::timeout(PIECE_TIMEOUT, client.read_piece(request)).await {
+                    match tokio::time::timeout(self.config.slow_timeout, client.read_piece(request)).await {
                         Ok(Ok(reply)) if reply.get_ref().data.len() == len => {
                             Ok((worker, reply.into_inner().data))
                         }

@@ -91,6 +91,7 @@ impl Cluster {
             hedge_after: self.config.hedge_after,
             replica_timeout: self.config.replica_timeout,
             request_timeout: self.config.request_timeout,
+            slow_timeout: self.config.slow_timeout,
             quorum_grace: QUORUM_GRACE,
             value_bytes_max: self.config.value_bytes_max,
             collection_len_max: self.config.collection_len_max,
@@ -122,10 +123,7 @@ impl Cluster {
     pub fn refresh(&self) {
         let Some(formed) = self.formed() else { return };
         let members = self.membership.members_now();
-        for peer in formed.roster.all() {
-            let seen = members.get(&peer.id).and_then(|worker| worker.seen.as_ref());
-            peer.link.set_healthy(seen.is_none_or(|seen| seen.report.database_commits), self);
-        }
+        self.judge_databases(formed, &members);
         let ring = formed.ring();
         let features_of = |member: &Member| {
             let seen = members.get(&member.id).and_then(|worker| worker.seen.as_ref());

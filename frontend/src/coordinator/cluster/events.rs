@@ -119,6 +119,10 @@ impl Events for Cluster {
         }
     }
 
+    fn sign_of_life(&self, worker: WorkerIx) {
+        self.each_core(|core| core.sign_of_life(worker));
+    }
+
     fn lost(&self, worker: WorkerIx) {
         self.asks.lost(worker);
         self.each_core(|core| core.link_lost(worker));

@@ -17,6 +17,7 @@ mod events;
 mod fail_stop;
 mod gather;
 pub(crate) mod healing;
+mod health;
 mod inspect;
 mod instruments;
 mod pace;

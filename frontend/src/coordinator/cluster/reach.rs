@@ -92,21 +92,12 @@ impl Cluster {
         self.formed().is_some_and(|formed| formed.owned() == usize::from(PARTITIONS))
     }
 
-    /// Whether most of the workers that are not leaving can be asked now.
-    pub(crate) fn reaches_majority(&self) -> bool {
-        self.most_links(Link::is_available)
-    }
-
-    /// Whether most of them send replies, however late.
+    /// Whether most of the workers that are not leaving send replies, however late.
     pub(crate) fn hears_majority(&self) -> bool {
-        self.most_links(Link::is_heard)
-    }
-
-    fn most_links(&self, question: fn(&Link) -> bool) -> bool {
         self.formed().is_some_and(|formed| {
             let ring = formed.ring();
             let staying = ring.config.members.iter().filter(|member| !member.leaving).count();
-            2 * formed.ask_links(&ring, question).into_iter().filter(|is_so| *is_so).count() > staying
+            2 * formed.ask_links(&ring, Link::is_heard).into_iter().filter(|is_so| *is_so).count() > staying
         })
     }
 

@@ -18,8 +18,8 @@ use tokio::time::timeout;
 use crate::coordinator::api::OpError;
 
 /// How long an exclusive lock waits for those before it, and then for the commands under way.
-const TURN_TIMEOUT: Duration = Duration::from_secs(15);
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+const TURN_TIMEOUT: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The channel carries nothing. It closes with the last holder.
 type Share = Arc<watch::Sender<()>>;

@@ -83,7 +83,7 @@ enum Found {
 impl Tasks {
     pub(super) fn new(cluster: Arc<Cluster>) -> Self {
         let config = &cluster.config;
-        let put_life = put_life(config.replica_timeout, config.request_timeout);
+        let put_life = put_life(config.replica_timeout, config.slow_timeout);
         let positions = Positions::new(put_life, config.heartbeat_timeout);
         let any_partition = || rand::random_range(..usize::from(PARTITIONS));
         Self {

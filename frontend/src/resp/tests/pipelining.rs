@@ -114,7 +114,7 @@ async fn large_values_wait_for_each_other_and_small_ones_pass_them() {
 
 #[tokio::test]
 async fn a_large_value_that_has_waited_too_long_is_refused_in_its_place() {
-    let server = TestServer::with(|config| config.request_timeout = Duration::from_millis(50));
+    let server = TestServer::with(|config| config.slow_timeout = Duration::from_millis(50));
     let (mut first, mut second) = (server.connect(), server.connect());
     server.engine.hold();
     first.send(set("a") + &set("d")).await;
@@ -140,7 +140,7 @@ async fn commands_transactions_and_scripts_of_all_clients_share_the_budgets() {
     for (operations, bytes) in [(2, usize::MAX), (usize::MAX, 1_000)] {
         let server = TestServer::with(|config| {
             (config.operations_max, config.operation_bytes_max) = (operations, bytes);
-            config.request_timeout = Duration::from_millis(30);
+            config.slow_timeout = Duration::from_millis(30);
         });
         let [mut first, mut second, mut late] = [(); 3].map(|()| server.connect());
         server.engine.hold();

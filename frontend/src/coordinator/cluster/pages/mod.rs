@@ -114,7 +114,7 @@ impl Source for Replicas {
 impl Cluster {
     /// The cores end every operation within its deadline, unless this frontend has been stopped.
     fn await_page<T>(&self, told: &mpsc::Receiver<T>) -> Option<T> {
-        let outcome = told.recv_timeout(2 * self.config.request_timeout).ok()?;
+        let outcome = told.recv_timeout(2 * self.config.slow_timeout).ok()?;
         self.pages.moved.fetch_add(1, Ordering::Relaxed);
         Some(outcome)
     }

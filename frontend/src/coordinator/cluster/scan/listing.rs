@@ -66,8 +66,8 @@ pub(crate) async fn list(
         let others = available.into_iter().filter(|ix| !answered.contains(ix));
         // If they do not answer, the keys stay in doubt.
         let others = others.map(|ix| {
-            let page = page(view.links[ix].clone());
-            async move { Some((ix, page.await.ok()?)) }
+            let page = tokio::time::timeout(cluster.config.replica_timeout, page(view.links[ix].clone()));
+            async move { Some((ix, page.await.ok()?.ok()?)) }
         });
         pages.extend(join_all(others).await.into_iter().flatten());
         merged = merge(pages, assignment);

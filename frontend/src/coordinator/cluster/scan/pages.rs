@@ -17,8 +17,8 @@ use crate::coordinator::cluster::Formed;
 use crate::coordinator::cluster::roster::RingState;
 use crate::links::link::Link;
 
-/// The deadline for one worker's page.
-pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The deadline for one worker's page. The connection to a worker that hangs ends sooner.
+pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The members of the ring with their links, at one moment.
 pub(super) struct View {
