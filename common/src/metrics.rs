@@ -54,6 +54,13 @@ metrics! {
         "Commands answered, by protocol (resp, rest), command and outcome (ok, or the error's class).";
     COMMAND_SECONDS = Histogram "tercet_command_duration_seconds" ["protocol", "command"]
         "Time from a command's arrival to its answer.", SECONDS;
+    ADMISSION_WAIT = Histogram "tercet_admission_wait_seconds" ["work"]
+        "Time that a pipeline or a large command waited for its turn, by work (reads, writes).", SECONDS;
+    ADMISSION_LIMIT = Gauge "tercet_admission_limit_bytes" ["work"]
+        "Work that may be in flight; a command counts as its bytes and 512 more.";
+    ADMISSION_WAITING = Gauge "tercet_admission_waiting_clients" ["work"] "Clients that wait for a turn.";
+    ADMISSION_LIMITED = Gauge "tercet_admission_limited" ["work", "resource"]
+        "1 while clients wait because of this resource (frontend, workers, checkpoints).";
     CLIENTS = Gauge "tercet_clients" ["protocol"] "Connected clients.";
     CLIENTS_ACCEPTED = Counter "tercet_clients_accepted_total" ["protocol"] "Connections accepted.";
     CLIENTS_REFUSED = Counter "tercet_clients_refused_total" ["reason"]

@@ -170,6 +170,7 @@ impl fmt::Display for Frame {
         table.column_iter_mut().skip(2).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
         let total = self.commands.iter().fold(0.0, |total, rate| total + rate.per_second);
         writeln!(f, "load      {total:.0} commands/s, {} clients", self.clients)?;
+        self.status.pressure.iter().try_for_each(|pressure| writeln!(f, "admission {pressure}"))?;
         write!(f, "{}\n{table}", status::render(&self.status))
     }
 }

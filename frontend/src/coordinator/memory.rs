@@ -356,6 +356,7 @@ impl Admin for MemoryEngine {
             healing: HealingStatus::default(),
             next_failure: NextFailure::default(),
             frontends: Vec::new(),
+            pressure: Vec::new(),
             damaged: DamagedKeys::default(),
             start_obstacles: Vec::new(),
         }

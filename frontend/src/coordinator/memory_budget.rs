@@ -6,8 +6,7 @@
 //! TCP slows its client. If the wait is too long, the gateway answers BUSY. The reservation is released
 //! when the command's last operation ends.
 //!
-//! Only the bytes in the command count. APPEND and RENAME can write a large value without taking
-//! room.
+//! Only the bytes in the command count. Admission charges clients for those that APPEND or RENAME write.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};

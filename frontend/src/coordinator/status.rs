@@ -37,6 +37,9 @@ pub struct ClusterStatus {
     /// Why a frontend that starts or takes over answers LOADING, one sentence each.
     #[serde(default)]
     pub start_obstacles: Vec<String>,
+    /// The gateway fills it in.
+    #[serde(default)]
+    pub pressure: Vec<Pressure>,
 }
 
 impl ClusterStatus {
@@ -70,6 +73,54 @@ impl std::fmt::Display for Versions<'_> {
         }
         let each = self.0.iter().map(|(version, parts)| format!("{version} on {}", parts.join(", ")));
         write!(f, "MIXED: {}", each.collect::<Vec<_>>().join("; "))
+    }
+}
+
+/// The admission of one kind of work.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Pressure {
+    /// `reads` or `writes`.
+    pub work: String,
+    pub limit_bytes: usize,
+    pub waiting_clients: usize,
+    /// How long the last of them has waited for its turn.
+    pub wait_ms: u64,
+    /// `None` while no client waits.
+    pub limited_by: Option<Resource>,
+}
+
+impl std::fmt::Display for Pressure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { work, limit_bytes, waiting_clients, wait_ms, limited_by } = self;
+        write!(f, "{work}: limit {} KiB, ", limit_bytes / 1024)?;
+        match limited_by.map(Resource::name) {
+            Some(resource) => write!(f, "set by the {resource}; {waiting_clients} waiting, for {wait_ms} ms"),
+            None => f.write_str("nobody waits"),
+        }
+    }
+}
+
+/// What sets the admission limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Resource {
+    /// Its processor.
+    Frontend,
+    /// Their processors, disks and network.
+    Workers,
+    /// The transaction log grows faster than its keys are put.
+    Checkpoints,
+}
+
+impl Resource {
+    pub const ALL: [Self; 3] = [Self::Frontend, Self::Workers, Self::Checkpoints];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Frontend => "frontend",
+            Self::Workers => "workers",
+            Self::Checkpoints => "checkpoints",
+        }
     }
 }
 

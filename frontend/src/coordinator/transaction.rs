@@ -258,13 +258,16 @@ impl Transaction {
             // The caller may be gone.
             let _ = tell.send(outcome);
         };
+        let bytes = written.iter().map(KeyChange::bytes).sum();
         locks.commit(written, keeps_order, Box::new(done));
-        Commit { told, early: None }
+        Commit { told, early: None, bytes }
     }
 }
 
 /// The future outcome of a commit, which goes on if this is dropped.
 pub struct Commit {
+    /// About how many bytes it writes.
+    pub bytes: usize,
     told: oneshot::Receiver<Result<(), CommitError>>,
     early: Option<Result<(), CommitError>>,
 }

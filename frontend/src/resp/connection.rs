@@ -43,6 +43,8 @@ use crate::session::pipeline::Call;
 
 /// Bytes read at a time.
 const READ_BYTES: usize = 32 * 1024;
+/// About what RESP adds to each word of a command.
+const WORD_FRAME_BYTES: usize = 7;
 /// Output from this size on is sent though more replies are ready.
 const FLUSH_BYTES: usize = 64 * 1024;
 /// Longer replies are encoded in slices of this size, one in each step.
@@ -275,13 +277,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if let Some(relay) = &mut self.moving.relay {
             relay.ledger.answered();
         }
-        let took = self.dispatcher.finish(call, &answer);
+        self.dispatcher.finish(call, &answer);
         let reply = answer.unwrap_or_else(|error| Reply::Error(error.line()));
         if call.muted {
             return;
         }
         let (bytes, version) = (reply_bytes(&reply), self.dispatcher.session.version());
-        self.dispatcher.pipeline.replied(bytes, took);
+        self.dispatcher.replied(bytes);
         if bytes <= SLICE_BYTES {
             encode(&reply, version, &mut self.output.buf);
         } else {
@@ -333,7 +335,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             && !self.output.is_full()
             && self.dispatcher.started_at <= turn_ends_at
         {
-            let held = match self.held.take() {
+            let mut held = match self.held.take() {
                 Some(held) => held,
                 None => match self.scan() {
                     Some(words) => match self.scanned(words) {
@@ -360,6 +362,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if held.words[0].eq_ignore_ascii_case(b"client") {
                 self.publish_sizes();
             }
+            held.behind =
+                self.input.len() / held.words.iter().map(|word| word.len() + WORD_FRAME_BYTES).sum::<usize>();
             match self.dispatcher.start(held, &mut self.moving, cx) {
                 None => progress = true,
                 Some(held) => {
@@ -376,6 +380,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             // Its timer would fire again and again while it cannot be offered.
             self.held.as_mut().map(Command::resume);
         }
+        self.dispatcher.pause();
         if !in_line {
             self.dispatcher.stop_waiting();
         }

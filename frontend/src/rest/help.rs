@@ -190,7 +190,8 @@ fn without_cluster_gauges(text: &str) -> String {
 pub(super) async fn admin_status(caller: Caller) -> Result<Response, Problem> {
     caller.permit("info", None)?;
     let frontends = caller.app.gateway.failover.frontends();
-    Ok(Json(shown_to(&caller, ClusterStatus { frontends, ..caller.app.coordinator.status() }))
+    let pressure = caller.app.gateway.admission.pressure();
+    Ok(Json(shown_to(&caller, ClusterStatus { frontends, pressure, ..caller.app.coordinator.status() }))
         .into_response())
 }
 
@@ -231,6 +232,7 @@ mod tests {
             ring: RingStatus::default(),
             healing: HealingStatus::default(),
             next_failure: NextFailure::default(),
+            pressure: Vec::new(),
             frontends: Vec::new(),
             damaged: DamagedKeys::default(),
             start_obstacles: Vec::new(),

@@ -107,6 +107,10 @@ pub struct Executed<T> {
 }
 
 impl<T> Executed<T> {
+    pub(super) fn written_bytes(&self) -> usize {
+        self.commit.bytes
+    }
+
     pub async fn durable(self) -> Result<T, Failure> {
         match self.commit.await {
             Ok(()) => Ok(self.output),

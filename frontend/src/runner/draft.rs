@@ -110,6 +110,11 @@ impl Draft {
         self.transaction.hub()
     }
 
+    /// The locked keys, in the order in which they were locked.
+    pub fn keys(&self) -> &[Key] {
+        self.transaction.keys()
+    }
+
     /// What a key held before any call ran. `None` also for a key that is not locked.
     pub fn row(&self, key: &Key) -> Option<&Arc<Row>> {
         self.transaction.get(key)

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tercet_commands::{Args, CommandError, Flag, Reply, wrong_arity};
 
+use super::admission::{Demand, Turn, Turns};
 use super::blocked::Blocked;
 use super::budget::Reserved;
 use super::command::table::{Entry, unknown_command};
@@ -40,17 +41,30 @@ pub(crate) struct Command {
     footprint: Option<Footprint>,
     /// When to offer it again, even without a wake-up.
     pub(crate) retry_at: Option<Instant>,
-    /// Its size, while it waits for memory.
+    /// Its size, while it waits for its turn or for memory.
     pub(crate) waiting_bytes: usize,
     /// When it stops waiting for memory or eviction, and is answered BUSY.
     deadline: Option<Instant>,
     /// The size of a value that is not among the words.
     pub(super) value_bytes: usize,
+    /// About how many commands of the client wait behind it.
+    pub(crate) behind: usize,
+    /// Kept while it waits for memory.
+    turn: Option<Arc<Turn>>,
 }
 
 impl Command {
     pub(crate) fn new(words: Vec<Bytes>) -> Self {
-        Self { words, footprint: None, retry_at: None, waiting_bytes: 0, deadline: None, value_bytes: 0 }
+        Self {
+            words,
+            footprint: None,
+            retry_at: None,
+            waiting_bytes: 0,
+            deadline: None,
+            value_bytes: 0,
+            behind: 0,
+            turn: None,
+        }
     }
 
     /// Ends its wait. Returns its deadline, which only holds if it goes on waiting for memory.
@@ -82,6 +96,7 @@ enum Decision {
 
 /// The resources that were granted to a command.
 struct Admitted {
+    turn: Option<Arc<Turn>>,
     footprint: Footprint,
     weight: usize,
     taken: Option<Reservation>,
@@ -96,6 +111,7 @@ pub(crate) struct Dispatcher {
     /// When the latest command was started.
     pub(crate) started_at: Instant,
     room: BudgetQueue,
+    turns: Turns,
     memory: Reserved,
     operations: Reserved,
     /// The gateway has reserved the memory of the commands while it received them.
@@ -106,6 +122,7 @@ pub(crate) struct Dispatcher {
 pub(crate) struct Permit {
     pub(crate) coordinator: Coordinator,
     _operation: Reserved,
+    _turn: Option<Arc<Turn>>,
 }
 
 impl Dispatcher {
@@ -117,6 +134,7 @@ impl Dispatcher {
             session,
             pipeline,
             started_at: Instant::now(),
+            turns: Turns::default(),
             memory: Reserved::default(),
             operations: Reserved::default(),
             is_memory_reserved: false,
@@ -170,7 +188,11 @@ impl Dispatcher {
             return Poll::Pending;
         };
         let coordinator = self.gateway.coordinator.with_reservation(admitted.taken);
-        Poll::Ready(Ok(Permit { coordinator, _operation: std::mem::take(&mut self.operations) }))
+        Poll::Ready(Ok(Permit {
+            coordinator,
+            _operation: std::mem::take(&mut self.operations),
+            _turn: admitted.turn,
+        }))
     }
 
     /// Gives up the place in the queue for memory. Call it when no command is waiting there.
@@ -200,7 +222,9 @@ impl Dispatcher {
         if session.poll_admit(cx, gateway, entry, words)?.is_pending() {
             return Ok(Decision::Wait);
         }
-        if let Some(busy) = gateway.scripting.running.busy().filter(|_| !entry.has(Flag::AllowBusy)) {
+        if let Some(busy) =
+            gateway.scripting.running.busy(|locked| session.meets_script(locked, entry, words))
+        {
             return Err(session.refuse(&words[0], busy).into());
         }
         session.check_subscribed_mode(entry)?;
@@ -230,13 +254,16 @@ impl Dispatcher {
         let weight = words.iter().map(|word| word.len() + size_of::<Bytes>()).sum::<usize>();
         let weight = weight + session.queued_bytes(entry) + command.value_bytes;
         // A client with commands in flight waits for those instead of for the budgets.
-        if pipeline.admits(&footprint, weight) && (pipeline.is_empty() || self.reserve(entry, weight)) {
+        if pipeline.admits(&footprint, weight)
+            && self.poll_turn(cx, entry, command, weight, now).is_ready()
+            && (self.pipeline.is_empty() || self.reserve(entry, weight))
+        {
             let mut retry_at = None;
             if self.pipeline.is_empty() && !self.reserve(entry, weight) {
                 self.room.leave();
                 retry_at = Some(now + BUDGET_RETRY);
             } else if let Poll::Ready(taken) = self.room.poll_enter(cx, if writes { weight } else { 0 }) {
-                return Ok(Decision::Run(Admitted { footprint, weight, taken }));
+                return Ok(Decision::Run(Admitted { turn: command.turn.take(), footprint, weight, taken }));
             }
             self.release();
             let deadline = deadline.unwrap_or(now + self.gateway.config.slow_timeout);
@@ -251,14 +278,50 @@ impl Dispatcher {
         Ok(Decision::Wait)
     }
 
+    /// Ready once the command has its turn, or needs none. A command that may block says nothing about
+    /// the cluster's delay, and is the only one of its client.
+    fn poll_turn(
+        &mut self,
+        cx: &mut Context<'_>,
+        entry: &Entry,
+        command: &mut Command,
+        weight: usize,
+        now: Instant,
+    ) -> Poll<()> {
+        if command.turn.is_some() || !uses_data(entry) || entry.has(Flag::Blocking) {
+            return Poll::Ready(());
+        }
+        let queued = self.session.queue_of(entry).map_or(0, |queue| queue.commands.len());
+        let demand = Demand {
+            writes: self.session.writes(entry),
+            bytes: weight.max(self.session.sequence.written_bytes()),
+            // The replies QUEUED are no work.
+            ahead: self.pipeline.len().saturating_sub(queued),
+            behind: command.behind,
+        };
+        let polled = self.turns.poll_admit(cx, &self.gateway.admission, demand, now);
+        command.waiting_bytes = if polled.is_pending() { weight } else { 0 };
+        polled.map(|turn| command.turn = turn)
+    }
+
+    /// Call it when the gateway has started all the commands that it can for the moment.
+    pub(crate) fn pause(&mut self) {
+        self.turns.pause();
+    }
+
+    /// Reports the size of a reply.
+    pub(crate) fn replied(&mut self, bytes: usize) {
+        self.pipeline.replied(bytes);
+        self.turns.replied(bytes);
+    }
+
     /// Adds a command to this client's share of the budgets. Returns whether it fits.
     ///
     /// A client counts for at most half of the memory, so a command of any size can run beside
     /// others. Only a client with nothing in flight may use the second half of a budget, so deep
     /// pipelines and slow readers cannot shut others out.
     fn reserve(&mut self, entry: &Entry, weight: usize) -> bool {
-        // Operators need PING, INFO and CLIENT KILL most when the budgets are used up.
-        if !(entry.is_data() || entry.has(Flag::NoMandatoryKeys) || entry.name == "exec") {
+        if !uses_data(entry) {
             return true;
         }
         let Gateway { memory, operations, .. } = &*self.gateway;
@@ -283,7 +346,7 @@ impl Dispatcher {
         &mut self,
         entry: &'static Entry,
         mut words: Vec<Bytes>,
-        Admitted { footprint, weight, taken }: Admitted,
+        Admitted { turn, footprint, weight, taken }: Admitted,
         now: Instant,
     ) {
         self.started_at = now;
@@ -350,7 +413,16 @@ impl Dispatcher {
         }
         let muted = self.session.end_command(Some(entry));
         let call = Call { entry: Some(entry), started_at: now, words: kept, keys, course, muted };
-        self.pipeline.push(Slot { call, answer: answer.map_err(Failure::from), footprint, weight });
+        self.pipeline.push(Slot {
+            call,
+            answer: answer.map_err(Failure::from),
+            footprint,
+            weight,
+            _turn: turn,
+        });
+        if uses_data(entry) {
+            self.turns.computed(now.elapsed());
+        }
     }
 
     /// Keeps a command for EXEC.
@@ -388,12 +460,15 @@ impl Dispatcher {
         let muted = self.session.end_command(entry);
         let call = Call { entry, started_at: now, words: Words::default(), keys: 0, course, muted };
         let footprint = Footprint::Ordered;
-        self.pipeline.push(Slot { call, answer, footprint, weight: 0 });
+        self.pipeline.push(Slot { call, answer, footprint, weight: 0, _turn: None });
     }
 
-    /// Counts a command that has left the pipeline. Returns how long it took.
-    pub(crate) fn finish(&mut self, call: &Call, answer: &Result<Reply, Failure>) -> Duration {
+    /// Counts a command that has left the pipeline.
+    pub(crate) fn finish(&mut self, call: &Call, answer: &Result<Reply, Failure>) {
         self.release();
+        if let Err(Failure::Op(OpError::NoQuorum { .. } | OpError::ReadUnavailable)) = answer {
+            self.gateway.admission.open();
+        }
         let took = match call.course {
             Course::Waited => {
                 self.session.client.was_active(Instant::now());
@@ -406,7 +481,6 @@ impl Dispatcher {
             Ok(reply) => self.count(call, reply, took),
             Err(failure) => self.count(call, &Reply::Error(failure.line()), took),
         }
-        took
     }
 
     fn count(&self, call: &Call, reply: &Reply, took: Duration) {
@@ -443,6 +517,12 @@ impl Dispatcher {
             }
         }
     }
+}
+
+/// Other commands wait for no turn and no budget: operators need PING, INFO and CLIENT KILL most
+/// under overload.
+fn uses_data(entry: &Entry) -> bool {
+    entry.is_data() || entry.has(Flag::NoMandatoryKeys) || entry.name == "exec"
 }
 
 /// Unlike in Redis, CLIENT UNPAUSE is not held up by the pause that it is meant to end.

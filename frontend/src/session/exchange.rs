@@ -97,8 +97,9 @@ impl Exchange {
             return Poll::Ready(None);
         }
         while !self.dispatcher.session.close
-            && let Some(command) = self.unstarted.pop_front()
+            && let Some(mut command) = self.unstarted.pop_front()
         {
+            command.behind = self.unstarted.len();
             let held = self.dispatcher.start(command, &mut (), cx);
             if held.as_ref().is_none_or(|held| held.waiting_bytes == 0) {
                 self.dispatcher.stop_waiting();
@@ -109,6 +110,7 @@ impl Exchange {
                 break;
             }
         }
+        self.dispatcher.pause();
         let Dispatcher { gateway, session, pipeline, .. } = &mut self.dispatcher;
         session.client.buffers.lock().arguments = pipeline.bytes();
         let front = pipeline.poll_front(cx);
@@ -122,8 +124,8 @@ impl Exchange {
                 Poll::Pending
             };
         };
-        let took = self.dispatcher.finish(&call, &answer);
-        self.dispatcher.pipeline.replied(answer.as_ref().map_or(0, reply_bytes), took);
+        self.dispatcher.finish(&call, &answer);
+        self.dispatcher.replied(answer.as_ref().map_or(0, reply_bytes));
         Poll::Ready(Some(match answer {
             // It answers with pushes.
             Ok(_) if call.muted => Reply::Null,

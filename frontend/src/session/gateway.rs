@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tercet_common::UnixMillis;
 
+use super::admission::Admission;
 use super::budget::Budget;
 use super::clients::Clients;
 use super::command::table::CommandTable;
@@ -54,6 +55,7 @@ pub struct Gateway {
     pub failover: Failover,
     pub(crate) scripting: Scripting,
     pub(super) saving: Saving,
+    pub(crate) admission: Admission,
     /// `operation-bytes-max`.
     pub(crate) memory: Budget,
     /// `operations-max`.
@@ -92,6 +94,7 @@ impl Gateway {
             scripting: Scripting::new(&coordinator),
             saving: Saving::new(config.snapshot_dir.as_deref()),
             clients: Arc::new(Clients::new(coordinator.hub().clone())),
+            admission: Admission::new(),
             memory: Budget::new(config.operation_bytes_max),
             operations: Budget::new(config.operations_max),
             clients_max: config.clients_max.into(),

@@ -9,6 +9,7 @@
 
 pub(crate) mod access;
 pub mod acl;
+mod admission;
 pub(crate) mod blocked;
 pub(crate) mod budget;
 pub mod clients;

@@ -14,14 +14,13 @@
 //! ```
 //!
 //! The number in flight is bounded by a window that shrinks when replies are large, so that a
-//! thousand GETs of large values do not pile up before a client that does not read; and when they
-//! are late, so that under overload commands wait in their sockets, where nobody's deadline runs
-//! yet, rather than in the coordinator.
+//! thousand GETs of large values do not pile up before a client that does not read.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -30,6 +29,7 @@ use smallvec::SmallVec;
 use tercet_commands::{Flag, Reply};
 
 use super::Session;
+use super::admission::Turn;
 use super::command::table::{Entry, Overlap};
 use super::slowlog::Words;
 use crate::runner::{Failure, Pending};
@@ -42,11 +42,6 @@ const WINDOW_START: usize = 8;
 const SMALL_REPLY_BYTES: usize = 16 * 1024;
 /// What all replies in flight should take together if they are like the last one.
 const REPLIES_BYTES_TARGET: usize = 16 * 1024 * 1024;
-/// A reply that takes longer is late. A distant quorum does not need as long, and clients wait for
-/// several times more.
-const LATE: Duration = Duration::from_millis(500);
-/// Late replies leave a window of so many: enough where it is not the load that makes them late.
-const LATE_WINDOW_MIN: usize = 32;
 
 /// The keys of a command, hashed: a collision costs an overlap, nothing else.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,6 +105,7 @@ pub struct Slot {
     pub footprint: Footprint,
     /// Bytes of its arguments.
     pub weight: usize,
+    pub(super) _turn: Option<Arc<Turn>>,
 }
 
 /// See the module.
@@ -272,12 +268,10 @@ impl Pipeline {
         }
     }
 
-    /// Tells how large a reply was, and how long it took.
-    pub fn replied(&mut self, bytes: usize, took: Duration) {
+    /// Tells how large a reply was.
+    pub fn replied(&mut self, bytes: usize) {
         self.window = if bytes > SMALL_REPLY_BYTES {
             (REPLIES_BYTES_TARGET / bytes).clamp(1, self.window)
-        } else if took > LATE && self.window >= LATE_WINDOW_MIN {
-            (self.window - self.window / 8).max(LATE_WINDOW_MIN)
         } else {
             (self.window + 1).min(self.window_max)
         };
@@ -298,6 +292,7 @@ mod tests {
 
     fn slot(footprint: Footprint) -> Slot {
         Slot {
+            _turn: None,
             call: Call {
                 entry: None,
                 started_at: Instant::now(),
@@ -371,33 +366,13 @@ mod tests {
     #[test]
     fn large_replies_narrow_the_window() {
         let mut pipeline = Pipeline::new(1_000);
-        pipeline.replied(REPLIES_BYTES_TARGET / 4, Duration::ZERO);
+        pipeline.replied(REPLIES_BYTES_TARGET / 4);
         assert_eq!(pipeline.window, 4);
-        pipeline.replied(usize::MAX, Duration::ZERO);
+        pipeline.replied(usize::MAX);
         assert_eq!(pipeline.window, 1);
         for _ in 0..2_000 {
-            pipeline.replied(10, Duration::ZERO);
+            pipeline.replied(10);
         }
         assert_eq!(pipeline.window, 1_000);
-    }
-
-    /// Under a flood, a hundred thousand commands were taken in, and those that waited longest
-    /// ended as uncertain.
-    #[test]
-    fn late_replies_narrow_the_window_to_what_is_of_use() {
-        let mut pipeline = Pipeline::new(1_000);
-        for _ in 0..1_000 {
-            pipeline.replied(10, LATE);
-        }
-        assert_eq!(pipeline.window, 1_000);
-        for _ in 0..50 {
-            pipeline.replied(10, LATE * 2);
-        }
-        assert_eq!(pipeline.window, LATE_WINDOW_MIN);
-        let mut distant = Pipeline::new(1_000);
-        for _ in 0..50 {
-            distant.replied(10, LATE * 2);
-        }
-        assert_eq!(distant.window, LATE_WINDOW_MIN, "where all are late, it still grows so far");
     }
 }

@@ -1,16 +1,18 @@
 //! What a connection remembers between commands.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use tercet_commands::CommandError;
-use tercet_common::Database;
+use tercet_commands::{CommandError, Flag};
+use tercet_common::{Database, Key};
 use tokio::sync::mpsc;
 
 use super::access::Provisional;
 use super::blocked::{Blocked, Interrupted};
 use super::clients::{Client, Labels};
+use super::command::server::commands::keys_of;
 use super::command::table::Entry;
 use super::gateway::Gateway;
 use super::multi::{Queue, Watching};
@@ -199,6 +201,19 @@ impl Session {
         };
         let mut queued = self.queue_of(entry).into_iter().flat_map(|queue| &queue.commands);
         pauses(entry, words) || queued.any(|queued| pauses(queued.entry, &queued.words))
+    }
+
+    /// Whether a command answers BUSY beside a long script that has locked these keys. PING does, as in
+    /// Redis, because that is how watchdogs find such a script.
+    pub(super) fn meets_script(&self, locked: &HashSet<Key>, entry: &Entry, words: &[Bytes]) -> bool {
+        let is_locked = |name| Key::new(self.database(), name).is_ok_and(|key| locked.contains(&key));
+        let meets = |entry: &Entry, words: &[Bytes]| {
+            matches!(entry.name, "ping" | "flushdb" | "flushall" | "swapdb")
+                || keys_of(entry, words).into_iter().flatten().any(|(name, _)| is_locked(name))
+        };
+        let mut queued = self.queue_of(entry).into_iter().flat_map(|queue| &queue.commands);
+        !entry.has(Flag::AllowBusy) && meets(entry, words)
+            || queued.any(|queued| meets(queued.entry, &queued.words))
     }
 
     /// Whether a command waits for EXEC.

@@ -351,6 +351,7 @@ impl Role {
             _ = self.tick.tick() => {
                 self.instance.cluster.check_cores();
                 self.shared.commands.pulse();
+                self.instance.gateways.resp.admission.set_debt(self.instance.cluster.checkpoint_debt());
                 if self.instance.cluster.take_epoch_refusal() {
                     self.membership.membership().reread();
                 }

@@ -67,6 +67,13 @@ impl Transactions {
         self.barriers.awaiting_applied.push_back((self.deadline(), end, done));
     }
 
+    /// How far checkpoints are behind, from 0 to 1. Bulk writers should have stopped at 1, which leaves
+    /// room for the others before [`BACKLOG_SEGMENTS_MAX`] stops everybody.
+    pub fn debt(&self) -> f64 {
+        let segments = self.segment.weight as f64 / self.limits.segment_max as f64;
+        if self.log.has_failed { 0.0 } else { (segments - 1.0).clamp(0.0, 1.0) }
+    }
+
     /// A log that has failed takes no more steps, so its length is no reason to wait.
     pub(super) fn is_admitting(&self) -> bool {
         let has_room =

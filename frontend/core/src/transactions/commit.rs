@@ -34,6 +34,11 @@ impl KeyChange {
         let edits = content.settle(before.map(|row| &row.content));
         Self { key, content, edits }
     }
+
+    /// About how many bytes it writes.
+    pub fn bytes(&self) -> usize {
+        self.edits.as_ref().map_or(self.content.data_len(), Vec::len)
+    }
 }
 
 /// A commit that is being prepared.

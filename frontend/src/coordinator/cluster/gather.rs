@@ -56,6 +56,7 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
         healing,
         next_failure: survey.next_failure,
         frontends: Vec::new(),
+        pressure: Vec::new(),
         damaged: cluster.damaged_keys(),
         start_obstacles: formed
             .zip(ring)

@@ -221,6 +221,11 @@ impl Cluster {
         Some(output)
     }
 
+    /// See [`Transactions::debt`].
+    pub(crate) fn checkpoint_debt(&self) -> f64 {
+        self.transactor.transactions.lock().as_ref().map_or(0.0, Transactions::debt)
+    }
+
     fn handle(&self, event: Event) {
         self.with_transactions(|transactions, cores| transactions.handle(cores, event));
         self.transactor.turn_due.notify_one();

@@ -184,3 +184,19 @@ async fn a_pipeline_fetches_its_keys_together_and_executes_in_order() {
     server.engine.release();
     client.expect(":1\r\n+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n$1\r\n1\r\n+OK\r\n:8\r\n").await;
 }
+
+#[tokio::test]
+async fn a_burst_waits_for_its_turns_while_short_commands_pass() {
+    let server = TestServer::new();
+    let (mut burst, mut other) = (server.connect(), server.connect());
+    server.gateway.admission.set_debt(1.0);
+    burst.send("SET k 1\r\n".repeat(100)).await;
+    while server.gateway.admission.pressure().iter().all(|pressure| pressure.waiting_clients == 0) {
+        tokio::task::yield_now().await;
+    }
+    other.play("GET k => nil\nINCR n => 1").await;
+    let pressure = server.gateway.admission.pressure()[1].to_string();
+    assert!(pressure.starts_with("writes: limit 0 KiB, set by the checkpoints; 1 waiting"), "{pressure}");
+    server.gateway.admission.set_debt(0.0);
+    burst.expect("+OK\r\n".repeat(100)).await;
+}

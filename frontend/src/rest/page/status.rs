@@ -7,7 +7,7 @@ use http::Uri;
 use tercet_common::{Key, UnixMillis, WorkerId};
 
 use super::{Html, duration, grouped, html, lookup, preview, ring};
-use crate::coordinator::status::{Breaker, ClusterStatus, Health, Role, WorkerStatus};
+use crate::coordinator::status::{Breaker, ClusterStatus, Health, Pressure, Role, WorkerStatus};
 use crate::rest::caller::Caller;
 use crate::rest::problem::Problem;
 use crate::session::slowlog::Slowlog;
@@ -29,7 +29,7 @@ pub(in crate::rest) async fn serve(caller: &Caller, target: &Uri) -> Result<Resp
         "<p id='stale' class='card banner bad' role='alert' hidden>\
          The frontend does not answer. This is the last state that it reported.</p>"
     );
-    let headline = summary(&mut out, &status);
+    let headline = summary(&mut out, &status, &app.gateway.admission.pressure());
 
     html!(out, "<section id='tiles' class='tiles' data-live>");
     let has_standby =
@@ -63,7 +63,7 @@ pub(in crate::rest) async fn serve(caller: &Caller, target: &Uri) -> Result<Resp
 }
 
 /// Returns the headline.
-fn summary(out: &mut Html, status: &ClusterStatus) -> &'static str {
+fn summary(out: &mut Html, status: &ClusterStatus, pressure: &[Pressure]) -> &'static str {
     let partitions = status.partitions;
     let down: Vec<_> = status.workers.iter().filter(|w| !is_up(w)).map(|w| w.id.as_str()).collect();
     let (tone, headline) = match status.ready {
@@ -92,6 +92,9 @@ fn summary(out: &mut Html, status: &ClusterStatus) -> &'static str {
     html!(out, "</p>");
     if status.damaged.count > 0 {
         html!(out, "<p>{}. DEL or SET makes a damaged key usable again.</p>", status.damaged);
+    }
+    for pressure in pressure.iter().filter(|pressure| pressure.limited_by.is_some()) {
+        html!(out, "<p>Clients queue for {}.</p>", pressure);
     }
     for obstacle in &status.start_obstacles {
         html!(out, "<p>At present {}.</p>", obstacle);

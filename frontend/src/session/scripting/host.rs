@@ -78,7 +78,8 @@ impl ScriptHost {
                 CommandError::text("ERR the server is shutting down; the script changed nothing").into()
             );
         }
-        Ok(registration.check(self.scope.computed())?)
+        let computed = self.scope.computed();
+        Ok(registration.check(computed, self.scope.draft().keys())?)
     }
 
     fn stop(&mut self, halt: Halt) -> Stop {

@@ -1,5 +1,6 @@
 //! The scripts that are running on threads: for BUSY, SCRIPT KILL and FUNCTION STATS.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
@@ -9,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tercet_commands::CommandError;
+use tercet_common::Key;
 use tokio::sync::watch;
 
 const THRESHOLD_DEFAULT_MS: i64 = 5_000;
@@ -26,6 +28,8 @@ pub(crate) struct Run {
     pub(crate) words: Vec<Bytes>,
     pub(crate) started_at: Instant,
     is_busy: AtomicBool,
+    /// The keys that it has locked. Empty until it is busy.
+    keys: Mutex<HashSet<Key>>,
     is_doomed: AtomicBool,
     /// Closed when the run ends. Holds whether it was killed.
     was_killed: watch::Receiver<bool>,
@@ -49,17 +53,32 @@ impl Running {
     pub(super) fn enter(self: &Arc<Self>, kind: Kind, words: Vec<Bytes>) -> Registration {
         let (killed, was_killed) = watch::channel(false);
         let (is_busy, is_doomed) = (false.into(), false.into());
-        let run = Arc::new(Run { kind, words, started_at: Instant::now(), is_busy, is_doomed, was_killed });
+        let run = Arc::new(Run {
+            kind,
+            words,
+            started_at: Instant::now(),
+            is_busy,
+            keys: Mutex::default(),
+            is_doomed,
+            was_killed,
+        });
         self.runs.lock().push(run.clone());
         Registration { running: self.clone(), run, killed }
     }
 
-    /// The error for other commands while a script has computed for longer than the threshold.
-    pub(crate) fn busy(&self) -> Option<CommandError> {
+    /// The error for a command while a script has computed for longer than the threshold, and has locked
+    /// keys that are `in_the_way`.
+    pub(crate) fn busy(&self, in_the_way: impl Fn(&HashSet<Key>) -> bool) -> Option<CommandError> {
         if self.busy.load(Relaxed) == 0 {
             return None;
         }
-        let command = match self.runs.lock().iter().find(|run| run.is_busy.load(Relaxed))?.kind {
+        let command = match self
+            .runs
+            .lock()
+            .iter()
+            .find(|run| run.is_busy.load(Relaxed) && in_the_way(&run.keys.lock()))?
+            .kind
+        {
             Kind::Script => "SCRIPT",
             Kind::Function => "FUNCTION",
         };
@@ -85,9 +104,9 @@ impl Running {
         });
         match join_all(ends).await.contains(&true) {
             true => Ok(()),
-            false => {
-                Err(self.busy().unwrap_or(CommandError::text("NOTBUSY No scripts in execution right now.")))
-            }
+            false => Err(self
+                .busy(|_| true)
+                .unwrap_or(CommandError::text("NOTBUSY No scripts in execution right now."))),
         }
     }
 }
@@ -104,18 +123,24 @@ impl Registration {
         self.run.started_at.elapsed()
     }
 
-    /// Reports how long the run has computed. Fails if it has been killed.
-    pub(super) fn check(&self, computed: Duration) -> Result<(), CommandError> {
+    /// Reports how long the run has computed, and its keys so far. Fails if it has been killed.
+    pub(super) fn check(&self, computed: Duration, locked: &[Key]) -> Result<(), CommandError> {
         let threshold = Duration::from_millis(self.running.threshold_ms.load(Relaxed).unsigned_abs());
         if self.run.is_doomed.load(Relaxed) && self.age() >= threshold {
             self.killed.send_replace(true);
             return Err(CommandError::text("ERR Script killed by user with SCRIPT KILL..."));
         }
-        if !threshold.is_zero() && computed >= threshold && !self.run.is_busy.swap(true, Relaxed) {
+        if threshold.is_zero() || computed < threshold {
+            return Ok(());
+        }
+        let mut keys = self.run.keys.lock();
+        let known = keys.len();
+        keys.extend(locked.iter().skip(known).cloned());
+        if !self.run.is_busy.swap(true, Relaxed) {
             self.running.busy.fetch_add(1, Relaxed);
             tracing::warn!(
                 ?computed,
-                "a script is still running; clients get BUSY until it ends or is killed"
+                "a script is still running; commands on its keys get BUSY until it ends or is killed"
             );
         }
         Ok(())

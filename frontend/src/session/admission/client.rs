@@ -1,0 +1,94 @@
+//! One client's side of admission: what its commands cost, and the turn that it has or waits for.
+//!
+//! Only the arguments of a command are known in advance. The rest of its cost is charged to the
+//! client's next command: the bytes that it wrote, its reply, and the time that it computed.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt;
+use tokio::sync::oneshot;
+
+use super::{Admission, TURN_COST, Turn};
+
+/// What every command costs beside its bytes.
+const COMMAND_COST: usize = 512;
+const COST_PER_MICROSECOND: usize = 8;
+/// Replies are cheap, because they touch no disk and go to no replica.
+const REPLY_BYTES_PER_COST: usize = 8;
+/// A client whose unanswered commands cost no more than this needs no turn. It waits for each reply,
+/// so it cannot take more than its share.
+const SHORT_COST: usize = 4 * 1024;
+
+/// A command that wants to start.
+pub(crate) struct Demand {
+    pub(crate) writes: bool,
+    /// Of its arguments, or of what the previous command wrote if that is more.
+    pub(crate) bytes: usize,
+    /// The client's commands in flight, and about how many wait behind this one.
+    pub(crate) ahead: usize,
+    pub(crate) behind: usize,
+}
+
+#[derive(Default)]
+pub(crate) struct Turns {
+    awaited: Option<oneshot::Receiver<Turn>>,
+    present: Option<Arc<Turn>>,
+    /// The cost that is left of the present or the awaited turn, and the cost that is used.
+    credit: usize,
+    used: usize,
+    reply_bytes: usize,
+    /// Of the last two commands. The shorter time counts, as the thread may have been preempted.
+    computed: [Duration; 2],
+}
+
+impl Turns {
+    /// Ready once a command may start. It has to hold the turn until it is answered.
+    pub(crate) fn poll_admit(
+        &mut self,
+        cx: &mut Context<'_>,
+        admission: &Admission,
+        demand: Demand,
+        now: Instant,
+    ) -> Poll<Option<Arc<Turn>>> {
+        let computed = self.computed[0].min(self.computed[1]).as_micros() as usize * COST_PER_MICROSECOND;
+        let replied = if demand.writes { 0 } else { self.reply_bytes / REPLY_BYTES_PER_COST };
+        let cost = COMMAND_COST.max(computed) + demand.bytes + replied;
+        // A turn for writes covers reads too, or a mixed pipeline would queue for every command.
+        let covers = |turn: &Arc<Turn>| !demand.writes || Arc::ptr_eq(&turn.gate, &admission.writes);
+        if self.awaited.is_none() && !(cost <= self.credit && self.present.as_ref().is_some_and(covers)) {
+            self.present = None;
+            let unanswered = cost * (demand.ahead + 1 + demand.behind);
+            // Debt can stop all turns until a checkpoint ends, and is not the doing of such a client.
+            if unanswered <= SHORT_COST || unanswered == cost && cost <= TURN_COST && admission.has_debt() {
+                return Poll::Ready(None);
+            }
+            // Commands that wait for each other use little of a turn, and small turns come sooner.
+            let usable = if self.credit < cost { TURN_COST } else { TURN_COST.min(2 * self.used) };
+            (self.credit, self.used) = ((cost * (1 + demand.behind)).min(usable).max(cost), 0);
+            match if demand.writes { &admission.writes } else { &admission.reads }.ask(self.credit, now) {
+                Ok(turn) => self.present = Some(Arc::new(turn)),
+                Err(awaited) => self.awaited = Some(awaited),
+            }
+        }
+        if let Some(awaited) = &mut self.awaited {
+            (self.present, self.awaited) = (ready!(awaited.poll_unpin(cx)).ok().map(Arc::new), None);
+        }
+        (self.credit, self.used) = (self.credit.saturating_sub(cost), self.used + cost);
+        Poll::Ready(self.present.clone())
+    }
+
+    /// Gives up the rest of the present turn, which then ends with its last answer.
+    pub(crate) fn pause(&mut self) {
+        self.present = None;
+    }
+
+    pub(crate) fn computed(&mut self, time: Duration) {
+        self.computed = [self.computed[1], time];
+    }
+
+    pub(crate) fn replied(&mut self, bytes: usize) {
+        self.reply_bytes = bytes;
+    }
+}

@@ -1,0 +1,167 @@
+//! The clients that wait for a turn, and the turns in flight. Pure.
+//!
+//! This is fair queueing (Demers, Keshav and Shenker, 1989): clients are served in the order in
+//! which they would finish if all were served at once. So a cheap turn overtakes expensive ones.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::limit::Limit;
+use super::{INTERVAL, TURN_COST};
+
+/// No client waits for more than this many full turns of each other one.
+const ROUNDS_MAX: usize = 4;
+/// A turn stops counting after this many target delays. It is then waiting for something else, such
+/// as a lock or a client that does not read, and must not keep the others out.
+const LEASE_TARGETS: u32 = 6;
+
+/// A turn's part of the work in flight.
+#[derive(Clone, Copy)]
+pub(super) struct Share {
+    interval: u64,
+    cost: usize,
+    /// The work in flight when it began, itself included.
+    load: usize,
+}
+
+pub(super) struct Queue<T> {
+    pub(super) limit: Limit,
+    /// From 0 to 1: the part of the limit that is withheld.
+    pub(super) debt: f64,
+    /// By virtual finishing time and arrival.
+    waiting: BTreeMap<(u64, u64), (usize, T)>,
+    /// The cost that a client would have been served if it had always waited.
+    virtual_time: u64,
+    arrivals: u64,
+    interval: u64,
+    /// The cost in flight by the interval in which it began, the present one first. Never empty.
+    in_flight: VecDeque<usize>,
+    was_reached: bool,
+}
+
+impl<T> Default for Queue<T> {
+    fn default() -> Self {
+        Self {
+            limit: Limit::default(),
+            debt: 0.0,
+            waiting: BTreeMap::new(),
+            virtual_time: 0,
+            arrivals: 0,
+            interval: 0,
+            in_flight: [0].into(),
+            was_reached: false,
+        }
+    }
+}
+
+impl<T> Queue<T> {
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
+    pub(super) fn allowed(&self) -> usize {
+        (self.limit.cost() as f64 * (1.0 - self.debt)) as usize
+    }
+
+    /// Begins a turn unless its client has to wait.
+    pub(super) fn try_begin(&mut self, cost: usize) -> Option<Share> {
+        if self.waiting.is_empty() { self.begin(cost) } else { None }
+    }
+
+    pub(super) fn join(&mut self, cost: usize, client: T) {
+        (self.arrivals, self.was_reached) = (self.arrivals + 1, true);
+        self.waiting.insert((self.virtual_time + virtual_cost(cost), self.arrivals), (cost, client));
+    }
+
+    /// Begins the turn of the next client, if the limit allows it.
+    pub(super) fn begin_next(&mut self) -> Option<(Share, T)> {
+        let cost = self.waiting.first_key_value()?.1.0;
+        let share = self.begin(cost)?;
+        self.virtual_time += virtual_cost(cost).div_ceil(self.waiting.len() as u64);
+        self.waiting.pop_first().map(|(_, (_, client))| (share, client))
+    }
+
+    /// A turn counts for at most half of the limit, so that others can run beside a large one.
+    fn begin(&mut self, cost: usize) -> Option<Share> {
+        let (load, cost) = (self.in_flight.iter().sum::<usize>(), cost.min(self.limit.cost().div_ceil(2)));
+        (load < self.allowed()).then(|| {
+            self.in_flight[0] += cost;
+            Share { interval: self.interval, cost, load: load + cost }
+        })
+    }
+
+    /// `delay` is `None` if the turn was not used.
+    pub(super) fn end(&mut self, share: Share, delay: Option<Duration>) {
+        if let Some(in_flight) = self.in_flight.get_mut((self.interval - share.interval) as usize) {
+            *in_flight -= share.cost;
+        }
+        if let Some(delay) = delay {
+            self.limit.measure(share.load, delay);
+        }
+    }
+
+    pub(super) fn end_interval(&mut self) {
+        let was_reached = std::mem::replace(&mut self.was_reached, !self.waiting.is_empty());
+        let lease = (self.limit.target() * LEASE_TARGETS).div_duration_f64(INTERVAL) as usize;
+        let overdue: usize = self.in_flight.drain(lease.min(self.in_flight.len())..).sum();
+        // A rising limit would cancel the debt out.
+        self.limit.adjust(was_reached && self.debt == 0.0, overdue > 0);
+        self.interval += 1;
+        self.in_flight.push_front(0);
+    }
+}
+
+fn virtual_cost(cost: usize) -> u64 {
+    cost.min(ROUNDS_MAX * TURN_COST) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_get_equal_shares_whatever_their_turns_cost() {
+        let costs = [TURN_COST / 16, TURN_COST, TURN_COST, 3 * TURN_COST];
+        let (mut queue, mut served) = (Queue::default(), [0; 4]);
+        (0..4).for_each(|client| queue.join(costs[client], client));
+        for _ in 0..10_000 {
+            let (share, client) = queue.begin_next().unwrap();
+            served[client] += costs[client];
+            queue.end(share, None);
+            queue.join(costs[client], client);
+        }
+        assert!(served.iter().max().unwrap() < &(2 * served.iter().min().unwrap()), "{served:?}");
+    }
+
+    #[test]
+    fn turns_that_never_end_keep_nobody_out_for_long() {
+        let mut queue = Queue::default();
+        let stuck: Vec<_> = std::iter::from_fn(|| queue.try_begin(usize::MAX)).collect();
+        assert_eq!(stuck.len(), 2);
+        queue.join(1, ());
+        assert!(queue.begin_next().is_none());
+        (0..5).for_each(|_| queue.end_interval());
+        assert!(queue.begin_next().is_some());
+        stuck.into_iter().for_each(|share| queue.end(share, None));
+        assert_eq!(queue.in_flight.iter().sum::<usize>(), 1);
+    }
+
+    #[test]
+    fn little_is_admitted_while_the_disks_are_paused() {
+        let (mut queue, mut turns) = (Queue::<()>::default(), 0);
+        for _ in 0..600 {
+            turns += std::iter::from_fn(|| queue.try_begin(TURN_COST)).count();
+            queue.end_interval();
+        }
+        assert!(turns * TURN_COST < 5 << 20, "{turns} turns in 30 s");
+    }
+
+    #[test]
+    fn debt_closes_the_limit_gradually() {
+        let turns = [0.0, 0.5, 1.0].map(|debt| {
+            let mut queue = Queue::<()> { debt, ..Queue::default() };
+            std::iter::from_fn(|| queue.try_begin(TURN_COST)).count()
+        });
+        assert_eq!(turns, [32, 16, 0]);
+    }
+}
