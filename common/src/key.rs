@@ -59,6 +59,8 @@ impl Database {
     pub const PAGES: Self = Self(Self::CLIENTS_MAX + 4);
     /// The `Content-Type` of values that were stored over REST.
     pub const MEDIA_TYPES: Self = Self(Self::CLIENTS_MAX + 8);
+    /// The replies of writes that may be sent again.
+    pub const RECEIPTS: Self = Self(Self::CLIENTS_MAX + 9);
     /// The highest number. PostgreSQL's `smallint` holds it.
     pub const MAX: Self = Self(Self::CLIENTS_MAX + 255);
 

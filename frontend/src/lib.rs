@@ -17,6 +17,7 @@ pub mod hub;
 pub mod links;
 pub mod membership;
 pub mod rdb_writer;
+pub mod receipts;
 pub mod resp;
 pub mod rest;
 pub mod runner;

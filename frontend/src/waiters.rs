@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::hub::Caller;
+use crate::receipts::CommandId;
 
 /// A place in all lines of one client. Earlier clients have lower ones.
 pub type Ticket = u64;
@@ -52,6 +53,8 @@ pub struct Waiter {
     pub awaited: Awaited,
     pub caller: Caller,
     pub call: Mutex<Call>,
+    /// Set if its call needs a receipt.
+    pub id: Option<CommandId>,
     state: Mutex<State>,
     bell: Notify,
 }
@@ -87,7 +90,14 @@ impl Waiters {
     }
 
     /// A client that is in no line yet. The first `keys` keys of its call may serve it.
-    pub fn waiter(&self, caller: Caller, call: Call, keys: usize, awaited: Awaited) -> Arc<Waiter> {
+    pub fn waiter(
+        &self,
+        caller: Caller,
+        call: Call,
+        id: Option<CommandId>,
+        keys: usize,
+        awaited: Awaited,
+    ) -> Arc<Waiter> {
         Arc::new(Waiter {
             waiters: self.clone(),
             ticket: self.0.last_ticket.fetch_add(1, Ordering::Relaxed),
@@ -96,6 +106,7 @@ impl Waiters {
             awaited,
             caller,
             call: Mutex::new(call),
+            id,
             state: Mutex::default(),
             bell: Notify::new(),
         })

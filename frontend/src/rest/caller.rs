@@ -13,8 +13,10 @@ use smallvec::SmallVec;
 use tercet_common::{DataType, Database, Key, Row};
 
 use super::App;
+use super::idempotency::Idempotency;
 use super::problem::{Kind, Problem};
 use crate::coordinator::OpError;
+use crate::receipts::CommandId;
 use crate::session::acl::{Account, Denial, log};
 use crate::session::clients::Peer;
 use crate::session::dispatch::Permit;
@@ -36,6 +38,7 @@ pub(super) struct Identity {
 pub(super) struct Caller {
     pub(super) app: Arc<App>,
     pub(super) identity: Identity,
+    pub(super) idempotency: Option<Idempotency>,
 }
 
 impl FromRequestParts<Arc<App>> for Caller {
@@ -45,7 +48,8 @@ impl FromRequestParts<Arc<App>> for Caller {
         let identity = parts.extensions.remove::<Identity>();
         let identity =
             identity.ok_or_else(|| Problem::new(Kind::Unauthorized, "the request was not admitted"))?;
-        let caller = Self { app: app.clone(), identity };
+        let idempotency = Idempotency::of(parts, &identity.account.name)?;
+        let caller = Self { app: app.clone(), identity, idempotency };
         // A malformed `db` is refused by the route that reads it.
         if !caller.identity.account.is_unrestricted()
             && let Some(database) =
@@ -60,6 +64,11 @@ impl FromRequestParts<Arc<App>> for Caller {
 }
 
 impl Caller {
+    /// The id of a request that is one transaction, if it has an `Idempotency-Key`.
+    pub(super) fn command_id(&self, content: &[Bytes]) -> Option<CommandId> {
+        Some(self.idempotency?.with(content).id(0))
+    }
+
     pub(super) fn exchange(&self, database: Database) -> Exchange {
         let peer =
             Peer { remote: "rest:0".to_owned(), local: "rest:0".to_owned(), fd: -1, ..Peer::default() };

@@ -22,6 +22,7 @@ pub mod fuzzing;
 mod gauges;
 mod headers;
 mod help;
+mod idempotency;
 mod json;
 mod kv;
 mod listing;

@@ -11,7 +11,7 @@ use utoipa::OpenApi;
 use super::problem::ProblemDocument;
 use super::v1::elements::{documents, hashes, lists, sets, streams, zsets};
 use super::v1::{batch, changes, keys, list};
-use super::{App, frontends, help, kv, listing, upstash, workers};
+use super::{App, frontends, help, idempotency, kv, listing, upstash, workers};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -128,6 +128,13 @@ fn complete(path: &str, method: &str, operation: &mut Value) {
             ]});
         }
     }
+    let is_repeatable = method != "get" && path.starts_with("/v1/");
+    declared.extend(is_repeatable.then(|| json!({
+        "name": idempotency::HEADER,
+        "in": "header",
+        "description": "Sent again with the same key within 24 hours, the request only gets its first answer.",
+        "schema": {"type": "string", "pattern": "^[!-~]+$", "maxLength": idempotency::KEY_BYTES_MAX},
+    })));
     operation["parameters"] = names.map(path_parameter).chain(declared).collect();
 
     let error = match operation["tags"][0] == "Upstash" {
@@ -135,6 +142,7 @@ fn complete(path: &str, method: &str, operation: &mut Value) {
         false => json!({"application/problem+json": {"schema": schema("Problem")}}),
     };
     let mut common = vec!["400", "401", "403", "503"];
+    common.extend(["410", "422"].into_iter().filter(|_| is_repeatable));
     common.extend((method != "get").then_some("504"));
     common.extend(matches!(method, "put" | "post" | "patch").then_some("507"));
     if let Some(body) = operation.get_mut("requestBody") {

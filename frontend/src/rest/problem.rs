@@ -10,6 +10,7 @@ use utoipa::ToSchema;
 
 use super::observe::Outcome;
 use crate::coordinator::{DrainError, OpError, WorkerReadError};
+use crate::receipts::{KEY_REUSED, NOT_KEPT};
 use crate::runner::Failure;
 
 /// What a client may wait before it tries again after a refusal for load, in seconds.
@@ -28,6 +29,8 @@ pub(super) enum Kind {
     MethodNotAllowed,
     BodyTimeout,
     PreconditionFailed,
+    IdempotencyKeyReused,
+    AnswerNotKept,
     ValueTooLarge,
     ContentEncoding,
     KeyTooLong,
@@ -59,7 +62,7 @@ pub(super) struct Facts {
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 27] = [
+    pub(super) const ALL: [Self; 29] = [
         Self::BadRequest,
         Self::Unauthorized,
         Self::ProtectedMode,
@@ -70,6 +73,8 @@ impl Kind {
         Self::MethodNotAllowed,
         Self::BodyTimeout,
         Self::PreconditionFailed,
+        Self::IdempotencyKeyReused,
+        Self::AnswerNotKept,
         Self::ValueTooLarge,
         Self::ContentEncoding,
         Self::KeyTooLong,
@@ -158,6 +163,22 @@ impl Kind {
                 "The body arrived too slowly",
                 Outcome::Refused,
                 "The value was not received in time. Nothing was stored.",
+            ),
+            Self::IdempotencyKeyReused => (
+                S::UNPROCESSABLE_ENTITY,
+                "idempotency-key-reused",
+                "The key belongs to another request",
+                Outcome::Refused,
+                "This `Idempotency-Key` came with a different request in the last 24 hours. Nothing was \
+                 done. Use a new key for each new request.",
+            ),
+            Self::AnswerNotKept => (
+                S::GONE,
+                "answer-not-kept",
+                "The request was applied earlier",
+                Outcome::Refused,
+                "The first request with this `Idempotency-Key` was applied. Its answer was larger than \
+                 1 MiB, and was not kept. Do not send it again.",
             ),
             Self::PreconditionFailed => (
                 S::PRECONDITION_FAILED,
@@ -358,6 +379,8 @@ impl Problem {
                 | "new objects must be created at the root",
             ) => Kind::ElementNotFound,
             ("ERR", reason) if reason == OpError::Damaged.to_string() => Kind::Damaged,
+            _ if line == NOT_KEPT => Kind::AnswerNotKept,
+            _ if line == KEY_REUSED => Kind::IdempotencyKeyReused,
             _ => Kind::BadRequest,
         };
         Self::new(kind, line)

@@ -74,13 +74,13 @@ pub fn start(
     }
     let calls = steps.iter().filter_map(|step| if let Step::Call(call) = step { Some(call) } else { None });
     let (keys, handle) = (sequence.must_wait().then(|| Keys::of(calls)), coordinator.clone());
+    let executor = sequence.executor(coordinator);
     sequence.follow(coordinator, keys, async move {
         let mut work = Vec::with_capacity(steps.len());
         for step in steps {
             work.push(Work::of(&handle, step).await);
         }
-        let executed = atomic::execute(handle, program(watched, work)).await?;
-        Ok(executed.durable().map_ok(|replies| replies.map_or(Reply::NullArray, Reply::Array)))
+        Ok(executor.execute(program(watched, work)).await?.durable())
     })
 }
 
@@ -105,8 +105,10 @@ async fn run(coordinator: Coordinator, watched: Vec<Watched>, steps: Vec<Step>) 
         let executed =
             atomic::execute(coordinator.clone(), program(watched.take().unwrap_or_default(), work));
         match executed.and_then(Executed::durable).await {
-            Ok(Some(done)) => places.into_iter().zip(done).for_each(|(place, reply)| replies[place] = reply),
-            Ok(None) => return Ok(Reply::NullArray),
+            Ok(Reply::Array(done)) => {
+                places.into_iter().zip(done).for_each(|(place, reply)| replies[place] = reply)
+            }
+            Ok(null) => return Ok(null),
             Err(failure) if is_first => return Err(failure),
             // What was done before the split stays done.
             Err(failure) => {
@@ -135,8 +137,8 @@ pub(crate) async fn finish(started: Result<Pending, CommandError>) -> Reply {
     reply.unwrap_or_else(|failure| Reply::Error(failure.line()))
 }
 
-/// `None` if a watched key has changed. The error of a step is its reply; the others still run.
-fn program(watched: Vec<Watched>, mut work: Vec<Work>) -> Program<Option<Vec<Reply>>> {
+/// Null if a watched key has changed. The error of a step is its reply; the others still run.
+fn program(watched: Vec<Watched>, mut work: Vec<Work>) -> Program {
     let mut keys =
         Keys::of(work.iter().filter_map(|work| if let Work::Call(call) = work { Some(call) } else { None }));
     keys.names.extend(watched.iter().map(|watched| watched.key.clone()));
@@ -149,14 +151,14 @@ fn program(watched: Vec<Watched>, mut work: Vec<Work>) -> Program<Option<Vec<Rep
     }
     let run = move |scope: &Arc<Scope>| {
         if watched.iter().any(|watched| watched.has_changed(&scope.draft())) {
-            return Ok(None);
+            return Ok(Reply::NullArray);
         }
         let replies = work.iter_mut().map(|work| match work {
             Work::Call(call) => scope.call(call),
             Work::Program(program) => scope.check_time().and_then(|()| (program.run)(scope)),
             Work::Done(reply) => Ok(reply.clone()),
         });
-        replies.collect::<Result<_, _>>().map(Some)
+        replies.collect::<Result<_, _>>().map(Reply::Array)
     };
     Program { keys, run: Box::new(run) }
 }

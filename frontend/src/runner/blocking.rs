@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use tercet_commands::{Awaited, Call, Reply, Wait};
+use tercet_common::pages::Interrupt;
 use tercet_common::{DataType, Key, Value};
 use tercet_core::rare::Branch;
 use tokio::time::Instant;
@@ -17,9 +18,11 @@ use tokio::time::Instant;
 use super::atomic::{self, Keys};
 use super::draft::Draft;
 use super::program::{Program, Scope};
+use super::receipts::Output;
 use super::{Failure, Pending};
 use crate::coordinator::Coordinator;
 use crate::hub::Unblocked;
+use crate::receipts::CommandId;
 use crate::waiters::{Waiter, Waiters, Wakeup};
 
 /// A client that would wait longer looks in between, so that no sum of times overflows.
@@ -30,12 +33,13 @@ const ALARM_DELAY_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 pub fn start(
     coordinator: &Coordinator,
     call: Call,
+    id: Option<CommandId>,
     Wait { timeout, awaited, keys, .. }: Wait,
     ended: impl Future<Output = Result<Reply, Failure>> + Send + 'static,
 ) -> Pending {
     coordinator.hub().track(&call);
     let waiting = Waiting {
-        waiter: coordinator.waiters().waiter(coordinator.hub().caller(), call, keys, awaited),
+        waiter: coordinator.waiters().waiter(coordinator.hub().caller(), call, id, keys, awaited),
         coordinator: coordinator.clone(),
     };
     Pending::later(async move {
@@ -91,7 +95,14 @@ impl Waiting {
     fn look(&self, is_first: bool) -> Pending {
         let (waiter, waiters) = (self.waiter.clone(), self.coordinator.waiters().clone());
         let mut keys = Keys::default();
-        keys.extend(waiter.keys.iter().chain(&waiter.destination).cloned());
+        keys.extend(
+            waiter
+                .keys
+                .iter()
+                .chain(&waiter.destination)
+                .chain(waiter.id.as_ref().and_then(CommandId::key))
+                .cloned(),
+        );
         let run = move |scope: &Arc<Scope>| {
             let draft = &mut *scope.draft();
             if !is_first {
@@ -115,8 +126,18 @@ impl Waiting {
 /// not to be served any more.
 fn try_serve(waiter: &Arc<Waiter>, draft: &mut Draft, spared_keys: usize) -> Option<bool> {
     let claim = waiter.claim()?;
+    if let Some(earlier) = waiter.id.as_ref().and_then(|id| draft.recall(id).transpose()) {
+        draft.served.push((claim, earlier));
+        return Some(true);
+    }
     let reply = draft.run_sparing(&mut waiter.call.lock(), spared_keys);
     let is_served = !matches!(reply, Ok(Reply::Null | Reply::NullArray));
+    if let Some(id) = waiter.id.as_ref().filter(|_| is_served)
+        && draft.record(id, &reply.to_reply()).is_err()
+    {
+        // The call must not commit without its receipt.
+        draft.interrupt.get_or_insert(Interrupt::Unavailable);
+    }
     draft.served.extend(is_served.then_some((claim, reply)));
     Some(is_served)
 }

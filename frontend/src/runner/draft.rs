@@ -135,7 +135,7 @@ impl Draft {
         };
         let mut places: SmallVec<[Option<usize>; 4]> = places_in(&self.transaction);
         if places[spared..].contains(&None) {
-            self.lock(call.keys[spared..].iter().map(|used| &used.key))?;
+            self.lock_if(self.may_extend, call.keys[spared..].iter().map(|used| &used.key))?;
             places = places_in(&self.transaction);
         }
         let mut others = HashMap::new();
@@ -144,7 +144,7 @@ impl Draft {
             match self.with_pages(|draft| draft.attempt(call, &places, &others)) {
                 Err(CommandError::Undeclared(found)) => {
                     drop(turn);
-                    self.lock(&found)?;
+                    self.lock_if(self.may_extend, &found)?;
                     for key in found {
                         others.insert(key.clone(), self.look_at(&key)?);
                     }
@@ -253,7 +253,11 @@ impl Draft {
     }
 
     /// Locks the keys that are not locked yet, or notes them as missing.
-    fn lock<'a>(&mut self, keys: impl IntoIterator<Item = &'a Key>) -> Result<(), CommandError> {
+    pub(super) fn lock_if<'a>(
+        &mut self,
+        may_extend: bool,
+        keys: impl IntoIterator<Item = &'a Key>,
+    ) -> Result<(), CommandError> {
         let keys: Vec<Key> =
             keys.into_iter().filter(|key| self.transaction.place_of(key).is_none()).cloned().collect();
         if keys.is_empty() {
@@ -262,7 +266,7 @@ impl Draft {
         check_key_count(self.cells.len() + self.missing.len() + keys.len())?;
         let extended = match &self.runtime {
             _ if !self.missing.is_empty() => None,
-            _ if !self.may_extend => Some(Err(CommitError::Again)),
+            _ if !may_extend => Some(Err(CommitError::Again)),
             Some(runtime) => Some(block_on(runtime, &mut self.waited, self.transaction.extend(keys.clone()))),
             None => self.transaction.extend(keys.clone()).now_or_never(),
         };

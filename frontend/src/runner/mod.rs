@@ -14,6 +14,7 @@ mod look;
 mod pending;
 pub mod program;
 pub mod reaper;
+mod receipts;
 pub(crate) mod rows;
 mod sequence;
 #[cfg(test)]

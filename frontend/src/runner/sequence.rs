@@ -4,17 +4,21 @@
 //! has to wait, its keys are fetched, so a pipeline's misses overlap.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, TryFutureExt};
 use tercet_commands::{Access, Call, CommandError, Part, Reply};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::atomic::{self, Keys};
+use super::atomic::{self, Executed, Keys};
 use super::program::Program;
+use super::receipts::Output;
 use super::{Failure, Pending, check_key_count};
 use crate::coordinator::{Coordinator, OpError};
+use crate::receipts::CommandId;
 
 /// Other clients have their turn after a waiting command that took this long to execute.
 const LONG: Duration = Duration::from_micros(100);
@@ -26,17 +30,60 @@ pub struct Sequence {
     last: Option<oneshot::Receiver<()>>,
     /// Shared with each command that runs as a transaction, until it is answered.
     unanswered: Arc<()>,
+    /// Of the command that is being started, if it needs a receipt.
+    pub(crate) id: Option<CommandId>,
+    written_bytes: Arc<AtomicUsize>,
+}
+
+/// Executes the program of one command.
+pub struct Executor {
+    coordinator: Coordinator,
+    id: Option<CommandId>,
+    written_bytes: Arc<AtomicUsize>,
+}
+
+impl Executor {
+    /// See [`atomic::execute`].
+    pub fn execute<T: Output>(
+        self,
+        program: Program<T>,
+    ) -> impl Future<Output = Result<Executed<T>, Failure>> {
+        let Self { coordinator, id, written_bytes } = self;
+        let program = if let Some(id) = id { program.with_receipt(id) } else { program };
+        atomic::execute(coordinator, program)
+            .inspect_ok(move |executed| written_bytes.store(executed.written_bytes(), Relaxed))
+    }
 }
 
 impl Sequence {
+    /// Call it before each command.
+    pub(crate) fn prepare(&mut self, id: Option<CommandId>) {
+        self.id = id;
+        self.written_bytes.store(0, Relaxed);
+    }
+
+    /// About how many bytes the last command has written as a transaction.
+    pub(crate) fn written_bytes(&self) -> usize {
+        self.written_bytes.load(Relaxed)
+    }
+
+    pub fn executor(&mut self, coordinator: &Coordinator) -> Executor {
+        Executor {
+            coordinator: coordinator.clone(),
+            id: self.id.take(),
+            written_bytes: self.written_bytes.clone(),
+        }
+    }
+
     /// Starts a call. It keeps its place whether or not anybody polls the reply.
     ///
     /// A read or a blind write of one key goes straight to the key's replicas
-    /// ([`Pending::is_direct`]), unless it would overtake a transaction.
+    /// ([`Pending::is_direct`]), unless it would overtake a transaction or needs a receipt.
     pub fn start(&mut self, coordinator: &Coordinator, call: Call) -> Result<Pending, CommandError> {
         check_key_count(call.keys.len())?;
         let is_alone = Arc::strong_count(&self.unanswered) == 1;
         match &call.keys[..] {
+            _ if self.id.as_ref().is_some_and(|id| id.key().is_some()) => {}
             [] if is_alone => return Ok(super::read(coordinator, call)),
             [used]
                 if used.access == Access::Overwrite && is_alone && !coordinator.waiters().has(&used.key) =>
@@ -54,7 +101,7 @@ impl Sequence {
         }
         let program = Program::from(call);
         let keys = self.must_wait().then(|| program.keys.clone());
-        let executed = atomic::execute(coordinator.clone(), program);
+        let executed = self.executor(coordinator).execute(program);
         Ok(self.follow(
             coordinator,
             keys,

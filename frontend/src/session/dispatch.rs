@@ -25,6 +25,7 @@ use super::{Session, monitor};
 use crate::coordinator::memory_budget::{BudgetQueue, Reservation};
 use crate::coordinator::{Coordinator, OpError};
 use crate::hub::Caller;
+use crate::receipts::CommandId;
 use crate::runner::{self, Failure, Pending};
 use crate::trace;
 
@@ -76,8 +77,13 @@ impl Command {
 
 /// Lets a gateway follow the dispatch of its commands.
 pub(crate) trait Hooks {
-    /// An error to answer instead of running the command.
-    fn veto(&self, _: &Session, _: &Entry) -> Option<CommandError> {
+    /// A reply to give instead of running the command.
+    fn veto(&self, _: &Session, _: &Entry) -> Option<Result<Reply, CommandError>> {
+        None
+    }
+
+    /// The id of the command that is about to run, if it needs a receipt.
+    fn id(&self, _: &Session, _: &Entry) -> Option<CommandId> {
         None
     }
 
@@ -88,9 +94,18 @@ pub(crate) trait Hooks {
 
 impl Hooks for () {}
 
+/// For a session of one command.
+impl Hooks for Option<CommandId> {
+    fn id(&self, _: &Session, _: &Entry) -> Option<CommandId> {
+        self.clone()
+    }
+}
+
 enum Decision {
     Wait,
     Queue,
+    /// It has run elsewhere.
+    Replay(Reply),
     Run(Admitted),
 }
 
@@ -162,8 +177,15 @@ impl Dispatcher {
             Ok(entry) => match self.decide(entry, &mut command, deadline, hooks, now, cx) {
                 Ok(Decision::Wait) => return Some(command),
                 Ok(Decision::Queue) => self.queue(entry, command.words, now),
+                Ok(Decision::Replay(reply)) => {
+                    hooks.before_run(&self.session, entry, &command.words);
+                    self.session.distrust_reads(&self.gateway);
+                    self.answer(Some(entry), now, Course::Ran, Ok(Pending::Ready(reply)));
+                }
                 Ok(Decision::Run(admitted)) => {
                     hooks.before_run(&self.session, entry, &command.words);
+                    let id = hooks.id(&self.session, entry);
+                    self.session.sequence.prepare(id);
                     self.launch(entry, command.words, admitted, now);
                 }
                 Err(error) => self.reject(Some(entry), hooks, error),
@@ -215,9 +237,9 @@ impl Dispatcher {
         if !session.client.peer.port.offers(entry.name) {
             return Err(unknown_command(words).into());
         }
-        if let Some(error) = hooks.veto(session, entry) {
+        if let Some(reply) = hooks.veto(session, entry) {
             session.end_multi(entry);
-            return Err(error.into());
+            return Ok(Decision::Replay(reply?));
         }
         if session.poll_admit(cx, gateway, entry, words)?.is_pending() {
             return Ok(Decision::Wait);
@@ -393,7 +415,8 @@ impl Dispatcher {
                     course = Course::Waited;
                     let call = self.session.guard(entry, blocking_words, call);
                     let unblocked = self.session.client.clone().unblocked();
-                    return Ok(runner::blocking::start(coordinator, call, *wait, unblocked));
+                    let id = self.session.sequence.id.take().filter(|id| id.key().is_some());
+                    return Ok(runner::blocking::start(coordinator, call, id, *wait, unblocked));
                 }
                 self.session.sequence.start(coordinator, call)
             }),

@@ -22,6 +22,7 @@ use super::dispatch::{Command, Dispatcher, Permit};
 use super::gateway::Gateway;
 use crate::coordinator::OpError;
 use crate::hub::inbox::Push;
+use crate::receipts::CommandId;
 use crate::runner::Failure;
 
 /// Dropping it ends the session, and with it a command that is blocked.
@@ -29,6 +30,8 @@ pub(crate) struct Exchange {
     dispatcher: Dispatcher,
     registration: Registration,
     unstarted: VecDeque<Command>,
+    /// Set if its only command needs a receipt.
+    pub(crate) id: Option<CommandId>,
     timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -43,7 +46,7 @@ impl Exchange {
         session.select(database);
         let mut dispatcher = Dispatcher::new(gateway.clone(), session);
         dispatcher.is_memory_reserved = true;
-        Self { dispatcher, registration, unstarted: VecDeque::new(), timer: None }
+        Self { dispatcher, registration, unstarted: VecDeque::new(), id: None, timer: None }
     }
 
     /// Waits until a command could start, for a request that does its work in another way.
@@ -100,7 +103,7 @@ impl Exchange {
             && let Some(mut command) = self.unstarted.pop_front()
         {
             command.behind = self.unstarted.len();
-            let held = self.dispatcher.start(command, &mut (), cx);
+            let held = self.dispatcher.start(command, &mut self.id, cx);
             if held.as_ref().is_none_or(|held| held.waiting_bytes == 0) {
                 self.dispatcher.stop_waiting();
             }

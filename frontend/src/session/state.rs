@@ -17,6 +17,7 @@ use super::command::table::Entry;
 use super::gateway::Gateway;
 use super::multi::{Queue, Watching};
 use crate::hub::Caller;
+use crate::hub::inbox::Push;
 use crate::hub::tracking::Mode;
 use crate::runner::Sequence;
 use crate::session::acl::Account;
@@ -233,6 +234,17 @@ impl Session {
 
     pub fn queued_bytes(&self, entry: &Entry) -> usize {
         self.queue_of(entry).map_or(0, Queue::bytes)
+    }
+
+    /// Call it when the client is given a reply from another frontend. The values in it may be older than
+    /// what this one watches and tracks.
+    pub(super) fn distrust_reads(&mut self, gateway: &Gateway) {
+        if self.watching.is_active() {
+            self.watching.assume_changed();
+        }
+        if let Some(tracker) = gateway.hub().tracking().tracker(self.client.id) {
+            tracker.send(Arc::new(Push::InvalidateAll));
+        }
     }
 
     /// An EXEC that is refused has ended the transaction all the same.

@@ -492,6 +492,7 @@ impl Role {
                 true => self.instance.cluster.hears_majority(),
                 false => self.workers().are_alive,
             },
+            keeps_receipts: self.instance.cluster.is_log_up(),
             is_stopping: self.is_stopping,
             claim: self.claim.clone(),
             release: self.release.as_ref().map(|(release, _)| *release),

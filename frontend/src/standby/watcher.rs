@@ -84,9 +84,11 @@ impl Watcher {
             return News::Replaced;
         }
         self.is_handing_over = report.phase() == Phase::Leaving;
+        let keeps_receipts = report.keeps_receipts;
+        self.uplink.iter().for_each(|uplink| uplink.set_keeps_receipts(keeps_receipts));
         if report.phase() == Phase::Active && self.uplink.is_none() && self.connecting.is_none() {
             let peer = Peer::new(&self.shared.config, &self.active.address);
-            self.connecting = Some(async { Uplink::connect(peer?).await }.boxed());
+            self.connecting = Some(async move { Uplink::connect(peer?, keeps_receipts).await }.boxed());
         }
         if report.has_workers { News::Alive } else { News::CutOff }
     }

@@ -4,6 +4,7 @@
 
 mod access;
 mod harness;
+mod idempotency;
 mod json;
 mod kv;
 mod limits;

@@ -132,6 +132,11 @@ impl Log {
 }
 
 impl Transactions {
+    /// Whether the next transaction can be expected to become durable.
+    pub fn is_log_up(&self, cores: &mut impl Cores) -> bool {
+        self.log.is_up(cores)
+    }
+
     /// Says that all workers can store the log.
     pub fn store_log(&mut self) {
         self.log.may_be_stored = true;

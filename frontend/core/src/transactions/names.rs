@@ -62,6 +62,12 @@ pub fn users() -> Key {
     key(Database::SHARED, USERS.to_owned())
 }
 
+/// The receipts of a relayed connection or of an HTTP request. They lie beside the log, which their
+/// transactions need anyway.
+pub fn receipts(id: u128) -> Key {
+    key(Database::RECEIPTS, format!("{TAG}{id:x}"))
+}
+
 fn attachment_prefix(owner: Incarnation) -> String {
     format!("{TAG}{:x}.", owner.0)
 }

@@ -226,6 +226,11 @@ impl Cluster {
         self.transactor.transactions.lock().as_ref().map_or(0.0, Transactions::debt)
     }
 
+    /// See [`Transactions::is_log_up`].
+    pub(crate) fn is_log_up(&self) -> bool {
+        self.with_transactions(|transactions, cores| transactions.is_log_up(cores)) == Some(true)
+    }
+
     fn handle(&self, event: Event) {
         self.with_transactions(|transactions, cores| transactions.handle(cores, event));
         self.transactor.turn_due.notify_one();

@@ -12,10 +12,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{Connection, End, Input};
 use crate::coordinator::OpError;
+use crate::receipts::{Book, CommandId, Fate, Origin};
 use crate::resp::handover::{self, Arrival, Checkpoint, Handover, Ledger, Relayed, SavedSession, Verdict};
 use crate::resp::output::Output;
 use crate::resp::scanner::write_command;
-use crate::runner::Failure;
+use crate::runner::{self, Failure};
 use crate::session::clients::{Peer, Unblock};
 use crate::session::command::Handler;
 use crate::session::command::table::Entry;
@@ -27,9 +28,9 @@ use crate::session::{ReplyMode, Session};
 pub(super) struct Moving<S> {
     /// False for the connections of REST requests, which end where they began.
     is_movable: bool,
-    verdicts: VecDeque<Verdict>,
+    verdicts: VecDeque<(Verdict, Option<Fate>)>,
     /// For the command that was scanned last.
-    verdict: Option<Verdict>,
+    verdict: Option<(Verdict, Option<Fate>)>,
     /// A command that was started here and had no effect. It runs again at the next gateway.
     taken_back: Option<Vec<Bytes>>,
     /// Set if the client is connected to a standby.
@@ -43,8 +44,14 @@ impl<S> Default for Moving<S> {
 }
 
 impl<S> Hooks for Moving<S> {
-    fn veto(&self, session: &Session, entry: &Entry) -> Option<CommandError> {
-        self.verdict?.error(session, entry)
+    fn veto(&self, session: &Session, entry: &Entry) -> Option<Result<Reply, CommandError>> {
+        let (verdict, fate) = self.verdict.as_ref()?;
+        verdict.reply(fate.as_ref(), session, entry)
+    }
+
+    fn id(&self, session: &Session, entry: &Entry) -> Option<CommandId> {
+        let relay = self.relay.as_ref()?;
+        handover::command_id(relay.book.as_ref()?, relay.ledger.scanned, session, entry)
     }
 
     fn before_run(&mut self, session: &Session, entry: &Entry, words: &[Bytes]) {
@@ -62,6 +69,7 @@ impl<S> Hooks for Moving<S> {
 
 pub(super) struct Relay<S> {
     pub(super) ledger: Ledger,
+    book: Option<Arc<Book>>,
     send: fn(&mut S, Option<Checkpoint>),
 }
 
@@ -82,7 +90,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 this
             }
         };
-        this.moving = Moving { is_movable: true, verdicts: arrival.verdicts.into(), ..Moving::default() };
+        let mut verdicts: VecDeque<_> = arrival.verdicts.into_iter().map(|verdict| (verdict, None)).collect();
+        if let Some(book) = arrival.book.filter(|_| !arrival.ends.is_empty()) {
+            let fenced = runner::batch::finish(runner::start(&gateway.coordinator, book.fence())).await;
+            let fates = book.fates(fenced, &arrival.ends).unwrap_or_default();
+            verdicts
+                .iter_mut()
+                .rev()
+                .zip(fates.into_iter().rev())
+                .for_each(|((_, slot), fate)| *slot = Some(fate));
+        }
+        this.moving = Moving { is_movable: true, verdicts, ..Moving::default() };
         Some(this)
     }
 
@@ -109,12 +127,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Serves a client of a standby. After [`End::Moved`], the returned output and checkpoint are
     /// still to be sent.
-    pub(crate) async fn run_relayed(mut self) -> (End, Bytes, Option<Checkpoint>)
+    pub(crate) async fn run_relayed(mut self, book: Option<Arc<Book>>) -> (End, Bytes, Option<Checkpoint>)
     where
         S: Relayed,
     {
         self.moving.relay =
-            Some(Box::new(Relay { ledger: Ledger::new(&self.dispatcher.session), send: S::send }));
+            Some(Box::new(Relay { ledger: Ledger::new(&self.dispatcher.session), book, send: S::send }));
         let end = std::future::poll_fn(|cx| self.poll(cx)).await;
         let output = self.output.buf.split().freeze();
         let checkpoint = self.moving.relay.as_mut().and_then(|relay| relay.ledger.wrote(output.len()));
@@ -135,11 +153,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         // The lengths may have changed, so any doubt that is left covers the whole input.
         let has_doubt =
             !self.moving.verdicts.is_empty() || self.held.is_some() && self.moving.verdict.is_some();
+        let doubtful = if has_doubt { input.len() } else { 0 };
         Handover {
             session: Some(SavedSession::of(&self.dispatcher.session, &self.dispatcher.gateway).to_bytes()),
             subscriptions: handover::subscriptions(&self.dispatcher.session),
             queued,
-            doubtful: if has_doubt { input.len() } else { 0 },
+            doubtful,
+            waived: doubtful,
+            origin: Origin::default(),
             input,
         }
     }
@@ -210,7 +231,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             relay.ledger.scanned(self.input.len());
         }
         self.moving.verdict = self.moving.verdicts.pop_front();
-        if self.moving.verdict != Some(Verdict::Queued) {
+        if !matches!(self.moving.verdict, Some((Verdict::Queued, _))) {
             return Some(words);
         }
         let entry = self.dispatcher.gateway.table.resolve(&words).ok();
@@ -239,7 +260,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if ledger.is_dirty() && has_pushed_all && self.dispatcher.pipeline.is_empty() {
             ledger.save(&self.dispatcher.session, &self.dispatcher.gateway);
         }
-        if !ledger.is_dirty() {
+        // The saved session still holds for the replies before that of the command which changes it.
+        if !ledger.is_dirty() || !self.dispatcher.pipeline.is_empty() {
             ledger.mark(self.output.len());
         }
     }

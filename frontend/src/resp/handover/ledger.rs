@@ -13,12 +13,14 @@ use crate::session::{ReplyMode, Session};
 #[derive(Default)]
 pub(in crate::resp) struct Ledger {
     read: usize,
+    /// Where the last scanned command ends.
+    pub(in crate::resp) scanned: usize,
     /// Where each scanned command ends that is not answered yet.
     ends: VecDeque<usize>,
     answered: usize,
     /// Where the commands begin that wait for EXEC.
     queue_start: Option<usize>,
-    /// A command may have changed the session. There is no checkpoint until it is answered.
+    /// The last started command may have changed the session.
     is_dirty: bool,
     touched_names: Vec<Bytes>,
     touched_all_names: bool,
@@ -42,7 +44,8 @@ impl Ledger {
 
     /// A command has been scanned, and `rest` bytes of input follow it.
     pub(in crate::resp) fn scanned(&mut self, rest: usize) {
-        self.ends.push_back(self.read - rest);
+        self.scanned = self.read - rest;
+        self.ends.push_back(self.scanned);
     }
 
     /// All input is scanned. Empty lines at its end count as part of the previous command.
@@ -57,9 +60,9 @@ impl Ledger {
 
     /// Call it before a command runs.
     pub(in crate::resp) fn runs(&mut self, session: &Session, entry: &Entry, words: &[Bytes]) {
-        let is_plain = entry.is_data() || matches!(entry.name, "ping" | "publish" | "eval" | "evalsha");
+        let is_plain = entry.is_data() || entry.is_transactional() || entry.name == "ping";
         let ends_a_mode = session.caching || !matches!(session.reply_mode, ReplyMode::On | ReplyMode::Off);
-        self.is_dirty |= !is_plain || ends_a_mode;
+        self.is_dirty |= !is_plain || ends_a_mode || session.interrupted.is_some();
         if !is_plain {
             self.touch_names(entry, words);
             for queued in session.queue_of(entry).into_iter().flat_map(|queue| &queue.commands) {

@@ -10,12 +10,15 @@ mod saved;
 mod verdict;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 
 pub(super) use self::ledger::Ledger;
 pub(super) use self::saved::{SavedSession, subscriptions};
 pub(crate) use self::verdict::Verdict;
+pub(super) use self::verdict::command_id;
+use crate::receipts::{Book, Origin};
 use crate::session::command::table::TABLE;
 
 /// Names, each with one bit for every [`crate::hub::channels::Kind`] that it is subscribed as.
@@ -33,6 +36,10 @@ pub(crate) struct Handover {
     pub(crate) queued: usize,
     /// A frontend that was lost may have started the commands up to here in `input`.
     pub(crate) doubtful: usize,
+    /// Up to here it may have done so without receipts. Not beyond `doubtful`.
+    pub(crate) waived: usize,
+    /// Its confirmed position is the start of `input`.
+    pub(crate) origin: Origin,
 }
 
 /// What has changed since the previous checkpoint. It is consistent with the output up to it.
@@ -54,6 +61,10 @@ pub(crate) struct Arrival {
     pub(crate) subscriptions: Subscriptions,
     /// For the first commands of the input; the rest just run.
     pub(crate) verdicts: Vec<Verdict>,
+    /// `None` from a standby of a release without receipts.
+    pub(crate) book: Option<Arc<Book>>,
+    /// Where the commands of the last verdicts end in the input, as far as receipts can tell their fates.
+    pub(crate) ends: Vec<usize>,
 }
 
 /// The stream of a client that a standby relays.
@@ -72,6 +83,8 @@ impl Handover {
         // A gateway that is still reading the queue reports only a part of it.
         self.queued = self.queued.saturating_sub(checkpoint.done).max(checkpoint.queued);
         self.doubtful = self.doubtful.saturating_sub(checkpoint.done);
+        self.waived = self.waived.saturating_sub(checkpoint.done);
+        self.origin.confirmed += checkpoint.done as u64;
         // Copies, because the originals share the buffer of a whole batch.
         if let Some(session) = checkpoint.session {
             self.session = Some(Bytes::copy_from_slice(&session));
@@ -87,15 +100,29 @@ impl Handover {
         }
     }
 
+    /// Records the loss of a frontend that was sent this much of the input.
+    pub(crate) fn lose(&mut self, sent: usize, waived: usize) {
+        (self.doubtful, self.waived) = (self.doubtful.max(sent), self.waived.max(waived));
+        self.origin.generation += u64::from(self.doubtful > 0);
+    }
+
     pub(crate) fn has_unanswered_input(&self) -> bool {
         self.input.len() > self.queued
     }
 
     pub(crate) fn arrival(&self) -> Arrival {
+        let (verdicts, ends) = verdict::judge(
+            &TABLE,
+            &self.input[..self.doubtful.max(self.queued)],
+            self.queued,
+            self.waived.max(self.queued),
+        );
         Arrival {
             session: self.session.clone(),
             subscriptions: self.subscriptions.clone(),
-            verdicts: verdict::judge(&TABLE, &self.input[..self.doubtful.max(self.queued)], self.queued),
+            verdicts,
+            book: Some(Book::new(self.origin)),
+            ends,
         }
     }
 }

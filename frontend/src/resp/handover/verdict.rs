@@ -1,10 +1,12 @@
 //! What becomes of commands that another frontend has seen already.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use tercet_commands::{CommandError, Flag};
+use tercet_commands::{CommandError, Flag, Reply};
 
+use crate::receipts::{Book, CommandId, Fate};
 use crate::resp::scanner::{Limits, Scanner};
 use crate::session::Session;
 use crate::session::command::table::{CommandTable, Entry};
@@ -13,6 +15,8 @@ const UNCERTAIN: &str =
     "UNCERTAIN the write may or may not have been applied: the active frontend was lost before it answered";
 const OVERTAKEN: &str =
     "CLUSTERDOWN the active frontend was lost, and a later write of this pipeline may have been applied";
+
+const PASSED: &str = "NOREPLICAS the active frontend was lost; the write was not applied, but a later one of this pipeline was";
 
 /// The numbers travel between frontends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,16 +38,61 @@ impl Verdict {
         }
     }
 
-    /// The error that the command gets instead of running.
-    pub(in crate::resp) fn error(self, session: &Session, entry: &Entry) -> Option<CommandError> {
-        let mut queued = session.queue_of(entry).into_iter().flat_map(|queue| &queue.commands);
-        if session.queues(entry) {
-            None
-        } else if has_effect(entry) || queued.any(|queued| has_effect(queued.entry)) {
-            Some(CommandError::text(UNCERTAIN))
-        } else {
-            (self == Self::Overtaken).then(|| CommandError::text(OVERTAKEN))
-        }
+    /// The reply that the command gets instead of running. `fate` is what the receipts say, if anything.
+    pub(in crate::resp) fn reply(
+        self,
+        fate: Option<&Fate>,
+        session: &Session,
+        entry: &Entry,
+    ) -> Option<Result<Reply, CommandError>> {
+        let error = match fate {
+            _ if session.queues(entry) => return None,
+            Some(Fate::Answered(reply)) => return Some(Ok(reply.clone())),
+            _ if (fate.is_none() || !takes_receipt(session, entry))
+                && parts(session, entry).any(has_effect) =>
+            {
+                UNCERTAIN
+            }
+            Some(Fate::Unapplied) => return None,
+            Some(Fate::Passed) if session.writes(entry) => PASSED,
+            _ if self == Self::Overtaken => OVERTAKEN,
+            _ => return None,
+        };
+        Some(Err(CommandError::text(error)))
+    }
+}
+
+/// The command itself, or those that it runs if it is an EXEC.
+fn parts<'a>(session: &'a Session, entry: &'a Entry) -> impl Iterator<Item = &'a Entry> {
+    let queue = session.queue_of(entry);
+    queue
+        .into_iter()
+        .flat_map(|queue| &queue.commands)
+        .map(|queued| queued.entry)
+        .chain(queue.is_none().then_some(entry))
+}
+
+/// Whether the command has no effect without a receipt. A successor of another release relies on the
+/// same answer, so it must not change.
+fn takes_receipt(session: &Session, entry: &Entry) -> bool {
+    parts(session, entry).all(Entry::is_transactional)
+        && (session.writes(entry) || !parts(session, entry).any(has_effect))
+}
+
+/// The id of the relayed command that ends at this offset, if it can have a receipt.
+pub(in crate::resp) fn command_id(
+    book: &Arc<Book>,
+    end: usize,
+    session: &Session,
+    entry: &Entry,
+) -> Option<CommandId> {
+    // A message needs the log only if an earlier write might otherwise run again after it.
+    let publishes_behind_write =
+        || parts(session, entry).all(Entry::is_transactional) && book.has_unconfirmed_write();
+    match takes_receipt(session, entry) {
+        true => book.command(end, session.writes(entry)),
+        false if publishes_behind_write() => book.command(end, true),
+        false => None,
     }
 }
 
@@ -62,12 +111,37 @@ fn has_effect(entry: &Entry) -> bool {
 }
 
 /// A verdict for each whole command in `input`, of which the first `queued` bytes wait for EXEC.
-pub(super) fn judge(table: &CommandTable, input: &[u8], queued: usize) -> Vec<Verdict> {
+///
+/// Also returns where the last commands end whose fates the receipts can tell. They follow the first
+/// `waived` bytes and every write without a receipt, which they would overtake if they ran again.
+pub(super) fn judge(
+    table: &CommandTable,
+    input: &[u8],
+    queued: usize,
+    waived: usize,
+) -> (Vec<Verdict>, Vec<usize>) {
     let limits = Limits { authenticated: true, bulk_bytes_max: input.len(), command_bytes_max: usize::MAX };
     let (mut scanner, mut rest) = (Scanner::default(), BytesMut::from(input));
     let (mut verdicts, mut doubtful) = (Vec::new(), Vec::new());
+    // The input may begin inside a MULTI. `is_mixed`: the commands since then are not one transaction.
+    let (mut ends, mut in_multi, mut is_mixed) = (Vec::new(), false, false);
     while let Ok(Some(words)) = scanner.next(&mut rest, &limits) {
-        match input.len() - rest.len() <= queued {
+        let (end, mut lacks_receipt) = (input.len() - rest.len(), false);
+        match table.resolve(&words).map(|entry| (entry.name, entry)) {
+            Ok(("multi", _)) => (in_multi, is_mixed) = (true, is_mixed && in_multi),
+            Ok(("exec", _)) => (in_multi, lacks_receipt) = (false, is_mixed),
+            Ok(("discard" | "reset", _)) => in_multi = false,
+            Ok((_, entry)) if !entry.is_transactional() => {
+                (is_mixed, lacks_receipt) = (true, entry.may_write())
+            }
+            _ => {}
+        }
+        if lacks_receipt || end <= waived {
+            ends.clear()
+        } else {
+            ends.push(end)
+        }
+        match end <= queued {
             true => verdicts.push(Verdict::Queued),
             false => doubtful.push(words),
         }
@@ -75,7 +149,7 @@ pub(super) fn judge(table: &CommandTable, input: &[u8], queued: usize) -> Vec<Ve
     let mut later = Writes::default();
     let backwards: Vec<_> = doubtful.iter().rev().map(|words| later.judge(table, words)).collect();
     verdicts.extend(backwards.into_iter().rev());
-    verdicts
+    (verdicts, ends)
 }
 
 /// The keys that later commands may have written.

@@ -11,6 +11,7 @@ mod json;
 mod page;
 mod pipelining;
 mod pubsub;
+mod receipts;
 mod replay;
 mod saving;
 mod scripts;

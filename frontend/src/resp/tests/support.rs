@@ -51,9 +51,10 @@ impl GatedEngine {
     }
 
     /// Opens the gate for later operations. Those that are held pass when the result is called.
-    pub(super) fn set_aside(&self) -> impl FnOnce() {
+    pub(crate) fn set_aside(&self) -> impl FnOnce() + use<> {
         let held = self.held.lock().take();
-        || held.into_iter().flatten().for_each(|op| op(&self.inner))
+        let inner = self.inner.clone();
+        move || held.into_iter().flatten().for_each(|op| op(&inner))
     }
 
     pub(crate) fn release(&self) {

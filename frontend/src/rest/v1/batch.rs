@@ -11,9 +11,10 @@ use serde_json::value::{RawValue, to_raw_value};
 use tercet_common::{Database, Key, UnixMillis};
 use utoipa::ToSchema;
 
+use super::done::Done;
 use super::item::{Document, quoted};
 use super::keys::status;
-use super::store::{self, Done, Operation};
+use super::store::{self, Operation};
 use super::value::{AnyValue, NewValue, Type};
 use crate::rest::caller::Caller;
 use crate::rest::condition::Conditions;
@@ -113,6 +114,11 @@ pub(in crate::rest) async fn run_batch(caller: Caller, target: Uri, body: Body) 
     };
     let operations: Vec<_> = batch.operations.into_iter().enumerate().map(parse).collect::<Result<_, _>>()?;
 
+    let idempotency = caller.idempotency.map(|request| request.with(std::slice::from_ref(&body.value)));
+    let id = |nth| idempotency.map(|request| request.id(nth));
+    if let Some(id) = id(0).filter(|_| !batch.atomic && !operations.is_empty()) {
+        store::bind(&caller.app, id).await?;
+    }
     let (mut answer, mut held) = (BatchResults::default(), Reserved::default());
     let mut operations = operations.into_iter().peekable();
     while operations.peek().is_some() {
@@ -123,8 +129,11 @@ pub(in crate::rest) async fn run_batch(caller: Caller, target: Uri, body: Body) 
         let group: Vec<_> = std::iter::from_fn(|| operations.next_if(&mut fits)).collect();
         let keys: Vec<_> = group.iter().map(|operation| operation.key().clone()).collect();
         let outcomes: Vec<_> = match batch.atomic {
-            true => store::all(&caller, group).await?.into_iter().map(Ok).collect(),
-            false => join_all(group.into_iter().map(|operation| store::one(&caller, operation))).await,
+            true => store::all(&caller, group, id(0)).await?.into_iter().map(Ok).collect(),
+            false => {
+                let numbered = group.into_iter().zip(answer.results.len() + 1..);
+                join_all(numbered.map(|(operation, nth)| store::one(&caller, operation, id(nth)))).await
+            }
         };
         for (key, outcome) in keys.iter().zip(outcomes) {
             let result = outcome.and_then(|done| BatchResult::of(&caller, key, &done, &mut held));
@@ -165,7 +174,7 @@ impl BatchResult {
                     result.document.as_ref().map_or(0, |json| json.get().len()),
                 )?;
             }
-            Done::Created(item) | Done::Replaced(item) => result.etag = Some(quoted(&item.tag(now))),
+            Done::Created(tag) | Done::Replaced(tag) => result.etag = Some(quoted(tag)),
             Done::Deleted | Done::Absent => {}
         }
         Ok(result)

@@ -7,8 +7,9 @@ use serde::Deserialize;
 use tercet_common::{UnixMillis, Value};
 use utoipa::ToSchema;
 
+use super::done::Done;
 use super::item::{Document, JSON_TAG_SUFFIX, quoted};
-use super::store::{self, Done, Operation};
+use super::store::{self, Operation};
 use super::value::{AnyValue, NewValue, Type};
 use crate::rest::body::{OCTET_STREAM, respond};
 use crate::rest::caller::Caller;
@@ -47,7 +48,9 @@ pub(in crate::rest) async fn get_value(caller: Caller, request: Request) -> Resu
     let key = caller.app.key(PREFIX, &request.uri)?;
     let conditions = Conditions::of(&request.headers)?;
     let get = Operation::get(&caller, key.clone(), Conditions::default())?;
-    let Done::Found(item) = store::one(&caller, get).await? else { return Err(Problem::key_not_found()) };
+    let Done::Found(item) = store::one(&caller, get, None).await? else {
+        return Err(Problem::key_not_found());
+    };
 
     let now = UnixMillis::now();
     let tag = item.tag(now);
@@ -105,16 +108,17 @@ pub(in crate::rest) async fn put_value(caller: Caller, request: Request) -> Resu
     let conditions = Conditions::of(&request.headers)?;
     refuse_encoded(&request.headers)?;
     let media_type = request.headers.get(header::CONTENT_TYPE);
-    let (value, _held) =
+    let (value, body) =
         if media_type.is_some_and(|sent| is_media_type(sent.to_str().unwrap_or_default(), TYPED)) {
             let body = caller.app.receive_json(body).await?;
             let typed: TypedValue = json::parse_object(&body.value)?;
-            (NewValue::parse(typed.r#type, &typed.value, typed.content_type.as_deref())?, body.reserved)
+            (NewValue::parse(typed.r#type, &typed.value, typed.content_type.as_deref())?, body)
         } else {
             let body = caller.app.receive(body).await?;
-            (NewValue::string(body.value, media_type.map(HeaderValue::as_bytes))?, body.reserved)
+            (NewValue::string(body.value.clone(), media_type.map(HeaderValue::as_bytes))?, body)
         };
-    acknowledge(store::one(&caller, Operation::put(&caller, key, conditions, value, ttl)?).await?)
+    let id = caller.command_id(std::slice::from_ref(&body.value));
+    acknowledge(store::one(&caller, Operation::put(&caller, key, conditions, value, ttl)?, id).await?)
 }
 
 /// Delete a key
@@ -124,7 +128,12 @@ pub(in crate::rest) async fn delete_value(caller: Caller, request: Request) -> R
     let (request, _) = request.into_parts();
     let key = caller.app.key(PREFIX, &request.uri)?;
     acknowledge(
-        store::one(&caller, Operation::delete(&caller, key, Conditions::of(&request.headers)?)?).await?,
+        store::one(
+            &caller,
+            Operation::delete(&caller, key, Conditions::of(&request.headers)?)?,
+            caller.command_id(&[]),
+        )
+        .await?,
     )
 }
 
@@ -139,8 +148,8 @@ pub(super) fn status(done: &Done) -> Result<StatusCode, Problem> {
 
 fn acknowledge(done: Done) -> Result<Response, Problem> {
     let mut response = status(&done)?.into_response();
-    if let Done::Created(item) | Done::Replaced(item) = done {
-        set_tag(response.headers_mut(), &item.tag(UnixMillis::now()));
+    if let Done::Created(tag) | Done::Replaced(tag) = done {
+        set_tag(response.headers_mut(), &tag);
     }
     Ok(response)
 }

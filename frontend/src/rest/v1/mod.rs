@@ -4,6 +4,7 @@
 
 pub(super) mod batch;
 pub(super) mod changes;
+mod done;
 pub(super) mod elements;
 mod item;
 pub(super) mod keys;

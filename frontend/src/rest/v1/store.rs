@@ -8,10 +8,12 @@ use futures_util::FutureExt;
 use tercet_commands::{Args, Call, CommandError, Entry, Part, Reply};
 use tercet_common::{Key, Row};
 
+use super::done::Done;
 use super::item::{Item, JSON_TAG_SUFFIX};
 use super::media_types::{self, record_key};
 use super::value::NewValue;
 use crate::coordinator::{OpError, check_loadable, with_pages};
+use crate::receipts::CommandId;
 use crate::rest::App;
 use crate::rest::caller::Caller;
 use crate::rest::channel::Words;
@@ -19,6 +21,7 @@ use crate::rest::condition::{Conditions, Verdict};
 use crate::rest::problem::{Kind, Problem};
 use crate::runner::atomic::{self, Keys};
 use crate::runner::draft::Draft;
+use crate::runner::program::{Program, Scope};
 use crate::runner::{self, rows};
 use crate::session::command::Handler;
 use crate::session::dispatch::Permit;
@@ -41,14 +44,6 @@ enum Action {
     Get,
     Put { media_type: Option<String>, bytes: usize },
     Delete,
-}
-
-pub(super) enum Done {
-    Found(Item),
-    Created(Item),
-    Replaced(Item),
-    Deleted,
-    Absent,
 }
 
 impl Operation {
@@ -167,7 +162,7 @@ impl Operation {
             Action::Delete => existed.then_some(Done::Deleted),
             Action::Put { media_type, .. } => draft
                 .load(&self.key)?
-                .map(|entry| Item { entry, media_type: media_type.clone() })
+                .map(|entry| Item { entry, media_type: media_type.clone() }.tag(draft.now()))
                 .map(if existed { Done::Replaced } else { Done::Created }),
         };
         Ok(done.unwrap_or(Done::Absent))
@@ -194,7 +189,11 @@ fn read_record(app: &App, record: &Key) -> impl Future<Output = Result<Option<Ar
 }
 
 /// Runs one operation, without a transaction over two keys where that gives the same result.
-pub(super) async fn one(caller: &Caller, mut operation: Operation) -> Result<Done, Problem> {
+pub(super) async fn one(
+    caller: &Caller,
+    mut operation: Operation,
+    id: Option<CommandId>,
+) -> Result<Done, Problem> {
     let app = &caller.app;
     match &operation.action {
         _ if !operation.conditions.is_empty() => {}
@@ -228,22 +227,26 @@ pub(super) async fn one(caller: &Caller, mut operation: Operation) -> Result<Don
             // may as well have been written last.
             if read_record(app, &operation.record).await?.is_none() {
                 operation.record_call = None;
-                return Ok(transact(caller.clone(), permit, vec![operation]).await?.remove(0));
+                return Ok(transact(caller.clone(), permit, vec![operation], id).await?.remove(0));
             }
         }
     }
-    Ok(all(caller, vec![operation]).await?.remove(0))
+    Ok(all(caller, vec![operation], id).await?.remove(0))
 }
 
 /// Runs all operations or none. Their conditions are judged before the first of them runs.
-pub(super) async fn all(caller: &Caller, operations: Vec<Operation>) -> Result<Vec<Done>, Problem> {
+pub(super) async fn all(
+    caller: &Caller,
+    operations: Vec<Operation>,
+    id: Option<CommandId>,
+) -> Result<Vec<Done>, Problem> {
     let permit = admit(caller, &operations).await?;
     let (app, caller) = (caller.app.clone(), caller.clone());
     // A task of its own, because the commit goes on when the client leaves.
     let task = tokio::spawn(crate::trace::carry(Box::pin(async move {
         let writes = operations.iter().filter(|operation| operation.record_call.is_some());
         let _writing: Vec<_> = writes.map(|operation| app.record_writes.begin(&operation.key)).collect();
-        transact(caller, permit, operations).await
+        transact(caller, permit, operations, id).await
     })));
     task.await.map_err(|_| OpError::Uncertain)?
 }
@@ -267,6 +270,7 @@ async fn transact(
     caller: Caller,
     permit: Permit,
     mut operations: Vec<Operation>,
+    id: Option<CommandId>,
 ) -> Result<Vec<Done>, Problem> {
     let mut keys = Keys::default();
     for operation in &operations {
@@ -276,7 +280,13 @@ async fn transact(
         }
         keys.whole |= operation.reads_value();
     }
-    let work = move |draft: &mut Draft| {
+    let run = move |scope: &Arc<Scope>| {
+        let draft = &mut *scope.draft();
+        if let Some(id) = &id
+            && let Some(receipt) = draft.recall(id)?
+        {
+            return Ok(recalled(receipt, operations.len()));
+        }
         for (index, operation) in operations.iter().enumerate() {
             if operation.reads_value()
                 && let Some(entry) = draft.look_at(&operation.key)?
@@ -285,12 +295,37 @@ async fn transact(
                 return Ok(Err(problem));
             }
             if !operation.conditions_hold(draft)? {
+                id.iter().try_for_each(|id| draft.record(id, &Reply::length(index)))?;
                 return Ok(Err(failed_condition(index, operations.len())));
             }
         }
-        operations.iter_mut().map(|operation| operation.apply(draft)).collect::<Result<_, _>>().map(Ok)
+        let done =
+            operations.iter_mut().map(|operation| operation.apply(draft)).collect::<Result<Vec<_>, _>>()?;
+        id.iter().try_for_each(|id| draft.record(id, &Reply::array(done.iter().map(Done::to_reply))))?;
+        Ok(Ok(done))
     };
-    atomic::transact(permit.coordinator.clone(), keys, work).await?
+    Box::pin(atomic::execute(permit.coordinator.clone(), Program { keys, run: Box::new(run) }))
+        .await?
+        .durable()
+        .await?
+}
+
+/// The outcome in a receipt: what was done, or the index of the condition that did not hold.
+fn recalled(receipt: Reply, count: usize) -> Result<Vec<Done>, Problem> {
+    let done: Option<Vec<_>> = match receipt {
+        Reply::Integer(index) => return Err(failed_condition(index as usize, count)),
+        Reply::Error(line) => return Err(Problem::of_error_line(&line)),
+        Reply::Array(done) if done.len() == count => done.iter().map(Done::from_reply).collect(),
+        _ => None,
+    };
+    Ok(done.ok_or(OpError::Damaged)?)
+}
+
+/// Binds an `Idempotency-Key` to a request of several transactions, before any of them runs.
+pub(super) async fn bind(app: &App, id: CommandId) -> Result<(), Problem> {
+    let bind =
+        move |draft: &mut Draft| draft.recall(&id)?.map_or_else(|| draft.record(&id, &Reply::OK), |_| Ok(()));
+    Ok(atomic::transact(app.coordinator.clone(), Keys::default(), bind).await?)
 }
 
 fn failed_condition(index: usize, count: usize) -> Problem {

@@ -75,6 +75,11 @@ impl Entry {
         matches!(self.spec.run, Some(Handler::Call(_) | Handler::Data(_)))
     }
 
+    /// Whether all that it does is part of one transaction, which can then store its receipt.
+    pub fn is_transactional(&self) -> bool {
+        matches!(self.spec.run, Some(Handler::Call(_))) || self.has(Flag::NoMandatoryKeys)
+    }
+
     /// What these words ask for; `None` for a command that is no function.
     pub fn parse(&self, words: &[Bytes]) -> Option<Result<Call, CommandError>> {
         let Some(Handler::Call(parse)) = self.spec.run else { return None };

@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tercet_common::UnixMillis;
 use tercet_proto::frontends::{Input, Output as Frame};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
@@ -68,6 +69,8 @@ struct Relaying<'a> {
     /// How much of the handover's input has been sent, and how much of it is without credit.
     sent: usize,
     in_flight: usize,
+    /// How much of it may run without receipts. Not beyond `sent`.
+    waived: usize,
     has_sent_last: bool,
     credit: Credit,
     /// The client has been given output that no checkpoint accounts for.
@@ -153,13 +156,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 
     async fn relay(&mut self, uplink: &Uplink, closing: CancellationToken) -> Step {
-        let Some(tunnel) = uplink.open(wire::open(&self.peer, self.handover.arrival())) else {
+        let Some(tunnel) = uplink.open(wire::open(&self.peer, &self.handover)) else {
             return Ok(Continue(()));
         };
         let mut relaying = Relaying {
             tunnel,
             sent: 0,
             in_flight: 0,
+            waived: 0,
             has_sent_last: false,
             credit: Credit::default(),
             is_past_checkpoint: false,
@@ -173,7 +177,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             }
             while let written @ 1.. = self.output.poll_write(&mut self.stream, cx)? {
                 if let Some(credit) = relaying.credit.consume(written) {
-                    relaying.tunnel.send(Input { credit, ..Input::default() });
+                    let confirmed = self.handover.origin.confirmed;
+                    relaying.tunnel.send(Input { credit, confirmed, ..Input::default() });
                 }
             }
             self.output.shrink();
@@ -190,7 +195,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// Takes a frame, or the loss of the uplink. Returns what to do if that ends the relaying.
     fn receive(&mut self, relaying: &mut Relaying<'_>, frame: Option<Frame>) -> Option<ControlFlow<()>> {
         let Some(frame) = frame else {
-            self.handover.doubtful = self.handover.doubtful.max(relaying.sent);
+            self.handover.lose(relaying.sent, relaying.waived);
             return Some(if relaying.is_past_checkpoint { Break(()) } else { Continue(()) });
         };
         self.output.buf.extend_from_slice(&frame.data);
@@ -200,6 +205,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
                 return Some(Break(()));
             };
             relaying.sent -= checkpoint.done;
+            relaying.waived = relaying.waived.saturating_sub(checkpoint.done);
             relaying.is_past_checkpoint = false;
             self.handover.advance(checkpoint);
         }
@@ -213,12 +219,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         let len = unsent.len().min(WINDOW_BYTES - relaying.in_flight);
         let is_last = len == unsent.len() && self.is_input_complete && !relaying.has_sent_last;
         if len > 0 || is_last {
+            let wants_receipts = relaying.tunnel.keeps_receipts();
             relaying.tunnel.send(Input {
                 data: Bytes::copy_from_slice(&unsent[..len]),
                 is_last,
+                wants_receipts,
+                confirmed: self.handover.origin.confirmed,
                 ..Input::default()
             });
             relaying.sent += len;
+            if !wants_receipts {
+                relaying.waived = relaying.sent;
+            }
             relaying.in_flight += len;
             relaying.has_sent_last |= is_last;
         }
@@ -232,6 +244,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
         if self.handover.input.len() > INPUT_BYTES_MAX {
             return Err(io::Error::other("too much input is unanswered"));
+        }
+        if !self.handover.has_unanswered_input() {
+            self.handover.origin.waiting_since = UnixMillis::now();
         }
         let read = connection::read_into(&mut self.stream, &mut self.handover.input, cx)?;
         self.is_input_complete = read == Poll::Ready(0);

@@ -10,17 +10,20 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use tercet_proto::frontends::{Input, InputBatch, Open, Output, OutputBatch};
+use tercet_proto::frontends::{Input, InputBatch, Output, OutputBatch};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Streaming;
 
 use super::{Credit, WINDOW_BYTES, wire};
+use crate::receipts::Book;
 use crate::resp::connection::{Connection, End};
-use crate::resp::handover::{Checkpoint, Relayed};
+use crate::resp::handover::{Arrival, Checkpoint, Relayed};
 use crate::resp::output::OUTPUT_BYTES_MAX;
 use crate::resp::server;
+use crate::runner;
+use crate::session::clients::Peer;
 use crate::session::gateway::Gateway;
 
 /// Output up to this size goes into one frame with its checkpoint. So only a reply that is larger
@@ -39,12 +42,20 @@ pub(in crate::standby) fn serve(
             for mut frame in batch.frames {
                 let id = frame.connection;
                 if let Some(open) = frame.open.take() {
-                    let port = Port::new(id, frames.clone());
+                    let (peer, arrival) = wire::arrival(*open);
+                    let port = Port::new(id, arrival.book.clone(), frames.clone());
                     let received = port.received.clone();
-                    let task = tokio::spawn(port.serve(*open, gateway.clone()));
+                    let task = tokio::spawn(port.serve(peer, arrival, gateway.clone()));
                     ports.insert(id, (received, AbortOnDropHandle::new(task)));
                 }
-                if frame.is_reset || ports.get(&id).is_some_and(|(received, _)| !received.lock().add(frame)) {
+                if frame.is_reset {
+                    let book = ports.remove(&id).and_then(|(received, _)| received.lock().book.take());
+                    // If this fails, the receipts expire.
+                    drop(
+                        book.and_then(|book| book.discard())
+                            .map(|call| runner::start(&gateway.coordinator, call)),
+                    );
+                } else if ports.get(&id).is_some_and(|(received, _)| !received.lock().add(frame)) {
                     ports.remove(&id);
                 }
             }
@@ -56,6 +67,9 @@ pub(in crate::standby) fn serve(
 /// What the standby has sent for one connection.
 #[derive(Default)]
 struct Received {
+    book: Option<Arc<Book>>,
+    /// The bytes of input so far.
+    total: usize,
     input: BytesMut,
     is_complete: bool,
     /// Bytes of output without credit.
@@ -67,6 +81,13 @@ impl Received {
     /// Returns whether the standby has kept to its window.
     fn add(&mut self, frame: Input) -> bool {
         self.input.extend_from_slice(&frame.data);
+        self.total += frame.data.len();
+        if let Some(book) = &self.book {
+            book.confirm(frame.confirmed);
+            if !frame.wants_receipts && !frame.data.is_empty() {
+                book.waive(self.total);
+            }
+        }
         self.is_complete |= frame.is_last;
         self.in_flight = self.in_flight.saturating_sub(frame.credit as usize);
         if let Some(waker) = self.waker.take() {
@@ -91,12 +112,13 @@ struct Port {
 }
 
 impl Port {
-    fn new(id: u64, frames: mpsc::UnboundedSender<Output>) -> Self {
-        Self { id, received: Arc::default(), credit: Credit::default(), written: Vec::new(), frames }
+    fn new(id: u64, book: Option<Arc<Book>>, frames: mpsc::UnboundedSender<Output>) -> Self {
+        let received = Arc::new(Mutex::new(Received { book, ..Received::default() }));
+        Self { id, received, credit: Credit::default(), written: Vec::new(), frames }
     }
 
-    async fn serve(mut self, open: Open, gateway: Arc<Gateway>) {
-        let (peer, arrival) = wire::arrival(open);
+    async fn serve(mut self, peer: Peer, arrival: Arrival, gateway: Arc<Gateway>) {
+        let book = arrival.book.clone();
         if arrival.session.is_none()
             && let Err(refusal) = server::admit(&gateway, &peer)
         {
@@ -106,7 +128,7 @@ impl Port {
         else {
             return;
         };
-        match connection.run_relayed().await {
+        match connection.run_relayed(book).await {
             (End::Moved, mut data, checkpoint) => {
                 while data.len() > FRAME_BYTES_MAX {
                     self.emit(Output { data: data.split_to(OUTPUT_BYTES_MAX), ..Output::default() });

@@ -1,7 +1,7 @@
 //! The standby's end of the relay stream.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::StreamExt;
 use hashbrown::HashMap;
@@ -22,11 +22,12 @@ pub(in crate::standby) struct Uplink {
     frames: mpsc::UnboundedSender<Input>,
     receivers: Arc<Receivers>,
     next_id: AtomicU64,
+    keeps_receipts: AtomicBool,
     pub(super) lost: CancellationToken,
 }
 
 impl Uplink {
-    pub(in crate::standby) async fn connect(peer: Peer) -> Result<Arc<Self>, Status> {
+    pub(in crate::standby) async fn connect(peer: Peer, keeps_receipts: bool) -> Result<Arc<Self>, Status> {
         let (frames, queue) = mpsc::unbounded_channel();
         let lost = CancellationToken::new();
         let batches = super::batches(queue).map(|frames| InputBatch { frames });
@@ -34,7 +35,20 @@ impl Uplink {
         let replies = in_time(peer.client().relay(peer.request(batches))).await?.into_inner();
         let receivers = Arc::new(Mutex::new(Some(HashMap::new())));
         tokio::spawn(receive(replies, receivers.clone(), lost.clone()));
-        Ok(Arc::new(Self { peer, frames, receivers, next_id: AtomicU64::new(0), lost }))
+        Ok(Arc::new(Self {
+            peer,
+            frames,
+            receivers,
+            next_id: AtomicU64::new(0),
+            keeps_receipts: keeps_receipts.into(),
+            lost,
+        }))
+    }
+
+    /// Passes on what the active frontend reports. Without the log it can still write single keys, but
+    /// not their receipts.
+    pub(in crate::standby) fn set_keeps_receipts(&self, keeps_receipts: bool) {
+        self.keeps_receipts.store(keeps_receipts, Ordering::Relaxed);
     }
 
     /// Stops waiting for replies.
@@ -92,6 +106,10 @@ pub(super) struct Tunnel<'a> {
 }
 
 impl Tunnel<'_> {
+    pub(super) fn keeps_receipts(&self) -> bool {
+        self.uplink.keeps_receipts.load(Ordering::Relaxed)
+    }
+
     pub(super) fn send(&self, frame: Input) {
         let _ = self.uplink.frames.send(Input { connection: self.id, ..frame });
     }

@@ -1,12 +1,19 @@
 //! Conversions between [`crate::resp::handover`] and its messages.
 
+use tercet_common::UnixMillis;
 use tercet_proto::frontends as wire;
 
-use crate::resp::handover::{Arrival, Checkpoint, Subscriptions, Verdict};
+use crate::receipts::{Book, Origin};
+use crate::resp::handover::{Arrival, Checkpoint, Handover, Subscriptions, Verdict};
 use crate::session::clients::{Peer, Port};
 
-pub(super) fn open(peer: &Peer, arrival: Arrival) -> wire::Open {
+pub(super) fn open(peer: &Peer, handover: &Handover) -> wire::Open {
+    let (arrival, Origin { id, generation, confirmed, waiting_since }) =
+        (handover.arrival(), handover.origin);
+    let (id, waiting_since_ms) = (id.to_be_bytes().to_vec().into(), waiting_since.0);
     wire::Open {
+        origin: Some(wire::Origin { id, generation, confirmed, waiting_since_ms }),
+        ends: arrival.ends.into_iter().map(|end| end as u64).collect(),
         remote: peer.remote.clone(),
         local: peer.local.clone(),
         port: peer.port as u32,
@@ -17,7 +24,13 @@ pub(super) fn open(peer: &Peer, arrival: Arrival) -> wire::Open {
 }
 
 pub(super) fn arrival(open: wire::Open) -> (Peer, Arrival) {
+    let origin = open.origin.and_then(|wire::Origin { id, generation, confirmed, waiting_since_ms }| {
+        let id = u128::from_be_bytes(id[..].try_into().ok()?);
+        Some(Origin { id, generation, confirmed, waiting_since: UnixMillis(waiting_since_ms) })
+    });
     let arrival = Arrival {
+        book: origin.map(Book::new),
+        ends: open.ends.into_iter().map(|end| end as usize).collect(),
         session: open.session,
         subscriptions: from_wire(open.subscriptions),
         verdicts: open.verdicts.into_iter().map(Verdict::from_byte).collect(),

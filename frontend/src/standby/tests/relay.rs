@@ -48,6 +48,7 @@ struct Rig {
     front: Arc<Shared>,
     active: Option<Arc<Gateways>>,
     address: String,
+    keeps_receipts: bool,
 }
 
 fn config() -> Config {
@@ -61,7 +62,8 @@ impl Rig {
 
     async fn with(config: Config, place: Place) -> Self {
         let front = Shared::new(Arc::new(config)).0;
-        let mut rig = Self { engine: engine().0, front, active: None, address: String::new() };
+        let mut rig =
+            Self { engine: engine().0, front, active: None, address: String::new(), keeps_receipts: true };
         rig.change(Planned(place)).await;
         rig
     }
@@ -109,8 +111,11 @@ impl Rig {
             self.address = listener.local_addr().unwrap().to_string();
             let server = tonic::transport::Server::builder().add_routes(routes(there));
             tokio::spawn(server.serve_with_incoming(grpc::incoming(listener, None)));
-            route =
-                Route::Relay(Uplink::connect(Peer::new(&config(), &self.address).unwrap()).await.unwrap());
+            route = Route::Relay(
+                Uplink::connect(Peer::new(&config(), &self.address).unwrap(), self.keeps_receipts)
+                    .await
+                    .unwrap(),
+            );
         }
         self.front.route.send_replace(route);
     }
@@ -228,9 +233,10 @@ async fn subscribers_monitors_and_caches_follow() {
 }
 
 #[tokio::test]
-async fn after_a_crash_reads_run_again_and_writes_are_uncertain() {
+async fn after_a_crash_without_receipts_reads_run_again_and_writes_are_uncertain() {
     for place in [Here, There] {
-        let mut rig = Rig::new(There).await;
+        let mut rig = Rig { keeps_receipts: false, ..Rig::new(Here).await };
+        rig.change(Planned(There)).await;
         let mut client = rig.connect();
         client.ok("SET r 1").await;
         let commands = "INCR n\r\nGET r\r\nGET d\r\nDEL d\r\nMULTI\r\nINCR t\r\nEXEC\r\nINCR ";
@@ -244,6 +250,78 @@ async fn after_a_crash_reads_run_again_and_writes_are_uncertain() {
             assert!(line.starts_with(reply), "{line} instead of {reply}");
         }
         client.play("GET t => nil").await;
+    }
+}
+
+/// Commands, their replies, and a look at what they have done.
+const WRITES: [(&str, &[&str], &str); 7] = [
+    (
+        "INCR n\r\nGET n\r\nSETNX n 7\r\nINCR n\r\nDEL n\r\nINCR n\r\n",
+        &["1", "1", "0", "2", "1", "1"],
+        "GET n => 1",
+    ),
+    ("SET n 5\r\nINCR n\r\n", &["OK", "6"], "GET n => 6"),
+    ("LPOP n\r\nRPUSH n a\r\n", &["nil", "1"], "LLEN n => 1"),
+    ("EVAL \"return {redis.call('incr', 'n'), 'x'}\" 0\r\n", &["[1 x]"], "GET n => 1"),
+    ("MULTI\r\nINCR n\r\nINCR n\r\nEXEC\r\n", &["OK", "QUEUED", "QUEUED", "[1 2]"], "GET n => 2"),
+    ("BLMOVE jobs n LEFT LEFT 0\r\n", &["a"], "LRANGE n 0 -1 => [a]"),
+    ("INCR jobs\r\nDEL jobs\r\n", &["-WRONGTYPE", "1"], "EXISTS jobs => 0"),
+];
+
+/// The lost frontend runs the commands before its successor looks for receipts, or only afterwards.
+#[tokio::test]
+async fn after_a_crash_a_write_gets_its_reply_and_takes_effect_once() {
+    for (commands, replies, check) in WRITES {
+        for (place, is_late) in [(Here, false), (There, false), (Here, true), (There, true)] {
+            let mut rig = Rig::new(There).await;
+            let mut client = rig.connect();
+            client
+                .play("RPUSH jobs a b => 2\nSCRIPT LOAD \"return {redis.call('incr', 'n'), 'x'}\" => …")
+                .await;
+            rig.stall(&mut client, commands, 1).await;
+            let late = is_late.then(|| rig.engine.set_aside());
+            rig.change(Crash(place)).await;
+            for reply in replies {
+                let answer = client.next_answer().await;
+                assert!(answer.starts_with(reply), "{commands}: {answer} instead of {reply}");
+            }
+            late.into_iter().for_each(|run| run());
+            client.play(check).await;
+            client.play(check).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_pop_that_was_served_in_a_crash_is_delivered() {
+    let mut rig = Rig::new(There).await;
+    let mut client = rig.connect();
+    client.send("BLPOP q 0\r\n").await;
+    while !rig.connect().answer("INFO clients").await.contains("blocked_clients:1") {}
+    // No task runs between the push and the crash, so the reply is not sent.
+    let coordinator = &rig.active.as_ref().unwrap().resp.coordinator;
+    let pushed = crate::runner::start(coordinator, tercet_commands::testing::call("rpush q x y"));
+    rig.change(Crash(Here)).await;
+    pushed.unwrap().await.unwrap();
+    assert_eq!(client.next_answer().await, "[q x]");
+    client.play("LRANGE q 0 -1 => [y]").await;
+}
+
+#[tokio::test]
+async fn effects_outside_a_transaction_are_never_repeated() {
+    for (commands, replies) in [
+        ("GET n\r\nPUBLISH c m\r\n", &["nil", "-UNCERTAIN"][..]),
+        ("INCR n\r\nFLUSHDB\r\nINCR m\r\n", &["-UNCERTAIN", "-UNCERTAIN", "1"]),
+        ("MULTI\r\nSELECT 1\r\nINCR n\r\nEXEC\r\n", &["OK", "QUEUED", "QUEUED", "-UNCERTAIN"]),
+    ] {
+        let mut rig = Rig::new(There).await;
+        let mut client = rig.connect();
+        rig.stall(&mut client, commands, 1).await;
+        rig.change(Crash(There)).await;
+        for reply in replies {
+            let answer = client.next_answer().await;
+            assert!(answer.starts_with(reply), "{commands}: {answer} instead of {reply}");
+        }
     }
 }
 
@@ -374,7 +452,7 @@ async fn a_standby_is_no_way_around_protected_mode_or_the_secret() {
     assert!(rig.connect_from("192.0.2.1:1").closed().await.0.starts_with("-DENIED"));
     assert_eq!(rig.http("GET", "/v1/kv/k", b"").await.0, 403);
     let stranger = Peer::new(&Config::new(Vec::new()), &rig.address).unwrap();
-    assert_eq!(Uplink::connect(stranger).await.err().unwrap().code(), tonic::Code::Unauthenticated);
+    assert_eq!(Uplink::connect(stranger, true).await.err().unwrap().code(), tonic::Code::Unauthenticated);
 }
 
 #[tokio::test]

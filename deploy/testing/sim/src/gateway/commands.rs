@@ -51,7 +51,7 @@ impl World {
                 let wait = Wait { timeout, awaited: Awaited::Items, keys: 1, bookmark: None };
                 let call = self.as_call(commands.clone(), true);
                 self.start(nth, purpose, commands, |coordinator| {
-                    blocking::start(&coordinator, call, wait, pending()).boxed()
+                    blocking::start(&coordinator, call, None, wait, pending()).boxed()
                 });
             }
             44..60 => self.call(nth, purpose, vec![(key, command), (other, Command::Incr)]),

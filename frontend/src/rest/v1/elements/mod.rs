@@ -59,6 +59,7 @@ impl Collection {
     /// Runs `command key arguments…`.
     async fn run(&mut self, command: &'static str, arguments: Words) -> Result<Reply, Problem> {
         let mut channel = Channel::open(&self.caller, self.caller.app.database(&self.target)?);
+        channel.exchange.id = self.caller.command_id(&arguments);
         let reply =
             channel.call([command.into(), self.key.clone()].into_iter().chain(arguments).collect()).await;
         self.held = channel.close();

@@ -3,7 +3,7 @@
 use tercet_commands::{Args, CommandError, Flag};
 
 use super::ROW;
-use crate::runner::{Pending, atomic};
+use crate::runner::Pending;
 use crate::session::command::{Handler, SessionContext, Spec};
 use crate::session::scripting::invocation::{Form, Invocation};
 
@@ -73,9 +73,9 @@ pub(super) const FCALL_RO: Spec = Spec {
 
 fn run(context: &mut SessionContext<'_>, name: &'static str, args: Args) -> Result<Pending, CommandError> {
     let invocation = Invocation::new(context, Form::of(name).ok_or(CommandError::SYNTAX)?, args);
-    let coordinator = context.coordinator.clone();
+    let executor = context.session.sequence.executor(context.coordinator);
     let keys = if context.session.sequence.must_wait() { invocation.keys().ok() } else { None };
     Ok(context.session.sequence.follow(context.coordinator, keys, async move {
-        Ok(atomic::execute(coordinator, invocation.into_program().await?).await?.durable())
+        Ok(executor.execute(invocation.into_program().await?).await?.durable())
     }))
 }

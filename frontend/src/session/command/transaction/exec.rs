@@ -44,6 +44,7 @@ fn exec(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandErr
     }
     let (gateway, coordinator, mut session) =
         (context.gateway.clone(), context.coordinator.clone(), context.session.fork());
+    session.sequence.id = context.session.sequence.id.take();
     let started = runner::aside(move || {
         let (gateway, coordinator, session) = (&gateway, &coordinator, &mut session);
         start(&mut SessionContext { gateway, session, may_wait: false, coordinator }, queue, watched)

@@ -1,0 +1,62 @@
+//! Relayed commands that have all run, and whose replies are lost.
+
+use tokio::io::DuplexStream;
+
+use super::support::{TestClient, TestServer};
+use crate::resp::connection::Connection;
+use crate::resp::handover::{Checkpoint, Handover, Relayed};
+use crate::session::clients::Peer;
+
+impl Relayed for DuplexStream {
+    fn send(&mut self, _: Option<Checkpoint>) {}
+}
+
+async fn relay(server: &TestServer, handover: &Handover) -> TestClient {
+    let ((ours, theirs), arrival) = (tokio::io::duplex(64 * 1024), handover.arrival());
+    let book = arrival.book.clone();
+    let connection =
+        Connection::arrive(theirs, server.gateway.clone(), Peer::default(), arrival).await.unwrap();
+    let mut client = TestClient::over(ours, async { drop(connection.run_relayed(book).await) });
+    client.send(&handover.input).await;
+    client
+}
+
+/// Runs the commands, lets another client set `k`, and checks that two successors repeat the replies.
+async fn lose_replies(server: &TestServer, commands: &[&str]) -> TestClient {
+    let input = commands.join("\r\n") + "\r\n";
+    let mut handover = Handover { input: input.as_str().into(), ..Handover::default() };
+    let (mut client, mut replies) = (relay(server, &handover).await, Vec::new());
+    for _ in commands {
+        replies.push(client.next_answer().await);
+    }
+    server.connect().ok("SET k newer").await;
+    for _ in 0..2 {
+        handover.lose(input.len(), 0);
+        let mut lost = std::mem::replace(&mut client, relay(server, &handover).await);
+        for reply in &replies {
+            assert_eq!(client.next_answer().await, *reply, "{commands:?}");
+        }
+        lost.play("SET k late => -ERR the connection has moved on").await;
+    }
+    client
+}
+
+#[tokio::test]
+async fn no_write_runs_again_after_a_later_effect() {
+    for commands in [
+        &["SET k 1"][..],
+        &["DEL k", "INCR n"],
+        &["DEL k", "PUBLISH c m"],
+        &["DEL k", "EVAL \"return redis.call('publish', 'c', 'm')\" 0"],
+        &["MULTI", "PING", "DISCARD", "MULTI", "INCR k", "EXEC"],
+        &["SADD s a b c d e f", "SPOP s", "SPOP s", "RENAME s k"],
+    ] {
+        lose_replies(&TestServer::new(), commands).await.play("GET k => newer").await;
+    }
+}
+
+#[tokio::test]
+async fn a_repeated_reply_cancels_a_watch() {
+    let mut client = lose_replies(&TestServer::new(), &["WATCH k", "MGET k x", "INCR n"]).await;
+    client.play("MULTI => OK\nSET k stale => QUEUED\nEXEC => nil").await;
+}
