@@ -24,7 +24,7 @@ use tercet_proto::{BATCH_BYTES_TARGET, BATCH_LEN_MAX};
 /// on a reasonable disk.
 const HOLD_MAX: Duration = Duration::from_millis(5);
 /// The same if all held puts are patient. A client may need one after all, if another worker hangs.
-const PATIENCE: Duration = Duration::from_millis(10);
+const PATIENT_HOLD_MAX: Duration = Duration::from_millis(10);
 /// This many puts are sent at once: further waiting costs clients more than it saves in commits.
 const PUTS_ENOUGH: usize = 16;
 /// The same limit in bytes.
@@ -137,7 +137,7 @@ impl Waiting {
     }
 
     fn hold_max(&self) -> Duration {
-        if self.wanted { HOLD_MAX } else { PATIENCE }
+        if self.wanted { HOLD_MAX } else { PATIENT_HOLD_MAX }
     }
 
     /// Whether the held puts may be sent.
@@ -268,14 +268,14 @@ mod tests {
         let now = Instant::now();
         let mut waiting = Waiting::default();
         waiting.push(1, put(1), true, now).unwrap();
-        assert_eq!(waiting.next(now), Due::At(now + PATIENCE));
+        assert_eq!(waiting.next(now), Due::At(now + PATIENT_HOLD_MAX));
         waiting.push(2, get(), false, now).unwrap();
         assert_eq!(taken(&mut waiting, now), [2]);
         waiting.push(3, put(1), false, now).unwrap();
         assert_eq!(taken(&mut waiting, now), [1, 3]);
         waiting.push(4, put(1), true, now).unwrap();
         assert!(!waiting.answered([3].into_iter()), "it has time");
-        assert_eq!(taken(&mut waiting, now + PATIENCE), [4]);
+        assert_eq!(taken(&mut waiting, now + PATIENT_HOLD_MAX), [4]);
     }
 
     #[test]
@@ -295,7 +295,7 @@ mod tests {
         let now = Instant::now();
         let mut waiting = busy(now);
         waiting.push(1, put(1), true, now).unwrap();
-        assert_eq!(waiting.next(now), Due::At(now + PATIENCE));
+        assert_eq!(waiting.next(now), Due::At(now + PATIENT_HOLD_MAX));
         waiting.push(2, put(1), false, now).unwrap();
         assert!(waiting.is_news(now));
         assert_eq!(waiting.next(now), Due::At(now + HOLD_MAX));

@@ -329,7 +329,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let mut progress = false;
         let mut in_line = false;
         let has_pushed_all = self.take_pushes();
-        self.mark_checkpoint(has_pushed_all);
+        self.mark_resume_point(has_pushed_all);
         let may_start = has_pushed_all && !self.is_leaving();
         while self.input_state == Input::Open
             && !self.output.is_full()
@@ -349,7 +349,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     }
                 },
             };
-            if !may_start || self.awaits_checkpoint() {
+            if !may_start || self.awaits_resume_point() {
                 self.held = Some(Command::new(held.words));
                 break;
             }

@@ -15,7 +15,7 @@ const WITHOUT_WORKERS: Duration = Duration::from_millis(400);
 /// A longer gap between two looks means that this process was paused.
 const OWN_PAUSE: Duration = Duration::from_millis(600);
 /// How long a chosen successor has the cluster to itself.
-const SUCCESSOR_PATIENCE: Duration = Duration::from_millis(1_500);
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// One failure may be a broken connection. The second is a failure to connect.
 const FAILURES: u32 = 2;
 /// Two heartbeats: how long the workers may take to report a frontend that has just become active.
@@ -89,7 +89,7 @@ impl Election {
         let suspicion = match self.answer {
             Some((News::Released { to_us: true }, _)) => return Some("the active frontend has handed over"),
             Some((News::Released { .. }, since)) => {
-                return (now - since >= SUCCESSOR_PATIENCE)
+                return (now - since >= SUCCESSOR_TIMEOUT)
                     .then_some("the chosen successor has not taken over");
             }
             Some((News::Replaced, _)) if deposed_at.is_none() => {

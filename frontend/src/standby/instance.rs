@@ -26,7 +26,7 @@ use crate::{Config, resp};
 const UPKEEP: Duration = Duration::from_secs(1);
 /// How long the third copies of the last writes may take. A comparison finds those that don't make
 /// it.
-const LAST_COPIES_PATIENCE: Duration = Duration::from_secs(1);
+const LAST_COPIES_TIMEOUT: Duration = Duration::from_secs(1);
 const SETTLE_POLL: Duration = Duration::from_millis(1);
 const RETRY: Duration = Duration::from_millis(20);
 /// More client ids than the previous frontend can have given out since its last report.
@@ -228,7 +228,7 @@ impl Instance {
             };
             let _ = timeout(resp::server::drain_patience(&resp.config), gone).await;
             resp.clients.kill_all();
-            self.cluster.writes_answered(LAST_COPIES_PATIENCE).await;
+            self.cluster.writes_answered(LAST_COPIES_TIMEOUT).await;
             self.stopped.cancel();
             self.tasks.close();
             self.tasks.wait().await;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 /// Outlasts a reconnect, and lets waiting commands get their errors first.
-const PATIENCE: Duration = Duration::from_secs(1);
+const ALONE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Isolation {
@@ -21,7 +21,7 @@ impl Isolation {
     /// `is_alone`: it can neither run any command nor pass it on, and sees no successor coming.
     pub(super) fn is_cut_off(&mut self, is_alone: bool, now: Duration) -> bool {
         self.alone_since = is_alone.then(|| self.alone_since.unwrap_or(now));
-        self.knows_another && self.alone_since.is_some_and(|since| now - since >= PATIENCE)
+        self.knows_another && self.alone_since.is_some_and(|since| now - since >= ALONE_TIMEOUT)
     }
 }
 

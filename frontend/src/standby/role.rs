@@ -35,9 +35,9 @@ const STANDBY_TIMEOUT: Duration = Duration::from_secs(1);
 /// After a pause of this process, how long commands wait for news of a successor.
 const CATCH_UP: Duration = Duration::from_millis(300);
 /// How long commands wait for the subscribers of the previous frontend.
-const LISTENERS_PATIENCE: Duration = Duration::from_millis(200);
+const LISTENERS_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long the previous frontend is sent the news that it has been replaced.
-const NOTIFY_PATIENCE: Duration = Duration::from_secs(60);
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Role {
     shared: Arc<Shared>,
@@ -249,7 +249,7 @@ impl Role {
     fn notify_previous(&self) {
         let Some(previous) = self.previous.as_ref().filter(|_| !self.workers().know_only_us) else { return };
         let polls = watcher::polls(self.shared.clone(), previous.address.clone());
-        let told = timeout(NOTIFY_PATIENCE, polls.any(|polled| std::future::ready(polled.is_ok())));
+        let told = timeout(NOTIFY_TIMEOUT, polls.any(|polled| std::future::ready(polled.is_ok())));
         tokio::spawn(self.shared.closing.clone().run_until_cancelled_owned(told));
     }
 
@@ -260,7 +260,7 @@ impl Role {
             self.instance.inherit(&inheritance);
             let (gateway, address) = (gateways.resp.clone(), self.resp_address());
             tokio::spawn(async move {
-                tokio::time::sleep(LISTENERS_PATIENCE).await;
+                tokio::time::sleep(LISTENERS_TIMEOUT).await;
                 gateway.failover.await_listeners(0);
                 announce_switch(&gateway, &inheritance.resp_address, &address);
             });

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::{Connection, End, Input};
 use crate::coordinator::OpError;
 use crate::receipts::{Book, CommandId, Fate, Origin};
-use crate::resp::handover::{self, Arrival, Checkpoint, Handover, Ledger, Relayed, SavedSession, Verdict};
+use crate::resp::handover::{self, Arrival, Handover, Ledger, Relayed, ResumePoint, SavedSession, Verdict};
 use crate::resp::output::Output;
 use crate::resp::scanner::write_command;
 use crate::runner::{self, Failure};
@@ -70,7 +70,7 @@ impl<S> Hooks for Moving<S> {
 pub(super) struct Relay<S> {
     pub(super) ledger: Ledger,
     book: Option<Arc<Book>>,
-    send: fn(&mut S, Option<Checkpoint>),
+    send: fn(&mut S, Option<ResumePoint>),
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
@@ -125,9 +125,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         })
     }
 
-    /// Serves a client of a standby. After [`End::Moved`], the returned output and checkpoint are
+    /// Serves a client of a standby. After [`End::Moved`], the returned output and resume point are
     /// still to be sent.
-    pub(crate) async fn run_relayed(mut self, book: Option<Arc<Book>>) -> (End, Bytes, Option<Checkpoint>)
+    pub(crate) async fn run_relayed(mut self, book: Option<Arc<Book>>) -> (End, Bytes, Option<ResumePoint>)
     where
         S: Relayed,
     {
@@ -135,8 +135,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             Some(Box::new(Relay { ledger: Ledger::new(&self.dispatcher.session), book, send: S::send }));
         let end = std::future::poll_fn(|cx| self.poll(cx)).await;
         let output = self.output.buf.split().freeze();
-        let checkpoint = self.moving.relay.as_mut().and_then(|relay| relay.ledger.wrote(output.len()));
-        (end, output, checkpoint)
+        let resume_point = self.moving.relay.as_mut().and_then(|relay| relay.ledger.wrote(output.len()));
+        (end, output, resume_point)
     }
 
     fn handover(&self) -> Handover {
@@ -191,7 +191,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.pusher.send(&self.dispatcher.session, false, &mut pushes);
             self.output.buf.unsplit(pushes);
         }
-        self.mark_checkpoint(true);
+        self.mark_resume_point(true);
         Some(End::Moved)
     }
 
@@ -249,7 +249,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Call it whenever replies or pushes were added to the output. `has_pushed_all`: no push is
     /// left that could be the answer to a command.
-    pub(super) fn mark_checkpoint(&mut self, has_pushed_all: bool) {
+    pub(super) fn mark_resume_point(&mut self, has_pushed_all: bool) {
         let Some(Relay { ledger, .. }) = self.moving.relay.as_deref_mut() else { return };
         if self.input_state != Input::Open || self.dispatcher.session.download.is_some() {
             return;
@@ -266,7 +266,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    pub(super) fn awaits_checkpoint(&self) -> bool {
+    pub(super) fn awaits_resume_point(&self) -> bool {
         self.moving.relay.as_ref().is_some_and(|relay| relay.ledger.is_dirty())
     }
 

@@ -1,10 +1,10 @@
-//! Works out the checkpoints of a relayed connection. Offsets count bytes since it arrived.
+//! Works out the resume points of a relayed connection. Offsets count bytes since it arrived.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::Checkpoint;
+use super::ResumePoint;
 use super::saved::{self, SavedSession};
 use crate::session::command::table::Entry;
 use crate::session::gateway::Gateway;
@@ -27,7 +27,7 @@ pub(in crate::resp) struct Ledger {
     session: Bytes,
     /// The sum of all `done` so far, including that of `next`.
     done: usize,
-    next: Checkpoint,
+    next: ResumePoint,
     /// Where `next` belongs in the output.
     next_at: usize,
     written: usize,
@@ -107,7 +107,7 @@ impl Ledger {
         }
     }
 
-    /// Moves the next checkpoint to the end of the output, of which `unwritten` bytes are buffered.
+    /// Moves the next resume point to the end of the output, of which `unwritten` bytes are buffered.
     pub(in crate::resp) fn mark(&mut self, unwritten: usize) {
         let done = self.queue_start.unwrap_or(self.answered);
         self.next.done += done - std::mem::replace(&mut self.done, done);
@@ -115,8 +115,8 @@ impl Ledger {
         self.next_at = self.written + unwritten;
     }
 
-    /// The checkpoint that goes with these bytes of output, if there is one.
-    pub(in crate::resp) fn wrote(&mut self, bytes: usize) -> Option<Checkpoint> {
+    /// The resume point that goes with these bytes of output, if there is one.
+    pub(in crate::resp) fn wrote(&mut self, bytes: usize) -> Option<ResumePoint> {
         self.written += bytes;
         let has_news = bytes > 0 || self.next.done > 0 || self.next.session.is_some();
         (has_news && self.written == self.next_at).then(|| std::mem::take(&mut self.next))

@@ -2,7 +2,7 @@
 //!
 //! All that it takes is a [`Handover`]: the session as of the last answered command, and the input
 //! since. A local connection makes one when its gateway leaves service. A standby keeps one for
-//! each of its clients, and updates it with the [`Checkpoint`]s that come with the replies, so it
+//! each of its clients, and updates it with the [`ResumePoint`]s that come with the replies, so it
 //! needs nothing from an active frontend that has crashed.
 
 mod ledger;
@@ -42,9 +42,9 @@ pub(crate) struct Handover {
     pub(crate) origin: Origin,
 }
 
-/// What has changed since the previous checkpoint. It is consistent with the output up to it.
+/// What has changed since the previous resume point. It is consistent with the output up to it.
 #[derive(Default)]
-pub(crate) struct Checkpoint {
+pub(crate) struct ResumePoint {
     /// This many more bytes of input are answered, and are not needed again.
     pub(crate) done: usize,
     /// This many bytes after those are answered too, but wait for EXEC.
@@ -69,30 +69,30 @@ pub(crate) struct Arrival {
 
 /// The stream of a client that a standby relays.
 pub(crate) trait Relayed {
-    /// Sends what has been written since the last call, and the checkpoint, in one frame.
-    fn send(&mut self, checkpoint: Option<Checkpoint>);
+    /// Sends what has been written since the last call, and the resume point, in one frame.
+    fn send(&mut self, resume_point: Option<ResumePoint>);
 }
 
 impl Handover {
-    /// The caller has checked that the checkpoint lies within the input.
-    pub(crate) fn advance(&mut self, checkpoint: Checkpoint) {
-        self.input.advance(checkpoint.done);
+    /// The caller has checked that the resume point lies within the input.
+    pub(crate) fn advance(&mut self, resume_point: ResumePoint) {
+        self.input.advance(resume_point.done);
         if self.input.is_empty() {
             self.input = BytesMut::new();
         }
         // A gateway that is still reading the queue reports only a part of it.
-        self.queued = self.queued.saturating_sub(checkpoint.done).max(checkpoint.queued);
-        self.doubtful = self.doubtful.saturating_sub(checkpoint.done);
-        self.waived = self.waived.saturating_sub(checkpoint.done);
-        self.origin.confirmed += checkpoint.done as u64;
+        self.queued = self.queued.saturating_sub(resume_point.done).max(resume_point.queued);
+        self.doubtful = self.doubtful.saturating_sub(resume_point.done);
+        self.waived = self.waived.saturating_sub(resume_point.done);
+        self.origin.confirmed += resume_point.done as u64;
         // Copies, because the originals share the buffer of a whole batch.
-        if let Some(session) = checkpoint.session {
+        if let Some(session) = resume_point.session {
             self.session = Some(Bytes::copy_from_slice(&session));
         }
-        if checkpoint.replaces_subscriptions {
+        if resume_point.replaces_subscriptions {
             self.subscriptions.clear();
         }
-        for (name, kinds) in checkpoint.subscriptions {
+        for (name, kinds) in resume_point.subscriptions {
             match kinds {
                 0 => self.subscriptions.remove(&name),
                 _ => self.subscriptions.insert(Bytes::copy_from_slice(&name), kinds),

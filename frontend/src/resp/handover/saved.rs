@@ -22,7 +22,7 @@ const REPLY_MODES: [ReplyMode; 4] = [ReplyMode::On, ReplyMode::Off, ReplyMode::S
 const TRACKING_MODES: [Mode; 4] = [Mode::Default, Mode::OptIn, Mode::OptOut, Mode::Broadcast];
 
 /// How long a client waits for the one that receives its invalidations, which is moving too.
-const REDIRECT_PATIENCE: Duration = Duration::from_millis(500);
+const REDIRECT_TIMEOUT: Duration = Duration::from_millis(500);
 const REDIRECT_POLL: Duration = Duration::from_millis(2);
 
 /// All of a session but its subscriptions and queued commands, which can be large.
@@ -196,7 +196,7 @@ impl SavedTracking {
 
 /// The inbox of that client, or a closed one if it does not arrive.
 async fn redirect_target(id: u64, gateway: &Gateway) -> Arc<Inbox> {
-    let deadline = Instant::now() + REDIRECT_PATIENCE;
+    let deadline = Instant::now() + REDIRECT_TIMEOUT;
     while Instant::now() < deadline {
         if let Some(target) = gateway.clients.get(id) {
             return target.inbox.clone();

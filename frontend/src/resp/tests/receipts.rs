@@ -4,11 +4,11 @@ use tokio::io::DuplexStream;
 
 use super::support::{TestClient, TestServer};
 use crate::resp::connection::Connection;
-use crate::resp::handover::{Checkpoint, Handover, Relayed};
+use crate::resp::handover::{Handover, Relayed, ResumePoint};
 use crate::session::clients::Peer;
 
 impl Relayed for DuplexStream {
-    fn send(&mut self, _: Option<Checkpoint>) {}
+    fn send(&mut self, _: Option<ResumePoint>) {}
 }
 
 async fn relay(server: &TestServer, handover: &Handover) -> TestClient {

@@ -73,8 +73,8 @@ struct Relaying<'a> {
     waived: usize,
     has_sent_last: bool,
     credit: Credit,
-    /// The client has been given output that no checkpoint accounts for.
-    is_past_checkpoint: bool,
+    /// The client has been given output that no resume point accounts for.
+    is_past_resume_point: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
@@ -166,7 +166,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             waived: 0,
             has_sent_last: false,
             credit: Credit::default(),
-            is_past_checkpoint: false,
+            is_past_resume_point: false,
         };
         let mut closing = pin!(closing.cancelled());
         poll_fn(|cx| {
@@ -196,18 +196,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     fn receive(&mut self, relaying: &mut Relaying<'_>, frame: Option<Frame>) -> Option<ControlFlow<()>> {
         let Some(frame) = frame else {
             self.handover.lose(relaying.sent, relaying.waived);
-            return Some(if relaying.is_past_checkpoint { Break(()) } else { Continue(()) });
+            return Some(if relaying.is_past_resume_point { Break(()) } else { Continue(()) });
         };
         self.output.buf.extend_from_slice(&frame.data);
-        relaying.is_past_checkpoint |= !frame.data.is_empty();
-        if let Some(checkpoint) = frame.checkpoint {
-            let Some(checkpoint) = wire::checkpoint_from_wire(checkpoint, relaying.sent) else {
+        relaying.is_past_resume_point |= !frame.data.is_empty();
+        if let Some(resume_point) = frame.resume_point {
+            let Some(resume_point) = wire::resume_point_from_wire(resume_point, relaying.sent) else {
                 return Some(Break(()));
             };
-            relaying.sent -= checkpoint.done;
-            relaying.waived = relaying.waived.saturating_sub(checkpoint.done);
-            relaying.is_past_checkpoint = false;
-            self.handover.advance(checkpoint);
+            relaying.sent -= resume_point.done;
+            relaying.waived = relaying.waived.saturating_sub(resume_point.done);
+            relaying.is_past_resume_point = false;
+            self.handover.advance(resume_point);
         }
         relaying.in_flight = relaying.in_flight.saturating_sub(frame.credit as usize);
         if frame.is_released { Some(Continue(())) } else { frame.is_closed.then_some(Break(())) }

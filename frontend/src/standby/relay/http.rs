@@ -25,7 +25,7 @@ use crate::standby::{Route, Shared};
 
 const PART_BYTES_MAX: usize = 64 * 1024;
 /// How long to wait for a step that normally takes one round trip.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers a request that this frontend has received.
 pub(in crate::standby) async fn serve(shared: Arc<Shared>, request: Request) -> Response {
@@ -41,7 +41,7 @@ pub(in crate::standby) async fn serve(shared: Arc<Shared>, request: Request) -> 
         && head.method == Method::GET
     {
         // Only the active frontend knows the users, so it decides who may read the metrics.
-        let asked = tokio::time::timeout(PATIENCE, forward(&shared, uplink, &head, Body::empty()));
+        let asked = tokio::time::timeout(STEP_TIMEOUT, forward(&shared, uplink, &head, Body::empty()));
         match Box::pin(asked).await {
             Ok(Some(response)) if response.status().is_success() => return own.rest.metrics(),
             Ok(Some(refusal)) => return refusal,
@@ -95,7 +95,7 @@ async fn route(shared: &Shared, request: Request) -> Response {
                     return response;
                 }
                 // If the route stays, only this call has failed, and would fail again.
-                if !is_repeatable || tokio::time::timeout(PATIENCE, routes.changed()).await.is_err() {
+                if !is_repeatable || tokio::time::timeout(STEP_TIMEOUT, routes.changed()).await.is_err() {
                     return api::lost(&head);
                 }
                 continue;
@@ -179,7 +179,7 @@ impl Received {
 impl Drop for Received {
     fn drop(&mut self) {
         if let (Some(0), Some(parts)) = (self.remaining, self.parts.take()) {
-            tokio::spawn(tokio::time::timeout(PATIENCE, parts.count()));
+            tokio::spawn(tokio::time::timeout(STEP_TIMEOUT, parts.count()));
         }
     }
 }

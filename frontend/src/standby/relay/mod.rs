@@ -5,7 +5,7 @@
 //! socket ─▶ client ─┴─▶ uplink ══ one stream ══════┴─▶ port ─▶ Connection
 //! ```
 //!
-//! The standby passes bytes on without parsing them, and keeps them until a checkpoint says that
+//! The standby passes bytes on without parsing them, and keeps them until a resume point says that
 //! they are answered (see [`crate::resp::handover`]). Each connection has its own window in both
 //! directions, so a slow client holds up nobody else. The windows also bound the queues.
 

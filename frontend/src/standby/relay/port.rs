@@ -19,14 +19,14 @@ use tonic::Streaming;
 use super::{Credit, WINDOW_BYTES, wire};
 use crate::receipts::Book;
 use crate::resp::connection::{Connection, End};
-use crate::resp::handover::{Arrival, Checkpoint, Relayed};
+use crate::resp::handover::{Arrival, Relayed, ResumePoint};
 use crate::resp::output::OUTPUT_BYTES_MAX;
 use crate::resp::server;
 use crate::runner;
 use crate::session::clients::Peer;
 use crate::session::gateway::Gateway;
 
-/// Output up to this size goes into one frame with its checkpoint. So only a reply that is larger
+/// Output up to this size goes into one frame with its resume point. So only a reply that is larger
 /// than a connection's output buffer can be cut in two by a crash.
 const FRAME_BYTES_MAX: usize = 2 * OUTPUT_BYTES_MAX;
 
@@ -129,12 +129,12 @@ impl Port {
             return;
         };
         match connection.run_relayed(book).await {
-            (End::Moved, mut data, checkpoint) => {
+            (End::Moved, mut data, resume_point) => {
                 while data.len() > FRAME_BYTES_MAX {
                     self.emit(Output { data: data.split_to(OUTPUT_BYTES_MAX), ..Output::default() });
                 }
-                let checkpoint = checkpoint.map(wire::checkpoint_to_wire);
-                self.emit(Output { data, checkpoint, is_released: true, ..Output::default() });
+                let resume_point = resume_point.map(wire::resume_point_to_wire);
+                self.emit(Output { data, resume_point, is_released: true, ..Output::default() });
             }
             (end, ..) => server::report(end, &peer.remote, &gateway),
         }
@@ -153,12 +153,12 @@ impl Drop for Port {
 }
 
 impl Relayed for &mut Port {
-    fn send(&mut self, checkpoint: Option<Checkpoint>) {
-        if !self.written.is_empty() || checkpoint.is_some() {
+    fn send(&mut self, resume_point: Option<ResumePoint>) {
+        if !self.written.is_empty() || resume_point.is_some() {
             let data = std::mem::take(&mut self.written).into();
             self.emit(Output {
                 data,
-                checkpoint: checkpoint.map(wire::checkpoint_to_wire),
+                resume_point: resume_point.map(wire::resume_point_to_wire),
                 ..Output::default()
             });
         }

@@ -4,7 +4,7 @@ use tercet_common::UnixMillis;
 use tercet_proto::frontends as wire;
 
 use crate::receipts::{Book, Origin};
-use crate::resp::handover::{Arrival, Checkpoint, Handover, Subscriptions, Verdict};
+use crate::resp::handover::{Arrival, Handover, ResumePoint, Subscriptions, Verdict};
 use crate::session::clients::{Peer, Port};
 
 pub(super) fn open(peer: &Peer, handover: &Handover) -> wire::Open {
@@ -39,24 +39,24 @@ pub(super) fn arrival(open: wire::Open) -> (Peer, Arrival) {
     (Peer { remote: open.remote, local: open.local, fd: -1, port: port.unwrap_or_default() }, arrival)
 }
 
-pub(super) fn checkpoint_to_wire(checkpoint: Checkpoint) -> wire::Checkpoint {
-    wire::Checkpoint {
-        done: checkpoint.done as u64,
-        queued: checkpoint.queued as u64,
-        session: checkpoint.session,
-        replaces_subscriptions: checkpoint.replaces_subscriptions,
-        subscriptions: to_wire(checkpoint.subscriptions),
+pub(super) fn resume_point_to_wire(resume_point: ResumePoint) -> wire::ResumePoint {
+    wire::ResumePoint {
+        done: resume_point.done as u64,
+        queued: resume_point.queued as u64,
+        session: resume_point.session,
+        replaces_subscriptions: resume_point.replaces_subscriptions,
+        subscriptions: to_wire(resume_point.subscriptions),
     }
 }
 
 /// `None` if it claims to answer more than the `sent` bytes.
-pub(super) fn checkpoint_from_wire(checkpoint: wire::Checkpoint, sent: usize) -> Option<Checkpoint> {
-    (checkpoint.done.checked_add(checkpoint.queued)? <= sent as u64).then(|| Checkpoint {
-        done: checkpoint.done as usize,
-        queued: checkpoint.queued as usize,
-        session: checkpoint.session,
-        replaces_subscriptions: checkpoint.replaces_subscriptions,
-        subscriptions: from_wire(checkpoint.subscriptions),
+pub(super) fn resume_point_from_wire(resume_point: wire::ResumePoint, sent: usize) -> Option<ResumePoint> {
+    (resume_point.done.checked_add(resume_point.queued)? <= sent as u64).then(|| ResumePoint {
+        done: resume_point.done as usize,
+        queued: resume_point.queued as usize,
+        session: resume_point.session,
+        replaces_subscriptions: resume_point.replaces_subscriptions,
+        subscriptions: from_wire(resume_point.subscriptions),
     })
 }
 
