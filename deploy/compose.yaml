@@ -77,7 +77,7 @@ x-database: &database
     POSTGRES_USER: tercet
     POSTGRES_DB: tercet
     POSTGRES_PASSWORD_FILE: /run/secrets/db_password
-    POSTGRES_INITDB_ARGS: --data-checksums --encoding=UTF8 --locale=C --auth-host=scram-sha-256
+    POSTGRES_INITDB_ARGS: --data-checksums --wal-segsize=1 --encoding=UTF8 --locale=C --auth-host=scram-sha-256
   healthcheck:
     # By TCP: while the image initialises the database it serves on the socket only, and is not ready yet.
     test: [CMD, pg_isready, --quiet, --host=127.0.0.1, --username=tercet, --dbname=tercet]

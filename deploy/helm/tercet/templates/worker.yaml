@@ -77,7 +77,7 @@ spec:
             - {name: PGDATA, value: /postgres/data}
             - {name: POSTGRES_USER, value: tercet}
             - {name: POSTGRES_HOST_AUTH_METHOD, value: trust}
-            - {name: POSTGRES_INITDB_ARGS, value: --data-checksums --encoding=UTF8 --locale=C}
+            - {name: POSTGRES_INITDB_ARGS, value: --data-checksums --wal-segsize=1 --encoding=UTF8 --locale=C}
           # The image creates the database on a temporary server, and then replaces its script with the real one.
           startupProbe:
             exec: {command: [sh, -c, "grep -qx postgres /proc/1/comm && pg_isready --quiet --username=tercet"]}

@@ -20,6 +20,9 @@ use crate::up::datadir::DataDir;
 use crate::up::death;
 
 const SUFFIX: &str = ".incomplete";
+/// All commits wait while a new segment of the write-ahead log is filled with zeros. With the usual
+/// 16 MiB, that takes a second on a slow disk.
+const WAL_SEGMENT_MIB: u64 = 1;
 /// How much of a failed program's output is shown.
 const OUTPUT_LINES: usize = 15;
 
@@ -42,6 +45,24 @@ pub(in crate::up) async fn create(
     account: &Account,
     workers: &[String],
 ) -> anyhow::Result<Vec<PathBuf>> {
+    create_with(dir, installation, account, workers, WAL_SEGMENT_MIB).await
+}
+
+/// The size of the segments of a database's write-ahead log.
+pub(super) fn wal_segment_mib(database: &Path) -> anyhow::Result<u64> {
+    let files = std::fs::read_dir(database.join("pg_wal")).into_iter().flatten();
+    let largest = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len() >> 20)).max();
+    largest.with_context(|| format!("{} has no write-ahead log", database.display()))
+}
+
+/// Like [`create`], with segments of another size.
+pub(super) async fn create_with(
+    dir: &DataDir,
+    installation: &Installation,
+    account: &Account,
+    workers: &[String],
+    wal_segment_mib: u64,
+) -> anyhow::Result<Vec<PathBuf>> {
     let databases = dir.databases();
     let incomplete = |name: &str| databases.join(format!("{name}{SUFFIX}"));
     let template = incomplete("template");
@@ -61,6 +82,7 @@ pub(in crate::up) async fn create(
         // The copies are synced below; the template itself is thrown away.
         "--no-sync",
     ]);
+    initdb.arg(format!("--wal-segsize={wal_segment_mib}"));
     run(initdb, "initdb").await?;
 
     let mut tasks = JoinSet::new();

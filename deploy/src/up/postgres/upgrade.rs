@@ -111,10 +111,11 @@ impl Upgrade<'_> {
         // A lost database stays lost until `tercet node replace`.
         let lost = create::missing(dir, workers)?;
         let workers = Vec::from_iter(workers.iter().filter(|worker| !lost.contains(worker)));
-        create::create(dir, new, account, &Vec::from_iter(workers.iter().map(|worker| copy_name(worker))))
-            .await?;
         for worker in workers {
             progress.step(&format!("upgrading {worker} from PostgreSQL {} to {}", old.version, new.version));
+            // pg_upgrade demands the same size on both sides.
+            let segment_mib = create::wal_segment_mib(&dir.databases().join(worker))?;
+            create::create_with(dir, new, account, &[copy_name(worker)], segment_mib).await?;
             self.copy(dir.databases().join(worker), dir.databases().join(copy_name(worker))).await?;
         }
         Ok(())
