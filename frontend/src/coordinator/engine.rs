@@ -96,6 +96,9 @@ pub trait Listings: Send + Sync {
 
 /// The steps of a flush, for [`super::databases`].
 pub trait Flushes: Send + Sync {
+    /// Waits until the workers hold the keys of all acknowledged transactions.
+    fn checkpoint(&self) -> BoxFuture<'static, Result<(), OpError>>;
+
     /// Deletes all keys of database 0 by flush ballots. After an error some partitions may still hold
     /// theirs, so [`super::Coordinator::flush`] retires the database first.
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>>;

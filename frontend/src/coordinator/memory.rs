@@ -298,6 +298,10 @@ impl Listings for MemoryEngine {
 }
 
 impl Flushes for MemoryEngine {
+    fn checkpoint(&self) -> BoxFuture<'static, Result<(), OpError>> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
         let mut state = self.state.lock();
         let outcome = state.admit_write();

@@ -34,6 +34,9 @@ const BUDGET_RETRY: Duration = Duration::from_millis(10);
 /// Memory is reserved in steps of this size, so most commands of a pipeline need no atomic for it.
 const MEMORY_STEP_BYTES: usize = 4096;
 
+/// A command with more arguments than this runs on a thread of its own.
+const INLINE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
 /// A command that has not started yet.
 pub(crate) struct Command {
     /// The name first. Never empty.
@@ -409,6 +412,7 @@ impl Dispatcher {
         let mut answer = match entry.spec.run {
             Some(Handler::Call(parse)) => parse(args).and_then(|mut call| {
                 keys = call.keys.len();
+                call.is_slow |= weight > INLINE_BYTES_MAX;
                 if let Some(mut wait) = call.wait.take() {
                     self.session.blocked =
                         Some(Blocked::begin(&mut wait, self.session.interrupted.take(), now));

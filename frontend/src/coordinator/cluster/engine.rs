@@ -114,6 +114,11 @@ impl Listings for ClusterEngine {
 }
 
 impl Flushes for ClusterEngine {
+    fn checkpoint(&self) -> BoxFuture<'static, Result<(), OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move { cluster.transactor.applied().await })
+    }
+
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
         let cluster = self.0.clone();
         Box::pin(async move { cluster.flush_all().await })

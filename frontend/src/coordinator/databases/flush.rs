@@ -157,6 +157,8 @@ impl Coordinator {
     /// Deletes all keys of one client database or of all, at one moment. After an error other than
     /// [`OpError::Uncertain`], no key was deleted. The future must be polled to its end.
     pub async fn flush(&self, databases: Databases) -> Result<(), OpError> {
+        // Its listing needs a checkpoint, and other clients need not wait for the bulk of that.
+        self.engine.stored.flushes.checkpoint().await?;
         let this = self.excluding(vec![databases]).await?;
         let ticket = self.snapshots().ticket();
         ticket.abort("a database was flushed");

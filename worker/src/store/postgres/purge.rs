@@ -26,6 +26,8 @@ const STRETCH_ROWS_AT_FIRST: i64 = 50;
 const SLOW: Duration = Duration::from_millis(200);
 /// The pause after a statement, as a multiple of its duration: commits come first.
 const PAUSE_FACTOR: u32 = 4;
+/// Clients wait until the other partitions are flushed too, so those go first.
+const START_AFTER: Duration = Duration::from_millis(250);
 /// After a failure.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
@@ -137,6 +139,7 @@ pub(super) async fn run(session: &Session) {
         let next = session.purge.lock().next();
         let Some(partition) = next else {
             session.purge_due.notified().await;
+            tokio::time::sleep(START_AFTER).await;
             continue;
         };
         match purge(session, partition).await {

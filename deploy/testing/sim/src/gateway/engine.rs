@@ -95,6 +95,10 @@ impl Listings for SimEngine {
 }
 
 impl Flushes for SimEngine {
+    fn checkpoint(&self) -> Asked<()> {
+        ask(OpError::Loading, |done| self.mailbox.send(Event::AwaitApplied(done)))
+    }
+
     fn flush(&self) -> Asked<()> {
         let flushes = PartitionId::all()
             .take(PARTITIONS_MAX)
