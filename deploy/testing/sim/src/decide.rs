@@ -276,6 +276,8 @@ impl World {
         }
         // Fresh journal marks matter only where a disk may be rolled back, and they cost many events.
         let reminds = !self.calm && self.backups.iter().any(Option::is_some) || self.random.percent(10);
+        // A real frontend always reminds, and so learns of a newer ring. Chance must not keep that from it for long.
+        let reminds = reminds || self.calm && self.now > self.quiet_at + self.patience() / 2;
         if let Some(council) = self.frontends[nth].council.as_mut().filter(|_| reminds) {
             council.remind();
         }
