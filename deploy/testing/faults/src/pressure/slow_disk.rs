@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nix::errno::Errno;
-use nix::sys::stat::{major, minor};
+use nix::libc::{dev_t, major, minor};
 
 const BYTES_PER_SECOND: u64 = 40_000_000;
 const WRITES_PER_SECOND: u64 = 1000;
@@ -74,7 +74,7 @@ impl Drop for SlowDisk {
 
 /// `MAJOR:MINOR` of the whole disk, because partitions take no limits.
 fn disk_of(path: &Path) -> anyhow::Result<String> {
-    let number = path.metadata()?.dev();
+    let number = path.metadata()?.dev() as dev_t;
     let device = PathBuf::from(format!("/sys/dev/block/{}:{}", major(number), minor(number)));
     let file = device.join(if device.join("partition").exists() { "../dev" } else { "dev" });
     let disk = fs::read_to_string(file)
