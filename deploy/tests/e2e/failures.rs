@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use crate::support::http::{acknowledgement, value_and_source};
 use crate::support::load::{Load, Tolerance};
 use crate::support::resp::{Reply, encode};
-use crate::support::{Cluster, alone, eventually};
+use crate::support::{Cluster, alone, eventually, turn};
 
 /// How many commands must be answered between two events, so that each event happens under load.
 const STRETCH: u64 = 400;
@@ -194,7 +194,9 @@ async fn no_command_fails_while_a_database_dies_and_its_worker_heals_by_itself()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_command_fails_and_no_worker_is_replaced_while_all_commits_hang() {
-    let cluster = alone().await;
+    // The shared cluster waits a minute before it replaces a worker.
+    let _turn = turn().await;
+    let cluster = Cluster::start(&[]).await;
     let mut load = Load::start(cluster.resp(), "paused", CLIENTS, Tolerance::Nothing);
     load.proceed(STRETCH).await;
     let (epoch, mut sessions) = (cluster.status().await.unwrap().epoch, Vec::new());

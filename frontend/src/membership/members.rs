@@ -557,6 +557,24 @@ mod tests {
     }
 
     #[test]
+    fn a_hanging_commit_kills_a_worker_unless_half_of_the_workers_have_one() {
+        let workers = ["w1", "w2", "w3", "w4"];
+        for (hanging, health) in [(1, Health::Dead), (2, Health::Suspect), (4, Health::Suspect)] {
+            let mut members = members();
+            let sessions = workers.map(|worker| members.registers(worker, worker, 1, 0).unwrap());
+            for at in 1..=10 {
+                for (nth, worker) in workers.into_iter().enumerate() {
+                    let mut beat = Beat::plain(worker, worker, 1);
+                    beat.report.database_commits = nth >= hanging;
+                    beat.report.commit_running = (nth < hanging).then_some(s(at));
+                    members.beat(sessions[nth], beat, s(at), UnixMillis(0)).unwrap();
+                }
+            }
+            assert_eq!(members.sees("w1", 10).1, health, "{hanging} hanging");
+        }
+    }
+
+    #[test]
     fn two_workers_cannot_share_an_id_while_the_first_is_alive() {
         let mut members = members();
         members.registers("w1", "u1", 1, 0).unwrap();
