@@ -104,8 +104,8 @@ pub trait Flushes: Send + Sync {
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>>;
     /// Takes these stored databases out of [`Listings::recent_count`], because they were flushed.
     fn emptied(&self, databases: Databases);
-    /// Like a scan without data, but it shows every key of which any replica has a value, even an
-    /// outdated or expired one.
+    /// Like a scan without data, but it shows every key of which a replica that answers has a value,
+    /// even an outdated or expired one.
     fn copies(
         &self,
         from: RowId,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::TURN_COST;
 
-/// The queueing that admitted work may cause. Less would make group commits too small.
+/// The queueing that admitted work may cause.
 const QUEUEING: Duration = Duration::from_millis(40);
 const COST_MIN: usize = 2 * TURN_COST;
 const COST_START: usize = 512 * 1024;
