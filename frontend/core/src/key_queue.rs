@@ -257,15 +257,15 @@ impl Core {
     /// Fails operations that are past their deadline, or have had no quorum for the grace period.
     pub(super) fn expire_queue(&mut self, id: Id) {
         let (now, grace) = (self.now, self.tuning.quorum_grace);
-        let Some(partition) = self.queues.get(id).map(|queue| queue.partition) else { return };
-        let (hopeless, overtime) = (!self.has_quorum(partition), self.overtime(partition));
-        let Some(queue) = self.queues.get_mut(id) else { return };
-        let late = |op: &Queued| now >= op.deadline + overtime || (hopeless && now >= op.since + grace);
-        let mut expired = Vec::new();
+        let Some(queue) = self.queues.get(id) else { return };
+        let partition = queue.partition;
+        let hopeless = !self.has_quorum(partition);
+        let late =
+            |op: &&Queued| self.is_late(partition, op.deadline) || (hopeless && now >= op.since + grace);
         // In order of arrival, so the late ones come first.
-        while queue.waiting.front().is_some_and(late) {
-            expired.extend(queue.waiting.pop_front());
-        }
+        let count = queue.waiting.iter().take_while(late).count();
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        let expired: Vec<Queued> = queue.waiting.drain(..count).collect();
         if expired.is_empty() {
             return;
         }

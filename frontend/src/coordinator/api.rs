@@ -417,3 +417,9 @@ pub fn data_of(row: &Row) -> Bytes {
         Content::Open { open, .. } => open.value().encode(),
     }
 }
+
+/// The part of [`data_of`] in a range, which may reach past the end.
+pub fn data_within(row: &Row, range: Range<usize>) -> Bytes {
+    let bytes = data_of(row);
+    bytes.slice(range.start.min(bytes.len())..range.end.min(bytes.len()))
+}

@@ -23,7 +23,7 @@ use tercet_common::{
 use self::locks::Waiting;
 use super::api::{
     Change, DrainError, Found, KeyCounts, KeyPage, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage, Update,
-    WorkerReadError, WriteOp, Written, data_of,
+    WorkerReadError, WriteOp, Written, data_within,
 };
 use super::databases::numbering::CurrentNumbering;
 use super::engine::{Admin, Flushes, Listings, Operations, Properties, Values};
@@ -244,8 +244,7 @@ impl Values for MemoryEngine {
         row: Arc<Row>,
         range: Range<usize>,
     ) -> BoxFuture<'static, Result<Option<Bytes>, OpError>> {
-        let bytes = data_of(&row);
-        let bytes = bytes.slice(range.start.min(bytes.len())..range.end.min(bytes.len()));
+        let bytes = data_within(&row, range);
         Box::pin(async move { Ok(Some(bytes)) })
     }
 

@@ -316,7 +316,7 @@ impl Dispatcher {
         if command.turn.is_some() || !uses_data(entry) || entry.has(Flag::Blocking) {
             return Poll::Ready(());
         }
-        let queued = self.session.queue_of(entry).map_or(0, |queue| queue.commands.len());
+        let queued = self.session.queued_commands(entry).len();
         let demand = Demand {
             writes: self.session.writes(entry),
             bytes: weight.max(self.session.sequence.written_bytes()),

@@ -26,7 +26,7 @@ impl Session {
         words: &[Bytes],
     ) -> Result<bool, CommandError> {
         let any = |is_one: &dyn Fn(&Entry, &[Bytes]) -> bool| {
-            let mut queued = self.queue_of(entry).into_iter().flat_map(|queue| &queue.commands);
+            let mut queued = self.queued_commands(entry).iter();
             is_one(entry, words) || queued.any(|queued| is_one(queued.entry, &queued.words))
         };
         let may_grow = |entry: &Entry, _: &[Bytes]| {

@@ -15,7 +15,7 @@ use super::clients::{Client, Labels};
 use super::command::server::commands::keys_of;
 use super::command::table::Entry;
 use super::gateway::Gateway;
-use super::multi::{Queue, Watching};
+use super::multi::{Queue, Queued, Watching};
 use crate::hub::Caller;
 use crate::hub::inbox::Push;
 use crate::hub::tracking::Mode;
@@ -168,7 +168,7 @@ impl Session {
     pub fn caller(&self, entry: &Entry) -> Caller {
         let no_touch = self.client.no_touch.load(Ordering::Relaxed);
         // A transaction may change the mode halfway. Then all that it reads is tracked.
-        let mut queued = self.queue_of(entry).into_iter().flat_map(|queue| &queue.commands);
+        let mut queued = self.queued_commands(entry).iter();
         if queued.any(|queued| matches!(queued.entry.name, "client|tracking" | "client|caching")) {
             return Caller { tracker: Some(self.client.id), caches: true, no_touch };
         }
@@ -200,7 +200,7 @@ impl Session {
                         .declared_flags(entry.name, words)
                         .is_some_and(|flags| flags.no_writes)
         };
-        let mut queued = self.queue_of(entry).into_iter().flat_map(|queue| &queue.commands);
+        let mut queued = self.queued_commands(entry).iter();
         pauses(entry, words) || queued.any(|queued| pauses(queued.entry, &queued.words))
     }
 
@@ -212,7 +212,7 @@ impl Session {
             matches!(entry.name, "ping" | "flushdb" | "flushall" | "swapdb")
                 || keys_of(entry, words).into_iter().flatten().any(|(name, _)| is_locked(name))
         };
-        let mut queued = self.queue_of(entry).into_iter().flat_map(|queue| &queue.commands);
+        let mut queued = self.queued_commands(entry).iter();
         !entry.has(Flag::AllowBusy) && meets(entry, words)
             || queued.any(|queued| meets(queued.entry, &queued.words))
     }
@@ -223,9 +223,14 @@ impl Session {
         self.multi.is_some() && !AT_ONCE.contains(&entry.name)
     }
 
-    /// The queued commands, if `entry` is the EXEC that runs them.
+    /// The queue, if `entry` is the EXEC that runs it.
     pub(crate) fn queue_of(&self, entry: &Entry) -> Option<&Queue> {
         self.multi.as_ref().filter(|_| entry.name == "exec")
+    }
+
+    /// The commands that `entry` runs if it is an EXEC; otherwise none.
+    pub(crate) fn queued_commands(&self, entry: &Entry) -> &[Queued] {
+        self.queue_of(entry).map_or(&[], |queue| &queue.commands)
     }
 
     pub fn writes(&self, entry: &Entry) -> bool {

@@ -65,7 +65,7 @@ impl Ledger {
         self.is_dirty |= !is_plain || ends_a_mode || session.interrupted.is_some();
         if !is_plain {
             self.touch_names(entry, words);
-            for queued in session.queue_of(entry).into_iter().flat_map(|queue| &queue.commands) {
+            for queued in session.queued_commands(entry) {
                 self.touch_names(queued.entry, &queued.words);
             }
         }

@@ -64,12 +64,8 @@ impl Verdict {
 
 /// The command itself, or those that it runs if it is an EXEC.
 fn parts<'a>(session: &'a Session, entry: &'a Entry) -> impl Iterator<Item = &'a Entry> {
-    let queue = session.queue_of(entry);
-    queue
-        .into_iter()
-        .flat_map(|queue| &queue.commands)
-        .map(|queued| queued.entry)
-        .chain(queue.is_none().then_some(entry))
+    let itself = session.queue_of(entry).is_none().then_some(entry);
+    session.queued_commands(entry).iter().map(|queued| queued.entry).chain(itself)
 }
 
 /// Whether the command has no effect without a receipt. A successor of another release relies on the

@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all, ready};
 use tercet_common::{Content, DataType, Database, Databases, Key, KeyFilter, PartitionId, Row, RowId};
 use tercet_core::transactions::Event;
-use tercet_frontend::coordinator::api::data_of;
+use tercet_frontend::coordinator::api::data_within;
 use tercet_frontend::coordinator::databases::numbering::CurrentNumbering;
 use tercet_frontend::coordinator::engine::{Admin, Flushes, Listings, Operations, Properties, Values};
 use tercet_frontend::coordinator::inspect::Inspect;
@@ -57,8 +57,7 @@ impl Operations for SimEngine {
 
 impl Values for SimEngine {
     fn bytes(&self, row: Arc<Row>, range: Range<usize>) -> Asked<Option<Bytes>> {
-        let bytes = data_of(&row);
-        let bytes = bytes.slice(range.start.min(bytes.len())..range.end.min(bytes.len()));
+        let bytes = data_within(&row, range);
         Box::pin(async move { Ok(Some(bytes)) })
     }
 
