@@ -49,6 +49,8 @@ async fn every_panel_variable_and_rule_has_an_answer() {
         for command in COMMANDS {
             client.command(command).await;
         }
+        // Short commands need no turn, so they leave the queueing time unmeasured.
+        client.command(&format!("SET dashboards:long {}", "v".repeat(32 * 1024))).await;
         load.proceed(50).await;
         if round == 2 {
             // Some calls have to be unanswered when it dies.
