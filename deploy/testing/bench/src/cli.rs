@@ -44,8 +44,7 @@ pub(crate) struct Args {
     /// growth-keys tries them too
     #[arg(long, value_name = "N", default_value_t = KEYS, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keys: u64,
-    /// Only these workloads of the rows applications, transactions, collections, large,
-    /// first-command, oversize and many [default: all]
+    /// Only these workloads, in rows that have several [default: all]
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     workloads: Vec<String>,
     /// Leave out these workloads

@@ -27,6 +27,14 @@ pub(crate) struct Sample {
     pub(crate) failure: Option<String>,
 }
 
+impl Sample {
+    /// For a number of operations that were timed together.
+    pub(crate) fn of(operations: u64, took: Duration) -> Self {
+        let seconds = took.as_secs_f64();
+        Self { seconds, per_second: operations as f64 / seconds, ..Self::default() }
+    }
+}
+
 /// A minute, in microseconds.
 const LATENCY_MAX_US: u64 = 60_000_000;
 

@@ -6,7 +6,7 @@ use anyhow::Context;
 
 use super::{Bench, Report};
 use crate::figure::Figure;
-use crate::figure::Target::AtLeast;
+use crate::figure::Target::{self, AtLeast};
 use crate::load::work::Work;
 use crate::load::{self, template};
 use crate::sample::Sample;
@@ -35,7 +35,7 @@ const PHASES: [&str; 2] = ["add", "work"];
 const LIBRARY_RUNNER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../clients/run");
 const LIBRARY_DEADLINE: Duration = Duration::from_secs(600);
 
-fn label(workload: &str, kind: Kind) -> String {
+pub(super) fn label(workload: &str, kind: Kind) -> String {
     format!("{workload}: {}", kind.name())
 }
 
@@ -77,7 +77,10 @@ impl Bench<'_> {
             }
             names.extend(PHASES.map(|phase| (format!("{library} {phase}"), in_mean)));
         }
-        kinds.iter().skip(1).for_each(|peer| add_ratios(&names, *peer, report));
+        for peer in &kinds[1..] {
+            let targets = (*peer == Kind::Redis).then_some([AtLeast(0.3), AtLeast(0.5)]);
+            add_ratios(&names, [kinds[0], *peer], targets, report);
+        }
         // Later rows must not find this data.
         self.end_all_but(&[]).await
     }
@@ -102,7 +105,7 @@ impl Bench<'_> {
             let before = pids.cpu()?;
             let output = finish(&mut run, LIBRARY_DEADLINE).await?;
             let seconds: f64 = output.trim().parse().with_context(|| output.clone())?;
-            let sample = Sample { seconds, per_second: jobs as f64 / seconds, ..Sample::default() };
+            let sample = Sample::of(jobs, Duration::try_from_secs_f64(seconds)?);
             self.progress.say(&format!("{name}: {:.0}/s", sample.per_second));
             report.costs(&name, sample, pids.cpu()?.since(before));
         }
@@ -110,13 +113,18 @@ impl Bench<'_> {
     }
 }
 
-/// Tercet's ratio to `peer` in each workload, and the geometric mean over those that both ran.
-fn add_ratios(workloads: &[(String, bool)], peer: Kind, report: &mut Report) {
-    let (both, target) = ([Kind::Tercet4, peer], |bound| (peer == Kind::Redis).then_some(AtLeast(bound)));
+/// The ratio of two systems in each workload, and the geometric mean over those that both ran.
+/// `targets` are for a workload and for the mean.
+pub(super) fn add_ratios(
+    workloads: &[(String, bool)],
+    both: [Kind; 2],
+    targets: Option<[Target; 2]>,
+    report: &mut Report,
+) {
     let mut pairs = Vec::new();
     for (name, in_mean) in workloads {
         let [ours, theirs] = both.map(|kind| label(name, kind));
-        report.compare(&ours, &theirs, "1/s", target(0.3));
+        report.compare(&ours, &theirs, "1/s", targets.map(|[each, _]| each));
         if let (true, Some(ours), Some(theirs)) =
             (in_mean, report.samples.get(&ours), report.samples.get(&theirs))
         {
@@ -136,6 +144,6 @@ fn add_ratios(workloads: &[(String, bool)], peer: Kind, report: &mut Report) {
         )
     });
     if rounds > 0 {
-        report.ratio(&ours, &theirs, target(0.5));
+        report.ratio(&ours, &theirs, targets.map(|[_, mean]| mean));
     }
 }

@@ -94,6 +94,9 @@ pub(super) const LARGE: &[Case] = &[
     once("mget-50k", &[STRINGS], t("MGET *n key:{i}", 50_000), None),
     once("mset-100mb", &[], t("MSET *n key:{i} {v}", 2_000).values(50_000), None),
     once("info", &[Work { keys: 3_000, ..STRINGS }], t("INFO; DBSIZE", 1), None),
+    once("dbsize", &[Work { keys: 3_000, ..STRINGS }], t("DBSIZE", 1), None),
+    // A template must not end with a nil reply.
+    once("randomkey", &[Work { keys: 3_000, ..STRINGS }], t("SELECT 1; RANDOMKEY; PING", 1), None),
     once("flushdb-1", &[t("SELECT 1; *100 SET key:{i} {v}", 3_000)], t("SELECT 1; FLUSHDB", 1), None),
 ];
 

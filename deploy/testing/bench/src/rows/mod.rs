@@ -5,6 +5,7 @@ mod beside;
 mod cases;
 mod compare;
 mod connections;
+mod cost;
 mod curve;
 mod dead;
 mod growth;
@@ -28,6 +29,7 @@ use tercet_harness::progress::Progress;
 
 use self::cases::Case;
 use self::connections::Connections;
+use self::cost::Workload;
 use self::growth::Axis;
 use self::listing::Listing;
 use self::moving::Change;
@@ -57,6 +59,10 @@ pub(crate) enum Does {
     Compare { work: Work, measure: Measure, of: &'static [Kind], to: &'static [Rival] },
     /// Workloads of applications and job queue libraries, compared with Redis.
     Applications,
+    /// Rate and processor time, compared with Redis. The target is for the geometric mean.
+    Cost(&'static [(&'static str, Workload)], Target),
+    /// Processor use without clients, with the goal in percent of a core.
+    Idle(f64),
     /// Commands on prepared data, each beside a bystander.
     Cases(&'static [Case]),
     /// Data that outgrows memory.
@@ -126,10 +132,14 @@ use Target::{AtLeast, AtMost};
 #[rustfmt::skip] // A table.
 pub(crate) const ROWS: &[Row] = &[
     Row { name: "applications", says: "common workloads, 32 clients", does: Does::Applications },
+    Row { name: "cost", says: "plain commands and bulk loads", does: Does::Cost(cost::COMMANDS, AtLeast(0.5)) },
+    Row { name: "loops", says: "writes and listings in turn, 1 client", does: Does::Cost(cost::LOOPS, AtLeast(0.3)) },
+    Row { name: "idle", says: "processor use without clients", does: Does::Idle(1.0) },
     Row { name: "transactions", says: "MULTI and scripts", does: Does::Cases(cases::TRANSACTIONS) },
     Row { name: "collections", says: "commands on collections", does: Does::Cases(cases::COLLECTIONS) },
     Row { name: "large", says: "large values and commands", does: Does::Cases(cases::LARGE) },
     Row { name: "first-command", says: "ten million elements after a failover", does: Does::Volume(Volume::FirstCommand) },
+    Row { name: "filling", says: "ten million elements against 100,000", does: Does::Volume(Volume::Filling) },
     Row { name: "oversize", says: "2 GiB in one key, 256 MiB of memory", does: Does::Volume(Volume::Oversize) },
     Row { name: "many", says: "ten million keys against one million", does: Does::Volume(Volume::ManyKeys) },
     Row { name: "disk", says: "bytes written and space used, per copy", does: Does::Volume(Volume::Disk) },
@@ -139,7 +149,7 @@ pub(crate) const ROWS: &[Row] = &[
     moving("return", "SET and GET while a worker that was away is given what it missed", Change::Return),
     Row { name: "dead", says: "SET after one of four workers has died", does: Does::OneDead(AtLeast(0.8)) },
     Row { name: "import", says: "keys of `tercet import FILE.rdb`, to 50,000 a second", does: Does::Transfer(AtLeast(1.0)) },
-    Row { name: "standby", says: "SET and GET through a standby", does: Does::Standby(Standby::Rate(AtLeast(0.7))) },
+    Row { name: "standby", says: "SET, GET and pipelined MULTI through a standby", does: Does::Standby(Standby::Rate(AtLeast(0.8))) },
     Row { name: "failover-kill", says: "the pause when the active frontend is killed", does: Does::Standby(Standby::Pause(Failover::Kill, 2_000.0)) },
     Row { name: "failover-silence", says: "the pause when the active frontend falls silent", does: Does::Standby(Standby::Pause(Failover::Silence, 2_000.0)) },
     Row { name: "failover-planned", says: "the pause when the active frontend hands over", does: Does::Standby(Standby::Pause(Failover::Planned, 50.0)) },
@@ -233,7 +243,9 @@ impl Row {
         let one = settings.span.warm_up + settings.span.lasting;
         let (starts, measurements) = match &self.does {
             Does::Compare { .. } => (1, self.systems().len() * settings.rounds),
-            Does::Standby(Standby::Rate(_)) => (1, 4 * settings.rounds),
+            Does::Standby(Standby::Rate(_)) => (1, 6 * settings.rounds),
+            Does::Cost(all, _) => ((3 + all.len()) * settings.rounds, 2 * all.len() * settings.rounds),
+            Does::Idle(_) => (3, settings.rounds),
             Does::Standby(Standby::Pause(..)) => (1, settings.rounds),
             Does::OneDead(_) | Does::BesideLarge(_) => (settings.rounds, 2 * settings.rounds),
             Does::Transfer(_) => (1 + settings.rounds, 0),
@@ -383,6 +395,8 @@ impl Bench<'_> {
                 self.compare(*work, *measure, of, to, &mut report).await
             }
             Does::Applications => self.applications(&mut report).await,
+            Does::Cost(workloads, mean) => self.cost(workloads, *mean, &mut report).await,
+            Does::Idle(goal) => self.idle(*goal, &mut report).await,
             Does::Cases(cases) => self.cases(cases, &mut report).await,
             Does::Volume(row) => self.volume(*row, &mut report).await,
             Does::Rest(target) => self.rest(*target, &mut report).await,

@@ -55,10 +55,13 @@ impl Bench<'_> {
     }
 
     async fn relayed_rate(&self, tercet: &Tercet, target: Target, report: &mut Report) -> anyhow::Result<()> {
-        for (name, command) in [("SET", Command::Set), ("GET", Command::Get)] {
-            let work = Work::new(command, CLIENTS, 1, VALUE_BYTES).among(self.settings.keys);
+        let plain = |command| Work::new(command, CLIENTS, 1, VALUE_BYTES).among(self.settings.keys);
+        let pipeline = ["MULTI; INCR count:{r}; SET key:{r} {v}; EXEC"; 16].join(";").leak();
+        let multi = Work { clients: 4, ..Work::template(pipeline, 1_000) };
+        tercet.fill(plain(Command::Set)).await?;
+        let workloads = [("set", plain(Command::Set)), ("get", plain(Command::Get)), ("multi-16", multi)];
+        for (name, work) in workloads.into_iter().filter(|(name, _)| self.args.wants(name)) {
             let names = [format!("{name}, active"), format!("{name}, standby")];
-            tercet.fill(work).await?;
             for _ in 0..self.settings.rounds {
                 for (name, frontend) in names.iter().zip(tercet.up.active_and_standby().await?) {
                     report.sample(name, load::measure(frontend.address, work, self.settings.span).await?);

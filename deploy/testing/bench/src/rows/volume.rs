@@ -28,6 +28,7 @@ const FILL_MEMORY: (&str, &str) = ("TERCET_COLLECTION_MEMORY_BYTES", "2147483648
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Volume {
     FirstCommand,
+    Filling,
     Oversize,
     ManyKeys,
     Disk,
@@ -38,6 +39,7 @@ impl Bench<'_> {
         report.wide = !matches!(row, Volume::FirstCommand | Volume::Disk);
         match row {
             Volume::FirstCommand => self.first_command(report).await,
+            Volume::Filling => self.filling(report).await,
             Volume::Oversize => Box::pin(self.oversize(report)).await,
             Volume::ManyKeys => self.many_keys(report).await,
             Volume::Disk => self.disk(report).await,
@@ -92,6 +94,38 @@ impl Bench<'_> {
             };
             // The writers lose their connections.
             tokio::join!(load::watch(at, write, span, async || Ok(())), amid_writes).1?;
+        }
+        Ok(())
+    }
+
+    /// Fills a small and a large collection with the default memory, and renames each.
+    async fn filling(&self, report: &mut Report) -> anyhow::Result<()> {
+        const WIDE: u64 = 1_000;
+        const UNIT: &str = "µs per element";
+        let types = [
+            ("zset", "ZADD filled *1000 {r}.{r} member:{i}"),
+            ("hash", "HSET filled *1000 field:{i} {v}"),
+            ("set", "SADD filled *1000 member:{i}"),
+            ("list", "RPUSH filled *1000 {v}"),
+        ];
+        let sizes = [MILLION / 10, self.settings.scaled(10 * MILLION).max(MILLION / 5)];
+        for (name, text) in types.into_iter().filter(|(name, _)| self.args.wants(name)) {
+            let label = |job: &str, elements| format!("{name} of {elements}: {job}");
+            let tercet = Tercet::start(self.place, WORKERS).await?;
+            tercet.check_durable().await?;
+            for elements in sizes {
+                self.progress.say(&label("fill", elements));
+                let (at, work) = (tercet.resp(), Work::template(text, elements / WIDE).values(16).alone());
+                let took = timed(load::fill(at, work)).await?;
+                report.add(&label("fill", elements), UNIT, took.as_secs_f64() * 1e6 / elements as f64);
+                tercet.rest().await?;
+                let rename = template::once(at, Work::template("RENAME filled renamed:{u}", 1));
+                report.time(&label("RENAME", elements), at, rename).await?;
+                tercet.rest().await?;
+            }
+            for (job, unit, growth) in [("fill", UNIT, 1.25), ("RENAME", "ms", 2.0)] {
+                report.compare(&label(job, sizes[1]), &label(job, sizes[0]), unit, Some(AtMost(growth)));
+            }
         }
         Ok(())
     }

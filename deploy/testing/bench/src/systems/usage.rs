@@ -71,6 +71,16 @@ pub(crate) struct Cpu {
 }
 
 impl Cpu {
+    pub(crate) fn total(self) -> Duration {
+        self.frontend + self.workers + self.databases
+    }
+
+    pub(crate) fn times(self, factor: f64) -> Self {
+        let [frontend, workers, databases] =
+            [self.frontend, self.workers, self.databases].map(|time| time.mul_f64(factor));
+        Self { frontend, workers, databases }
+    }
+
     pub(crate) fn since(self, before: Self) -> Self {
         Self {
             frontend: self.frontend.saturating_sub(before.frontend),

@@ -1,0 +1,194 @@
+//! Processor time: of an idle cluster, and per operation, including the work that trails a load.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+
+use super::applications::{add_ratios, label};
+use super::{Bench, CLIENTS, Report, WORKERS};
+use crate::figure::{Figure, Target};
+use crate::load;
+use crate::load::work::Command::{self, Get, Set};
+use crate::load::work::Work;
+use crate::sample::{Sample, Span};
+use crate::systems::tercet::Tercet;
+use crate::systems::usage::{Cpu, Pids};
+use crate::systems::{Kind, System};
+
+const BYTES: usize = 100;
+/// Commands in each pipeline of a bulk load.
+const PIPELINE: u64 = 200;
+const BULK_COMMANDS: u64 = 300_000;
+/// A cluster is idle once it has been quiet for this many seconds, the interval of autovacuum.
+const QUIET_SECONDS: usize = 5;
+/// Cores that a quiet system may use beyond its use before any load.
+const QUIET_MARGIN: f64 = 0.05;
+const TRAIL_MAX: Duration = Duration::from_secs(120);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Workload {
+    /// Runs for the time of a measurement.
+    Timed(Work),
+    /// A template of one pipeline. Both systems get the same number, so they end with equal data.
+    Bulk(&'static str),
+}
+
+use Workload::{Bulk, Timed};
+
+const LIMITER: &str = r#"EVALSHA "redis.call('ZREMRANGEBYSCORE', KEYS[1], 0, ARGV[1]) redis.call('ZADD', KEYS[1], ARGV[2], ARGV[3]) redis.call('EXPIRE', KEYS[1], 3600) return redis.call('ZCARD', KEYS[1])" 1 rate:{k} {ago} {now} {u}"#;
+
+pub(super) const COMMANDS: &[(&str, Workload)] = &[
+    ("set-1", Timed(Work::new(Set, 1, 1, BYTES))),
+    ("get-1", Timed(Work::new(Get, 1, 1, BYTES))),
+    ("set-50", Timed(Work::new(Set, CLIENTS, 1, BYTES))),
+    ("get-16", Timed(Work::new(Get, CLIENTS, 16, BYTES))),
+    ("limiter-script", Timed(Work { clients: CLIENTS, ..Work::template(LIMITER, 1_000) })),
+    ("load-strings", Bulk("*200 SET string:{i} {v}")),
+    ("load-hashes", Bulk("*200 HSET hash:{i} field {v}")),
+    ("load-zset", Bulk("*200 ZADD zset {r}.{r} member:{i}")),
+];
+
+#[rustfmt::skip] // A table.
+pub(super) const LOOPS: &[(&str, Workload)] = &[
+    ("incr-dbsize", Timed(Work::template("INCR counter | DBSIZE", 1).alone())),
+    ("incr-scan", Timed(Work::template("INCR counter | SCAN 0", 1).alone())),
+    ("incr-info", Timed(Work::template("INCR counter | INFO", 1).alone())),
+    ("flush-keys", Timed(Work::template("FLUSHDB | SET a {v} | HSET b f {v} | RPUSH c {v} | KEYS *", 1).alone())),
+];
+
+impl Bench<'_> {
+    /// `mean` is the target for the geometric mean.
+    pub(super) async fn cost(
+        &self,
+        workloads: &[(&str, Workload)],
+        mean: Target,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        report.wide = true;
+        let wanted: Vec<_> = workloads.iter().filter(|(name, _)| self.args.wants(name)).collect();
+        // Each round starts its own systems, so that loaded keys are new.
+        for _ in 0..if wanted.is_empty() { 0 } else { self.settings.rounds } {
+            let mut both = Vec::new();
+            for kind in [Kind::Tercet4, Kind::Redis] {
+                let system = System::start(kind, self.place).await?.context("Redis is not installed")?;
+                both.push((kind, Metered::new(system).await?));
+            }
+            for (name, workload) in &wanted {
+                for (kind, metered) in &mut both {
+                    if let Timed(work @ Work { command: Set | Get, .. }) = workload {
+                        metered.fill(work.among(self.settings.keys)).await?;
+                    }
+                    let (name, before) = (label(name, *kind), metered.pids.cpu()?);
+                    let sample = self.apply(*workload, metered.system.resp()?).await?;
+                    let (after, trail) = metered.settle().await?;
+                    self.progress.say(&format!("{name}: {:.0}/s", sample.per_second));
+                    report.costs(&name, sample, after.since(before).since(metered.idle.times(trail)));
+                    report.add(&name, "s until idle", trail);
+                }
+            }
+            for (_, Metered { system, .. }) in both {
+                system.check_durable().await?;
+                system.end().await?;
+            }
+        }
+        let names: Vec<_> = wanted.iter().map(|(name, _)| (name.to_string(), true)).collect();
+        add_ratios(&names, [Kind::Tercet4, Kind::Redis], Some([Target::AtLeast(0.3), mean]), report);
+        Ok(())
+    }
+
+    async fn apply(&self, workload: Workload, at: SocketAddr) -> anyhow::Result<Sample> {
+        match workload {
+            Timed(work) => {
+                let is_template = matches!(work.command, Command::Template(_));
+                let work = if is_template { work } else { work.among(self.settings.keys) };
+                // The work that trails a warm-up would be charged to the measured commands.
+                load::measure(at, work, Span { warm_up: Duration::ZERO, ..self.settings.span }).await
+            }
+            Bulk(text) => {
+                let (pipelines, begun) = (self.settings.scaled(BULK_COMMANDS / PIPELINE), Instant::now());
+                load::fill(at, Work { clients: 4, ..Work::template(text, pipelines) }).await?;
+                Ok(Sample::of(pipelines * PIPELINE, begun.elapsed()))
+            }
+        }
+    }
+
+    /// `goal` is in percent of one core.
+    pub(super) async fn idle(&self, goal: f64, report: &mut Report) -> anyhow::Result<()> {
+        const UNIT: &str = "% of a core";
+        let mut metered = Metered::new(System::Tercet(Tercet::start(self.place, WORKERS).await?)).await?;
+        metered.fill(Work::new(Set, CLIENTS, 1, BYTES).among(self.settings.keys)).await?;
+        for _ in 0..self.settings.rounds {
+            let used = per_second(&metered.pids, self.settings.span.lasting).await?;
+            for (name, time) in [
+                ("frontend", used.frontend),
+                ("workers", used.workers),
+                ("PostgreSQL", used.databases),
+                ("all", used.total()),
+            ] {
+                report.add(name, UNIT, time.as_secs_f64() * 100.0);
+            }
+        }
+        report.figures.push(Figure::new("the goal", UNIT, vec![goal; self.settings.rounds]));
+        report.compare("all", "the goal", UNIT, Some(Target::AtMost(1.0)));
+        metered.system.end().await
+    }
+}
+
+/// A system whose processor time is watched.
+struct Metered {
+    system: System,
+    pids: Pids,
+    /// Use per second before any load.
+    idle: Cpu,
+    quiet_seconds: usize,
+    is_filled: bool,
+}
+
+impl Metered {
+    async fn new(system: System) -> anyhow::Result<Self> {
+        system.check_durable().await?;
+        let pids = system.pids().await?;
+        let quiet_seconds = if matches!(system, System::Tercet(_)) { QUIET_SECONDS } else { 1 };
+        let idle = per_second(&pids, Duration::from_secs(quiet_seconds as u64)).await?;
+        Ok(Self { system, pids, idle, quiet_seconds, is_filled: false })
+    }
+
+    async fn fill(&mut self, work: Work) -> anyhow::Result<()> {
+        if !std::mem::replace(&mut self.is_filled, true) {
+            self.system.fill(work).await?;
+            self.settle().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the system is idle. Returns its use up to the start of the quiet, and the seconds
+    /// until then. Reads only /proc, because asking the servers would cost them time.
+    async fn settle(&self) -> anyhow::Result<(Cpu, f64)> {
+        let (begun, mut readings) = (Instant::now(), VecDeque::new());
+        loop {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let (used, now) = (self.pids.cpu()?, begun.elapsed().as_secs_f64());
+            readings.push_back((used, now));
+            if readings.len() > self.quiet_seconds
+                && let Some((earlier, then)) = readings.pop_front()
+            {
+                let cores = used.since(earlier).total().as_secs_f64() / (now - then);
+                if cores <= self.idle.total().as_secs_f64() + QUIET_MARGIN {
+                    return Ok((earlier, then));
+                }
+                anyhow::ensure!(
+                    begun.elapsed() < TRAIL_MAX,
+                    "{cores:.2} cores are busy {now:.0} s after the load"
+                );
+            }
+        }
+    }
+}
+
+async fn per_second(pids: &Pids, span: Duration) -> anyhow::Result<Cpu> {
+    let (before, begun) = (pids.cpu()?, Instant::now());
+    tokio::time::sleep(span).await;
+    Ok(pids.cpu()?.since(before).times(begun.elapsed().as_secs_f64().recip()))
+}
