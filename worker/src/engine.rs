@@ -383,8 +383,6 @@ impl Engine {
                 () = self.commits.notified() => {}
                 () = stop.cancelled() => return,
             }
-            // Let batches that have already arrived on other streams join the commit.
-            tokio::task::yield_now().await;
         }
     }
 

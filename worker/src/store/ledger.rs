@@ -117,11 +117,6 @@ impl Ledger {
         self.in_flight.remove(&seq);
     }
 
-    /// The highest ballot of a row or flush in the partition.
-    pub(super) fn highest(&self, partition: PartitionId) -> Ballot {
-        self.partitions[partition.index()].highest
-    }
-
     /// The highest seq that is in the journal for certain.
     pub(super) fn durable_seq(&self) -> u64 {
         self.durable_seq

@@ -9,39 +9,44 @@
 //!   commit ──▶ redo log ──▶ memtable ──apply──▶ table ──▶ the log's old end is deleted
 //! ```
 //!
+//! Rows are applied in *rounds*. A round takes the oldest commits, and goes through their rows partition
+//! by partition, so that one statement touches few pages of the index.
+//!
 //! This module is pure: the store reports what was committed and applied, and asks what to do next.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::hint::black_box;
-use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
-use tercet_common::{Ballot, KeyHash, PARTITIONS, PartitionId, Row};
+use smallvec::SmallVec;
+use tercet_common::{Ballot, Database, Databases, KeyHash, PARTITIONS, PartitionId, Row};
 
 use super::Place;
 
 /// The limit on the rows' weight. Applying starts at half of it; at the limit, new rows bypass the
-/// log. Startup and exact counts must wait until all are applied.
+/// log. Startup must wait until all are applied.
 const MEMTABLE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The log size at which applying starts, to keep restarts short. At twice this, new rows bypass
 /// the log.
 const REDO_BYTES_TARGET: usize = 128 * 1024 * 1024;
 /// The target for how long a row may stay out of the table.
 const AGE_MAX: Duration = Duration::from_secs(30);
+/// A round for old rows takes these along. Younger ones may still be overwritten.
+const AGE_MIN: Duration = Duration::from_secs(22);
 /// Everything is applied after this long without a commit.
 const QUIET: Duration = Duration::from_secs(1);
 
-/// How many log entries a batch may examine per wanted row. Commits are blocked meanwhile.
-const LOOKED_AT_FOR_EACH: usize = 16;
+/// About how many rows a batch may examine. Commits are blocked meanwhile.
+const EXAMINED_MAX: usize = 16_384;
 
-/// The unapplied rows, by partition and by commit.
+/// The unapplied rows, by partition.
 #[derive(Debug)]
 pub(super) struct Memtable {
     partitions: Vec<Partition>,
-    /// The rows of each commit, by seq, including those overwritten since.
+    /// By seq. It has the commit of every row.
     log: BTreeMap<u64, Logged>,
     /// The size of the commits in `log`.
     log_bytes: usize,
@@ -51,18 +56,14 @@ pub(super) struct Memtable {
     last_insert: Option<Instant>,
     /// How many rows were ever superseded by a direct write to the table.
     outdated: u64,
-    /// What is being applied.
-    out: Out,
+    round: Option<Round>,
 }
 
-/// The batch that is being applied.
-#[derive(Debug, Default)]
-struct Out {
-    /// The seq of the oldest commit in the batch, and the log size of all its commits.
-    oldest: Option<u64>,
-    bytes: usize,
-    /// The batch's partitions. A row that has left the memtable meanwhile may still be written.
-    partitions: BTreeSet<PartitionId>,
+#[derive(Clone, Copy, Debug)]
+struct Round {
+    last_seq: u64,
+    /// The partitions before this index have no row up to `last_seq`.
+    next: usize,
 }
 
 #[derive(Debug, Default)]
@@ -70,6 +71,8 @@ struct Partition {
     rows: HashMap<KeyHash, Held>,
     /// How many of the rows have an expiry.
     expiring: usize,
+    /// How many of the rows each database has; never zero.
+    databases: SmallVec<[(Database, u32); 2]>,
 }
 
 #[derive(Debug)]
@@ -96,7 +99,6 @@ pub(super) struct View<'a> {
 
 #[derive(Debug)]
 struct Logged {
-    places: Vec<Place>,
     bytes: usize,
     at: Instant,
 }
@@ -120,7 +122,7 @@ impl Memtable {
             rows: 0,
             last_insert: None,
             outdated: 0,
-            out: Out::default(),
+            round: None,
         }
     }
 
@@ -141,10 +143,10 @@ impl Memtable {
         let (empty, pressed) = (self.log.is_empty(), self.is_pressed());
         let rows: Vec<_> = rows.into_iter().collect();
         self.approach(&rows);
-        let mut places = Vec::with_capacity(rows.len());
         for (place, row) in rows {
             let partition = &mut self.partitions[place.0.index()];
             let (expires, weight) = (row.content.expires_at().is_some(), row.weight());
+            let database = row.key.database();
             let new = |row| Held { row, seq, outdated: None };
             let old = match partition.rows.entry(place.1) {
                 Entry::Occupied(held) if held.get().row.ballot >= row.ballot => continue,
@@ -155,16 +157,21 @@ impl Memtable {
                 }
             };
             partition.expiring += usize::from(expires);
+            match partition.databases.iter_mut().find(|(held, _)| *held == database) {
+                Some((_, rows)) => *rows += 1,
+                None => partition.databases.push((database, 1)),
+            }
             self.bytes += weight;
             self.rows += 1;
             if let Some(old) = old {
                 self.gone(place.0, &old.row);
             }
-            places.push(place);
         }
+        // Commits end in any order, so the round may have passed these rows' partitions.
+        self.round.take_if(|round| seq <= round.last_seq);
         self.last_insert = Some(now);
         self.log_bytes += bytes;
-        self.log.insert(seq, Logged { places, bytes, at: now });
+        self.log.insert(seq, Logged { bytes, at: now });
         empty || !pressed && self.is_pressed()
     }
 
@@ -182,7 +189,12 @@ impl Memtable {
 
     /// Updates the counters for a removed row.
     fn gone(&mut self, partition: PartitionId, row: &Row) {
-        self.partitions[partition.index()].expiring -= usize::from(row.content.expires_at().is_some());
+        let partition = &mut self.partitions[partition.index()];
+        partition.databases.retain(|(database, rows)| {
+            *rows -= u32::from(*database == row.key.database());
+            *rows > 0
+        });
+        partition.expiring -= usize::from(row.content.expires_at().is_some());
         self.bytes -= row.weight();
         self.rows -= 1;
     }
@@ -222,9 +234,10 @@ impl Memtable {
         self.partitions[partition.index()].rows.len()
     }
 
-    /// Whether the table has all there is of a partition, and nothing is being written to it.
+    /// Whether the table has all there is of a partition, and nothing is being written to it: the rows
+    /// of a batch stay here until it is applied.
     pub(super) fn is_settled(&self, partition: PartitionId) -> bool {
-        self.len_of(partition) == 0 && !self.out.partitions.contains(&partition)
+        self.len_of(partition) == 0
     }
 
     /// Records that a newer version went directly to the table. Earlier table reads still see the
@@ -263,44 +276,60 @@ impl Memtable {
         if self.is_pressed() { 0 } else { 4 }
     }
 
-    /// Takes a batch of current rows from the oldest commits: about `rows_max` (commits are not
-    /// split), or fewer if most were overwritten. Call [`Self::applied`] or [`Self::not_applied`]
-    /// before taking another.
-    pub(super) fn oldest(&mut self, rows_max: usize) -> Batch {
-        let (mut rows, mut looked_at) = (Vec::new(), 0);
-        while rows.len() < rows_max && looked_at < rows_max * LOOKED_AT_FOR_EACH {
-            let Some((seq, logged)) = self.log.pop_first() else { break };
-            looked_at += logged.places.len();
-            self.log_bytes -= logged.bytes;
-            self.out.bytes += logged.bytes;
-            let before = rows.len();
-            for place in logged.places {
-                let held = self.partitions[place.0.index()].rows.get(&place.1);
-                rows.extend(held.filter(|held| held.seq == seq).map(|held| (place, held.row.clone())));
-            }
-            if rows.len() > before {
-                self.out.oldest.get_or_insert(seq);
-            }
-        }
-        self.begin(rows)
+    /// The seq up to which a new round applies the log.
+    fn last_due(&self, now: Instant) -> u64 {
+        let is_quiet = self.last_insert.is_some_and(|at| at + QUIET <= now);
+        let mut excess = if self.is_pressed() { self.log_bytes / 2 } else { 0 };
+        let due = self.log.iter().take_while(|(_, logged)| {
+            let is_due = is_quiet || excess > 0 || logged.at + AGE_MIN <= now;
+            excess = excess.saturating_sub(logged.bytes);
+            is_due
+        });
+        due.last().map_or(0, |(seq, _)| *seq)
     }
 
-    /// All rows of these partitions. As [`Self::oldest`].
-    pub(super) fn all_of(&mut self, partitions: &[PartitionId]) -> Batch {
+    /// The next rows of the round, up to about this weight; maybe none. They are returned again until
+    /// they are [`Self::applied`].
+    pub(super) fn next_batch(&mut self, bytes_max: usize, now: Instant) -> Batch {
+        let mut round = self.round.unwrap_or_else(|| Round { last_seq: self.last_due(now), next: 0 });
+        let (mut batch, mut bytes, mut examined) = (Vec::new(), 0, 0);
+        for id in PartitionId::all().skip(round.next) {
+            let rows = &self.partitions[id.index()].rows;
+            for (hash, held) in rows.iter().filter(|(_, held)| held.seq <= round.last_seq) {
+                batch.push(((id, *hash), held.row.clone()));
+                bytes += held.row.weight();
+                if bytes >= bytes_max {
+                    break;
+                }
+            }
+            round.next += usize::from(batch.is_empty());
+            examined += rows.len();
+            if bytes >= bytes_max || examined >= EXAMINED_MAX {
+                break;
+            }
+        }
+        self.round = Some(round);
+        if round.next == self.partitions.len() {
+            self.end_round(round.last_seq);
+        }
+        sorted(batch)
+    }
+
+    /// Forgets the commits up to `last_seq`, of which no row may be left.
+    fn end_round(&mut self, last_seq: u64) {
+        self.round = None;
+        while let Some(oldest) = self.log.first_entry().filter(|oldest| *oldest.key() <= last_seq) {
+            self.log_bytes -= oldest.remove().bytes;
+        }
+    }
+
+    /// All rows of these partitions.
+    pub(super) fn all_of(&self, partitions: &[PartitionId]) -> Batch {
         let of = |id: &PartitionId| {
             let id = *id;
             self.partitions[id.index()].rows.iter().map(move |(hash, held)| ((id, *hash), held.row.clone()))
         };
-        let rows = partitions.iter().flat_map(of).collect();
-        self.begin(rows)
-    }
-
-    fn begin(&mut self, mut rows: Batch) -> Batch {
-        rows.sort_unstable_by_key(|(place, _)| *place);
-        // Rows from a failed batch are listed twice.
-        rows.dedup_by_key(|(place, _)| *place);
-        self.out.partitions.extend(rows.iter().map(|(place, _)| place.0));
-        rows
+        sorted(partitions.iter().flat_map(of).collect())
     }
 
     /// Records that the batch is durably in the table. Rows overwritten meanwhile stay.
@@ -308,51 +337,21 @@ impl Memtable {
         for (place, row) in batch {
             self.in_table(*place, row.ballot);
         }
-        self.out = Out::default();
-        self.forget_empty();
-    }
-
-    /// Records that the batch failed and must be retried.
-    pub(super) fn not_applied(&mut self, batch: &[(Place, Arc<Row>)], now: Instant) {
-        for (place, row) in batch {
-            let held = self.partitions[place.0.index()].rows.get(&place.1);
-            if let Some(held) = held.filter(|held| held.row.ballot == row.ballot) {
-                let none = || Logged { places: Vec::new(), bytes: 0, at: now };
-                self.log.entry(held.seq).or_insert_with(none).places.push(*place);
-            }
-        }
-        let bytes = mem::take(&mut self.out).bytes;
-        if let Some(mut oldest) = self.log.first_entry() {
-            oldest.get_mut().bytes += bytes;
-            self.log_bytes += bytes;
+        if self.is_empty() {
+            self.end_round(u64::MAX);
         }
     }
 
-    /// Forgets the oldest commits of which nothing is left here.
-    fn forget_empty(&mut self) {
-        while let Some(mut oldest) = self.log.first_entry() {
-            let (seq, logged) = (*oldest.key(), oldest.get_mut());
-            let lives = |(partition, hash): &Place| {
-                let held = self.partitions[partition.index()].rows.get(hash);
-                held.is_some_and(|held| held.seq == seq)
-            };
-            // Pop from the end, so that stale entries are examined only once.
-            while logged.places.last().is_some_and(|place| !lives(place)) {
-                logged.places.pop();
-            }
-            if !logged.places.is_empty() {
-                return;
-            }
-            self.log_bytes -= mem::take(&mut logged.bytes);
-            oldest.remove();
-        }
-    }
-
-    /// The seq of the oldest commit with unapplied rows.
+    /// No commit before this seq has unapplied rows.
     pub(super) fn oldest_seq(&self) -> Option<u64> {
-        let logged = self.log.first_key_value().map(|(seq, _)| *seq);
-        self.out.oldest.into_iter().chain(logged).min()
+        self.log.first_key_value().map(|(seq, _)| *seq)
     }
+}
+
+fn sorted(mut rows: Batch) -> Batch {
+    rows.sort_unstable_by_key(|(place, _)| *place);
+    rows.dedup_by_key(|(place, _)| *place);
+    rows
 }
 
 impl<'a> View<'a> {
@@ -370,6 +369,11 @@ impl<'a> View<'a> {
         let rows = self.memtable.partitions[partition.index()].rows.iter();
         let rows = rows.filter(move |(hash, held)| **hash >= from && held.counts(self.since));
         rows.map(|(hash, held)| (*hash, &*held.row))
+    }
+
+    /// Whether a partition has a row of these databases.
+    pub(super) fn has_any(self, partition: PartitionId, databases: Databases) -> bool {
+        self.memtable.partitions[partition.index()].databases.iter().any(|(held, _)| databases.has(*held))
     }
 
     /// Whether any row of a partition expires.
@@ -416,20 +420,17 @@ mod tests {
         let (mut table, now) = (Memtable::new(), Instant::now());
         table.insert(1, [row("a", 1), row("b", 2)], 10, now);
         table.insert(2, [row("a", 3)], 10, now);
-        let batch = table.oldest(1);
-        assert_eq!(keys(&batch), named(&[("b", 2)]), "a is in the later commit");
-        table.applied(&batch);
-        assert_eq!((get(&table, "a"), get(&table, "b"), table.len()), (Some(3), None, 1));
-        assert_eq!(keys(&table.oldest(9)), named(&[("a", 3)]));
+        assert_eq!(keys(&table.next_batch(usize::MAX, now + QUIET)), named(&[("a", 3), ("b", 2)]));
     }
 
     #[test]
     fn what_is_written_over_while_it_is_applied_stays() {
         let (mut table, now) = (Memtable::new(), Instant::now());
         table.insert(1, [row("a", 1)], 10, now);
-        let batch = table.oldest(9);
+        let batch = table.next_batch(usize::MAX, now + QUIET);
         table.insert(2, [row("a", 2)], 10, now);
         table.applied(&batch);
+        assert_eq!(table.next_batch(usize::MAX, now + QUIET), [], "the round ends");
         assert_eq!((get(&table, "a"), table.oldest_seq()), (Some(2), Some(2)));
     }
 
@@ -442,20 +443,21 @@ mod tests {
     }
 
     #[test]
-    fn the_log_is_needed_until_all_of_a_commit_is_in_the_table() {
+    fn a_round_takes_the_old_rows_in_order_and_keeps_their_log_to_its_end() {
         let (mut table, now) = (Memtable::new(), Instant::now());
-        table.insert(7, [row("a", 1), row("b", 1)], 10, now);
-        table.insert(8, [row("c", 1)], 10, now);
-        let batch = table.oldest(1);
-        assert_eq!(table.oldest_seq(), Some(7), "it may fail yet");
-        table.not_applied(&batch, now);
-        assert_eq!(table.oldest_seq(), Some(7));
-        let batch = table.oldest(1);
-        assert_eq!(keys(&batch), named(&[("a", 1), ("b", 1)]), "tried again");
-        table.applied(&batch);
-        assert_eq!(table.oldest_seq(), Some(8));
-        let batch = table.all_of(&[row("c", 1).0.0]);
-        table.applied(&batch);
+        table.insert(7, (0..300).map(|n| row(&n.to_string(), 1)), 10, now);
+        table.insert(8, [row("young", 1)], 10, now + AGE_MAX);
+        let mut partitions = Vec::new();
+        while table.oldest_seq() == Some(7) {
+            let batch = table.next_batch(1_000, now + AGE_MAX);
+            assert!(batch.len() < 10);
+            assert_eq!(table.next_batch(1_000, now + AGE_MAX), batch, "as after a failure");
+            partitions.extend(batch.iter().map(|(place, _)| place.0));
+            table.applied(&batch);
+        }
+        assert!(partitions.is_sorted());
+        assert_eq!((partitions.len(), get(&table, "young"), table.log_bytes()), (300, Some(1), 10));
+        table.applied(&table.all_of(&[row("young", 1).0.0]));
         assert_eq!((table.oldest_seq(), table.len(), table.log_bytes()), (None, 0, 0));
     }
 
@@ -474,37 +476,23 @@ mod tests {
             "who read the table before may have seen nothing"
         );
         assert!(table.since(table.now()).newest(&place).is_none());
-        let batch = table.oldest(9);
+        let batch = table.next_batch(usize::MAX, now + QUIET);
         table.applied(&batch);
         assert!(table.is_empty() && table.is_settled(place.0));
     }
 
     #[test]
-    fn a_partition_is_not_settled_while_a_row_of_it_may_still_be_written() {
+    fn a_commit_that_ends_late_keeps_its_log_although_the_round_has_passed_its_rows() {
         let (mut table, now) = (Memtable::new(), Instant::now());
-        table.insert(1, [row("a", 3)], 10, now);
-        let partition = row("a", 0).0.0;
-        let batch = table.oldest(9);
-        // As if something else had brought it there meanwhile.
-        table.in_table(row("a", 3).0, row("a", 3).1.ballot);
-        assert!(table.len_of(partition) == 0 && !table.is_settled(partition));
+        let mut rows = [row("a", 1), row("b", 1)];
+        rows.sort_by_key(|(place, _)| *place);
+        let [passed, later] = rows;
+        table.insert(2, [later], 10, now);
+        let batch = table.next_batch(usize::MAX, now + QUIET);
+        table.insert(1, [passed.clone()], 10, now);
         table.applied(&batch);
-        assert!(table.is_settled(partition));
-    }
-
-    #[test]
-    fn what_cannot_be_applied_keeps_the_log_as_long_as_it_is() {
-        let (mut table, now) = (Memtable::new(), Instant::now());
-        table.insert(1, [row("a", 1)], 10, now);
-        table.insert(2, [row("a", 2)], 10, now);
-        for _ in 0..3 {
-            let batch = table.oldest(9);
-            table.not_applied(&batch, now);
-            assert_eq!(table.log_bytes(), 20);
-            let batch = table.all_of(&[row("a", 0).0.0]);
-            table.not_applied(&batch, now);
-        }
-        assert_eq!(keys(&table.oldest(9)), named(&[("a", 2)]), "once");
+        assert_eq!(table.next_batch(usize::MAX, now + QUIET), [passed]);
+        assert_eq!(table.oldest_seq(), Some(1));
     }
 
     #[test]

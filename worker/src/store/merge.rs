@@ -25,8 +25,13 @@ pub(super) fn page(
         if next.is_some_and(|next| partition > next.0) {
             break;
         }
+        let is_held = memtable.has_any(partition, options.databases)
+            && (options.expired_by.is_none() || memtable.has_expiring(partition));
+        if !is_held && rows.peek().is_none_or(|(place, _)| place.0 != partition) {
+            continue;
+        }
         let mut merged: Vec<(Place, usize, Row)> = Vec::new();
-        if options.expired_by.is_none() || memtable.has_expiring(partition) {
+        if is_held {
             let low = if partition == from.partition { from.hash } else { KeyHash([0; 16]) };
             for (hash, row) in memtable.newest_from((partition, low)) {
                 let place = (partition, hash);
@@ -69,6 +74,10 @@ pub(super) fn listing(
     let mut table = table.into_iter().filter(|listed| !newer(listed)).peekable();
     let last = lister.options.last_partition.min(next.map_or(lister.options.last_partition, |next| next.0));
     for partition in PartitionId::all().skip(from.0.index()).take_while(|id| *id <= last) {
+        let is_held = memtable.has_any(partition, lister.options.filter.database.into());
+        if !is_held && table.peek().is_none_or(|listed| listed.key.place.0 != partition) {
+            continue;
+        }
         let flush = flush(partition);
         let low = if partition == from.0 { from.1 } else { KeyHash([0; 16]) };
         let held = memtable.newest_from((partition, low)).map(|(hash, row)| ((partition, hash), row));

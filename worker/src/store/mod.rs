@@ -9,6 +9,7 @@ mod codec;
 #[doc(hidden)]
 pub mod fuzzing;
 mod ledger;
+mod memo;
 pub mod memory;
 mod memtable;
 mod merge;

@@ -1123,8 +1123,8 @@ pub(crate) async fn bodies_lie_in_pieces_until_no_row_names_them(fixture: &dyn F
     assert_eq!(drop_loose_bodies(&*store).await, 1);
     assert_eq!(store.read_piece(at(2, 1), 0..3).await.unwrap(), None);
     put(&*store, [tombstone("k", 6)]).await;
-    // A small row may take a while to its table, and the body lives as long.
-    store.count(vec![place.0], UnixMillis(0)).await.unwrap();
+    // A small row may take a while to its table, and the body lives as long. A change waits for it.
+    changed(&*store, PartitionChange::none(place.0)).await;
     assert_eq!(drop_loose_bodies(&*store).await, 1);
     assert_eq!(store.find_body(place, body(1)).await, Ok(None));
 }

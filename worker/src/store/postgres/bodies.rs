@@ -82,7 +82,11 @@ pub(super) async fn keep(session: &Session, at: PieceOf, data: &[u8]) -> Result<
     let client = session.writers.get().await?;
     let statement = within(session.timeout, client.prepare_cached(KEEP)).await?;
     let params: [&(dyn ToSql + Sync); 5] = [&partition, &hash, &body, &nth, &data];
-    within(session.timeout, client.execute(&statement, &params)).await.map(drop)
+    // Also before, in case the caller goes away.
+    session.memo.lock().tick();
+    let kept = within(session.timeout, client.execute(&statement, &params)).await;
+    session.memo.lock().tick();
+    kept.map(drop)
 }
 
 pub(super) async fn read(
@@ -158,7 +162,13 @@ pub(super) async fn loose(session: &Session) -> Result<Vec<(Place, BodyId)>, Sto
         let hash: HashColumn = file.get(1);
         Ok(((partition_id(file.get(0))?, KeyHash(hash.0)), id_of(file.get(2))))
     };
-    query(session, LOOSE, &[]).await?.iter().map(name).collect()
+    let now = session.memo.lock().now();
+    if *session.none_loose_at.lock() == Some(now) {
+        return Ok(Vec::new());
+    }
+    let found = query(session, LOOSE, &[]).await?;
+    *session.none_loose_at.lock() = found.is_empty().then_some(now);
+    found.iter().map(name).collect()
 }
 
 pub(super) async fn delete(session: &Session, place: Place, root: BodyId) -> Result<(), StoreError> {
@@ -166,6 +176,7 @@ pub(super) async fn delete(session: &Session, place: Place, root: BodyId) -> Res
     // Commits need the connections, and the disk.
     let _repair = session.repairs.acquire().await;
     let client = session.writers.get().await?;
+    session.memo.lock().tick();
     // It must not commit late, after a put has found the body.
     execute_or_reopen(session, client, DROP, &[&partition, &hash, &root]).await.map(drop)
 }

@@ -10,13 +10,13 @@ use std::collections::HashSet;
 use std::sync::LazyLock;
 
 use deadpool_postgres::{Client, Object};
-use tercet_common::{Ballot, KeyHash};
+use tercet_common::{Ballot, Databases, KeyHash};
 use tokio_postgres::Error as DriverError;
 use tokio_postgres::types::ToSql;
 
 use super::super::codec::{encode_advances, encode_clock, encode_places};
 use super::super::ledger::Seen;
-use super::super::{CommitOutcome, PartitionChange, RowOutcome, StoreError};
+use super::super::{CommitOutcome, PartitionChange, RowOutcome, StoreError, place_of};
 use super::Session;
 use super::columns::{Ballots, HashColumn, PLACEHOLDER, RowColumns, ballot_numbers, signed, smallint};
 use super::commit::{COMMIT_ROWS, Part, execute, outcomes, prepared, together, upsert_rows};
@@ -77,9 +77,14 @@ pub(super) async fn change(session: &Session, change: &PartitionChange) -> Commi
     match &outcome {
         CommitOutcome::Committed { .. } => {
             session.metrics.committed.increment(1);
-            if session.purge.lock().changed(change) {
-                session.purge_due.notify_one();
-            }
+            session.table_changed(change.rows.iter().map(|row| (place_of(row), row)), |purge, memo| {
+                if let Some((ballot, _)) = change.flush {
+                    purge.flushed(change.partition, ballot);
+                }
+                if change.flush.is_some() || !change.evict.is_empty() {
+                    memo.deleted(change.partition, Databases::ALL);
+                }
+            });
         }
         CommitOutcome::Aborted(_) => session.metrics.aborted.increment(1),
         CommitOutcome::Unknown(_) => session.metrics.unknown.increment(1),

@@ -128,24 +128,26 @@ fn commit_statement(rows: bool, redo: bool, raised: bool, tails: bool) -> &'stat
 pub(super) static COMMIT_ROWS: LazyLock<String> =
     LazyLock::new(|| together(&[Part::journal(), Part::rows()]));
 
-/// Upserts rows, each only over a lower ballot of the same key, and answers the hashes of those
-/// that were written. Its parameters are [`RowColumns::params`].
-pub(super) fn upsert_rows() -> String {
-    "INSERT INTO tercet.entry AS e \
+/// Fails if a key is there. Its parameters are [`RowColumns::params`].
+pub(super) const INSERT_ROWS: &str = "INSERT INTO tercet.entry AS e \
        (partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value, expires_at, database, body, \
         outer_len) \
      SELECT unnest($1::smallint[]), unnest($2::bytea[]), unnest($3::bytea[]), unnest($4::bigint[]), \
        unnest($5::bigint[]), unnest($6::bigint[]), unnest($7::bigint[]), unnest($8::bytea[]), \
        unnest($9::smallint[]), unnest($10::bytea[]), unnest($11::bigint[]), \
-       unnest($12::smallint[]), unnest($13::bytea[]), unnest($14::bigint[]) \
-     ON CONFLICT (partition, key_hash) DO UPDATE SET \
+       unnest($12::smallint[]), unnest($13::bytea[]), unnest($14::bigint[])";
+
+/// Makes [`INSERT_ROWS`] an upsert that writes only over a lower ballot of the same key.
+pub(super) const OVER_LOWER: &str = "ON CONFLICT (partition, key_hash) DO UPDATE SET \
        epoch = excluded.epoch, n = excluded.n, incarnation = excluded.incarnation, seq = excluded.seq, \
        clock = excluded.clock, kind = excluded.kind, value = excluded.value, \
        expires_at = excluded.expires_at, body = excluded.body, outer_len = excluded.outer_len \
      WHERE (e.key, e.database) = (excluded.key, excluded.database) AND (e.epoch, e.n, e.incarnation, e.seq) \
-       < (excluded.epoch, excluded.n, excluded.incarnation, excluded.seq) \
-     RETURNING e.key_hash"
-        .to_owned()
+       < (excluded.epoch, excluded.n, excluded.incarnation, excluded.seq)";
+
+/// Upserts rows, and answers the hashes of those that were written.
+pub(super) fn upsert_rows() -> String {
+    format!("{INSERT_ROWS} {OVER_LOWER} RETURNING e.key_hash")
 }
 
 /// Raises promises and flushes, never lowering them. Its parameters are
@@ -188,9 +190,6 @@ pub(super) async fn commit(session: &Session, batch: &CommitBatch) -> CommitOutc
             metrics.committed.increment(1);
             metrics.commit_seconds.record(started.elapsed());
             metrics.commit_rows.record(batch.rows.len() as f64);
-            if session.purge.lock().committed(batch) {
-                session.purge_due.notify_one();
-            }
         }
         CommitOutcome::Aborted(_) => metrics.aborted.increment(1),
         CommitOutcome::Unknown(_) => metrics.unknown.increment(1),
@@ -288,6 +287,14 @@ async fn run(session: &Session, batch: &CommitBatch) -> Result<CommitOutcome, St
         params.extend(&tails.params()[..4]);
     }
     let landed = |seq| {
+        session.table_changed(routes.table.iter().map(|write| (write.place, &*write.row)), |purge, memo| {
+            for (id, ballot, _) in &batch.flushes {
+                if *ballot > purge.flush_of(*id) {
+                    purge.flushed(*id, *ballot);
+                    memo.recount(*id);
+                }
+            }
+        });
         if !routes.replaced.is_empty() {
             let mut memtable = session.memtable.lock();
             routes.replaced.iter().for_each(|(place, ballot)| memtable.outdate(*place, *ballot));

@@ -15,6 +15,7 @@ use super::super::StoreError;
 use super::REPAIRS_MAX;
 use super::conninfo::{self, KEEPALIVE_IDLE_SECS, KEEPALIVE_INTERVAL_SECS, KEEPALIVE_RETRIES};
 use super::error::{connect_error, statement_error};
+use super::socket::Socket;
 use crate::Config;
 
 /// Every application name of ours begins with it: `tercet <instance> <worker id>`.
@@ -162,6 +163,8 @@ fn session_settings(role: Role, statement_timeout: Duration) -> String {
     if role == Role::Writer {
         // One batch of values must not spill to a temporary file.
         settings.push(("work_mem", "65536".to_owned()));
+        // Our vacuums leave the disk to commits, like autovacuum's.
+        settings.push(("vacuum_cost_delay", "1".to_owned()));
         // A page's first change after a checkpoint is logged whole. With many keys that is most of
         // the disk traffic.
         settings.push(("wal_compression", "lz4".to_owned()));
@@ -194,10 +197,16 @@ pub(super) async fn connect(
             let (client, connection) = Box::pin(connecting).await?;
             (client, Box::pin(connection))
         }
-        None => {
-            let (client, connection) = target.config.connect(NoTls).await?;
-            (client, Box::pin(connection))
-        }
+        None => match Socket::connect(&target.config).await {
+            Some(socket) => {
+                let (client, connection) = Box::pin(target.config.connect_raw(socket, NoTls)).await?;
+                (client, Box::pin(connection))
+            }
+            None => {
+                let (client, connection) = target.config.connect(NoTls).await?;
+                (client, Box::pin(connection))
+            }
+        },
     };
     let driver = tokio::spawn(async move { ended(connection.await.err()) });
     Ok((client, driver))

@@ -2,29 +2,37 @@
 //!
 //! The counters know nothing of time, flushes or the memtable. Expired rows are subtracted through
 //! their index. Database 0 of a partition is counted row by row until its flushed rows are deleted.
+//! Keys that are in the memtable are subtracted too, and counted there. The result for each partition is
+//! [remembered](super::super::memo::Tally).
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
+use std::sync::atomic::Ordering;
 
-use tercet_common::{Database, KeyHash, PartitionId, UnixMillis};
-use tokio_postgres::Row as Stored;
+use tercet_common::{Database, Databases, KeyHash, PARTITIONS, PartitionId, UnixMillis};
 
+use super::super::memo::{Sums, Tally};
 use super::super::size::size;
 use super::super::{Count, Counts, StoreError};
-use super::columns::{HashColumn, database_at, smallint, unsigned};
+use super::Session;
+use super::columns::{HashColumn, database_at, partition_id, smallint};
 use super::connect::within;
+use super::purge::Purge;
 use super::read::{NOT_FLUSHED, query};
-use super::{Session, redo};
 
 /// About how many rows of the memtable an estimate looks up in the table.
 const SAMPLE_ROWS: usize = 256;
+/// Every count reads the changes that are not folded, so this many are folded without waiting.
+const UNFOLDED_MAX: u64 = 10_000;
 
 const DELTAS: &str = "SELECT unnest(added) AS counter, 1::bigint AS keys, unnest(added_bytes) AS bytes \
      FROM changes UNION ALL SELECT unnest(removed), -1, -unnest(removed_bytes) FROM changes";
 const SIZE: &str = "tercet.size_of(e.key, e.value, e.outer_len)";
 
 /// `$1` the partitions whose database 0 is counted row by row, `$2` the latest expiry that is over,
-/// `$3` a byte for each partition: 0 if it is not wanted, 2 if it may hold flushed rows, else 1.
+/// `$3` a byte for each partition: 0 if it is not wanted, 2 if it may hold flushed rows, else 1. The rows
+/// of `$4` partitions and `$5` hashes are subtracted `$6` times. A result without a database has a
+/// partition's next expiry.
 static COUNT: LazyLock<String> = LazyLock::new(|| {
     format!(
         "WITH changes AS (SELECT * FROM tercet.key_count_change), \
@@ -33,9 +41,11 @@ static COUNT: LazyLock<String> = LazyLock::new(|| {
            FROM (SELECT * FROM tercet.key_count UNION ALL {DELTAS}) AS c \
            WHERE get_byte($3::bytea, counter / 2 % 1024) IN (1, CASE WHEN counter >= 2048 THEN 2 END) \
            GROUP BY counter HAVING sum(keys) > 0 \
+         ), expiring AS ( \
+           SELECT DISTINCT (counter / 2 % 1024)::smallint AS id FROM counted WHERE counter % 2 = 1 \
          ), expired AS ( \
            SELECT tercet.counter_of(e.database, e.partition, 0) AS counter, count(*) AS keys, sum(e.size) AS bytes \
-           FROM (SELECT DISTINCT (counter / 2 % 1024)::smallint AS id FROM counted WHERE counter % 2 = 1) AS p, \
+           FROM expiring AS p, \
            LATERAL (SELECT database, partition, {SIZE} AS size FROM tercet.entry AS e \
                     WHERE partition = p.id AND expires_at <= $2::bigint AND kind > 0 OFFSET 0) AS e \
            GROUP BY 1 \
@@ -46,20 +56,18 @@ static COUNT: LazyLock<String> = LazyLock::new(|| {
            FROM tercet.entry AS e JOIN tercet.partition AS p ON p.id = e.partition \
            WHERE cardinality($1::smallint[]) > 0 AND e.partition = ANY ($1) AND e.database = 0 AND e.kind > 0 \
              AND (e.expires_at IS NULL OR e.expires_at > $2) AND {NOT_FLUSHED} GROUP BY 1 \
-         ) SELECT (counter / 2048)::smallint, sum(keys)::bigint, sum(keys * (counter % 2))::bigint, \
-           sum(bytes)::bigint \
-         FROM live GROUP BY 1 HAVING sum(keys) > 0"
-    )
-});
-
-/// Counts the live rows among `$1` partitions and `$2` hashes. `$3` as `$2` above.
-static COUNT_SAMPLE: LazyLock<String> = LazyLock::new(|| {
-    format!(
-        "SELECT e.database, count(*), count(e.expires_at), sum({SIZE})::bigint \
-         FROM unnest($1::smallint[], $2::bytea[]) AS k (partition, hash), \
-         LATERAL (SELECT * FROM tercet.entry WHERE partition = k.partition AND key_hash = k.hash LIMIT 1) AS e, \
-         LATERAL (SELECT flush FROM tercet.partition WHERE id = e.partition LIMIT 1) AS p \
-         WHERE e.kind > 0 AND (e.expires_at IS NULL OR e.expires_at > $3) AND {NOT_FLUSHED} GROUP BY 1"
+           UNION ALL SELECT tercet.counter_of(e.database, e.partition, e.expires_at), -$6::bigint, -$6 * {SIZE} \
+           FROM (SELECT unnest($4::smallint[]), unnest($5::bytea[])) AS k (partition, hash), \
+           LATERAL (SELECT * FROM tercet.entry WHERE partition = k.partition AND key_hash = k.hash LIMIT 1) AS e \
+           WHERE e.kind > 0 AND (e.expires_at IS NULL OR e.expires_at > $2) \
+             AND (e.database <> 0 OR get_byte($3, e.partition) = 1 OR e.partition = ANY ($1) \
+               AND (SELECT {NOT_FLUSHED} FROM tercet.partition AS p WHERE p.id = e.partition)) \
+         ) SELECT (counter / 2 % 1024)::smallint, (counter / 2048)::smallint, sum(keys)::bigint, \
+           sum(keys * (counter % 2))::bigint, sum(bytes)::bigint \
+         FROM live WHERE keys IS NOT NULL GROUP BY 1, 2 \
+         UNION ALL SELECT p.id, NULL, e.expires_at, NULL, NULL FROM (TABLE expiring UNION SELECT unnest($1)) AS p, \
+         LATERAL (SELECT expires_at FROM tercet.entry \
+                  WHERE partition = p.id AND expires_at > $2 ORDER BY expires_at LIMIT 1) AS e"
     )
 });
 
@@ -78,82 +86,143 @@ pub(super) async fn count(
     partitions: &[PartitionId],
     now: UnixMillis,
 ) -> Result<Counts, StoreError> {
-    redo::settle(session, partitions).await?;
-    count_table(session, partitions, now).await
+    count_sample(session, partitions, now, 1).await
 }
 
-async fn count_table(
-    session: &Session,
-    partitions: &[PartitionId],
-    now: UnixMillis,
-) -> Result<Counts, StoreError> {
-    let (mut wanted, mut row_by_row) = (vec![0u8; PartitionId::all().count()], Vec::new());
-    for id in partitions {
-        let flush = session.purge.lock().unpurged(*id);
-        wanted[id.index()] = 1 + u8::from(flush.is_some());
-        // No put has the ballot of a flush, so nothing is left where the flush is the highest.
-        if flush.is_some_and(|flush| session.ledger.lock().highest(*id) > flush) {
-            row_by_row.push(smallint(*id));
-        }
-    }
-    counts(&query(session, &COUNT, &[&row_by_row, &UnixMillis::latest_over(now).0, &wanted]).await?)
-}
-
-fn counts(rows: &[Stored]) -> Result<Counts, StoreError> {
-    let count = |row: &Stored| {
-        let [live, expiring, bytes] = [1, 2, 3].map(|column| unsigned(row.get(column)));
-        Ok((database_at(row, 0)?, Count { live: live?, expiring: expiring?, bytes: bytes? }))
-    };
-    rows.iter().map(count).collect()
-}
-
-/// The table's count, corrected by what a sample of the memtable's rows will change.
 pub(super) async fn estimate(
     session: &Session,
     partitions: &[PartitionId],
     now: UnixMillis,
 ) -> Result<Counts, StoreError> {
-    let (mut ids, mut hashes) = (Vec::new(), Vec::new());
-    let mut added = BTreeMap::<Database, Count>::new();
-    let step = {
-        let (memtable, purge) = (session.memtable.lock(), session.purge.lock());
-        let step = partitions.iter().map(|id| memtable.len_of(*id)).sum::<usize>() / SAMPLE_ROWS + 1;
-        let mut passed = 0;
-        for id in partitions {
-            // A partition's rows come in no order, so its first ones are as good as any.
-            let share = (passed + memtable.len_of(*id)) / step - passed / step;
-            passed += memtable.len_of(*id);
-            let rows = memtable.since(memtable.now()).newest_from((*id, KeyHash([0; 16]))).take(share);
-            for (hash, row) in rows.filter(|(_, row)| !row.key.database().is_hidden()) {
-                ids.push(smallint(*id));
-                hashes.push(HashColumn(hash.0));
-                let count = added.entry(row.key.database()).or_default();
-                if row.content.is_live(now) && !row.is_flushed_by(purge.flush_of(*id)) {
-                    count.live += 1;
-                    count.bytes += size(row);
-                    count.expiring += u64::from(row.content.expires_at().is_some());
+    let logged: usize = {
+        let memtable = session.memtable.lock();
+        partitions.iter().map(|id| memtable.len_of(*id)).sum()
+    };
+    count_sample(session, partitions, now, logged / SAMPLE_ROWS + 1).await
+}
+
+/// Counts the table, and one in `step` of the memtable's rows.
+async fn count_sample(
+    session: &Session,
+    partitions: &[PartitionId],
+    now: UnixMillis,
+    step: usize,
+) -> Result<Counts, StoreError> {
+    let mut total = Total::default();
+    let mut recount = Recount::new(now, step);
+    let read_at = {
+        let (memtable, purge, memo) = (session.memtable.lock(), session.purge.lock(), session.memo.lock());
+        let (view, mut passed) = (memtable.since(memtable.now()), 0);
+        for &id in partitions {
+            let mut without = Vec::new();
+            if view.has_any(id, Databases::CLIENTS) {
+                // A partition's rows come in no order, so its first ones are as good as any.
+                let share = (passed + memtable.len_of(id)) / step - passed / step;
+                passed += memtable.len_of(id);
+                let rows = view.newest_from((id, KeyHash([0; 16]))).take(share);
+                for (hash, row) in rows.filter(|(_, row)| !row.key.database().is_hidden()) {
+                    without.push(hash);
+                    if row.content.is_live(now) && !row.is_flushed_by(purge.flush_of(id)) {
+                        let sums = [1, row.content.expires_at().is_some().into(), size(row).cast_signed()];
+                        total.add(&[(row.key.database(), sums.map(|sum| sum * recount.step))]);
+                    }
                 }
             }
+            let fits = |tally: &&Tally| tally.without == without && tally.valid.contains(&recount.over);
+            match memo.tally(id).filter(fits) {
+                Some(tally) if step == 1 || without.is_empty() => total.add(&tally.sums),
+                _ => recount.push(id, without, &purge),
+            }
         }
-        step as u64
+        memo.now()
     };
-    let replaced =
-        counts(&query(session, &COUNT_SAMPLE, &[&ids, &hashes, &UnixMillis::latest_over(now).0]).await?)?;
-    let mut total = count_table(session, partitions, now).await?;
-    for (database, added) in added {
-        let (count, replaced) =
-            (total.entry(database).or_default(), replaced.get(&database).copied().unwrap_or_default());
-        count.live = (count.live + added.live * step).saturating_sub(replaced.live * step);
-        count.bytes = (count.bytes + added.bytes * step).saturating_sub(replaced.bytes * step);
-        count.expiring =
-            (count.expiring + added.expiring * step).saturating_sub(replaced.expiring * step).min(count.live);
+    for (id, tally) in recount.run(session).await? {
+        total.add(&tally.sums);
+        if step == 1 {
+            session.memo.lock().keep_tally(id, tally, read_at);
+        }
     }
-    total.retain(|_, count| count.live > 0);
-    Ok(total)
+    Ok(total.counts())
+}
+
+#[derive(Default)]
+struct Total(BTreeMap<Database, Sums>);
+
+impl Total {
+    fn add(&mut self, sums: &[(Database, Sums)]) {
+        for (database, sums) in sums {
+            self.0.entry(*database).or_default().iter_mut().zip(sums).for_each(|(total, sum)| *total += sum);
+        }
+    }
+
+    fn counts(self) -> Counts {
+        let count = |(database, sums): (Database, Sums)| {
+            let [live, expiring, bytes] = sums.map(|sum| sum.max(0).cast_unsigned());
+            (live > 0).then_some((database, Count { live, expiring: expiring.min(live), bytes }))
+        };
+        self.0.into_iter().filter_map(count).collect()
+    }
+}
+
+/// The partitions that the table has to be asked about: the parameters of [`COUNT`].
+struct Recount {
+    row_by_row: Vec<i16>,
+    over: UnixMillis,
+    wanted: Vec<u8>,
+    tallies: BTreeMap<PartitionId, Tally>,
+    step: i64,
+}
+
+impl Recount {
+    fn new(now: UnixMillis, step: usize) -> Self {
+        Self {
+            row_by_row: Vec::new(),
+            over: UnixMillis::latest_over(now),
+            wanted: vec![0; PARTITIONS.into()],
+            tallies: BTreeMap::new(),
+            step: step as i64,
+        }
+    }
+
+    fn push(&mut self, id: PartitionId, without: Vec<KeyHash>, purge: &Purge) {
+        self.wanted[id.index()] = 1 + u8::from(purge.is_due(id));
+        if purge.is_due(id) && purge.has_survivors(id) {
+            self.row_by_row.push(smallint(id));
+        }
+        self.tallies.insert(id, Tally { without, valid: self.over..UnixMillis(i64::MAX), sums: Vec::new() });
+    }
+
+    async fn run(self, session: &Session) -> Result<BTreeMap<PartitionId, Tally>, StoreError> {
+        let Self { row_by_row, over, wanted, mut tallies, step } = self;
+        if tallies.is_empty() {
+            return Ok(tallies);
+        }
+        let (mut ids, mut hashes) = (Vec::new(), Vec::new());
+        for (id, tally) in &tallies {
+            hashes.extend(tally.without.iter().map(|hash| HashColumn(hash.0)));
+            ids.resize(hashes.len(), smallint(*id));
+        }
+        for row in query(session, &COUNT, &[&row_by_row, &over.0, &wanted, &ids, &hashes, &step]).await? {
+            let Some(tally) = tallies.get_mut(&partition_id(row.get(0))?) else { continue };
+            match row.get::<_, Option<i16>>(1) {
+                Some(_) => tally.sums.push((database_at(&row, 1)?, [2, 3, 4].map(|column| row.get(column)))),
+                None => tally.valid.end = UnixMillis(row.get(2)),
+            }
+        }
+        Ok(tallies)
+    }
+}
+
+/// Takes note of rows that the redo log has brought to the table.
+pub(super) fn applied(session: &Session, rows: usize) {
+    if session.unfolded.fetch_add(rows as u64, Ordering::Relaxed) >= UNFOLDED_MAX {
+        session.fold_due.notify_one();
+    }
 }
 
 /// Moves the logged changes into the counters. The sum stays the same whatever the outcome is.
 pub(super) async fn fold(session: &Session) -> Result<(), StoreError> {
+    session.unfolded.store(0, Ordering::Relaxed);
     if query(session, "SELECT FROM tercet.key_count_change LIMIT 1", &[]).await?.is_empty() {
         return Ok(());
     }

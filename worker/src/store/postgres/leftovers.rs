@@ -1,6 +1,6 @@
 //! Gives back the space of partitions that went to other workers.
 
-use tercet_common::PartitionId;
+use tercet_common::{Databases, PartitionId};
 
 use super::super::StoreError;
 use super::Session;
@@ -22,15 +22,18 @@ pub(super) async fn drop_leftovers(
     limit: usize,
 ) -> Result<u64, StoreError> {
     redo::settle(session, partitions).await?;
-    let mut partitions: Vec<i16> = partitions.iter().copied().map(smallint).collect();
-    partitions.sort_unstable();
-    partitions.dedup();
+    let mut ids: Vec<i16> = partitions.iter().copied().map(smallint).collect();
+    ids.sort_unstable();
+    ids.dedup();
     let mut dropped = 0;
     while dropped < limit {
         let step = STEP_ROWS_MAX.min(limit - dropped);
         let _repair = session.repairs.acquire().await;
         let client = session.writers.get().await?;
-        let gone = within(session.timeout, client.execute(DROP, &[&partitions, &(step as i64)])).await?;
+        let gone = within(session.timeout, client.execute(DROP, &[&ids, &(step as i64)])).await;
+        // Even a failed statement may have deleted rows.
+        partitions.iter().for_each(|id| session.memo.lock().deleted(*id, Databases::ALL));
+        let gone = gone?;
         dropped += usize::try_from(gone).unwrap_or(usize::MAX);
         if gone < step as u64 {
             break;

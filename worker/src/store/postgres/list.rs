@@ -12,11 +12,11 @@ use tokio_postgres::Row as Stored;
 use tokio_postgres::types::ToSql;
 
 use super::super::{ListOptions, Listed, Lister, Listing, Place, RowId, StoreError, behind, merge};
-use super::Session;
 use super::columns::{
     HashColumn, TOMBSTONE, ballot_at, database_at, database_column, partition_id, smallint,
 };
 use super::read::{Reading, query};
+use super::{Session, excerpts};
 
 /// The most rows per statement.
 const STEP_ROWS_MAX: usize = 10_000;
@@ -55,6 +55,9 @@ pub(super) async fn list(
     from: RowId,
     options: ListOptions,
 ) -> Result<Listing, StoreError> {
+    if let Some(listing) = excerpts::list(session, from, &options).await? {
+        return Ok(listing);
+    }
     let began = Instant::now();
     let mut lister = Lister::new(options);
     let (mut at, mut seen) = ((from.partition, from.hash), Seen::default());

@@ -1,19 +1,19 @@
 //! Background work: rollups and journal pruning, purging flushed rows, applying the redo log,
-//! folding the key counters, and estimating the row count.
+//! folding the key counters, vacuuming, and estimating the row count.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::MissedTickBehavior;
 use tokio_postgres::types::ToSql;
 
 use super::super::StoreError;
 use super::super::codec::encode_clock;
 use super::super::ledger::Rollup;
+use super::super::memo::Moment;
 use super::columns::{Ballots, signed, smallint, unsigned};
 use super::connect::within;
-use super::{Session, purge, redo};
+use super::{Session, purge, redo, vacuum};
 
 /// Commits between two rollups. A restart replays at most about this many journal rows; a
 /// rollup writes to most partitions, and commits wait for a processor meanwhile.
@@ -56,7 +56,13 @@ const PRUNE: &str = "WITH gone AS ( \
        WHERE EXISTS (SELECT FROM gone) \
      ) SELECT count(*) FROM gone";
 
-const ESTIMATE_EVERY: Duration = Duration::from_secs(5);
+const CHORE_EVERY: Duration = Duration::from_secs(5);
+/// Chores go on this many times after the last write, because PostgreSQL's statistics lag by ten seconds.
+const CHORES_AFTER_WRITE: u32 = 4;
+/// Then only one in this many is done, for what autovacuum has changed or a failure has left.
+const IDLE_CHORE_EVERY: u32 = 12;
+/// Autovacuum has no deadline, but skips a table that is being vacuumed. It gets this long after a failure.
+const VACUUM_RETRY_AFTER: Duration = Duration::from_secs(600);
 
 /// PostgreSQL's row estimates. The first survives a crash; the second is more recent.
 const ESTIMATE: &str = "SELECT greatest(c.reltuples::bigint, pg_stat_get_live_tuples(c.oid), 0) \
@@ -71,14 +77,51 @@ pub(super) struct Retention {
 
 /// Until the session ends.
 pub(super) async fn run(session: Arc<Session>) {
-    tokio::join!(make_rollups(&session), purge::run(&session), redo::run(&session), update_counts(&session));
+    tokio::join!(
+        make_rollups(&session),
+        purge::run(&session),
+        redo::run(&session),
+        update_counts(&session),
+        keep_vacuuming(&session)
+    );
+}
+
+/// The rhythm of work that only writes make necessary.
+#[derive(Default)]
+struct Chore {
+    seen: (u64, Moment),
+    idle_turns: u32,
+}
+
+impl Chore {
+    async fn wait(&mut self, session: &Session) {
+        loop {
+            tokio::time::sleep(CHORE_EVERY).await;
+            let seq = session.ledger.lock().durable_seq();
+            let seen = (seq, session.memo.lock().now());
+            self.idle_turns =
+                if std::mem::replace(&mut self.seen, seen) == seen { self.idle_turns + 1 } else { 0 };
+            if self.idle_turns < CHORES_AFTER_WRITE || self.idle_turns.is_multiple_of(IDLE_CHORE_EVERY) {
+                return;
+            }
+        }
+    }
+}
+
+async fn keep_vacuuming(session: &Session) {
+    let mut chore = Chore::default();
+    loop {
+        chore.wait(session).await;
+        if let Err(error) = vacuum::vacuum(session).await {
+            tracing::debug!(%error, "vacuuming is left to autovacuum for a while");
+            tokio::time::sleep(VACUUM_RETRY_AFTER).await;
+        }
+    }
 }
 
 async fn update_counts(session: &Session) {
-    let mut ticks = tokio::time::interval(ESTIMATE_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut chore = Chore::default();
     loop {
-        ticks.tick().await;
         if let Err(error) = super::count::fold(session).await {
             tracing::debug!(%error, "the key counters could not be folded");
         }
@@ -86,6 +129,10 @@ async fn update_counts(session: &Session) {
             Ok(rows) => session.rows.store(rows, Ordering::Relaxed),
             // The estimate is only informational, so a stale one will do.
             Err(error) => tracing::debug!(%error, "the rows could not be estimated"),
+        }
+        tokio::select! {
+            () = chore.wait(session) => {}
+            () = session.fold_due.notified() => {}
         }
     }
 }

@@ -27,6 +27,7 @@ mod count;
 mod digest;
 mod disk;
 mod error;
+mod excerpts;
 mod flight;
 pub(super) mod inspect;
 mod journal;
@@ -35,13 +36,16 @@ mod list;
 mod maintain;
 mod memory;
 mod metrics;
+mod new_keys;
 mod open;
 mod pool;
 mod purge;
 mod read;
 mod redo;
+mod socket;
 #[cfg(test)]
 mod tests;
+mod vacuum;
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -67,6 +71,7 @@ use self::pool::Connections;
 use self::purge::Purge;
 use self::redo::Settle;
 use super::ledger::Ledger;
+use super::memo::{Memo, Moment};
 use super::memtable::Memtable;
 use super::{
     CommitBatch, CommitOutcome, Conflict, Counts, ListOptions, Listing, Loaded, Page, PartitionChange,
@@ -127,13 +132,20 @@ struct Session {
     purge_turn: tokio::sync::Mutex<()>,
     /// Rows that are in the redo log and not in the table yet.
     memtable: Mutex<Memtable>,
-    /// Wakes the task that applies the redo log, and the requests waiting for it. Only changes,
-    /// counts and leftover deletions wait, so there are few.
+    /// Locked after `purge`, which is locked after `memtable`.
+    memo: Mutex<Memo>,
+    /// When a search last found no loose body.
+    none_loose_at: Mutex<Option<Moment>>,
+    /// Wakes the task that applies the redo log, and the requests waiting for it. Only changes
+    /// and leftover deletions wait, so there are few.
     apply_due: Notify,
     settling: Mutex<Vec<Settle>>,
     /// Held shared while reading the table and then the memtable, and exclusively while removing
     /// rows from the memtable.
     table: tokio::sync::RwLock<()>,
+    /// Rows applied since the key counters were folded, and the signal that those are many.
+    unfolded: AtomicU64,
+    fold_due: Notify,
     /// An estimate of the rows.
     rows: AtomicU64,
     lost: Lost,
@@ -206,9 +218,13 @@ impl PostgresStore {
             purge_due: Notify::new(),
             purge_turn: tokio::sync::Mutex::new(()),
             memtable: Mutex::new(Memtable::new()),
+            memo: Mutex::new(Memo::new()),
+            none_loose_at: Mutex::new(None),
             apply_due: Notify::new(),
             settling: Mutex::new(Vec::new()),
             table: tokio::sync::RwLock::new(()),
+            unfolded: AtomicU64::new(0),
+            fold_due: Notify::new(),
             rows: AtomicU64::new(0),
             lost,
             timeout,
@@ -222,6 +238,24 @@ impl PostgresStore {
 }
 
 impl Session {
+    /// Reports a change of the table, [in time](super::memo): the rows that may have been written, and in
+    /// `rest` any flushes and deletions.
+    fn table_changed<'a>(
+        &self,
+        rows: impl Iterator<Item = (Place, &'a Row)>,
+        rest: impl FnOnce(&mut Purge, &mut Memo),
+    ) {
+        let (mut purge, mut memo) = (self.purge.lock(), self.memo.lock());
+        rest(&mut purge, &mut memo);
+        for (place, row) in rows {
+            purge.wrote(place.0, row);
+            memo.wrote(place, row);
+        }
+        if purge.has_work() {
+            self.purge_due.notify_one();
+        }
+    }
+
     fn usage(&self) -> Usage {
         let (writing, idle_writers) = self.writers.occupancy();
         let (reading, idle_readers) = self.readers.occupancy();

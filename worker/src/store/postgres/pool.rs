@@ -184,6 +184,11 @@ impl Connections {
         }
     }
 
+    /// Whether the server has lately refused a connection, so that commits may need every open one.
+    pub(super) fn is_scarce(&self) -> bool {
+        self.refused_at.lock().is_some_and(|at| at.elapsed() < WARN_AFTER)
+    }
+
     /// (in use, idle)
     pub(super) fn occupancy(&self) -> (usize, usize) {
         let status = self.pool.status();

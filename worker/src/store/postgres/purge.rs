@@ -4,18 +4,19 @@
 //! rows in the background, a range at a time. That is invisible to readers, who get a tombstone at
 //! the flush ballot either way.
 //!
+//! Partitions are skipped where the table has no row of database 0.
 //! Progress is kept in memory only, so after opening, the store walks every partition that was ever
 //! flushed.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use tercet_common::{Ballot, PartitionId};
+use tercet_common::{Ballot, Database, PartitionId, Row};
 use tokio_postgres::types::ToSql;
 
-use super::super::{CommitBatch, PartitionChange, PartitionRecord, StoreError};
+use super::super::{PartitionRecord, StoreError};
 use super::Session;
-use super::columns::{HashColumn, smallint};
+use super::columns::{HashColumn, partition_id, smallint};
 use super::connect::within;
 
 /// Rows that one statement looks at. How long that takes depends on their values, so the number
@@ -31,37 +32,36 @@ const START_AFTER: Duration = Duration::from_millis(250);
 /// After a failure.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
-/// `$1` partition, `$2` the hash to begin behind, `$3` rows. The flush is the durable one: it may
-/// have been lowered.
+/// `$1` partitions, `$2` the hash to begin behind in the first, `$3` rows. The flush is the durable one:
+/// it may have been lowered. Answers the partitions that lost rows, and the last place if more may follow.
 ///
-/// Locks rows in the order of commits. A row that a commit overwrites meanwhile is judged by what
-/// it has become.
-const PURGE: &str = "WITH p AS MATERIALIZED ( \
-       SELECT (flush).epoch, (flush).n, (flush).incarnation, (flush).seq FROM tercet.partition WHERE id = $1::smallint \
-     ), stretch AS MATERIALIZED ( \
-       SELECT key_hash, database = 0 AND (epoch, n, incarnation, seq) < (SELECT p.epoch, p.n, p.incarnation, p.seq FROM p) AS dead \
-       FROM tercet.entry WHERE partition = $1 AND key_hash > $2::bytea ORDER BY key_hash LIMIT $3 \
-     ), dead AS MATERIALIZED ( \
-       SELECT key_hash FROM tercet.entry \
-       WHERE partition = $1 AND key_hash = ANY (ARRAY(SELECT key_hash FROM stretch WHERE dead)) \
-         AND (epoch, n, incarnation, seq) < (SELECT p.epoch, p.n, p.incarnation, p.seq FROM p) \
-       ORDER BY key_hash FOR UPDATE \
+/// Locks rows in the order of commits. A row that a commit overwrites meanwhile has another `ctid`, and stays.
+pub(super) const PURGE: &str = "WITH stretch AS MATERIALIZED ( \
+       SELECT e.ctid AS at, e.partition, e.key_hash, \
+         e.database = 0 AND (e.epoch, e.n, e.incarnation, e.seq) < (p.epoch, p.n, p.incarnation, p.seq) AS dead \
+       FROM unnest($1::smallint[]) AS u (id), \
+       LATERAL (SELECT id, (flush).* FROM tercet.partition WHERE id = u.id LIMIT 1) AS p, \
+       LATERAL (SELECT ctid, * FROM tercet.entry WHERE partition = p.id \
+         AND key_hash > CASE WHEN p.id = $1[1] THEN $2::bytea ELSE '' END ORDER BY key_hash LIMIT $3::bigint) AS e \
+       LIMIT $3 \
      ), gone AS ( \
-       DELETE FROM tercet.entry AS e USING dead WHERE e.partition = $1 AND e.key_hash = dead.key_hash \
-         AND (e.epoch, e.n, e.incarnation, e.seq) < (SELECT p.epoch, p.n, p.incarnation, p.seq FROM p) RETURNING 1 \
-     ) SELECT (SELECT count(*) FROM gone), \
-         (SELECT key_hash FROM stretch ORDER BY key_hash OFFSET $3::bigint - 1 LIMIT 1)";
+       DELETE FROM tercet.entry WHERE ctid = ANY (ARRAY(SELECT s.at FROM stretch AS s, \
+         LATERAL (SELECT ctid FROM tercet.entry WHERE ctid = s.at FOR UPDATE) AS e WHERE s.dead AND e.ctid = s.at)) \
+       RETURNING partition \
+     ) SELECT ARRAY(SELECT DISTINCT partition FROM gone), last.partition, last.key_hash \
+     FROM (SELECT) AS one LEFT JOIN (SELECT * FROM stretch OFFSET $3 - 1) AS last ON true";
 
 /// What is to be deleted.
 #[derive(Debug)]
 pub(super) struct Purge {
     /// The durable flush ballots, by partition index.
     flush: Vec<Ballot>,
-    /// The highest of them. One comparison with it clears most rows.
-    highest: Ballot,
+    /// By partition index: the table has no row of database 0 above it, and none at all if it is zero.
+    newest: Vec<Ballot>,
+    /// Partitions for the next walk.
     due: BTreeSet<PartitionId>,
-    /// The partition that is being purged.
-    current: Option<PartitionId>,
+    /// Partitions that this walk has not finished.
+    walking: BTreeSet<PartitionId>,
 }
 
 impl Purge {
@@ -70,98 +70,91 @@ impl Purge {
         let due = PartitionId::all().zip(&flush).filter(|(_, flush)| **flush > Ballot::ZERO);
         Self {
             due: due.map(|(id, _)| id).collect(),
-            highest: flush.iter().copied().max().unwrap_or_default(),
+            newest: partitions.iter().map(|record| record.highest).collect(),
             flush,
-            current: None,
+            walking: BTreeSet::new(),
         }
     }
 
-    /// Takes note of a commit, and says whether there is something to delete now. A row may have
-    /// been accepted before a flush and be committed after it.
-    pub(super) fn committed(&mut self, batch: &CommitBatch) -> bool {
-        for (partition, ballot, _) in &batch.flushes {
-            let flush = &mut self.flush[partition.index()];
-            if ballot > flush {
-                *flush = *ballot;
-                self.highest = self.highest.max(*ballot);
-                self.due.insert(*partition);
-            }
+    /// Takes note of a durable flush, which may be lower than the last.
+    pub(super) fn flushed(&mut self, id: PartitionId, ballot: Ballot) {
+        self.flush[id.index()] = ballot;
+        if ballot > Ballot::ZERO && self.newest[id.index()] > Ballot::ZERO {
+            self.due.insert(id);
         }
-        self.wrote(batch.rows.iter().map(|write| (write.place.0, write.row.ballot)))
     }
 
-    /// As [`Self::committed`], of rows that went to the table.
-    pub(super) fn wrote(&mut self, rows: impl Iterator<Item = (PartitionId, Ballot)>) -> bool {
-        for (partition, ballot) in rows.filter(|(_, ballot)| *ballot < self.highest) {
-            if ballot < self.flush[partition.index()] {
-                self.due.insert(partition);
-            }
+    /// Takes note of a row in the table. It may have been accepted before a flush and be committed after it.
+    pub(super) fn wrote(&mut self, id: PartitionId, row: &Row) {
+        if row.key.database() == Database::ZERO {
+            self.newest[id.index()] = row.ballot.max(self.newest[id.index()]);
         }
+        if row.is_flushed_by(self.flush_of(id)) {
+            self.due.insert(id);
+        }
+    }
+
+    pub(super) fn has_work(&self) -> bool {
         !self.due.is_empty()
     }
 
     /// The durable flush of a partition.
-    pub(super) fn flush_of(&self, partition: PartitionId) -> Ballot {
-        self.flush[partition.index()]
+    pub(super) fn flush_of(&self, id: PartitionId) -> Ballot {
+        self.flush[id.index()]
     }
 
-    /// As [`Self::committed`]; the flush may be lower than before.
-    pub(super) fn changed(&mut self, change: &PartitionChange) -> bool {
-        let partition = change.partition;
-        let flush = &mut self.flush[partition.index()];
-        if let Some((ballot, _)) = &change.flush {
-            *flush = *ballot;
-            self.highest = self.highest.max(*ballot);
-            if *ballot > Ballot::ZERO {
-                self.due.insert(partition);
+    /// Whether the table may still hold rows below the flush.
+    pub(super) fn is_due(&self, id: PartitionId) -> bool {
+        self.walking.contains(&id) || self.due.contains(&id)
+    }
+
+    /// Whether the table may hold rows of database 0 above the flush. No put has the ballot of a flush.
+    pub(super) fn has_survivors(&self, id: PartitionId) -> bool {
+        self.newest[id.index()] > self.flush_of(id)
+    }
+
+    /// Adds what is due to what a failed walk has left. Returns whether that is anything.
+    fn begin_walk(&mut self) -> bool {
+        self.walking.append(&mut self.due);
+        !self.walking.is_empty()
+    }
+
+    /// Finishes the partitions before `next`, or all.
+    fn walked(&mut self, next: Option<PartitionId>) {
+        while let Some(id) = self.walking.first().copied().filter(|id| Some(*id) != next) {
+            self.walking.remove(&id);
+            if !self.is_due(id) && !self.has_survivors(id) {
+                self.newest[id.index()] = Ballot::ZERO;
             }
         }
-        if change.rows.iter().any(|row| row.ballot < *flush) {
-            self.due.insert(partition);
-        }
-        !self.due.is_empty()
-    }
-
-    /// The partition's flush, if the table may still hold rows below it.
-    pub(super) fn unpurged(&self, partition: PartitionId) -> Option<Ballot> {
-        (self.current == Some(partition) || self.due.contains(&partition)).then(|| self.flush_of(partition))
-    }
-
-    fn next(&mut self) -> Option<PartitionId> {
-        self.current = self.due.pop_first();
-        self.current
     }
 }
 
 /// Until the session ends.
 pub(super) async fn run(session: &Session) {
     loop {
-        let next = session.purge.lock().next();
-        let Some(partition) = next else {
+        if !session.purge.lock().begin_walk() {
             session.purge_due.notified().await;
             tokio::time::sleep(START_AFTER).await;
             continue;
-        };
-        match purge(session, partition).await {
-            Ok(0) => {}
-            Ok(rows) => tracing::debug!(%partition, rows, "deleted flushed rows"),
+        }
+        match walk(session).await {
+            Ok(()) => tracing::debug!("deleted flushed rows"),
             Err(_) if session.lost.check().is_err() => return,
             Err(error) => {
-                tracing::warn!(%error, %partition, "flushed rows could not be deleted; will try again");
-                session.purge.lock().due.insert(partition);
+                tracing::warn!(%error, "flushed rows could not be deleted; will try again");
                 tokio::time::sleep(RETRY_AFTER).await;
             }
         }
     }
 }
 
-/// Deletes a partition's rows below the flush and returns how many.
-async fn purge(session: &Session, partition: PartitionId) -> Result<u64, StoreError> {
-    let id = smallint(partition);
-    let (mut behind, mut rows): (Vec<u8>, u64) = (Vec::new(), 0);
-    let mut rows_max = STRETCH_ROWS_AT_FIRST;
+/// Deletes the rows below their flushes. One statement covers as many partitions as its rows allow.
+async fn walk(session: &Session) -> Result<(), StoreError> {
+    let (mut behind, mut rows_max) = (Vec::<u8>::new(), STRETCH_ROWS_AT_FIRST);
     loop {
-        let params: [&(dyn ToSql + Sync); 3] = [&id, &behind, &rows_max];
+        let ids = Vec::from_iter(session.purge.lock().walking.iter().copied().map(smallint));
+        let params: [&(dyn ToSql + Sync); 3] = [&ids, &behind, &rows_max];
         // A statement that began before the flush was lowered must have ended before rows below it
         // come in.
         let turn = session.purge_turn.lock().await;
@@ -174,8 +167,13 @@ async fn purge(session: &Session, partition: PartitionId) -> Result<u64, StoreEr
         let took = began.elapsed();
         match answer {
             Ok(row) => {
-                rows += row.get::<_, i64>(0).unsigned_abs();
-                let Some(HashColumn(end)) = row.get(1) else { return Ok(rows) };
+                for id in row.get::<_, Vec<i16>>(0) {
+                    let (id, mut memo) = (partition_id(id)?, session.memo.lock());
+                    memo.deleted(id, Database::ZERO.into());
+                    *memo.filter(id) = None;
+                }
+                session.purge.lock().walked(row.get::<_, Option<i16>>(1).map(partition_id).transpose()?);
+                let Some(HashColumn(end)) = row.get(2) else { return Ok(()) };
                 behind = end.to_vec();
             }
             // Large values are slow to delete. Retry with fewer rows.

@@ -5,18 +5,18 @@ use std::time::Instant;
 
 use deadpool_postgres::Client;
 use tercet_common::body::INLINE_BYTES_MAX;
-use tercet_common::{Ballot, Database, Databases, KeyHash, PartitionId, Row};
+use tercet_common::{Ballot, Database, Databases, KeyHash, PartitionId, Row, UnixMillis};
 use tokio::sync::RwLockReadGuard;
 use tokio_postgres::Row as Stored;
 use tokio_postgres::types::ToSql;
 
 use super::super::memtable::{Since, View};
 use super::super::{Page, RowId, ScanOptions, StoreError, merge};
-use super::Session;
 use super::columns::{
     HashColumn, ROW_COLUMNS, VALUE_LEN_COLUMN, database_column, partition_id, row_at, smallint, unsigned,
 };
 use super::connect::within;
+use super::{Session, excerpts};
 
 /// Keys of one statement.
 const READ_KEYS_MAX: usize = 1_024;
@@ -70,6 +70,11 @@ pub(super) static SCAN_EXPIRED: LazyLock<String> = LazyLock::new(|| {
            WHERE g.id > $1 OR e.key_hash >= $2::bytea ORDER BY e.key_hash LIMIT $4) AS e LIMIT $4",
     )
 });
+
+/// `$1` partitions.
+pub(super) const FIRST_EXPIRY: &str = "SELECT p.id, (SELECT expires_at FROM tercet.entry \
+       WHERE partition = p.id AND expires_at IS NOT NULL ORDER BY expires_at LIMIT 1) \
+     FROM unnest($1::smallint[]) AS p (id)";
 
 /// One statement examines a bounded stretch of rows, weighs the wanted ones, and sends values for
 /// those that fit. The weights come from lengths alone, which PostgreSQL knows without reading a
@@ -141,6 +146,42 @@ pub(super) async fn read(
 }
 
 pub(super) async fn scan(session: &Session, from: RowId, options: ScanOptions) -> Result<Page, StoreError> {
+    if let Some(page) = excerpts::scan(session, from, options).await? {
+        return Ok(page);
+    }
+    let reading = Reading::begin(session).await;
+    let page = match options.expired_by {
+        Some(by) => scan_expired(session, from, options, by).await?,
+        None => scan_table(session, from, options).await?,
+    };
+    Ok(reading.merged(page, |page, memtable, flush| merge::page(page, from, options, memtable, flush)))
+}
+
+/// Leaves out the partitions at both ends in which nothing has expired. Mostly those are all.
+async fn scan_expired(
+    session: &Session,
+    from: RowId,
+    options: ScanOptions,
+    by: UnixMillis,
+) -> Result<Page, StoreError> {
+    let candidates = || {
+        let memo = session.memo.lock();
+        let ids = PartitionId::all().filter(|id| (from.partition..=options.last_partition).contains(id));
+        (memo.now(), Vec::from_iter(ids.filter(|id| memo.may_expire_by(*id, by))))
+    };
+    let (read_at, mut due) = candidates();
+    if !due.is_empty() {
+        for stored in query(session, FIRST_EXPIRY, &[&Vec::from_iter(due.into_iter().map(smallint))]).await? {
+            let at = UnixMillis(stored.get::<_, Option<i64>>(1).unwrap_or(i64::MAX));
+            session.memo.lock().keep_first_expiry(partition_id(stored.get(0))?, at, read_at);
+        }
+        due = candidates().1;
+    }
+    let (Some(first), Some(&last_partition)) = (due.first(), due.last()) else { return Ok(Page::default()) };
+    scan_table(session, from.max(RowId::start_of(*first)), ScanOptions { last_partition, ..options }).await
+}
+
+async fn scan_table(session: &Session, from: RowId, options: ScanOptions) -> Result<Page, StoreError> {
     let limit = options.limit.clamp(1, SCAN_ROWS_MAX);
     let examine = (limit * EXAMINED_PER_ROW).max(EXAMINED_MIN) as i64;
     let limit = limit as i64;
@@ -168,7 +209,6 @@ pub(super) async fn scan(session: &Session, from: RowId, options: ScanOptions) -
         None => &SCAN_OTHERS,
     };
     let mut page = Page::default();
-    let reading = Reading::begin(session).await;
     for stored in query(session, sql, &params).await? {
         if !stored.get::<_, bool>(0) {
             page.next = Some(place(&stored)?);
@@ -176,7 +216,7 @@ pub(super) async fn scan(session: &Session, from: RowId, options: ScanOptions) -
         }
         page.rows.push(row_at(&stored, 4, stored.get(3))?);
     }
-    Ok(reading.merged(page, |page, memtable, flush| merge::page(page, from, options, memtable, flush)))
+    Ok(page)
 }
 
 /// A table read that will be merged with the memtable. No row leaves the memtable until it ends.

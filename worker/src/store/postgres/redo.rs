@@ -27,15 +27,17 @@ use tokio_postgres::types::ToSql;
 use super::super::codec::decode_rows;
 use super::super::memtable::Memtable;
 use super::super::{Place, RowOutcome, StoreError, place_of};
-use super::Session;
 use super::columns::{RowColumns, signed, unsigned};
-use super::commit::{execute_or_reopen, outcomes, prepared, upsert_rows};
+use super::commit::{INSERT_ROWS, OVER_LOWER, execute_or_reopen, outcomes, prepared};
 use super::connect::within;
+use super::{Session, count, new_keys};
 
-/// Rows per statement under pressure. Commits are not split.
+/// The weight of a batch under pressure.
+const APPLY_BYTES: usize = 512 * 1024;
+/// The weight otherwise, kept small so that other work does not wait long.
+const APPLY_BYTES_ASIDE: usize = 128 * 1024;
+/// Rows per statement when whole partitions are applied.
 const APPLY_ROWS: usize = 1_000;
-/// Rows per statement otherwise, kept small so that other work does not wait long.
-const APPLY_ROWS_ASIDE: usize = 100;
 /// A larger batch takes several statements. One that ran for seconds would block commits of its rows, and
 /// its timeout would close the store, on all replicas of a partition at once.
 pub(super) const STATEMENT_ROWS_MAX: usize = 2 * APPLY_ROWS;
@@ -48,7 +50,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// A startup that applies this many rows logs it.
 const MANY_ROWS: usize = 10_000;
 
-static APPLY: LazyLock<String> = LazyLock::new(upsert_rows);
+static APPLY: LazyLock<String> = LazyLock::new(|| format!("{INSERT_ROWS} {OVER_LOWER}"));
 
 const TRIM: &str = "DELETE FROM tercet.redo WHERE seq IN \
      (SELECT seq FROM tercet.redo WHERE seq < $1::bigint ORDER BY seq LIMIT $2::bigint)";
@@ -125,7 +127,7 @@ async fn step(session: &Session, trimmed: &mut u64) -> Result<(), StoreError> {
     let (batch, rest) = {
         let mut memtable = session.memtable.lock();
         let rest = memtable.rest();
-        (memtable.oldest(if rest == 0 { APPLY_ROWS } else { APPLY_ROWS_ASIDE }), rest)
+        (memtable.next_batch(if rest == 0 { APPLY_BYTES } else { APPLY_BYTES_ASIDE }, began), rest)
     };
     apply(session, &batch).await?;
     trim(session, trimmed).await?;
@@ -136,7 +138,7 @@ async fn step(session: &Session, trimmed: &mut u64) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Works on the smallest settle request, so that small ones do not wait behind a full count.
+/// Works on the smallest settle request, so that small ones do not wait behind a large one.
 /// Returns `false` if there is none.
 async fn settle_some(session: &Session) -> Result<bool, StoreError> {
     let next = {
@@ -148,7 +150,7 @@ async fn settle_some(session: &Session) -> Result<bool, StoreError> {
     };
     let Some(Settle { mut partitions, settled }) = next else { return Ok(false) };
     let batch = {
-        let mut memtable = session.memtable.lock();
+        let memtable = session.memtable.lock();
         let (mut some, mut rows) = (Vec::new(), 0);
         while rows < APPLY_ROWS
             && let Some(partition) = partitions.pop()
@@ -167,31 +169,37 @@ async fn settle_some(session: &Session) -> Result<bool, StoreError> {
     outcome.map(|()| true)
 }
 
-/// Moves rows from the memtable to the table. After an error they all stay in the memtable. If a statement
-/// may still run, the store is lost, because it must not land after a change.
+/// Moves rows from the memtable to the table, except flushed ones. After an error they all stay in the memtable.
+/// If a statement may still run, the store is lost, because it must not land after a change.
 async fn apply(session: &Session, batch: &[(Place, Arc<Row>)]) -> Result<(), StoreError> {
     for part in batch.chunks(STATEMENT_ROWS_MAX) {
-        if let Err(error) = write(session, part).await {
-            session.memtable.lock().not_applied(batch, Instant::now());
-            return Err(error);
+        let mut rows = Vec::from_iter(part.iter().map(|(place, row)| (*place, &**row)));
+        {
+            let purge = session.purge.lock();
+            rows.retain(|(place, row)| !row.is_flushed_by(purge.flush_of(place.0)));
         }
+        let written = write(session, &rows).await;
+        session.table_changed(rows.into_iter(), |_, _| {});
+        written?;
+        count::applied(session, part.len());
+        session.metrics.applied_rows.increment(part.len() as u64);
     }
     let _alone = session.table.write().await;
     session.memtable.lock().applied(batch);
     Ok(())
 }
 
-async fn write(session: &Session, batch: &[(Place, Arc<Row>)]) -> Result<(), StoreError> {
-    let rows = RowColumns::new(batch.iter().map(|(place, row)| (*place, &**row)))?;
+async fn write(session: &Session, batch: &[(Place, &Row)]) -> Result<(), StoreError> {
+    let batch = &new_keys::insert(session, batch).await?;
+    if batch.is_empty() {
+        return Ok(());
+    }
+    let rows = RowColumns::new(batch.iter().copied())?;
     let (client, statement) = prepared(session, &APPLY).await?;
     let params = rows.params();
     let (written, client) = execute_or_reopen(session, client, &statement, &params).await?;
     if written < batch.len() as u64 {
         report_collisions(session, &client, &rows, batch).await?;
-    }
-    session.metrics.applied_rows.increment(batch.len() as u64);
-    if session.purge.lock().wrote(batch.iter().map(|(place, row)| (place.0, row.ballot))) {
-        session.purge_due.notify_one();
     }
     Ok(())
 }
@@ -202,7 +210,7 @@ async fn report_collisions(
     session: &Session,
     client: &Pooled,
     rows: &RowColumns<'_>,
-    batch: &[(Place, Arc<Row>)],
+    batch: &[(Place, &Row)],
 ) -> Result<(), StoreError> {
     let outcomes = outcomes(session, client, rows, HashSet::new()).await?;
     for ((place, row), _) in batch.iter().zip(outcomes).filter(|(_, o)| *o == RowOutcome::KeyCollision) {

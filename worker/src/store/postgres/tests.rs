@@ -21,12 +21,16 @@ use super::super::{
 };
 use super::columns::{HashColumn, RowColumns, smallint};
 use super::inspect::inspect;
-use super::{PostgresStore, change, commit, digest, leftovers, list, maintain, open, read, redo};
+use super::{
+    PostgresStore, change, commit, digest, excerpts, leftovers, list, maintain, new_keys, open, purge, read,
+    redo,
+};
 use crate::Config;
 use crate::testing::TestPostgres;
 
 mod formats;
 mod limits;
+mod memo;
 mod pooler;
 mod tls;
 
@@ -783,6 +787,11 @@ async fn every_statement_by_key_goes_through_its_index() {
             (&reader, "expired", &read::SCAN_EXPIRED, format!("{scan}, 5, true, 0, 1"), "entry_expiry"),
             (&reader, "digest", &digest::DIGEST, digest, "entry_pkey"),
             (&reader, "look", &digest::LOOK, look, "entry_pkey"),
+            (&reader, "excerpt", &excerpts::LOAD, "'{1,2}', 0, 0".to_owned(), "entry_pkey"),
+            (&reader, "numbered", &excerpts::LOAD_NUMBERED, "'{1,2}', 1, 1".to_owned(), "entry_database"),
+            (&reader, "expiry", read::FIRST_EXPIRY, "'{1,2}'".to_owned(), "entry_expiry"),
+            (&reader, "hashes", new_keys::HASHES, "'{1,2}', 500".to_owned(), "entry_pkey"),
+            (&writer, "purge", purge::PURGE, "'{1,2}', '', 500".to_owned(), "entry_pkey"),
             (&writer, "evict", &change::EVICT, evict, "entry_pkey"),
             (&writer, "drop", leftovers::DROP, "'{1,2}', 500".to_owned(), "entry_pkey"),
         ] {
@@ -1098,8 +1107,10 @@ async fn an_estimate_includes_the_redo_log_and_folding_changes_no_count() {
     log(&store, rows(1_000..4_000, 4)).await;
     let sampled = live(store.estimate_count(all(), UnixMillis(0)).await.unwrap());
     assert!(sampled.abs_diff(3_160) < 300, "{sampled}");
+    assert_eq!(store.count(all(), UnixMillis(0)).await.map(live), Ok(3_160), "without waiting for the table");
     admin.batch_execute("COMMIT").await.unwrap();
     for _ in 0..2 {
+        store.open().await.unwrap();
         assert_eq!(store.count(all(), UnixMillis(0)).await.map(live), Ok(3_160));
         super::count::fold(&store.session().unwrap()).await.unwrap();
     }
@@ -1126,4 +1137,20 @@ async fn the_view_of_elements_shows_only_live_ones() {
     assert_eq!(shown().await.unwrap(), "future.future future.none none.future none.none");
     admin.batch_execute("UPDATE tercet.partition SET flush.epoch = 9").await.unwrap();
     assert_eq!(shown().await, None);
+}
+
+#[tokio::test]
+async fn only_tables_that_have_changed_much_are_vacuumed() {
+    let (database, admin) = database().await;
+    let store = opened(&database).await;
+    // A backend reports its statistics when it ends.
+    let churn = "ALTER TABLE tercet.redo SET (autovacuum_enabled = off); \
+         INSERT INTO tercet.redo SELECT generate_series(1, 2000), ''; DELETE FROM tercet.redo";
+    connect(&database).await.batch_execute(churn).await.unwrap();
+    let vacuumed = "SELECT string_agg(relname, ' ') FROM pg_stat_user_tables WHERE vacuum_count > 0";
+    until("the redo log is vacuumed", async || {
+        super::vacuum::vacuum(&store.session().unwrap()).await.unwrap();
+        admin.query_one(vacuumed, &[]).await.unwrap().get::<_, Option<&str>>(0) == Some("redo")
+    })
+    .await;
 }

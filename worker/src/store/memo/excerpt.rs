@@ -1,0 +1,103 @@
+//! All that the table has of some small databases, without the values.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use tercet_common::{Databases, PartitionId, Row};
+
+use super::super::Place;
+use super::Moment;
+
+/// Databases with more rows or longer keys are read from the table each time.
+pub(in crate::store) const EXCERPT_ROWS_MAX: usize = 4_096;
+pub(in crate::store) const EXCERPT_KEY_BYTES_MAX: usize = 512;
+
+pub(in crate::store) struct Excerpt {
+    pub(super) databases: Databases,
+    /// Includes tombstones and flushed rows. Those of unknown partitions are outdated.
+    rows: BTreeMap<Place, Row>,
+    /// All partitions, unless the size is small.
+    unknown: BTreeSet<PartitionId>,
+    changed_at: Vec<Moment>,
+    size: Size,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Size {
+    Small,
+    Large,
+    /// It was large, and rows were deleted since.
+    Shrunk,
+}
+
+impl Excerpt {
+    pub(super) fn new(databases: Databases, now: Moment) -> Self {
+        Self {
+            databases,
+            rows: BTreeMap::new(),
+            unknown: PartitionId::all().collect(),
+            changed_at: PartitionId::all().map(|_| now).collect(),
+            size: Size::Small,
+        }
+    }
+
+    pub(super) fn changed(&mut self, id: PartitionId, now: Moment) {
+        self.changed_at[id.index()] = now;
+        if self.is_small() {
+            self.unknown.insert(id);
+        }
+    }
+
+    pub(super) fn shrank(&mut self, id: PartitionId, now: Moment) {
+        self.changed(id, now);
+        if self.size == Size::Large {
+            self.size = Size::Shrunk;
+        }
+    }
+
+    pub(in crate::store) fn is_small(&self) -> bool {
+        self.size == Size::Small
+    }
+
+    pub(in crate::store) fn give_up(&mut self) {
+        (self.size, self.rows, self.unknown) = (Size::Large, BTreeMap::new(), PartitionId::all().collect());
+    }
+
+    /// Takes the databases for small again, if they may have become so.
+    pub(in crate::store) fn retry(&mut self) {
+        if self.size == Size::Shrunk {
+            self.size = Size::Small;
+        }
+    }
+
+    pub(in crate::store) fn unknown(
+        &self,
+        among: RangeInclusive<PartitionId>,
+    ) -> impl Iterator<Item = PartitionId> {
+        self.unknown.range(*among.start()..).copied().take_while(move |id| id <= among.end())
+    }
+
+    /// Takes all rows of these partitions, and ignores those of others.
+    pub(in crate::store) fn keep(
+        &mut self,
+        partitions: &[PartitionId],
+        rows: Vec<(Place, Row)>,
+        read_at: Moment,
+    ) {
+        if !self.is_small() {
+            return;
+        }
+        self.rows.retain(|(id, _), _| !self.unknown.contains(id));
+        let is_news = |id: &PartitionId| self.changed_at[id.index()] <= read_at && self.unknown.remove(id);
+        let learned: BTreeSet<_> = partitions.iter().copied().filter(is_news).collect();
+        self.rows.extend(rows.into_iter().filter(|((id, _), _)| learned.contains(id)));
+        if self.rows.len() > EXCERPT_ROWS_MAX {
+            self.give_up();
+        }
+    }
+
+    /// The rows in order. The caller must stop at the first unknown partition.
+    pub(in crate::store) fn rows_from(&self, from: Place) -> impl Iterator<Item = (Place, &Row)> {
+        self.rows.range(from..).map(|(place, row)| (*place, row))
+    }
+}

@@ -1,0 +1,33 @@
+//! A Bloom filter of the keys that the table has of one partition. Its size is fixed: a fuller one takes
+//! more new keys for stored ones, which only costs their conflict check.
+
+use tercet_common::KeyHash;
+
+const WORDS: usize = 1_024;
+/// With this many keys, about one new key in six is mistaken.
+pub(in crate::store) const FILTER_KEYS_MAX: usize = 16 * WORDS;
+
+pub(in crate::store) struct Filter(Box<[u64; WORDS]>);
+
+impl Filter {
+    /// From all hashes of the partition, or from at least [`FILTER_KEYS_MAX`]: then it excludes no key.
+    pub(in crate::store) fn of(hashes: &[[u8; 16]]) -> Self {
+        let mut filter = Self(Box::new([if hashes.len() < FILTER_KEYS_MAX { 0 } else { u64::MAX }; WORDS]));
+        hashes.iter().for_each(|hash| filter.insert(KeyHash(*hash)));
+        filter
+    }
+
+    pub(super) fn insert(&mut self, hash: KeyHash) {
+        let (word, bits) = position(hash);
+        self.0[word] |= bits;
+    }
+
+    pub(in crate::store) fn excludes(&self, hash: KeyHash) -> bool {
+        let (word, bits) = position(hash);
+        self.0[word] & bits != bits
+    }
+}
+
+fn position(KeyHash([high, low, a, b, c, ..]): KeyHash) -> (usize, u64) {
+    (usize::from(u16::from_be_bytes([high, low])) % WORDS, 1 << (a % 64) | 1 << (b % 64) | 1 << (c % 64))
+}

@@ -1,0 +1,175 @@
+//! What the worker remembers of its table, so that repeated questions need no statement.
+//!
+//! The table changes seldom, because most commits only reach the redo log. Whoever changes it reports that
+//! here: after the statement, but before the write is acknowledged or its rows leave the memtable. Whoever
+//! reads it takes [`Memo::now`] first, and the result is kept only where nothing was reported since.
+//!
+//! This module is pure. Nothing of it is stored.
+
+mod excerpt;
+mod filter;
+
+use std::ops::Range;
+
+use tercet_common::{Database, Databases, KeyHash, PartitionId, Row, UnixMillis};
+
+pub(super) use self::excerpt::{EXCERPT_KEY_BYTES_MAX, EXCERPT_ROWS_MAX, Excerpt};
+pub(super) use self::filter::{FILTER_KEYS_MAX, Filter};
+use super::Place;
+
+/// Enough for the default databases, and the ranges that FLUSHALL lists.
+const EXCERPTS_MAX: usize = 20;
+
+/// A point in time, measured in reported changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Moment(u64);
+
+pub(super) struct Memo {
+    now: Moment,
+    partitions: Vec<Facts>,
+    /// By partition: no row expires earlier.
+    first_expiry: Vec<UnixMillis>,
+    /// The most recently used one is last.
+    excerpts: Vec<Excerpt>,
+}
+
+#[derive(Default)]
+struct Facts {
+    changed_at: Moment,
+    tally: Option<Tally>,
+    filter: Option<Filter>,
+}
+
+/// Live keys, those of them that expire, and their size. A part of an estimate may be negative.
+pub(super) type Sums = [i64; 3];
+
+/// The live keys that the table has of one partition.
+pub(super) struct Tally {
+    /// Keys that are left out, because the memtable has newer versions.
+    pub(super) without: Vec<KeyHash>,
+    /// It holds while the latest expiry that is over lies in this range.
+    pub(super) valid: Range<UnixMillis>,
+    pub(super) sums: Vec<(Database, Sums)>,
+}
+
+impl Memo {
+    pub(super) fn new() -> Self {
+        Self {
+            now: Moment::default(),
+            partitions: PartitionId::all().map(|_| Facts::default()).collect(),
+            first_expiry: PartitionId::all().map(|_| UnixMillis(i64::MIN)).collect(),
+            excerpts: Vec::new(),
+        }
+    }
+
+    pub(super) fn now(&self) -> Moment {
+        self.now
+    }
+
+    /// Reports a change of which nothing is remembered here, for those who watch [`Self::now`].
+    pub(super) fn tick(&mut self) {
+        self.now.0 += 1;
+    }
+
+    /// Reports a row that may have been written.
+    pub(super) fn wrote(&mut self, (id, hash): Place, row: &Row) {
+        self.recount(id);
+        if let Some(filter) = &mut self.partitions[id.index()].filter {
+            filter.insert(hash);
+        }
+        if let Some(at) = row.content.expires_at() {
+            self.first_expiry[id.index()] = at.min(self.first_expiry[id.index()]);
+        }
+        for excerpt in self.excerpts.iter_mut().filter(|excerpt| excerpt.databases.has(row.key.database())) {
+            excerpt.changed(id, self.now);
+        }
+    }
+
+    /// Reports that rows of these databases may have been deleted.
+    pub(super) fn deleted(&mut self, id: PartitionId, databases: Databases) {
+        self.recount(id);
+        for excerpt in &mut self.excerpts {
+            if excerpt.databases.first <= databases.last && databases.first <= excerpt.databases.last {
+                excerpt.shrank(id, self.now);
+            }
+        }
+    }
+
+    /// Reports that other rows count as live, as after a flush.
+    pub(super) fn recount(&mut self, id: PartitionId) {
+        self.tick();
+        let facts = &mut self.partitions[id.index()];
+        (facts.changed_at, facts.tally) = (self.now, None);
+    }
+
+    pub(super) fn tally(&self, id: PartitionId) -> Option<&Tally> {
+        self.partitions[id.index()].tally.as_ref()
+    }
+
+    pub(super) fn keep_tally(&mut self, id: PartitionId, tally: Tally, read_at: Moment) {
+        let facts = &mut self.partitions[id.index()];
+        if facts.changed_at <= read_at {
+            facts.tally = Some(tally);
+        }
+    }
+
+    pub(super) fn may_expire_by(&self, id: PartitionId, by: UnixMillis) -> bool {
+        self.first_expiry[id.index()] <= by
+    }
+
+    pub(super) fn keep_first_expiry(&mut self, id: PartitionId, at: UnixMillis, read_at: Moment) {
+        if self.partitions[id.index()].changed_at <= read_at {
+            self.first_expiry[id.index()] = at;
+        }
+    }
+
+    /// Only a hint: it lacks the keys that were written while it was being read.
+    pub(super) fn filter(&mut self, id: PartitionId) -> &mut Option<Filter> {
+        &mut self.partitions[id.index()].filter
+    }
+
+    /// The excerpt of these databases. A new one knows no partition.
+    pub(super) fn excerpt(&mut self, databases: Databases) -> &mut Excerpt {
+        let excerpt = match self.excerpts.iter().position(|excerpt| excerpt.databases == databases) {
+            Some(at) => self.excerpts.remove(at),
+            None => Excerpt::new(databases, self.now),
+        };
+        if self.excerpts.len() == EXCERPTS_MAX {
+            self.excerpts.remove(0);
+        }
+        let last = self.excerpts.len();
+        self.excerpts.push(excerpt);
+        &mut self.excerpts[last]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{place_of, suite};
+    use super::*;
+
+    #[test]
+    fn a_read_that_a_change_has_overtaken_is_not_kept() {
+        let row = suite::row("k", 1, "v");
+        let (id, zero) = (row.key.partition(), Database::ZERO.into());
+        for change in ["none", "write", "deletion", "write without an excerpt"] {
+            let mut memo = Memo::new();
+            if change != "write without an excerpt" {
+                memo.excerpt(zero);
+            }
+            let read_at = memo.now();
+            match change {
+                "none" => memo.tick(),
+                "deletion" => memo.deleted(id, Databases::ALL),
+                _ => memo.wrote(place_of(&row), &row),
+            }
+            let tally = Tally { without: Vec::new(), valid: UnixMillis(0)..UnixMillis(9), sums: Vec::new() };
+            memo.keep_tally(id, tally, read_at);
+            memo.keep_first_expiry(id, UnixMillis(9), read_at);
+            memo.excerpt(zero).keep(&[id], Vec::new(), read_at);
+            let is_listed = memo.excerpt(zero).unknown(id..=id).next().is_none();
+            let kept = [memo.tally(id).is_some(), !memo.may_expire_by(id, UnixMillis(5)), is_listed];
+            assert_eq!(kept, [change == "none"; 3], "{change}");
+        }
+    }
+}

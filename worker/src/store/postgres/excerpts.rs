@@ -1,0 +1,149 @@
+//! Scans and listings of small databases, from their [excerpts](super::super::memo::Excerpt). A statement
+//! is needed only for partitions in which the table's rows of those databases have changed.
+
+use std::sync::LazyLock;
+
+use tercet_common::{Ballot, Database, Databases, KeyHash, PartitionId, Row};
+use tokio_postgres::Row as Stored;
+
+use super::super::memo::{EXCERPT_KEY_BYTES_MAX, EXCERPT_ROWS_MAX};
+use super::super::memtable::View;
+use super::super::{ListOptions, Lister, Listing, Page, Place, RowId, ScanOptions, StoreError, merge};
+use super::Session;
+use super::columns::{HashColumn, ROW_COLUMNS, database_column, partition_id, row_at, smallint};
+use super::read::query;
+
+pub(super) static LOAD: LazyLock<String> = LazyLock::new(|| load_statement("true"));
+pub(super) static LOAD_NUMBERED: LazyLock<String> = LazyLock::new(|| load_statement("e.database <> 0"));
+
+/// `$1` partitions, `$2` and `$3` first and last database. One in 16 of the other databases' rows is
+/// returned as a milestone, as in [`super::list`].
+fn load_statement(among: &str) -> String {
+    const WANTED: &str = "e.database BETWEEN $2::smallint AND $3::smallint";
+    let fits = format!("octet_length(e.key) <= {EXCERPT_KEY_BYTES_MAX}");
+    let columns = ROW_COLUMNS.replace("e.key", &format!("CASE WHEN {fits} THEN e.key END"));
+    format!(
+        "SELECT e.partition, e.key_hash, {WANTED}, {fits}, {columns} FROM unnest($1::smallint[]) AS p (id), \
+         LATERAL (SELECT * FROM tercet.entry AS e WHERE e.partition = p.id AND {among} \
+           AND ({WANTED} OR get_byte(e.key_hash, 15) < 16) OFFSET 0) AS e LIMIT {EXCERPT_ROWS_MAX} + 1"
+    )
+}
+
+/// `None` if the table has to be read.
+pub(super) async fn scan(
+    session: &Session,
+    from: RowId,
+    options: ScanOptions,
+) -> Result<Option<Page>, StoreError> {
+    if options.with_data || options.expired_by.is_some() {
+        return Ok(None);
+    }
+    let ScanOptions { databases, last_partition, limit, .. } = options;
+    let span = Span { session, databases, from, last_partition, limit };
+    span.load().await?;
+    Ok(span.read(
+        |_, row| options.wants(row).then(|| row.clone()),
+        |rows, next, memtable, flush| merge::page(Page { rows, next }, from, options, memtable, flush),
+    ))
+}
+
+/// `None` if the table has to be read.
+pub(super) async fn list(
+    session: &Session,
+    from: RowId,
+    options: &ListOptions,
+) -> Result<Option<Listing>, StoreError> {
+    let ListOptions { last_partition, limit, .. } = *options;
+    let span = Span { session, databases: options.filter.database.into(), from, last_partition, limit };
+    span.load().await?;
+    Ok(span.read(
+        |place, row| options.listed(place, row),
+        |keys, next, memtable, flush| {
+            let mut lister = Lister::new(options.clone());
+            if merge::listing(keys, ((from.partition, from.hash), next), memtable, flush, &mut lister) {
+                lister.listing.next = next;
+            }
+            lister.listing
+        },
+    ))
+}
+
+/// What one page may cover.
+struct Span<'a> {
+    session: &'a Session,
+    databases: Databases,
+    from: RowId,
+    last_partition: PartitionId,
+    limit: usize,
+}
+
+impl Span<'_> {
+    /// Reads as many unknown partitions as fit one statement.
+    async fn load(&self) -> Result<(), StoreError> {
+        let Self { session, databases, from, last_partition, .. } = *self;
+        let (read_at, mut unknown) = {
+            let mut memo = session.memo.lock();
+            let (now, excerpt) = (memo.now(), memo.excerpt(databases));
+            // A long scan beside deletions should not try again for every page.
+            if from == RowId::start_of(PartitionId::MIN) {
+                excerpt.retry();
+            }
+            if !excerpt.is_small() || databases.last.is_hidden() {
+                return Ok(());
+            }
+            (now, Vec::from_iter(excerpt.unknown(from.partition..=last_partition)))
+        };
+        if unknown.is_empty() {
+            return Ok(());
+        }
+        let sql = if databases.has(Database::ZERO) { &LOAD } else { &LOAD_NUMBERED };
+        let ids = Vec::from_iter(unknown.iter().copied().map(smallint));
+        let (first, last) = (database_column(databases.first), database_column(databases.last));
+        let stored = query(session, sql, &[&ids, &first, &last]).await?;
+        if let Some(cut) = stored.get(EXCERPT_ROWS_MAX) {
+            unknown.retain(|id| smallint(*id) < cut.get(0));
+        }
+        let wanted = Vec::from_iter(stored.iter().filter(|row| row.get(2)));
+        let is_small = !unknown.is_empty() && wanted.len() <= EXCERPT_ROWS_MAX;
+        let rows = is_small.then(|| wanted.into_iter().map(placed_row).collect()).flatten();
+        let mut memo = session.memo.lock();
+        match rows {
+            Some(rows) => memo.excerpt(databases).keep(&unknown, rows, read_at),
+            None => memo.excerpt(databases).give_up(),
+        }
+        Ok(())
+    }
+
+    /// Picks unflushed rows up to the first unknown partition, and gives `merge` those and the place to go
+    /// on from. `None` if the very first partition is unknown.
+    fn read<T, R>(
+        &self,
+        pick: impl Fn(Place, &Row) -> Option<T>,
+        merge: impl FnOnce(Vec<T>, Option<Place>, View<'_>, &dyn Fn(PartitionId) -> Ballot) -> R,
+    ) -> Option<R> {
+        let Self { session, databases, from, last_partition, limit } = *self;
+        let (memtable, purge, mut memo) =
+            (session.memtable.lock(), session.purge.lock(), session.memo.lock());
+        let excerpt = memo.excerpt(databases);
+        let end = excerpt.unknown(from.partition..=last_partition).next();
+        if end == Some(from.partition) {
+            return None;
+        }
+        let mut rows = excerpt
+            .rows_from((from.partition, from.hash))
+            .take_while(|((id, _), _)| *id <= last_partition && end.is_none_or(|end| *id < end))
+            .filter(|((id, _), row)| !row.is_flushed_by(purge.flush_of(*id)))
+            .filter_map(|(place, row)| Some((place, pick(place, row)?)));
+        // Each row of the memtable may hide one.
+        let enough = limit.max(1).saturating_add(memtable.len());
+        let picked = rows.by_ref().take(enough).map(|(_, row)| row).collect();
+        let next = rows.next().map(|(place, _)| place).or(end.map(|id| (id, KeyHash([0; 16]))));
+        Some(merge(picked, next, memtable.since(memtable.now()), &|id| purge.flush_of(id)))
+    }
+}
+
+/// `None` if the key is too long, or the row is damaged: that must fail only the pages that show it.
+fn placed_row(stored: &Stored) -> Option<(Place, Row)> {
+    let row = stored.get::<_, bool>(3).then(|| row_at(stored, 4, None))?.ok()?;
+    Some(((partition_id(stored.get(0)).ok()?, KeyHash(stored.get::<_, HashColumn>(1).0)), row))
+}

@@ -1,0 +1,74 @@
+//! Inserts the new keys of a bulk load without a conflict check, which saves over a third of their cost.
+//!
+//! [Filters](Filter) say which keys are new. Nothing depends on them: if one is wrong, the primary key
+//! aborts the statement, and its rows are upserted.
+
+use tercet_common::Row;
+
+use super::super::memo::{FILTER_KEYS_MAX, Filter};
+use super::super::{Place, StoreError};
+use super::Session;
+use super::columns::{RowColumns, partition_id, smallint};
+use super::commit::{INSERT_ROWS, execute_or_reopen, prepared};
+use super::read::query;
+
+/// This many rows of one partition in a batch indicate a bulk load, which pays for reading a filter.
+const RUN_ROWS_MIN: usize = 16;
+/// Fewer new keys do not pay for a statement of their own.
+const NEW_ROWS_MIN: usize = 128;
+
+/// `$1` partitions, `$2` the most hashes in all. An empty partition counts as one.
+pub(super) const HASHES: &str = "SELECT id, coalesce(string_agg(key_hash, ''), '') FROM ( \
+       SELECT p.id, e.key_hash FROM unnest($1::smallint[]) AS p (id) LEFT JOIN LATERAL ( \
+         SELECT key_hash FROM tercet.entry WHERE partition = p.id OFFSET 0) AS e ON true LIMIT $2::bigint \
+     ) AS e GROUP BY id ORDER BY id";
+
+/// Writes those of the sorted rows that are new, and returns the others.
+pub(super) async fn insert<'a>(
+    session: &Session,
+    rows: &[(Place, &'a Row)],
+) -> Result<Vec<(Place, &'a Row)>, StoreError> {
+    if let Err(error) = read_filters(session, rows).await {
+        tracing::debug!(%error, "cannot tell which keys are new");
+    }
+    let (new, others): (Vec<_>, Vec<_>) = {
+        let mut memo = session.memo.lock();
+        rows.iter()
+            .copied()
+            .partition(|((id, hash), _)| memo.filter(*id).as_ref().is_some_and(|keys| keys.excludes(*hash)))
+    };
+    if new.len() < NEW_ROWS_MIN {
+        return Ok(rows.to_vec());
+    }
+    let columns = RowColumns::new(new)?;
+    let (client, statement) = prepared(session, INSERT_ROWS).await?;
+    match execute_or_reopen(session, client, &statement, &columns.params()).await {
+        Ok(_) => Ok(others),
+        Err(StoreError::Failed(reason)) => {
+            tracing::debug!(reason, "keys that seemed new could not be inserted");
+            Ok(rows.to_vec())
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Reads as many of the missing filters as fit one short statement.
+async fn read_filters(session: &Session, rows: &[(Place, &Row)]) -> Result<(), StoreError> {
+    let ids: Vec<i16> = {
+        let mut memo = session.memo.lock();
+        let runs = rows.chunk_by(|a, b| a.0.0 == b.0.0).filter(|run| run.len() >= RUN_ROWS_MIN);
+        runs.map(|run| run[0].0.0).filter(|id| memo.filter(*id).is_none()).map(smallint).collect()
+    };
+    if ids.is_empty() || rows.len() < NEW_ROWS_MIN {
+        return Ok(());
+    }
+    let mut read = 0;
+    for stored in query(session, HASHES, &[&ids, &(FILTER_KEYS_MAX as i64)]).await? {
+        let hashes = stored.get::<_, &[u8]>(1).as_chunks().0;
+        read += hashes.len().max(1);
+        if read < FILTER_KEYS_MAX || hashes.len() == FILTER_KEYS_MAX {
+            *session.memo.lock().filter(partition_id(stored.get(0))?) = Some(Filter::of(hashes));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,29 @@
+//! Vacuums the tables that change fast, within seconds. Autovacuum comes by once a minute, and by then the
+//! redo log or a rewritten large value may have left a gigabyte behind. Waking it more often would be most
+//! of what an idle server does.
+
+use super::super::StoreError;
+use super::Session;
+use super::connect::within;
+use super::read::query;
+
+/// New rows count too: a vacuum after the next checkpoint would have to log each of their pages again.
+/// Tables with large indexes take long and change slowly for their size, so they are left to autovacuum.
+const DUE: &str = "SELECT c.oid::regclass::text FROM pg_class AS c \
+     WHERE c.oid = ANY ('{tercet.redo, tercet.journal, tercet.entry, tercet.piece, tercet.key_count_change}'::regclass[]) \
+       AND EXISTS (SELECT FROM unnest(ARRAY[c.oid, c.reltoastrelid]) AS t (id) \
+         WHERE 4 * pg_stat_get_dead_tuples(id) + pg_stat_get_ins_since_vacuum(id) > 4000 + pg_stat_get_live_tuples(id) / 4 \
+           AND pg_indexes_size(c.oid) < 64 << 20)";
+
+pub(super) async fn vacuum(session: &Session) -> Result<(), StoreError> {
+    for table in query(session, DUE, &[]).await? {
+        let _repair = session.repairs.acquire().await;
+        let client = session.writers.get().await?;
+        if session.writers.is_scarce() {
+            break;
+        }
+        let sql = format!("VACUUM (SKIP_LOCKED, PARALLEL 0) {}", table.get::<_, &str>(0));
+        within(session.timeout, client.batch_execute(&sql)).await?;
+    }
+    Ok(())
+}
