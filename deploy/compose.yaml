@@ -67,7 +67,7 @@ x-database: &database
     - -cmax_wal_senders=0
     - -cmax_wal_size=2GB
     - -ccheckpoint_timeout=15min
-    - -cautovacuum_naptime=5s
+    - -cdefault_statistics_target=10
     - -cautovacuum_vacuum_scale_factor=0.05
     - -cmax_parallel_workers_per_gather=0
     - -cjit=off

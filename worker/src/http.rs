@@ -31,6 +31,8 @@ pub(crate) struct Pages {
     process: Option<Arc<metrics_process::Collector>>,
     open: watch::Receiver<bool>,
     heard: Arc<Heard>,
+    /// Brings the metrics up to date before they are shown.
+    refresh: Arc<dyn Fn() + Send + Sync>,
 }
 
 impl Pages {
@@ -38,13 +40,14 @@ impl Pages {
         metrics: Option<PrometheusHandle>,
         open: watch::Receiver<bool>,
         heard: Arc<Heard>,
+        refresh: impl Fn() + Send + Sync + 'static,
     ) -> Self {
         let process = metrics.as_ref().map(|_| {
             let collector = metrics_process::Collector::default();
             collector.describe();
             Arc::new(collector)
         });
-        Self { metrics, process, open, heard }
+        Self { metrics, process, open, heard, refresh: Arc::new(refresh) }
     }
 
     fn answer(&self, method: &Method, uri: &Uri) -> Response<Full<Bytes>> {
@@ -63,6 +66,7 @@ impl Pages {
             "/readyz" => text(StatusCode::OK, "ready\n"),
             "/metrics" => match &self.metrics {
                 Some(metrics) => {
+                    (self.refresh)();
                     if let Some(process) = &self.process {
                         process.collect();
                     }
@@ -120,7 +124,7 @@ mod tests {
     #[test]
     fn readiness_follows_the_store_and_health_does_not() {
         let open = watch::Sender::new(false);
-        let pages = Pages::new(None, open.subscribe(), Arc::default());
+        let pages = Pages::new(None, open.subscribe(), Arc::default(), || ());
         let status = |path| pages.answer(&Method::GET, &Uri::from_static(path)).status();
         assert_eq!(
             (status("/healthz"), status("/readyz")),

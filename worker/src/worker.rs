@@ -40,7 +40,8 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_BACKLOG: u32 = 1_024;
-const METRICS_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the histograms' samples are added up, so that they do not pile up without a scraper.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Why a worker does not run.
 #[derive(Debug, thiserror::Error)]
@@ -138,10 +139,14 @@ impl Worker {
         BUILD_INFO.gauge(&[env!("CARGO_PKG_VERSION"), "worker"]).set(1.0);
         let heard = Arc::new(heartbeat::Heard::default());
         if let Some((listener, _)) = metrics_listener {
-            let pages = http::Pages::new(metrics.clone(), engine.watch_open(), heard.clone());
+            let (open, engine) = (engine.watch_open(), engine.clone());
+            let pages =
+                http::Pages::new(metrics.clone(), open, heard.clone(), move || engine.publish_metrics());
             until(&tasks, &stop, http::serve(listener, pages));
         }
-        until(&tasks, &stop, publish_metrics(engine.clone(), metrics));
+        if let Some(metrics) = metrics {
+            until(&tasks, &stop, keep_up(metrics));
+        }
 
         engine.open_within(OPEN_TIMEOUT).await?;
         let (listener, local_addr) = port.listen()?;
@@ -292,13 +297,9 @@ fn frontend_endpoint(frontend: &str, config: &Config) -> Result<Endpoint, RunErr
         .keep_alive_timeout(config.heartbeat_interval))
 }
 
-async fn publish_metrics(engine: Arc<Engine>, metrics: Option<PrometheusHandle>) {
-    let mut ticks = tokio::time::interval(METRICS_INTERVAL);
+async fn keep_up(metrics: PrometheusHandle) {
     loop {
-        ticks.tick().await;
-        engine.publish_metrics();
-        if let Some(metrics) = &metrics {
-            metrics.run_upkeep();
-        }
+        tokio::time::sleep(UPKEEP_INTERVAL).await;
+        metrics.run_upkeep();
     }
 }

@@ -68,7 +68,7 @@ postgres:
     max_wal_senders: 0
     max_wal_size: 2GB
     checkpoint_timeout: 15min
-    autovacuum_naptime: 5s
+    default_statistics_target: 10
     autovacuum_vacuum_scale_factor: 0.05
   resources:
     requests: {cpu: 500m, memory: 1Gi}

@@ -60,8 +60,9 @@ use crate::up::args::UpArgs;
 const NEWS: usize = 64;
 /// How often the sizes of log files are checked.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
-/// How often the frontend is polled for the ring's status.
+/// How often the frontend is polled for the ring's status: while the ring changes, and otherwise.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_LOOK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a run that was killed may take to let go of the clients' ports.
 const PORTS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -299,8 +300,14 @@ async fn watch_over(
             () = interrupt.stop.cancelled() => return,
             _ = look.tick() => if let Some(status) = cluster.look(progress).await {
                 show_change(status.ring.change, &mut changing, progress);
+                if changing.is_none() {
+                    look.reset_after(IDLE_LOOK_INTERVAL);
+                }
             },
-            Some(news) = told.recv() => progress.say(&call.tell(&news)),
+            Some(news) = told.recv() => {
+                progress.say(&call.tell(&news));
+                look.reset();
+            }
             _ = tick.tick() => {
                 for log in cluster.logs() {
                     if let Err(error) = logs::bound(&log) {

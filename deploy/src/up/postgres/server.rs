@@ -185,15 +185,16 @@ max_wal_size = 2GB
 checkpoint_timeout = 15min
 checkpoint_completion_target = 0.9
 
-# Every key is one row that is updated over and over: vacuum early and without dawdling. A vacuum that comes
-# after the next checkpoint has to log every page that it visits, which doubles the log of a bulk load.
-autovacuum_naptime = 5s
+# Every key is one row that is updated over and over: vacuum early and without dawdling. The worker vacuums
+# what cannot wait a minute.
 autovacuum_vacuum_scale_factor = 0.05
 autovacuum_vacuum_cost_delay = 1ms
 autovacuum_max_workers = 2
 
 # Short statements on few rows: planning for more would only cost.
 jit = off
+# No plan depends on fine statistics, and gathering them is expensive.
+default_statistics_target = 10
 max_parallel_workers_per_gather = 0
 random_page_cost = 1.1
 # Would cost a system call per statement.
