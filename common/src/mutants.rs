@@ -175,6 +175,14 @@ mutants! {
     MultiReadUnproven => "multi-read-unproven",
     /// A read of several keys is answered before the changes that it saw are durable.
     ReadUncommitted => "read-uncommitted",
+    /// The log is trimmed before the archive has its changes.
+    TrimUnarchived => "trim-unarchived",
+    /// The archive is given a batch that is not durable.
+    ArchiveBeforeLog => "archive-before-log",
+    /// A write of one key goes past the log although there is an archive.
+    WritePastArchive => "write-past-archive",
+    /// A frontend without an archive lets its successor believe that the log has every write.
+    ArchiveGapUnmarked => "archive-gap-unmarked",
     /// A flush does not wait for the transactions under way.
     FlushAmidTransactions => "flush-amid-transactions",
 }

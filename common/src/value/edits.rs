@@ -5,7 +5,7 @@
 //! gives the same value however many of them it has had already.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -14,10 +14,18 @@ use crate::encoding::{put_record, record_len, take_record};
 
 /// A zero in two bytes, with which no record begins.
 const RANGE: &[u8] = &[0x80, 0];
-/// Longer edits are not recorded. The changed pages are stored instead.
-const EDITS_BYTES_MAX: usize = 1024 * 1024;
+/// Longer edits are not logged. The changed pages are stored instead.
+pub const EDITS_BYTES_MAX: usize = 1024 * 1024;
 /// The edits of a replay whose pages are loaded together.
 const REPLAYED_AT_ONCE: usize = 256;
+
+static RECORDS_LONG_EDITS: AtomicBool = AtomicBool::new(false);
+
+/// Makes this process record edits beyond [`EDITS_BYTES_MAX`] too, because an archive has no pages. It
+/// applies to the values that are opened or settled afterwards.
+pub fn record_long_edits() {
+    RECORDS_LONG_EDITS.store(true, Ordering::Relaxed);
+}
 
 /// Uniquely identifies one state of one value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,11 +47,15 @@ pub(super) struct Edits {
     /// script works on a clone.
     buffer: Option<Arc<Mutex<Vec<u8>>>>,
     pub(super) len: usize,
+    /// Beyond this length they are only counted.
+    len_max: u32,
 }
 
 impl Edits {
     pub(super) fn since(state: State) -> Self {
-        Self { since: Some(state), buffer: None, len: 0 }
+        let len_max =
+            if RECORDS_LONG_EDITS.load(Ordering::Relaxed) { 1 << 30 } else { EDITS_BYTES_MAX as u32 };
+        Self { since: Some(state), buffer: None, len: 0, len_max }
     }
 
     pub(super) fn put(&mut self, name: &[u8], data: &[u8]) {
@@ -61,7 +73,7 @@ impl Edits {
     fn push(&mut self, prefix: &[u8], name: &[u8], data: Option<&[u8]>) {
         let start = self.len;
         self.len += prefix.len() + record_len(name, data.unwrap_or_default());
-        if self.since.is_none() || self.len > EDITS_BYTES_MAX {
+        if self.since.is_none() || self.len > self.len_max as usize {
             return;
         }
         let append = |buffer: &mut Vec<u8>| {
@@ -81,7 +93,7 @@ impl Edits {
 
     /// `None` if they were not recorded.
     pub(super) fn into_bytes(self) -> Option<Vec<u8>> {
-        self.since.filter(|_| self.len <= EDITS_BYTES_MAX)?;
+        self.since.filter(|_| self.len <= self.len_max as usize)?;
         let take = |buffer| {
             Arc::try_unwrap(buffer)
                 .map_or_else(|shared: Arc<Mutex<Vec<u8>>>| shared.lock().clone(), Mutex::into_inner)

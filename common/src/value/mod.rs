@@ -29,6 +29,7 @@ mod stream;
 use bytes::Bytes;
 
 use self::edits::Edits;
+pub use self::edits::{EDITS_BYTES_MAX, record_long_edits};
 use self::elements::{Collection, decode};
 pub use self::hash::{Field, Hash};
 pub use self::json::Json;

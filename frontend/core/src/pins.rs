@@ -11,7 +11,7 @@ use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Ballot, Content, Key, Row, VectorClock};
 
 use super::Core;
-use super::key_queue::Queued;
+use super::key_queue::{Item, Queued};
 use crate::op::{OpError, WriteOp};
 
 impl Core {
@@ -35,6 +35,10 @@ impl Core {
 
     pub(super) fn has_parked(&self, key: &Key) -> bool {
         self.pins.get(key).is_some_and(|parked| !parked.is_empty())
+    }
+
+    pub(super) fn has_parked_write(&self, key: &Key) -> bool {
+        self.pins.get(key).into_iter().flatten().any(|op| matches!(op.item, Item::Write { .. }))
     }
 
     pub(super) fn take_parked(&mut self, key: &Key) -> VecDeque<Queued> {

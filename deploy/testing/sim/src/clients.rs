@@ -121,7 +121,13 @@ impl World {
             });
         } else {
             let op = self.answers.operation(operation, self.keys[key].key.clone(), command, level);
-            self.with_core(nth, |core| core.submit(op));
+            match self.frontends[nth].tenure.as_ref().filter(|tenure| tenure.is_tapped) {
+                Some(tenure) => {
+                    tenure.mailbox.post(crate::tenure::Mail::Op(op));
+                    self.plan_turn(nth);
+                }
+                None => self.with_core(nth, |core| core.submit(op)),
+            }
         }
     }
 

@@ -19,6 +19,7 @@
 mod acceptor;
 pub mod agenda;
 mod aim;
+mod archive;
 mod bodies;
 mod calls;
 pub mod campaign;

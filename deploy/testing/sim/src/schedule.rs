@@ -96,6 +96,7 @@ impl World {
         if self.violation.is_none() {
             self.check_converged();
             self.check_roots();
+            self.check_archive();
         }
         self.use_every_key(Command::Incr, ReadLevel::Quorum);
         self.use_every_key(Command::Get, ReadLevel::Quorum);

@@ -11,6 +11,7 @@ use tercet_core::{Core, FlushDone};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::agenda::{MILLISECOND, Time};
+use crate::archive::{self, Archive};
 use crate::client::wall;
 use crate::gateway::Gateway;
 use crate::world::{Event, World};
@@ -18,6 +19,7 @@ use crate::world::{Event, World};
 /// What callbacks leave for the frontend's next turn.
 pub(crate) enum Mail {
     Event(transactions::Event),
+    Op(tercet_core::op::Op),
     Core(Box<dyn FnOnce(&mut Core) + Send>),
     /// Runs after the turn.
     Later(Box<dyn FnOnce(&mut World) + Send>),
@@ -68,6 +70,7 @@ pub(crate) struct Tenure {
     mail: UnboundedReceiver<Mail>,
     /// Its transactions stand still for good: see [`crate::exit`].
     pub has_left_log: bool,
+    pub is_tapped: bool,
     turn_at: Option<Time>,
 }
 
@@ -128,12 +131,27 @@ impl World {
             let late = Duration::from_millis(300);
             limits = LogLimits { segment_max: 1_000_000, segment_age_max: late, quiet: late, ..limits };
         }
+        if self.archive.is_some() && self.plan.padding > 0 {
+            // A part with the padding would exceed the workers' limit on values, and no write can go past the log.
+            limits.batch_max = 100_000;
+        }
         let (me, inbox) = (self.frontends[nth].incarnation, Arc::new(move |event| sender.send(event)));
         let mut transactions = Transactions::new(me, &self.plan.tuning, limits, inbox);
         transactions.store_log();
+        let is_tapped = self.archive.as_mut().is_some_and(Archive::taps_next_tenure);
+        if is_tapped {
+            transactions.open_tap();
+        }
         let gateway = self.runtime.as_ref().map(|_| Gateway::new(nth, mailbox.clone()));
-        self.frontends[nth].tenure =
-            Some(Tenure { gateway, transactions, mailbox, mail, has_left_log: false, turn_at: None });
+        self.frontends[nth].tenure = Some(Tenure {
+            gateway,
+            transactions,
+            mailbox,
+            mail,
+            has_left_log: false,
+            is_tapped,
+            turn_at: None,
+        });
         self.choose_quorum(nth);
         self.plan_turn(nth);
     }
@@ -166,6 +184,7 @@ impl World {
             match mail {
                 Mail::Event(_) if tenure.has_left_log => {}
                 Mail::Event(event) => transactions.handle(core, event),
+                Mail::Op(op) => archive::submit(transactions, tenure.is_tapped, core, op),
                 Mail::Core(work) => work(core),
                 Mail::Later(work) => later.push(work),
             }
@@ -175,6 +194,8 @@ impl World {
             transactions.turn(core);
             transactions.check_invariants(core);
         }
+        let percent = if transactions.awaits_release() { 50 } else { 5 };
+        self.ship(nth, percent);
         later.into_iter().for_each(|work| work(self));
         self.with_core(nth, |_| {});
     }

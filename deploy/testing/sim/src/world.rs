@@ -15,6 +15,7 @@ use tercet_frontend::membership::council::{Reply, WorkerCall};
 
 use crate::agenda::{Agenda, MILLISECOND, SECOND, Time};
 use crate::aim::Aiming;
+use crate::archive::Archive;
 use crate::calls::Parcel;
 use crate::client::Answers;
 use crate::council::Council;
@@ -169,6 +170,7 @@ pub(crate) struct World {
     pub(crate) workers: Vec<Worker>,
     pub(crate) answers: Answers,
     pub(crate) pages: Pages,
+    pub(crate) archive: Option<Archive>,
     pub(crate) aiming: Aiming,
     pub(crate) record: Record,
     /// Operations that clients have not begun yet.
@@ -225,6 +227,7 @@ impl World {
             answers: Answers::new(Values::new(plan.types.clone(), plan.padding)),
             aiming: Aiming::default(),
             pages: Pages::default(),
+            archive: Archive::draw(seed, &plan),
             record: Record::default(),
             to_issue: plan.operations,
             calm: false,

@@ -90,6 +90,10 @@ const DIRECTED: &[Mutant] = &[
     Mutant::TrimWithoutCarry,
     Mutant::ExitMarkerIgnored,
     Mutant::ExitBallotIgnored,
+    Mutant::TrimUnarchived,
+    Mutant::WritePastArchive,
+    Mutant::ArchiveBeforeLog,
+    Mutant::ArchiveGapUnmarked,
 ];
 
 #[test]

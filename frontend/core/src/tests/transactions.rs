@@ -2,6 +2,7 @@
 
 mod exits;
 mod slices;
+mod tap;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,8 @@ struct Tenures {
     ring: RingConfig,
     frontends: Vec<(Transactions, Events)>,
     limits: LogLimits,
+    /// Whether the next frontend has an archive.
+    taps: bool,
     last_id: u64,
     /// Which puts the network loses.
     loses: fn(&Row, WorkerIx) -> bool,
@@ -72,6 +75,7 @@ impl Tenures {
             frontends: Vec::new(),
             limits: LogLimits::default(),
             last_id: 0,
+            taps: false,
             loses: |_, _| false,
         };
         all.claim(&[]);
@@ -101,6 +105,9 @@ impl Tenures {
         let inbox = Arc::new(move |event| inbox.lock().push(event));
         let mut transactions = Transactions::new(me, &TUNING, self.limits, inbox);
         transactions.store_log();
+        if self.taps {
+            transactions.open_tap();
+        }
         self.frontends.push((transactions, events));
         self.loses = |_, _| false;
         self.run(nth);
@@ -522,6 +529,10 @@ fn every_broken_rule_is_noticed() {
         (Mutant::RecoveredAsSealed, exits::edits_after_a_recovery_are_not_replayed_onto_a_leftover),
         (Mutant::ReplayInParts, exits::a_marker_that_turns_up_late_loses_no_edit),
         (Mutant::LoggedRootUnpinned, a_root_in_the_log_keeps_its_pages_until_it_is_trimmed),
+        (Mutant::TrimUnarchived, tap::a_successor_finds_what_was_not_released),
+        (Mutant::WritePastArchive, tap::a_successor_finds_what_was_not_released),
+        (Mutant::ArchiveBeforeLog, tap::a_batch_in_flight_holds_the_time_back),
+        (Mutant::ArchiveGapUnmarked, tap::a_frontend_without_a_tap_leaves_a_gap),
         (Mutant::EditUnsealed, edits_are_not_replayed_onto_a_leftover),
     ];
     for &(mutant, test) in noticed_by {

@@ -98,6 +98,8 @@ impl Transactions {
     pub(super) fn admit_parked(&mut self, cores: &mut impl Cores, keys: Vec<Key>) {
         for key in keys {
             let Some(at) = self.entries.find(&key) else { continue };
+            // It may be pinned only for writes that have expired since.
+            self.due.extend(self.tap.is_some().then_some(at));
             if self.is_admitting() && !self.is_paused([&key]) {
                 self.adopt_parked(cores, at);
                 continue;

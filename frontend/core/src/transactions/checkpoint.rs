@@ -11,7 +11,7 @@ use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Key, Row};
 
 use super::log::{BatchNumber, Put};
-use super::record::Redo;
+use super::record::{Position, Redo};
 use super::working_set::{Entry, EntryId, Logged};
 use super::{Cores, Transactions};
 use crate::rare::Branch;
@@ -34,6 +34,8 @@ pub(super) struct Segment {
     pub(super) hidden_keys: Vec<Key>,
     /// The versions whose roots it names. They pin their pages, which a replay would need.
     pub(super) roots: Vec<Arc<Row>>,
+    /// Its last batch with changes for the archive.
+    pub(super) last_tapped: Position,
     /// Roughly the memory that it holds, and the work of recovering it.
     pub(super) weight: usize,
     began_at: Option<Duration>,
@@ -64,7 +66,7 @@ pub(super) struct Checkpoint {
     /// The sum of the entries' shares.
     pub(super) in_flight: usize,
     failed: Vec<EntryId>,
-    progress_at: Duration,
+    pub(super) progress_at: Duration,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -133,6 +135,7 @@ impl Transactions {
             if checkpoint.begun < checkpoint.segment.keys.len() { WINDOW_BYTES / 2 } else { 0 };
         checkpoint.after <= self.log.durable
             && self.log.head_put == Put::Stored
+            && !(checkpoint.stage == Stage::Trimming && self.awaits_release())
             && checkpoint.in_flight <= in_flight_max
     }
 
@@ -184,6 +187,9 @@ impl Transactions {
                 Branch::LogTrimmed.reached();
                 (self.log.head.first_segment, self.log.head_put) = (self.segment.number, Put::Due);
                 self.log.head_steps = Vec::new();
+                if let Some(after) = &mut self.log.head.complete_after {
+                    *after = checkpoint.segment.last_tapped.max(*after);
+                }
                 checkpoint.stage = Stage::Unpinning;
             }
             Stage::Unpinning if checkpoint.segment.keys.is_empty() => {

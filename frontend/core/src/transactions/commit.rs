@@ -6,13 +6,14 @@ use std::sync::Arc;
 use hashbrown::HashSet;
 use smallvec::SmallVec;
 use tercet_common::mutants::{self, Mutant};
+use tercet_common::value::EDITS_BYTES_MAX;
 use tercet_common::{Content, Key, Row};
 
 use super::answers::Waiting;
 use super::operations::{Purpose, Write};
 use super::record::{self, Position, Redo};
 use super::working_set::{EntryId, Logged, Setback, Step, Version};
-use super::{Caller, Cores, Phase, Transaction, TransactionId, Transactions, names};
+use super::{Caller, Cores, Phase, Transaction, TransactionId, Transactions, names, tap};
 use crate::op::{CommitError, OpError, Written};
 use crate::rare::Branch;
 
@@ -25,6 +26,8 @@ pub struct KeyChange {
     pub content: Content,
     /// How it follows from the previous version, if it does.
     edits: Option<Vec<u8>>,
+    /// It has the very bytes of the previous version.
+    keeps_bytes: bool,
 }
 
 impl KeyChange {
@@ -32,7 +35,26 @@ impl KeyChange {
     /// change, so callers do it outside the lock around [`Transactions`].
     pub fn new(key: Key, mut content: Content, before: Option<&Row>) -> Self {
         let edits = content.settle(before.map(|row| &row.content));
-        Self { key, content, edits }
+        let keeps_bytes = before.is_some_and(|before| {
+            matches!(content, Content::Value { .. })
+                && std::ptr::eq(before.content.inline_data(), content.inline_data())
+        });
+        Self { key, content, edits, keeps_bytes }
+    }
+
+    /// Its form for the archive, which has no leftovers to beware of and so takes edits wherever there
+    /// are some. A value up to `whole_max` is no longer than those.
+    fn archived(&self, whole_max: usize) -> (Key, Redo) {
+        let is_short = self.content.data_len() <= whole_max && self.content.body().is_none();
+        let redo = if is_short || self.edits.is_none() && !self.keeps_bytes {
+            Redo::Put(self.content.clone())
+        } else {
+            Redo::Edit {
+                edits: self.edits.clone().unwrap_or_default(),
+                expires_at: self.content.expires_at(),
+            }
+        };
+        (self.key.clone(), redo)
     }
 
     /// About how many bytes it writes.
@@ -47,6 +69,8 @@ pub(super) struct Commit {
     /// The changes are put straight to their keys, and not logged.
     is_direct: bool,
     staged: Vec<Staged>,
+    /// The changes for the archive.
+    tapped: Vec<(Key, Redo)>,
     /// Records that name the parts stored so far, and the records that follow them.
     parts: Vec<u8>,
     records: Vec<u8>,
@@ -90,14 +114,20 @@ impl Transactions {
             changes.extend(expired.map(|key| KeyChange::new(key.clone(), Content::Tombstone, None)));
         }
         let Some(first) = changes.first() else { return self.end_unchanged(cores, id, keeps_order) };
+        let tapped =
+            changes.iter().take_while(|_| self.tap.is_some()).filter(|change| tap::covers(&change.key));
+        let tapped: Vec<_> = tapped.map(|change| change.archived(self.limits.whole_collection_max)).collect();
         let is_independent =
             matches!(transaction.keys[..], [only] if self.entries[only].logged == Logged::No);
         let is_large = first.edits.is_none() && first.content.data_len() > self.limits.inline_value_max;
         let is_direct = !self.log.is_stored
-            || is_independent && (is_large || transaction.caller.needs_ballots() || !self.log.is_up(cores));
+            || is_independent
+                && (tapped.is_empty() || mutants::on(Mutant::WritePastArchive))
+                && (is_large || transaction.caller.needs_ballots() || !self.log.is_up(cores));
         let commit = Commit {
             staged: Vec::with_capacity(changes.len()),
             rest: changes.into(),
+            tapped,
             is_direct,
             parts: Vec::new(),
             records: Vec::with_capacity(256),
@@ -167,7 +197,8 @@ impl Transactions {
         commit: &mut Commit,
         change: KeyChange,
     ) -> Result<(), OpError> {
-        let KeyChange { key, content, edits } = change;
+        let KeyChange { key, content, edits, .. } = change;
+        let edits = edits.filter(|edits| edits.len() <= EDITS_BYTES_MAX);
         let at =
             self.entries.find(&key).filter(|at| self.entries[*at].is_held_by(id)).ok_or(OpError::NotTaken)?;
         let wall = self.open.get(&id).and_then(|transaction| transaction.wall).unwrap_or(self.wall);
@@ -303,7 +334,9 @@ impl Transactions {
         };
         commit.puts -= 1;
         match row.map(Arc::unwrap_or_clone) {
-            Some(Row { key, content, .. }) => commit.rest.push_front(KeyChange { key, content, edits: None }),
+            Some(Row { key, content, .. }) => {
+                commit.rest.push_front(KeyChange { key, content, edits: None, keeps_bytes: false })
+            }
             None => _ = commit.error.get_or_insert(OpError::NotTaken.into()),
         }
         self.continue_commit(cores, id);
@@ -313,8 +346,9 @@ impl Transactions {
     /// at once, because a batch counts only together with all before it.
     fn log_commit(&mut self, id: TransactionId, commit: Commit) {
         let Some(mut transaction) = self.open.remove(&id) else { return };
-        let Commit { staged, parts, mut records, attachments, roots, weight, .. } = commit;
+        let Commit { staged, tapped, parts, mut records, attachments, roots, weight, .. } = commit;
         records.extend_from_slice(&parts);
+        self.tap_changes(self.log.open_position(), tapped);
         let position = self.append(&records, weight + staged.len() * size_of::<Row>());
         self.segment.hidden_keys.extend(attachments);
         if !mutants::on(Mutant::LoggedRootUnpinned) {

@@ -194,7 +194,7 @@ impl Transactions {
         }
     }
 
-    fn begin_single(&mut self, cores: &mut impl Cores, entry: EntryId, op: Queued) {
+    pub(super) fn begin_single(&mut self, cores: &mut impl Cores, entry: EntryId, op: Queued) {
         let need = match &op.item {
             Item::Write { blind: true, .. } => Need::Nothing,
             Item::Write { update, .. } if update.looks_at_bytes() => Need::Whole,
@@ -221,7 +221,7 @@ impl Transactions {
         let Some(id) = entry.first_in_queue() else {
             if entry.is_recovered() {
                 self.work_on(cores, at);
-            } else if entry.logged == Logged::No && !entry.is_working {
+            } else if entry.logged == Logged::No && !entry.is_working && !self.keeps_parked(cores, entry) {
                 self.entries.unpin(cores, at);
             }
             return;

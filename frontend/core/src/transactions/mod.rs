@@ -27,6 +27,7 @@ pub mod names;
 mod operations;
 pub mod record;
 mod recovery;
+pub mod tap;
 mod working_set;
 
 use std::collections::VecDeque;
@@ -45,9 +46,10 @@ use self::commit::{Commit, Unlock};
 use self::log::Log;
 pub use self::operations::Outcome;
 use self::recovery::Recovery;
+use self::tap::Tap;
 use self::working_set::{EntryId, Rank, WorkingSet};
 use crate::key_queue::Queued;
-use crate::op::{CommitError, Need, OpError, Versions};
+use crate::op::{CommitError, Need, OpError, Versions, WriteOp};
 use crate::{Core, FlushDone, Tuning};
 
 /// How often deadlines are checked and failed puts repeated, while anything is under way.
@@ -109,6 +111,8 @@ pub enum Event {
         done: Committed,
     },
     Abort(TransactionId),
+    /// A write of one key that must go through the log: see [`tap::covers`].
+    Write(WriteOp),
     /// Operations on single keys wait at these pinned keys.
     Parked(Vec<Key>),
     /// Answers once the replicas of their keys hold all changes that were acknowledged so far.
@@ -237,6 +241,8 @@ pub struct Transactions {
     checkpoint: Option<Checkpoint>,
     answers: Answers,
     barriers: Barriers,
+    /// Present if there is an archive.
+    tap: Option<Tap>,
 }
 
 impl Transactions {
@@ -265,6 +271,7 @@ impl Transactions {
             checkpoint: None,
             answers: Answers::default(),
             barriers: Barriers::default(),
+            tap: None,
         }
     }
 
@@ -292,6 +299,7 @@ impl Transactions {
                 self.barriers.paused.retain(|(_, lock)| lock.id != id);
                 self.finish(cores, id, Err(OpError::Busy.into()));
             }
+            Event::Write(op) => self.write_through_log(cores, op),
             Event::Parked(keys) => self.admit_parked(cores, keys),
             Event::AwaitApplied(done) => self.await_applied(done),
             Event::Peek(key, done) => done(self.peek(&key).ok_or(())),

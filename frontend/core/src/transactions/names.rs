@@ -62,6 +62,20 @@ pub fn users() -> Key {
     key(Database::SHARED, USERS.to_owned())
 }
 
+/// The name of [`functions`].
+pub const FUNCTIONS: &str = "functions";
+
+/// All function libraries.
+pub fn functions() -> Key {
+    key(Database::SCRIPTS, FUNCTIONS.to_owned())
+}
+
+/// A key of the archive's spool. It lies beside the log, whose trimming waits for it, and in the log's
+/// database, to which workers do not apply `value-bytes-max`.
+pub fn spool(name: impl std::fmt::Display) -> Key {
+    key(Database::TRANSACTIONS, format!("{TAG}spool.{name}"))
+}
+
 /// The receipts of a relayed connection or of an HTTP request. They lie beside the log, which their
 /// transactions need anyway.
 pub fn receipts(id: u128) -> Key {

@@ -54,6 +54,8 @@ pub struct Head {
     pub own_from: Slot,
     /// Trimmed segments have left batches in no slot from this index on.
     pub slots_used: u64,
+    /// The log holds every write after this position. `None` if writes may go past the log.
+    pub complete_after: Option<Position>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -76,6 +78,8 @@ pub struct Stored {
     pub position: Position,
     pub segment: u64,
     pub ends_segment: bool,
+    /// When the batch was closed, if its frontend had an archive.
+    pub time: UnixMillis,
 }
 
 /// See [`super::exit`].
@@ -132,27 +136,54 @@ pub(super) fn encode_part(name: &Key, out: &mut Vec<u8>) {
     append_action(Action::Part(name.bytes()), out);
 }
 
-pub(super) fn encode_head(Head { tenure, first_segment, own_from, slots_used }: Head, out: &mut Vec<u8>) {
+pub(super) fn encode_head(head: Head, out: &mut Vec<u8>) {
+    let Head { tenure, first_segment, own_from, slots_used, complete_after } = head;
+    let complete_after = complete_after.map(Into::into);
     let (own_segment, own_index) = (own_from.segment, own_from.index);
     append_action(
-        Action::Head(v1::LogHead { tenure, first_segment, own_segment, own_index, slots_used }),
+        Action::Head(v1::LogHead {
+            tenure,
+            first_segment,
+            own_segment,
+            own_index,
+            slots_used,
+            complete_after,
+        }),
         out,
     );
 }
 
 /// Makes a batch of the records in `out`.
-pub(super) fn encode_batch(position: Position, segment: u64, ends_segment: bool, out: &mut Vec<u8>) {
+pub(super) fn encode_batch(
+    position: Position,
+    segment: u64,
+    ends_segment: bool,
+    time: UnixMillis,
+    out: &mut Vec<u8>,
+) {
     append(
-        &v1::TransactionLog { steps: Vec::new(), position: Some(position.into()), segment, ends_segment },
+        &v1::TransactionLog {
+            steps: Vec::new(),
+            position: Some(position.into()),
+            segment,
+            ends_segment,
+            time_ms: time.0,
+        },
         out,
     );
 }
 
 pub fn decode(bytes: &[u8]) -> Result<Stored, Damaged> {
-    let v1::TransactionLog { steps, position, segment, ends_segment } =
+    let v1::TransactionLog { steps, position, segment, ends_segment, time_ms } =
         Message::decode(bytes).map_err(|_| Damaged)?;
     let records = steps.into_iter().map(decode_record).collect::<Option<_>>().ok_or(Damaged)?;
-    Ok(Stored { records, position: position.unwrap_or_default().into(), segment, ends_segment })
+    Ok(Stored {
+        records,
+        position: position.unwrap_or_default().into(),
+        segment,
+        ends_segment,
+        time: UnixMillis(time_ms),
+    })
 }
 
 fn decode_record(step: v1::RedoStep) -> Option<Record> {
@@ -167,9 +198,17 @@ fn decode_record(step: v1::RedoStep) -> Option<Record> {
         Action::Attachment(name) => Redo::Attached { name: attachment(name)?, content: None, expires_at },
         Action::Edits(edits) => Redo::Edit { edits: edits.into(), expires_at },
         Action::Part(name) => return attachment(name).map(Record::Part),
-        Action::Head(v1::LogHead { tenure, first_segment, own_segment, own_index, slots_used }) => {
+        Action::Head(v1::LogHead {
+            tenure,
+            first_segment,
+            own_segment,
+            own_index,
+            slots_used,
+            complete_after,
+        }) => {
             let own_from = Slot { segment: own_segment, index: own_index };
-            return Some(Record::Head(Head { tenure, first_segment, own_from, slots_used }));
+            let complete_after = complete_after.map(Into::into);
+            return Some(Record::Head(Head { tenure, first_segment, own_from, slots_used, complete_after }));
         }
     };
     let key = Key::new(Database::new(step.database.try_into().ok()?)?, step.key).ok()?;
@@ -231,19 +270,27 @@ mod tests {
 
     #[test]
     fn heads_batches_and_markers_keep_their_stored_form() {
-        let head =
-            Head { tenure: 2, first_segment: 1, own_from: Slot { segment: 1, index: 3 }, slots_used: 4 };
+        let head = Head {
+            tenure: 2,
+            first_segment: 1,
+            own_from: Slot { segment: 1, index: 3 },
+            slots_used: 4,
+            complete_after: None,
+        };
         let (part, position) =
             (Key::new(Database::ATTACHMENTS, "n").unwrap(), Position { tenure: 2, batch: 5 });
         let mut encoded = Vec::new();
         encode_head(head, &mut encoded);
         encode_part(&part, &mut encoded);
-        encode_batch(position, 1, true, &mut encoded);
+        encode_batch(position, 1, true, UnixMillis(0), &mut encoded);
         let stored = b"\x0a\x0c\x52\x0a\x08\x02\x10\x01\x18\x01\x20\x03\x28\x04\
             \x0a\x03\x4a\x01n\x12\x04\x08\x02\x10\x05\x18\x01\x20\x01";
         assert_eq!(encoded, stored);
         let records = vec![Record::Head(head), Record::Part(part)];
-        assert_eq!(decode(stored), Ok(Stored { records, position, segment: 1, ends_segment: true }));
+        assert_eq!(
+            decode(stored),
+            Ok(Stored { records, position, segment: 1, ends_segment: true, time: UnixMillis(0) })
+        );
 
         let marker = ExitMarker { applied: Some(position), applying: None };
         assert_eq!(ExitMarker::decode(b"\x0a\x04\x08\x02\x10\x05"), Ok(marker));

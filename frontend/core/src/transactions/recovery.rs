@@ -15,7 +15,7 @@ use super::log::Put;
 use super::operations::{Purpose, Write};
 use super::record::{self, Head, Position, Record, Redo, Slot, Stored};
 use super::working_set::{Logged, Step};
-use super::{Cores, Transactions, names};
+use super::{Cores, Transactions, names, tap};
 use crate::op::CommitError;
 use crate::rare::Branch;
 
@@ -151,6 +151,7 @@ impl Transactions {
     /// Brings the steps into the working set, as if they had just been committed.
     fn replay(&mut self, cores: &mut impl Cores, recovery: &mut Recovery, (head, slots, gap): Extent) {
         self.segment.number = head.first_segment;
+        self.log.head.complete_after = head.complete_after;
         for record in recovery.take(&names::head()).records {
             if let Record::Step { key, redo, .. } = &record {
                 redo.encode(key, None, &mut self.log.head_steps);
@@ -158,7 +159,7 @@ impl Transactions {
             self.replay_step(cores, record, Position::default());
         }
         for slot in &slots {
-            let Stored { records, position, ends_segment, .. } =
+            let Stored { records, position, ends_segment, time, .. } =
                 recovery.take(&names::slot(slot.segment, slot.index));
             for record in records {
                 if let Record::Part(name) = record {
@@ -174,6 +175,9 @@ impl Transactions {
                 }
             }
             self.segment.grow(0, self.now);
+            if let Some(tap) = &mut self.tap {
+                tap.close_batch(position, time);
+            }
             if ends_segment {
                 Branch::RecoveredTwoSegments.reached();
                 self.begin_checkpoint(0);
@@ -185,7 +189,12 @@ impl Transactions {
             core.partition(names::PARTITION).map_or(0, |partition| partition.group.epoch.0)
         });
         let slots_used = slots.iter().map(|slot| slot.index + 1).fold(head.slots_used, u64::max);
-        self.log.head = Head { tenure: epoch.max(head.tenure + 1), own_from: gap, slots_used, ..head };
+        let tenure = epoch.max(head.tenure + 1);
+        let complete_after = match self.tap {
+            Some(_) => head.complete_after.or(Some(Position { tenure, batch: 0 })),
+            None => head.complete_after.filter(|_| mutants::on(Mutant::ArchiveGapUnmarked)),
+        };
+        self.log.head = Head { tenure, own_from: gap, slots_used, complete_after, ..head };
         (self.log.slot, self.log.head_put) = (gap, Put::Due);
     }
 
@@ -213,6 +222,12 @@ impl Transactions {
         }
         self.segment.grow(0, self.now);
         Branch::RecoveredCarriedStep.reached_if(origin.is_some());
+        if self.tap.is_some() && origin.is_none() && tap::covers(&entry.key) {
+            let opened = result.as_ref().map(|row| Redo::Put(row.content.clone()));
+            let change = (entry.key.clone(), opened.unwrap_or_else(|| redo.clone()));
+            self.tap_changes(position, vec![change]);
+        }
+        let entry = &mut self.entries[at];
         let position = origin.unwrap_or(position);
         // A step that was carried over is followed by all later ones once more. Edits are not merged,
         // since an exit marker may void some of them.

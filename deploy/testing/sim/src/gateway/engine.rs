@@ -41,7 +41,7 @@ pub(super) struct SimEngine {
 
 impl Operations for SimEngine {
     fn submit(&self, op: Op) {
-        self.mailbox.post(Mail::core(|core| core.submit(op)));
+        self.mailbox.post(Mail::Op(op));
     }
 
     fn begin(&self, keys: Vec<Key>, need: Need, intent: Intent) -> Asked<Locked> {

@@ -1,0 +1,137 @@
+//! An archive that is fed by the frontends' taps. In the end it must hold what the replicas hold, and it
+//! may have a gap only after a frontend without a tap.
+
+use std::collections::BTreeMap;
+
+use tercet_common::pages::{self, Pager};
+use tercet_common::value::Open;
+use tercet_common::{Content, Incarnation, Key};
+use tercet_core::Core;
+use tercet_core::op::Op;
+use tercet_core::transactions::record::{Position, Redo};
+use tercet_core::transactions::{Event, Transactions, names, tap};
+
+use crate::plan::{Kind, Plan, Trouble};
+use crate::random::Random;
+use crate::world::World;
+
+pub(crate) struct Archive {
+    /// Its own, so that schedules without an archive do not depend on it.
+    random: Random,
+    position: Position,
+    /// There are no bases, so a key is known only from its first whole value after a gap.
+    known: BTreeMap<Key, Content>,
+    has_untapped_tenures: bool,
+}
+
+impl Archive {
+    /// Exits and bare flush ballots go past the log. A frontend with an archive makes neither.
+    pub(crate) fn draw(seed: u64, plan: &Plan) -> Option<Self> {
+        let mut random = Random::new(!seed);
+        let fits =
+            !plan.troubles.contains(&Trouble::Exit) && (!plan.flushes || Kind::of(seed) == Kind::Databases);
+        (plan.transactions && fits && random.percent(35)).then(|| Self {
+            has_untapped_tenures: random.percent(30),
+            random,
+            position: Position::default(),
+            known: BTreeMap::new(),
+        })
+    }
+
+    pub(crate) fn taps_next_tenure(&mut self) -> bool {
+        !self.has_untapped_tenures || self.random.percent(60)
+    }
+}
+
+/// Starts a client's operation as the real frontend does.
+pub(crate) fn submit(transactions: &mut Transactions, is_tapped: bool, core: &mut Core, op: Op) {
+    match op {
+        Op::Write(op) if is_tapped && tap::covers(&op.key) => transactions.handle(core, Event::Write(op)),
+        op => core.submit(op),
+    }
+}
+
+impl World {
+    /// The highest version on any disk, encoded whole. `None` if it has a body.
+    fn on_disks(&self, key: &Key) -> Option<Content> {
+        let group = &self.newest()?.groups[key.partition().index()];
+        let peek = |worker| self.workers[usize::from(worker)].disk.peek(key.partition(), key.hash()).row;
+        let row = group.everyone().into_iter().filter_map(peek).max_by_key(|row| row.ballot);
+        let content = row.map_or(Content::Tombstone, |row| row.content);
+        let Some(root) = content.root() else { return content.body().is_none().then_some(content) };
+        let pager = Pager::new(Incarnation(0), 0, self.pages.sent.clone());
+        let open = Open::from_root(&pager, key, content.data_type()?, root).ok()?;
+        pages::blocking(|| Content::Open { open: open.into(), expires_at: content.expires_at() }.packed())
+            .ok()
+    }
+
+    /// Moves a frontend's durable batches to the archive, with this chance. Returns whether it did.
+    pub(crate) fn ship(&mut self, nth: usize, percent: u64) -> bool {
+        let Some(mut archive) = self.archive.take_if(|archive| archive.random.percent(percent)) else {
+            return false;
+        };
+        let taken = self.frontends[nth].tenure.as_mut().and_then(|tenure| {
+            let taken = tenure.transactions.take_tapped()?;
+            taken.batches.last().inspect(|last| tenure.transactions.release_tapped(last.position));
+            Some(taken)
+        });
+        let has_taken = taken.map(|taken| self.store(&mut archive, taken)).is_some();
+        self.archive = Some(archive);
+        has_taken
+    }
+
+    fn store(&mut self, archive: &mut Archive, taken: tap::Taken) {
+        if taken.after > archive.position {
+            if archive.position != Position::default() && !archive.has_untapped_tenures {
+                self.violate(format!("the archive has a gap after {:?}", archive.position));
+            }
+            (archive.position, archive.known) = (taken.after, BTreeMap::new());
+        }
+        let had = archive.position;
+        for batch in taken.batches.into_iter().filter(|batch| batch.position > had) {
+            archive.position = batch.position;
+            for (key, redo) in batch.changes {
+                let before = archive.known.remove(&key);
+                let after = || match redo {
+                    Redo::Put(content) => Some(content),
+                    Redo::Attached { name, expires_at, .. } => {
+                        // A successor without a tap may have deleted it.
+                        let is_there =
+                            |found: &Content| *found != Content::Tombstone || !archive.has_untapped_tenures;
+                        Some(self.on_disks(&name).filter(is_there)?.expiring(expires_at))
+                    }
+                    Redo::Edit { edits, expires_at } if edits.is_empty() => {
+                        Some(before?.expiring(expires_at))
+                    }
+                    Redo::Edit { edits, expires_at } => Some(before?.replayed(&edits)?.expiring(expires_at)),
+                };
+                let Ok(Some(after)) = pages::blocking(|| after().map(Content::packed)) else { continue };
+                if key == names::retired() {
+                    let retired = String::from_utf8_lossy(after.inline_data());
+                    archive.known.retain(|key, _| {
+                        !retired.split(' ').any(|number| number == key.database().to_string())
+                    });
+                }
+                archive.known.insert(key, after);
+            }
+        }
+    }
+
+    /// The replicas must be equal, and the log empty.
+    pub(crate) fn check_archive(&mut self) {
+        if !self.active().is_some_and(|nth| self.ship(nth, 100)) {
+            return;
+        }
+        for (key, archived) in self.archive.as_ref().map(|archive| archive.known.clone()).unwrap_or_default()
+        {
+            let Some(stored) = self.on_disks(&key) else { continue };
+            // The tombstones of expired keys need not go through the log.
+            let has_expired = stored == Content::Tombstone && archived.expires_at().is_some();
+            if stored != archived && !has_expired {
+                self.violate(format!(
+                    "the archive has {archived:?} for {key:?}, and the replicas {stored:?}"
+                ));
+            }
+        }
+    }
+}
