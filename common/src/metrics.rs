@@ -101,6 +101,11 @@ metrics! {
         "Reads that hit the frontend's cache, by result: proven (answered from it), unproven (sent to the replicas anyway).";
     PAGES = Counter "tercet_pages_total" ["event"] "Pages of large values, by event (read, written, deleted).";
     DAMAGED_KEYS = Gauge "tercet_damaged_keys" [] "Keys whose stored value is known to be unreadable.";
+    ARCHIVE_LAG = Gauge "tercet_archive_lag_seconds" [] "Age of the latest moment that the archive has.";
+    ARCHIVE_BACKLOG = Gauge "tercet_archive_backlog_bytes" [] "Changes that wait on the workers for the archive.";
+    ARCHIVE_FAILING = Gauge "tercet_archive_failing" [] "1 while the archive's last upload, base or clean-up has failed.";
+    ARCHIVE_UPLOADED = Counter "tercet_archive_uploaded_bytes_total" [] "Bytes of log and bases written to the archive.";
+    ARCHIVE_GAPS = Counter "tercet_archive_gaps_total" [] "Times that the archive has missed changes.";
     PAGE_CACHE_BYTES = Gauge "tercet_page_cache_bytes" [] "Memory that cached pages take.";
     TAKEOVERS = Counter "tercet_partition_takeovers_total" ["outcome"] "Partition take-overs that ended, by outcome (owned, failed).";
     PARTITIONS_OWNED = Gauge "tercet_partitions_owned" [] "Partitions that this frontend owns.";

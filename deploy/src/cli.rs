@@ -103,6 +103,8 @@ Examples:
     Top(top::TopArgs),
     Backup(transfer::backup::BackupArgs),
     Restore(transfer::restore::RestoreArgs),
+    #[command(subcommand)]
+    Archive(transfer::archive::ArchiveCommand),
     Import(transfer::import::ImportArgs),
     Export(transfer::export::ExportArgs),
     /// Run a frontend: RESP and REST over the ring

@@ -11,6 +11,7 @@
 //! | `tercet healthcheck` | asks `/readyz`, for containers |
 //! | `tercet rollout` | replaces outdated pods, for the Helm chart |
 //! | `tercet backup`, `restore`, `import`, `export` | move data in and out |
+//! | `tercet archive status\|verify\|history` | looks into a continuous archive |
 //! | `tercet doctor`, `tercet top` | checks with advice; a live view |
 //! | `tercet completions SHELL`, `tercet man DIR` | completions, man pages |
 //!
@@ -88,6 +89,7 @@ fn main() -> ExitCode {
         Command::Top(args) => top::run(&args).map(done),
         Command::Backup(args) => transfer::backup::run(&args).map(output::report),
         Command::Restore(args) => transfer::restore::run(&args),
+        Command::Archive(command) => transfer::archive::run(&command),
         Command::Import(args) => transfer::import::run(args),
         Command::Export(args) => transfer::export::run(&args),
         Command::Frontend(args) => {

@@ -93,9 +93,10 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
         ("frontend", frontend(status)),
         ("standbys", standbys(status)),
     ];
+    let archive = status.archive.as_ref().map(|archive| ("archive", archive.to_string()));
     let damage = (status.damaged.count > 0).then(|| ("damage", status.damaged.to_string()));
     let obstacles = status.start_obstacles.iter().map(|obstacle| ("start", obstacle.clone()));
-    for (name, value) in head.into_iter().chain(damage).chain(obstacles) {
+    for (name, value) in head.into_iter().chain(archive).chain(damage).chain(obstacles) {
         let _ = writeln!(out, "{name:<9} {value}");
     }
     let mut table = Table::new();

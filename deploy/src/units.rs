@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 const DURATION_UNITS: &[(&str, u64)] =
-    &[("ms", 1), ("s", 1_000), ("min", 60_000), ("m", 60_000), ("h", 3_600_000)];
+    &[("ms", 1), ("s", 1_000), ("min", 60_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
 /// Decimal in exactly these spellings, which existing settings rely on.
 const SI_BYTE_UNITS: &[(&str, u64)] =

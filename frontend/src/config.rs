@@ -88,6 +88,10 @@ pub struct Config {
     pub eviction_policy: EvictionPolicy,
     /// Where SAVE and BGSAVE write. Without it they write nothing.
     pub snapshot_dir: Option<PathBuf>,
+    pub archive: Option<tercet_archive::Location>,
+    pub archive_retention: Duration,
+    /// Changes that may wait on the workers for the archive.
+    pub archive_backlog_bytes: usize,
     /// Answers as a Redis Cluster of one shard.
     pub cluster_enabled: bool,
 }
@@ -173,6 +177,9 @@ impl Config {
             dataset_bytes_max: 0,
             eviction_policy: EvictionPolicy::NoEviction,
             snapshot_dir: None,
+            archive: None,
+            archive_retention: Duration::from_secs(7 * 86_400),
+            archive_backlog_bytes: 1024 * 1024 * 1024,
             cluster_enabled: false,
         }
     }

@@ -124,6 +124,25 @@ groups:
           description: "The invariant that no acknowledged write is lost may be broken. Stays until the frontend restarts."
           runbook: deploy/prometheus/RUNBOOK.md#clockconflict
 
+      - alert: ArchiveBehind
+        expr: max by (cluster) (tercet_archive_failing) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The archive is failing or behind"
+          description: "Clients are not affected, but their latest writes cannot be restored. `tercet status` says why."
+          runbook: deploy/prometheus/RUNBOOK.md#archivebehind
+
+      - alert: ArchiveGap
+        expr: sum by (cluster) (increase(tercet_archive_gaps_total[1h])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The archive has missed writes"
+          description: "The moments up to the end of its next base cannot be restored."
+          runbook: deploy/prometheus/RUNBOOK.md#archivegap
+
       - alert: DamagedKeys
         expr: max by (cluster) (tercet_damaged_keys) > 0
         labels:

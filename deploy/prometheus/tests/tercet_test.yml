@@ -220,6 +220,31 @@ tests:
               description: Its partitions stand on two replicas for writes.
               runbook: deploy/prometheus/RUNBOOK.md#workerreadonly
 
+  - name: an archive that fails until it has a gap
+    interval: 1m
+    input_series:
+      - { series: 'tercet_archive_failing{cluster="t",instance="f1"}', values: '0 1 1 1 1 0' }
+      - { series: 'tercet_archive_gaps_total{cluster="t",instance="f1"}', values: '0 0 0 0 1 1' }
+    alert_rule_test:
+      - { eval_time: 2m, alertname: ArchiveBehind }
+      - eval_time: 4m
+        alertname: ArchiveBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: t }
+            exp_annotations:
+              summary: The archive is failing or behind
+              description: Clients are not affected, but their latest writes cannot be restored. `tercet status` says why.
+              runbook: deploy/prometheus/RUNBOOK.md#archivebehind
+      - { eval_time: 2m, alertname: ArchiveGap }
+      - eval_time: 4m
+        alertname: ArchiveGap
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: t }
+            exp_annotations:
+              summary: The archive has missed writes
+              description: The moments up to the end of its next base cannot be restored.
+              runbook: deploy/prometheus/RUNBOOK.md#archivegap
+
   - name: damaged keys until they are deleted
     interval: 1m
     input_series:

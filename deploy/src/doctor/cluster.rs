@@ -65,6 +65,18 @@ fn judge(report: &mut Report, status: &ClusterStatus) {
             "save the stored bytes as the runbook says under DamagedKeys, then DEL or SET each key",
         );
     }
+    match &status.archive {
+        Some(archive) if archive.problem.is_some() => report.problem(
+            "archive",
+            archive,
+            "see the runbook under ArchiveBehind; clients are not affected",
+        ),
+        Some(archive) if !archive.has_base => {
+            report.warning("archive", archive, "wait for the base: new writes cannot be restored without it")
+        }
+        Some(archive) => report.ok("archive", archive),
+        None => {}
+    }
     if status.workers.len() == status.replicas {
         report.warning("cluster", "no spare worker can take over from one that fails", "add a worker");
     }

@@ -163,6 +163,14 @@ impl Role for FrontendRole {
             "Which keys are evicted at `maxmemory`, in Redis's words, e.g. `allkeys-lru`",
         ),
         Setting::new("snapshot-dir", "DIR", "", "Where SAVE and BGSAVE write `dump.rdb`"),
+        Setting::new("archive", "URL", "", "The continuous archive: a directory, or `s3://BUCKET/PREFIX`"),
+        Setting::new("archive-retention", "DURATION", "7d", "How far back the archive can restore"),
+        Setting::new(
+            "archive-backlog-bytes",
+            "SIZE",
+            "1GiB",
+            "Changes that the workers keep while the archive is unreachable",
+        ),
         Setting::new("cluster-enabled", "YES|NO", "no", "Answer clients as a Redis Cluster of one shard"),
     ];
 }
@@ -215,11 +223,23 @@ pub(crate) fn read(
     r.apply("maxmemory", &mut c.dataset_bytes_max, crate::units::bytes);
     r.apply("maxmemory-policy", &mut c.eviction_policy, str::parse);
     c.snapshot_dir = r.get("snapshot-dir", |text| std::path::absolute(text).map_err(|_| "a path".to_owned()));
+    // The usual message would quote a password in the URL.
+    let archive =
+        r.get("archive", |text| Ok(Some(text).filter(|text| !text.is_empty()).map(str::parse))).flatten();
+    c.archive =
+        archive.and_then(|parsed| parsed.map_err(|error| r.problem(format!("`archive`: {error}"))).ok());
+    r.apply("archive-retention", &mut c.archive_retention, retention);
+    r.apply("archive-backlog-bytes", &mut c.archive_backlog_bytes, size);
     r.apply("cluster-enabled", &mut c.cluster_enabled, yes_no);
     let process = Process::read(&mut r);
     c.trace_sample = r.get("trace-sample", share).or(process.otlp_endpoint.as_ref().map(|_| TRACE_SAMPLE));
     relations(&mut r, &c);
     r.finish((!missing).then_some((c, process)))
+}
+
+fn retention(text: &str) -> Result<std::time::Duration, String> {
+    let retention = crate::units::duration(text).ok().filter(|retention| retention.as_secs() > 0);
+    retention.ok_or_else(|| "a duration of at least 1s, such as 12h or 30d".to_owned())
 }
 
 fn host_pattern(text: &str) -> Result<String, String> {
@@ -402,6 +422,9 @@ mod tests {
             ("maxmemory", "14GiB"),
             ("maxmemory-policy", "volatile-ttl"),
             ("snapshot-dir", "saves"),
+            ("archive", "archived"),
+            ("archive-retention", "2d"),
+            ("archive-backlog-bytes", "15MiB"),
             ("cluster-enabled", "yes"),
         ];
         assert_eq!(other.len(), FrontendRole::SETTINGS.len());

@@ -241,7 +241,7 @@ impl Loader {
         self.refuse(&key_name(database, key), reason);
     }
 
-    fn refuse(&mut self, what: &str, reason: impl fmt::Display) {
+    pub(super) fn refuse(&mut self, what: &str, reason: impl fmt::Display) {
         self.loaded.refused += 1;
         if self.loaded.refused <= KEYS_SHOWN_MAX {
             eprintln!("{what} is not loaded: {reason}");

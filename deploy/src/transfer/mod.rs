@@ -8,6 +8,7 @@
 //!
 //! All of it runs over RESP, so it needs no access to workers and does not depend on the ring.
 
+pub(crate) mod archive;
 pub(crate) mod backup;
 mod commands;
 mod dry_run;

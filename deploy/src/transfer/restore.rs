@@ -1,4 +1,4 @@
-//! `tercet restore`: loads a backup into a cluster.
+//! `tercet restore`: loads a backup, or a moment of an archive, into a cluster.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -11,18 +11,22 @@ use tercet_formats::rdb::Reader;
 
 use super::loader::{Loaded, Loader};
 use super::manifest::{DATA, Manifest, USERS};
-use super::{VALUE_BYTES_MAX, bytes_bar};
+use super::{VALUE_BYTES_MAX, archive, bytes_bar};
 use crate::client::{Client, ClusterAt};
 use crate::output;
 
-/// Load a backup into a cluster of any size
+/// Load a backup, or any moment of an archive, into a cluster of any size
 ///
 /// The checksums are verified before anything is written. Run it again to resume a restore that
 /// was interrupted.
 #[derive(clap::Args, Debug)]
 pub(crate) struct RestoreArgs {
-    /// What `tercet backup` wrote
+    /// What `tercet backup` wrote, or an archive: a directory or s3://BUCKET/PREFIX
+    #[arg(value_name = "SOURCE")]
     dir: PathBuf,
+
+    #[command(flatten)]
+    choice: archive::restore::Choice,
     /// Accept a cluster that is not empty: keys of the backup are replaced, others stay
     #[arg(long)]
     merge: bool,
@@ -34,6 +38,11 @@ pub(crate) struct RestoreArgs {
 }
 
 pub(crate) fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
+    if archive::is_archive(&args.dir) {
+        let client = (!args.check).then(|| args.cluster.connect()).transpose()?;
+        return archive::restore::run(&args.dir.to_string_lossy(), &args.choice, client, args.merge);
+    }
+    ensure!(args.choice.is_default(), "--at and --match need an archive, and {} is none", args.dir.display());
     if args.check {
         return Manifest::verify(&args.dir).map(output::report);
     }
@@ -56,7 +65,7 @@ pub(super) fn restore(client: &mut Client, dir: &Path, merge: bool) -> anyhow::R
     match restored {
         Some(bytes) => eprintln!("resuming after {bytes} of {len} bytes"),
         None => {
-            ensure!(merge || is_empty(client)?, "the cluster is not empty: flush it first, or use --merge");
+            check_target(client, merge)?;
             client.call::<()>(cmd("SET").arg(&progress).arg(0))?;
         }
     }
@@ -77,6 +86,11 @@ pub(super) fn restore(client: &mut Client, dir: &Path, merge: bool) -> anyhow::R
         client.call::<()>(cmd("DEL").arg(&progress))?;
     }
     Ok(loaded)
+}
+
+pub(super) fn check_target(client: &mut Client, merge: bool) -> anyhow::Result<()> {
+    ensure!(merge || is_empty(client)?, "the cluster is not empty: flush it first, or use --merge");
+    Ok(())
 }
 
 fn is_empty(client: &mut Client) -> anyhow::Result<bool> {

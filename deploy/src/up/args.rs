@@ -29,6 +29,10 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "HOST:PORT", env = "TERCET_REST")]
     #[arg(default_value = "127.0.0.1:8080", value_parser = address::listen)]
     pub(crate) rest: SocketAddr,
+    /// Keep a continuous archive in this directory, or at s3://BUCKET/PREFIX
+    #[arg(long, value_name = "URL", env = "TERCET_ARCHIVE", hide_env_values = true)]
+    pub(crate) archive: Option<String>,
+
     #[command(flatten)]
     pub(crate) password: PasswordArgs,
     #[command(flatten)]

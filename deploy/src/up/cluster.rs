@@ -58,6 +58,7 @@ pub(super) struct Plan {
     pub(super) account: Account,
     pub(super) installation: Installation,
     pub(super) manifest: Manifest,
+    pub(super) archive: Option<tercet_archive::Location>,
     /// Allocates further ports.
     pub(super) ports: Ports,
     /// The RESP and REST address of each frontend.
@@ -490,6 +491,7 @@ fn frontend(factory: &PartFactory, index: usize) -> Spec {
         flag("listen", grpc[index]),
         flag("frontend-name", &id),
     ];
+    args.extend(plan.archive.iter().map(|archive| flag("archive", archive)));
     if plan.password {
         args.push(flag("password-file", plan.dir.password_file().display()));
     }

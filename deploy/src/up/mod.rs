@@ -105,6 +105,7 @@ impl Interrupt {
 }
 
 async fn up(args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
+    let archive = args.archive.as_deref().map(str::parse).transpose()?;
     let begun = Instant::now();
     let interrupt = Interrupt::default();
     interrupt.watch()?;
@@ -155,6 +156,7 @@ async fn up(args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
 
     let (news, mut told) = mpsc::channel(NEWS);
     let plan = Plan {
+        archive,
         dir: dir.clone(),
         run_dir: run_dir.path.clone(),
         account,

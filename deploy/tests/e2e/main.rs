@@ -7,6 +7,7 @@
 //! hang.
 
 mod architecture;
+mod archive;
 mod changes;
 mod collections;
 mod commands;

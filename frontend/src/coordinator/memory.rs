@@ -361,6 +361,7 @@ impl Admin for MemoryEngine {
             frontends: Vec::new(),
             pressure: Vec::new(),
             damaged: DamagedKeys::default(),
+            archive: None,
             start_obstacles: Vec::new(),
         }
     }

@@ -34,6 +34,8 @@ pub struct ClusterStatus {
     pub frontends: Vec<FrontendStatus>,
     #[serde(default)]
     pub damaged: DamagedKeys,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<tercet_archive::shipper::Status>,
     /// Why a frontend that starts or takes over answers LOADING, one sentence each.
     #[serde(default)]
     pub start_obstacles: Vec<String>,

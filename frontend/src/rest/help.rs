@@ -235,6 +235,7 @@ mod tests {
             pressure: Vec::new(),
             frontends: Vec::new(),
             damaged: DamagedKeys::default(),
+            archive: None,
             start_obstacles: Vec::new(),
         };
         assert!(Readiness::of(&status).ready && Readiness::of(&status).reasons.is_empty());

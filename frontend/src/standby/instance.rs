@@ -180,6 +180,7 @@ impl Instance {
                 },
             )
         })));
+        self.tasks.spawn(self.deposed.clone().run_until_cancelled_owned(self.cluster.clone().run_archive()));
         let timers = self.cluster.clone();
         self.tasks
             .spawn(self.stopped.clone().run_until_cancelled_owned(async move { timers.run_timers().await }));

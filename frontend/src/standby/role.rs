@@ -127,6 +127,7 @@ impl Role {
             // One last report, so that the active frontend does not count on this one.
             let _ = timeout(TICK, watcher::polls(self.shared.clone(), active.address.clone()).next()).await;
         }
+        self.instance.cluster.finish_archive().await;
         self.retired.spawn(self.instance.stop());
         self.retired.close();
         self.retired.wait().await;

@@ -58,6 +58,7 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
         frontends: Vec::new(),
         pressure: Vec::new(),
         damaged: cluster.damaged_keys(),
+        archive: cluster.archive.as_ref().map(|shipper| shipper.status()),
         start_obstacles: formed
             .zip(ring)
             .map(|(formed, ring)| start_obstacles(cluster, formed, &ring))

@@ -6,6 +6,7 @@
 //!
 //! `healing` plans new configurations and hands them to [`Cluster::apply`].
 
+mod archive;
 mod asks;
 mod bodies;
 mod census;
@@ -114,6 +115,7 @@ pub struct Cluster {
     bodies: Bodies,
     pages: pages::Pages,
     transactor: Transactor,
+    archive: Option<tercet_archive::shipper::Shipper>,
     /// What all members understand: `HeartbeatRequest.features`.
     features: AtomicU32,
     is_epoch_refused: AtomicBool,
@@ -127,6 +129,7 @@ impl Cluster {
         let page_bytes = config.collection_memory_bytes - config.collection_memory_bytes / OPENED_SHARE;
         let cores = threads.clamp(1, CORES_MAX);
         Arc::new_cyclic(|this| Self {
+            archive: archive::shipper(&config, this.clone()),
             pages: pages::Pages::new(this.clone(), me, page_bytes),
             config,
             membership,

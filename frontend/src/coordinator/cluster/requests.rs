@@ -7,6 +7,7 @@ use std::time::Duration;
 use tercet_common::message::KNOWS_DATABASES;
 use tercet_common::{Ballot, Database, Key, PartitionId, ReplicaReply, ReplicaRequest, VectorClock};
 use tercet_core::WorkerIx;
+use tercet_core::transactions::{Event, tap};
 use tercet_proto::v1::replica_client::ReplicaClient;
 use tokio::sync::oneshot;
 use tonic::transport::Channel;
@@ -73,7 +74,10 @@ impl Cluster {
             self.in_flight.fetch_sub(1, Ordering::Relaxed);
             return refuse(op, OpError::Busy);
         }
-        self.with_core(formed, shard, |core| core.submit(op));
+        match op {
+            Op::Write(op) if self.archive.is_some() && tap::covers(&op.key) => self.handle(Event::Write(op)),
+            op => self.with_core(formed, shard, |core| core.submit(op)),
+        }
     }
 
     /// A worker's link with a client for its unary calls, if it can be asked.

@@ -12,6 +12,8 @@ use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 use tercet_common::message::KNOWS_DATABASES;
 use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, Row, UnixMillis};
+use tercet_core::transactions::record::Position;
+use tercet_core::transactions::tap::Taken;
 use tercet_core::transactions::{Cores, Event, LogLimits, Transactions, names};
 use tercet_core::{Core, FlushDone};
 use tokio::sync::{Notify, mpsc};
@@ -231,7 +233,16 @@ impl Cluster {
         self.with_transactions(|transactions, cores| transactions.is_log_up(cores)) == Some(true)
     }
 
-    fn handle(&self, event: Event) {
+    pub(super) fn take_tapped(&self) -> Option<Taken> {
+        self.with_transactions(|transactions, _| transactions.take_tapped())?
+    }
+
+    pub(super) fn release_tapped(&self, upto: Position) {
+        self.with_transactions(|transactions, _| transactions.release_tapped(upto));
+        self.transactor.turn_due.notify_one();
+    }
+
+    pub(super) fn handle(&self, event: Event) {
         self.with_transactions(|transactions, cores| transactions.handle(cores, event));
         self.transactor.turn_due.notify_one();
     }
@@ -275,8 +286,11 @@ impl Cluster {
         let Some(mut inbox) = self.transactor.inbox.lock().take() else { return };
         let sender = self.transactor.events.clone();
         let sender = Arc::new(move |event| sender.send(event));
-        *self.transactor.transactions.lock() =
-            Some(Transactions::new(self.me, &self.tuning(), LogLimits::default(), sender));
+        let mut transactions = Transactions::new(self.me, &self.tuning(), LogLimits::default(), sender);
+        if self.archive.is_some() {
+            transactions.open_tap();
+        }
+        *self.transactor.transactions.lock() = Some(transactions);
         let _running = Running(&self.transactor);
         let mut events = Vec::new();
         let mut timer = std::pin::pin!(tokio::time::sleep_until(self.origin.into()));
@@ -294,6 +308,9 @@ impl Cluster {
                     .take(TURN_EVENTS_MAX)
                     .for_each(|event| transactions.handle(cores, event));
                 transactions.turn(cores);
+                if let Some(shipper) = self.archive.as_ref().filter(|_| transactions.awaits_release()) {
+                    shipper.hurry();
+                }
                 transactions.next_timer()
             });
             let due = next.flatten().map(|at| tokio::time::Instant::from(self.origin + at));

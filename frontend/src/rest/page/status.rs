@@ -72,6 +72,9 @@ fn summary(out: &mut Html, status: &ClusterStatus, pressure: &[Pressure]) -> &'s
         true if status.damaged.count > 0 => ("bad", "Keys are damaged"),
         true if partitions.under_replicated > 0 => ("warn", "Copies are missing"),
         true if !down.is_empty() => ("warn", "Serving with fewer workers"),
+        true if status.archive.iter().any(|archive| archive.problem.is_some()) => {
+            ("warn", "The archive is failing")
+        }
         true => ("good", "Healthy"),
     };
     html!(out, "<section id='summary' aria-live='polite' data-live>");
@@ -95,6 +98,9 @@ fn summary(out: &mut Html, status: &ClusterStatus, pressure: &[Pressure]) -> &'s
     }
     for pressure in pressure.iter().filter(|pressure| pressure.limited_by.is_some()) {
         html!(out, "<p>Clients queue for {}.</p>", pressure);
+    }
+    if let Some(archive) = &status.archive {
+        html!(out, "<p>Archive: {}.</p>", archive);
     }
     for obstacle in &status.start_obstacles {
         html!(out, "<p>At present {}.</p>", obstacle);

@@ -146,7 +146,7 @@ async fn sweep(coordinator: &Coordinator, at_once: usize) -> Result<u64, OpError
 }
 
 async fn remove_if_unused(coordinator: &Coordinator, record: Row) -> Result<bool, OpError> {
-    let Some(key) = described_key(&record) else { return Ok(false) };
+    let Some(key) = described_key(record.content.inline_data()) else { return Ok(false) };
     if coordinator.outline(key).await?.is_some() {
         return Ok(false);
     }
@@ -158,8 +158,9 @@ async fn remove_if_unused(coordinator: &Coordinator, record: Row) -> Result<bool
     Ok(coordinator.update_outline(record.key, remove).await?.1)
 }
 
-fn described_key(record: &Row) -> Option<Key> {
-    let record: Record = json::parse(record.content.inline_data()).ok()?;
+/// The key whose type a stored record holds.
+pub fn described_key(record: &[u8]) -> Option<Key> {
+    let record: Record = json::parse(record).ok()?;
     Key::new(Database::new(record.db)?, record.key.0).ok()
 }
 

@@ -31,6 +31,11 @@ pub(super) fn encode(users: &Directory, setting: Option<&str>) -> Bytes {
     lines.join(&b'\n').into()
 }
 
+/// The stored users as lines of ACL LIST. `None` if the text is damaged.
+pub fn stored_lines(text: &[u8]) -> Option<Vec<Vec<u8>>> {
+    Some(decode(text, None)?.iter().map(|(name, user)| user.line(name)).collect())
+}
+
 /// `None` if the text is damaged or of a later version. A new `setting` resets `default`: that is
 /// how an operator who is locked out gets back in.
 pub(super) fn decode(text: &[u8], setting: Option<&str>) -> Option<Directory> {

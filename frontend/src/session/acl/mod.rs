@@ -17,6 +17,7 @@ mod user;
 mod users;
 
 pub(crate) use self::format::Directory;
+pub use self::format::stored_lines;
 pub(crate) use self::request::{Denial, Request, Rights};
 pub(crate) use self::user::User;
 pub use self::users::{Account, Users};

@@ -19,7 +19,7 @@ use crate::coordinator::Coordinator;
 use crate::document::Document;
 use crate::runner::Failure;
 
-const DOCUMENT: &str = "functions";
+const DOCUMENT: &str = tercet_core::transactions::names::FUNCTIONS;
 /// How long a new library may take to register its functions, as in Redis.
 const LOAD_TIME_MAX: Duration = Duration::from_millis(500);
 

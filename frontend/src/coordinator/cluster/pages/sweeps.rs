@@ -135,7 +135,7 @@ impl Cluster {
     }
 
     /// Starts an operation on a key's core, and waits for its end.
-    async fn on_core<T: Send + 'static>(
+    pub(in crate::coordinator::cluster) async fn on_core<T: Send + 'static>(
         &self,
         key: Key,
         start: impl FnOnce(&mut Core, Key, Box<dyn FnOnce(Result<T, OpError>) + Send>),

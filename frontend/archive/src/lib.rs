@@ -1,0 +1,25 @@
+//! The continuous archive. `docs/archive.md` describes its use and its format, and
+//! `docs/protocol.md#the-archive` its rules.
+//!
+//! ```text
+//! transaction log ─▶ spool on the workers ─▶ log objects ─┐
+//! scan of all keys ────────────────────────▶ a base ──────┴─▶ replay ─▶ the keys at one moment
+//! ```
+
+mod catalog;
+mod frame;
+mod history;
+mod objects;
+mod reader;
+mod record;
+mod replay;
+pub mod shipper;
+mod store;
+#[cfg(test)]
+mod tests;
+
+pub use self::catalog::{Catalog, Span};
+pub use self::history::{Event, EventKind};
+pub use self::objects::{FORMAT, is_archive};
+pub use self::replay::{BUCKETS, Replay, Restored};
+pub use self::store::{Location, Store};

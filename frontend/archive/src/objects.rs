@@ -1,0 +1,133 @@
+//! The names of an archive's objects, and the objects that are documents.
+
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tercet_common::UnixMillis;
+
+use crate::frame::{Link, hash};
+
+pub const FORMAT: u32 = 1;
+/// The object that makes a place an archive.
+pub(crate) const OWNER: &str = "archive";
+/// An object takes no further frame once it has this size.
+pub(crate) const OBJECT_BYTES: usize = 8 * 1024 * 1024;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Owner {
+    pub(crate) format: u32,
+    /// Drawn by the cluster, which keeps it with its data.
+    pub(crate) id: u64,
+}
+
+impl Owner {
+    /// Refuses a format that this release does not know.
+    pub(crate) fn known_id(self) -> anyhow::Result<u64> {
+        ensure!(
+            self.format == FORMAT,
+            "the archive has format {}, and this release knows {FORMAT}",
+            self.format
+        );
+        Ok(self.id)
+    }
+}
+
+/// How far a run has come at least. It shows the loss of the last log objects, and that nothing was
+/// written in a quiet time.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Head {
+    pub(crate) run_id: u64,
+    pub(crate) began: UnixMillis,
+    pub(crate) end: Link,
+    /// The frames before `end` hold every change before this time.
+    pub(crate) until: UnixMillis,
+}
+
+/// A scan of all keys. Each is shown as it was at some time between `start` and `from`.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Base {
+    /// Where its replay begins in the log.
+    pub(crate) start: Link,
+    /// The first moment that it can restore.
+    pub(crate) from: UnixMillis,
+    /// The hash of each part's last frame. The first part begins at the default link.
+    pub(crate) parts: Vec<u128>,
+}
+
+impl Base {
+    pub(crate) fn name(&self, run: u64) -> String {
+        format!("{run:06}/bases/{:012}-{}", self.start.number, self.from.0)
+    }
+
+    pub(crate) fn part_name(&self, run: u64, hash: u128) -> String {
+        format!("{run:06}/parts/{:012}/{hash:032x}", self.start.number)
+    }
+
+    pub(crate) fn part_names(&self, run: u64) -> impl Iterator<Item = String> {
+        self.parts.iter().map(move |hash| self.part_name(run, *hash))
+    }
+}
+
+/// The number of the frame at which a part's base starts.
+pub(crate) fn start_of_part(name: &str) -> Option<u64> {
+    name.split('/').nth(2)?.parse().ok()
+}
+
+/// The number of the run that has this directory.
+pub(crate) fn run_of(directory: &str) -> Option<u64> {
+    directory.parse().ok().filter(|run| format!("{run:06}") == directory)
+}
+
+/// Whether a directory holds an archive, or the remains of one.
+pub fn is_archive(directory: &Path) -> bool {
+    let mut names = directory.read_dir().into_iter().flatten().flatten().map(|entry| entry.file_name());
+    names.any(|name| name == OWNER || name.to_str().and_then(run_of).is_some())
+}
+
+pub(crate) fn head_name(run: u64) -> String {
+    format!("{run:06}/head")
+}
+
+/// An object of the log: the numbers of its frames, and the time of the last one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LogObject {
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+    pub(crate) until: UnixMillis,
+}
+
+impl LogObject {
+    pub(crate) fn name(&self, run: u64) -> String {
+        format!("{run:06}/log/{:012}-{:012}-{}", self.first, self.last, self.until.0)
+    }
+
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let (first, rest) = name.rsplit('/').next()?.split_once('-')?;
+        let (last, until) = rest.split_once('-')?;
+        Some(Self {
+            first: first.parse().ok()?,
+            last: last.parse().ok()?,
+            until: UnixMillis(until.parse().ok()?),
+        })
+    }
+}
+
+fn checksum_line(json: &[u8]) -> Vec<u8> {
+    format!("\n{:032x}\n", hash(json)).into_bytes()
+}
+
+/// A line of JSON, and a line with its hash.
+pub(crate) fn encode(document: &impl Serialize) -> Bytes {
+    let mut bytes = serde_json::to_vec(document).expect("documents are plain data");
+    bytes.extend(checksum_line(&bytes));
+    bytes.into()
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> anyhow::Result<T> {
+    let (json, rest) = bytes.split_at(bytes.iter().position(|byte| *byte == b'\n').unwrap_or(0));
+    ensure!(rest == checksum_line(json), "{name} is damaged: its checksum is wrong");
+    serde_json::from_slice(json).with_context(|| format!("{name} is damaged"))
+}

@@ -1,0 +1,84 @@
+//! Records: the changes in the log, and the keys in a base.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Context;
+use bytes::Bytes;
+use tercet_common::{Database, Key};
+
+/// Longer data is cut into several records.
+pub(crate) const DATA_BYTES_MAX: usize = 256 * 1024;
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Record {
+    /// It never goes back within a log, and is the same throughout a transaction. 0 in a base.
+    #[prost(int64, tag = "1")]
+    pub(crate) time_ms: i64,
+    /// As the workers number it.
+    #[prost(uint32, tag = "2")]
+    pub(crate) database: u32,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(crate) key: Bytes,
+    #[prost(enumeration = "Kind", tag = "4")]
+    pub(crate) kind: i32,
+    #[prost(uint32, tag = "5")]
+    pub(crate) data_type: u32,
+    #[prost(int64, optional, tag = "6")]
+    pub(crate) expires_at_ms: Option<i64>,
+    #[prost(bytes = "bytes", tag = "7")]
+    pub(crate) data: Bytes,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
+pub(crate) enum Kind {
+    /// The cluster could not read the value. Unknown kinds read as this one.
+    Damaged = 0,
+    Put = 1,
+    /// Without data, only the expiry changes.
+    Edit = 2,
+    Delete = 3,
+    /// More data of the previous record.
+    More = 4,
+}
+
+impl Record {
+    pub(crate) fn is_of(&self, key: &Key) -> bool {
+        self.database == u32::from(key.database().get()) && self.key == key.as_bytes()
+    }
+
+    pub(crate) fn is_hidden(&self) -> bool {
+        self.database >= Database::HIDDEN.get().into()
+    }
+}
+
+fn parse_words<T, C: FromIterator<T>>(text: &[u8], parse: impl Fn(&str) -> Option<T>) -> anyhow::Result<C> {
+    let words = str::from_utf8(text).ok().and_then(|text| text.split_whitespace().map(parse).collect());
+    words.context("the table of databases is damaged")
+}
+
+/// The stored databases in the value of `names::retired`.
+pub(crate) fn retired(text: &[u8]) -> anyhow::Result<BTreeSet<u32>> {
+    parse_words(text, |word| word.parse().ok())
+}
+
+/// The value of `names::numbering`, from stored databases to those of clients.
+#[derive(Default)]
+pub(crate) struct Numbering(BTreeMap<u32, u32>);
+
+impl Numbering {
+    pub(crate) fn parse(text: &[u8]) -> anyhow::Result<Self> {
+        let pair = |word: &str| {
+            let (shown, stored) = word.split_once('=')?;
+            stored.parse().ok().zip(shown.parse().ok())
+        };
+        parse_words(text, pair).map(Self)
+    }
+
+    pub(crate) fn shown(&self, stored: u32) -> u32 {
+        self.0.get(&stored).copied().unwrap_or(stored)
+    }
+
+    pub(crate) fn stored(&self, shown: u32) -> u32 {
+        self.0.iter().find(|(_, other)| **other == shown).map_or(shown, |(stored, _)| *stored)
+    }
+}

@@ -1,0 +1,265 @@
+//! Writes an archive, on the active frontend. Three loops share the work:
+//!
+//! ```text
+//! spool     the log's batches ─▶ frames in hidden keys      checkpoints wait for this, and only this
+//! upload    those frames ─▶ log objects, and the head
+//! upkeep    new bases; deleting what is past the retention
+//! ```
+//!
+//! All state that a successor needs is on the workers, which refuse a deposed frontend.
+
+mod base;
+mod pieces;
+mod spool;
+mod upkeep;
+mod upload;
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tercet_common::metrics::{ARCHIVE_BACKLOG, ARCHIVE_FAILING, ARCHIVE_GAPS, ARCHIVE_LAG, ARCHIVE_UPLOADED};
+use tercet_common::{Content, Key, RowId, UnixMillis};
+use tercet_core::op::{OpError, ReadLevel};
+use tercet_core::transactions::record::Position;
+use tercet_core::transactions::tap::Taken;
+use tokio::sync::{Mutex, Notify, OnceCell, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use self::spool::Index;
+use crate::store::{Location, Store};
+
+const UPLOAD_INTERVAL: Duration = Duration::from_secs(2);
+const UPKEEP_INTERVAL_MAX: Duration = Duration::from_secs(3600);
+const UPKEEP_RETRY_MAX: Duration = Duration::from_secs(60);
+const GAUGES_INTERVAL: Duration = Duration::from_secs(1);
+/// A longer lag is a problem even if nothing has failed.
+const LAG_MAX: Duration = Duration::from_secs(30);
+
+pub type Answer<'a, T> = BoxFuture<'a, Result<T, OpError>>;
+
+/// The cluster, with its databases numbered as they are stored.
+pub trait Source: Send + Sync {
+    /// See `Transactions::take_tapped`.
+    fn take(&self) -> Option<Taken>;
+
+    /// See `Transactions::release_tapped`.
+    fn release(&self, upto: Position);
+
+    /// Reads a key of the spool or an attachment, however busy clients keep the frontend. Success
+    /// proves that the frontend was still active.
+    fn get(&self, key: Key) -> Answer<'_, Option<Content>>;
+
+    /// Writes a key of the spool.
+    fn put(&self, key: Key, content: Content) -> Answer<'_, ()>;
+
+    /// Waits until the replicas of their keys hold all durable changes.
+    fn checkpoint(&self) -> Answer<'_, ()>;
+
+    /// A page of the keys of which any replica has a value, and the start of the next page.
+    fn list(&self, from: RowId) -> Answer<'_, (Vec<Key>, Option<RowId>)>;
+
+    /// A key's live version. Without `whole`, a large value may come without its bytes. While a replica
+    /// is away, any level means a quorum.
+    fn read(&self, key: Key, level: ReadLevel, whole: bool) -> Answer<'_, Option<Content>>;
+}
+
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub location: Location,
+    pub retention: Duration,
+    pub backlog_bytes_max: u64,
+}
+
+/// The archive as its frontend sees it.
+#[derive(Clone, PartialEq, Debug, serde::Serialize, serde::Deserialize)]
+pub struct Status {
+    pub location: String,
+    /// The age of the last moment that is known to be uploaded.
+    pub lag_ms: u64,
+    pub backlog_bytes: u64,
+    /// Without a base, the log since the start or the last gap cannot be restored.
+    pub has_base: bool,
+    pub problem: Option<String>,
+}
+
+impl std::fmt::Display for Status {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}, {} s behind", self.location, self.lag_ms / 1000)?;
+        match &self.problem {
+            Some(problem) => {
+                write!(f, ", {:.1} MB wait; FAILING: {problem}", self.backlog_bytes as f64 / 1e6)
+            }
+            None if self.has_base => Ok(()),
+            None => f.write_str("; no base is known to be complete yet"),
+        }
+    }
+}
+
+#[derive(Default)]
+struct Observed {
+    /// `None` until the spool has been read.
+    uploaded_until: Option<UnixMillis>,
+    backlog_bytes: u64,
+    has_base: bool,
+    is_dropping: bool,
+    /// The weight of log objects after which a base is due.
+    base_due_in: Option<u64>,
+    upload_error: Option<String>,
+    upkeep_error: Option<String>,
+}
+
+/// It serves one tenure of one frontend.
+pub struct Shipper {
+    settings: Settings,
+    source: Arc<dyn Source>,
+    store: OnceCell<Store>,
+    /// Its holder is the only one to take batches or to write the index.
+    index: OnceCell<Mutex<Index>>,
+    observed: watch::Sender<Observed>,
+    spool_due: Notify,
+    upload_due: Notify,
+    upkeep_due: Notify,
+}
+
+/// Sets the gauges. Without a status they are 0.
+pub fn export_metrics(status: Option<&Status>) {
+    ARCHIVE_LAG.gauge(&[]).set(status.map_or(0.0, |status| status.lag_ms as f64 / 1e3));
+    ARCHIVE_BACKLOG.gauge(&[]).set(status.map_or(0.0, |status| status.backlog_bytes as f64));
+    ARCHIVE_FAILING.gauge(&[]).set(u8::from(status.is_some_and(|status| status.problem.is_some())));
+    ARCHIVE_UPLOADED.counter(&[]).increment(0);
+    ARCHIVE_GAPS.counter(&[]).increment(0);
+}
+
+/// Clears the gauges when the tenure ends.
+struct Gauges;
+
+impl Drop for Gauges {
+    fn drop(&mut self) {
+        export_metrics(None);
+    }
+}
+
+impl Shipper {
+    pub fn new(settings: Settings, source: Arc<dyn Source>) -> Self {
+        Self {
+            settings,
+            source,
+            store: OnceCell::new(),
+            index: OnceCell::new(),
+            observed: watch::Sender::default(),
+            spool_due: Notify::new(),
+            upload_due: Notify::new(),
+            upkeep_due: Notify::new(),
+        }
+    }
+
+    /// Works for as long as it is polled. The transaction log must have been taken over.
+    pub fn run(&self) -> BoxFuture<'_, ()> {
+        let spool = async {
+            loop {
+                self.spool_due.notified().await;
+                self.spool().await;
+            }
+        };
+        let upload = async {
+            loop {
+                let next = Instant::now() + UPLOAD_INTERVAL;
+                self.attempt(self.upload().boxed(), |observed| &mut observed.upload_error).await;
+                let _ = timeout_at(next, self.upload_due.notified()).await;
+            }
+        };
+        let upkeep = async {
+            let mut retry = UPLOAD_INTERVAL;
+            loop {
+                if self.attempt(self.upkeep().boxed(), |observed| &mut observed.upkeep_error).await {
+                    retry = UPLOAD_INTERVAL;
+                    let interval = UPKEEP_INTERVAL_MAX.min(self.settings.retention / 4);
+                    let _ = timeout(interval, self.upkeep_due.notified()).await;
+                } else {
+                    let _ = timeout(retry, self.upkeep_due.notified()).await;
+                    retry = UPKEEP_RETRY_MAX.min(retry * 2);
+                }
+            }
+        };
+        let gauges = async {
+            let _gauges = Gauges;
+            loop {
+                export_metrics(Some(&self.status()));
+                sleep(GAUGES_INTERVAL).await;
+            }
+        };
+        futures_util::future::join_all([spool.boxed(), upload.boxed(), upkeep.boxed(), gauges.boxed()])
+            .map(drop)
+            .boxed()
+    }
+
+    /// Says that a checkpoint waits for the spool.
+    pub fn hurry(&self) {
+        self.spool_due.notify_one();
+    }
+
+    /// Waits until the archive has all writes that were acknowledged so far, or an upload has failed.
+    pub async fn catch_up(&self) {
+        let now = UnixMillis::now();
+        // A moment has only the changes of earlier milliseconds.
+        sleep(Duration::from_millis(2)).await;
+        self.upload_due.notify_one();
+        let is_over = |seen: &Observed| seen.uploaded_until > Some(now) || seen.upload_error.is_some();
+        let _ = self.observed.subscribe().wait_for(is_over).await;
+    }
+
+    pub fn status(&self) -> Status {
+        let seen = self.observed.borrow();
+        let lag_ms = seen.uploaded_until.map_or(0, |until| (UnixMillis::now().0 - until.0).max(0) as u64);
+        let problems = [
+            seen.is_dropping.then_some("new writes are not archived until the backlog is uploaded"),
+            seen.upload_error.as_deref().or(seen.upkeep_error.as_deref()),
+        ];
+        let problem =
+            problems.into_iter().flatten().map(str::to_owned).reduce(|all, next| format!("{all}; {next}"));
+        let is_late = Duration::from_millis(lag_ms) > LAG_MAX;
+        Status {
+            location: self.settings.location.to_string(),
+            lag_ms,
+            backlog_bytes: seen.backlog_bytes,
+            has_base: seen.has_base,
+            problem: problem.or_else(|| is_late.then(|| "uploads are behind".to_owned())),
+        }
+    }
+
+    /// Returns whether the work succeeded. Not even a panic in the store's client may end the spool's
+    /// loop, which clients depend on.
+    async fn attempt(
+        &self,
+        work: BoxFuture<'_, anyhow::Result<()>>,
+        slot: fn(&mut Observed) -> &mut Option<String>,
+    ) -> bool {
+        let outcome = AssertUnwindSafe(work).catch_unwind().await;
+        let outcome = outcome.unwrap_or_else(|_| Err(anyhow!("a panic, which the frontend's log shows")));
+        let error = outcome.as_ref().err().map(|error| format!("{error:#}"));
+        self.observed.send_modify(|observed| {
+            match (slot(observed).is_some(), &error) {
+                (false, Some(error)) => {
+                    tracing::warn!(error, "the archive cannot be written; will try again")
+                }
+                (true, None) => {
+                    tracing::info!("the archive can be written again");
+                    self.upkeep_due.notify_one();
+                }
+                _ => {}
+            }
+            *slot(observed) = error;
+        });
+        outcome.is_ok()
+    }
+
+    async fn store(&self) -> anyhow::Result<&Store> {
+        let location = self.settings.location.clone();
+        let create = || async { tokio::task::spawn_blocking(move || Store::create(&location)).await? };
+        self.store.get_or_try_init(create).await
+    }
+}

@@ -1,0 +1,79 @@
+//! Turns a change into records. A collection in pages is read part by part.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tercet_common::pages::{self, Interrupt};
+use tercet_common::value::Open;
+use tercet_common::{Content, Key, UnixMillis};
+use tercet_core::op::OpError;
+use tercet_core::transactions::record::Redo;
+
+use crate::record::{DATA_BYTES_MAX, Kind, Record};
+
+const PART_BYTES: usize = 4 * 1024 * 1024;
+
+pub(super) struct Pieces {
+    /// The next record, with all data that has been read. `None` after the last.
+    next: Option<Record>,
+    /// A value in pages, and the index of its first unread element.
+    unread: Option<(Arc<Open>, usize)>,
+}
+
+impl Pieces {
+    /// Without a step, or without its bytes, the key is recorded as damaged.
+    pub(super) fn new(key: &Key, redo: Option<Redo>, time: UnixMillis) -> Self {
+        let mut unread = None;
+        let (kind, data_type, data, expires_at) = match redo {
+            Some(Redo::Edit { edits, expires_at }) => (Kind::Edit, None, edits.into(), expires_at),
+            Some(Redo::Put(Content::Tombstone)) => (Kind::Delete, None, Bytes::new(), None),
+            Some(Redo::Put(Content::Value { data_type, data, expires_at })) => {
+                (Kind::Put, Some(data_type), data, expires_at)
+            }
+            Some(Redo::Put(Content::Open { open, expires_at })) if open.is_paged() => {
+                unread = Some((open.clone(), 0));
+                (Kind::Put, Some(open.data_type()), Bytes::new(), expires_at)
+            }
+            Some(Redo::Put(Content::Open { open, expires_at })) => {
+                match pages::blocking(|| open.value().encode()) {
+                    Ok(data) => (Kind::Put, Some(open.data_type()), data, expires_at),
+                    Err(_) => (Kind::Damaged, None, Bytes::new(), expires_at),
+                }
+            }
+            Some(Redo::Put(Content::Large { .. }) | Redo::Attached { .. }) | None => {
+                (Kind::Damaged, None, Bytes::new(), None)
+            }
+        };
+        let record = Record {
+            time_ms: time.0,
+            database: key.database().get().into(),
+            key: key.bytes(),
+            kind: kind.into(),
+            data_type: data_type.map_or(0, |data_type| data_type.code().into()),
+            expires_at_ms: expires_at.map(|at| at.0),
+            data,
+        };
+        Self { next: Some(record), unread }
+    }
+
+    /// After an error it may be called again.
+    pub(super) async fn next(&mut self) -> Result<Option<Record>, OpError> {
+        let Some(next) = &mut self.next else { return Ok(None) };
+        if let (true, Some((open, from))) = (next.data.is_empty(), self.unread.clone()) {
+            let read = move || pages::blocking(|| open.value().encode_part(from, PART_BYTES));
+            let rest;
+            match tokio::task::spawn_blocking(read).await {
+                Ok(Ok(part)) => (next.data, rest) = part,
+                Ok(Err(Interrupt::Damaged(_))) => (next.kind, rest) = (Kind::Damaged.into(), None),
+                Ok(Err(_)) | Err(_) => return Err(OpError::ReadUnavailable),
+            }
+            self.unread = self.unread.take().map(|(open, _)| open).zip(rest);
+        }
+        if next.data.len() <= DATA_BYTES_MAX && self.unread.is_none() {
+            return Ok(self.next.take());
+        }
+        let record = Record { data: next.data.split_to(next.data.len().min(DATA_BYTES_MAX)), ..next.clone() };
+        next.set_kind(Kind::More);
+        Ok(Some(record))
+    }
+}

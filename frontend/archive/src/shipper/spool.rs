@@ -1,0 +1,230 @@
+//! The spool: the frames that are not uploaded yet, each in a hidden key, and an index that says which
+//! of them count.
+
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tercet_common::metrics::ARCHIVE_GAPS;
+use tercet_common::{Content, Key, UnixMillis};
+use tercet_core::op::OpError;
+use tercet_core::transactions::names;
+use tercet_core::transactions::record::{Position, Redo};
+use tercet_core::transactions::tap::Taken;
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::time::sleep;
+
+use super::Shipper;
+use super::pieces::Pieces;
+use crate::frame::{Frame, Framer, Link};
+use crate::objects;
+use crate::record::Record;
+
+const INDEX: &str = "index";
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+/// The log's own batches wait behind these.
+pub(super) const FRAMES_AT_ONCE: usize = 4;
+/// Checkpoints wait while the pages of a new value cannot be read, so that is soon given up.
+const PAGE_ATTEMPTS: usize = 4;
+const PAGE_RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Changes are dated later than they were made until a clock that was set back has caught up. A
+/// longer step begins a new run.
+const CLOCK_STEP_MAX_MS: i64 = 10_000;
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Index {
+    /// See [`crate::objects::Owner`].
+    pub(super) id: u64,
+    /// The run of all frames in the spool; 0 before the first.
+    pub(super) run: u64,
+    pub(super) run_id: u64,
+    pub(super) began: UnixMillis,
+    /// The run has every write so far. If not, the next one begins once the spool is empty.
+    pub(super) is_open: bool,
+    /// The tenure and number of the last batch in the frames.
+    position: (u64, u64),
+    /// The frames before `end` hold every change of the run before this time, and none after it.
+    pub(super) until: UnixMillis,
+    pub(super) end: Link,
+    /// The frames before it are in the archive. Never past `end`.
+    pub(super) uploaded: Link,
+    pub(super) uploaded_until: UnixMillis,
+    /// The keys of the frames before this one are deleted. Never past `uploaded`.
+    pub(super) deleted: u64,
+    /// The size of the frames from `uploaded` to `end`.
+    pub(super) backlog_bytes: u64,
+}
+
+fn pair(Position { tenure, batch }: Position) -> (u64, u64) {
+    (tenure, batch)
+}
+
+impl Shipper {
+    /// Waits for the workers as long as it takes: without them there is no log either.
+    async fn get_content(&self, key: Key) -> Option<Content> {
+        loop {
+            match self.source.get(key.clone()).await {
+                Ok(content) => return content,
+                Err(OpError::Damaged) => return None,
+                Err(_) => sleep(RETRY_AFTER).await,
+            }
+        }
+    }
+
+    pub(super) async fn get(&self, key: Key) -> Option<Bytes> {
+        let Content::Value { data, .. } = self.get_content(key).await? else { return None };
+        Some(data)
+    }
+
+    /// `None` deletes the key.
+    pub(super) async fn put(&self, key: Key, bytes: Option<Bytes>) {
+        let content = bytes.map_or(Content::Tombstone, |bytes| Content::string(bytes, None));
+        while self.source.put(key.clone(), content.clone()).await.is_err() {
+            sleep(RETRY_AFTER).await;
+        }
+    }
+
+    pub(super) async fn index(&self) -> MutexGuard<'_, Index> {
+        let load = || async {
+            let stored = self.get(names::spool(INDEX)).await.and_then(|bytes| {
+                let decoded = objects::decode("the index of the spool", &bytes);
+                decoded.inspect_err(|error| tracing::error!(%error, "the cluster needs a new archive")).ok()
+            });
+            let fresh =
+                || Index { id: rand::random(), uploaded_until: UnixMillis::now(), ..Index::default() };
+            let index = stored.unwrap_or_else(fresh);
+            // A predecessor's uncertain put must not come back once its frames are overwritten.
+            self.save(&index).await;
+            self.observed.send_modify(|observed| observed.uploaded_until = Some(index.uploaded_until));
+            Mutex::new(index)
+        };
+        self.index.get_or_init(load).await.lock().await
+    }
+
+    pub(super) async fn save(&self, index: &Index) {
+        self.put(names::spool(INDEX), Some(objects::encode(index))).await;
+        self.observed.send_modify(|observed| {
+            observed.backlog_bytes = index.backlog_bytes;
+            observed.is_dropping = !index.is_open && index.backlog_bytes > 0;
+            observed.has_base &= index.is_open;
+        });
+    }
+
+    pub(super) async fn end_run(&self, index: &mut Index, reason: &str) {
+        index.is_open = false;
+        self.save(index).await;
+        ARCHIVE_GAPS.counter(&[]).increment(1);
+        tracing::error!(reason, "the archive has a gap from here to the end of its next base");
+    }
+
+    /// Moves the durable batches from the log to the spool, and returns the index after that.
+    pub(super) async fn spool(&self) -> Index {
+        let mut index = self.index().await;
+        let Some(taken) = self.source.take() else { return *index };
+        let last = taken.batches.last().map_or(taken.after, |batch| batch.position);
+        let until = taken.until;
+        if index.is_open {
+            match self.append(*index, taken).await {
+                Ok(next) => *index = next,
+                Err(error) => self.end_run(&mut index, &error.to_string()).await,
+            }
+        }
+        index.position = index.position.max(pair(last));
+        if !index.is_open && index.uploaded == index.end {
+            let (run, end) = (index.run + 1, Link { hash: rand::random(), ..index.end });
+            *index = Index {
+                run,
+                run_id: rand::random(),
+                began: until,
+                is_open: true,
+                until,
+                end,
+                uploaded: end,
+                ..*index
+            };
+            self.save(&index).await;
+            self.upkeep_due.notify_one();
+        }
+        self.source.release(last);
+        *index
+    }
+
+    /// Stores frames, and then the index that makes all of them count. An error means a gap.
+    async fn append(
+        &self,
+        mut index: Index,
+        Taken { after, mut batches, until }: Taken,
+    ) -> anyhow::Result<Index> {
+        ensure!(pair(after) <= index.position, "a frontend without the archive was active");
+        ensure!(index.until.0 - until.0 <= CLOCK_STEP_MAX_MS, "the clock was set back");
+        batches.retain(|batch| pair(batch.position) > index.position);
+        if batches.is_empty() {
+            // A successor may have taken writes meanwhile, unless this read succeeds.
+            self.get(names::spool(INDEX)).await;
+            return Ok(Index { until: until.max(index.until), ..index });
+        }
+        let (mut framer, mut frames) = (Framer::new(index.end), Vec::new());
+        for batch in batches {
+            (index.position, index.until) = (pair(batch.position), batch.time.max(index.until));
+            for (key, redo) in batch.changes {
+                let mut pieces = Pieces::new(&key, Some(self.with_bytes(redo).await?), index.until);
+                while let Some(record) = self.next_piece(&mut pieces).await? {
+                    let Some(frame) = framer.push(&record) else { continue };
+                    frames.push(frame);
+                    match frames.len() {
+                        FRAMES_AT_ONCE => self.put_frames(&mut index, std::mem::take(&mut frames)).await?,
+                        _ => tokio::task::yield_now().await,
+                    }
+                }
+            }
+        }
+        index.until = until.max(index.until);
+        frames.extend(framer.close(index.until));
+        self.put_frames(&mut index, frames).await?;
+        index.end = framer.end;
+        self.save(&index).await;
+        Ok(index)
+    }
+
+    async fn with_bytes(&self, redo: Redo) -> anyhow::Result<Redo> {
+        match redo {
+            Redo::Attached { name, expires_at, .. } => match self.get_content(name).await {
+                Some(content) => Ok(Redo::Put(content.expiring(expires_at))),
+                None => bail!("an attachment of the transaction log is lost"),
+            },
+            Redo::Put(content) if content.data_len() as u64 > self.settings.backlog_bytes_max => {
+                bail!("a new value is larger than `archive-backlog-bytes`")
+            }
+            redo => Ok(redo),
+        }
+    }
+
+    async fn next_piece(&self, pieces: &mut Pieces) -> anyhow::Result<Option<Record>> {
+        for _ in 0..PAGE_ATTEMPTS {
+            if let Ok(record) = pieces.next().await {
+                return Ok(record);
+            }
+            // An outage of the log's own partition does not count.
+            self.get(names::spool(INDEX)).await;
+            sleep(PAGE_RETRY_AFTER).await;
+        }
+        bail!("the pages of a new value could not be read")
+    }
+
+    async fn put_frames(&self, index: &mut Index, frames: Vec<Frame>) -> anyhow::Result<()> {
+        index.backlog_bytes += frames.iter().map(|frame| frame.bytes.len() as u64).sum::<u64>();
+        ensure!(
+            index.backlog_bytes <= self.settings.backlog_bytes_max,
+            "the backlog has reached `archive-backlog-bytes`"
+        );
+        join_all(
+            frames.into_iter().map(|frame| self.put(names::spool(frame.start.number), Some(frame.bytes))),
+        )
+        .await;
+        // This releases nothing, but shows progress.
+        self.source.release(Position::default());
+        Ok(())
+    }
+}

@@ -1,0 +1,75 @@
+//! Decides from the archive's own listing when a base is due, and which objects can go. So an archive
+//! that has lost objects gets a new base.
+
+use tercet_common::UnixMillis;
+
+use super::Shipper;
+use crate::catalog::{Catalog, Run};
+use crate::objects::{Base, head_name, start_of_part};
+use crate::store::Store;
+
+/// A base is due when the log behind the last one weighs this many times as much, and the minimum.
+const LOG_PER_BASE: u64 = 4;
+const LOG_WEIGHT_MIN: u64 = 256 * 1024 * 1024;
+
+/// What a log object costs a restore: its bytes, and a request.
+pub(super) fn weight(size: u64) -> u64 {
+    size + 16 * 1024
+}
+
+impl Run {
+    /// The weight that the log may gain before the next base. `None` if one is due.
+    fn base_due_in(&self, last: &Base, is_old: bool) -> Option<u64> {
+        let size: u64 = last.part_names(self.number).map(|name| self.parts[&name]).sum();
+        let log: u64 = self.log_from(last.start.number).map(|object| weight(self.log[object])).sum();
+        if is_old { 0 } else { LOG_WEIGHT_MIN.max(size * LOG_PER_BASE) }.checked_sub(log)
+    }
+
+    /// Deletes what no moment from `cutoff` on needs. Bases go first, so that none is left incomplete.
+    async fn trim(&self, store: &Store, cutoff: UnixMillis, is_superseded: bool) -> anyhow::Result<()> {
+        let is_over = is_superseded && self.until() < cutoff;
+        let kept = self.spans().into_iter().rfind(|(_, span)| span.from <= cutoff).map(|(base, _)| base);
+        let start = if is_over { u64::MAX } else { kept.map_or(0, |base| base.start.number) };
+        let first_kept = kept.map(|base| base.name(self.number));
+        let documents =
+            self.bases.iter().map(|base| base.name(self.number)).chain(self.damaged.keys().cloned());
+        let documents = documents.filter(|name| is_over || Some(name) < first_kept.as_ref()).collect();
+        let log = self.log.keys().filter(|object| object.last < start).map(|object| object.name(self.number));
+        let parts = self.parts.keys().filter(|name| start_of_part(name).is_some_and(|of| of < start));
+        let rest = parts.cloned().chain(log).chain(is_over.then(|| head_name(self.number))).collect();
+        store.delete(documents).await?;
+        store.delete(rest).await
+    }
+}
+
+impl Shipper {
+    pub(crate) async fn upkeep(&self) -> anyhow::Result<()> {
+        let index = self.spool().await;
+        // The first upload calls for the upkeep.
+        let (store, Some(_)) = self.claim(&index).await? else { return Ok(()) };
+        let catalog = Catalog::read(store).await?;
+        let Some(run) = catalog.runs.iter().find(|run| run.number == index.run) else { return Ok(()) };
+        let is_whole =
+            |base: &&Base| run.has_parts(base) && run.reach(base.start.number).end >= index.uploaded.number;
+        let last = run.bases.last().filter(is_whole);
+        let retention = i64::try_from(self.settings.retention.as_millis()).unwrap_or(i64::MAX);
+        let due_in = last.and_then(|last| run.base_due_in(last, index.until.0 - last.from.0 > retention / 2));
+        self.observed.send_modify(|observed| {
+            (observed.has_base, observed.base_due_in) = (last.is_some() && index.is_open, due_in);
+        });
+        // A full archive needs the deletions first, and one that forbids them still needs bases.
+        let (cutoff, mut trimmed) = (UnixMillis(index.until.0.saturating_sub(retention)), Ok(()));
+        let can_restore = !run.spans().is_empty();
+        for old in &catalog.runs {
+            if old.number <= run.number {
+                trimmed = trimmed.and(old.trim(store, cutoff, can_restore && old.number < run.number).await);
+            }
+        }
+        if due_in.is_none() && index.is_open {
+            self.write_base(store, run, &index, last.is_none()).await?;
+            self.upload_due.notify_one();
+            self.upkeep_due.notify_one();
+        }
+        trimmed
+    }
+}

@@ -1,0 +1,114 @@
+//! Moves frames from the spool to the archive.
+
+use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use tercet_common::metrics::ARCHIVE_UPLOADED;
+use tercet_core::transactions::names;
+
+use super::Shipper;
+use super::spool::{FRAMES_AT_ONCE, Index};
+use super::upkeep::weight;
+use crate::frame::Frame;
+use crate::objects::{self, FORMAT, Head, LogObject, OBJECT_BYTES, OWNER, Owner, head_name};
+use crate::store::Store;
+
+const DELETED_AT_ONCE: usize = 64;
+
+/// Returns the object's size.
+pub(super) async fn put_frames(store: &Store, name: &str, frames: Vec<Frame>) -> anyhow::Result<u64> {
+    let pieces: Vec<Bytes> = frames.into_iter().map(|frame| frame.bytes).collect();
+    let size = pieces.iter().map(|piece| piece.len() as u64).sum();
+    store.put(name, pieces).await?;
+    ARCHIVE_UPLOADED.counter(&[]).increment(size);
+    Ok(size)
+}
+
+impl Shipper {
+    /// Makes sure that no other cluster writes the archive, not even one from a copy of these disks.
+    /// Returns the run's head too, if it has an intact one.
+    pub(super) async fn claim(&self, index: &Index) -> anyhow::Result<(&Store, Option<Head>)> {
+        ensure!(index.run > 0, "there is no transaction log yet");
+        let store = self.store().await?;
+        let mut owner = store.get(OWNER).await?;
+        if owner.is_none() {
+            store.put_if_absent(OWNER, objects::encode(&Owner { format: FORMAT, id: index.id })).await?;
+            owner = store.get(OWNER).await?;
+        }
+        let owner =
+            objects::decode::<Owner>(OWNER, &owner.context("the archive does not keep its objects")?)?;
+        ensure!(owner.known_id()? == index.id, "it is the archive of another cluster: choose a new location");
+        let newest = store.runs().await?.pop_last().unwrap_or(index.run);
+        let name = head_name(newest);
+        let head = store.get(&name).await?.and_then(|bytes| objects::decode::<Head>(&name, &bytes).ok());
+        // The index is saved before the head is written, so it is read after it.
+        let Index { run, run_id, uploaded, .. } = *self.index().await;
+        let is_own = |head: Head| match newest == run {
+            true => head.run_id == run_id && (head.end.number < uploaded.number || head.end == uploaded),
+            false => head.end.number <= uploaded.number,
+        };
+        ensure!(
+            newest <= run && head.is_none_or(is_own),
+            "another copy of this cluster has written it: choose a new location"
+        );
+        Ok((store, head.filter(|_| newest == index.run)))
+    }
+
+    /// Brings the archive up to the present.
+    pub(crate) async fn upload(&self) -> anyhow::Result<()> {
+        let mut index = self.spool().await;
+        let (store, head) = self.claim(&index).await?;
+        let may_have_hole = head.is_none_or(|head| head.end != index.uploaded);
+        while index.uploaded != index.end {
+            self.upload_object(store, &mut index).await?;
+        }
+        let head = Head { run_id: index.run_id, began: index.began, end: index.end, until: index.until };
+        store.put(&head_name(index.run), vec![objects::encode(&head)]).await?;
+        self.observed.send_modify(|observed| observed.uploaded_until = Some(index.until));
+        if may_have_hole {
+            self.upkeep_due.notify_one();
+        }
+        let delete = |number| self.put(names::spool(number), None);
+        stream::iter(index.deleted..index.end.number).for_each_concurrent(DELETED_AT_ONCE, delete).await;
+        // The next save is soon enough for these.
+        let mut latest = self.index().await;
+        (latest.deleted, latest.uploaded_until) = (index.end.number, index.until);
+        Ok(())
+    }
+
+    /// Advances `index.uploaded`, in the caller's copy and in the spool.
+    async fn upload_object(&self, store: &Store, index: &mut Index) -> anyhow::Result<()> {
+        let (first, mut frames, mut size) = (index.uploaded.number, Vec::new(), 0);
+        let reads = stream::iter(first..index.end.number).map(|number| self.get(names::spool(number)));
+        let mut reads = reads.buffered(FRAMES_AT_ONCE);
+        while size < OBJECT_BYTES
+            && let Some(bytes) = reads.next().await
+        {
+            let frame = bytes.and_then(|mut bytes| Frame::split(&mut bytes).ok());
+            let Some(frame) = frame.filter(|frame| frame.start == index.uploaded) else {
+                let (mut latest, reason) = (self.index().await, "a frame on the workers is damaged");
+                (latest.uploaded, latest.backlog_bytes) = (latest.end, 0);
+                self.end_run(&mut latest, reason).await;
+                bail!(reason);
+            };
+            (index.uploaded, index.uploaded_until, size) = (frame.end, frame.until, size + frame.bytes.len());
+            frames.push(frame);
+        }
+        let object = LogObject { first, last: index.uploaded.number - 1, until: index.uploaded_until };
+        let size = put_frames(store, &object.name(index.run), frames).await?;
+        let mut latest = self.index().await;
+        (latest.uploaded, latest.uploaded_until) = (index.uploaded, object.until);
+        latest.backlog_bytes -= size;
+        self.save(&latest).await;
+        self.observed.send_modify(|observed| {
+            observed.uploaded_until = Some(object.until);
+            if let Some(left) = observed.base_due_in {
+                observed.base_due_in = left.checked_sub(weight(size));
+                if observed.base_due_in.is_none() {
+                    self.upkeep_due.notify_one();
+                }
+            }
+        });
+        Ok(())
+    }
+}

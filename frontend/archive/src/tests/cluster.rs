@@ -1,0 +1,191 @@
+//! A cluster in a map, with a clock of its own, and its archive in a directory.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tercet_common::value::{List, Open};
+use tercet_common::{Content, Database, Key, RowId, UnixMillis, Value};
+use tercet_core::op::{OpError, ReadLevel};
+use tercet_core::transactions::record::{Position, Redo};
+use tercet_core::transactions::tap::{Taken, Tapped};
+
+use crate::shipper::{Answer, Settings, Shipper, Source};
+use crate::{BUCKETS, Catalog, Location, Store};
+
+pub(super) type Keys = BTreeMap<Key, Bytes>;
+
+pub(super) fn key(name: &str) -> Key {
+    Key::new(Database::ZERO, name.to_owned()).unwrap()
+}
+
+#[derive(Clone, Default)]
+pub(super) struct State {
+    pub(super) keys: BTreeMap<Key, Content>,
+    pub(super) now: i64,
+    /// It is never trimmed, so each successor is offered all batches again.
+    log: Vec<(UnixMillis, Key, Redo)>,
+    taken: usize,
+    pub(super) complete_after: Position,
+    pub(super) listings: usize,
+    /// Runs before each listing, which fails if it returns `false`.
+    pub(super) before_listing: Option<fn(&mut Self) -> bool>,
+}
+
+impl State {
+    pub(super) fn write(&mut self, key: Key, mut content: Content) {
+        let edits = content.settle(self.keys.get(&key));
+        let redo = edits.map_or(Redo::Put(content.clone()), |edits| Redo::Edit { edits, expires_at: None });
+        self.log.push((UnixMillis(self.now), key.clone(), redo));
+        self.now += 1;
+        self.keys.insert(key, content);
+    }
+
+    /// Appends to a list, which keeps its last three items.
+    pub(super) fn push(&mut self, name: &str, item: impl Into<Bytes>) {
+        let value = self.keys.get(&key(name)).and_then(Content::open).map(|open| open.value().clone());
+        let mut list = if let Some(Value::List(list)) = value { list } else { List::default() };
+        list.remove_range(0..list.len().saturating_sub(2));
+        list.insert(list.len(), item.into());
+        self.write(key(name), Content::Open { open: Open::made(Value::List(list)).into(), expires_at: None });
+    }
+
+    /// The present moment, and the keys that a restore of it must give.
+    pub(super) fn mark(&self) -> (UnixMillis, Keys) {
+        let live = self
+            .keys
+            .iter()
+            .filter(|(key, content)| !key.database().is_hidden() && content.data_type().is_some());
+        let encoded =
+            live.map(|(key, content)| (key.clone(), content.clone().packed().inline_data().to_vec().into()));
+        (UnixMillis(self.now), encoded.collect())
+    }
+}
+
+impl Source for Mutex<State> {
+    fn take(&self) -> Option<Taken> {
+        let mut state = self.lock();
+        let batch = |(batch, (time, key, redo))| Tapped {
+            position: Position { tenure: 1, batch },
+            time,
+            changes: vec![(key, redo)],
+        };
+        let batches = (1..).zip(state.log.clone()).skip(state.taken).map(batch).collect();
+        (state.taken, state.now) = (state.log.len(), state.now + 1);
+        Some(Taken { after: state.complete_after, batches, until: UnixMillis(state.now) })
+    }
+
+    fn release(&self, upto: Position) {
+        assert!(upto.batch <= self.lock().taken as u64 || upto == self.lock().complete_after);
+    }
+
+    fn get(&self, key: Key) -> Answer<'_, Option<Content>> {
+        Box::pin(ready(Ok(self
+            .lock()
+            .keys
+            .get(&key)
+            .filter(|content| content.data_type().is_some())
+            .cloned())))
+    }
+
+    fn put(&self, key: Key, content: Content) -> Answer<'_, ()> {
+        self.lock().keys.insert(key, content);
+        Box::pin(ready(Ok(())))
+    }
+
+    fn checkpoint(&self) -> Answer<'_, ()> {
+        Box::pin(ready(Ok(())))
+    }
+
+    fn list(&self, from: RowId) -> Answer<'_, (Vec<Key>, Option<RowId>)> {
+        let mut state = self.lock();
+        state.listings += 1;
+        let succeeds = state.before_listing.is_none_or(|hook| hook(&mut state));
+        let rest = state.keys.keys().filter(|key| !key.database().is_hidden() && RowId::of(key) >= from);
+        let mut rest = BTreeMap::from_iter(rest.map(|key| (RowId::of(key), key.clone()))).into_iter();
+        let page = (Vec::from_iter(rest.next().map(|(_, key)| key)), rest.next().map(|(id, _)| id));
+        Box::pin(ready(if succeeds { Ok(page) } else { Err(OpError::ReadUnavailable) }))
+    }
+
+    fn read(&self, key: Key, _: ReadLevel, _: bool) -> Answer<'_, Option<Content>> {
+        self.get(key)
+    }
+}
+
+pub(super) struct Cluster {
+    pub(super) state: Arc<Mutex<State>>,
+    pub(super) shipper: Shipper,
+    pub(super) dir: PathBuf,
+}
+
+impl Cluster {
+    pub(super) const RETENTION_MS: i64 = 100_000;
+    pub(super) const BACKLOG_BYTES: usize = 2_000_000;
+
+    pub(super) fn with(dir: &Path, state: State) -> Self {
+        let state = Arc::new(Mutex::new(State { taken: 0, now: state.now.max(1_000_000), ..state }));
+        let settings = Settings {
+            location: Location::Directory(dir.to_owned()),
+            retention: Duration::from_millis(Self::RETENTION_MS as u64),
+            backlog_bytes_max: Self::BACKLOG_BYTES as u64,
+        };
+        Self { shipper: Shipper::new(settings, state.clone()), state, dir: dir.to_owned() }
+    }
+
+    /// With one key, in a base.
+    pub(super) async fn start(dir: &Path) -> Self {
+        let cluster = Self::with(dir, State::default());
+        cluster.push("list", "in the base");
+        cluster.settle().await;
+        cluster
+    }
+
+    /// A new frontend, over a copy of the workers' disks.
+    pub(super) fn successor(&self) -> Self {
+        Self::with(&self.dir, self.state.lock().clone())
+    }
+
+    pub(super) fn push(&self, name: &str, item: impl Into<Bytes>) -> (UnixMillis, Keys) {
+        self.state.lock().push(name, item);
+        self.state.lock().mark()
+    }
+
+    pub(super) async fn settle(&self) {
+        for _ in 0..3 {
+            self.shipper.upkeep().await.unwrap();
+            self.shipper.upload().await.unwrap();
+        }
+    }
+
+    pub(super) async fn expect(&self, (moment, keys): &(UnixMillis, Keys)) {
+        assert!(restore(&self.dir, Some(*moment)).await.unwrap() == *keys, "{moment:?}");
+    }
+}
+
+pub(super) fn store(dir: &Path) -> Store {
+    Store::open(&Location::Directory(dir.to_owned())).unwrap()
+}
+
+pub(super) async fn restore(dir: &Path, moment: Option<UnixMillis>) -> anyhow::Result<Keys> {
+    let (store, mut keys) = (store(dir), Keys::new());
+    let catalog = Catalog::read(&store).await?;
+    let moment = moment.or(catalog.latest()).ok_or(anyhow::anyhow!("no latest moment"))?;
+    let mut replay = catalog.replay(moment, &|_| true, &|_, _| ()).await?;
+    for bucket in 0..BUCKETS {
+        for restored in replay.bucket(bucket)? {
+            keys.insert(restored.key, restored.value?.encode());
+        }
+    }
+    Ok(keys)
+}
+
+pub(super) async fn verify(dir: &Path) -> String {
+    match Catalog::read(&store(dir)).await {
+        Ok(catalog) => catalog.verify(&|_| ()).await.join("\n"),
+        Err(error) => error.to_string(),
+    }
+}

@@ -1,0 +1,288 @@
+mod cluster;
+
+use std::fs;
+use std::path::Path;
+
+use tempfile::tempdir;
+use tercet_common::{Content, DataType, Database, UnixMillis, Value};
+use tercet_core::transactions::names;
+use tercet_core::transactions::record::Position;
+
+use self::cluster::{Cluster, State, key, restore, store, verify};
+use crate::objects::OWNER;
+use crate::store::without_secrets;
+use crate::{Catalog, EventKind, Location};
+
+/// Bytes that do not compress.
+fn noise(len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    blake3::Hasher::new().finalize_xof().fill(&mut bytes);
+    bytes
+}
+
+async fn spans(dir: &Path) -> usize {
+    Catalog::read(&store(dir)).await.unwrap().spans().len()
+}
+
+/// Spools the log while the archive cannot be used.
+async fn fail_upload(cluster: &Cluster) {
+    let path = cluster.dir.join(OWNER);
+    let owner = fs::read(&path).unwrap();
+    fs::write(&path, "").unwrap();
+    cluster.shipper.upload().await.unwrap_err();
+    fs::write(&path, owner).unwrap();
+}
+
+#[tokio::test]
+async fn every_moment_is_restored_across_failovers_and_outages() {
+    let dir = tempdir().unwrap();
+    let (mut cluster, mut marks) = (Cluster::start(dir.path()).await, Vec::new());
+    for n in 0..12 {
+        marks.push(cluster.push(["list", "other"][n % 2], noise([300_000, 10, 20_000][n % 3] + n)));
+        let successor = cluster.successor();
+        match n % 4 {
+            0 => cluster = successor,
+            1 => fail_upload(&cluster).await,
+            // The frontend dies between a log object and the index, so the next object overlaps it.
+            2 => {
+                fail_upload(&cluster).await;
+                let (successor, head) = (cluster.successor(), dir.path().join("000001/head"));
+                let old_head = fs::read(&head).unwrap();
+                cluster.shipper.upload().await.unwrap();
+                fs::write(head, old_head).unwrap();
+                cluster = successor;
+            }
+            _ => cluster.settle().await,
+        }
+    }
+    for mark in &marks {
+        cluster.expect(mark).await;
+    }
+    assert_eq!((spans(dir.path()).await, &*verify(dir.path()).await), (1, ""));
+    let state = cluster.state.lock();
+    let spool = state
+        .keys
+        .iter()
+        .filter(|(key, content)| key.database() == Database::TRANSACTIONS && content.data_len() > 0);
+    assert_eq!(spool.count(), 1, "only the index is left");
+}
+
+#[tokio::test]
+async fn a_base_resumes_and_is_exact_although_clients_write() {
+    let dir = tempdir().unwrap();
+    let cluster = Cluster::with(dir.path(), State::default());
+    (0..8).for_each(|n| _ = cluster.push(&n.to_string(), "old"));
+    cluster.state.lock().before_listing = Some(|state| {
+        (0..8).for_each(|n| state.push(&n.to_string(), state.now.to_string()));
+        state.write(key(&(state.listings % 3).to_string()), Content::Tombstone);
+        state.listings != 5
+    });
+    cluster.shipper.upload().await.unwrap();
+    cluster.shipper.upkeep().await.unwrap_err();
+    let (cluster, (midway, _)) = (cluster.successor(), cluster.push("7", "lost"));
+    cluster.settle().await;
+    let (listings, mark) = {
+        let state = cluster.state.lock();
+        (state.listings, state.mark())
+    };
+    assert_eq!(listings, 9);
+    cluster.expect(&mark).await;
+    restore(dir.path(), Some(midway)).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn missed_writes_make_a_gap_and_a_new_base() {
+    let causes: [fn(&mut State); 2] = [
+        |state| (0..3).for_each(|_| state.push("large", noise(Cluster::BACKLOG_BYTES / 2))),
+        |state| {
+            state.keys.insert(key("past the log"), Content::string("v", None));
+            state.complete_after = Position { tenure: 1, batch: 3 };
+        },
+    ];
+    for cause in causes {
+        let dir = tempdir().unwrap();
+        let cluster = Cluster::start(dir.path()).await;
+        let before = cluster.push("list", "before");
+        fail_upload(&cluster).await;
+        cause(&mut cluster.state.lock());
+        let (missed, _) = cluster.push("list", "missed");
+        fail_upload(&cluster).await;
+        assert!(cluster.shipper.status().problem.unwrap().contains("not archived"));
+        let cluster = cluster.successor();
+        cluster.settle().await;
+        let after = cluster.push("list", "after");
+        cluster.settle().await;
+        cluster.expect(&before).await;
+        cluster.expect(&after).await;
+        restore(dir.path(), Some(missed)).await.unwrap_err();
+        assert_eq!((spans(dir.path()).await, &*verify(dir.path()).await), (2, ""));
+
+        cluster.state.lock().now += 2 * Cluster::RETENTION_MS;
+        cluster.settle().await;
+        assert!(!dir.path().join("000001").exists());
+    }
+}
+
+#[tokio::test]
+async fn a_clock_that_is_set_back_hides_no_write() {
+    for step in [5_000, 50_000] {
+        let dir = tempdir().unwrap();
+        let cluster = Cluster::start(dir.path()).await;
+        cluster.state.lock().now -= step;
+        let (_, keys) = cluster.push("list", "new");
+        cluster.settle().await;
+        cluster.state.lock().now += 5_000;
+        cluster.settle().await;
+        assert_eq!(restore(dir.path(), None).await.unwrap(), keys);
+    }
+}
+
+#[tokio::test]
+async fn a_clock_that_was_ahead_claims_no_later_moments() {
+    let dir = tempdir().unwrap();
+    let cluster = Cluster::start(dir.path()).await;
+    for step in [50_000, -50_000] {
+        cluster.state.lock().now += step;
+        cluster.settle().await;
+    }
+    let (unshipped, _) = cluster.push("list", "new");
+    restore(dir.path(), Some(unshipped)).await.unwrap_err();
+    assert_eq!(spans(dir.path()).await, 2);
+}
+
+#[tokio::test]
+async fn the_retention_is_kept_and_no_more() {
+    let dir = tempdir().unwrap();
+    let (cluster, mut marks) = (Cluster::start(dir.path()).await, Vec::new());
+    for n in 0..10 {
+        cluster.state.lock().now += Cluster::RETENTION_MS * 3 / 10;
+        marks.push(cluster.push("list", n.to_string()));
+        cluster.settle().await;
+        cluster.expect(&marks[marks.len().saturating_sub(4)]).await;
+    }
+    restore(dir.path(), Some(marks[3].0)).await.unwrap_err();
+    assert!(store(dir.path()).list("000001/log").await.unwrap().len() <= 6);
+    assert_eq!(verify(dir.path()).await, "");
+}
+
+#[tokio::test]
+async fn damage_to_any_object_is_named_and_refused() {
+    let dir = tempdir().unwrap();
+    let cluster = Cluster::start(dir.path()).await;
+    for item in ["one", "two"] {
+        cluster.push("list", item);
+        cluster.settle().await;
+    }
+    let names = Vec::from_iter(store(dir.path()).list("").await.unwrap().into_keys());
+    assert_eq!(names.len(), 6);
+    for (name, other) in names.iter().zip(names.iter().cycle().skip(1)) {
+        let path = dir.path().join(name);
+        let (intact, other) = (fs::read(&path).unwrap(), fs::read(dir.path().join(other)).unwrap());
+        let mut flipped = intact.clone();
+        flipped[intact.len() / 2] ^= 1;
+        for damaged in [Some(&flipped[..]), Some(&intact[..intact.len() - 1]), Some(&[]), Some(&other), None]
+        {
+            damaged.map_or_else(|| fs::remove_file(&path), |bytes| fs::write(&path, bytes)).unwrap();
+            let named = if damaged.is_some() { name } else { name.split("/0").next().unwrap() };
+            assert!(verify(dir.path()).await.contains(named), "{name}");
+            assert_eq!(restore(dir.path(), None).await.is_ok(), name == OWNER);
+        }
+        fs::write(path, intact).unwrap();
+    }
+    // The cluster replaces a base that has lost its log.
+    fs::remove_file(dir.path().join(&names[2])).unwrap();
+    let (_, keys) = cluster.push("list", "three");
+    cluster.settle().await;
+    assert_eq!(restore(dir.path(), None).await.unwrap(), keys);
+}
+
+#[tokio::test]
+async fn neither_another_cluster_nor_a_copy_of_this_one_writes() {
+    let dir = tempdir().unwrap();
+    let cluster = Cluster::start(dir.path()).await;
+    let rivals = [cluster.successor(), cluster.successor(), Cluster::with(dir.path(), State::default())];
+    // This copy begins a run of its own.
+    rivals[0].state.lock().complete_after = Position { tenure: 1, batch: 2 };
+    cluster.push("list", "mine");
+    cluster.settle().await;
+    let objects = store(dir.path()).list("").await.unwrap();
+    for rival in rivals {
+        rival.push("list", "theirs");
+        for outcome in [rival.shipper.upload().await, rival.shipper.upkeep().await] {
+            assert!(outcome.unwrap_err().to_string().contains("choose a new location"));
+        }
+    }
+    assert_eq!(store(dir.path()).list("").await.unwrap(), objects);
+}
+
+#[tokio::test]
+async fn a_retired_database_is_empty_whenever_its_rows_go() {
+    for is_before_base in [false, true] {
+        let dir = tempdir().unwrap();
+        let cluster = Cluster::with(dir.path(), State::default());
+        cluster.push("flushed", "v");
+        if !is_before_base {
+            cluster.settle().await;
+        }
+        cluster.state.lock().write(names::retired(), Content::string("0", None));
+        cluster.settle().await;
+        cluster.state.lock().keys.remove(&key("flushed"));
+        cluster.state.lock().write(names::retired(), Content::string("", None));
+        let mark = cluster.push("new", "v");
+        cluster.settle().await;
+        cluster.expect(&mark).await;
+    }
+}
+
+/// A real cluster wrote it. It must never be changed.
+#[tokio::test]
+async fn format_1_stays_readable() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/format-1");
+    assert_eq!(verify(&dir).await, "");
+    let keys = restore(&dir, None).await.unwrap();
+    let names = keys.keys().map(|key| format!("{}:{} ", key.database(), key.as_bytes().escape_ascii()));
+    assert_eq!(
+        String::from_iter(names),
+        "0:expiring 0:hash 0:json 0:list 0:long 0:old 0:set 0:stream 0:zset 2:swapped 16385:functions 16386:users "
+    );
+    let Ok(Value::List(list)) = Value::decode(DataType::List, &keys[&key("list")]) else { panic!("a list") };
+    assert_eq!((list.len(), Vec::from_iter(list.range(0..2))), (40, vec!["first".into(), "102".into()]));
+    assert_eq!(keys[&key("long")].slice(299_998..), "\0xy");
+
+    let (store, mut events) = (store(&dir), Vec::new());
+    Catalog::read(&store)
+        .await
+        .unwrap()
+        .history(&key("long"), &|_| (), &mut |event| events.push(event))
+        .await
+        .unwrap();
+    assert_eq!(
+        Vec::from_iter(events.iter().map(|event| (event.kind, event.bytes))),
+        [(EventKind::Set, 300_000), (EventKind::Edit, 11)]
+    );
+    for (later, len) in [(0, 300_000), (1, 300_001)] {
+        assert_eq!(
+            restore(&dir, Some(UnixMillis(events[1].at.0 + later))).await.unwrap()[&key("long")].len(),
+            len
+        );
+    }
+}
+
+#[test]
+fn credentials_are_never_quoted() {
+    for url in [
+        "s3://id:hunter2@bucket/x",
+        "s3://id:hunter2/x@bucket",
+        "s3://b?secret=hunter2",
+        "https://hunter2",
+        "s3://",
+    ] {
+        assert!(!format!("{:#}", url.parse::<Location>().unwrap_err()).contains("hunter2"));
+    }
+    assert_eq!("s3://bucket/a/b/".parse::<Location>().unwrap().to_string(), "s3://bucket/a/b");
+    let error = "403 for KEY: <Error><Code>ExpiredToken</Code><Token-0>hunter2</Token-0></Error>";
+    assert_eq!(
+        without_secrets(error, ["KEY".to_owned(), String::new()].into_iter()),
+        "403 for …: ExpiredToken"
+    );
+}
