@@ -18,6 +18,12 @@ pub struct Span {
     pub to: UnixMillis,
 }
 
+impl Span {
+    pub fn contains(&self, moment: UnixMillis) -> bool {
+        (self.from..=self.to).contains(&moment)
+    }
+}
+
 pub struct Catalog<'a> {
     pub(crate) store: &'a Store,
     /// Names the cluster that writes the archive. A restore can do without it.
@@ -31,7 +37,7 @@ pub struct Catalog<'a> {
 pub(crate) struct Run {
     pub(crate) number: u64,
     pub(crate) head: Option<Head>,
-    /// When a later run began. This one reaches past that only if its clock was ahead.
+    /// When a later run began. This one reaches past that only if a clock was wrong.
     superseded_at: Option<UnixMillis>,
     /// Oldest first.
     pub(crate) bases: Vec<Base>,
@@ -169,6 +175,23 @@ impl<'a> Catalog<'a> {
             overlaps
         });
         spans
+    }
+
+    /// The times that came twice because a clock was set back, each with the run that had it first.
+    /// Nothing tells which clock was right, so they are restored only after [`Self::keep_run`].
+    pub fn overlaps(&self) -> Vec<(u64, Span)> {
+        let overlap = |run: &Run| {
+            let began = run.superseded_at.filter(|began| *began < run.until())?;
+            Some((run.number, Span { from: began, to: run.until() }))
+        };
+        self.runs.iter().filter_map(overlap).collect()
+    }
+
+    /// Forgets all runs but one, by default the last.
+    pub fn keep_run(&mut self, number: Option<u64>) {
+        let number = number.or(self.runs.last().map(|run| run.number));
+        self.runs.retain(|run| Some(run.number) == number);
+        self.runs.iter_mut().for_each(|run| run.superseded_at = None);
     }
 
     /// The last moment of the archive. `None` if that is unknown or cannot be restored, so that an

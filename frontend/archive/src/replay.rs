@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Read, Seek, Write};
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use prost::Message;
 use tercet_common::value::{Damaged, Open};
@@ -97,10 +97,17 @@ impl Catalog<'_> {
         is_wanted: &dyn Fn(&[u8]) -> bool,
         progress: &dyn Fn(u64, u64),
     ) -> anyhow::Result<Replay> {
+        if let Some((run, _)) = self.overlaps().iter().find(|(_, span)| span.contains(moment)) {
+            bail!(
+                "a clock was set back, so that moment came twice: use --run {run} if the clock was right before, \
+                 or --run {} if it was right afterwards",
+                run + 1
+            );
+        }
         let mut failure = None;
         for run in self.runs.iter().rev() {
             let spans = run.spans().into_iter().rev();
-            for (base, _) in spans.filter(|(_, span)| (span.from..=span.to).contains(&moment)).take(2) {
+            for (base, _) in spans.filter(|(_, span)| span.contains(moment)).take(2) {
                 match self.replay_base((run, base), moment, is_wanted, progress).await {
                     Ok(replay) => return Ok(replay),
                     Err(error) => _ = failure.get_or_insert(error),

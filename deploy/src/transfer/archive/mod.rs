@@ -92,6 +92,12 @@ fn coverage(catalog: &Catalog) -> String {
         lines.push(format!("restores  {}", shown(span)));
         lines.extend(gaps.next().map(|gap| format!("GAP       {}", shown(&gap))));
     }
+    for (run, span) in catalog.overlaps() {
+        lines.push(format!(
+            "TWICE     {}: a clock was set back after run {run}; choose with --run",
+            shown(&span)
+        ));
+    }
     lines.extend(catalog.problems().iter().map(|problem| format!("PROBLEM   {problem}")));
     lines.join("\n")
 }
@@ -121,6 +127,7 @@ fn status(catalog: &Catalog) -> bool {
         "bases": bases,
         "spans": Vec::from_iter(spans.iter().map(as_json)),
         "gaps": Vec::from_iter(gaps(&spans).iter().map(as_json)),
+        "overlaps": Vec::from_iter(catalog.overlaps().iter().map(|(_, span)| as_json(span))),
         "problems": problems,
     });
     output::either(text, &json);

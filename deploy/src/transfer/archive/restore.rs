@@ -39,6 +39,10 @@ pub(in crate::transfer) struct Choice {
     /// Only the archive's keys that match this pattern, and no functions or users
     #[arg(long = "match", value_name = "GLOB")]
     pattern: Option<OsString>,
+
+    /// Only this run of the archive, for a moment that came twice because a clock was set back
+    #[arg(long, value_name = "N", requires = "at")]
+    run: Option<u64>,
 }
 
 impl Choice {
@@ -53,7 +57,7 @@ impl Choice {
 
     /// It depends on the words of `--at`, so that "10 minutes ago" resumes with its first meaning.
     fn progress_key(&self, archive: u64) -> String {
-        let hash = Sha256::digest(format!("{archive} {:?} {:?}", self.at, self.pattern));
+        let hash = Sha256::digest(format!("{archive} {:?} {:?} {:?}", self.at, self.pattern, self.run));
         hash[..16].iter().fold(PROGRESS_PREFIX.to_owned(), |key, byte| format!("{key}{byte:02x}"))
     }
 }
@@ -68,7 +72,11 @@ pub(in crate::transfer) fn run(
     let asked = choice.at.as_deref().map(|text| moment::parse(text, UnixMillis::now(), &chrono::Local));
     let asked = asked.transpose().context("--at")?;
     let (runtime, store) = open(url)?;
-    let catalog = runtime.block_on(Catalog::read(&store))?;
+    let mut catalog = runtime.block_on(Catalog::read(&store))?;
+    // The latest state is that of the last run, whatever its clock said.
+    if choice.run.is_some() || asked.is_none() && !catalog.overlaps().is_empty() {
+        catalog.keep_run(choice.run);
+    }
     let Some(mut client) = client else {
         let moment = choose(&catalog, asked)?;
         return check(runtime.block_on(replay(&catalog, moment, choice))?, moment);
@@ -120,7 +128,7 @@ fn choose(catalog: &Catalog, asked: Option<UnixMillis>) -> anyhow::Result<UnixMi
         format!("the end of the archive cannot be restored; choose a moment with --at\n{}", coverage(catalog))
     };
     let moment = asked.or_else(|| catalog.latest()).with_context(no_end)?;
-    let is_covered = catalog.spans().iter().any(|span| (span.from..=span.to).contains(&moment));
+    let is_covered = catalog.spans().iter().any(|span| span.contains(moment));
     ensure!(is_covered, "the archive does not have {}\n{}", timestamp(moment), coverage(catalog));
     Ok(moment)
 }

@@ -172,7 +172,10 @@ pub(super) fn store(dir: &Path) -> Store {
 
 pub(super) async fn restore(dir: &Path, moment: Option<UnixMillis>) -> anyhow::Result<Keys> {
     let (store, mut keys) = (store(dir), Keys::new());
-    let catalog = Catalog::read(&store).await?;
+    let mut catalog = Catalog::read(&store).await?;
+    if moment.is_none() {
+        catalog.keep_run(None);
+    }
     let moment = moment.or(catalog.latest()).ok_or(anyhow::anyhow!("no latest moment"))?;
     let mut replay = catalog.replay(moment, &|_| true, &|_, _| ()).await?;
     for bucket in 0..BUCKETS {

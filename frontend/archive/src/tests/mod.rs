@@ -151,6 +151,25 @@ async fn a_clock_that_was_ahead_claims_no_later_moments() {
 }
 
 #[tokio::test]
+async fn a_moment_that_came_twice_needs_its_run() {
+    let dir = tempdir().unwrap();
+    let cluster = Cluster::start(dir.path()).await;
+    let (moment, keys) = cluster.push("list", "good");
+    for step in [0, -50_000, 50_000] {
+        cluster.state.lock().now += step;
+        cluster.push("list", "bad");
+        cluster.settle().await;
+    }
+    assert!(restore(dir.path(), Some(moment)).await.unwrap_err().to_string().contains("--run 1"));
+    let store = store(dir.path());
+    let mut catalog = Catalog::read(&store).await.unwrap();
+    catalog.keep_run(Some(1));
+    let mut replay = catalog.replay(moment, &|_| true, &|_, _| ()).await.unwrap();
+    let restored = (0..crate::BUCKETS).find_map(|bucket| replay.bucket(bucket).unwrap().pop()).unwrap();
+    assert_eq!(restored.value.unwrap().encode(), keys[&restored.key]);
+}
+
+#[tokio::test]
 async fn the_retention_is_kept_and_no_more() {
     let dir = tempdir().unwrap();
     let (cluster, mut marks) = (Cluster::start(dir.path()).await, Vec::new());
