@@ -7,7 +7,7 @@ use clap::builder::PossibleValuesParser;
 use clap::{Parser, Subcommand};
 
 use crate::faults::{KINDS, Kind};
-use crate::pressure;
+use crate::{archive, pressure};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -65,6 +65,8 @@ pub(crate) struct Args {
 pub(crate) enum Command {
     /// Overloads a cluster with two frontends, and checks that it only gets slower
     Pressure(pressure::Args),
+    /// Archives a cluster under faults, destroys it, and checks restores against the recorded history
+    Archive(archive::Args),
 }
 
 impl Args {

@@ -11,7 +11,9 @@
 //! replayed to the letter.
 //!
 //! `tercet-faults pressure` overloads the cluster instead: see [`pressure`].
+//! `tercet-faults archive` restores moments of a cluster's past: see [`archive`].
 
+mod archive;
 mod cli;
 mod cluster;
 mod faults;
@@ -51,8 +53,12 @@ async fn main() -> ExitCode {
 }
 
 async fn try_all(args: &Args) -> anyhow::Result<ExitCode> {
-    if let Some(Command::Pressure(wanted)) = &args.command {
-        return pressure::run(wanted, &Binary::locate(args.tercet.clone()).await?).await;
+    if let Some(command) = &args.command {
+        let binary = Binary::locate(args.tercet.clone()).await?;
+        return match command {
+            Command::Pressure(wanted) => pressure::run(wanted, &binary).await,
+            Command::Archive(wanted) => archive::run(wanted, &binary).await,
+        };
     }
     if args.list {
         println!("{}", list());

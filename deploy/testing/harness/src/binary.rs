@@ -43,14 +43,14 @@ impl Binary {
         &self.0
     }
 
-    /// A command with these arguments, ignoring settings in the caller's environment.
+    /// A command with these arguments, ignoring settings and S3 credentials in the caller's environment.
     pub fn command<A: AsRef<std::ffi::OsStr>>(&self, args: &[A]) -> Command {
         let mut command = Command::new(&self.0);
         command.args(args).stdin(Stdio::null()).kill_on_drop(true);
         for (name, _) in std::env::vars_os() {
             // Keep the one setting that says where PostgreSQL is installed.
             let name = name.to_string_lossy().into_owned();
-            if name.starts_with("TERCET_") && name != "TERCET_POSTGRES_BIN" {
+            if (name.starts_with("TERCET_") || name.starts_with("AWS_")) && name != "TERCET_POSTGRES_BIN" {
                 command.env_remove(name);
             }
         }

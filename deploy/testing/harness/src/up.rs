@@ -51,6 +51,8 @@ pub struct Up {
     binary: Binary,
     child: KillOnDrop,
     ready: Ready,
+    /// Variables for [`Self::start_again`].
+    pub env: Vec<(String, String)>,
     /// If set, dropping the cluster kills its processes and removes this directory.
     pub own_dir: Option<tempfile::TempDir>,
 }
@@ -88,6 +90,7 @@ impl Up {
         command.envs(env.iter().copied());
         let mut up = Self::of_command(binary, command).await?;
         up.own_dir = Some(dir);
+        up.env = env.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
         Ok(up)
     }
 
@@ -95,7 +98,7 @@ impl Up {
     /// includes the command's output.
     pub async fn of_command(binary: &Binary, command: Command) -> anyhow::Result<Self> {
         let (child, ready) = launch(command).await?;
-        Ok(Self { binary: binary.clone(), child, ready, own_dir: None })
+        Ok(Self { binary: binary.clone(), child, ready, env: Vec::new(), own_dir: None })
     }
 
     /// Kills everything at once, as a power cut does, and waits until nothing is left.
@@ -113,9 +116,16 @@ impl Up {
 
     /// Starts it again after [`Self::cut_power`], over what data there is, at the same addresses.
     pub async fn start_again(&mut self) -> anyhow::Result<()> {
+        self.start_again_with(&[]).await
+    }
+
+    /// The same with more flags. Further frontends get the ports after the first one's.
+    pub async fn start_again_with(&mut self, flags: &[&str]) -> anyhow::Result<()> {
         let addresses = [format!("--resp={}", self.resp()), format!("--rest={}", self.rest())];
         let args = addresses.each_ref().map(String::as_str);
-        (self.child, self.ready) = launch(command(&self.binary, &args, self.dir())).await?;
+        let mut command = command(&self.binary, &[&args, flags].concat(), self.dir());
+        command.envs(self.env.iter().cloned());
+        (self.child, self.ready) = launch(command).await?;
         Ok(())
     }
 

@@ -1,0 +1,233 @@
+//! The life of the archived cluster: load, faults and outages of the archive, until it is destroyed.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use nix::sys::signal::Signal;
+use rand::RngExt;
+use rand::seq::SliceRandom;
+use serde_json::Value;
+use tercet_harness::processes;
+use tercet_harness::up::Up;
+use tokio::time::sleep;
+
+use super::history::{Clients, Step, connect, now};
+use super::lanes::SHORT_LIFE_MS;
+use super::s3::{Health, S3};
+use super::state::{Replay, State, ask, flat};
+use super::store::check_discreet;
+use super::{Row, Trial, until};
+
+const LAG_POLL: Duration = Duration::from_millis(250);
+const STEADY: Duration = Duration::from_secs(15);
+
+#[derive(Clone, Copy, Debug)]
+enum Event {
+    KillActive,
+    /// The frontend wakes up deposed, and may still upload.
+    HangActive,
+    HandOver,
+    AddWorker,
+    KillWorker,
+    PowerCut,
+    FlushAll,
+}
+
+pub(super) struct Record {
+    pub(super) steps: Vec<Step>,
+    /// The starts and ends of faults and flushes.
+    pub(super) events: Vec<u64>,
+    /// The archive could restore this moment before the first write.
+    pub(super) begun: u64,
+    /// Later than all steps, and than the expiry of short-lived keys.
+    pub(super) ended: u64,
+}
+
+impl Trial<'_> {
+    pub(super) async fn record(&self, up: &mut Up) -> anyhow::Result<Record> {
+        use Event::{AddWorker, FlushAll, HandOver, HangActive, KillActive, KillWorker, PowerCut};
+        self.store.reaches(0).await?;
+        let (begun, mut rng, mut events) = (now(), self.seed.rng("events"), Vec::new());
+        let mut clients = Clients::start(up.active_and_standby().await?.map(|it| it.address), &self.seed);
+        self.with_lag("under steady load", async {
+            sleep(STEADY).await;
+            clients.progress().await
+        })
+        .await?;
+        let mut plan = [KillActive, KillActive, HangActive, HandOver, KillWorker, PowerCut, FlushAll]
+            .repeat(self.args.rounds.into());
+        plan.push(AddWorker);
+        plan.shuffle(&mut rng);
+        if let Some(s3) = &self.store.s3 {
+            self.outages(s3, up, &mut clients).await?;
+        }
+        self.with_lag("amid faults, downtime included", async {
+            for event in plan {
+                events.push(now());
+                self.cause(event, up, &clients).await?;
+                events.push(now());
+                clients.progress().await?;
+                sleep(Duration::from_millis(rng.random_range(0..3_000))).await;
+            }
+            settled(up).await
+        })
+        .await?;
+        let steps = clients.finish().await?;
+        let ended = now() + SHORT_LIFE_MS;
+        self.store.reaches(ended).await?;
+        Replay::new(&steps)?
+            .check(&State::of(up.resp()).await?, ended)
+            .await
+            .context("the cluster itself")?;
+        self.check_no_credentials(up).await?;
+        Ok(Record { steps, events, begun, ended })
+    }
+
+    async fn cause(&self, event: Event, up: &mut Up, clients: &Clients) -> anyhow::Result<()> {
+        let [active, standby] = up.active_and_standby().await?;
+        self.say(&format!("{event:?} at {}", now()));
+        let taken_over = until("the standby takes over", async || {
+            let reply =
+                ask(&mut connect(standby.address).await?, "SENTINEL GET-MASTER-ADDR-BY-NAME tercet").await?;
+            ensure!(flat(&reply[0]).contains(&standby.address.port().to_string()), "{reply:?}");
+            Ok(())
+        });
+        match event {
+            Event::KillActive => {
+                up.tercet(&["node", "kill", &active.name]).await?;
+                taken_over.await?;
+                up.tercet(&["node", "start", &active.name]).await?;
+            }
+            Event::HangActive => {
+                let pid =
+                    up.parts().await?.iter().find(|part| part.id == active.name).and_then(|part| part.pid);
+                processes::signal(pid.as_slice(), Signal::SIGSTOP);
+                taken_over.await?;
+                self.store.reaches(now()).await?;
+                processes::signal(pid.as_slice(), Signal::SIGCONT);
+            }
+            Event::HandOver => drop(up.tercet(&["failover"]).await?),
+            Event::AddWorker => drop(up.tercet(&["node", "add"]).await?),
+            Event::KillWorker => {
+                up.tercet(&["node", "kill", "w1"]).await?;
+                up.tercet(&["node", "start", "w1"]).await?;
+            }
+            Event::PowerCut => {
+                clients.redirect([up.resp(); 2]);
+                up.cut_power().await?;
+                up.start_again_with(&["--frontends=2"]).await?;
+                clients.redirect(up.active_and_standby().await?.map(|it| it.address));
+            }
+            Event::FlushAll => clients.flush_all().await?,
+        }
+        Ok(())
+    }
+
+    /// Clients must not notice an outage, and operators must. The frontend that has the backlog is killed.
+    async fn outages(&self, s3: &S3, up: &mut Up, clients: &mut Clients) -> anyhow::Result<()> {
+        let kinds: &[_] = match self.row {
+            Row::Gap => &[Health::Full],
+            Row::S3 => &[Health::Denying, Health::Full, Health::Silent],
+            _ => &[],
+        };
+        for &health in kinds {
+            let since = now();
+            s3.set(health);
+            let problem = self.reported_problem(up).await?;
+            self.say(&format!("{health:?} store, shown after {} ms: {problem}", now() - since));
+            if self.row == Row::Gap {
+                until("the backlog overflows", async || {
+                    let archive = &self.status(up).await?["archive"];
+                    ensure!(archive["has_base"] == false, "{archive}");
+                    Ok(())
+                })
+                .await?;
+            }
+            clients.progress().await?;
+            if let Some(error) = clients.error_since(since) {
+                anyhow::bail!("a client got an error during the outage: {error}");
+            }
+            self.cause(Event::KillActive, up, clients).await?;
+            clients.progress().await?;
+            s3.set(Health::Flaky);
+            self.store.reaches(now()).await?;
+            until("the problem is withdrawn", async || {
+                let archive = &self.status(up).await?["archive"];
+                ensure!(archive.is_object() && archive["problem"].is_null(), "{archive}");
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    async fn status(&self, up: &Up) -> anyhow::Result<Value> {
+        let output =
+            self.store.tercet(&["status", "--json", "--data-dir", &up.dir().to_string_lossy()]).await?;
+        serde_json::from_str(&output.stdout).context(output.text)
+    }
+
+    /// Waits until `tercet status` and `tercet doctor` name the same problem with the archive.
+    pub(super) async fn reported_problem(&self, up: &Up) -> anyhow::Result<String> {
+        until("the archive's problem is reported", async || {
+            let archive = &self.status(up).await?["archive"];
+            let problem = archive["problem"].as_str().with_context(|| archive.to_string())?;
+            for command in ["status", "doctor"] {
+                let output = self.store.tercet(&[command, "--data-dir", &up.dir().to_string_lossy()]).await?;
+                ensure!(output.text.contains(&format!("{problem:.20}")), "{command}: {}", output.text);
+            }
+            Ok(problem.to_owned())
+        })
+        .await
+    }
+
+    async fn check_no_credentials(&self, up: &Up) -> anyhow::Result<()> {
+        for reply in ask(&mut connect(up.resp()).await?, "CONFIG GET *; INFO everything").await? {
+            check_discreet("CONFIG GET or INFO", &flat(&reply).concat())?;
+        }
+        for part in up.parts().await? {
+            check_discreet(
+                &format!("the log of {}", part.id),
+                &String::from_utf8_lossy(&std::fs::read(&part.log)?),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Reports the largest age of the latest archived moment while `action` runs.
+    async fn with_lag(
+        &self,
+        when: &str,
+        action: impl Future<Output = anyhow::Result<()>>,
+    ) -> anyhow::Result<()> {
+        let mut largest = 0;
+        let watch = async {
+            loop {
+                let asked = now();
+                // The name of a log object ends with the time up to which it reaches.
+                let names = self.store.list().await.unwrap_or_default();
+                let ends = names.iter().filter(|name| name.contains("/log/"));
+                let latest = ends.filter_map(|name| name.rsplit('-').next()?.parse().ok()).max();
+                largest = largest.max(asked.saturating_sub(latest.unwrap_or(asked)));
+                sleep(LAG_POLL).await;
+            }
+        };
+        tokio::select! {
+            outcome = Box::pin(action) => outcome?,
+            () = watch => {}
+        }
+        self.say(&format!("largest lag {when}: {largest} ms"));
+        Ok(())
+    }
+}
+
+/// Waits until the added worker has its share.
+async fn settled(up: &Up) -> anyhow::Result<()> {
+    until("the ring change ends", async || {
+        let status: Value = serde_json::from_str(&up.tercet(&["status", "--json"]).await?)?;
+        let added = status["workers"].as_array().and_then(|workers| workers.last()).context("no workers")?;
+        ensure!(added["partitions"] != 0 && status["partitions"]["moving"] == 0, "{}", status["partitions"]);
+        Ok(())
+    })
+    .await
+}
