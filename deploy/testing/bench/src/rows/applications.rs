@@ -5,8 +5,7 @@ use std::time::Duration;
 use anyhow::Context;
 
 use super::{Bench, Report};
-use crate::figure::Figure;
-use crate::figure::Target::{self, AtLeast};
+use crate::figure::{Figure, Target};
 use crate::load::work::Work;
 use crate::load::{self, template};
 use crate::sample::Sample;
@@ -40,10 +39,16 @@ pub(super) fn label(workload: &str, kind: Kind) -> String {
 }
 
 impl Bench<'_> {
-    pub(super) async fn applications(&mut self, report: &mut Report) -> anyhow::Result<()> {
+    /// Compares the first system with the others. `targets` apply to the second: see [`add_ratios`].
+    pub(super) async fn applications(
+        &mut self,
+        systems: &[Kind],
+        targets: [Target; 2],
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
         report.wide = true;
         let mut kinds = Vec::new();
-        for kind in [Kind::Tercet4, Kind::Redis, Kind::RedisTrio] {
+        for &kind in systems {
             if !(kind == Kind::RedisTrio && self.args.no_redis_trio) && self.have(kind, report).await? {
                 template::once(
                     self.running[&kind].resp()?,
@@ -78,7 +83,7 @@ impl Bench<'_> {
             names.extend(PHASES.map(|phase| (format!("{library} {phase}"), in_mean)));
         }
         for peer in &kinds[1..] {
-            let targets = (*peer == Kind::Redis).then_some([AtLeast(0.3), AtLeast(0.5)]);
+            let targets = (*peer == systems[1]).then_some(targets);
             add_ratios(&names, [kinds[0], *peer], targets, report);
         }
         // Later rows must not find this data.
@@ -87,8 +92,10 @@ impl Bench<'_> {
 
     /// Waits for Tercet's background work, which would slow down whichever system is next.
     async fn idle_system(&self, kind: Kind) -> anyhow::Result<&System> {
-        if let System::Tercet(tercet) = &self.running[&Kind::Tercet4] {
-            tercet.rest().await?;
+        for system in self.running.values() {
+            if let System::Tercet(tercet) = system {
+                tercet.rest().await?;
+            }
         }
         self.running[&kind].check_durable().await?;
         Ok(&self.running[&kind])

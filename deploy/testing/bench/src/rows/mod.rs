@@ -57,8 +57,8 @@ pub(crate) struct Row {
 pub(crate) enum Does {
     /// The same work on several systems, in turn.
     Compare { work: Work, measure: Measure, of: &'static [Kind], to: &'static [Rival] },
-    /// Workloads of applications and job queue libraries, compared with Redis.
-    Applications,
+    /// Workloads of applications and job queue libraries, with targets for each and for their mean.
+    Applications(&'static [Kind], [Target; 2]),
     /// Rate and processor time, compared with Redis. The target is for the geometric mean.
     Cost(&'static [(&'static str, Workload)], Target),
     /// Processor use without clients, with the goal in percent of a core.
@@ -71,6 +71,8 @@ pub(crate) enum Does {
     OneDead(Target),
     /// Keys a second of export and import.
     Transfer(Target),
+    /// Keys a second of a restore from an archive, to those of an import.
+    Restore(Target),
     /// Two frontends.
     Standby(Standby),
     /// GET and PUT over REST, to GET and SET.
@@ -131,7 +133,8 @@ use Target::{AtLeast, AtMost};
 /// Ordered so that each system starts as late and stops as early as possible.
 #[rustfmt::skip] // A table.
 pub(crate) const ROWS: &[Row] = &[
-    Row { name: "applications", says: "common workloads, 32 clients", does: Does::Applications },
+    Row { name: "applications", says: "common workloads, 32 clients", does: Does::Applications(&[Kind::Tercet4, Kind::Redis, Kind::RedisTrio], [AtLeast(0.3), AtLeast(0.5)]) },
+    Row { name: "archive", says: "the same with an archive, to without", does: Does::Applications(&[Kind::Archiving, Kind::Tercet4], [AtLeast(0.85); 2]) },
     Row { name: "cost", says: "plain commands and bulk loads", does: Does::Cost(cost::COMMANDS, AtLeast(0.5)) },
     Row { name: "loops", says: "writes and listings in turn, 1 client", does: Does::Cost(cost::LOOPS, AtLeast(0.3)) },
     Row { name: "idle", says: "processor use without clients", does: Does::Idle(1.0) },
@@ -149,6 +152,7 @@ pub(crate) const ROWS: &[Row] = &[
     moving("return", "SET and GET while a worker that was away is given what it missed", Change::Return),
     Row { name: "dead", says: "SET after one of four workers has died", does: Does::OneDead(AtLeast(0.8)) },
     Row { name: "import", says: "keys of `tercet import FILE.rdb`, to 50,000 a second", does: Does::Transfer(AtLeast(1.0)) },
+    Row { name: "restore", says: "keys of `tercet restore` from an archive, to an import", does: Does::Restore(AtLeast(1.0)) },
     Row { name: "standby", says: "SET, GET and pipelined MULTI through a standby", does: Does::Standby(Standby::Rate(AtLeast(0.8))) },
     Row { name: "failover-kill", says: "the pause when the active frontend is killed", does: Does::Standby(Standby::Pause(Failover::Kill, 2_000.0)) },
     Row { name: "failover-silence", says: "the pause when the active frontend falls silent", does: Does::Standby(Standby::Pause(Failover::Silence, 2_000.0)) },
@@ -248,8 +252,9 @@ impl Row {
             Does::Idle(_) => (3, settings.rounds),
             Does::Standby(Standby::Pause(..)) => (1, settings.rounds),
             Does::OneDead(_) | Does::BesideLarge(_) => (settings.rounds, 2 * settings.rounds),
+            Does::Restore(_) => (1 + 2 * settings.rounds, 0),
             Does::Transfer(_) => (1 + settings.rounds, 0),
-            Does::Applications => (6, 30 * settings.rounds),
+            Does::Applications(systems, _) => (6, 10 * systems.len() * settings.rounds),
             Does::Cases(cases) => (cases.len(), 2 * cases.len() * settings.rounds),
             Does::Volume(_) => (settings.scaled(75) as usize, 4),
             Does::Rest(_) => (1, 6 * settings.rounds),
@@ -394,12 +399,13 @@ impl Bench<'_> {
             Does::Compare { work, measure, of, to } => {
                 self.compare(*work, *measure, of, to, &mut report).await
             }
-            Does::Applications => self.applications(&mut report).await,
+            Does::Applications(systems, targets) => self.applications(systems, *targets, &mut report).await,
             Does::Cost(workloads, mean) => self.cost(workloads, *mean, &mut report).await,
             Does::Idle(goal) => self.idle(*goal, &mut report).await,
             Does::Cases(cases) => self.cases(cases, &mut report).await,
             Does::Volume(row) => self.volume(*row, &mut report).await,
             Does::Rest(target) => self.rest(*target, &mut report).await,
+            Does::Restore(target) => self.restore(*target, &mut report).await,
             Does::Transfer(target) => self.transfer(*target, &mut report).await,
             Does::Standby(row) => self.standby(*row, &mut report).await,
             Does::OneDead(target) => self.one_dead(*target, &mut report).await,

@@ -1,12 +1,11 @@
-//! Keys a second of `tercet export`, and of `tercet import` into a new cluster.
+//! Keys a second of `tercet export`, and of `tercet import` and `tercet restore` into a new cluster.
 
 use std::time::Instant;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 
 use super::{Bench, CLIENTS, Report, WORKERS};
 use crate::figure::{Figure, Target};
-use crate::load;
 use crate::load::work::{Command, VALUE_BYTES, Work};
 use crate::sample::Sample;
 use crate::systems::tercet::Tercet;
@@ -14,32 +13,55 @@ use crate::systems::tercet::Tercet;
 const WANTED_PER_SECOND: f64 = 50_000.0;
 
 impl Bench<'_> {
-    pub(super) async fn transfer(&mut self, target: Target, report: &mut Report) -> anyhow::Result<()> {
-        let (keys, dir) = (self.settings.keys, tempfile::tempdir_in(&self.place.dir)?);
-        let file = dir.path().join("keys.rdb").display().to_string();
-        let imports = std::iter::repeat_n("import", self.settings.rounds);
-        for command in std::iter::once("export").chain(imports) {
-            let mut tercet = Tercet::start(self.place, WORKERS).await?;
-            tercet.check_durable().await?;
-            if command == "export" {
-                load::fill(tercet.resp(), Work::new(Command::Set, CLIENTS, 1, VALUE_BYTES).among(keys))
-                    .await?;
-            }
-            let begun = Instant::now();
-            let output = tercet.tercet(&[command, &file, "--json"]).await?;
-            let seconds = begun.elapsed().as_secs_f64();
-            ensure!(
-                serde_json::from_str::<serde_json::Value>(&output)?["keys"] == keys,
-                "{command}: {output}"
-            );
-            report
-                .sample(command, Sample { seconds, per_second: keys as f64 / seconds, ..Sample::default() });
-            tercet.end().await?;
+    pub(super) async fn transfer(&self, target: Target, report: &mut Report) -> anyhow::Result<()> {
+        let mut source = Tercet::start(self.place, WORKERS).await?;
+        let file = self.export(&mut source, report).await?;
+        for _ in 0..self.settings.rounds {
+            self.load("import", &file, report).await?;
         }
-        let [_, import] =
-            ["export", "import"].map(|name| report.figure(name, "1/s", |sample| Some(sample.per_second)));
-        let wanted = Figure::new("wanted", "1/s", vec![WANTED_PER_SECOND; import.values.len()]);
-        report.ratio(&import, &wanted, Some(target));
+        report.figures.push(Figure::new("wanted", "1/s", vec![WANTED_PER_SECOND; self.settings.rounds]));
+        report.compare("import", "wanted", "1/s", Some(target));
         Ok(())
+    }
+
+    pub(super) async fn restore(&self, target: Target, report: &mut Report) -> anyhow::Result<()> {
+        let mut source = Tercet::archiving(self.place, WORKERS).await?;
+        let file = self.export(&mut source, report).await?;
+        let archive = source.archive.as_ref().context("it has an archive")?.path().to_string_lossy();
+        for _ in 0..self.settings.rounds {
+            self.load("import", &file, report).await?;
+            self.load("restore", &archive, report).await?;
+        }
+        report.compare("restore", "import", "1/s", Some(target));
+        Ok(())
+    }
+
+    /// Fills the cluster, exports it and stops it. The file lasts as long as `source`.
+    async fn export(&self, source: &mut Tercet, report: &mut Report) -> anyhow::Result<String> {
+        let file = source.up.dir().join("keys.rdb").display().to_string();
+        source.fill(Work::new(Command::Set, CLIENTS, 1, VALUE_BYTES).among(self.settings.keys)).await?;
+        self.time_and_stop(source, "export", &file, report).await?;
+        Ok(file)
+    }
+
+    async fn load(&self, command: &str, path: &str, report: &mut Report) -> anyhow::Result<()> {
+        self.time_and_stop(&mut Tercet::start(self.place, WORKERS).await?, command, path, report).await
+    }
+
+    async fn time_and_stop(
+        &self,
+        tercet: &mut Tercet,
+        command: &str,
+        path: &str,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        tercet.check_durable().await?;
+        let (keys, begun) = (self.settings.keys, Instant::now());
+        let output = tercet.tercet(&[command, path, "--json"]).await?;
+        let sample = Sample::of(keys, begun.elapsed());
+        ensure!(serde_json::from_str::<serde_json::Value>(&output)?["keys"] == keys, "{command}: {output}");
+        report.add(command, "1/s", sample.per_second);
+        report.sample(command, sample);
+        tercet.end().await
     }
 }

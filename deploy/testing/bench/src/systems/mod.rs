@@ -40,6 +40,8 @@ pub(crate) enum Kind {
     Tercet4,
     /// Three workers, three copies.
     Tercet3,
+    /// Four workers, and an archive on the same disk.
+    Archiving,
     /// A primary and two standbys, one of which must have the commit on its disk before it is
     /// acknowledged.
     Trio,
@@ -58,6 +60,7 @@ impl Kind {
         match self {
             Self::Tercet4 => "Tercet, 4 workers",
             Self::Tercet3 => "Tercet, 3 workers",
+            Self::Archiving => "Tercet, archive on",
             Self::Trio => "synchronous PostgreSQL trio",
             Self::Postgres => "one PostgreSQL",
             Self::Redis => "one Redis, appendfsync always",
@@ -95,6 +98,7 @@ impl System {
         Ok(match kind {
             Kind::Tercet4 => Some(Self::Tercet(Tercet::start(place, 4).await?.delayed(place).await?)),
             Kind::Tercet3 => Some(Self::Tercet(Tercet::start(place, 3).await?.delayed(place).await?)),
+            Kind::Archiving => Some(Self::Tercet(Tercet::archiving(place, 4).await?.delayed(place).await?)),
             Kind::Trio => Some(Self::Postgres(Postgres::start(place, 2).await?)),
             Kind::Postgres => Some(Self::Postgres(Postgres::start(place, 0).await?)),
             Kind::Redis => Redis::start(place, 0)?.map(Self::Redis),

@@ -89,6 +89,10 @@ impl Metrics {
         self.waiting() == 0.0 && self.sum("tercet_healing_tasks_under_way ") == 0.0
     }
 
+    pub(crate) fn archive_gaps(&self) -> f64 {
+        self.sum("tercet_archive_gaps_total ")
+    }
+
     /// Delta syncs that have ended well since the frontend started.
     pub(crate) fn delta_syncs(&self) -> f64 {
         self.sum("tercet_healing_tasks_total{kind=\"delta\",outcome=\"done\"}")

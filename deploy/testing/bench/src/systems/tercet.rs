@@ -42,6 +42,8 @@ pub(crate) struct Tercet {
     rest_deadline: Duration,
     /// Workers behind a proxy.
     guests: Vec<Guest>,
+    /// Declared after `up`, so that it is removed after the cluster has ended.
+    pub(crate) archive: Option<tempfile::TempDir>,
     /// The value sizes for which all keys are stored.
     pub(super) filled: Vec<usize>,
 }
@@ -49,6 +51,32 @@ pub(crate) struct Tercet {
 impl Tercet {
     pub(crate) async fn start(place: &Place, workers: u16) -> anyhow::Result<Self> {
         Self::start_with(place, workers, &[], &[]).await
+    }
+
+    pub(crate) async fn archiving(place: &Place, workers: u16) -> anyhow::Result<Self> {
+        let archive = tempfile::tempdir_in(&place.dir)?;
+        let flag = format!("--archive={}", archive.path().display());
+        let tercet = Self::start_with(place, workers, &[&flag], &[]).await?;
+        Ok(Self { archive: Some(archive), ..tercet })
+    }
+
+    /// Waits until the archive, if there is one, holds every write so far. Fails if it has a gap.
+    async fn archived(&self) -> anyhow::Result<()> {
+        let begun = Instant::now();
+        if self.archive.is_none() {
+            return Ok(());
+        }
+        until(self.rest_deadline, "the archive catches up", async || {
+            let waited_ms = begun.elapsed().as_millis() as u64;
+            let archive =
+                &serde_json::from_str::<serde_json::Value>(&self.get("/admin/status").await?)?["archive"];
+            let is_current =
+                archive["has_base"] == true && archive["lag_ms"].as_u64().is_some_and(|lag| lag < waited_ms);
+            Ok(if is_current { Ok(()) } else { Err(archive.to_string()) })
+        })
+        .await?;
+        ensure!(self.metrics().await?.archive_gaps() == 0.0, "the archive has a gap");
+        Ok(())
     }
 
     /// With more flags and variables for `tercet up`.
@@ -63,7 +91,7 @@ impl Tercet {
         let up = Up::start_with_env(&place.tercet, &[flags, &[&count]].concat(), &env, &place.dir).await?;
         let http = http::builder().timeout(HTTP_TIMEOUT).build()?;
         let rest_deadline = if place.is_patient { PATIENT_REST_DEADLINE } else { REST_DEADLINE };
-        let tercet = Self { up, http, rest_deadline, guests: Vec::new(), filled: Vec::new() };
+        let tercet = Self { up, http, rest_deadline, guests: Vec::new(), archive: None, filled: Vec::new() };
         tercet.wait(WHOLE_DEADLINE, "it is whole", Status::is_whole).await?;
         // A new frontend does not know what the workers have missed, so it checks all their data.
         // It would check concurrent writes too, and that cost would be charged to the clients.
@@ -206,6 +234,7 @@ impl Tercet {
     /// Waits until all writes have reached the tables and pending comparisons are done. Workers
     /// defer that work under load, and it would slow down the next measurement.
     pub(crate) async fn rest(&self) -> anyhow::Result<()> {
+        self.archived().await?;
         self.wait_for_metrics(self.rest_deadline, "nothing left to compare", Metrics::is_at_rest).await?;
         self.none_left("commits in the redo log", "tercet.redo").await
     }
