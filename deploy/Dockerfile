@@ -21,6 +21,8 @@ FROM ${PROGRAM_IMAGE} AS program
 FROM ${BASE_IMAGE}
 RUN groupadd --system --gid 10001 tercet && \
     useradd --system --uid 10001 --gid tercet --home-dir /nonexistent --shell /usr/sbin/nologin tercet
+# A new volume that is mounted here takes this owner.
+RUN install -d -m 700 -o tercet -g tercet /var/lib/tercet-archive
 # For TLS to a hosted PostgreSQL, or to the source of an import.
 COPY --from=program /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=program /usr/local/bin/tercet /usr/local/bin/tercet

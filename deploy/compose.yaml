@@ -15,6 +15,8 @@
 # compose.password.yaml requires a password from clients. Without it there is none, and protected mode is off, because
 # inside its container the controller has to listen on all addresses. Its ports are published on the host's loopback
 # only, so other machines cannot reach it. Add the password before you change that address.
+#
+# compose.archive.yaml keeps a continuous archive, in a volume or on S3.
 
 x-role: &role
   image: ${TERCET_IMAGE:-tercet:latest}

@@ -16,6 +16,20 @@ tls:
   # *.NAME-worker.NAMESPACE.svc.
   clusterSecret: ""
 
+# A continuous archive, for restoring any moment. Set either `url` or `claim`. Its other settings,
+# such as {archive-retention: 30d}, go into frontend.settings.
+archive:
+  # s3://bucket/prefix
+  url: ""
+  # A Secret whose keys become variables of the frontends: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY.
+  secret: ""
+  # More variables, such as {AWS_REGION: eu-west-1} or AWS_ENDPOINT_URL.
+  env: {}
+  # The frontends' ServiceAccount, if the bucket is reached by its role instead of a secret.
+  serviceAccount: ""
+  # A PersistentVolumeClaim that all frontends can mount (ReadWriteMany).
+  claim: ""
+
 # The parts listen on IPv4 and IPv6. Set this if the nodes' kernels have no IPv6 (ipv6.disable=1).
 ipv4Only: false
 

@@ -8,6 +8,11 @@
   {{- end }}
 {{- end }}
 {{- if lt (len $workers) 3 }}{{ fail "three copies need at least three workers" }}{{ end }}
+{{- /* `helm upgrade --reuse-values` from an earlier chart has no such section. */}}
+{{- $archive := .Values.archive | default dict }}
+{{- if and $archive.url $archive.claim }}{{ fail "set either archive.url or archive.claim" }}{{ end }}
+{{- if hasPrefix "s3://" ($archive.url | default "s3://") | not }}{{ fail "archive.url must start with s3://; for a directory, set archive.claim" }}{{ end }}
+{{- $location := empty $archive.claim | ternary $archive.url (print "/var/lib/tercet-archive/" $name) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -25,10 +30,20 @@ spec:
     metadata:
       labels: {{- include "tercet.labels" $role | nindent 8 }}
     spec:
+      {{- with $archive.serviceAccount }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       nodeSelector: {{ toJson .Values.frontend.nodeSelector }}
       {{- include "tercet.pod" $role | nindent 6 }}
         {{- with .Values.tls.clientsSecret }}
         - {name: tls, secret: {secretName: {{ quote . }}}}
+        {{- end }}
+        {{- with $archive.claim }}
+        - {name: archive, persistentVolumeClaim: {claimName: {{ quote . }}}}
+        {{- end }}
+        {{- if $location }}
+        # For `kubectl exec … tercet restore`.
+        - {name: tmp, emptyDir: {}}
         {{- end }}
       containers:
         - name: frontend
@@ -36,6 +51,15 @@ spec:
             {{- if .Values.tls.clientsSecret }}
             - {name: tls, mountPath: /etc/tercet/tls, readOnly: true}
             {{- end }}
+            {{- if $archive.claim }}
+            - {name: archive, mountPath: /var/lib/tercet-archive}
+            {{- end }}
+            {{- if $location }}
+            - {name: tmp, mountPath: /tmp}
+            {{- end }}
+          {{- with $archive.secret }}
+          envFrom: [{secretRef: {name: {{ quote . }}}}]
+          {{- end }}
           env:
             {{- include "tercet.env" $role | nindent 12 }}
             - {name: TERCET_WORKERS, value: {{ join "," $workers | quote }}}
@@ -54,6 +78,12 @@ spec:
             - {name: TERCET_TLS_KEY, value: /etc/tercet/tls/tls.key}
             # For `kubectl exec … tercet status`.
             - {name: TERCET_CACERT, value: /etc/tercet/tls/tls.crt}
+            {{- end }}
+            {{- with $location }}
+            - {name: TERCET_ARCHIVE, value: {{ quote . }}}
+            {{- end }}
+            {{- range $key, $value := $archive.env }}
+            - {name: {{ quote $key }}, value: {{ include "tercet.scalar" $value | quote }}}
             {{- end }}
           ports:
             - {name: resp, containerPort: 6379}
