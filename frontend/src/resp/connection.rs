@@ -136,8 +136,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Instead of [`SLOW_READER_DEADLINE`].
     #[cfg(test)]
-    pub(super) fn with_slow_reader_deadline(mut self, patience: Duration) -> Self {
-        self.output = Output::new(patience);
+    pub(super) fn with_slow_reader_deadline(mut self, timeout: Duration) -> Self {
+        self.output = Output::new(timeout);
         self
     }
 
@@ -224,7 +224,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         const QUEUED: &[u8] = b"+QUEUED\r\n";
         let is_queued = |rest: &[u8]| rest.chunks(QUEUED.len()).all(|reply| reply == QUEUED);
         self.dispatcher.pipeline.awaits_exec()
-            && self.moving.relay.is_none()
             && self.output.deadline().is_none()
             && self.output.buf.strip_prefix(b"+OK\r\n").is_some_and(is_queued)
     }

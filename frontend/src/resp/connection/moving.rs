@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use tercet_commands::{CommandError, Reply};
@@ -67,6 +67,23 @@ impl<S> Hooks for Moving<S> {
     }
 }
 
+/// Runs [`Book::fence`]. A failure makes the client's writes uncertain, so it tries again where that
+/// can help.
+async fn fence(book: &Arc<Book>, gateway: &Gateway) -> Option<Reply> {
+    const RETRY_AFTER: Duration = Duration::from_millis(20);
+    let deadline = Instant::now() + gateway.config.slow_timeout;
+    loop {
+        match runner::start(&gateway.coordinator, book.fence()).ok()?.await {
+            Err(Failure::Op(OpError::Busy | OpError::NotTaken | OpError::Uncertain))
+                if Instant::now() < deadline && !gateway.failover.is_leaving() =>
+            {
+                tokio::time::sleep(RETRY_AFTER).await
+            }
+            fenced => return fenced.ok(),
+        }
+    }
+}
+
 pub(super) struct Relay<S> {
     pub(super) ledger: Ledger,
     book: Option<Arc<Book>>,
@@ -92,8 +109,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         };
         let mut verdicts: VecDeque<_> = arrival.verdicts.into_iter().map(|verdict| (verdict, None)).collect();
         if let Some(book) = arrival.book.filter(|_| !arrival.ends.is_empty()) {
-            let fenced = runner::batch::finish(runner::start(&gateway.coordinator, book.fence())).await;
-            let fates = book.fates(fenced, &arrival.ends).unwrap_or_default();
+            let fenced = fence(&book, &gateway).await;
+            let fates = fenced.and_then(|fenced| book.fates(fenced, &arrival.ends)).unwrap_or_default();
             verdicts
                 .iter_mut()
                 .rev()

@@ -10,13 +10,25 @@ use crate::session::command::table::Entry;
 use crate::session::gateway::Gateway;
 use crate::session::{ReplyMode, Session};
 
+/// A change of the session that is known in advance, so that the next command need not wait for it.
+#[derive(Clone, Copy)]
+enum Bracket {
+    Multi,
+    Exec,
+}
+
+/// Whether a command leaves the session as it is.
+fn is_plain(entry: &Entry) -> bool {
+    entry.is_data() || entry.is_transactional() || entry.name == "ping"
+}
+
 #[derive(Default)]
 pub(in crate::resp) struct Ledger {
     read: usize,
     /// Where the last scanned command ends.
     pub(in crate::resp) scanned: usize,
     /// Where each scanned command ends that is not answered yet.
-    ends: VecDeque<usize>,
+    ends: VecDeque<(usize, Option<Bracket>)>,
     answered: usize,
     /// Where the commands begin that wait for EXEC.
     queue_start: Option<usize>,
@@ -24,7 +36,10 @@ pub(in crate::resp) struct Ledger {
     is_dirty: bool,
     touched_names: Vec<Bytes>,
     touched_all_names: bool,
-    session: Bytes,
+    /// As of the last answered command, unless that one has made it dirty.
+    session: SavedSession,
+    /// As of the last mark.
+    marked_session: Option<SavedSession>,
     /// The sum of all `done` so far, including that of `next`.
     done: usize,
     next: ResumePoint,
@@ -45,22 +60,39 @@ impl Ledger {
     /// A command has been scanned, and `rest` bytes of input follow it.
     pub(in crate::resp) fn scanned(&mut self, rest: usize) {
         self.scanned = self.read - rest;
-        self.ends.push_back(self.scanned);
+        self.ends.push_back((self.scanned, None));
     }
 
     /// All input is scanned. Empty lines at its end count as part of the previous command.
     pub(in crate::resp) fn scanned_all(&mut self) {
-        *self.ends.back_mut().unwrap_or(&mut self.answered) = self.read;
+        *self.ends.back_mut().map_or(&mut self.answered, |(end, _)| end) = self.read;
     }
 
     /// The oldest command has been answered.
     pub(in crate::resp) fn answered(&mut self) {
-        self.answered = self.ends.pop_front().unwrap_or(self.answered);
+        let Some((end, bracket)) = self.ends.pop_front() else { return };
+        self.answered = end;
+        let SavedSession { is_multi_broken, is_watching, .. } = &mut self.session;
+        match bracket {
+            Some(Bracket::Multi) => (self.queue_start, *is_multi_broken) = (Some(end), Some(false)),
+            Some(Bracket::Exec) => (self.queue_start, *is_multi_broken, *is_watching) = (None, None, false),
+            None => {}
+        }
     }
 
     /// Call it before a command runs.
     pub(in crate::resp) fn runs(&mut self, session: &Session, entry: &Entry, words: &[Bytes]) {
-        let is_plain = entry.is_data() || entry.is_transactional() || entry.name == "ping";
+        let bracket = match (entry.name, &session.multi) {
+            ("multi", None) => Some(Bracket::Multi),
+            ("exec", Some(queue)) if queue.commands.iter().all(|queued| is_plain(queued.entry)) => {
+                Some(Bracket::Exec)
+            }
+            _ => None,
+        };
+        if let Some((_, last)) = self.ends.back_mut() {
+            *last = bracket;
+        }
+        let is_plain = is_plain(entry) || bracket.is_some();
         let ends_a_mode = session.caching || !matches!(session.reply_mode, ReplyMode::On | ReplyMode::Off);
         self.is_dirty |= !is_plain || ends_a_mode || session.interrupted.is_some();
         if !is_plain {
@@ -92,11 +124,7 @@ impl Ledger {
     pub(in crate::resp) fn save(&mut self, session: &Session, gateway: &Gateway) {
         self.is_dirty = false;
         self.queue_start = session.multi.as_ref().map(|_| self.queue_start.unwrap_or(self.answered));
-        let saved = SavedSession::of(session, gateway).to_bytes();
-        if saved != self.session {
-            self.next.session = Some(saved.clone());
-            self.session = saved;
-        }
+        self.session = SavedSession::of(session, gateway);
         if std::mem::take(&mut self.touched_all_names) {
             self.next.replaces_subscriptions = true;
             self.next.subscriptions = saved::subscriptions(session);
@@ -109,6 +137,9 @@ impl Ledger {
 
     /// Moves the next resume point to the end of the output, of which `unwritten` bytes are buffered.
     pub(in crate::resp) fn mark(&mut self, unwritten: usize) {
+        if self.marked_session.as_ref() != Some(&self.session) {
+            self.next.session = Some(self.marked_session.insert(self.session.clone()).to_bytes());
+        }
         let done = self.queue_start.unwrap_or(self.answered);
         self.next.done += done - std::mem::replace(&mut self.done, done);
         self.next.queued = self.answered - done;

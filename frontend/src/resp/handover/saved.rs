@@ -57,10 +57,10 @@ pub(in crate::resp) struct SavedSession {
     #[prost(bool, tag = "13")]
     is_monitor: bool,
     #[prost(bool, tag = "14")]
-    is_watching: bool,
+    pub(super) is_watching: bool,
     /// Present since MULTI.
     #[prost(bool, optional, tag = "15")]
-    is_multi_broken: Option<bool>,
+    pub(super) is_multi_broken: Option<bool>,
     #[prost(message, optional, tag = "16")]
     tracking: Option<SavedTracking>,
     #[prost(message, optional, tag = "17")]
