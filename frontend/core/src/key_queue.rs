@@ -323,6 +323,9 @@ impl Core {
     }
 
     pub(super) fn finish_ok(&mut self, batch: Batch, written: Written) {
+        if let Some(partition) = batch.ops.first().and_then(|op| self.partition_mut(op.key.partition())) {
+            partition.outbid = 0;
+        }
         let each = std::iter::repeat_n(written, batch.ops.len());
         for (op, written) in batch.ops.into_iter().zip(each) {
             self.finish_op(op, Ok(written));

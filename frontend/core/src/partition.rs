@@ -23,6 +23,10 @@ use super::{Answer, Core, Replicas, Target, WorkerIx};
 /// many times between two comparisons.
 pub(super) const PUT_CLOCK_ENTRIES_MAX: usize = 32;
 
+/// How often in a row an owner that was outbid takes the partition back at once. After that it backs
+/// off, or two frontends could outbid each other for ever.
+const PROMPT_RETAKES_MAX: u32 = 3;
+
 /// A partition as its would-be owner sees it.
 pub(super) struct Partition {
     pub(super) group: Group,
@@ -55,6 +59,8 @@ pub(super) struct Partition {
     flush_round: u32,
     /// Failed take-overs in a row.
     attempts: u32,
+    /// Terms that were lost to rivals since an operation last succeeded.
+    pub(super) outbid: u32,
     /// No retry before this time. A timer for any other time belongs to a cancelled pause.
     paused_until: Option<Duration>,
     /// Incremented by every take-over, flush and new epoch, which voids cached versions.
@@ -96,6 +102,7 @@ impl Partition {
             round: 0,
             flush_round: 0,
             attempts: 0,
+            outbid: 0,
             paused_until: None,
             generation: 0,
             emptied: None,
@@ -198,6 +205,11 @@ impl Core {
             && (promise <= over || promise.term < partition.seen)
         {
             partition.ownership = Ownership::None;
+            partition.outbid += u32::from(promise.term < partition.seen);
+            if partition.outbid > PROMPT_RETAKES_MAX {
+                partition.attempts = partition.outbid - PROMPT_RETAKES_MAX;
+                return self.retry_partition(id);
+            }
         }
         self.ensure_owned(id);
     }
