@@ -30,7 +30,7 @@ impl World {
             let mut all = (first..self.plan.frontends).chain(0..first);
             frontend = all.find(|nth| self.frontends[*nth].serves()).unwrap_or(first);
         }
-        if !self.frontends[frontend].serves() {
+        if !self.frontends[frontend].serves() || self.plan.is_only_slow && self.is_starting() {
             self.agenda.plan(
                 self.now + self.plan.think_time.max(10 * MILLISECOND).max(self.now / 32),
                 Event::Client(client),
@@ -55,7 +55,8 @@ impl World {
         }
         let command = if uncertain < UNCERTAIN_MAX { drawn } else { Command::Get };
         let level = match self.random.below(100) {
-            _ if self.plan.transactions => ReadLevel::Quorum,
+            // Only repair reads all replicas, and it does not wait for a slow one.
+            _ if self.plan.transactions || self.plan.is_only_slow => ReadLevel::Quorum,
             8..14 => ReadLevel::All,
             _ => ReadLevel::Quorum,
         };
@@ -170,7 +171,7 @@ impl World {
             (Err(error), Purpose::Final) => {
                 self.violate(format!("#{operation} failed although all is well: {error}"));
             }
-            (Err(error), Purpose::Client(_)) if self.is_caused_by_slowness(operation, error) => {
+            (Err(error), Purpose::Client(_)) if self.is_caused_by_slowness(error) => {
                 self.violate(format!("#{operation} failed although the disks are merely slow: {error}"));
             }
             (Err(_), Purpose::Repair(worker)) => {

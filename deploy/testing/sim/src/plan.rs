@@ -117,7 +117,7 @@ pub(crate) struct Plan {
     /// Of 1,000 commits, those that fail or end with an unknown outcome.
     pub failing_commits: u64,
     pub troubles: Vec<Trouble>,
-    /// Slow disks are the only trouble, so commands may fail only at the start, or where transactions are in their way.
+    /// Slow disks are the only trouble, so commands may fail only where transactions are in their way.
     pub is_only_slow: bool,
     /// The longest gap between two faults.
     pub trouble_every: Time,

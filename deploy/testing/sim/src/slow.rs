@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use tercet_check::Outcome;
 use tercet_common::WorkerIx;
+use tercet_common::ring_register::{RegisterState, number};
 use tercet_core::op::OpError;
 
 use crate::agenda::{MILLISECOND, SECOND, Time};
-use crate::history::Issued;
 use crate::plan::{Plan, Trouble};
 use crate::random::Random;
 use crate::world::{Event, World};
@@ -62,14 +61,18 @@ impl World {
         }
     }
 
-    /// Whether a command has failed with no other cause in sight. The cluster may still be starting, and
-    /// transactions are also refused to avoid deadlocks, or given up by their clients.
-    pub(crate) fn is_caused_by_slowness(&self, operation: usize, error: &OpError) -> bool {
-        let called = self.record.issued[operation].called;
-        let precedes =
-            |other: &Issued| matches!(other.outcome, Some(Outcome::Answered { at, .. }) if at < called);
+    /// Whether a worker has yet to be admitted, or to learn the configuration. Commands may fail until then.
+    pub(crate) fn is_starting(&self) -> bool {
+        let frontend = &self.frontends[0];
+        let knows = |register: &RegisterState| number(register.decided.as_ref()).0 == frontend.number();
+        (0..self.plan.workers)
+            .any(|nth| !frontend.links[nth].usable || !self.workers[nth].register().is_some_and(knows))
+    }
+
+    /// Whether a command has failed with no other cause in sight. Transactions are also refused to avoid
+    /// deadlocks, or given up by their clients.
+    pub(crate) fn is_caused_by_slowness(&self, error: &OpError) -> bool {
         self.plan.is_only_slow
-            && self.record.issued.iter().any(precedes)
             && !(self.plan.transactions && matches!(error, OpError::Busy | OpError::NotTaken))
     }
 }
