@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sender_hears_of_a_put_with_less_patience() {
+    fn the_sender_hears_of_a_put_that_is_due_sooner() {
         let now = Instant::now();
         let mut waiting = busy(now);
         waiting.push(1, put(1), true, now).unwrap();

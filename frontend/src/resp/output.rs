@@ -17,7 +17,7 @@ pub const SLOW_READER_DEADLINE: Duration = Duration::from_secs(60);
 /// See the module.
 pub struct Output {
     pub buf: BytesMut,
-    patience: Duration,
+    timeout: Duration,
     /// Set while the client is not ready to take more.
     slow: Option<Slow>,
     /// Whether the stream still buffers bytes that it has accepted, as TLS does.
@@ -31,8 +31,8 @@ struct Slow {
 }
 
 impl Output {
-    pub fn new(patience: Duration) -> Self {
-        Self { buf: BytesMut::new(), patience, slow: None, is_flushing: false }
+    pub fn new(timeout: Duration) -> Self {
+        Self { buf: BytesMut::new(), timeout, slow: None, is_flushing: false }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -73,7 +73,7 @@ impl Output {
         self.is_flushing = self.buf.is_empty() && Pin::new(stream).poll_flush(cx)?.is_pending();
         self.took(taken);
         if is_blocked || self.is_flushing {
-            self.slow.get_or_insert_with(|| Slow::new(self.patience));
+            self.slow.get_or_insert_with(|| Slow::new(self.timeout));
         }
         Ok(taken)
     }
@@ -84,7 +84,7 @@ impl Output {
         } else if let Some(slow) = &mut self.slow {
             slow.left = slow.left.saturating_sub(taken);
             if slow.left == 0 {
-                *slow = Slow::new(self.patience);
+                *slow = Slow::new(self.timeout);
             }
         }
     }
@@ -98,8 +98,8 @@ impl Output {
 }
 
 impl Slow {
-    fn new(patience: Duration) -> Self {
-        Self { deadline: Instant::now() + patience, left: OUTPUT_BYTES_MAX }
+    fn new(timeout: Duration) -> Self {
+        Self { deadline: Instant::now() + timeout, left: OUTPUT_BYTES_MAX }
     }
 }
 

@@ -69,7 +69,7 @@ pub(super) async fn serve_table(
     shutdown.run_until_cancelled(accepting).await;
     gateway.drain();
     tasks.close();
-    if tokio::time::timeout(drain_patience(&gateway.config), tasks.wait()).await.is_err() {
+    if tokio::time::timeout(drain_timeout(&gateway.config), tasks.wait()).await.is_err() {
         tracing::warn!(clients = gateway.clients.len(), "clients still busy at shutdown are cut off");
         gateway.clients.kill_all();
         tasks.wait().await;
@@ -79,7 +79,7 @@ pub(super) async fn serve_table(
 }
 
 /// How long commands in flight may take when their gateway stops.
-pub(crate) fn drain_patience(config: &Config) -> Duration {
+pub(crate) fn drain_timeout(config: &Config) -> Duration {
     config.request_timeout + DRAIN_EXTRA
 }
 

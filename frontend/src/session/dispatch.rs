@@ -117,7 +117,7 @@ struct Admitted {
     turn: Option<Arc<Turn>>,
     footprint: Footprint,
     weight: usize,
-    taken: Option<Reservation>,
+    reservation: Option<Reservation>,
 }
 
 /// Runs one client's commands. Their answers are taken from `pipeline` and passed to
@@ -128,7 +128,7 @@ pub(crate) struct Dispatcher {
     pub(crate) pipeline: Pipeline,
     /// When the latest command was started.
     pub(crate) started_at: Instant,
-    room: BudgetQueue,
+    memory_queue: BudgetQueue,
     turns: Turns,
     memory: Reserved,
     operations: Reserved,
@@ -147,7 +147,7 @@ impl Dispatcher {
     pub(crate) fn new(gateway: Arc<Gateway>, session: Session) -> Self {
         let pipeline = Pipeline::new(gateway.config.pipeline_max);
         Self {
-            room: gateway.coordinator.memory_budget().queue(),
+            memory_queue: gateway.coordinator.memory_budget().queue(),
             gateway,
             session,
             pipeline,
@@ -212,7 +212,7 @@ impl Dispatcher {
         let Decision::Run(admitted) = self.decide(entry, command, deadline, &(), Instant::now(), cx)? else {
             return Poll::Pending;
         };
-        let coordinator = self.gateway.coordinator.with_reservation(admitted.taken);
+        let coordinator = self.gateway.coordinator.with_reservation(admitted.reservation);
         Poll::Ready(Ok(Permit {
             coordinator,
             _operation: std::mem::take(&mut self.operations),
@@ -222,7 +222,7 @@ impl Dispatcher {
 
     /// Gives up the place in the queue for memory. Call it when no command is waiting there.
     pub(crate) fn stop_waiting(&mut self) {
-        self.room.leave();
+        self.memory_queue.leave();
     }
 
     fn decide(
@@ -285,10 +285,17 @@ impl Dispatcher {
         {
             let mut retry_at = None;
             if self.pipeline.is_empty() && !self.reserve(entry, weight) {
-                self.room.leave();
+                self.memory_queue.leave();
                 retry_at = Some(now + BUDGET_RETRY);
-            } else if let Poll::Ready(taken) = self.room.poll_enter(cx, if writes { weight } else { 0 }) {
-                return Ok(Decision::Run(Admitted { turn: command.turn.take(), footprint, weight, taken }));
+            } else if let Poll::Ready(reservation) =
+                self.memory_queue.poll_enter(cx, if writes { weight } else { 0 })
+            {
+                return Ok(Decision::Run(Admitted {
+                    turn: command.turn.take(),
+                    footprint,
+                    weight,
+                    reservation,
+                }));
             }
             self.release();
             let deadline = deadline.unwrap_or(now + self.gateway.config.slow_timeout);
@@ -371,7 +378,7 @@ impl Dispatcher {
         &mut self,
         entry: &'static Entry,
         mut words: Vec<Bytes>,
-        Admitted { turn, footprint, weight, taken }: Admitted,
+        Admitted { turn, footprint, weight, reservation }: Admitted,
         now: Instant,
     ) {
         self.started_at = now;
@@ -395,9 +402,9 @@ impl Dispatcher {
         words.drain(..entry.words);
         self.session.reply_mode.next_command();
         let caller = self.session.caller(entry);
-        let needs_handle = taken.is_some() || caller != Caller::default();
+        let needs_handle = reservation.is_some() || caller != Caller::default();
         let handle =
-            needs_handle.then(|| self.gateway.coordinator.with_reservation(taken).for_caller(caller));
+            needs_handle.then(|| self.gateway.coordinator.with_reservation(reservation).for_caller(caller));
         let coordinator = handle.as_ref().unwrap_or(&self.gateway.coordinator);
         let args = Args::new(entry.name, self.session.database(), words)
             .within(runner::limits(coordinator))

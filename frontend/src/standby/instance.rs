@@ -57,10 +57,10 @@ impl Gateways {
 
     /// Starts nothing new, and waits a bounded time for what has been started.
     pub(super) async fn settle(&self) {
-        let (clients, patience) = (&self.resp.clients, resp::server::drain_patience(&self.resp.config));
+        let (clients, limit) = (&self.resp.clients, resp::server::drain_timeout(&self.resp.config));
         // HTTP goes first, so that Redis clients do not wait for a slow upload.
         self.requests.close();
-        let _ = timeout(patience, self.requests.wait()).await;
+        let _ = timeout(limit, self.requests.wait()).await;
         self.resp.failover.begin_leaving();
         clients.wake_all();
         let settled = async {
@@ -68,7 +68,7 @@ impl Gateways {
                 sleep(SETTLE_POLL).await;
             }
         };
-        if timeout(patience, settled).await.is_err() {
+        if timeout(limit, settled).await.is_err() {
             tracing::warn!("handing over although some commands have not ended");
         }
     }
@@ -227,7 +227,7 @@ impl Instance {
                     sleep(RETRY).await;
                 }
             };
-            let _ = timeout(resp::server::drain_patience(&resp.config), gone).await;
+            let _ = timeout(resp::server::drain_timeout(&resp.config), gone).await;
             resp.clients.kill_all();
             self.cluster.writes_answered(LAST_COPIES_TIMEOUT).await;
             self.stopped.cancel();

@@ -52,7 +52,7 @@ pub(crate) async fn serve_resp(listener: TcpListener, port: Port, shared: Arc<Sh
     shared.closing.run_until_cancelled(join(accept, send_away)).await;
     let mut clients = clients.into_inner();
     let drained = async { while clients.join_next().await.is_some() {} };
-    if tokio::time::timeout(server::drain_patience(&shared.config), drained).await.is_err() {
+    if tokio::time::timeout(server::drain_timeout(&shared.config), drained).await.is_err() {
         tracing::warn!(clients = clients.len(), "clients still busy at shutdown are disconnected");
     }
 }

@@ -69,19 +69,19 @@ pub(crate) struct Difference {
 }
 
 /// Compares until all copies are equal, or time is up.
-pub(crate) async fn wait_until_equal(cluster: &Cluster, patience: Duration) -> anyhow::Result<Comparison> {
+pub(crate) async fn wait_until_equal(cluster: &Cluster, timeout: Duration) -> anyhow::Result<Comparison> {
     let begun = Instant::now();
     loop {
         // A worker that starts or reconnects terminates our connection, so retry.
         match look(cluster).await {
             Ok((ring, copies)) => {
                 let (differences, took) = (compare(&ring, &copies), begun.elapsed());
-                if differences.is_empty() || took > patience {
+                if differences.is_empty() || took > timeout {
                     let rows = copies.values().map(BTreeMap::len).sum();
                     return Ok(Comparison { keys: copies.len(), rows, took, differences });
                 }
             }
-            Err(error) if begun.elapsed() > patience => return Err(error.context("comparing copies")),
+            Err(error) if begun.elapsed() > timeout => return Err(error.context("comparing copies")),
             Err(_) => {}
         }
         tokio::time::sleep(POLL).await;

@@ -143,8 +143,8 @@ impl World {
                 held.push(partition);
             }
         }
-        let patience = if self.calm { SECOND } else { self.random.spread(20 * MILLISECOND, SECOND) };
-        let until = now + patience;
+        let timeout = if self.calm { SECOND } else { self.random.spread(20 * MILLISECOND, SECOND) };
+        let until = now + timeout;
         self.frontends[nth].driver.deciding = Some(Deciding { next, held, until });
         self.plan_attend(nth, now);
         self.plan_drive(nth, until);

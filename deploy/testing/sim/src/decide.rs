@@ -139,7 +139,7 @@ impl World {
 
     fn make_calls(&mut self, nth: usize) {
         let (now, life) = (self.now, self.frontends[nth].life);
-        let patience = self.plan.tuning.replica_timeout.as_micros() as Time * 4;
+        let timeout = self.plan.tuning.replica_timeout.as_micros() as Time * 4;
         let due = self.frontends[nth].council.as_mut().map(|council| council.due(now)).unwrap_or_default();
         for worker_call in due.into_iter().map(Arc::new) {
             let Some(worker) = slot_of(&worker_call.to.address) else { continue };
@@ -150,7 +150,7 @@ impl World {
                 continue;
             }
             let gives_up = Event::CallTimeout { frontend: nth, life, worker_call: worker_call.clone() };
-            self.agenda.plan(now + patience, gives_up);
+            self.agenda.plan(now + timeout, gives_up);
             let stream = self.frontends[nth].stream(nth, worker);
             self.send_parcel(Parcel { stream, worker_call });
         }
@@ -277,7 +277,7 @@ impl World {
         // Fresh journal marks matter only where a disk may be rolled back, and they cost many events.
         let reminds = !self.calm && self.backups.iter().any(Option::is_some) || self.random.percent(10);
         // A real frontend always reminds, and so learns of a newer ring. Chance must not keep that from it for long.
-        let reminds = reminds || self.calm && self.now > self.quiet_at + self.patience() / 2;
+        let reminds = reminds || self.calm && self.now > self.quiet_at + self.settling_time() / 2;
         if let Some(council) = self.frontends[nth].council.as_mut().filter(|_| reminds) {
             council.remind();
         }

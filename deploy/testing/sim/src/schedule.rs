@@ -127,7 +127,7 @@ impl World {
 
     /// Checks that all outstanding work finishes.
     pub(crate) fn settle(&mut self, when: &str) {
-        let until = self.now + self.patience();
+        let until = self.now + self.settling_time();
         if !self.run(until, Self::is_idle) && self.violation.is_none() {
             let left = self.left();
             self.violate(format!("left in flight {when}: {left}"));

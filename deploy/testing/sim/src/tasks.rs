@@ -250,8 +250,8 @@ impl World {
                 let ask = ASK | tasks.last_ask;
                 tasks.asks.insert(ask, (worker, answer));
                 let life = self.frontends[nth].life;
-                let patience = self.plan.tuning.replica_timeout.as_micros() as u64 * 4;
-                self.agenda.plan(self.now + patience, Event::AskTimeout { frontend: nth, life, ask });
+                let timeout = self.plan.tuning.replica_timeout.as_micros() as u64 * 4;
+                self.agenda.plan(self.now + timeout, Event::AskTimeout { frontend: nth, life, ask });
                 self.send(nth, worker, CallId::from_raw(ask), request);
             }
             Order::Passed(partition, promise) => {

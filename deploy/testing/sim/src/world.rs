@@ -585,7 +585,7 @@ impl World {
     }
 
     /// Longer than any operation may take.
-    pub(crate) fn patience(&self) -> Time {
+    pub(crate) fn settling_time(&self) -> Time {
         20 * SECOND
     }
 }

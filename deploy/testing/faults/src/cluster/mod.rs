@@ -249,12 +249,12 @@ impl Cluster {
 
     /// Waits until the cluster is healthy, and returns how long that took. Restarts parts that have
     /// exited, as a supervisor would.
-    pub(crate) async fn wait_until_whole(&mut self, patience: Duration) -> anyhow::Result<Duration> {
+    pub(crate) async fn wait_until_whole(&mut self, timeout: Duration) -> anyhow::Result<Duration> {
         let begun = Instant::now();
         let mut looked = Instant::now();
         loop {
             let Some(flaw) = self.flaw().await else { return Ok(begun.elapsed()) };
-            ensure!(begun.elapsed() < patience, "not whole within {} s: {flaw}", patience.as_secs());
+            ensure!(begun.elapsed() < timeout, "not whole within {} s: {flaw}", timeout.as_secs());
             if looked.elapsed() > SUPERVISION {
                 self.revive_all().await.context(flaw)?;
                 looked = Instant::now();

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use super::outcome::Tally;
 
 /// In a key, stands for the numbers of the client and of its round.
@@ -126,7 +126,7 @@ impl Client {
         let mut replies = Replies { due: self.pipeline.commands, elements_due: 0 };
         let read = async {
             while replies.due > 0 {
-                if timeout(PATIENCE, reader.read_buf(&mut self.input)).await?? == 0 {
+                if timeout(TIMEOUT, reader.read_buf(&mut self.input)).await?? == 0 {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
                 replies.count(&mut self.input, tally)?;

@@ -9,7 +9,7 @@ use tercet_harness::peer::Peer;
 use tercet_harness::resp::Reply;
 use tokio::task::spawn_blocking;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use super::outcome::{Outcome, Tally};
 
 /// Keeps the many quick replies of a calm moment from hiding the slow ones in the percentile.
@@ -24,7 +24,7 @@ pub(super) async fn beside<T>(
     database: u16,
     outcome: &mut Outcome,
 ) -> anyhow::Result<T> {
-    let mut peer = Peer::with_timeout(address, PATIENCE)?;
+    let mut peer = Peer::with_timeout(address, TIMEOUT)?;
     let selected = peer.call(&["SELECT", &database.to_string()])?;
     anyhow::ensure!(selected == Reply::ok(), "SELECT {database}: {selected}");
     let (running, stop) = mpsc::channel::<()>();

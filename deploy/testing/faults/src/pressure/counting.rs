@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tercet_harness::peer::Peer;
 use tercet_harness::resp::{Reply, encode};
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use super::outcome::Tally;
 
 const PIPELINE: i64 = 16;
@@ -61,7 +61,7 @@ impl Counter {
             // The count is no longer known.
             *self = Self::new(self.way);
             tally.lost_connections += u64::from(matches!(failure, Failure::Lost));
-            if tally.lost_connections > 0 || !tally.wrong.is_empty() || begun.elapsed() > PATIENCE {
+            if tally.lost_connections > 0 || !tally.wrong.is_empty() || begun.elapsed() > TIMEOUT {
                 break;
             }
             std::thread::sleep(RETRY_PAUSE);
@@ -76,7 +76,7 @@ impl Counter {
         tally: &mut Tally,
     ) -> Result<(), Failure> {
         let (mut peer, mut producer) =
-            (Peer::with_timeout(address, PATIENCE)?, Peer::with_timeout(address, PATIENCE)?);
+            (Peer::with_timeout(address, TIMEOUT)?, Peer::with_timeout(address, TIMEOUT)?);
         let mut left = LAST_STEPS;
         while left > 0 {
             left -= usize::from(is_killed());

@@ -28,7 +28,7 @@ use crate::{NOT_TRIED, VIOLATED};
 
 const WORKERS: u16 = 4;
 /// A connection that stays silent for so long counts as lost.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// What a frontend logs when it has taken the cluster. Unlike a metric, it outlives the process.
 const ACTIVATION: &str = "this frontend is active";
 
@@ -87,7 +87,7 @@ pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode
 async fn try_row(row: Row, args: &Args, binary: &Binary, outcome: &mut Outcome) -> anyhow::Result<()> {
     let mut cluster = Cluster::start(binary, WORKERS, true).await?;
     let result = async {
-        cluster.wait_until_whole(PATIENCE).await?;
+        cluster.wait_until_whole(TIMEOUT).await?;
         let before = History::of(&cluster).await?;
         Trial { args, cluster: &mut cluster, outcome }.run(row).await?;
         let after = History::of(&cluster).await?;

@@ -39,7 +39,7 @@ pub(super) const WAITAOF: Spec = Spec {
 
 fn wait(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     let wanted = args.next_i64()?;
-    let timeout = next_patience(&mut args)?;
+    let timeout = next_timeout(&mut args)?;
     let copies = copies(context, wanted, timeout);
     Ok(Pending::later(async move { Ok(Reply::Integer(copies.await?)) }))
 }
@@ -48,13 +48,13 @@ fn wait_aof(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending,
     let local = args.next_i64().ok().filter(|local| (0..=1).contains(local));
     local.ok_or(CommandError::text("ERR value is out of range, must be between 0 and 1"))?;
     let wanted = args.next_at_least(0, "ERR value is out of range, must be positive")?;
-    let timeout = next_patience(&mut args)?;
+    let timeout = next_timeout(&mut args)?;
     let copies = copies(context, wanted, timeout);
     Ok(Pending::later(async move { Ok(Reply::array([Reply::Integer(1), Reply::Integer(copies.await?)])) }))
 }
 
 /// Milliseconds; `None`: for ever.
-fn next_patience(args: &mut Args) -> Result<Option<Duration>, CommandError> {
+fn next_timeout(args: &mut Args) -> Result<Option<Duration>, CommandError> {
     let millis = parse_i64(&args.next_bytes()?);
     let millis = millis.ok_or(CommandError::text("ERR timeout is not an integer or out of range"))?;
     let millis = u64::try_from(millis).map_err(|_| CommandError::text("ERR timeout is negative"))?;
