@@ -98,6 +98,10 @@ mutants! {
     LayoutUnresolved => "layout-unresolved",
     /// A flushed database becomes a spare with its keys still in it.
     SpareNotEmptied => "spare-not-emptied",
+    /// A flush skips a key whose tombstone only a minority holds.
+    FlushTrustsTombstone => "flush-trusts-tombstone",
+    /// A flush skips the keys that only the transaction log holds.
+    FlushSkipsLogged => "flush-skips-logged",
     /// A put is sent although the partition was taken over while its base's bytes were being
     /// fetched.
     StaleBaseAfterTransfer => "stale-base-after-transfer",

@@ -2,9 +2,9 @@
 
 use redis::AsyncCommands;
 
-use crate::support::alone;
 use crate::support::cluster::connect_to;
 use crate::support::resp::Reply;
+use crate::support::{Cluster, alone, eventually};
 
 /// Celery's results, Django's cache and most test suites put the database number in the URL.
 #[tokio::test(flavor = "multi_thread")]
@@ -42,4 +42,65 @@ async fn a_number_behind_the_address_leads_to_keys_of_its_own() {
     assert_eq!(client.command("FLUSHALL").await, Reply::ok());
     assert_eq!(client.command("GET k1").await, Reply::Null);
     assert_eq!(client.command("INFO keyspace").await.expect_text(), "# Keyspace\r\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn listings_and_flushes_see_writes_that_only_the_log_holds() {
+    let cluster = alone().await;
+    let mut client = cluster.client().await;
+    for (command, keys) in [
+        ("FLUSHALL", ""),
+        ("MSET a 1 b 2 c 3", "abc"),
+        ("INCR a", "abc"),
+        ("RENAME b d", "acd"),
+        ("DEL a c", "d"),
+        ("RPUSH e 1", "de"),
+        ("FLUSHDB", ""),
+    ] {
+        client.command(command).await;
+        let Reply::Array(listed) = client.command("KEYS *").await else { panic!("a list") };
+        let mut listed: Vec<_> = listed.into_iter().map(|key| key.expect_text()).collect();
+        listed.sort();
+        assert_eq!(listed.concat(), keys, "{command}");
+        assert_eq!(client.command("DBSIZE").await, Reply::Integer(keys.len() as i64), "{command}");
+    }
+    client.command("MSET a 1 b 2").await;
+    client.command("FLUSHDB").await;
+    assert_eq!(client.command("EXISTS a b").await, Reply::Integer(0));
+}
+
+/// w1 has missed the value, an uncertain deletion has reached only w2, and w3 misses the flush.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flush_deletes_a_value_that_only_an_absent_worker_shows() {
+    let cluster = Cluster::start(&["--workers=3"]).await;
+    assert_eq!(cluster.client().await.command("SET k v").await, Reply::ok());
+    for (worker, change) in [
+        ("w3", ""),
+        ("w2", "UPDATE tercet.entry SET kind = 0, value = NULL, seq = seq + 1 WHERE key = 'k'"),
+        ("w1", "DELETE FROM tercet.entry WHERE key = 'k'"),
+    ] {
+        let sql = cluster.sql(worker).await;
+        let applied = "SELECT FROM tercet.entry WHERE key = 'k' AND NOT EXISTS (SELECT FROM tercet.redo)";
+        eventually("the row is in the table", async || sql.query_opt(applied, &[]).await.unwrap()).await;
+        sql.batch_execute(change).await.unwrap();
+    }
+    for (action, parts) in [("kill", &["w3", "w2", "w1"][..]), ("start", &["w1", "w2"])] {
+        for part in parts {
+            cluster.node(action, part).await;
+        }
+    }
+    let flush = async || (cluster.client().await.command("FLUSHALL").await == Reply::ok()).then_some(());
+    eventually("the flush succeeds", flush).await;
+    cluster.node("kill", "w2").await;
+    cluster.node("start", "w3").await;
+    let read = async || match cluster.client().await.command("EXISTS k").await {
+        Reply::Integer(count) => Some(count),
+        _ => None,
+    };
+    // A new frontend has nothing in its cache.
+    cluster.node("kill", "frontend").await;
+    cluster.node("start", "frontend").await;
+    cluster.wait_for_status("it serves", |status| status.ready).await;
+    assert_eq!(eventually("the key can be read", read).await, 0);
+    cluster.stop().await;
 }

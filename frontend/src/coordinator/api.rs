@@ -329,13 +329,13 @@ impl Coordinator {
         self.engine.count().await
     }
 
-    /// A count from the last few seconds, or else an exact count. That waits for a checkpoint, so a new
+    /// A count from the last few seconds, or else an exact count. That may wait for a checkpoint, so a new
     /// frontend asks for an estimate first.
     pub async fn quick_count(&self) -> Result<KeyCounts, OpError> {
         self.engine.last_count().await?;
         match self.engine.recent_count() {
             Some(counts) => Ok(counts),
-            None => self.count().await,
+            None => self.engine.count_keys().await,
         }
     }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tercet_common::{DataType, Database, Databases, Key, KeyFilter, Row};
+use tercet_core::transactions::Unapplied;
 
 use super::api::{DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError};
 use super::databases::numbering::CurrentNumbering;
@@ -88,6 +89,9 @@ pub trait Listings: Send + Sync {
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>>;
     fn count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>>;
+    /// Like [`Self::count`], but the bytes may lack the changes since the last checkpoint.
+    fn count_keys(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>>;
+
     /// The last count, however old, or else an estimate.
     fn last_count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>>;
     /// A count from the last few seconds, unless an exact one is needed.
@@ -96,16 +100,17 @@ pub trait Listings: Send + Sync {
 
 /// The steps of a flush, for [`super::databases`].
 pub trait Flushes: Send + Sync {
-    /// Waits until the workers hold the keys of all acknowledged transactions.
-    fn checkpoint(&self) -> BoxFuture<'static, Result<(), OpError>>;
+    /// The keys whose latest versions [`Self::copies`] may not show, because only the transaction log
+    /// holds them. Ask for these first. It waits for a checkpoint if they are many.
+    fn unapplied(&self, databases: Databases) -> BoxFuture<'static, Result<Unapplied, OpError>>;
 
     /// Deletes all keys of database 0 by flush ballots. After an error some partitions may still hold
     /// theirs, so [`super::Coordinator::flush`] retires the database first.
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>>;
     /// Takes these stored databases out of [`Listings::recent_count`], because they were flushed.
     fn emptied(&self, databases: Databases);
-    /// Like a scan without data, but it shows every key of which a replica that answers has a value,
-    /// even an outdated or expired one.
+    /// Like a scan without data, but it shows every key that [may have a value](super::databases::copies)
+    /// on the workers, even an outdated or expired one.
     fn copies(
         &self,
         from: RowId,

@@ -19,6 +19,7 @@ use tercet_common::{
     Ballot, Content, DataType, Database, Databases, Key, KeyFilter, KeyHash, ListedKey, PartitionId, Row,
     UnixMillis, VectorClock, WorkerId,
 };
+use tercet_core::transactions::Unapplied;
 
 use self::locks::Waiting;
 use super::api::{
@@ -287,6 +288,10 @@ impl Listings for MemoryEngine {
         Box::pin(async move { Ok(counts) })
     }
 
+    fn count_keys(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
+        self.count()
+    }
+
     fn last_count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
         self.count()
     }
@@ -297,8 +302,8 @@ impl Listings for MemoryEngine {
 }
 
 impl Flushes for MemoryEngine {
-    fn checkpoint(&self) -> BoxFuture<'static, Result<(), OpError>> {
-        Box::pin(async { Ok(()) })
+    fn unapplied(&self, _: Databases) -> BoxFuture<'static, Result<Unapplied, OpError>> {
+        Box::pin(async { Ok(Unapplied::default()) })
     }
 
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {

@@ -25,6 +25,7 @@ const KILLERS: &[(Mutant, u64)] = &[
     (Mutant::VoteUnbound, 292),
     (Mutant::RecoveredAsSealed, 2_682),
     (Mutant::ReplayInParts, 1_866),
+    (Mutant::FlushSkipsLogged, 3),
 ];
 
 /// How many seeds of the same kind to try if the listed one no longer catches the mutant.
@@ -47,6 +48,7 @@ const DIRECTED: &[Mutant] = &[
     Mutant::DatabaseUndrained,
     Mutant::LayoutUnresolved,
     Mutant::SpareNotEmptied,
+    Mutant::FlushTrustsTombstone,
     Mutant::FlushSparedAfterPut,
     Mutant::FlushSparedUnproven,
     Mutant::StaleBaseAfterTransfer,

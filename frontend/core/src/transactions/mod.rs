@@ -28,6 +28,7 @@ mod operations;
 pub mod record;
 mod recovery;
 pub mod tap;
+mod unapplied;
 mod working_set;
 
 use std::collections::VecDeque;
@@ -36,7 +37,7 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 use smallvec::SmallVec;
-use tercet_common::{Incarnation, Key, PartitionId, Row, UnixMillis};
+use tercet_common::{Databases, Incarnation, Key, PartitionId, Row, UnixMillis};
 
 use self::answers::{Answers, Seen};
 use self::barriers::Barriers;
@@ -47,6 +48,7 @@ use self::log::Log;
 pub use self::operations::Outcome;
 use self::recovery::Recovery;
 use self::tap::Tap;
+pub use self::unapplied::{Unapplied, UnappliedDone};
 use self::working_set::{EntryId, Rank, WorkingSet};
 use crate::key_queue::Queued;
 use crate::op::{CommitError, Need, OpError, Versions, WriteOp};
@@ -117,6 +119,8 @@ pub enum Event {
     Parked(Vec<Key>),
     /// Answers once the replicas of their keys hold all changes that were acknowledged so far.
     AwaitApplied(FlushDone),
+    /// Answers with the changes to these stored databases that their replicas may lack.
+    Unapplied(Databases, UnappliedDone),
     /// Answers at once with a pinned key's version, if that is loaded and durable.
     Peek(Key, Peeked),
     /// Holds new transactions back from database 0, and answers once no key is pinned there. Whatever
@@ -302,6 +306,7 @@ impl Transactions {
             Event::Write(op) => self.write_through_log(cores, op),
             Event::Parked(keys) => self.admit_parked(cores, keys),
             Event::AwaitApplied(done) => self.await_applied(done),
+            Event::Unapplied(databases, done) => self.answer_unapplied(databases, done),
             Event::Peek(key, done) => done(self.peek(&key).ok_or(())),
             Event::Pause(done) => self.pause(done),
             Event::Resume => self.resume(),

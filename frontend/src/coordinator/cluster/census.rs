@@ -1,7 +1,7 @@
 //! A recent count of keys, so that INFO asks no worker.
 //!
-//! While clients write, the workers are asked for estimates. An exact count makes them apply their
-//! redo logs, so it is taken only once the writes have stopped.
+//! While clients write, the workers are asked for estimates. An exact count needs a checkpoint,
+//! so it is taken only once the writes have stopped.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -101,6 +101,19 @@ impl Cluster {
         if is_exact {
             self.transactor.applied().await?;
         }
+        self.count_stored(is_exact, writes).await
+    }
+
+    /// See [`crate::coordinator::engine::Listings::count_keys`].
+    pub(super) async fn count_keys(&self) -> Result<KeyCounts, OpError> {
+        let writes = self.census.writes();
+        match self.transactor.unapplied(Databases::CLIENTS).await?.changes_counts {
+            true => self.count(true).await,
+            false => self.count_stored(true, writes).await,
+        }
+    }
+
+    async fn count_stored(&self, is_exact: bool, writes: u64) -> Result<KeyCounts, OpError> {
         let counts = scan::count(self, is_exact).await?;
         let basis = if is_exact { Basis::Exact } else { Basis::Estimate };
         self.census.record(Counted { counts: counts.clone(), writes, basis });

@@ -9,8 +9,10 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tercet_common::message::level_for;
 use tercet_common::{DataType, Database, Databases, Key, KeyFilter, PARTITIONS, Row};
+use tercet_core::transactions::Unapplied;
 use tokio::sync::oneshot;
 
+use super::scan;
 use super::{Cluster, TICK};
 use crate::coordinator::api::{
     DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
@@ -80,7 +82,7 @@ impl Listings for ClusterEngine {
             if filter.expired_by.is_none() {
                 cluster.transactor.applied().await?;
             }
-            crate::coordinator::cluster::scan::scan(&cluster, from, filter).await
+            scan::scan(&cluster, from, filter).await
         })
     }
 
@@ -92,14 +94,20 @@ impl Listings for ClusterEngine {
     ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
         let cluster = self.0.clone();
         Box::pin(async move {
-            cluster.transactor.applied().await?;
-            crate::coordinator::cluster::scan::listing::list(&cluster, from, limit, &filter).await
+            let unapplied = cluster.transactor.unapplied(filter.database.into()).await?;
+            let page = scan::listing::list(&cluster, from, limit, &filter).await?;
+            Ok(scan::listing::overlay(page, &unapplied.rows, from, limit, &filter))
         })
     }
 
     fn count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
         let cluster = self.0.clone();
         Box::pin(async move { cluster.count(true).await })
+    }
+
+    fn count_keys(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move { cluster.count_keys().await })
     }
 
     fn last_count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
@@ -114,9 +122,9 @@ impl Listings for ClusterEngine {
 }
 
 impl Flushes for ClusterEngine {
-    fn checkpoint(&self) -> BoxFuture<'static, Result<(), OpError>> {
+    fn unapplied(&self, databases: Databases) -> BoxFuture<'static, Result<Unapplied, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move { cluster.transactor.applied().await })
+        Box::pin(async move { cluster.transactor.unapplied(databases).await })
     }
 
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
@@ -135,13 +143,7 @@ impl Flushes for ClusterEngine {
         databases: Databases,
     ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move {
-            // Nobody writes to these databases, so later pages need no checkpoint of their own.
-            if from == RowId::start_of(tercet_common::PartitionId::MIN) {
-                cluster.transactor.applied().await?;
-            }
-            crate::coordinator::cluster::scan::copies(&cluster, from, limit, databases).await
-        })
+        Box::pin(async move { scan::copies(&cluster, from, limit, databases).await })
     }
 }
 
@@ -157,7 +159,7 @@ impl Admin for ClusterEngine {
         Box::pin(async move {
             // What a worker holds is worth showing even while a transaction cannot be applied.
             let _ = cluster.transactor.applied().await;
-            crate::coordinator::cluster::scan::worker_page(&cluster, worker, from, limit, database).await
+            scan::worker_page(&cluster, worker, from, limit, database).await
         })
     }
 

@@ -11,10 +11,10 @@ use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 use tercet_common::message::KNOWS_DATABASES;
-use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, Row, UnixMillis};
+use tercet_common::{Content, Database, Databases, Key, KeyFilter, PartitionId, Row, UnixMillis};
 use tercet_core::transactions::record::Position;
 use tercet_core::transactions::tap::Taken;
-use tercet_core::transactions::{Cores, Event, LogLimits, Transactions, names};
+use tercet_core::transactions::{Cores, Event, LogLimits, Transactions, Unapplied, names};
 use tercet_core::{Core, FlushDone};
 use tokio::sync::{Notify, mpsc};
 
@@ -111,6 +111,14 @@ impl Transactor {
             return Err(OpError::Loading);
         }
         self.barrier(Event::AwaitApplied).await
+    }
+
+    /// See [`Event::Unapplied`].
+    pub(super) async fn unapplied(&self, databases: Databases) -> Result<Unapplied, OpError> {
+        if !self.is_ready() {
+            return Err(OpError::Loading);
+        }
+        ask(OpError::Loading, |done| self.events.send(Event::Unapplied(databases, done))).await
     }
 
     /// See [`Event::Peek`]. `None` if the key has to be read.
@@ -349,10 +357,11 @@ impl Cluster {
         }
     }
 
-    /// Deletes the attachments that earlier frontends have left behind. A listing waits until the
-    /// recovered steps are applied, so none of those that it shows is needed any more.
+    /// Deletes the attachments that earlier frontends have left behind. None is needed once the
+    /// recovered steps are applied.
     pub(crate) async fn delete_old_attachments(&self, coordinator: &Coordinator) -> Result<(), OpError> {
         self.recovered().await;
+        self.transactor.applied().await?;
         let filter = KeyFilter { database: Database::ATTACHMENTS, ..KeyFilter::default() };
         let mut from = Some(RowId::start_of(names::PARTITION));
         while let Some(at) = from.filter(|at| at.partition == names::PARTITION) {

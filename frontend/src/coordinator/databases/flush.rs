@@ -3,11 +3,12 @@
 //! The commit deletes the keys of a small database. It *retires* a large one, which is emptied
 //! afterwards, and gives clients a *spare* instead: an empty database that they could not select.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use tercet_common::{DataType, Database, Databases, Key, PartitionId};
 use tercet_core::rare::Branch;
 
+use super::copies::with_values;
 use super::renaming::Renaming;
 use crate::coordinator::api::{Coordinator, OpError, RowId};
 use crate::coordinator::transaction::Transaction;
@@ -44,11 +45,16 @@ impl Renaming {
         pages_max: usize,
         keys_max: usize,
     ) -> Result<Option<Vec<Key>>, OpError> {
-        let (mut from, mut keys) = (RowId::start_of(PartitionId::MIN), Vec::new());
+        let (flushes, mut from) =
+            (&self.coordinator.engine.stored.flushes, RowId::start_of(PartitionId::MIN));
+        let is_flushed = |key: &Key| !self.layout.retired.contains(&key.database());
+        let unapplied = flushes.unapplied(range).await?.rows;
+        let logged: HashSet<&Key> = unapplied.iter().map(|row| &row.key).collect();
+        let mut keys: Vec<Key> = with_values(&unapplied).filter(is_flushed).collect();
         for _ in 0..pages_max {
-            let page = self.coordinator.engine.stored.flushes.copies(from, SMALL_KEYS_MAX + 1, range).await?;
+            let page = flushes.copies(from, SMALL_KEYS_MAX + 1, range).await?;
             let found = page.rows.into_iter().map(|row| row.key);
-            keys.extend(found.filter(|key| !self.layout.retired.contains(&key.database())));
+            keys.extend(found.filter(|key| is_flushed(key) && !logged.contains(key)));
             match page.next {
                 _ if keys.len() > keys_max => break,
                 Some(next) => from = next,
@@ -157,8 +163,8 @@ impl Coordinator {
     /// Deletes all keys of one client database or of all, at one moment. After an error other than
     /// [`OpError::Uncertain`], no key was deleted. The future must be polled to its end.
     pub async fn flush(&self, databases: Databases) -> Result<(), OpError> {
-        // Its listing needs a checkpoint, and other clients need not wait for the bulk of that.
-        self.engine.stored.flushes.checkpoint().await?;
+        // Its listing may need a checkpoint, and other clients need not wait for the bulk of that.
+        self.engine.stored.flushes.unapplied(self.numbering().stored_range(databases)).await?;
         let this = self.excluding(vec![databases]).await?;
         let ticket = self.snapshots().ticket();
         ticket.abort("a database was flushed");

@@ -4,10 +4,12 @@
 //! locks        commands share their databases; a flush or a swap excludes them
 //! numbering    the stored database behind each client database; `renumbered` translates
 //! renaming     a transaction changes the numbering together with its keys
+//! copies       which keys a flush has to delete
 //! flush        deletes a small database's keys, and swaps a large one for an empty one
 //! retired      empties the large one in the background
 //! ```
 
+pub mod copies;
 mod flush;
 pub(crate) mod locks;
 pub mod numbering;

@@ -170,6 +170,11 @@ impl Renumbered {
         Box::pin(self.stored.listings.count().map_ok(move |counts| shown_counts(&layout, counts)))
     }
 
+    pub(crate) fn count_keys(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
+        let layout = self.numbering.layout();
+        Box::pin(self.stored.listings.count_keys().map_ok(move |counts| shown_counts(&layout, counts)))
+    }
+
     pub(crate) fn last_count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
         let layout = self.numbering.layout();
         Box::pin(self.stored.listings.last_count().map_ok(move |counts| shown_counts(&layout, counts)))

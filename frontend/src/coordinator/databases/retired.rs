@@ -10,6 +10,7 @@ use tercet_core::rare::Branch;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::copies::with_values;
 use super::renaming::Renaming;
 use crate::coordinator::api::{Change, Coordinator, Op, OpError, RowId, Update, WriteOp, Written};
 use crate::coordinator::transaction::CommitError;
@@ -62,6 +63,9 @@ impl Coordinator {
         else {
             return Ok(());
         };
+        let unapplied = self.engine.stored.flushes.unapplied(Databases { first, last }).await?.rows;
+        self.delete_stored(with_values(&unapplied).filter(|key| retired.contains(&key.database())).collect())
+            .await?;
         let mut from = Some(RowId::start_of(PartitionId::MIN));
         while let Some(at) = from {
             let began = Instant::now();

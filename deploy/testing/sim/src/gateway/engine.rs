@@ -9,8 +9,9 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all, ready};
 use tercet_common::{Content, DataType, Database, Databases, Key, KeyFilter, PartitionId, Row, RowId};
-use tercet_core::transactions::Event;
+use tercet_core::transactions::{Event, Unapplied};
 use tercet_frontend::coordinator::api::data_within;
+use tercet_frontend::coordinator::databases::copies::may_have_value;
 use tercet_frontend::coordinator::databases::numbering::CurrentNumbering;
 use tercet_frontend::coordinator::engine::{Admin, Flushes, Listings, Operations, Properties, Values};
 use tercet_frontend::coordinator::inspect::Inspect;
@@ -84,6 +85,10 @@ impl Listings for SimEngine {
         ready(Ok(KeyCounts::new())).boxed()
     }
 
+    fn count_keys(&self) -> Asked<KeyCounts> {
+        self.count()
+    }
+
     fn last_count(&self) -> Asked<KeyCounts> {
         self.count()
     }
@@ -94,8 +99,8 @@ impl Listings for SimEngine {
 }
 
 impl Flushes for SimEngine {
-    fn checkpoint(&self) -> Asked<()> {
-        ask(OpError::Loading, |done| self.mailbox.send(Event::AwaitApplied(done)))
+    fn unapplied(&self, databases: Databases) -> Asked<Unapplied> {
+        ask(OpError::Loading, |done| self.mailbox.send(Event::Unapplied(databases, done)))
     }
 
     fn flush(&self) -> Asked<()> {
@@ -108,15 +113,9 @@ impl Flushes for SimEngine {
     fn emptied(&self, _: Databases) {}
 
     fn copies(&self, from: RowId, _: usize, databases: Databases) -> Asked<ScanPage> {
-        let (mailbox, nth) = (self.mailbox.clone(), self.frontend);
-        Box::pin(async move {
-            if from.partition == PartitionId::MIN {
-                ask(OpError::Loading, |done| mailbox.send(Event::AwaitApplied(done))).await?;
-            }
-            ask(OpError::Loading, |done| {
-                mailbox.post(Mail::later(move |world| done(world.copies(nth, from.partition, databases))))
-            })
-            .await
+        let nth = self.frontend;
+        ask(OpError::Loading, |done| {
+            self.mailbox.post(Mail::later(move |world| done(world.copies(nth, from.partition, databases))))
         })
     }
 }
@@ -189,9 +188,14 @@ impl World {
         }
         let copy = |key: &Key| {
             let disks = group.everyone().into_iter().filter(|worker| answers(*worker));
-            let mut rows = disks
-                .filter_map(|worker| self.workers[usize::from(worker)].disk.peek(partition, key.hash()).row);
-            rows.find(|row| row.content != Content::Tombstone)
+            let row = |worker| {
+                Some((worker, self.workers[usize::from(worker)].disk.peek(partition, key.hash()).row?))
+            };
+            let mut copies: Vec<_> = disks.filter_map(row).collect();
+            if group.everyone().into_iter().all(answers) {
+                copies.retain(|(_, row)| row.content != Content::Tombstone);
+            }
+            may_have_value(group, &copies).then(|| copies.swap_remove(0).1)
         };
         let keys = self
             .stored_keys

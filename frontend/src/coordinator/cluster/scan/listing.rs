@@ -5,6 +5,7 @@
 //! live, because a deletion would have reached one of them. Any other key is **in doubt**, since a
 //! replica may have missed its write or its deletion. There are few of these, and each is read.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -96,6 +97,37 @@ pub(crate) async fn list(
         merged.keys.sort_by_key(|listed| listed.place);
     }
     Ok(KeyPage { keys: merged.keys, next: merged.next, at: now })
+}
+
+/// Brings a page of the workers up to date with versions that only the transaction log holds.
+pub(crate) fn overlay(
+    mut page: KeyPage,
+    unapplied: &[Arc<Row>],
+    from: RowId,
+    limit: usize,
+    filter: &KeyFilter,
+) -> KeyPage {
+    // Partitions are cheaper to compute than hashes.
+    let is_near = |id| from.partition <= id && page.next.is_none_or(|next| id <= next.partition);
+    let rows =
+        unapplied.iter().filter(|row| is_near(row.key.partition())).map(|row| (RowId::of(&row.key), row));
+    let rows: HashMap<_, _> = rows
+        .filter(|(id, _)| from <= *id && page.next.is_none_or(|next| *id < next))
+        .map(|(id, row)| ((id.partition, id.hash), row))
+        .collect();
+    if rows.is_empty() {
+        return page;
+    }
+    let len_max = page.keys.len().max(limit).max(1);
+    page.keys.retain(|listed| !rows.contains_key(&listed.place));
+    let logged = rows.into_iter().filter_map(|(place, row)| ListedKey::of(row, place));
+    page.keys.extend(logged.filter(|listed| listed.is_live(page.at) && filter.wants(listed)));
+    page.keys.sort_by_key(|listed| listed.place);
+    if let Some(&ListedKey { place: (partition, hash), .. }) = page.keys.get(len_max) {
+        page.keys.truncate(len_max);
+        page.next = Some(RowId { partition, hash });
+    }
+    page
 }
 
 fn listed_as(row: Option<&Row>, listed: &ListedKey) -> Option<ListedKey> {

@@ -22,6 +22,7 @@ use crate::coordinator::api::{KeyCount, KeyCounts, OpError, RowId, ScanFilter, S
 use crate::coordinator::cluster::Cluster;
 use crate::coordinator::cluster::roster::RingState;
 use crate::coordinator::cluster::scan::pages::{PAGE_TIMEOUT, Plan, View};
+use crate::coordinator::databases::copies::may_have_value;
 use crate::links::link::Link;
 
 /// The most rows requested from a worker at once.
@@ -29,8 +30,9 @@ const PAGE_ROWS_MAX: usize = 10_000;
 
 pub(super) async fn scan(cluster: &Cluster, from: RowId, filter: ScanFilter) -> Result<ScanPage, OpError> {
     // A tombstone must be seen to outvote a stale value. Expired rows are judged by a read of each.
-    let pages = pages_of_all(cluster, from, filter, filter.expired_by.is_none()).await?;
-    Ok(merge(pages, filter, UnixMillis::now()))
+    let view = View::of(cluster.formed().ok_or(OpError::Loading)?);
+    let pages = pages_of_all(cluster, &view, from, filter, filter.expired_by.is_none()).await?;
+    Ok(merge(pages.into_iter().map(|(_, page)| page).collect(), filter, UnixMillis::now()))
 }
 
 /// See [`crate::coordinator::engine::Flushes::copies`].
@@ -41,16 +43,37 @@ pub(super) async fn copies(
     databases: tercet_common::Databases,
 ) -> Result<ScanPage, OpError> {
     let filter = ScanFilter { limit, with_data: false, expired_by: None, databases };
-    Ok(merge(pages_of_all(cluster, from, filter, false).await?, filter, UnixMillis(0)))
+    let view = View::of(cluster.formed().ok_or(OpError::Loading)?);
+    // Tombstones are many, and matter only if a replica does not answer.
+    let mut pages = Vec::new();
+    if !view.up().contains(&false) {
+        pages = pages_of_all(cluster, &view, from, filter, false).await?;
+    }
+    if pages.len() < view.ring.workers.len() {
+        pages = pages_of_all(cluster, &view, from, filter, true).await?;
+    }
+    let next = pages.iter().filter_map(|(_, page)| page.next).min();
+    let mut keys: BTreeMap<RowId, Vec<_>> = BTreeMap::new();
+    for (member, page) in pages {
+        // A worker that knows of database 0 only answers its keys.
+        for row in page.rows.into_iter().filter(|row| databases.has(row.key.database())) {
+            keys.entry(RowId::of(&row.key)).or_default().push((view.ring.workers[member], row));
+        }
+    }
+    keys.retain(|id, copies| {
+        next.is_none_or(|next| *id < next) && may_have_value(&view.ring.group(id.partition), copies)
+    });
+    Ok(ScanPage { rows: keys.into_values().filter_map(|mut copies| Some(copies.pop()?.1)).collect(), next })
 }
 
+/// The page of each member that answers.
 async fn pages_of_all(
     cluster: &Cluster,
+    view: &View,
     from: RowId,
     filter: ScanFilter,
     with_tombstones: bool,
-) -> Result<Vec<ScanPage>, OpError> {
-    let view = View::of(cluster.formed().ok_or(OpError::Loading)?);
+) -> Result<Vec<(usize, ScanPage)>, OpError> {
     let request = v1::ScanRequest {
         with_data: filter.with_data,
         expired_by_ms: filter.expired_by.map(|at| at.0),
@@ -66,8 +89,7 @@ async fn pages_of_all(
         // A worker that hangs delays the scan by at most this.
         grace: cluster.config.replica_timeout,
     };
-    let pages = view.gather(plan, |link| page(link, request.clone())).await?;
-    Ok(pages.into_iter().map(|(_, page)| page).collect())
+    view.gather(plan, |link| page(link, request.clone())).await
 }
 
 /// Merges pages of the same range. What lies past the end of the shortest unfinished page is not

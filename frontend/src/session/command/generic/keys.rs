@@ -129,7 +129,7 @@ fn dbsize(coordinator: &Coordinator, args: Args) -> Result<Pending, CommandError
     args.finish()?;
     let (coordinator, database) = (coordinator.clone(), args.database());
     Ok(Pending::later(async move {
-        let count = coordinator.count().await?.get(&database).map_or(0, |count| count.live);
+        let count = coordinator.engine().count_keys().await?.get(&database).map_or(0, |count| count.live);
         Ok(Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX)))
     }))
 }

@@ -1,0 +1,62 @@
+//! What the log knows and the workers do not, so that listings need not wait for a checkpoint.
+
+use std::sync::Arc;
+
+use tercet_common::{Databases, Row};
+
+use super::answers::{Seen, Waiting};
+use super::{Caller, Transactions};
+use crate::op::{CommitError, OpError};
+
+/// With more slices of keys than this, one checkpoint is cheaper than merging them into every page.
+const SLICES_MAX: usize = 16;
+
+/// The durable changes of some databases that their replicas may lack. A quorum holds every other
+/// change that was acknowledged when they were asked for.
+#[derive(Default)]
+pub struct Unapplied {
+    /// The latest version of each changed key, which may be a tombstone.
+    pub rows: Vec<Arc<Row>>,
+    /// Whether one of the changes may have created or deleted its key, or changed its expiry.
+    pub changes_counts: bool,
+}
+
+pub type UnappliedDone = Box<dyn FnOnce(Result<Unapplied, OpError>) + Send>;
+
+impl Transactions {
+    pub(super) fn answer_unapplied(&mut self, databases: Databases, done: UnappliedDone) {
+        let Some((unapplied, seen)) = self.unapplied(databases) else {
+            return self.await_applied(Box::new(|applied| done(applied.map(|()| Unapplied::default()))));
+        };
+        let done = |durable: Result<(), _>| done(durable.map(|()| unapplied).map_err(CommitError::refusal));
+        self.await_batch(Waiting::read(Caller::Commit(Box::new(done)), seen, self.deadline()));
+    }
+
+    /// `None` if they are too many, or not all in the working set.
+    fn unapplied(&self, databases: Databases) -> Option<(Unapplied, Seen)> {
+        if !self.unlocking.is_empty() {
+            return None;
+        }
+        let (mut unapplied, mut seen) = (Unapplied::default(), Seen::default());
+        for segment in self.checkpoint.iter().map(|checkpoint| &checkpoint.segment).chain([&self.segment]) {
+            for entry in
+                segment.keys.iter().filter(|at| self.entries.contains(**at)).map(|at| &self.entries[*at])
+            {
+                let is_applied = entry.steps.is_empty() && !entry.is_recovered();
+                if is_applied
+                    || !databases.has(entry.key.database())
+                    || entry.logged.segment() != Some(segment.number)
+                {
+                    continue;
+                }
+                if unapplied.rows.len() == SLICES_MAX * self.limits.slice_keys {
+                    return None;
+                }
+                unapplied.rows.push(entry.row()?.clone());
+                unapplied.changes_counts |= entry.count_changed_at.is_some();
+                seen.batch = seen.batch.max(entry.changed_in);
+            }
+        }
+        Some((unapplied, seen))
+    }
+}
