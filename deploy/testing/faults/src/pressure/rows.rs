@@ -24,6 +24,7 @@ const SWEEPS: usize = 2;
 const RAMP: [u16; 7] = [4, 8, 16, 32, 64, 128, 256];
 /// The smallest load that reaches this share of the peak saturates the cluster.
 const SATURATED: f64 = 0.9;
+const OVERLOAD_ROUNDS: u32 = 3;
 const KEYS_AND_DEL: &str = "for _, key in ipairs(redis.call('KEYS', ARGV[1])) do redis.call('DEL', key) end";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -156,23 +157,37 @@ impl Trial<'_> {
     async fn overload(&mut self, address: SocketAddr) -> anyhow::Result<()> {
         let time = Duration::from_secs(self.args.seconds);
         // Every step has keys of its own, so that all do the same work.
-        let burst = |clients: u16, time| {
-            Burst::new(clients, writes("SET", &clients.to_string(), 32, 100), Until::Elapsed(time))
+        let mut steps = 0..;
+        let mut burst = |clients, time| {
+            let prefix = steps.next().unwrap_or(0).to_string();
+            Burst::new(clients, writes("SET", &prefix, 32, 100), Until::Elapsed(time))
         };
         let mut rates = Vec::new();
         for clients in RAMP {
-            let load = burst(clients, time / 2).connect(address).await?;
-            let (begun, tally) = (Instant::now(), load.await);
-            rates.push(tally.served as f64 / begun.elapsed().as_secs_f64());
-            self.outcome.tally.add(Tally { served: 0, ..tally });
+            rates.push(self.rate(address, burst(clients, time / 2)).await?);
         }
-        let peak = rates.iter().copied().fold(0.0, f64::max);
-        let saturating = RAMP[rates.iter().position(|rate| *rate >= SATURATED * peak).context("no peak")?];
-        self.measure(address, burst(10 * saturating, time)).await?;
+        let highest = rates.iter().copied().fold(0.0, f64::max);
+        let reaching = |share| rates.iter().position(|rate| *rate >= share * highest).context("no peak");
+        let (best, saturating) = (RAMP[reaching(1.0)?], RAMP[reaching(SATURATED)?]);
+        // The two loads take turns, because writes get slower as the data grows.
+        let mut peak = 0.0;
+        for _ in 0..OVERLOAD_ROUNDS {
+            peak += self.rate(address, burst(best, time / 2)).await? / f64::from(OVERLOAD_ROUNDS);
+            self.measure(address, burst(10 * saturating, time / 2)).await?;
+        }
         let ratio = self.outcome.tally.served as f64 / self.outcome.elapsed.as_secs_f64() / peak;
         self.outcome.remark =
             Some(format!("{ratio:.2} of the peak of {peak:.0}/s, with 10 x {saturating} clients"));
         Ok(())
+    }
+
+    /// The commands per second of a load, of which only the failures count in the outcome.
+    async fn rate(&mut self, address: SocketAddr, burst: Burst) -> anyhow::Result<f64> {
+        let load = burst.connect(address).await?;
+        let (begun, tally) = (Instant::now(), load.await);
+        let rate = tally.served as f64 / begun.elapsed().as_secs_f64();
+        self.outcome.tally.add(Tally { served: 0, ..tally });
+        Ok(rate)
     }
 
     async fn kills(&mut self) -> anyhow::Result<()> {
