@@ -20,7 +20,7 @@ use crate::rare::Branch;
 const WINDOW_BYTES: usize = 512 * 1024;
 
 /// The bounds of one key's share of the window.
-const SHARE_MIN: usize = WINDOW_BYTES / 512;
+const SHARE_MIN: usize = WINDOW_BYTES / 192;
 const SHARE_MAX: usize = WINDOW_BYTES / 8;
 /// Of a value in pages, only the changes are written.
 const PAGED_SHARE: usize = WINDOW_BYTES / 32;
