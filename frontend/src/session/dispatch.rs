@@ -85,6 +85,11 @@ pub(crate) trait Hooks {
         None
     }
 
+    /// Whether a later command of the client has taken effect at another frontend.
+    fn is_passed(&self) -> bool {
+        false
+    }
+
     /// The id of the command that is about to run, if it needs a receipt.
     fn id(&self, _: &Session, _: &Entry) -> Option<CommandId> {
         None
@@ -243,6 +248,10 @@ impl Dispatcher {
         if let Some(reply) = hooks.veto(session, entry) {
             session.end_multi(entry);
             return Ok(Decision::Replay(reply?));
+        }
+        // Its EXEC will write nothing, and may repeat a reply that a refusal here would contradict.
+        if hooks.is_passed() && session.queues(entry) && !entry.has(Flag::NoMulti) {
+            return Ok(Decision::Queue);
         }
         if session.poll_admit(cx, gateway, entry, words)?.is_pending() {
             return Ok(Decision::Wait);

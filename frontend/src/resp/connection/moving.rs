@@ -49,6 +49,10 @@ impl<S> Hooks for Moving<S> {
         verdict.reply(fate.as_ref(), session, entry)
     }
 
+    fn is_passed(&self) -> bool {
+        matches!(self.verdict, Some((_, Some(Fate::Passed))))
+    }
+
     fn id(&self, session: &Session, entry: &Entry) -> Option<CommandId> {
         let relay = self.relay.as_ref()?;
         handover::command_id(relay.book.as_ref()?, relay.ledger.scanned, session, entry)

@@ -49,6 +49,7 @@ async fn no_write_runs_again_after_a_later_effect() {
         &["DEL k", "PUBLISH c m"],
         &["DEL k", "EVAL \"return redis.call('publish', 'c', 'm')\" 0"],
         &["MULTI", "PING", "DISCARD", "MULTI", "INCR k", "EXEC"],
+        &["MULTI", "INCR n", "EXEC", "MULTI", "INCR k", "EXEC", "INCR n"],
         &["SADD s a b c d e f", "SPOP s", "SPOP s", "RENAME s k"],
     ] {
         lose_replies(&TestServer::new(), commands).await.play("GET k => newer").await;
@@ -59,4 +60,17 @@ async fn no_write_runs_again_after_a_later_effect() {
 async fn a_repeated_reply_cancels_a_watch() {
     let mut client = lose_replies(&TestServer::new(), &["WATCH k", "MGET k x", "INCR n"]).await;
     client.play("MULTI => OK\nSET k stale => QUEUED\nEXEC => nil").await;
+}
+
+#[tokio::test]
+async fn a_successor_refuses_no_part_of_a_committed_transaction() {
+    let (server, input) = (TestServer::new(), "MULTI\r\nINCR n\r\nEXEC\r\n");
+    let (mut handover, mut replies) = (Handover { input: input.into(), ..Handover::default() }, Vec::new());
+    for _ in 0..2 {
+        let mut client = relay(&server, &handover).await;
+        replies.push([client.next_answer().await, client.next_answer().await, client.next_answer().await]);
+        server.connect().ok("ACL SETUSER default -incr").await;
+        handover.lose(input.len(), 0);
+    }
+    assert_eq!(replies[0], replies[1]);
 }
