@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tercet_common::{DataType, Database, Databases, Key, KeyFilter, Row};
+use tercet_core::op::ReadLevel;
 use tercet_core::transactions::Unapplied;
 
 use super::api::{DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError};
@@ -110,12 +111,13 @@ pub trait Flushes: Send + Sync {
     /// Takes these stored databases out of [`Listings::recent_count`], because they were flushed.
     fn emptied(&self, databases: Databases);
     /// Like a scan without data, but it shows every key that [may have a value](super::databases::copies)
-    /// on the workers, even an outdated or expired one.
+    /// on the workers, even an outdated or expired one. `level` says which of them must answer.
     fn copies(
         &self,
         from: RowId,
         limit: usize,
         databases: Databases,
+        level: ReadLevel,
     ) -> BoxFuture<'static, Result<ScanPage, OpError>>;
 }
 

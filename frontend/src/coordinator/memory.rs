@@ -19,6 +19,7 @@ use tercet_common::{
     Ballot, Content, DataType, Database, Databases, Key, KeyFilter, KeyHash, ListedKey, PartitionId, Row,
     UnixMillis, VectorClock, WorkerId,
 };
+use tercet_core::op::ReadLevel;
 use tercet_core::transactions::Unapplied;
 
 use self::locks::Waiting;
@@ -323,6 +324,7 @@ impl Flushes for MemoryEngine {
         from: RowId,
         limit: usize,
         databases: Databases,
+        _: ReadLevel,
     ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         self.scan(from, ScanFilter { limit, with_data: false, expired_by: None, databases })
     }

@@ -84,7 +84,7 @@ impl Source for ClusterSource {
     fn list(&self, from: RowId) -> Answer<'_, (Vec<Key>, Option<RowId>)> {
         Box::pin(async move {
             let databases = Databases { first: Database::ZERO, last: Database::MEDIA_TYPES };
-            let page = scan::copies(&*self.cluster()?, from, PAGE_KEYS, databases).await?;
+            let page = scan::copies(&*self.cluster()?, from, PAGE_KEYS, databases, ReadLevel::Quorum).await?;
             Ok((page.rows.into_iter().map(|row| row.key).collect(), page.next))
         })
     }

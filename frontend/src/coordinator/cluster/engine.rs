@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tercet_common::message::level_for;
 use tercet_common::{DataType, Database, Databases, Key, KeyFilter, PARTITIONS, Row};
+use tercet_core::op::ReadLevel;
 use tercet_core::transactions::Unapplied;
 use tokio::sync::oneshot;
 
@@ -141,9 +142,10 @@ impl Flushes for ClusterEngine {
         from: RowId,
         limit: usize,
         databases: Databases,
+        level: ReadLevel,
     ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move { scan::copies(&cluster, from, limit, databases).await })
+        Box::pin(async move { scan::copies(&cluster, from, limit, databases, level).await })
     }
 }
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use tercet_common::{DataType, Database, Databases, Key, PartitionId};
+use tercet_core::op::ReadLevel;
 use tercet_core::rare::Branch;
 
 use super::copies::with_values;
@@ -52,7 +53,7 @@ impl Renaming {
         let logged: HashSet<&Key> = unapplied.iter().map(|row| &row.key).collect();
         let mut keys: Vec<Key> = with_values(&unapplied).filter(is_flushed).collect();
         for _ in 0..pages_max {
-            let page = flushes.copies(from, SMALL_KEYS_MAX + 1, range).await?;
+            let page = flushes.copies(from, SMALL_KEYS_MAX + 1, range, ReadLevel::Quorum).await?;
             let found = page.rows.into_iter().map(|row| row.key);
             keys.extend(found.filter(|key| is_flushed(key) && !logged.contains(key)));
             match page.next {

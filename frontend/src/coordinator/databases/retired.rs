@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Database, Databases, Key, PartitionId, Row, UnixMillis};
+use tercet_core::op::ReadLevel;
 use tercet_core::rare::Branch;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -52,7 +53,12 @@ impl Coordinator {
         outcomes.into_iter().collect()
     }
 
-    async fn empty(&self, retired: &BTreeSet<Database>, pause_factor: u32) -> Result<(), OpError> {
+    async fn empty(
+        &self,
+        retired: &BTreeSet<Database>,
+        pause_factor: u32,
+        level: ReadLevel,
+    ) -> Result<(), OpError> {
         if mutants::on(Mutant::SpareNotEmptied) {
             return Ok(());
         }
@@ -69,7 +75,8 @@ impl Coordinator {
         let mut from = Some(RowId::start_of(PartitionId::MIN));
         while let Some(at) = from {
             let began = Instant::now();
-            let page = self.engine.stored.flushes.copies(at, PAGE_KEYS, Databases { first, last }).await?;
+            let page =
+                self.engine.stored.flushes.copies(at, PAGE_KEYS, Databases { first, last }, level).await?;
             let keys =
                 page.rows.into_iter().map(|row| row.key).filter(|key| retired.contains(&key.database()));
             self.delete_stored(keys.collect()).await?;
@@ -96,7 +103,7 @@ impl Coordinator {
     pub(super) async fn empty_shown(&self) -> Result<(), OpError> {
         let shown = self.shown_retired();
         if !shown.is_empty() {
-            self.empty(&shown, 0).await?;
+            self.empty(&shown, 0, ReadLevel::Quorum).await?;
             let mut renaming = Renaming::new(self.clone());
             renaming.layout.retired.retain(|stored| !shown.contains(stored));
             renaming.store(Vec::new()).await.map_err(CommitError::refusal)?;
@@ -132,7 +139,8 @@ impl Coordinator {
         let may_free = || self.status().partitions.under_replicated == 0 || is_awaited;
         let could_free = may_free();
         retired.retain(|stored| could_free || !emptied.contains(stored));
-        self.empty(&retired, if is_awaited { 0 } else { PAUSE_FACTOR }).await?;
+        let level = if could_free && !is_awaited { ReadLevel::All } else { ReadLevel::Quorum };
+        self.empty(&retired, if is_awaited { 0 } else { PAUSE_FACTOR }, level).await?;
         if !(could_free && may_free()) {
             emptied.append(&mut retired);
             return Ok(());

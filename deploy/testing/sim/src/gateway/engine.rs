@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all, ready};
 use tercet_common::{Content, DataType, Database, Databases, Key, KeyFilter, PartitionId, Row, RowId};
+use tercet_core::op::ReadLevel;
 use tercet_core::transactions::{Event, Unapplied};
 use tercet_frontend::coordinator::api::data_within;
 use tercet_frontend::coordinator::databases::copies::may_have_value;
@@ -112,10 +113,11 @@ impl Flushes for SimEngine {
 
     fn emptied(&self, _: Databases) {}
 
-    fn copies(&self, from: RowId, _: usize, databases: Databases) -> Asked<ScanPage> {
+    fn copies(&self, from: RowId, _: usize, databases: Databases, level: ReadLevel) -> Asked<ScanPage> {
         let nth = self.frontend;
         ask(OpError::Loading, |done| {
-            self.mailbox.post(Mail::later(move |world| done(world.copies(nth, from.partition, databases))))
+            self.mailbox
+                .post(Mail::later(move |world| done(world.copies(nth, from.partition, databases, level))))
         })
     }
 }
@@ -174,6 +176,7 @@ impl World {
         nth: usize,
         partition: PartitionId,
         databases: Databases,
+        level: ReadLevel,
     ) -> Result<ScanPage, OpError> {
         let (frontend, pages) = (&self.frontends[nth], partition.index() + 1);
         let is_last = pages == LARGE_PAGES || pages == PARTITIONS_MAX && self.random.percent(50);
@@ -183,7 +186,8 @@ impl World {
         let answers = |worker| {
             frontend.links[usize::from(worker)].usable && self.workers[usize::from(worker)].is_open()
         };
-        if !group.is_quorum(answers) {
+        let all_answer = group.everyone().into_iter().all(answers);
+        if !group.is_quorum(answers) || level == ReadLevel::All && !all_answer {
             return Err(OpError::ReadUnavailable);
         }
         let copy = |key: &Key| {
@@ -192,7 +196,7 @@ impl World {
                 Some((worker, self.workers[usize::from(worker)].disk.peek(partition, key.hash()).row?))
             };
             let mut copies: Vec<_> = disks.filter_map(row).collect();
-            if group.everyone().into_iter().all(answers) {
+            if all_answer {
                 copies.retain(|(_, row)| row.content != Content::Tombstone);
             }
             may_have_value(group, &copies).then(|| copies.swap_remove(0).1)

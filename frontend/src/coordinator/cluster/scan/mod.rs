@@ -16,6 +16,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tercet_common::{Database, PartitionId, Row, UnixMillis};
 use tercet_core::WorkerIx;
+use tercet_core::op::ReadLevel;
 use tercet_proto::v1;
 
 use crate::coordinator::api::{KeyCount, KeyCounts, OpError, RowId, ScanFilter, ScanPage, WorkerReadError};
@@ -41,6 +42,7 @@ pub(super) async fn copies(
     from: RowId,
     limit: usize,
     databases: tercet_common::Databases,
+    level: ReadLevel,
 ) -> Result<ScanPage, OpError> {
     let filter = ScanFilter { limit, with_data: false, expired_by: None, databases };
     let view = View::of(cluster.formed().ok_or(OpError::Loading)?);
@@ -50,6 +52,9 @@ pub(super) async fn copies(
         pages = pages_of_all(cluster, &view, from, filter, false).await?;
     }
     if pages.len() < view.ring.workers.len() {
+        if level == ReadLevel::All {
+            return Err(OpError::ReadUnavailable);
+        }
         pages = pages_of_all(cluster, &view, from, filter, true).await?;
     }
     let next = pages.iter().filter_map(|(_, page)| page.next).min();
