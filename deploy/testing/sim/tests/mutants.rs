@@ -25,7 +25,7 @@ const KILLERS: &[(Mutant, u64)] = &[
     (Mutant::VoteUnbound, 292),
     (Mutant::RecoveredAsSealed, 2_682),
     (Mutant::ReplayInParts, 1_866),
-    (Mutant::FlushSkipsLogged, 3),
+    (Mutant::FlushSkipsLogged, 7),
 ];
 
 /// How many seeds of the same kind to try if the listed one no longer catches the mutant.
