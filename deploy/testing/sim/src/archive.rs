@@ -51,6 +51,17 @@ pub(crate) fn submit(transactions: &mut Transactions, is_tapped: bool, core: &mu
     }
 }
 
+/// Ignores the order of a hash's fields, which edits can change when they are replayed twice.
+fn is_same_value(one: &Content, other: &Content) -> bool {
+    let decoded = |content: &Content| match content {
+        Content::Value { data_type, data, expires_at } => {
+            Some((Open::decode(*data_type, data).ok()?, *expires_at))
+        }
+        _ => None,
+    };
+    one == other || decoded(one).is_some_and(|one| Some(one) == decoded(other))
+}
+
 impl World {
     /// The highest version on any disk, encoded whole. `None` if it has a body.
     fn on_disks(&self, key: &Key) -> Option<Content> {
@@ -127,7 +138,7 @@ impl World {
             let Some(stored) = self.on_disks(&key) else { continue };
             // The tombstones of expired keys need not go through the log.
             let has_expired = stored == Content::Tombstone && archived.expires_at().is_some();
-            if stored != archived && !has_expired {
+            if !is_same_value(&stored, &archived) && !has_expired {
                 self.violate(format!(
                     "the archive has {archived:?} for {key:?}, and the replicas {stored:?}"
                 ));
