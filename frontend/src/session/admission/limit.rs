@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::TURN_COST;
 
 /// The queueing that admitted work may cause.
-const QUEUEING: Duration = Duration::from_millis(25);
+const QUEUEING: Duration = Duration::from_millis(40);
 const COST_MIN: usize = 2 * TURN_COST;
 const COST_START: usize = 512 * 1024;
 const COST_MAX: usize = 16 * 1024 * 1024;
@@ -40,7 +40,7 @@ impl Limit {
     }
 
     pub(super) fn target(&self) -> Duration {
-        QUEUEING + self.unloaded * 5 / 4
+        QUEUEING + self.unloaded * 3 / 2
     }
 
     /// Records a turn that began with `load` in flight, itself included.
