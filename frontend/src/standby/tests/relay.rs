@@ -249,7 +249,10 @@ async fn after_a_crash_without_receipts_reads_run_again_and_writes_are_uncertain
             let line = client.line().await;
             assert!(line.starts_with(reply), "{line} instead of {reply}");
         }
-        client.play("GET t => nil").await;
+        // The lost frontend may have started the EXEC too.
+        client.send("GET t\r\n").await;
+        let count = client.next_answer().await;
+        assert!(count == "nil" || count == "1", "it ran {count} times");
     }
 }
 
