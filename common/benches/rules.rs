@@ -1,4 +1,4 @@
-//! What the rules cost that every command goes through: where a key lives, whether its quorum is
+//! The cost of the rules that every command goes through: where a key lives, whether its quorum is
 //! there, what its clock becomes.
 
 use divan::counter::ItemsCount;
@@ -82,7 +82,7 @@ fn clock(entries: u64, first: u64) -> VectorClock {
     VectorClock::from_entries(entries.into_iter()).expect("sorted, each once")
 }
 
-/// What an owner does for every put: its context, joined with the put's own dot.
+/// An owner's work for every put: its context, joined with the put's own dot.
 #[divan::bench(args = [1, 2, 16])]
 fn clock_with_dot(bencher: Bencher<'_, '_>, entries: u64) {
     let context = clock(entries, 1);

@@ -22,7 +22,7 @@ pub struct Term {
     pub incarnation: Incarnation,
 }
 
-/// What a replica promises per partition: to refuse every put and prepare below it. Compared whole.
+/// A replica's promise per partition: to refuse every put and prepare below it. Compared whole.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default)]
 pub struct Promise {
     pub epoch: Epoch,

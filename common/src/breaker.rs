@@ -29,7 +29,7 @@ pub struct BreakerConfig {
     pub probe_timeout: Duration,
 }
 
-/// What went wrong with a request.
+/// The way in which a request failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FailureKind {
     /// No answer in time. The worker may be slow only, so it takes several in a row.

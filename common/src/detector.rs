@@ -102,7 +102,7 @@ struct Beats {
     last_commit: Duration,
     commits: bool,
     returns: u32,
-    /// What [`Detector::changes`] last reported.
+    /// The verdict that [`Detector::changes`] last reported.
     reported: Verdict,
 }
 

@@ -51,7 +51,7 @@ impl Database {
     pub const TRANSACTIONS: Self = Self::HIDDEN;
     /// Lua scripts and function libraries.
     pub const SCRIPTS: Self = Self(Self::CLIENTS_MAX + 1);
-    /// What all frontends must agree on, such as users.
+    /// Data that all frontends must agree on, such as users.
     pub const SHARED: Self = Self(Self::CLIENTS_MAX + 2);
     /// Values that are too large for the transaction log.
     pub const ATTACHMENTS: Self = Self(Self::CLIENTS_MAX + 3);
@@ -223,7 +223,7 @@ impl fmt::Debug for Key {
     }
 }
 
-/// What Redis Cluster hashes: the text between the first `{` and the next `}`, unless that is
+/// The part that Redis Cluster hashes: the text between the first `{` and the next `}`, unless that is
 /// empty.
 fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|b| *b == b'{') else { return key };

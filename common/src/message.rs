@@ -132,7 +132,7 @@ pub enum ReplicaReply {
     },
     /// Durable: the version, or a later put of the same term for the key, is committed.
     Stored,
-    /// What the replica holds of the key: see [`Held`].
+    /// The replica's version of the key: see [`Held`].
     Version(Box<Held>),
     /// See [`Promises`].
     Promises(Promises),
@@ -156,7 +156,7 @@ pub struct Promises {
     pub raised: Vec<(PartitionId, Promise)>,
 }
 
-/// What a replica holds of a key.
+/// A replica's version of a key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Held {
     /// The row's ballot, or the partition's flush ballot where that is higher, or zero.

@@ -138,7 +138,7 @@ impl QuorumTracker {
         self.sets().any(|set| set.has_acked(member))
     }
 
-    /// Who has acknowledged, each once.
+    /// The replicas that have acknowledged, each once.
     pub fn acked(&self) -> impl Iterator<Item = u16> + '_ {
         self.members().filter(|m| self.has_acked(*m))
     }
@@ -222,7 +222,7 @@ mod tests {
         insta::assert_snapshot!(table);
     }
 
-    /// What it shows, old replicas, new replicas, answers.
+    /// Description, old replicas, new replicas, answers.
     type JointExample = (&'static str, &'static [u16], &'static [u16], &'static [i32]);
 
     #[test]
@@ -287,7 +287,7 @@ mod tests {
     }
 
     proptest! {
-        /// What the protocol rests on: two quorums of one (joint) epoch have a replica in common.
+        /// The basis of the protocol: two quorums of one (joint) epoch have a replica in common.
         #[test]
         fn quorums_of_one_epoch_intersect(
             old in prop::collection::btree_set(0_u16..9, 1..=5),

@@ -139,7 +139,7 @@ impl Ring {
         &self.members
     }
 
-    /// What each member is to hold, in the order of [`Ring::members`].
+    /// Each member's intended share, in the order of [`Ring::members`].
     pub fn ownership(&self) -> Vec<Ownership> {
         let mut owned = vec![Ownership::default(); self.members.len()];
         for list in self.lists.chunks_exact(self.copies) {

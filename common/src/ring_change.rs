@@ -40,7 +40,7 @@ pub const UNHEARD_AFTER: Duration = Duration::from_secs(30);
 /// copies nothing.
 pub const UNREACHABLE_AFTER: Duration = Duration::from_secs(30);
 
-/// What is known about a registered worker.
+/// The known state of a registered worker.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sighting {
     pub id: WorkerId,
@@ -70,7 +70,7 @@ pub struct Situation<'a> {
     pub copied: &'a dyn Fn(PartitionId, u16) -> bool,
 }
 
-/// What to do now.
+/// The next action.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Decision {
     /// Everything is where it belongs.
@@ -451,7 +451,7 @@ fn unreachable_for(situation: &Situation<'_>, member: &Member) -> Duration {
     seen.map_or(Duration::ZERO, |seen| seen.unreachable_for)
 }
 
-/// What becomes of a joint partition.
+/// The outcome for a joint partition.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Complete,

@@ -254,7 +254,7 @@ impl RingConfig {
         voters
     }
 
-    /// What each member holds, in the order of [`RingConfig::members`]. Newcomers hold what they
+    /// Each member's share, in the order of [`RingConfig::members`]. Newcomers hold what they
     /// copy.
     pub fn ownership(&self) -> Vec<Ownership> {
         let mut owned = vec![Ownership::default(); self.members.len()];
@@ -276,7 +276,7 @@ impl RingConfig {
     }
 }
 
-/// What one member is to hold.
+/// One member's intended share.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct Ownership {
     /// Partitions of which it is a replica, and of those the ones where it comes first.

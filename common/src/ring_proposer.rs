@@ -79,7 +79,7 @@ impl Electorate {
     }
 }
 
-/// What this frontend wants to come next.
+/// The configuration that this frontend proposes next.
 #[derive(Debug)]
 struct Proposal {
     config: Arc<RingConfig>,
@@ -92,7 +92,7 @@ struct Proposal {
 #[derive(Debug)]
 struct Attempt {
     term: Term,
-    /// Who votes: the base, or the first configuration itself.
+    /// The voters: the base, or the first configuration itself.
     electors: Electorate,
     /// `None` while promises are gathered.
     accept: Option<Electorate>,
@@ -491,14 +491,14 @@ impl Proposer {
                 }
                 attempt.accept = Some(Electorate::of(config));
             }
-            // What was to be completed is not there any longer, and nothing is proposed.
+            // The proposal to complete is gone, and nothing is proposed.
             _ => self.attempt = None,
         }
     }
 }
 
 impl Attempt {
-    /// What the attempt needs of a worker that has promised no higher term.
+    /// The step that the attempt needs of a worker that has promised no higher term.
     fn step_of(&self, voter: &Voter, state: &RegisterState) -> Option<(Term, Option<Arc<RingConfig>>)> {
         let elector = self.electors.index_of(voter).is_some();
         let Some(next) = &self.accept else {

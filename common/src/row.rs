@@ -20,7 +20,7 @@ pub struct Row {
 }
 
 impl Row {
-    /// What a row weighs beside its key and value.
+    /// A row's weight beside its key and value.
     pub const FIXED_WEIGHT: usize = 160;
 
     /// Whether these are versions of one key and the one with the lower ballot has seen the other.
@@ -105,7 +105,7 @@ impl Footprint for Option<Arc<Row>> {
     }
 }
 
-/// What a version says about its key.
+/// The content of one version of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Content {
     /// The key is deleted. Kept as a row, so that no older version can come back.

@@ -121,7 +121,7 @@ pub enum SyncReply {
     Remembered(RecoveryNotes),
 }
 
-/// What a replica holds of a partition beside its rows.
+/// A replica's state of a partition beside its rows.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PartitionState {
     pub flush: Ballot,
@@ -175,7 +175,7 @@ pub struct Changes {
     pub pruned: bool,
 }
 
-/// What a worker keeps for after a crash: see `docs/protocol.md#delta-sync` and `#lost-data`.
+/// Notes that a worker keeps for crash recovery: see `docs/protocol.md#delta-sync` and `#lost-data`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RecoveryNotes {
     /// Up to where this worker has caught up with each peer's journal.

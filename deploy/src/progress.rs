@@ -1,4 +1,4 @@
-//! What `tercet up` and `tercet drain` print: a spinner with the current step on a terminal, plain
+//! The output of `tercet up` and `tercet drain`: a spinner with the current step on a terminal, plain
 //! lines elsewhere.
 //!
 //! Write errors are ignored, so that a closed pipe (`tercet up | head`) does not stop the cluster.

@@ -1,4 +1,4 @@
-//! What it costs to find commands in the bytes that clients send.
+//! The cost of finding commands in the bytes that clients send.
 
 use bytes::BytesMut;
 use divan::Bencher;
@@ -8,7 +8,7 @@ use tercet_frontend::resp::scanner::{Limits, Scanner};
 const LIMITS: Limits = Limits { authenticated: true, bulk_bytes_max: 64 << 20, command_bytes_max: 512 << 20 };
 /// Commands that have come together.
 const PIPELINE: usize = 64;
-/// What the network brings at a time, where it brings little.
+/// The size of a small read from the network.
 const CHUNK_BYTES: usize = 1448;
 
 fn main() {

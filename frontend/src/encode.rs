@@ -1,6 +1,6 @@
 //! From replies to bytes, in RESP2 or RESP3. Upstash's protocol can ask for these bytes too.
 //!
-//! What nearly every reply consists of (`+OK`, integers, bulk strings, nulls, array headers) is
+//! The parts of nearly every reply (`+OK`, integers, bulk strings, nulls, array headers) are
 //! written without an allocation. Errors, booleans and verbatim strings go through the
 //! redis-protocol crate; so do not its maps, which are hash maps and would shuffle the fields of
 //! INFO-like answers.

@@ -131,7 +131,7 @@ impl Waiters {
         }
     }
 
-    /// What the key's lines wait for.
+    /// The conditions that the key's lines wait for.
     pub fn awaited(&self, key: &Key) -> SmallVec<[Awaited; 2]> {
         self.0.lines.lock().get(key).into_iter().flatten().map(|line| line.awaited.clone()).collect()
     }

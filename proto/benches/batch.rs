@@ -1,4 +1,4 @@
-//! What it costs to put a batch of puts on the wire, and to take it off again.
+//! The cost of encoding and decoding a batch of puts.
 
 use bytes::Bytes;
 use divan::counter::ItemsCount;

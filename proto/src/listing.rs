@@ -9,7 +9,7 @@ use crate::v1;
 /// A partition and a key hash.
 const PLACE_BYTES: usize = 2 + size_of::<KeyHash>();
 
-/// What a value that never expires has in place of its expiry. One that expired in 1970 is not
+/// The expiry field of a value that never expires. One that expired in 1970 is not
 /// listed.
 const NEVER: i64 = 0;
 

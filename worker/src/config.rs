@@ -20,7 +20,7 @@ pub struct Config {
     pub cluster_tls: Option<Tls>,
     /// Where the Replica service listens. Port 0 picks a free one.
     pub grpc_listen: SocketAddr,
-    /// What frontends are told to dial, `host:port`. `None`: the address it listens on.
+    /// The address that frontends are told to dial, `host:port`. `None`: the address it listens on.
     pub advertise: Option<String>,
     /// Frontends to send heartbeats to, `host:port` each.
     pub frontends: Vec<String>,

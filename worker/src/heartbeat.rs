@@ -32,7 +32,7 @@ const RECONNECT_WAIT_MAX: Duration = Duration::from_millis(500);
 
 type Probe = Pin<Box<dyn Future<Output = Result<Duration, StoreError>> + Send>>;
 
-/// What the frontends have replied.
+/// Status from the frontends' replies.
 #[derive(Default)]
 pub(crate) struct Heard {
     /// Since the last heartbeat, one of them has said that it is active.
@@ -104,7 +104,7 @@ pub(crate) async fn probe(
     }
 }
 
-/// What this worker understands: see `HeartbeatRequest.features`.
+/// The features that this worker understands: see `HeartbeatRequest.features`.
 const FEATURES: u32 = KNOWS_JSON;
 
 /// The part of a beat that never changes.

@@ -24,7 +24,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failed accept, which usually means that file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// What the pages are made of. Cheap to clone.
+/// The inputs of the pages. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Pages {
     metrics: Option<PrometheusHandle>,

@@ -18,7 +18,7 @@ pub(super) struct Delta {
     pub(super) lengths: Lengths,
     /// Its other pages. [`read_merged`] puts their content before `records`.
     merged: Location,
-    /// What follows the kept pages.
+    /// The records after the kept pages.
     pub(super) records: Vec<u8>,
 }
 

@@ -9,7 +9,7 @@ use super::node::{Child, open, read};
 use super::run::{is_inline, miss};
 use super::{PREFETCH_NODES_MAX, Tree};
 
-/// What is loaded must stay in memory until it is used, so it may take only one part in this many
+/// Loaded pages must stay in memory until they are used, so they may take only one part in this many
 /// of the budget.
 const BUDGET_PARTS: usize = 4;
 

@@ -416,7 +416,7 @@ fn an_answer_from_before_does_not_undo_a_later_one() {
     assert_eq!(cluster.proposer.knows(&voter(1)), Some(Epoch(1)));
 }
 
-/// What happens next in a random schedule; the numbers choose among what there is.
+/// The next event in a random schedule; the numbers choose among the candidates.
 #[derive(Clone, Debug)]
 enum Event {
     /// A frontend asks a worker, and has the answer.
@@ -494,7 +494,7 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// What is under way between a frontend's incarnation and a worker.
+/// A message in flight between a frontend's incarnation and a worker.
 #[derive(Clone, Debug)]
 struct Packet {
     frontend: u64,

@@ -340,7 +340,7 @@ mod tests {
         ]
     }
 
-    /// What a set must be, sorted anew for each look.
+    /// The expected contents of a set, sorted anew for each check.
     fn sorted(model: &BTreeMap<Bytes, Score>) -> Vec<(Score, Bytes)> {
         let mut members: Vec<_> = model.iter().map(|(name, score)| (*score, name.clone())).collect();
         members.sort();

@@ -1,4 +1,4 @@
-//! All that a file or an `appendonlydir` holds, whatever its format.
+//! The contents of a file or an `appendonlydir`, in any format.
 //!
 //! The parts are read twice. The first pass finds damage before anything is loaded, and notes the
 //! keys that commands name. The second one holds only these keys in memory for the

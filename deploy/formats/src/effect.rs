@@ -1,4 +1,4 @@
-//! What a command in an AOF or in a replication stream does to the data.
+//! The effect on the data of a command in an AOF or in a replication stream.
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;

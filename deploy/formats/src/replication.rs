@@ -1,4 +1,4 @@
-//! What a primary sends after PSYNC.
+//! The stream that a primary sends after PSYNC.
 //!
 //! ```text
 //! +FULLRESYNC id offset ┆ $length ┆ RDB file ┆ commands …
@@ -39,7 +39,7 @@ pub struct Position {
 pub enum Start {
     /// The commands since the position that was asked for follow.
     Continued(Position),
-    /// What happened before this position is unknown.
+    /// The history before this position is unknown.
     Fresh(Position),
     /// The error reply.
     Refused(String),

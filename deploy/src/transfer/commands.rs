@@ -13,7 +13,7 @@ use super::Record;
 const UNPACKED_RATIO: usize = 16;
 /// A command that adds to a large collection takes no more elements once it has this many bytes.
 const PIECE_BYTES: usize = 256 * 1024;
-/// What RESP adds to a word, roughly.
+/// RESP's approximate overhead per word.
 const WORD_BYTES: usize = 16;
 
 pub(super) type Commands<'a> = Box<dyn Iterator<Item = Cmd> + 'a>;

@@ -22,7 +22,7 @@ use crate::output;
 const CONNECTIONS: usize = 4;
 const BATCH_KEYS: usize = 32 * 1024;
 const BATCH_BYTES: usize = 16 * 1024 * 1024;
-/// What one connection sends before it reads the replies.
+/// The most that one connection sends before it reads the replies.
 const WINDOW_COMMANDS: usize = 1024;
 const WINDOW_BYTES: usize = 1024 * 1024;
 

@@ -10,7 +10,7 @@ use anyhow::{Context, bail};
 use nix::unistd::{Gid, Uid, User, chown};
 use tokio::process::Command;
 
-/// Who runs PostgreSQL, and who may connect to it.
+/// The account that runs PostgreSQL, and the users that may connect to it.
 #[derive(Clone, Debug)]
 pub(super) struct Account {
     /// `None`: the supervisor's own user.

@@ -135,7 +135,7 @@ pub(crate) struct Running {
     /// The RESP and REST addresses of `frontend2` and so on.
     #[serde(default)]
     pub(crate) more_frontends: Vec<[SocketAddr; 2]>,
-    /// What clients connect with, if the frontend uses TLS.
+    /// The TLS files for clients, if the frontend uses TLS.
     pub(crate) tls: Option<tercet_tls::Files>,
 }
 

@@ -342,7 +342,7 @@ fn show_change(change: Option<ChangeStatus>, shown: &mut Option<String>, progres
 }
 
 impl Call {
-    /// What happened to a part, and what can be done about it.
+    /// Describes an event of a part, and the remedy.
     fn tell(&self, news: &News) -> String {
         let failure = match news {
             News::Recovered { text, .. } => return text.clone(),

@@ -83,7 +83,7 @@ impl State {
     }
 }
 
-/// What `tercet node list` shows of a part.
+/// A part's status in `tercet node list`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct PartStatus {
     pub(crate) id: String,
@@ -201,7 +201,7 @@ pub(super) struct Failure {
 }
 
 impl Failure {
-    /// What happened, and the end of its log.
+    /// A description of the failure, and the end of its log.
     pub(super) fn told(&self) -> String {
         let Self { id, how, log, tail, .. } = self;
         let mut text = format!("{id} {how}");

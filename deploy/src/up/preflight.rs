@@ -1,4 +1,4 @@
-//! What `tercet doctor` needs to know about a local cluster.
+//! The facts that `tercet doctor` needs to know about a local cluster.
 
 use std::path::PathBuf;
 

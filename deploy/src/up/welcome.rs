@@ -1,4 +1,4 @@
-//! What is printed once the cluster is ready.
+//! The message printed once the cluster is ready.
 
 use std::fmt::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What a pure module must not mention.
+/// Names that a pure module must not mention.
 const IMPURE: [&str; 6] =
     ["tokio::", "tonic::", "rand::", "Instant::now", "SystemTime::now", "UnixMillis::now"];
 

@@ -13,7 +13,7 @@ use crate::support::{Cluster, eventually, tercet, turn};
 const STRETCH: u64 = 200;
 const CLIENTS: usize = 3;
 
-/// What a worker itself holds.
+/// A worker's own listing.
 async fn listing(cluster: &Cluster, worker: &str) -> Option<Value> {
     let answer = cluster.rest().get(&format!("/api/kv/worker/{worker}")).await;
     (answer.status == 200).then(|| answer.json())

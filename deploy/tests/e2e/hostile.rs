@@ -11,7 +11,7 @@ use crate::support::resp::{Client, Reply, encode};
 use crate::support::{Cluster, alone, eventually, in_time, processes, shared};
 
 const MIB: u64 = 1024 * 1024;
-/// What the frontend's memory may grow by under each of the loads here: a multiple of its bounds
+/// The frontend's allowed memory growth under each of the loads here: a multiple of its bounds
 /// for one connection, a fraction of what a frontend without bounds would take.
 const GROWTH_MAX: u64 = 160 * MIB;
 
@@ -58,7 +58,7 @@ async fn broken_frames_get_redis_s_error_and_the_connection_ends() {
     }
 }
 
-/// What came before the broken frame has been done and is answered.
+/// Commands before the broken frame have run and are answered.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broken_frame_spoils_nothing_before_it() {
     let cluster = shared().await;

@@ -1,4 +1,5 @@
-//! What Pub/Sub, keyspace events and tracking need of the real engine: commit order and expiry.
+//! The guarantees that Pub/Sub, keyspace events and tracking need of the real engine: commit order and
+//! expiry.
 
 use tokio::task::JoinSet;
 

@@ -1,4 +1,4 @@
-//! What a live cluster exports is what `tercet_common::metrics` defines, all of it and nothing
+//! A live cluster exports the metrics that `tercet_common::metrics` defines, all of it and nothing
 //! else.
 
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! What an archive holds and can restore, judged from its listing and its documents.
+//! An archive's contents and restorable states, judged from its listing and its documents.
 
 use std::collections::BTreeMap;
 

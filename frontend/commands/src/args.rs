@@ -60,7 +60,7 @@ impl Args {
         self.database
     }
 
-    /// What an argument must not ask for.
+    /// The limits on arguments.
     pub fn limits(&self) -> Limits {
         self.limits
     }

@@ -27,7 +27,7 @@ pub struct Call {
     run: Run,
 }
 
-/// What it means for a key that a command has looked it up.
+/// The effect of a command's lookup on a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lookup {
     /// It counts as an access, unless the client has set NO-TOUCH.
@@ -48,7 +48,7 @@ pub struct KeyUse {
     pub part: Part,
 }
 
-/// What a command does with a key.
+/// The way a command uses a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Access {
     /// Looks at it.

@@ -28,7 +28,7 @@ pub fn parse_clamped(text: &[u8]) -> Option<f64> {
     std::str::from_utf8(text).ok()?.parse().ok().filter(|value: &f64| !value.is_nan())
 }
 
-/// What follows `0x`, with a sign or without.
+/// The digits after `0x`, with a sign or without.
 fn hexadecimal_digits(text: &[u8]) -> Option<&[u8]> {
     match text {
         [b'0', b'x' | b'X', digits @ ..] | [b'+' | b'-', b'0', b'x' | b'X', digits @ ..] => Some(digits),

@@ -71,7 +71,7 @@ impl EventClasses {
     pub const KEYSPACE: Self = Self::of(b'K');
     /// Events go to `__keyevent@<db>__:<event>`.
     pub const KEYEVENT: Self = Self::of(b'E');
-    /// What `A` stands for: all letters before `n`.
+    /// The classes that `A` stands for: all letters before `n`.
     const USUAL: Self = Self(Self::of(b'n').0 - 1);
 
     const fn of(letter: u8) -> Self {

@@ -2,7 +2,7 @@
 
 use super::{Args, Call, Command, CommandError, Flag, Keys, Reply};
 
-/// What all such rows have in common.
+/// Defaults for all such rows.
 pub(super) const HELP: Command = Command {
     name: "help",
     arity: 2,

@@ -1,4 +1,4 @@
-//! What a command answers, before it is put into the words of a protocol.
+//! A command's reply, before it is encoded for a protocol.
 
 use std::borrow::Cow;
 

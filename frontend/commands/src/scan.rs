@@ -1,4 +1,4 @@
-//! What HSCAN, SSCAN and ZSCAN have in common: `cursor [MATCH pattern] [COUNT count]`.
+//! The arguments shared by HSCAN, SSCAN and ZSCAN: `cursor [MATCH pattern] [COUNT count]`.
 
 use bytes::Bytes;
 

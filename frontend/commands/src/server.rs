@@ -1,4 +1,4 @@
-//! What a command may know of the server that runs it, and what it leaves for other clients.
+//! A command's view of its server, and its output for other clients.
 
 use bytes::Bytes;
 use tercet_common::{Database, Key, UnixMillis};
@@ -55,7 +55,7 @@ pub enum Usage {
     Frequency(u8),
 }
 
-/// What PUBLISH and SPUBLISH send.
+/// A message of PUBLISH or SPUBLISH.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Message {
     pub channel: Bytes,

@@ -1,4 +1,4 @@
-//! What can be said of a command without code: its row in the table.
+//! A command's static properties: its row in the table.
 
 use super::{Args, Call, CommandError};
 

@@ -108,7 +108,7 @@ impl Store {
                     Change::Write(entry @ Entry { value: tercet_common::Value::Rope(_), .. }) => {
                         self.entries.insert(used.key.clone(), entry);
                     }
-                    // What is stored is the encoded form.
+                    // Values are stored in encoded form.
                     Change::Write(Entry { value, expires_at }) => {
                         let value = tercet_common::Value::decode(value.data_type(), &value.encode());
                         let value = value.expect("a value reads what it wrote");

@@ -10,7 +10,7 @@ use super::{Args, CommandError, parse_i64};
 
 const MILLIS_PER_SECOND: i64 = 1_000;
 
-/// What a client's number counts.
+/// The unit of a client's number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
     Seconds,

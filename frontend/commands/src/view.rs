@@ -1,4 +1,4 @@
-//! What a running command sees: its keys, the time, random numbers.
+//! A running command's view: its keys, the time, random numbers.
 
 mod json;
 mod notices;
@@ -12,7 +12,7 @@ use tercet_common::{DataType, Database, Key, UnixMillis, Value};
 use super::server::NoServer;
 use super::{CommandError, EventClasses, Notice, Server};
 
-/// What a key holds. Cheap to clone.
+/// A key's value and expiry. Cheap to clone.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Entry {
     pub value: Value,
@@ -30,7 +30,7 @@ impl Entry {
     }
 }
 
-/// What can be said of a value without its content.
+/// A value's metadata, without its content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Outline {
     pub data_type: DataType,
@@ -39,7 +39,7 @@ pub struct Outline {
     pub expires_at: Option<UnixMillis>,
 }
 
-/// What is to become of a key.
+/// The change to apply to a key.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Change {
     Keep,
@@ -92,7 +92,7 @@ impl Slot {
         Self { key, entry: None, part, is_written: false, is_new: false, edits_before: 0, has_event: false }
     }
 
-    /// What the command made of the key. Empty collections and values whose time has passed are
+    /// The command's change to the key. Empty collections and values whose time has passed are
     /// deleted.
     pub fn into_change(self, now: UnixMillis) -> Change {
         let Some(mut entry) = self.entry else {
@@ -109,7 +109,7 @@ impl Slot {
     }
 }
 
-/// What a command must not exceed.
+/// The limits on a command.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub value_bytes_max: usize,
@@ -216,7 +216,7 @@ impl<'a> View<'a> {
         self.outline(at).map(|outline| outline.len)
     }
 
-    /// What a key holds, of whatever type.
+    /// A key's entry, of any type.
     pub fn entry(&self, at: usize) -> Option<&Entry> {
         self.slot(at).entry.as_ref().filter(|entry| !entry.value.is_gone(self.now))
     }
@@ -422,7 +422,7 @@ mod tests {
         assert_eq!(slot.into_change(UnixMillis(1)), Change::Keep);
     }
 
-    /// What comes after it has neither its type nor its expiry.
+    /// Its successor has neither its type nor its expiry.
     #[test]
     fn a_hash_whose_fields_have_expired_is_gone() {
         let field = |expires_at| Field { value: Bytes::new(), expires_at };

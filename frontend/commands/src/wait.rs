@@ -1,4 +1,4 @@
-//! What blocking commands wait for, and how long.
+//! The conditions and timeouts of blocking commands.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -34,7 +34,7 @@ impl Wait {
 /// it, which fixes what `$` means. Set it earlier to continue a wait that began elsewhere.
 pub type Bookmark = Arc<OnceLock<Vec<StreamId>>>;
 
-/// Who waits for the same at one key is served in the order in which they came.
+/// Clients that wait for the same condition at one key are served in order of arrival.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Awaited {
     /// Items of a list; each goes to one client.

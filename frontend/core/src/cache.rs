@@ -187,7 +187,7 @@ impl Core {
         self.out.proof_due = true;
     }
 
-    /// What the owner cache or the key filter knows of a key.
+    /// Looks up a key in the owner cache and the key filter.
     fn known(&mut self, id: PartitionId, key: &Key, generation: u64) -> Option<Cached> {
         if let Some(cached) = self.cache.get(key, generation) {
             return Some(cached.clone());

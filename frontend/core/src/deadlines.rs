@@ -26,7 +26,7 @@ pub fn put_life(replica_timeout: Duration, slow_timeout: Duration) -> Duration {
     call.max(slow_timeout) + replica_timeout * CALL_TIMEOUTS_MAX
 }
 
-/// What one worker has shown of itself lately.
+/// One worker's recent signs of life.
 #[derive(Clone, Default)]
 pub(super) struct Signs {
     replied_at: Duration,

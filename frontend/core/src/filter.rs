@@ -32,7 +32,7 @@ const IDLE_AFTER: Duration = Duration::from_secs(60);
 
 const FIRST_HASH: KeyHash = KeyHash([0; 16]);
 
-/// What the filters of one core share.
+/// State shared by the filters of one core.
 #[derive(Default)]
 pub(super) struct Filters {
     /// `None`: no filters are kept.

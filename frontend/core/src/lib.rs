@@ -208,7 +208,7 @@ impl Completion {
 pub type ReadDone = Box<dyn FnOnce(Result<Option<Found>, OpError>) + Send>;
 pub type FlushDone = Box<dyn FnOnce(Result<(), OpError>) + Send>;
 
-/// What the shell is to do.
+/// The effects for the shell to perform.
 #[derive(Default)]
 pub struct Outbox {
     pub sends: Vec<Outgoing>,
@@ -216,7 +216,7 @@ pub struct Outbox {
     /// Calls that ended, for metrics and circuit breakers.
     pub ended: Vec<Ended>,
     pub counts: Counts,
-    /// What replicas may have missed, for the repair queue and healing.
+    /// Writes that replicas may have missed, for the repair queue and healing.
     pub missed: Vec<(WorkerIx, Missed)>,
     /// Reads wait for [`Core::prove`].
     pub proof_due: bool,
@@ -352,7 +352,7 @@ impl CallOutcome {
     pub const NAMES: [&str; 5] = ["ok", "refused", "unknown", "timeout", "unreachable"];
 }
 
-/// What a call was for.
+/// The purpose of a call.
 #[derive(Clone, Copy, Debug)]
 enum Target {
     /// A read and its round. Answers to earlier rounds are stale.

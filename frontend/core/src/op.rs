@@ -52,14 +52,14 @@ impl From<Damaged> for OpError {
 /// How many replicas must answer a read. Both levels are linearizable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ReadLevel {
-    /// What clients get.
+    /// The level that clients get.
     #[default]
     Quorum,
     /// Every replica answers, so that read repair reaches all of them.
     All,
 }
 
-/// What a read-modify-write decides.
+/// The decision of a read-modify-write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     /// Leave the key as it is. The answer is still linearizable: the engine confirms the base
@@ -176,7 +176,7 @@ impl CommitError {
     }
 }
 
-/// What a transaction has to know of its keys.
+/// The information that a transaction needs about its keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Need {
     /// It overwrites them all. They are not read, and are shown as absent.

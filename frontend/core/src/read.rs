@@ -49,7 +49,7 @@ enum State {
     Answered(Held),
 }
 
-/// What the answers so far amount to.
+/// The verdict from the answers so far.
 #[expect(clippy::large_enum_variant, reason = "lives for one call")]
 enum Verdict {
     /// A majority holds this version; `None`: no version at all, or one below a flush.

@@ -153,7 +153,7 @@ impl Core {
                 let Some(base) = self.take_base(id) else { return };
                 self.resume(id, base.batch);
             }
-            // What comes of a transfer is judged when it ends.
+            // A transfer's result is judged when it ends.
             Phase::Idle | Phase::Waiting { .. } | Phase::Moving(_) => {}
         }
     }

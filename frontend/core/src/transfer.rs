@@ -38,7 +38,7 @@ pub struct Transfer {
     pub cargo: Cargo,
 }
 
-/// What is to be moved.
+/// The data to transfer.
 pub enum Cargo {
     /// Upload these bytes to all replicas. Done once a quorum has them.
     Bytes(Bytes),

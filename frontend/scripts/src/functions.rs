@@ -20,7 +20,7 @@ const FUNCTIONS_MAX: usize = 1_000;
 
 const WRONG_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
 
-/// What FUNCTION LIST says of a function.
+/// A function's entry in FUNCTION LIST.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FunctionInfo {
     pub name: String,
@@ -169,7 +169,7 @@ pub(crate) struct Registered {
     pub(crate) callback: Function,
 }
 
-/// What `redis` is while a library is loaded.
+/// The `redis` table while a library is loaded.
 pub(crate) fn loading_table(lua: &Lua) -> mlua::Result<Table> {
     let table = redis::base_table(lua)?;
     table.raw_set("register_function", function(lua, register)?)?;

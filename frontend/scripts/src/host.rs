@@ -1,9 +1,9 @@
-//! What a script may ask of the world.
+//! A script's interface to the server.
 
 use bytes::Bytes;
 use tercet_commands::Reply;
 
-/// Who runs a script's commands.
+/// Runs a script's commands.
 pub trait Host: Send {
     /// Runs a command. What the script must not catch is a [`Stop`]: it ends there.
     fn call(&mut self, words: Vec<Bytes>) -> Result<Reply, Stop>;

@@ -11,7 +11,7 @@
 //!          command     Host
 //! ```
 //!
-//! What a script cannot do: reach files, the system or another run; load bytecode; hold more memory
+//! A script cannot reach files, the system or another run; load bytecode; hold more memory
 //! than its [`Limits`]; compute on when its host says stop.
 
 mod chunks;

@@ -12,7 +12,7 @@ use crate::functions::{FunctionInfo, Library};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Libraries(BTreeMap<String, Arc<Library>>);
 
-/// What FUNCTION RESTORE does with the libraries that are there.
+/// The way FUNCTION RESTORE treats existing libraries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestorePolicy {
     /// Deletes them all.
@@ -75,7 +75,7 @@ impl Libraries {
         Ok(())
     }
 
-    /// What FUNCTION LIST answers about libraries whose names match.
+    /// The reply to FUNCTION LIST for libraries whose names match.
     pub fn list(&self, pattern: Option<&[u8]>, with_code: bool) -> Reply {
         let matches = |library: &&Arc<Library>| {
             pattern.is_none_or(|pattern| glob_match(pattern, library.name.as_bytes(), true))

@@ -19,7 +19,7 @@ pub(crate) enum Raise {
     Argument(usize, String),
     /// As Redis's own functions throw: a table with this text as `err`.
     Reply(String),
-    /// What a function of the script threw, unchanged.
+    /// The value that a function of the script threw, unchanged.
     Value(Value),
     /// Out of memory, or the script is to end.
     Lua(Error),
@@ -50,7 +50,7 @@ impl Raise {
     }
 }
 
-/// What is inside the userdata.
+/// The contents of the userdata.
 #[derive(Debug, thiserror::Error)]
 enum Thrown {
     #[error("{0}")]

@@ -10,7 +10,7 @@ use crate::run::check;
 /// Nested tables in what a script answers.
 const DEPTH_MAX: usize = 128;
 const VALUES_PER_LOOK: usize = 1_000;
-/// What a value costs beside its bytes.
+/// A value's overhead beside its bytes.
 const VALUE_BYTES: usize = 48;
 
 /// A command's reply as the script sees it, in the words of RESP2 or 3.
@@ -127,11 +127,11 @@ impl Fields {
     }
 }
 
-/// What a script returns, as a reply.
+/// Converts a script's return value to a reply.
 pub(crate) struct FromLua<'a> {
     lua: &'a Lua,
     fields: &'a Fields,
-    /// What the script chose by `redis.setresp`.
+    /// The version that the script chose by `redis.setresp`.
     resp: u8,
     /// Bytes that may still come.
     left: usize,

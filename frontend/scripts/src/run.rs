@@ -1,4 +1,4 @@
-//! What belongs to one run of a script, and its end.
+//! The state of one run of a script, and its end.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,7 +14,7 @@ use super::library::random::Rand48;
 use super::raise::Raise;
 use super::sandbox::Limits;
 
-/// Instructions of the Lua machine between two looks at whether the script may go on.
+/// Number of Lua instructions between cancellation checks.
 const INSTRUCTIONS_PER_LOOK: u32 = 2_000;
 const INSTRUCTIONS_PER_LOOK_IN_TRIAL: u32 = 500;
 
@@ -28,7 +28,7 @@ pub(crate) struct Run {
     pub(crate) started: Instant,
     pub(crate) stopped: Option<Stop>,
     limits: Limits,
-    /// What a library has registered so far.
+    /// The functions that a library has registered so far.
     pub(crate) functions: Vec<Registered>,
 }
 

@@ -19,10 +19,10 @@ use crate::script::Script;
 /// Garbage that is left to Lua's own collector between runs.
 const IDLE_MEMORY_MAX: usize = 8 * 1024 * 1024;
 
-/// What a script must not exceed.
+/// The limits on a script.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// All that it holds in Lua at a time. At least as much again may be in its reply and in texts
+    /// The most that it holds in Lua at a time. At least as much again may be in its reply and in texts
     /// that a function makes.
     pub memory_bytes_max: usize,
     /// Running out of memory ends the run with [`Stop::Outgrown`] instead of raising an error that
@@ -114,7 +114,7 @@ impl Sandbox {
         self.chunks.get(&self.lua, source, self.limits.is_trial)
     }
 
-    /// What the library that was just loaded has registered.
+    /// The functions registered by the library that was just loaded.
     pub(crate) fn registered(&self) -> Vec<Registered> {
         self.lua.app_data_mut::<Run>().map(|mut run| std::mem::take(&mut run.functions)).unwrap_or_default()
     }

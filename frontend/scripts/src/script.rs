@@ -17,7 +17,7 @@ pub struct Script {
     bytecode: Bytecode,
 }
 
-/// What a script or a function says of itself.
+/// The flags that a script or a function declares.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags {
     pub no_writes: bool,

@@ -57,7 +57,7 @@ fn memory_is_limited() {
     }
 }
 
-/// What crashes, hangs or confuses Lua 5.1 itself.
+/// Inputs that crash, hang or confuse Lua 5.1 itself.
 #[test]
 fn known_holes_are_closed() {
     let mut sandbox = sandbox();

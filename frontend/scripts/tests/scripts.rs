@@ -19,7 +19,7 @@ fn replies_are_those_of_redis() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// What one run does is gone in the next.
+/// One run's changes are gone in the next.
 #[test]
 fn nothing_lasts() {
     let mut sandbox = sandbox();

@@ -32,7 +32,7 @@ pub type ScanNumber = u16;
 pub const NUMBER_BITS: u32 = 12;
 const NUMBERS: ScanNumber = 1 << NUMBER_BITS;
 
-/// What is left of a page.
+/// The remainder of a page.
 #[derive(Debug, Clone)]
 pub struct Ahead {
     keys: std::vec::IntoIter<ListedKey>,

@@ -30,7 +30,7 @@ use crate::coordinator::snapshot::Snapshots;
 use crate::hub::{Caller, Hub};
 use crate::waiters::Waiters;
 
-/// What a scan wants.
+/// Selects the keys of a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScanFilter {
     /// About how many keys a page holds. A page may be empty although more pages follow.
@@ -130,7 +130,7 @@ impl Coordinator {
         &self.shared.snapshots
     }
 
-    /// What was read ahead of scans.
+    /// The pages read ahead of scans.
     pub fn ahead(&self) -> &ReadAhead {
         &self.shared.ahead
     }

@@ -30,7 +30,7 @@ pub trait Inspect: Send + Sync {
     fn names(&self) -> &KeyNames;
 }
 
-/// What one replica holds of a key.
+/// One replica's version of a key.
 pub enum Held {
     Row(Row),
     Nothing,

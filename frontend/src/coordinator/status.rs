@@ -1,4 +1,4 @@
-//! What `tercet status`, `/readyz` and INFO show of the cluster.
+//! The cluster status for `tercet status`, `/readyz` and INFO.
 
 use std::collections::BTreeMap;
 
@@ -102,7 +102,7 @@ impl std::fmt::Display for Pressure {
     }
 }
 
-/// What sets the admission limit.
+/// The resource that sets the admission limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Resource {
@@ -168,7 +168,7 @@ pub struct FrontendStatus {
     pub version: Option<String>,
 }
 
-/// What the ring is doing.
+/// The ring's current activity.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct RingStatus {
     /// The change under way.
@@ -203,7 +203,7 @@ pub struct HealingStatus {
     pub oldest_compare_seconds: Option<u64>,
 }
 
-/// What it would cost if one more worker died now: the worst case.
+/// The worst-case cost if one more worker died now.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct NextFailure {
     /// The worker whose loss would cost most; `None` if any one can be lost.
@@ -224,7 +224,7 @@ pub struct WorkerStatus {
     pub heartbeat_age_ms: Option<u64>,
     /// The last heartbeat's Unix time in milliseconds (the original API shows it).
     pub last_heartbeat_ms: Option<i64>,
-    /// What the worker said of itself in its last heartbeat.
+    /// As reported in the worker's last heartbeat.
     pub database_commits: Option<bool>,
     pub commit_micros: Option<u64>,
     pub write_backlog: Option<u64>,

@@ -46,7 +46,7 @@ pub async fn sweep(coordinator: &Coordinator, from: Option<RowId>) -> Option<Row
             }
         };
         let reads = page.rows.into_iter().map(|row| coordinator.read(row.key, level));
-        // What fails is found again in the next round.
+        // Keys that fail are found again in the next round.
         stream::iter(reads).buffer_unordered(AT_ONCE).for_each(|_| async {}).await;
         from = page.next;
     }

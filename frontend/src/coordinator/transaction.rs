@@ -28,7 +28,7 @@ use super::snapshot::Ticket;
 use crate::hub::{Announcement, Hub, Unblocked};
 use crate::trace;
 
-/// What an engine answers when it has locked keys.
+/// An engine's reply when it has locked keys.
 pub struct Locked {
     pub versions: Versions,
     pub locks: Box<dyn Locks>,
@@ -296,7 +296,7 @@ impl Future for Commit {
     }
 }
 
-/// What a transaction may do with its keys.
+/// The access that a transaction has to its keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Intent {
     /// It neither changes them nor asks for more. They may not be locked at all.

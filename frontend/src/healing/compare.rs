@@ -209,7 +209,7 @@ async fn compare_stretch<P: Peers>(
     }
 }
 
-/// What is to be done about one key.
+/// The action for one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Verdict {
     Equal,

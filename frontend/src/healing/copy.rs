@@ -108,7 +108,7 @@ struct Run<'a, P> {
     progress: &'a mut (dyn FnMut(&Copied) + Send),
 }
 
-/// What to do about one stretch.
+/// The plan for one stretch.
 #[derive(Default)]
 struct Plan {
     evict: Vec<(KeyHash, Ballot)>,

@@ -134,7 +134,7 @@ impl<'a> Journal<'a> {
     }
 }
 
-/// What the journals say was written.
+/// The writes that the journals name.
 type Gathered = BTreeMap<PartitionId, Named>;
 
 #[derive(Default)]

@@ -44,7 +44,7 @@ use tercet_core::WorkerIx;
 
 use crate::coordinator::OpError;
 
-/// What the procedures need from the cluster. Implementations must end every call in bounded time.
+/// The procedures' interface to the cluster. Implementations must end every call in bounded time.
 pub trait Peers: Sync {
     /// Sends one request. A reply of the wrong kind counts as [`Unanswered::Lost`].
     fn ask(
@@ -67,7 +67,7 @@ pub trait Peers: Sync {
     ) -> impl Future<Output = Result<(), Unanswered>> + Send;
     /// Has the owner put the key's highest version again under a fresh ballot, tombstones too.
     fn rewrite(&self, key: Key) -> impl Future<Output = Result<(), OpError>> + Send;
-    /// What the owner has in flight; `None` if this frontend does not own the partition.
+    /// The owner's writes in flight; `None` if this frontend does not own the partition.
     fn owner_view(&self, partition: PartitionId) -> Option<OwnerView>;
     /// Reports that the replicas were found equal while this frontend owned the partition under
     /// `promise`. Earlier writers can then be pruned from its clocks: see

@@ -28,7 +28,7 @@ use crate::coordinator::cluster::repair::Standing;
 /// keys behind it.
 const STEPS_PER_LIFE: u32 = 8;
 
-/// What one worker has missed, and its positions in its peers' journals.
+/// One worker's missed writes, and its positions in its peers' journals.
 #[derive(Default)]
 struct Target {
     /// When everything it missed had last been repaired; `None`: it has missed something since.

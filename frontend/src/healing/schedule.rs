@@ -127,7 +127,7 @@ pub struct Tuning {
     pub retry_after_max: Duration,
 }
 
-/// What waits, for status and metrics.
+/// Pending work, for status and metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Backlog {
     pub copies: usize,

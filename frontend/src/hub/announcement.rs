@@ -1,4 +1,4 @@
-//! What other clients are told when a write ends.
+//! Notifications to other clients when a write ends.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,4 @@
-//! Who is subscribed to what.
+//! The subscriptions of all clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tercet_commands::glob::glob_match;
 
 use super::inbox::{Inbox, Push};
 
-/// What a subscription takes in memory beside its name, roughly.
+/// A subscription's approximate memory overhead beside its name.
 const SUBSCRIPTION_OVERHEAD_BYTES: usize = 320;
 
 /// The three namespaces of subscriptions.
@@ -53,12 +53,12 @@ impl Subscriptions {
         self.bytes() == 0
     }
 
-    /// What they take in memory.
+    /// Their size in memory.
     pub fn bytes(&self) -> usize {
         self.0.lock().bytes
     }
 
-    /// What one subscription to this name takes in memory.
+    /// The size in memory of one subscription to this name.
     pub fn weight(name: &[u8]) -> usize {
         name.len() + SUBSCRIPTION_OVERHEAD_BYTES
     }

@@ -12,7 +12,7 @@ use tercet_commands::{Message, Reply};
 
 use super::channels::Subscriptions;
 
-/// What each push counts for beside its text, so that empty ones are bounded too.
+/// The overhead of each push beside its text, so that empty ones are bounded too.
 const PUSH_OVERHEAD_BYTES: usize = 64;
 
 /// Something that is sent between replies. All of its receivers share one copy.

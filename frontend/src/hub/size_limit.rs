@@ -53,7 +53,7 @@ impl Settings {
     }
 }
 
-/// What holds for a command that may add data.
+/// The verdict on a command that may add data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
     Proceed,
@@ -62,7 +62,7 @@ pub enum Verdict {
     Refuse,
 }
 
-/// What a key counts towards the limit: the same as MEMORY USAGE.
+/// A key's size towards the limit: the same as MEMORY USAGE.
 pub fn size_of_key(key: &Key, content: &Content) -> i64 {
     match content {
         Content::Tombstone => 0,

@@ -20,7 +20,7 @@ use super::inbox::{Inbox, Push};
 const KEYS_MAX: usize = 1_000_000;
 /// The memory of the table, whatever `tracking-table-max-keys` allows.
 const TABLE_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// What a tracked key takes beside its name and its readers, roughly.
+/// A tracked key's overhead beside its name and its readers, roughly.
 const KEY_OVERHEAD_BYTES: usize = 96;
 
 /// Which keys a client hears about.
@@ -32,7 +32,7 @@ pub enum Mode {
     OptIn,
     /// Those that it has read, except right after CLIENT CACHING NO.
     OptOut,
-    /// All that start with one of its prefixes.
+    /// All keys that start with one of its prefixes.
     Broadcast,
 }
 

@@ -88,7 +88,7 @@ impl Call {
     }
 }
 
-/// What a worker answers.
+/// A worker's reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
     State(RegisterState),
@@ -109,7 +109,7 @@ pub struct WorkerCall {
     pub call: Call,
 }
 
-/// What the council did with a reply.
+/// The result of handling a reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Taken {

@@ -130,7 +130,7 @@ pub enum RegisterError {
     OtherWorker,
 }
 
-/// What the council has found out about one boot of a worker.
+/// The controller's findings about one boot of a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Findings {
     pub soundness: Soundness,

@@ -284,7 +284,7 @@ impl MembershipHandle {
     /// Stops all streams and tasks, and waits briefly for them to end.
     pub async fn shutdown(&self) {
         self.shared.stop.cancel();
-        // What is still open then ends with the process.
+        // Any connection still open then ends with the process.
         let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await;
     }
 }

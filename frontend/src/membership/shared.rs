@@ -18,7 +18,7 @@ use super::members::{Members, MembersView};
 use super::peers::Peers;
 use crate::config::Secret;
 
-/// What the tasks of membership share.
+/// State shared by the membership tasks.
 pub(super) struct Shared {
     pub(super) cluster_id: String,
     pub(super) secret: Option<Secret>,

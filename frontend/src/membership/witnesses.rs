@@ -67,7 +67,7 @@ struct Reached {
     journal_seq: u64,
 }
 
-/// What a worker claims in its heartbeat.
+/// A worker's claim in its heartbeat.
 #[derive(Clone, Copy, Debug)]
 pub struct Claim<'a> {
     pub now: &'a JournalMark,
@@ -94,7 +94,7 @@ struct Asked {
     again: bool,
 }
 
-/// What this frontend saw of a worker that it let vote.
+/// This frontend's last observation of a worker that it let vote.
 #[derive(Debug)]
 struct Saw {
     uuid: String,

@@ -14,7 +14,7 @@ use super::{CommandId, LIFETIME_MS, REPLY_BYTES_MAX, append, change_list, last_r
 /// The largest reply that is kept of a command without effect.
 const REMEMBERED_BYTES_MAX: usize = 4 * 1024;
 
-/// What a standby says about a connection. Positions count the bytes of its input.
+/// A standby's description of a connection. Positions count the bytes of its input.
 #[derive(Clone, Copy)]
 pub(crate) struct Origin {
     pub(crate) id: u128,
@@ -33,7 +33,7 @@ impl Default for Origin {
     }
 }
 
-/// What has become of a command that a lost frontend did not answer.
+/// The outcome of a command that a lost frontend did not answer.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Fate {
     Answered(Reply),

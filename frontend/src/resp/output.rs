@@ -1,4 +1,4 @@
-//! What waits to be sent to a client, and how long the client may take to read it.
+//! Output waiting to be sent to a client, and how long the client may take to read it.
 
 use std::io;
 use std::pin::Pin;

@@ -36,10 +36,10 @@ const SMALL_BULK_BYTES_MAX: usize = 128;
 const CHUNK_BYTES: usize = 512;
 /// The most arguments that room is made for before they have come.
 const ARGS_RESERVED_MAX: usize = 8;
-/// What an argument costs beside its bytes.
+/// An argument's overhead beside its bytes.
 const ARG_OVERHEAD_BYTES: usize = std::mem::size_of::<Bytes>();
 
-/// What a connection may send now.
+/// The current limits on a connection's input.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     pub authenticated: bool,

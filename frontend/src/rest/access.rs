@@ -1,4 +1,4 @@
-//! Who may ask: protected mode, logins, and what browsers must not be made to do.
+//! Access control: protected mode, logins, and protection against forged browser requests.
 //!
 //! A store on `127.0.0.1` without a password is still within reach of every web page that its user
 //! opens. Three things keep pages out: there are no CORS headers, so a page cannot read answers of
@@ -191,7 +191,7 @@ fn token<B>(endpoint: Endpoint, request: &Request<B>) -> Option<Bytes> {
     }
 }
 
-/// What follows the scheme, which is compared without case (RFC 9110, 11.1).
+/// The credentials after the scheme, which is compared without case (RFC 9110, 11.1).
 fn authorization<'a>(headers: &'a HeaderMap, scheme: &[u8]) -> Option<&'a [u8]> {
     let (sent, token) = headers.get(header::AUTHORIZATION)?.as_bytes().split_at_checked(scheme.len())?;
     sent.eq_ignore_ascii_case(scheme).then(|| token.trim_ascii())

@@ -1,4 +1,4 @@
-//! Who is asking, and whether they may.
+//! Identifies and authorizes the caller.
 //!
 //! Routes that run commands ([`super::channel`]) are checked by the dispatcher. The others name the
 //! Redis command that does the same: to [`Caller::admit`] if they use keys, and to
@@ -25,7 +25,7 @@ use crate::session::exchange::Exchange;
 /// Stands for every HTTP client in ACL LOG.
 pub(super) const CLIENT_INFO: &str = "addr=rest:0";
 
-/// What the gate has admitted a request as.
+/// The identity under which the gate admitted a request.
 #[derive(Clone)]
 pub(super) struct Identity {
     pub(super) account: Arc<Account>,

@@ -20,7 +20,7 @@ use tercet_common::{Content, Row, UnixMillis, Value};
 use super::json::{Text, as_text};
 use crate::coordinator::api::{OpError, data_of};
 
-/// What a client is shown of a live row: a string as it is, a collection as JSON.
+/// Renders a live row for a client: a string as it is, a collection as JSON.
 pub(super) fn shown(row: &Row, now: UnixMillis) -> Result<Bytes, OpError> {
     let value = match &row.content {
         Content::Value { data_type, data, .. } => Some(Value::decode(*data_type, data)?),
@@ -92,7 +92,7 @@ mod tests {
 
     use super::*;
 
-    /// What is shown of `k` after a command.
+    /// The rendering of `k` after a command.
     fn after(command: &str) -> String {
         let mut store = Store::default();
         store.run(&words(command));

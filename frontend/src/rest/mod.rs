@@ -72,7 +72,7 @@ const ANSWER_MARGIN: Duration = Duration::from_secs(1);
 /// its length apart.
 const BODY_TIMEOUT_FACTOR: u32 = 2;
 
-/// What handlers share.
+/// State shared by the handlers.
 struct App {
     /// Shared with Redis clients.
     gateway: Arc<Gateway>,
@@ -88,9 +88,9 @@ struct App {
     record_writes: RecordWrites,
     rates: Rates,
     shutdown: CancellationToken,
-    /// What a body may take on top of its size.
+    /// The time allowed for a body, on top of the time for its size.
     body_time: Duration,
-    /// What the coordinator may take.
+    /// The time allowed for the coordinator.
     answer_time: Duration,
 }
 

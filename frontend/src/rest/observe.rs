@@ -1,4 +1,4 @@
-//! What is measured of a request. Labels are closed sets, so clients cannot make series.
+//! Request metrics. Labels are closed sets, so clients cannot make series.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;

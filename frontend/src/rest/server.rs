@@ -45,7 +45,7 @@ const TLS_REQUIRED: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n\
 this port requires TLS: use https://\n";
 
-/// What a client beyond `clients_max` reads before it is closed.
+/// The response that a client beyond `clients_max` reads before it is closed.
 const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/problem+json\r\nretry-after: 1\r\n\
 connection: close\r\ncontent-length: 102\r\n\r\n\
 {\"type\":\"/problems/busy\",\"status\":503,\"title\":\"Too much is in flight\",\"detail\":\"too many connections\"}";
@@ -135,7 +135,7 @@ fn concerns_one_client(error: &io::Error) -> bool {
     matches!(error.kind(), E::ConnectionAborted | E::ConnectionReset | E::ConnectionRefused | E::Interrupted)
 }
 
-/// What all connections share.
+/// State shared by all connections.
 struct Server {
     handler: Handler,
     sockets: SocketMetrics,

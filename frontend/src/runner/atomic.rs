@@ -37,7 +37,7 @@ pub(super) const INLINE_KEYS_MAX: usize = 4_096;
 /// Limits the work that runs on threads at a time, and so the memory of their sandboxes.
 static THREADS: Semaphore = Semaphore::const_new(32);
 
-/// What a transaction is about.
+/// The keys of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Keys {
     /// A key may be named more than once.

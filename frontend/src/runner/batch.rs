@@ -110,7 +110,7 @@ async fn run(coordinator: Coordinator, watched: Vec<Watched>, steps: Vec<Step>) 
             }
             Ok(null) => return Ok(null),
             Err(failure) if is_first => return Err(failure),
-            // What was done before the split stays done.
+            // Work done before the split stays done.
             Err(failure) => {
                 for place in places.into_iter().chain(after.drain(..).map(|(place, _)| place)) {
                     replies[place] = Reply::Error(failure.line());

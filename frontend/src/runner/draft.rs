@@ -1,4 +1,4 @@
-//! What calls make of locked keys while they run one after the other, each seeing the changes of
+//! The state of locked keys while calls run one after the other, each seeing the changes of
 //! those before it. Every command that reads a key in order to change it runs on a draft.
 
 use std::sync::Arc;
@@ -52,7 +52,7 @@ pub struct Draft {
 
 #[derive(Default)]
 struct Cell {
-    /// What the key holds by now, once it has been looked at as a whole, or changed.
+    /// The key's current entry, once it has been read as a whole, or changed.
     entry: Option<Option<Entry>>,
     is_changed: bool,
     /// One of the changes counts for WATCH.
@@ -101,7 +101,7 @@ impl Draft {
         self.transaction.now()
     }
 
-    /// What arguments and results must not exceed.
+    /// The limits on arguments and results.
     pub fn limits(&self) -> Limits {
         self.limits
     }
@@ -115,7 +115,7 @@ impl Draft {
         self.transaction.keys()
     }
 
-    /// What a key held before any call ran. `None` also for a key that is not locked.
+    /// A key's row before any call ran. `None` also for a key that is not locked.
     pub fn row(&self, key: &Key) -> Option<&Arc<Row>> {
         self.transaction.get(key)
     }
@@ -302,7 +302,7 @@ impl Draft {
         })
     }
 
-    /// What a locked key holds after the calls so far.
+    /// A locked key's entry after the calls so far.
     pub fn look_at(&mut self, key: &Key) -> Result<Option<Entry>, CommandError> {
         self.transaction.place_of(key).map_or(Ok(None), |at| Ok(self.entry(at)?.cloned()))
     }
@@ -327,7 +327,7 @@ impl Draft {
         self.notices.push(notice);
     }
 
-    /// What has become of the keys that changed.
+    /// Takes the changes made to the keys.
     pub(super) fn take_changes(&mut self) -> Vec<(Key, coordinator::Change)> {
         let change = |at: usize| {
             if !self.cells[at].alerts_watchers {

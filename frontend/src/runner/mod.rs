@@ -44,7 +44,7 @@ fn old_workers(data_type: DataType) -> CommandError {
     CommandError::text(format!("ERR a worker is from a release that {what}; update it first"))
 }
 
-/// What was read of some keys, in their order.
+/// The rows read for some keys, in their order.
 type Rows = SmallVec<[Option<Arc<Row>>; 1]>;
 
 thread_local! {
@@ -64,7 +64,7 @@ pub fn check_key_count(count: usize) -> Result<(), CommandError> {
     Err(CommandError::text(format!("ERR a command may name at most {KEYS_MAX} keys")))
 }
 
-/// What the arguments and the result of a call must not exceed.
+/// The limits on a call's arguments and result.
 pub fn limits(coordinator: &Coordinator) -> Limits {
     Limits { value_bytes_max: coordinator.value_bytes_max(), databases: coordinator.databases() }
 }
@@ -90,7 +90,7 @@ fn look_up(coordinator: &Coordinator, used: &KeyUse) -> Answer<Option<Found>> {
     }
 }
 
-/// What a write yields: how it went, and the reply of the function that decided it.
+/// A write's outcome, and the reply of the function that decided it.
 type WrittenReply = (Written, Result<Reply, CommandError>);
 
 /// Starts a call that replaces its only key unseen.

@@ -48,7 +48,7 @@ impl<E: Into<Failure>> From<E> for Halt {
     }
 }
 
-/// What one run of a program works with.
+/// The context of one run of a program.
 pub struct Scope {
     /// `None` once the run has ended.
     draft: Mutex<Option<Box<Draft>>>,

@@ -12,7 +12,7 @@ use tercet_common::{Content, DataType, Row, UnixMillis, Value};
 use crate::coordinator::status::describe_key;
 use crate::coordinator::{Change, Coordinator};
 
-/// What a call is shown of one of its keys. `bytes`: those of a large string that it needs, see
+/// A call's view of one of its keys. `bytes`: those of a large string that it needs, see
 /// [`slice`].
 pub(super) fn slot(used: &KeyUse, row: Option<&Row>, bytes: Option<&Bytes>) -> Result<Slot, CommandError> {
     let key = used.key.clone();

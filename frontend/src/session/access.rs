@@ -27,7 +27,7 @@ const LOADING: &str = "LOADING the users cannot be read from the workers yet";
 /// The state of a connection that was opened before the stored users were read.
 #[derive(Default)]
 pub(crate) struct Provisional {
-    /// What it has logged in with, to be checked again.
+    /// The password it has logged in with, to be checked again.
     pub(crate) password: Option<Bytes>,
     loading: Option<BoxFuture<'static, Result<(), Failure>>>,
 }

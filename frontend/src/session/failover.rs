@@ -1,4 +1,4 @@
-//! What a gateway knows about the other frontends, and about its own way out of service.
+//! A gateway's view of the other frontends, and of its own way out of service.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! What a connection has queued since MULTI, and the keys that it watches.
+//! The commands that a connection has queued since MULTI, and the keys that it watches.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl Queue {
         self.commands.len() > 10_000
     }
 
-    /// What it takes in memory.
+    /// Its size in memory.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

@@ -40,7 +40,7 @@ pub const BYTES_MAX: usize = 64 * 1024 * 1024;
 const WINDOW_START: usize = 8;
 /// Replies up to this size widen the window.
 const SMALL_REPLY_BYTES: usize = 16 * 1024;
-/// What all replies in flight should take together if they are like the last one.
+/// The target size of all replies in flight, if they are like the last one.
 const REPLIES_BYTES_TARGET: usize = 16 * 1024 * 1024;
 
 /// The keys of a command, hashed: a collision costs an overlap, nothing else.
@@ -73,7 +73,7 @@ impl Footprint {
     }
 }
 
-/// What is remembered of a command until it is answered.
+/// The record of a command until it is answered.
 #[derive(Debug)]
 pub struct Call {
     /// None for a command that does not exist.
@@ -86,7 +86,7 @@ pub struct Call {
     pub muted: bool,
 }
 
-/// What its time and outcome say of a command.
+/// Classifies a command for the statistics on its time and outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Course {
     Ran,

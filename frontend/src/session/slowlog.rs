@@ -17,7 +17,7 @@ const ARGS_MAX: usize = 32;
 const ARG_BYTES_MAX: usize = 128;
 /// The most entries that one transaction makes.
 const QUEUED_MAX: usize = 128;
-/// What `slowlog-max-len` may be set to.
+/// The largest value of `slowlog-max-len`.
 pub const LEN_MAX: i64 = 1_000_000;
 
 /// The words of a command that is under way, for an entry that may be made of it. Shares their

@@ -1,4 +1,4 @@
-//! What a connection remembers between commands.
+//! A connection's state between commands.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::hub::tracking::Mode;
 use crate::runner::Sequence;
 use crate::session::acl::Account;
 
-/// What HELLO chose.
+/// The protocol version that HELLO chose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Version {
     #[default]
@@ -67,7 +67,7 @@ impl ReplyMode {
     }
 }
 
-/// What the client has said with REPLCONF.
+/// The options that the client set with REPLCONF.
 #[derive(Clone, Copy, Default)]
 pub struct SyncOptions {
     /// It can read a file that ends with a mark instead of starting with its length.
@@ -164,7 +164,7 @@ impl Session {
         )))
     }
 
-    /// What the hub has to know of the client while this command runs.
+    /// The hub's view of the client while this command runs.
     pub fn caller(&self, entry: &Entry) -> Caller {
         let no_touch = self.client.no_touch.load(Ordering::Relaxed);
         // A transaction may change the mode halfway. Then all that it reads is tracked.

@@ -1,4 +1,4 @@
-//! What INFO counts. Metrics for Prometheus are kept beside it, with one handle per command.
+//! The counters of INFO. Metrics for Prometheus are kept beside it, with one handle per command.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;

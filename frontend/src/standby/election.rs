@@ -12,7 +12,7 @@ pub(super) const SILENCE: Duration = Duration::from_millis(750);
 /// How long it may be without its workers. Its calls have timed out by then, and this leaves time
 /// for its first probes, which a worker answers even if its disk is slow.
 const WITHOUT_WORKERS: Duration = Duration::from_millis(400);
-/// A longer gap between two looks means that this process was paused.
+/// A longer gap between two checks means that this process was paused.
 const OWN_PAUSE: Duration = Duration::from_millis(600);
 /// How long a chosen successor has the cluster to itself.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -36,7 +36,7 @@ pub(super) enum News {
     Unreachable,
 }
 
-/// What the workers' heartbeats say.
+/// The state reported by the workers' heartbeats.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Workers {
     /// A majority is alive.
@@ -47,7 +47,7 @@ pub(super) struct Workers {
     pub(super) know_only_us: bool,
 }
 
-/// What one standby knows about one active incarnation.
+/// One standby's view of one active incarnation.
 #[derive(Debug)]
 pub(super) struct Election {
     /// When this process last lost the cluster without handing it over.

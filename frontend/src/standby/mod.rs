@@ -56,7 +56,7 @@ enum Route {
     Loading(Arc<Gateways>),
 }
 
-/// What the role shares with the listeners and the gRPC service.
+/// State that the role shares with the listeners and the gRPC service.
 pub(crate) struct Shared {
     config: Arc<Config>,
     pub(crate) commands: CommandThreads,

@@ -15,7 +15,7 @@ use tercet_common::metrics::{ALL, Kind};
 
 use crate::promql::mentions;
 
-/// What the scrape adds, and `le`, which histograms have.
+/// The labels that the scrape adds, and `le`, which histograms have.
 const TARGET_LABELS: [&str; 3] = ["cluster", "job", "instance"];
 /// Exported by the crate metrics-process. All of them are shown too.
 const PROCESS: [&str; 8] = [

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-/// What an expression mentions.
+/// The names that an expression mentions.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mentions {
     /// Every name that stands where a metric does.

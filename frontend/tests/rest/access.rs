@@ -1,4 +1,4 @@
-//! Who may ask.
+//! Access control.
 
 use http::Request;
 use tercet_frontend::config::Secret;

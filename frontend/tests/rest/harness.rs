@@ -256,7 +256,7 @@ impl Gateway {
     }
 }
 
-/// What can be sent.
+/// A request body.
 pub(crate) trait TestBody:
     Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static
 {

@@ -1,4 +1,4 @@
-//! What is refused, and that the refusal arrives.
+//! Refused requests, and the delivery of the refusal.
 
 use std::sync::atomic::Ordering;
 

@@ -1,4 +1,4 @@
-//! What a worker holds.
+//! A worker's contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -97,7 +97,7 @@ async fn pages_lead_to_all_keys_once() {
 async fn a_listing_goes_at_the_reader_s_pace() {
     const COUNT: usize = 50_000;
     const VALUE_BYTES: usize = 1_000;
-    // What the gateway may have fetched and the reader not seen: both sockets' buffers and a page.
+    // The most that the gateway may have fetched and the reader not seen: both sockets' buffers and a page.
     const AHEAD_BYTES_MAX: usize = 12 << 20;
     let gateway = start().await;
     fill(&gateway, COUNT, VALUE_BYTES).await;

@@ -25,7 +25,7 @@ const KEY_TYPES: &str = "ECDSA P-256 or P-384, Ed25519, or RSA of 2048, 3072 or 
 /// The PEM files of one side of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Files {
-    /// What this side presents. A server needs one.
+    /// The identity that this side presents. A server needs one.
     pub identity: Option<Identity>,
     /// The authorities that the other side's certificate must come from. Without them, a server
     /// asks for no certificate and a client trusts the system's authorities.
@@ -53,7 +53,7 @@ impl FileError {
     }
 }
 
-/// What the files held at one moment. A file that is not configured is empty.
+/// The files' contents at one moment. A file that is not configured is empty.
 #[derive(Default, PartialEq, Eq)]
 pub(crate) struct Contents {
     cert: Vec<u8>,

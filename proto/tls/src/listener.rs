@@ -34,7 +34,7 @@ pub struct Listener {
     handshakes: JoinSet<Option<(Stream, SocketAddr)>>,
 }
 
-/// What depends on the protocol above TLS.
+/// The settings that depend on the protocol above TLS.
 #[derive(Clone)]
 struct Protocol {
     alpn: Option<&'static [u8]>,

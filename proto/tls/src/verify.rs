@@ -11,7 +11,7 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 
 use crate::files::expiry;
 
-/// What a client checks. The weaker levels exist for PostgreSQL's `sslmode`.
+/// The checks that a client makes. The weaker levels exist for PostgreSQL's `sslmode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verify {
     /// The connection is encrypted, but the server could be anyone.

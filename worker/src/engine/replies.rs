@@ -97,7 +97,7 @@ impl ReplyQueue {
         self.ready.notify_one();
     }
 
-    /// All that is ready, up to the bounds of a batch. Cancel-safe. For one task at a time.
+    /// All ready replies, up to the bounds of a batch. Cancel-safe. For one task at a time.
     pub(crate) async fn next_batch(&self) -> Option<Vec<v1::Reply>> {
         loop {
             if let Some(batch) = self.take() {

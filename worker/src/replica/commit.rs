@@ -25,7 +25,7 @@ pub(super) struct InFlight {
     changes_ended: u64,
 }
 
-/// What becomes of a write at or below the floor.
+/// The handling of a write at or below the floor.
 pub(super) enum Floor {
     Write,
     Answer(ReplicaReply),

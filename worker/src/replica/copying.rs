@@ -1,4 +1,4 @@
-//! What a newcomer shows of a partition while it copies it.
+//! The rows that a newcomer shows of a partition while it copies it.
 //!
 //! A newcomer may have been a replica before. It may hold deleted values whose tombstones are
 //! already collected, or a flush that was never chosen. So it hides anything older than its joint

@@ -212,7 +212,7 @@ pub struct Answer {
     pub reply: ReplicaReply,
 }
 
-/// What the driver may ask for now.
+/// The work that the driver may ask for now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Work {
     pub commit: bool,

@@ -15,7 +15,7 @@ use crate::store::StoreError;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ReadId(u64);
 
-/// What a reader asked for.
+/// A reader's request.
 #[derive(Clone, Debug)]
 pub(super) struct Wanted {
     /// The epoch in which it was admitted.
@@ -86,7 +86,7 @@ impl Replica {
         if let Err(StoreError::Unreachable(_) | StoreError::Refused(_)) = outcome {
             self.lose();
         }
-        // What was read from a store that has been lost since may be out of date.
+        // Rows read from a store that has been lost since may be out of date.
         let rows = outcome.ok().filter(|rows| self.is_open() && (1..=look_ups.len()).contains(&rows.len()));
         let Some(rows) = rows else {
             for asker in look_ups.into_iter().flat_map(|look_up| look_up.askers) {

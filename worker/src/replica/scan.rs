@@ -12,7 +12,7 @@ use crate::store::{StoreError, Stretch};
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ScanId(u64);
 
-/// What to ask the store; each says which [`ScanResult`] answers it.
+/// A request to the store; each says which [`ScanResult`] answers it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ScanJob {
     /// `Store::digest` → [`ScanResult::Stretch`]
@@ -67,7 +67,7 @@ impl ScanQueue {
     }
 }
 
-/// What is needed to answer a running scan.
+/// The state needed to answer a running scan.
 #[derive(Debug)]
 pub(super) struct Scanning {
     ticket: Ticket,
@@ -115,7 +115,7 @@ impl Replica {
             self.lose();
         }
         let reply = match outcome {
-            // What was read from a store that has been lost since may be out of date.
+            // Results read from a store that has been lost since may be out of date.
             Ok(result) if self.is_open() => self.scanned(&about, result),
             Ok(ScanResult::Remembered) if matches!(about, About::Remember) => Some(SyncReply::Done),
             _ => None,

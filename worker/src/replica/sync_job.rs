@@ -32,7 +32,7 @@ enum Task {
     Change(PartitionId, Promise, Mutation),
 }
 
-/// What is to be changed in a partition. Versions are sorted by hash, each hash once.
+/// A change to a partition. Versions are sorted by hash, each hash once.
 #[derive(Debug)]
 pub(super) enum Mutation {
     Begin { copy: u64, flush: Ballot, clock: VectorClock },

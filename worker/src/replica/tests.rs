@@ -114,7 +114,7 @@ fn promise_in(epoch: u64, n: u64) -> Promise {
     Promise { epoch: Epoch(epoch), term: Term { n, incarnation: Incarnation(n) } }
 }
 
-/// What a configuration says of the partition of the tests.
+/// The worker's role in the test partition, according to a configuration.
 enum Says {
     Others,
     Replica,

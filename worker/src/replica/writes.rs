@@ -71,7 +71,7 @@ pub(super) struct FlushWrite {
     pub(super) writers: SmallVec<[Writer; 1]>,
 }
 
-/// What goes into one transaction.
+/// The writes of one transaction.
 #[derive(Debug, Default)]
 pub(super) struct Taken {
     /// Sorted by row id, without duplicates.

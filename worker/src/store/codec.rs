@@ -26,7 +26,7 @@ const IN_DATABASE: u8 = 0x40;
 const CLOCK_ENTRY_BYTES: usize = 16;
 const PLACE_BYTES: usize = 18;
 
-/// What one commit added to one partition, beyond what was durable when it was sent.
+/// One commit's addition to one partition, beyond the state that was durable when it was sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Advance {
     pub(super) partition: PartitionId,

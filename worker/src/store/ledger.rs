@@ -18,7 +18,7 @@ use tercet_common::{Ballot, PartitionId, VectorClock};
 use super::codec::Advance;
 use super::{CommitBatch, PartitionChange, Write};
 
-/// What is known to be durable.
+/// The state known to be durable.
 #[derive(Debug)]
 pub(super) struct Ledger {
     last_seq: u64,
@@ -44,7 +44,7 @@ impl Seen {
         self.vector.follow(&mut self.highest, ballot, clock);
     }
 
-    /// What a batch adds, partition by partition.
+    /// The sums that a batch adds, partition by partition.
     pub(super) fn sums_of(batch: &CommitBatch) -> Vec<(PartitionId, Self)> {
         let rows = batch.rows.iter().map(|Write { place, row, .. }| (place.0, row.ballot, &row.clock));
         let flushes = batch.flushes.iter().map(|(partition, ballot, clock)| (*partition, *ballot, clock));
@@ -59,7 +59,7 @@ impl Seen {
         versions.chunk_by(|a, b| a.0 == b.0).map(sum).collect()
     }
 
-    /// What a change adds. What it evicts was counted when it was stored.
+    /// The sums that a change adds. Evicted rows were counted when they were stored.
     pub(super) fn sum_of(change: &PartitionChange) -> Vec<(PartitionId, Self)> {
         let mut sum = Self { vector: change.vector.clone(), highest: change.highest };
         change.rows.iter().for_each(|row| sum.follow(row.ballot, &row.clock));

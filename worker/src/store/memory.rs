@@ -75,7 +75,7 @@ struct Data {
     full: bool,
 }
 
-/// What a disk holds of a key.
+/// A disk's record of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Peeked {
     /// The row's, or the flush's where that is higher.
@@ -86,7 +86,7 @@ pub struct Peeked {
     pub floor: Ballot,
 }
 
-/// What a disk held at one time: a backup of it.
+/// A disk's contents at one time: a backup of it.
 #[derive(Clone)]
 pub struct Snapshot(Durable);
 
@@ -118,7 +118,7 @@ impl MemoryDisk {
         Self(Arc::new(Shared { data: Mutex::new(data), held: Notify::new(), lost: Notify::new() }))
     }
 
-    /// What is durable now.
+    /// The current durable state.
     pub fn snapshot(&self) -> Snapshot {
         Snapshot(self.0.data.lock().durable.clone())
     }
@@ -219,7 +219,7 @@ impl MemoryDisk {
         }
     }
 
-    /// What is durable of a key.
+    /// A key's durable state.
     pub fn peek(&self, partition: PartitionId, hash: KeyHash) -> Peeked {
         let data = self.0.data.lock();
         let PartitionRecord { flush, floor, .. } = data.durable.partition(partition);

@@ -1,4 +1,4 @@
-//! What a worker needs of its database.
+//! A worker's interface to its database.
 //!
 //! One suite of tests holds every implementation to this contract: PostgreSQL, and memory for the
 //! simulation. The rules of the protocol (promises, who may write) are decided above, in the
@@ -73,7 +73,7 @@ pub struct RingRegister {
     pub ring: Option<(Epoch, Vec<u8>)>,
 }
 
-/// All that a worker keeps in memory of its database.
+/// The database state that a worker keeps in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loaded {
     pub identity: Identity,
@@ -194,7 +194,7 @@ impl PartitionChange {
     }
 }
 
-/// What became of one row of a committed batch.
+/// The outcome of one row of a committed batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RowOutcome {
     /// The row was written, or this ballot was already stored.
@@ -285,7 +285,7 @@ impl Filling {
     }
 }
 
-/// What a listing of live keys wants.
+/// The options for a listing of live keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListOptions {
     pub last_partition: PartitionId,

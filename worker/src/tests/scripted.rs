@@ -20,7 +20,7 @@ use crate::store::{
     Store, StoreError, Stretch, Usage, Write,
 };
 
-/// What is to become of the next commit.
+/// The outcome of the next commit.
 pub(super) enum Fate {
     Abort(StoreError),
     /// The outcome is unknown; whether it happened is told.

@@ -204,7 +204,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What stands for `None`.
+/// The encoding of `None`.
 const UNKNOWN: u64 = u64::MAX;
 const NEVER: UnixMillis = UnixMillis(-1);
 

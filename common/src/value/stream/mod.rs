@@ -41,7 +41,7 @@ pub struct Stream {
     edits: Edits,
 }
 
-/// What a stream remembers of entries that are gone.
+/// A stream's counters, which also cover entries that are gone.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct StreamCounters {
     /// The highest id that an entry ever had; the next one is higher.

@@ -1,4 +1,4 @@
-//! What has changed on one node of the source since it was last asked.
+//! The changes on one node of the source since it was last asked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use tercet_formats::replication::{Command, Position};
 
 /// Beyond this, only the names of changed keys are kept.
 const EDIT_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// What an edit takes besides its command.
+/// An edit's size besides its command.
 const EDIT_OVERHEAD_BYTES: usize = 64;
 /// Commands that change a part of one key, with the same result here as at the source.
 #[rustfmt::skip]

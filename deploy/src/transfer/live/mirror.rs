@@ -41,7 +41,7 @@ pub(super) struct Mirror<'a> {
     streams: BTreeSet<Name>,
 }
 
-/// What the cluster has of a large key.
+/// The cluster's version of a large key.
 struct Version {
     /// It has all changes up to this offset in this history of the replication stream.
     history: String,

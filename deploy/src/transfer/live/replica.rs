@@ -57,7 +57,7 @@ impl Replica {
         Ok(Self { shared, source: source.another() })
     }
 
-    /// What has been read since the last call.
+    /// The changes read since the last call.
     pub(super) fn take(&self) -> anyhow::Result<Changes> {
         let mut shared = self.shared.lock();
         shared.check()?;

@@ -38,7 +38,7 @@ impl Watch {
         }
     }
 
-    /// What has changed since the last call. Only the last round waits for what is on its way.
+    /// The changes since the last call. Only the last round waits for those in flight.
     pub(super) fn take(&mut self, is_last: bool) -> anyhow::Result<Changes> {
         match self {
             Self::Replica(replica) if is_last => replica.catch_up().and_then(|()| replica.take()),

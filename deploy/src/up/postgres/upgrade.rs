@@ -20,7 +20,7 @@ use crate::up::datadir::{DataDir, Manifest};
 /// Holds what was set with ALTER SYSTEM, which `pg_upgrade` leaves behind.
 const OWN_SETTINGS: &str = "postgresql.auto.conf";
 
-/// What to tell the user if the machine has a newer PostgreSQL than the data.
+/// The message for the user if the machine has a newer PostgreSQL than the data.
 pub(in crate::up) fn offer(dir: &DataDir, major: u32) -> Option<String> {
     let newest = find::find(None, &dir.programs(), None).ok()?.version.major;
     (newest > major).then(|| {

@@ -1,4 +1,4 @@
-//! What a run showed: tables for people, JSON for programs.
+//! The results of a run: tables for people, JSON for programs.
 
 use comfy_table::{CellAlignment, Table, presets};
 
@@ -83,7 +83,7 @@ fn align(table: &mut Table, numbers: &[usize]) {
     }
 }
 
-/// What was left out and what went wrong, a line each.
+/// Omissions and failures, a line each.
 pub(crate) fn remarks(reports: &[Report]) -> Vec<String> {
     let lines = reports.iter().flat_map(|Report { row, skipped, failed, .. }| {
         let skipped = skipped.iter().map(move |what| format!("{row}: skipped: {what}"));

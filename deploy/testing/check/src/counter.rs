@@ -7,7 +7,7 @@
 
 use std::collections::HashMap;
 
-/// What all clients learnt of one counter that starts at 0 and only ever sees INCR and GET.
+/// All clients' observations of one counter that starts at 0 and only ever sees INCR and GET.
 #[derive(Clone, Debug, Default)]
 pub struct Counter {
     /// How often INCR returned each number. More than once is a fault.

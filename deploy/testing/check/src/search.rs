@@ -15,7 +15,7 @@ use std::hash::Hash;
 
 use crate::history::{Operation, Outcome, Span};
 
-/// What one key of the store does, one operation at a time.
+/// The behaviour of one key, one operation at a time.
 pub trait Model {
     type Command;
     type Answer;
@@ -38,7 +38,7 @@ pub trait Model {
     ) -> Vec<Self::State>;
 }
 
-/// What a history of one key shows. Operations are named by their place in the history.
+/// The verdict on one key's history. Operations are named by their place in the history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// In this order everything is explained. Unknown outcomes that are not in it need never have

@@ -37,7 +37,7 @@ pub enum Command {
     Edit(Edit),
 }
 
-/// What the server said.
+/// The server's reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// OK to SET.

@@ -1,4 +1,4 @@
-//! What commands look like, and a reader for that.
+//! The grammar of commands, and its parser.
 //!
 //! ```text
 //! SET <key> <value> [NX|XX] {…}

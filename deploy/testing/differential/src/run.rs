@@ -69,7 +69,7 @@ pub struct Options {
     pub tercet: Option<SocketAddr>,
 }
 
-/// What a run saw. Its `Display` is a table for people.
+/// The results of a run. Its `Display` is a table for people.
 #[derive(Debug, Default)]
 pub struct Report {
     pub commands: u64,

@@ -75,7 +75,7 @@ fn items(reply: &Reply) -> &[Reply] {
     }
 }
 
-/// What COMMAND INFO says: name, then a name for each property and its value.
+/// Parses a row of COMMAND INFO: name, then a name for each property and its value.
 fn row(reply: &Reply) -> Option<Vec<(&'static str, String)>> {
     let Reply::Array(fields) = reply else { return None };
     let set = |at: usize| items(&fields[at]).iter().map(text).collect::<BTreeSet<_>>();

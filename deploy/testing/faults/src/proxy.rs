@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 
 const CHUNK: usize = 64 * 1024;
 
-/// What a direction does to bytes.
+/// The treatment of bytes in one direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Condition {
     Flows,

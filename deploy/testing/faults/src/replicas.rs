@@ -49,7 +49,7 @@ struct Row {
 
 type Copies = BTreeMap<Id, BTreeMap<String, Row>>;
 
-/// What a comparison showed.
+/// The result of a comparison.
 #[derive(Clone, Debug)]
 pub(crate) struct Comparison {
     /// Keys that any worker holds.
@@ -126,7 +126,7 @@ fn decided(bytes: &[u8]) -> anyhow::Result<Option<RingConfig>> {
     Ok(Some(config.try_into()?))
 }
 
-/// What every worker holds of one key, as evidence.
+/// Every worker's row for one key, as evidence.
 pub(crate) async fn rows_of(cluster: &Cluster, key: &str) -> String {
     let mut text = String::new();
     for (worker, database) in cluster.databases() {

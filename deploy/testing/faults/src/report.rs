@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::violation::{Class, Violation};
 
-/// What one kind of fault showed.
+/// The results for one kind of fault.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Report {
     pub(crate) fault: &'static str,

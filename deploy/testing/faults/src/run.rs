@@ -212,7 +212,7 @@ async fn finish(
 async fn compare(cluster: &Cluster, progress: &Progress, report: &mut Report) -> Option<Duration> {
     let Comparison { keys, rows, took, differences } = match wait_until_equal(cluster, HEAL_DEADLINE).await {
         Ok(comparison) => comparison,
-        // What clients saw can be judged all the same.
+        // The client history can be judged all the same.
         Err(error) => {
             report.violations.push(Violation::new(Class::Broken, format!("{error:#}")));
             return None;

@@ -76,7 +76,7 @@ pub fn of_database(data: &Path) -> Vec<i32> {
     all().filter(|pid| place(*pid).as_deref() == Some(data)).collect()
 }
 
-/// All that belong to a cluster: they name its directory or work in it.
+/// The processes of a cluster: they name its directory or work in it.
 pub fn of_cluster(dir: &Path) -> Vec<i32> {
     let name = dir.display().to_string();
     let names_it = |pid: i32| arguments(pid).iter().any(|argument| argument.contains(&name));

@@ -1,4 +1,4 @@
-//! What people see while it runs: a bar on a terminal, plain lines anywhere else.
+//! Progress output: a bar on a terminal, plain lines anywhere else.
 
 use std::time::Duration;
 

@@ -14,7 +14,7 @@ use crate::schedule::{Report, run};
 /// Seeds that a thread takes at once.
 const SHARE: u64 = 64;
 
-/// What is to be run.
+/// The runs to perform.
 #[derive(Clone, Copy, Debug)]
 pub struct Campaign {
     pub from: u64,
@@ -28,7 +28,7 @@ pub struct Campaign {
     pub violations_max: usize,
 }
 
-/// What has been run so far.
+/// Totals of the runs so far.
 #[derive(Clone, Debug, Default)]
 pub struct Totals {
     pub schedules: u64,

@@ -14,7 +14,7 @@ use crate::values::Values;
 /// The true time of day at which schedules begin.
 const BEGAN: i64 = 1_700_000_000_000;
 
-/// What a clock shows that is `skew` milliseconds ahead.
+/// The time on a clock that is `skew` milliseconds ahead.
 pub(crate) fn wall(now: Time, skew: i64) -> UnixMillis {
     UnixMillis(BEGAN + (now / MILLISECOND).cast_signed() + skew)
 }

@@ -186,7 +186,7 @@ impl World {
             }
             _ => {}
         }
-        // What went through the transaction log has no ballot of its own yet.
+        // A write that went through the transaction log has no ballot of its own yet.
         if let Ok(Told { version: Some((ballot, clock)), answer }) = result
             && ballot.epoch > tercet_common::Epoch(0)
         {

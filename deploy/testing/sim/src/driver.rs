@@ -1,4 +1,4 @@
-//! What a frontend is about to change in the ring, and what it knows of the change under way.
+//! A frontend's planned ring change, and its view of the change under way.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

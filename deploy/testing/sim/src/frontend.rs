@@ -64,7 +64,7 @@ pub(crate) struct Frontend {
     pub missed_keys: BTreeSet<(WorkerIx, Key)>,
     pub missed_flushes: BTreeMap<(WorkerIx, PartitionId), (Ballot, VectorClock)>,
     pub repair_planned: bool,
-    /// What is in force, as far as it knows.
+    /// The configuration in force, as far as it knows.
     pub(crate) configuration: Option<Arc<Configuration>>,
     pub tasks: Tasks,
 }

@@ -1,4 +1,4 @@
-//! What a key does, one operation at a time: the model against which histories are judged.
+//! A key's behaviour, one operation at a time: the model against which histories are judged.
 //!
 //! Every operation but SET and FLUSH answers what it saw, which is more than its Redis command
 //! tells and leaves the search less to guess. Values are numbers, so that INCR and APPEND (of a
@@ -37,7 +37,7 @@ pub(crate) enum Command {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
     Done,
-    /// What was there before.
+    /// The previous value.
     Saw(Option<u128>),
 }
 

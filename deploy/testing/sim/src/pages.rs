@@ -19,7 +19,7 @@ use crate::world::{Event, World};
 /// The pages of one schedule.
 #[derive(Default)]
 pub(crate) struct Pages {
-    /// All that were ever sent. A deposed frontend may read one that is deleted, before it finds
+    /// Every page ever sent. A deposed frontend may read one that is deleted, before it finds
     /// out that it must not answer.
     pub(crate) sent: Arc<MemorySource>,
     /// Those that a quorum has stored, and that nobody has begun to delete.

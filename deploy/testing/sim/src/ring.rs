@@ -115,7 +115,7 @@ pub(crate) fn first(
     ring.expect("within every limit")
 }
 
-/// What is to become of a partition.
+/// The planned step for a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Step {
     /// One replica (an index among the replicas) hands over to this worker.

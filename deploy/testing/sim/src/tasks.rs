@@ -28,7 +28,7 @@ pub(crate) fn is_ask(call: CallId) -> bool {
     call.raw() & ASK != 0
 }
 
-/// What a procedure is to do.
+/// A procedure's job.
 #[derive(Clone, Debug)]
 pub(crate) enum Job {
     Copy(CopyJob),

@@ -16,7 +16,7 @@ use crate::client::wall;
 use crate::gateway::Gateway;
 use crate::world::{Event, World};
 
-/// What callbacks leave for the frontend's next turn.
+/// Messages that callbacks leave for the frontend's next turn.
 pub(crate) enum Mail {
     Event(transactions::Event),
     Op(tercet_core::op::Op),

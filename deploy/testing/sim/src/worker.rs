@@ -93,7 +93,7 @@ struct Scanning {
     outcome: Option<Result<ScanResult, StoreError>>,
 }
 
-/// What a database transaction belongs to.
+/// The owner of a database transaction.
 #[derive(Clone, Copy)]
 enum Ending {
     Commit(CommitId),

@@ -563,7 +563,7 @@ impl World {
         members.all(|slot| frontend.links[slot].usable)
     }
 
-    /// What is still under way, in words.
+    /// Describes the work still in progress.
     pub(crate) fn left(&self) -> String {
         let mut left = format!("{} operations unanswered;", self.record.unanswered());
         for (nth, frontend) in self.frontends.iter().enumerate() {

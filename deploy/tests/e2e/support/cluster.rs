@@ -152,7 +152,7 @@ impl Cluster {
         self.part(id).await.pid.unwrap_or_else(|| panic!("{id} does not run"))
     }
 
-    /// What the frontend knows of the cluster; `None` while it does not answer.
+    /// The frontend's view of the cluster; `None` while it does not answer.
     pub(crate) async fn status(&self) -> Option<ClusterStatus> {
         let request = self.rest_client.request(reqwest::Method::GET, "/admin/status");
         let answer = super::http::send(request).await.ok()?;
@@ -201,7 +201,7 @@ impl Cluster {
         eventually("no process is left", gone).await;
     }
 
-    /// What the parts logged last, for a test that failed.
+    /// Prints the parts' last log lines, for a test that failed.
     pub(crate) fn print_logs(&self) {
         let logs = std::fs::read_dir(self.up.dir().join("logs")).into_iter().flatten().flatten();
         for log in logs {

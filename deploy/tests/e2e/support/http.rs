@@ -85,7 +85,7 @@ impl Rest {
     }
 }
 
-/// What an acknowledgement of the original API says: the replicas that were waited for, and the one
+/// An acknowledgement of the original API: the replicas that were waited for, and the one
 /// that was not.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Acknowledgement {

@@ -25,7 +25,7 @@ use super::{POLL, eventually, in_time};
 const KEYS_PER_CLIENT: usize = 6;
 const COUNTERS: usize = 3;
 
-/// What clients may see while parts die.
+/// The failures that clients may see while parts die.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tolerance {
     /// No command may fail: the cluster must hide failures of workers and databases.
@@ -42,7 +42,7 @@ pub(crate) struct Load {
     acknowledged: Arc<AtomicU64>,
 }
 
-/// What one client knows.
+/// One client's knowledge of the data.
 struct Memory {
     keys: Vec<OwnKey>,
     counters: Vec<Counter>,

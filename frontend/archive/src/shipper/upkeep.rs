@@ -12,7 +12,7 @@ use crate::store::Store;
 const LOG_PER_BASE: u64 = 4;
 const LOG_WEIGHT_MIN: u64 = 256 * 1024 * 1024;
 
-/// What a log object costs a restore: its bytes, and a request.
+/// The cost of restoring a log object: its bytes, and a request.
 pub(super) fn weight(size: u64) -> u64 {
     size + 16 * 1024
 }

@@ -10,7 +10,7 @@ pub(super) struct FieldType {
     bits: usize,
 }
 
-/// What happens to a result that does not fit.
+/// The handling of a result that does not fit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Overflow {
     #[default]
@@ -67,13 +67,13 @@ impl FieldType {
         }
     }
 
-    /// What SET stores: an unsigned field takes a negative number for its bits.
+    /// The value that SET stores: an unsigned field takes a negative number for its bits.
     pub(super) fn fit_value(self, value: i64, overflow: Overflow) -> Option<i64> {
         let wide = if self.signed { i128::from(value) } else { i128::from(value.cast_unsigned()) };
         self.fit(wide, overflow)
     }
 
-    /// What INCRBY stores.
+    /// The value that INCRBY stores.
     pub(super) fn fit_sum(self, old: i64, increment: i64, overflow: Overflow) -> Option<i64> {
         self.fit(i128::from(old) + i128::from(increment), overflow)
     }

@@ -52,7 +52,7 @@ pub(super) fn degrees_east(distance: f64, latitude: f64) -> f64 {
     if sine >= 1.0 { 180.0 } else { 2.0 * sine.asin().to_degrees() }
 }
 
-/// What clients measure in.
+/// A unit of distance.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct Unit {
     meters: f64,

@@ -8,7 +8,7 @@ use super::globe::{Point, Unit};
 use super::polygon::Polygon;
 use crate::{Args, CommandError, double, parse_i64};
 
-/// What a command's name says of its arguments.
+/// The argument form that a command's name implies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Form {
     /// GEOSEARCH

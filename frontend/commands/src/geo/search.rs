@@ -1,4 +1,4 @@
-//! Who is within an area:
+//! Finds the members within an area:
 //!
 //! ```text
 //! GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS radius unit | BYBOX width height unit
@@ -89,7 +89,7 @@ pub(super) const GEORADIUSBYMEMBER_RO: Command = Command {
 fn search(mut args: Args, command: &'static str, form: Form) -> Result<Call, CommandError> {
     let mut destination = (form == Form::SearchStore).then(|| args.next_key()).transpose()?;
     let source = args.next_key()?;
-    // What is wrong with the arguments is said when the key has been looked at. Only which keys
+    // Argument errors are reported after the key has been read. Only which keys
     // there are is needed here.
     if let Ok(query) = parse(command, form, args.clone(), None) {
         destination = destination.or(query.destination);

@@ -1,4 +1,4 @@
-//! What the commands for fields that expire have in common: `FIELDS numfields field [field …]` and
+//! Code shared by the field expiry commands: `FIELDS numfields field [field …]` and
 //! times.
 
 use bytes::Bytes;

@@ -28,7 +28,7 @@ pub(super) const HGETDEL: Command = Command {
     ..HGETEX
 };
 
-/// What HGETEX does to the expiry of the fields.
+/// HGETEX's change to the expiry of the fields.
 enum Retime {
     Keep,
     Persist,

@@ -23,7 +23,7 @@ use super::{Args, Command, CommandError, View};
 pub const COMMANDS: &[Command] =
     &[add::PFADD, count::PFCOUNT, merge::PFMERGE, debug::PFDEBUG, selftest::PFSELFTEST];
 
-/// What a key counted so far; `None` where there is no key.
+/// A key's sketch; `None` where there is no key.
 fn sketch(view: &View<'_>, at: usize) -> Result<Option<Sketch>, CommandError> {
     view.string(at)?.map(|bytes| Sketch::parse(&bytes)).transpose()
 }

@@ -1,4 +1,4 @@
-//! What the commands that write have in common: limits, the order of changes, and the event.
+//! Code shared by the write commands: limits, the order of changes, and the event.
 
 use std::ops::Range;
 

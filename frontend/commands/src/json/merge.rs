@@ -73,7 +73,7 @@ fn merge(editor: &mut Editor<'_>, location: &mut Location, patch: &Text) -> Resu
     Ok(())
 }
 
-/// What a patch makes of a value that is no object.
+/// The result of patching a value that is no object.
 fn without_nulls(patch: &Text, budget: &mut Budget) -> Result<Text, CommandError> {
     if patch.kind() != Kind::Object {
         return Ok(patch.clone());

@@ -60,7 +60,7 @@ pub const COMMANDS: &[Command] = &[
     array::ARRTRIM,
 ];
 
-/// What the rows of commands that read have in common.
+/// Defaults for the rows of read commands.
 const READ: Command = Command {
     name: "",
     arity: -2,

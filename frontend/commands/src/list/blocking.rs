@@ -81,7 +81,7 @@ fn pop(mut args: Args, end: End) -> Result<Call, CommandError> {
 }
 
 fn multi_pop(mut args: Args) -> Result<Call, CommandError> {
-    // What is wrong with the rest is said first.
+    // Errors in the other arguments are reported first.
     let timeout = next_seconds(&mut args);
     let call = lmpop(args)?;
     let timeout = timeout?;

@@ -29,7 +29,7 @@ const ENCODED_I16: u8 = 1;
 const ENCODED_I32: u8 = 2;
 const ENCODED_LZF: u8 = 3;
 
-/// What an element of a collection takes besides its own bytes, at least.
+/// The minimum overhead of a collection's element.
 const ELEMENT_BYTES: usize = 8;
 
 /// Bytes that are read from the front. A value that ends too early is damaged.

@@ -36,7 +36,7 @@ pub(super) fn skip_module_fields(input: &mut Reader<'_>) -> Result<(), RestoreEr
     }
 }
 
-/// What modules have attached to a key: for each class four bytes that name it, and fields.
+/// Skips the module metadata of a key: for each class four bytes that name it, and fields.
 pub(super) fn skip_key_metadata(input: &mut Reader<'_>) -> Result<(), RestoreError> {
     for _ in 0..input.number()? {
         input.bytes.take(4)?;

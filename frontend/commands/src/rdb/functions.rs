@@ -1,4 +1,4 @@
-//! What FUNCTION DUMP answers and FUNCTION RESTORE takes: the texts of libraries, in the envelope
+//! The payload of FUNCTION DUMP and FUNCTION RESTORE: the texts of libraries, in the envelope
 //! of DUMP.
 
 use bytes::Bytes;
@@ -49,7 +49,7 @@ mod tests {
         let texts = [Bytes::from("#!lua name=a\n"), Bytes::from("x".repeat(20_000))];
         let payload = dump_functions(&texts);
         assert_eq!(restore_functions(&payload, 1 << 20).unwrap(), texts);
-        // What Redis 7.0 answers when it has none.
+        // Redis 7.0's reply when it has none.
         assert_eq!(*dump_functions([]), *b"\x0a\x00\x5d\x9b\x5c\x40\x0f\x7f\xa2\xda");
         let wrong = restore_functions(b"x", 100).unwrap_err();
         assert_eq!(wrong, "ERR DUMP payload version or checksum are wrong");

@@ -33,7 +33,7 @@ fn encoding(module_id: u64) -> Option<u64> {
     (module_id >> ENCODING_BITS == TYPE_NAME).then_some(module_id & ((1 << ENCODING_BITS) - 1))
 }
 
-/// What follows the type.
+/// Writes the payload after the type.
 pub(super) fn write(json: &Json, out: &mut Vec<u8>) {
     push_number(out, TYPE_NAME << ENCODING_BITS | TEXT_ENCODING);
     push_number(out, STRING);
@@ -41,7 +41,7 @@ pub(super) fn write(json: &Json, out: &mut Vec<u8>) {
     push_number(out, END);
 }
 
-/// What follows the module's id.
+/// Reads the payload after the module's id.
 pub(super) fn read(module_id: u64, input: &mut Reader<'_>) -> Result<Json, RestoreError> {
     let mut json = Vec::new();
     match encoding(module_id).ok_or(RestoreError::Format)? {

@@ -61,7 +61,7 @@ pub enum RestoreError {
     TooLarge { max: usize },
 }
 
-/// What DUMP answers.
+/// The reply to DUMP.
 pub fn dump(value: &Value) -> Bytes {
     let (kind, version) = write::form(value);
     let mut payload = vec![kind];
@@ -92,7 +92,7 @@ pub fn restore(payload: &[u8], limits: &Limits) -> Result<Value, RestoreError> {
     }
 }
 
-/// What [`unseal`] gives, if RESTORE takes that version.
+/// The result of [`unseal`], if RESTORE takes that version.
 fn open(payload: &[u8]) -> Result<(&[u8], u16), RestoreError> {
     let (body, version) = unseal(payload)?;
     let is_known = version <= VERSION_MAX || version == VERSION_VALKEY;

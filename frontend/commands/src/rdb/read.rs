@@ -40,7 +40,7 @@ pub(super) fn check_kind(kind: u8, version: u16) -> Result<(), FileError> {
     if is_known { Ok(()) } else { Err(FileError::UnknownType(kind)) }
 }
 
-/// What follows the type. A value of a type that Tercet does not have is skipped.
+/// Reads the payload after the type. A value of a type that Tercet does not have is skipped.
 pub(super) fn value(
     kind: u8,
     version: u16,
@@ -85,7 +85,7 @@ fn module_value(input: &mut Reader<'_>) -> Result<Result<Value, Foreign>, Restor
     Ok(Err(Foreign::Module(name)))
 }
 
-/// What a collection is made of: items, members, or names with their data in turn.
+/// Reads a collection's elements: items, members, or names with their data in turn.
 fn items(kind: u8, input: &mut Reader<'_>) -> Result<Vec<Bytes>, RestoreError> {
     // The counts may be lies: nothing is reserved for them.
     let mut items = Vec::new();

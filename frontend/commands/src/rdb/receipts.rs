@@ -1,4 +1,4 @@
-//! What a stream remembers of idempotent additions. It follows the groups.
+//! A stream's record of idempotent additions. It follows the groups.
 //!
 //! ```text
 //! duration ┆ most per producer ┆ n ┆ n producers ┆ receipts ever added ┆ duplicates

@@ -31,7 +31,7 @@ pub(super) fn form(value: &Value) -> (u8, u16) {
     }
 }
 
-/// What follows the type.
+/// Writes the payload after the type.
 pub(super) fn value(value: &Value, out: &mut Vec<u8>) {
     match value {
         Value::String(bytes) => push_string(out, bytes),

@@ -126,7 +126,7 @@ fn union(sets: &[&Set]) -> Set {
     sets.iter().flat_map(|set| set.iter()).collect()
 }
 
-/// What the first set has and no other.
+/// The members that only the first set has.
 fn difference(sets: &[&Set]) -> Set {
     let Some((first, others)) = sets.split_first() else { return Set::default() };
     let other_members: usize = others.iter().map(|set| set.len()).sum();

@@ -124,7 +124,7 @@ fn store(view: &mut View<'_>, items: Vec<Option<Bytes>>) -> Reply {
 }
 
 impl Options {
-    /// What the command answers or stores.
+    /// The elements that the command answers or stores.
     fn result(&self, view: &View<'_>) -> Result<Vec<Option<Bytes>>, CommandError> {
         let items = self.items(view)?;
         if self.get.is_empty() {

@@ -61,7 +61,7 @@ impl Order {
         if self.alpha {
             return Ok(Weight::Text(value));
         }
-        // What is missing counts as 0.
+        // A missing value counts as 0.
         let number = value.map_or(Some(0.0), |value| parse(&value));
         number
             .map(Weight::Number)

@@ -58,7 +58,7 @@ fn pop(mut args: Args, end: End) -> Result<Call, CommandError> {
 }
 
 fn pop_many(mut args: Args) -> Result<Call, CommandError> {
-    // What is wrong with the rest is said first.
+    // Errors in the other arguments are reported first.
     let timeout = next_seconds(&mut args);
     let call = multi_pop(args)?;
     let timeout = timeout?;

@@ -7,7 +7,7 @@ use tercet_common::value::{Score, SortedSet};
 
 use crate::{CommandError, double, index, parse_i64};
 
-/// What the two ends of a range count.
+/// The unit of a range's bounds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum By {
     Rank,

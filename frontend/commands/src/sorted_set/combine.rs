@@ -94,7 +94,7 @@ enum Operation {
     Difference,
 }
 
-/// What becomes of the result.
+/// The use of the result.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Answer {
     Members,
@@ -215,7 +215,7 @@ fn parse(
     }))
 }
 
-/// What a key holds, as members with scores: those of a plain set have 1.
+/// A key's value, as members with scores: those of a plain set have 1.
 enum Source {
     Missing,
     Plain(Set),
@@ -263,7 +263,7 @@ fn score(value: f64) -> Score {
 }
 
 impl Aggregate {
-    /// What one source contributes for a member.
+    /// One source's contribution for a member.
     fn weigh(self, weight: f64, value: f64) -> f64 {
         if matches!(self, Self::Count) { weight } else { weight * value }
     }

@@ -36,7 +36,7 @@ pub(super) const XIDMPRECORD: Command = Command {
 pub(crate) const DURATION_SECS_MAX: u64 = 86_400;
 pub(crate) const RECEIPTS_MAX: u64 = 10_000;
 
-/// Who sends a message, as XADD's options say it.
+/// The sender of a message, from XADD's options.
 pub(super) struct Sender {
     producer: Bytes,
     /// `None`: it follows from the content.
@@ -218,7 +218,7 @@ mod tests {
         );
     }
 
-    /// What Redis writes to its replicas and append-only files.
+    /// The commands that Redis writes to its replicas and append-only files.
     #[test]
     fn receipts_can_be_replayed() {
         Store::check(

@@ -65,7 +65,7 @@ mod tests {
     use crate::Reply;
     use crate::testing::{Store, show, words};
 
-    /// What XINFO GROUPS says of the only group: entries read, and lag.
+    /// Checks XINFO GROUPS for the only group: entries read, and lag.
     #[track_caller]
     fn check(store: &mut Store, read: &str, lag: &str) {
         let Reply::Array(groups) = store.run(&words("xinfo groups s")) else { panic!("there is no stream") };

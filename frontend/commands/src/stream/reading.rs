@@ -1,4 +1,4 @@
-//! What XREAD and XREADGROUP ask for: entries of several streams.
+//! The request of XREAD and XREADGROUP: entries of several streams.
 
 use bytes::Bytes;
 use tercet_common::Key;

@@ -1,4 +1,4 @@
-//! What deleting an entry means for the groups that still refer to it.
+//! The effect of deleting an entry on the groups that still refer to it.
 
 use tercet_common::value::{Stream, StreamId};
 

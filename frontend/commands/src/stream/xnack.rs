@@ -39,7 +39,7 @@ struct Nack {
     force: bool,
 }
 
-/// What becomes of an entry's count of deliveries.
+/// The change to an entry's delivery count.
 #[derive(Clone, Copy)]
 enum Deliveries {
     OneLess,

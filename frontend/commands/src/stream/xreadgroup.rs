@@ -84,7 +84,7 @@ pub(crate) fn next_claim(stream: &Stream, group: &[u8], idle_ms_min: i64) -> Opt
     Some(UnixMillis(if first.is_nacked() { 0 } else { first.delivered_at.0.saturating_add(idle_ms_min) }))
 }
 
-/// What the consumer holds already, delivered once more.
+/// The consumer's pending entries, delivered once more.
 fn history(
     stream: &mut Stream,
     consumer: &Consumer,

@@ -179,7 +179,7 @@ fn crossed_bounds() -> CommandError {
     CommandError::text("ERR LBOUND can't be greater than UBOUND")
 }
 
-/// What happens to the key's expiry if the increment is applied.
+/// The change to the key's expiry if the increment is applied.
 #[derive(Clone, Copy)]
 enum Expiry {
     Keep,

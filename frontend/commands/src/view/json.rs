@@ -9,7 +9,7 @@ use super::View;
 use crate::CommandError;
 
 impl CommandError {
-    /// What the JSON commands of Redis answer instead of `WRONGTYPE`.
+    /// The error that the JSON commands of Redis answer instead of `WRONGTYPE`.
     pub const NOT_JSON: Self = Self::Text(Cow::Borrowed("Existing key has wrong Redis type"));
 }
 

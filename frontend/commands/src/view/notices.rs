@@ -102,7 +102,7 @@ impl<'a> View<'a> {
         hash.next_expiry().is_some_and(|at| at.is_over(self.now))
     }
 
-    /// What the command has recorded, in order.
+    /// The notices that the command has recorded, in order.
     pub fn into_notices(self) -> Vec<Notice> {
         self.notices
     }

@@ -8,7 +8,7 @@ use tercet_commands::{Limits, Reply, rdb};
 
 use crate::server::Server;
 
-/// What a key holds, whatever its encoding.
+/// A key's content, whatever its encoding.
 fn content(redis: &mut Server, key: &str) -> String {
     let Reply::Simple(data_type) = redis.line(&format!("type {key}")) else { panic!("no type") };
     let (command, width) = match &*data_type {

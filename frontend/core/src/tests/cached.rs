@@ -9,7 +9,7 @@ use crate::op::{Change, Found, Op, ReadLevel, ReadOp};
 
 const KEY: &str = "k";
 
-/// What is on the wire, in short.
+/// A summary of the requests in flight.
 fn asked(world: &World) -> Vec<&'static str> {
     let name = |packet: &Packet| match packet {
         Packet::Request { request: ReplicaRequest::Promises { .. }, .. } => "promises",
@@ -133,7 +133,7 @@ pub(super) fn what_those_said_who_did_not_promise_is_not_remembered() {
     assert_eq!(seen(&after).as_deref(), Some("new"));
 }
 
-/// What a worker said counted as nothing above the owner's once its link had broken.
+/// A worker's report counted as nothing above the owner's once its link had broken.
 #[test]
 fn what_a_worker_said_before_its_link_broke_proves_nothing() {
     let mut tried = 0;

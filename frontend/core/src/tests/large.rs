@@ -59,7 +59,7 @@ impl Apart {
         })
     }
 
-    /// What a client is shown once the bytes are there.
+    /// The value that a client is shown once the bytes are there.
     fn value(&mut self, frontend: usize, name: &str) -> Option<Bytes> {
         let answer = self.world.get(frontend, name);
         self.settle();

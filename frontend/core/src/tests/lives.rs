@@ -171,8 +171,8 @@ fn held(n: u64, incarnation: u64, seq: u64, seen: &[(u64, u64)]) -> Row {
     Row { key: key("k"), ballot, clock, content: Content::string(seq.to_string(), None) }
 }
 
-/// What a read-modify-write counts that finds these versions, and the rows that it sends to their
-/// holders as they are.
+/// The conflicts counted by a read-modify-write that finds these versions, and the rows that it sends
+/// to their holders as they are.
 fn conflicts(rows: [Option<Row>; 2]) -> (u64, Vec<(u16, Ballot)>) {
     let mut world = World::new(1);
     restart(&mut world, 9);

@@ -39,7 +39,7 @@ impl Random {
     }
 }
 
-/// What a read-modify-write saw or made.
+/// The value that a read-modify-write saw or made.
 type Made = Arc<Mutex<i64>>;
 
 enum Pending {
@@ -49,7 +49,7 @@ enum Pending {
 }
 
 impl Pending {
-    /// What is known of the operation: `None` while it is under way, else its kind with the answer,
+    /// The operation's outcome: `None` while it is under way, else its kind with the answer,
     /// and whether it did happen (`Some(false)`: perhaps; `None`: not).
     fn outcome(&self) -> Option<(Kind, Option<bool>)> {
         Some(match self {
@@ -228,7 +228,7 @@ fn play(seed: u64, mut world: World, mut ring: Option<&mut Ring>) -> [Vec<Event>
         ring.settle(&mut world);
     }
     finish(&mut world, seed);
-    // What was said not to have happened must not turn up now.
+    // A write reported as not applied must not turn up now.
     for (name, history) in KEYS.iter().zip(&mut histories) {
         for frontend in 0..FRONTENDS {
             let get = world.get(frontend, name);

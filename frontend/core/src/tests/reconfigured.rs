@@ -386,7 +386,7 @@ fn a_put_of_an_earlier_epoch_that_did_not_arrive_is_missed() {
     assert_eq!(std::mem::take(&mut world.cores[0].out.missed), [(2, Missed::Key(key(K)))]);
 }
 
-/// What a read finds a newcomer to lack, and what it answers when that is given to it.
+/// A read finds that a newcomer lacks a row, and the newcomer gives `answer` to the repair.
 fn repair_of_a_newcomer(answer: Refusal) -> Vec<(WorkerIx, Missed)> {
     let mut world = world(1);
     change(&mut world, &joint(2));

@@ -34,14 +34,14 @@ pub(super) struct Replica {
     pub(super) refusing: Option<Refusal>,
 }
 
-/// What a newcomer may show of its own from before the joint epoch: what its copy has passed.
+/// A newcomer may show its rows from before the joint epoch only where its copy has passed.
 struct Joining {
     epoch: Epoch,
     flush: bool,
     keys: HashSet<Key>,
 }
 
-/// What a source of a copy holds of a partition. The join of several is what their majority knows.
+/// A copy source's state of a partition. The join of several is their majority's state.
 #[derive(Clone, Default)]
 pub(super) struct Snapshot {
     rows: HashMap<Key, Row>,
@@ -99,7 +99,7 @@ impl Replica {
         }
     }
 
-    /// The first step of a copy: its own flush from before the joint epoch gives way to that of the
+    /// The first step of a copy: its own flush from before the joint epoch is replaced by that of the
     /// sources.
     pub(super) fn copy_flush(&mut self, partition: PartitionId, from: &Snapshot) {
         let Some(joining) = self.joining.get_mut(&partition) else { return };
@@ -109,7 +109,7 @@ impl Replica {
         follow(self.vectors.entry(partition).or_default(), from.vector.0, &from.vector.1);
     }
 
-    /// The copy passes a key: what it holds of it from before the joint epoch gives way to what the
+    /// The copy passes a key: what it holds of it from before the joint epoch is replaced by what the
     /// sources hold.
     pub(super) fn copy_key(&mut self, key: &Key, from: &Snapshot) {
         let Some(joining) = self.joining.get_mut(&key.partition()) else { return };

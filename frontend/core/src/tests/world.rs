@@ -61,7 +61,7 @@ pub(super) struct World {
     pub(super) wire: Vec<Packet>,
     pub(super) now: Duration,
     pub(super) wall: UnixMillis,
-    /// Who was sent something at leisure since this was looked at.
+    /// The workers that were sent a deferred put since the last check.
     pub(super) unhurried: Vec<WorkerIx>,
 }
 
@@ -247,7 +247,7 @@ pub(super) fn number(row: &Row) -> i64 {
     text(row).parse().unwrap()
 }
 
-/// What an operation came to; empty while it is under way. Giving it twice is a failure of the
+/// An operation's result; empty while it is under way. Giving it twice is a failure of the
 /// core.
 pub(super) struct Answer<T>(Arc<Mutex<Option<Result<T, OpError>>>>);
 

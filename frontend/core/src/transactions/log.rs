@@ -30,7 +30,7 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(4);
 /// of them, which nearly halves the commits under load. A lone client never waits.
 const LINGER: Duration = Duration::from_micros(300);
 
-/// What a batch adds to its segment's weight beside its bytes: a successor has to read each one.
+/// The weight that a batch adds to its segment beside its bytes: a successor has to read each one.
 const BATCH_WEIGHT: usize = 2 * 1024;
 
 #[derive(Default)]

@@ -206,7 +206,7 @@ enum Phase {
     Applying,
 }
 
-/// Who waits for a transaction.
+/// The caller that waits for a transaction.
 enum Caller {
     Nobody,
     Lock(Granted),

@@ -36,7 +36,7 @@ pub(super) enum Purpose {
     Cleanup,
 }
 
-/// What to write.
+/// The write to perform.
 pub(super) enum Write {
     /// A read by get-for-write, which fences off the puts of earlier owners.
     Nothing {

@@ -1,4 +1,4 @@
-//! What the log knows and the workers do not, so that listings need not wait for a checkpoint.
+//! Logged changes that the workers lack, so that listings need not wait for a checkpoint.
 
 use std::sync::Arc;
 

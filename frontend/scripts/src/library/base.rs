@@ -11,7 +11,7 @@ use crate::run::{check, void_trial, with_run};
 const HIDDEN: &str = "hidden";
 const READ_ONLY: &str = "Attempt to modify a readonly table";
 
-/// What `load` may gather from its function.
+/// The most that `load` may gather from its function.
 const CHUNK_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 pub(crate) fn register(lua: &Lua, native: &Table) -> mlua::Result<()> {

@@ -1,4 +1,4 @@
-//! What scripts find in their sandbox besides Lua's own harmless functions.
+//! The libraries in a script's sandbox besides Lua's own harmless functions.
 
 pub(crate) mod base;
 pub(crate) mod bit;

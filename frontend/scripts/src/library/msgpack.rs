@@ -181,7 +181,7 @@ struct Reader<'a> {
     count: usize,
 }
 
-/// What a code announces.
+/// The item that a code announces.
 enum Item {
     Value(Value),
     Array(usize),

@@ -39,7 +39,7 @@ pub(crate) struct Match {
 }
 
 impl Match {
-    /// What `%1` stands for, and what functions get: the whole match where there are no captures.
+    /// The captures for `%1` and for functions: the whole match where there are no captures.
     pub(crate) fn captures_or_whole(&self) -> Vec<Capture> {
         if self.captures.is_empty() {
             return vec![Capture::Text(self.range.clone())];

@@ -29,7 +29,7 @@ const LEVELS: [(&str, LogLevel); 4] = [
     ("LOG_WARNING", LogLevel::Warning),
 ];
 
-/// What a library has while it is loaded.
+/// The table that a library has while it is loaded.
 pub(crate) fn base_table(lua: &Lua) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     let (major, minor, patch) = REDIS_VERSION;

@@ -17,7 +17,7 @@ pub(crate) struct Data {
 }
 
 impl Data {
-    /// What `scripts.txt` says of the keys.
+    /// The keys as `scripts.txt` describes them.
     pub(crate) fn new() -> Arc<Mutex<Self>> {
         let mut store = Store::default();
         store.run(&words("set text abc"));

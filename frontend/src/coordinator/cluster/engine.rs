@@ -159,7 +159,7 @@ impl Admin for ClusterEngine {
     ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>> {
         let (cluster, worker) = (self.0.clone(), worker.to_owned());
         Box::pin(async move {
-            // What a worker holds is worth showing even while a transaction cannot be applied.
+            // A worker's rows are worth showing even while a transaction cannot be applied.
             let _ = cluster.transactor.applied().await;
             scan::worker_page(&cluster, worker, from, limit, database).await
         })

@@ -25,7 +25,7 @@ pub(crate) struct Order {
     pub(crate) decided: oneshot::Sender<Result<(), DrainError>>,
 }
 
-/// What the rest of the frontend sees of healing.
+/// The interface of healing to the rest of the frontend.
 pub(crate) struct Healing {
     pub(crate) progress: Progress,
     orders: mpsc::Sender<Order>,

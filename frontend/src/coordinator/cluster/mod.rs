@@ -76,7 +76,7 @@ struct Shard {
     replies: Mutex<Vec<(CallId, ReplicaReply)>>,
 }
 
-/// What exists once the cluster has a ring.
+/// The state that exists once the cluster has a ring.
 struct Formed {
     ring: RwLock<Arc<RingState>>,
     roster: Roster,
@@ -116,7 +116,7 @@ pub struct Cluster {
     pages: pages::Pages,
     transactor: Transactor,
     archive: Option<tercet_archive::shipper::Shipper>,
-    /// What all members understand: `HeartbeatRequest.features`.
+    /// The features that all members understand: `HeartbeatRequest.features`.
     features: AtomicU32,
     is_epoch_refused: AtomicBool,
     pub(crate) healing: Healing,
@@ -160,7 +160,7 @@ impl Cluster {
         self.formed.get()
     }
 
-    /// What all members understand: `HeartbeatRequest.features`.
+    /// The features that all members understand: `HeartbeatRequest.features`.
     fn features(&self) -> u32 {
         self.features.load(Ordering::Relaxed)
     }

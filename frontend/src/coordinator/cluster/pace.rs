@@ -1,4 +1,4 @@
-//! Makes the transfer of a large value give way to other commands.
+//! Makes the transfer of a large value yield to other commands.
 //!
 //! Pieces share sockets, processors and the databases' logs with small writes. On an idle cluster
 //! several are under way at once. While other commands are being answered they go one at a time.

@@ -88,7 +88,7 @@ fn number(text: &str) -> Option<Database> {
     Database::new(text.parse().ok()?).filter(|number| !number.is_hidden())
 }
 
-/// All that is stored about the clients' databases.
+/// The stored state of the clients' databases.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Layout {
     pub numbering: Numbering,

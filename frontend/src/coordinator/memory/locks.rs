@@ -32,7 +32,7 @@ impl Drop for KeyLock {
 struct Held {
     engine: Arc<MemoryEngine>,
     locks: Vec<KeyLock>,
-    /// What was read counts only until the next flush.
+    /// A read is valid only until the next flush.
     flushes: u64,
 }
 

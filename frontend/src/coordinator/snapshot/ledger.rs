@@ -14,7 +14,7 @@ use crate::coordinator::databases::numbering::Numbering;
 const BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// A larger value is read in parts of this size. So one that lies in pages counts as no more.
 pub const PART_BYTES: usize = 4 * 1024 * 1024;
-/// What an entry of a half-full B-tree takes.
+/// The size of an entry in a half-full B-tree.
 const PLACE_BYTES: usize = 2 * size_of::<Place>();
 
 /// A position in the order in which keys are read.

@@ -1,4 +1,4 @@
-//! What writes do for snapshots.
+//! The work that writes do for snapshots.
 
 use std::sync::{Arc, OnceLock};
 

@@ -40,7 +40,7 @@ fn copied(world: &World) -> Result<Copied, HealError> {
     Ok(done)
 }
 
-/// What the newcomer answers reads with.
+/// The versions that the newcomer serves to reads.
 fn shown(world: &World) -> BTreeMap<KeyHash, Ballot> {
     let mut state = world.0.lock();
     let held = state.held(NEWCOMER);

@@ -28,7 +28,7 @@ pub(super) struct State {
     pub(super) term: u64,
     pub(super) seq: u64,
     pub(super) in_flight: Option<Ballot>,
-    /// What was found equal, and under which promise.
+    /// The partitions found equal, and under which promise.
     pub(super) passed: Vec<(PartitionId, Promise)>,
     pub(super) reading: Vec<KeyHash>,
     pub(super) owned: bool,
@@ -71,14 +71,14 @@ impl Held {
         row.is_flushed_by(self.state.flush)
     }
 
-    /// What a read is answered with.
+    /// The row that a read returns.
     pub(super) fn shown(&self, hash: &KeyHash) -> Option<&Row> {
         let row = self.rows.get(hash).filter(|row| !self.is_hidden(row))?;
         let passed = !self.joining || self.complete || self.copied_to.is_some_and(|to| *hash < to);
         (passed || row.ballot.epoch >= self.epoch).then_some(row)
     }
 
-    /// What a digest shows.
+    /// The versions that a digest covers.
     pub(super) fn visible(&self) -> BTreeMap<KeyHash, Ballot> {
         let rows = self.rows.iter().filter(|(_, row)| !self.is_hidden(row));
         rows.map(|(hash, row)| (*hash, row.ballot)).collect()

@@ -1,6 +1,6 @@
 //! Moving a client's connection from one gateway to another, without the client noticing.
 //!
-//! All that it takes is a [`Handover`]: the session as of the last answered command, and the input
+//! It needs only a [`Handover`]: the session as of the last answered command, and the input
 //! since. A local connection makes one when its gateway leaves service. A standby keeps one for
 //! each of its clients, and updates it with the [`ResumePoint`]s that come with the replies, so it
 //! needs nothing from an active frontend that has crashed.
@@ -42,7 +42,7 @@ pub(crate) struct Handover {
     pub(crate) origin: Origin,
 }
 
-/// What has changed since the previous resume point. It is consistent with the output up to it.
+/// The changes since the previous resume point, consistent with the output up to this one.
 #[derive(Default)]
 pub(crate) struct ResumePoint {
     /// This many more bytes of input are answered, and are not needed again.
@@ -55,7 +55,7 @@ pub(crate) struct ResumePoint {
     pub(crate) subscriptions: Subscriptions,
 }
 
-/// What a gateway needs besides the input to continue a connection.
+/// The state that a gateway needs besides the input to continue a connection.
 pub(crate) struct Arrival {
     pub(crate) session: Option<Bytes>,
     pub(crate) subscriptions: Subscriptions,

@@ -1,4 +1,4 @@
-//! What becomes of commands that another frontend has seen already.
+//! The handling of commands that another frontend has seen already.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What cluster clients are told.
+//! The replies to cluster clients.
 
 use super::support::TestServer;
 use crate::coordinator::status::FrontendStatus;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::support::{TestClient, TestServer, frame};
 use crate::coordinator::eviction;
 
-/// What each key of [`fill`] counts.
+/// The counted size of each key of [`fill`].
 const KEY_BYTES: usize = 1_000;
 const OOM: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
 

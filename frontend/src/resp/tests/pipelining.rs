@@ -103,7 +103,7 @@ async fn large_values_wait_for_each_other_and_small_ones_pass_them() {
     server.engine.until_submitted(3).await;
     server.connect().ask("PING", "+PONG\r\n").await;
     assert_eq!(server.engine.submitted(), 3, "there is no room for b");
-    // Who does not read its replies keeps nobody waiting.
+    // A client that does not read its replies keeps nobody waiting.
     server.engine.release_one();
     server.engine.until_submitted(4).await;
     server.engine.release();

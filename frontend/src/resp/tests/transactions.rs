@@ -96,7 +96,7 @@ async fn nested_and_discarded() {
 async fn a_watched_key_that_changes_undoes_the_transaction() {
     let server = TestServer::new();
     let (mut client, mut other) = (server.connect(), server.connect());
-    // What others do between WATCH and EXEC, and whether the transaction goes through.
+    // Other clients' commands between WATCH and EXEC, and whether the transaction goes through.
     for (change, runs) in
         [("PING", true), ("SET other w", true), ("SET k w", false), ("SET k v", false), ("DEL k", false)]
     {

@@ -1,4 +1,4 @@
-//! What commands on values need from the server around them.
+//! The server features that commands on values depend on.
 
 use super::support::TestServer;
 

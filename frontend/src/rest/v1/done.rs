@@ -1,4 +1,4 @@
-//! What an operation on a whole value has done, and how a receipt keeps that.
+//! The result of an operation on a whole value, and its encoding in a receipt.
 
 use tercet_commands::{Entry, Reply};
 use tercet_common::value::Value;

@@ -34,9 +34,9 @@ pub(super) struct Operation {
     action: Action,
     /// The command that it is admitted as: the first that may add data, if there is one.
     write: Option<&'static str>,
-    /// What it does to the key.
+    /// The calls on the key.
     calls: Vec<Call>,
-    /// What it does to the record of the key's content type.
+    /// The call on the record of the key's content type.
     record_call: Option<Call>,
 }
 

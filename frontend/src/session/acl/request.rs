@@ -1,4 +1,4 @@
-//! What a command needs permission for, and why it may not get it.
+//! The permissions that a command needs, and the reasons for denial.
 
 use bytes::Bytes;
 use tercet_commands::{CommandError, quoted};
@@ -6,7 +6,7 @@ use tercet_commands::{CommandError, quoted};
 use crate::session::command::server::commands::keys_of;
 use crate::session::command::table::Entry;
 
-/// What is done, or may be done, with the value of a key. To learn only that it exists, its type or
+/// The access, needed or granted, to the value of a key. To learn only that it exists, its type or
 /// its length takes either right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rights {

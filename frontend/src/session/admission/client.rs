@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::{Admission, TURN_COST, Turn};
 
-/// What every command costs beside its bytes.
+/// Every command's overhead beside its bytes.
 const COMMAND_COST: usize = 512;
 const COST_PER_MICROSECOND: usize = 8;
 /// Replies are cheap, because they touch no disk and go to no replica.

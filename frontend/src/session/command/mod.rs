@@ -39,7 +39,7 @@ pub type Spec = tercet_commands::Spec<Handler>;
 /// is polled), so that pipelined commands on one key keep their order.
 pub type DataHandler = fn(&Coordinator, Args) -> Result<Pending, CommandError>;
 
-/// Who runs a command.
+/// The handler that runs a command.
 #[derive(Debug, Clone, Copy)]
 pub enum Handler {
     /// A function of its keys' values; [`crate::runner`] carries it out.
@@ -53,7 +53,7 @@ pub enum Handler {
 /// A command of the connection or the server.
 pub type SessionHandler = fn(&mut SessionContext<'_>, Args) -> Result<Pending, CommandError>;
 
-/// What a [`SessionHandler`] may touch.
+/// The state that a [`SessionHandler`] may touch.
 ///
 /// Changes to the session hold from the next command on: every command of this kind runs alone in
 /// its connection's pipeline.

@@ -80,7 +80,7 @@ impl Entry {
         matches!(self.spec.run, Some(Handler::Call(_))) || self.has(Flag::NoMandatoryKeys)
     }
 
-    /// What these words ask for; `None` for a command that is no function.
+    /// Parses these words into a call; `None` for a command that is no function.
     pub fn parse(&self, words: &[Bytes]) -> Option<Result<Call, CommandError>> {
         let Some(Handler::Call(parse)) = self.spec.run else { return None };
         Some(parse(Args::new(self.name, Database::ZERO, words[self.words..].to_vec())))

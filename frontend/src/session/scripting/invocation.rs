@@ -32,7 +32,7 @@ enum Source {
     Function,
 }
 
-/// What distinguishes the six commands that run code.
+/// The differences between the six commands that run code.
 #[derive(Clone, Copy)]
 pub(crate) struct Form {
     name: &'static str,

@@ -64,7 +64,7 @@ pub(in crate::standby) fn serve(
     super::batches(queue).map(|frames| OutputBatch { frames })
 }
 
-/// What the standby has sent for one connection.
+/// The data that the standby has sent for one connection.
 #[derive(Default)]
 struct Received {
     book: Option<Arc<Book>>,

@@ -34,7 +34,7 @@ fn both_versions_of_a_conflict_are_kept() {
     }
 }
 
-/// What is stored follows the ballots all the same.
+/// The stored version follows the ballots all the same.
 #[test]
 fn a_conflict_changes_no_answer() {
     let mut rig = holding(seen(1, 1, (2, 5)));

@@ -1,4 +1,4 @@
-//! What a newcomer shows while it copies.
+//! The rows that a newcomer shows while it copies.
 
 use tercet_common::Database;
 
@@ -181,7 +181,7 @@ fn a_stale_flush_is_hidden_and_begin_lowers_it() {
     assert_eq!(change.1.flush.as_ref().map(|flush| flush.0), Some(real));
     rig.changed(change);
     assert_eq!(rig.answers(), [(id, done())]);
-    // What the former flush covered was known as absent, and may be there.
+    // Keys that the former flush covered were known as absent, and may be there.
     let row = row_at("a", term(1).ballot(5));
     let id = rig.submit(get_joint("a"));
     rig.read(Some(row.clone()));
@@ -484,7 +484,7 @@ fn a_full_disk_refuses_changes() {
     assert!(rig.replica.stats().read_only && rig.replica.is_open());
 }
 
-/// What a copy of an empty partition costs: one transaction for its end.
+/// A copy of an empty partition costs one transaction for its end.
 #[test]
 fn a_change_that_changes_nothing_durable_is_answered_without_the_store() {
     let mut rig = newcomer(PartitionRecord::default());

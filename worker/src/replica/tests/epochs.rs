@@ -1,4 +1,4 @@
-//! What the held configuration allows.
+//! The requests that the held configuration allows.
 
 use super::*;
 

@@ -222,7 +222,7 @@ fn what_is_loaded_never_lowers_a_promise() {
     rig.answers();
     rig.open(PartitionRecord { promise: term(3), ..Default::default() });
     assert_eq!(rig.ask(prepare(term(4))), refused(Refusal::Promise { promised: term(5) }));
-    // What is only in memory must become durable before it is answered.
+    // State that is only in memory must become durable before it is answered.
     rig.submit(prepare(term(5)));
     assert_eq!(rig.answers(), []);
     assert_eq!(rig.keep_promises(), [(partition(), term(5))]);

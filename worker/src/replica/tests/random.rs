@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 
-/// What a database with this history holds.
+/// The contents of a database with this history.
 #[derive(Default)]
 struct Model {
     rows: BTreeMap<KeyHash, Row>,

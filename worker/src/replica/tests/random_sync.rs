@@ -22,7 +22,7 @@ fn name(rng: &mut StdRng) -> String {
 struct Disk {
     record: PartitionRecord,
     rows: BTreeMap<KeyHash, Row>,
-    /// All that ever was stored, flushes too.
+    /// Every version ever stored, flushes too.
     applied: BTreeSet<Ballot>,
     /// The highest ballot that was collected, per key.
     collected: BTreeMap<KeyHash, Ballot>,
@@ -91,7 +91,7 @@ impl Disk {
     }
 }
 
-/// What the copy brings: the merged snapshot of the sources.
+/// The copy's input: the merged snapshot of the sources.
 struct Sources {
     rows: BTreeMap<KeyHash, Row>,
     flush: Ballot,
@@ -253,7 +253,7 @@ impl World {
             at_least = at_least.max(copied).max(self.sources.flush);
         }
         if self.epoch == STABLE {
-            // What is collected was seen by all.
+            // Collected versions were seen by all.
             at_least = if self.collections > 0 { Ballot::ZERO } else { at_least };
         }
         let request = ReplicaRequest::Get { epoch: Epoch(self.epoch), key, digest: false };
@@ -384,7 +384,7 @@ impl World {
         }
         self.check_answers();
         assert!(self.asked.is_empty(), "a lost store leaves nobody without an answer");
-        // What was finished is hidden again, unless the change is over.
+        // Finished ranges are hidden again, unless the change is over.
         if self.epoch == JOINT {
             self.copy = Step::Begin;
         }

@@ -1,4 +1,4 @@
-//! All that the table has of some small databases, without the values.
+//! All rows of some small databases, without the values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

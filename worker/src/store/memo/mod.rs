@@ -1,4 +1,4 @@
-//! What the worker remembers of its table, so that repeated questions need no statement.
+//! The worker's cache of its table, so that repeated questions need no statement.
 //!
 //! The table changes seldom, because most commits only reach the redo log. Whoever changes it reports that
 //! here: after the statement, but before the write is acknowledged or its rows leave the memtable. Whoever

@@ -1,4 +1,4 @@
-//! What a memory disk holds, and what a commit does to it.
+//! A memory disk's contents, and the effect of a commit on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -26,7 +26,7 @@ struct JournalRow {
     flushed: Vec<PartitionId>,
 }
 
-/// All that outlives a store. Partitions, like rows, are there once something was written to them.
+/// The state that outlives a store. Partitions, like rows, are there once something was written to them.
 #[derive(Clone)]
 pub(super) struct Durable {
     pub(super) worker_uuid: String,
@@ -44,7 +44,7 @@ pub(super) struct Durable {
     conflicts: Vec<Conflict>,
     /// The pieces of each body, by number.
     pieces: BTreeMap<(Place, BodyId), BTreeMap<u32, Bytes>>,
-    /// What was appended to each file, by offset: the resulting body's id and the bytes.
+    /// The data appended to each file, by offset: the resulting body's id and the bytes.
     tails: BTreeMap<(Place, BodyId), BTreeMap<u64, (BodyId, Bytes)>>,
 }
 

@@ -160,7 +160,7 @@ fn decode_body(bytes: &[u8]) -> Option<Body> {
     Some(Body { id, len: u64::from_be_bytes(len), root })
 }
 
-/// What is appended to files, as arrays, one per column.
+/// The data appended to files, as arrays, one per column.
 #[derive(Default)]
 pub(super) struct TailColumns<'a> {
     partition: Vec<i16>,
@@ -368,7 +368,7 @@ impl<'a> RowColumns<'a> {
     }
 }
 
-/// What a batch raises on partitions, as arrays: each partition once, ascending. Zeros raise
+/// The values that a batch raises on partitions, as arrays: each partition once, ascending. Zeros raise
 /// nothing.
 pub(super) struct PartitionColumns {
     pub(super) id: Vec<i16>,

@@ -1,4 +1,4 @@
-//! What an error of the driver means for a worker.
+//! Classifies the driver's errors for a worker.
 
 use std::io;
 

@@ -68,7 +68,7 @@ pub(super) async fn list(
     ))
 }
 
-/// What one page may cover.
+/// The bounds of one page.
 struct Span<'a> {
     session: &'a Session,
     databases: Databases,

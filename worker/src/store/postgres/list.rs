@@ -104,7 +104,7 @@ fn milestones(limit: usize) -> i32 {
     1 + limit as i32 / 1_000
 }
 
-/// What a listing has read so far.
+/// A listing's progress.
 #[derive(Default)]
 struct Seen {
     rows: usize,

@@ -21,7 +21,7 @@ pub(super) const ROLLUP_EVERY: u64 = 16_384;
 /// Advances between two rollups. A commit has one per partition that it wrote to, so large
 /// commits have hundreds.
 pub(super) const ADVANCES_MAX: u64 = 262_144;
-/// What is kept of the journal from before the rollup, for peers that need a delta sync.
+/// The journal history kept from before the rollup, for peers that need a delta sync.
 const RETENTION: Retention = Retention { rows: 100_000, bytes: 128 << 20 };
 /// The journal's size is estimated from one row in this many.
 const SAMPLE_EVERY: i64 = 64;

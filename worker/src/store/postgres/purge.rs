@@ -51,7 +51,7 @@ pub(super) const PURGE: &str = "WITH stretch AS MATERIALIZED ( \
      ) SELECT ARRAY(SELECT DISTINCT partition FROM gone), last.partition, last.key_hash \
      FROM (SELECT) AS one LEFT JOIN (SELECT * FROM stretch OFFSET $3 - 1) AS last ON true";
 
-/// What is to be deleted.
+/// The data to delete.
 #[derive(Debug)]
 pub(super) struct Purge {
     /// The durable flush ballots, by partition index.

@@ -491,7 +491,7 @@ async fn rows_below_a_flush_that_was_lowered_stay() {
     assert_eq!(read_one(&store, "{t}installed").await, Some(row("{t}installed", 15, "v")));
 }
 
-/// What happens at COMMIT happens in a trigger that waits for it.
+/// Runs `action` at COMMIT, in a deferred trigger.
 async fn at_commit(admin: &Client, action: &str) {
     let sql = format!(
         "CREATE OR REPLACE FUNCTION public.at_commit() RETURNS trigger LANGUAGE plpgsql AS $$ \
@@ -734,7 +734,7 @@ async fn a_rollup_lets_the_journal_be_pruned() {
         assert_eq!(loaded.partitions[partition].vector, VectorClock::new().with_dot(incarnation, 10));
         assert_eq!(loaded.partitions[partition].highest, row("k", 10, "").ballot);
         assert_eq!(loaded.identity.journal_seq, 10);
-        // What was replayed is part of the next rollup, and an empty journal loses nothing.
+        // Replayed rows are part of the next rollup, and an empty journal loses nothing.
         maintain::pass(&store.session().unwrap(), last_rows(0)).await.unwrap();
         assert_eq!(journal().await, [0i64; 0]);
     }

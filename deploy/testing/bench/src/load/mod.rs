@@ -39,7 +39,7 @@ const WARM_UP: usize = 0;
 /// The section in which nothing is sent.
 const OVER: usize = usize::MAX;
 
-/// What the clients of a load have in common.
+/// State shared by the clients of a load.
 struct Shared {
     at: SocketAddr,
     pipeline: usize,
@@ -48,7 +48,7 @@ struct Shared {
     done: AtomicU64,
 }
 
-/// What clients saw in one section.
+/// Client observations in one section.
 #[derive(Clone, Debug)]
 pub(crate) struct Seen {
     /// Microseconds.
@@ -80,7 +80,7 @@ impl Seen {
     }
 }
 
-/// What clients saw in each section. Sections that were not reached are missing.
+/// Client observations in each section. Sections that were not reached are missing.
 #[derive(Debug, Default)]
 struct Sections(Vec<Seen>);
 

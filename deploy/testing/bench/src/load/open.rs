@@ -58,12 +58,12 @@ impl Offer {
     }
 }
 
-/// What an open loop showed.
+/// The result of an open loop.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Outcome {
     /// The intended commands per second.
     pub(crate) offered: f64,
-    /// What was answered; its latencies count from when commands were due.
+    /// The answered commands; their latencies count from when they were due.
     pub(crate) sample: Sample,
     /// Refused as BUSY.
     pub(crate) refused: u64,

@@ -1,4 +1,4 @@
-//! What clients do: which command, on which of how many keys, with values of which size.
+//! The workload: which command, on which of how many keys, with values of which size.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -10,7 +10,7 @@ use crate::load::work::{Command, VALUE_BYTES, Work};
 use crate::machine::allow_files;
 use crate::systems::tercet::Tercet;
 
-/// What grows.
+/// The dimension that grows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Axis {
     Workers,

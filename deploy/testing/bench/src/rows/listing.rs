@@ -1,4 +1,4 @@
-//! What listings cost one client: SCAN against GET, whole listings in keys a second, and FLUSHALL
+//! The cost of listings for one client: SCAN against GET, whole listings in keys a second, and FLUSHALL
 //! against SET.
 
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! What is measured: the table of all rows.
+//! The table of all benchmark rows.
 
 mod applications;
 mod beside;
@@ -83,9 +83,9 @@ pub(crate) enum Does {
     Connections(Connections, Target),
     /// Memory for clients that never read: a late reading relative to an early one.
     Deaf(Target),
-    /// What listings cost one client.
+    /// The cost of listings for one client.
     Listing(Listing, Target),
-    /// What a command costs.
+    /// The cost of a command.
     Growth(Axis),
     /// The time from the answer to LPUSH to the answer to a waiting BLPOP, to that of SET.
     HandOver(Target),
@@ -97,7 +97,7 @@ pub(crate) enum Does {
     HalfPeak(Target),
 }
 
-/// What a sample is compared by.
+/// The measure by which samples are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Measure {
     PerSecond,
@@ -106,7 +106,7 @@ pub(crate) enum Measure {
     MedianLatency,
 }
 
-/// What Tercet is compared with.
+/// A system that Tercet is compared with.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rival {
     pub(crate) kind: Kind,
@@ -272,7 +272,7 @@ impl Row {
     }
 }
 
-/// What a row showed.
+/// The result of a row.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Report {
     pub(crate) row: &'static str,
@@ -286,7 +286,7 @@ pub(crate) struct Report {
     /// Whether the row has so many kinds of figures that each gets a column.
     #[serde(skip)]
     pub(crate) wide: bool,
-    /// What is not installed.
+    /// Systems that are not installed.
     pub(crate) skipped: Vec<String>,
     /// The measurements that went wrong.
     pub(crate) failed: Vec<String>,
@@ -387,7 +387,7 @@ pub(crate) struct Bench<'a> {
     pub(crate) settings: Settings,
     pub(crate) progress: &'a Progress,
     pub(crate) running: BTreeMap<Kind, System>,
-    /// What this machine does not have.
+    /// Systems that this machine does not have.
     pub(crate) missing: Vec<Kind>,
 }
 

@@ -42,7 +42,7 @@ const COMES: &str = "w5";
 const GOES: &str = "w4";
 
 impl Change {
-    /// What comes before the change, and is not measured.
+    /// Setup before the change, which is not measured.
     async fn prepare(self, tercet: &Tercet) -> anyhow::Result<()> {
         if self == Self::Return {
             tercet.tercet(&["node", "kill", GOES]).await?;

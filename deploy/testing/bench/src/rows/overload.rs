@@ -90,7 +90,7 @@ impl Bench<'_> {
     }
 }
 
-/// What was seen of one rate, a value per round.
+/// The results at one rate, a value per round.
 struct Flood {
     times: f64,
     name: String,

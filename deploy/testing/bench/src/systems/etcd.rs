@@ -194,7 +194,7 @@ impl Drop for Etcd {
     }
 }
 
-/// What the clients have in common.
+/// State shared by the clients.
 struct Task {
     work: Work,
     value: Bytes,

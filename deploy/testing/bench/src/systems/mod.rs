@@ -1,4 +1,4 @@
-//! What is measured: Tercet, and what people would use instead. Each system is started here, in a
+//! The systems under test: Tercet and its alternatives. Each system is started here, in a
 //! directory of its own, and ends with its handle.
 //!
 //! Every system must be durable: an acknowledged write is on as many disks as configured. The

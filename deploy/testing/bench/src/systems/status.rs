@@ -1,4 +1,4 @@
-//! What is read of a frontend's `/admin/status` and `/metrics`.
+//! The fields read from a frontend's `/admin/status` and `/metrics`.
 
 use serde::Deserialize;
 

@@ -27,7 +27,7 @@ impl Pids {
         Self { frontend: kind("frontend"), workers: kind("worker"), databases: kind("database") }
     }
 
-    /// What they have used since they were started.
+    /// Their processor time since they were started.
     pub(crate) fn cpu(&self) -> anyhow::Result<Cpu> {
         let mut backends = Duration::ZERO;
         for entry in std::fs::read_dir("/proc")?.flatten() {

@@ -35,7 +35,7 @@ pub(crate) trait Fault: Send {
     fn heal<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a>;
 }
 
-/// What a kind demands of its cluster or of this machine.
+/// A fault kind's requirements of its cluster or of this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Needs {
     Nothing,

@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use super::{Act, Fault, any_worker};
 use crate::cluster::Cluster;
 
-/// What the cut leaves of a worker's database.
+/// The state of a worker's database after the cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Left {
     All,

@@ -32,7 +32,7 @@ const PADDING_BYTES: usize = 80_000;
 const TRANSFERS: &str = "bank:transfers";
 const LEDGER: &str = "bank:ledger";
 const TAPE: &str = "bank:tape";
-/// What a transfer adds to [`LEDGER`] and to [`TAPE`].
+/// The bytes that a transfer adds to [`LEDGER`] and to [`TAPE`].
 const RECEIPT: &[u8] = &[b'r'; 200];
 /// The most tasks that a teller sends without waiting for a reply.
 const PIPELINE_MAX: usize = 4;
@@ -76,7 +76,7 @@ pub(crate) struct Books {
     pub(crate) violations: Vec<Violation>,
 }
 
-/// What the keys hold in the end.
+/// The final values of the keys.
 struct Closing {
     transfers: u64,
     /// Queued or moved.

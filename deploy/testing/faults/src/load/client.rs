@@ -22,7 +22,7 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// After a refusal or a failed connection.
 const BACKOFF: Duration = Duration::from_millis(20);
 
-/// What the clients of a run have in common.
+/// State shared by the clients of a run.
 pub(super) struct Shared {
     /// Connections go to these frontends in turn.
     pub(super) frontends: Vec<Frontend>,

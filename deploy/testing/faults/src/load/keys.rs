@@ -75,7 +75,7 @@ pub(crate) struct Keys {
     named: AtomicU64,
 }
 
-/// What a client does next.
+/// A client's next operation.
 #[derive(Debug)]
 pub(crate) enum Step {
     Count(usize),
@@ -135,7 +135,7 @@ impl Keys {
         self.all.lock().clone()
     }
 
-    /// What `client` does as its `n`-th operation.
+    /// The `n`-th operation of `client`.
     pub(crate) fn step(&self, client: usize, n: u64, rng: &mut StdRng) -> Step {
         let slot = match rng.random_range(0..100) {
             0..20 => return Step::Count(rng.random_range(0..COUNTERS)),

@@ -48,7 +48,7 @@ pub(crate) struct Pause<'a> {
     _turn: RwLockWriteGuard<'a, ()>,
 }
 
-/// What clients did and were told.
+/// The clients' operations and their replies.
 pub(crate) struct Record {
     pub(crate) tally: Tally,
     pub(crate) counters: Vec<CounterRecord>,
@@ -58,7 +58,7 @@ pub(crate) struct Record {
 pub(crate) struct CounterRecord {
     pub(crate) name: String,
     pub(crate) counter: Counter,
-    /// What it holds in the end, or why that cannot be read.
+    /// Its final value, or why that cannot be read.
     pub(crate) value: Result<i64, String>,
 }
 

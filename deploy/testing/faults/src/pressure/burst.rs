@@ -140,7 +140,7 @@ impl Client {
 /// Counts the RESP2 replies to one pipeline.
 struct Replies {
     due: usize,
-    /// What the open arrays of the present reply still lack.
+    /// The number of elements that the open arrays of the present reply still lack.
     elements_due: usize,
 }
 

@@ -1,10 +1,10 @@
-//! What the clients of a row saw, the verdict, and the line that shows both.
+//! The client observations of a row, the verdict, and the line that shows both.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// What one or several clients saw.
+/// The observations of one or several clients.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Tally {
     /// Replies other than errors.

@@ -1,4 +1,4 @@
-//! What a worker stores in `bytea` columns: damaged bytes are an error, never a panic or a huge
+//! The encodings in `bytea` columns: damaged bytes are an error, never a panic or a huge
 //! allocation, and what is accepted is stable: it reads the same once written again.
 //!
 //! Input: one byte that picks the format, then the stored bytes.

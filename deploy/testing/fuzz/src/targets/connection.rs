@@ -54,7 +54,7 @@ fn run(store: &Store, switches: u8, stream: &[u8]) -> Corpus {
     Corpus::Keep
 }
 
-/// What the commands of a stream are like.
+/// Properties of the commands in a stream.
 struct Seen {
     /// Some wait for a real clock: CLIENT PAUSE, DEBUG SLEEP.
     waits: bool,

@@ -20,7 +20,7 @@ pub(super) fn fuzz(input: &[u8]) {
     if stars <= ORACLE_STARS_MAX && text.len() <= ORACLE_BYTES_MAX {
         assert_eq!(matched, defined(&tokens(pattern), text, ignore_case));
     }
-    // What is escaped matches itself.
+    // Escaped text matches itself.
     let escaped: Vec<u8> = text.iter().flat_map(|byte| [b'\\', *byte]).collect();
     assert!(glob_match(&escaped, text, ignore_case));
     let around = [b"*", &escaped[..], b"*"].concat();

@@ -1,4 +1,4 @@
-//! What `tercet import` reads: files of all formats, manifests, and the replication stream.
+//! The inputs of `tercet import`: files of all formats, manifests, and the replication stream.
 
 use std::io::Cursor;
 

@@ -77,7 +77,7 @@ impl Worker {
         (&self.voter.uuid, self.generation)
     }
 
-    /// What is durable of the register, as far as the worker knows; `None` while it is down.
+    /// The register's durable state, as far as the worker knows; `None` while it is down.
     pub(crate) fn register(&self) -> Option<&RegisterState> {
         self.process.as_ref().filter(|p| p.replica.is_open()).map(|p| p.acceptor.state())
     }

@@ -97,7 +97,7 @@ impl<'a> Input<'a> {
         taken
     }
 
-    /// What stands between brackets or parentheses, of which the first has been taken.
+    /// The text between brackets or parentheses, of which the first has been taken.
     fn group(&mut self, close: &str) -> Result<String, CommandError> {
         self.nesting += 1;
         if self.nesting > NESTING_MAX {

@@ -1,4 +1,4 @@
-//! What the archive is given.
+//! The archive's input.
 
 use super::*;
 use crate::transactions::tap::Taken;

@@ -25,7 +25,7 @@ enum Token {
 }
 
 impl Token {
-    /// What error texts call it.
+    /// Its name in error messages.
     fn name(&self) -> &'static str {
         match self {
             Self::ObjectBegin => "T_OBJ_BEGIN",
@@ -255,7 +255,7 @@ impl Reader<'_> {
     }
 }
 
-/// What C reads as a number and JSON does not allow.
+/// Whether C reads this as a number although JSON does not allow it.
 fn is_invalid_number(text: &[u8]) -> bool {
     let unsigned = text.strip_prefix(b"-").unwrap_or(text);
     match unsigned {

@@ -9,7 +9,7 @@ use mlua::{Lua, Table, Value};
 use crate::raise::{Args, Raise, function};
 use crate::run::with_run;
 
-/// What a script may set. It lasts for its run.
+/// Options that a script may set. They last for its run.
 #[derive(Clone, Debug)]
 pub(crate) struct JsonOptions {
     /// Write sparse arrays as objects instead of failing.

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use crate::coordinator::status::{ChangeStatus, HealingStatus, RingStatus};
 
-/// What a copy has done so far.
+/// A copy's progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Copied {
     /// Rows sent to the newcomer, and their bytes.

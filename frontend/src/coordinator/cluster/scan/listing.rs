@@ -134,7 +134,7 @@ fn listed_as(row: Option<&Row>, listed: &ListedKey) -> Option<ListedKey> {
     ListedKey::of(row?, listed.place)
 }
 
-/// What a worker lists.
+/// A page of one worker's listing.
 #[derive(Clone)]
 struct WorkerPage {
     keys: Vec<ListedKey>,
@@ -162,7 +162,7 @@ struct Merged {
     next: Option<RowId>,
 }
 
-/// What lies past the end of the shortest unfinished page is not known yet, so the merged page ends
+/// Keys past the end of the shortest unfinished page are not known yet, so the merged page ends
 /// there.
 fn merge<'a>(pages: Vec<(usize, WorkerPage)>, assignment: impl Fn(PartitionId) -> &'a Assignment) -> Merged {
     let next = pages.iter().filter_map(|(_, page)| page.next).min();

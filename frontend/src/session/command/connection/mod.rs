@@ -23,7 +23,7 @@ pub const COMMANDS: &[Spec] = &[
     select::SELECT,
 ];
 
-/// What most rows here have in common.
+/// Defaults for most rows here.
 const ROW: Spec = Spec {
     name: "",
     arity: 1,

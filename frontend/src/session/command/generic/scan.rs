@@ -45,7 +45,7 @@ pub(super) const SCAN: Spec = Spec {
     run: Some(Handler::Data(run)),
 };
 
-/// What COUNT may ask of one call.
+/// The largest COUNT for one call.
 const COUNT_MAX: usize = 10_000;
 const COUNT_DEFAULT: usize = 10;
 
@@ -83,7 +83,7 @@ impl Place {
     }
 }
 
-/// What a client is told.
+/// The cursor as a client sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Cursor {
     place: Place,
@@ -131,7 +131,7 @@ impl Options {
         Ok(options)
     }
 
-    /// What workers can judge; `None`: there is no such type.
+    /// The filter that workers can apply; `None`: there is no such type.
     fn filter(&self, database: Database) -> Option<KeyFilter> {
         let data_type = match &self.type_name {
             None => None,

@@ -24,7 +24,7 @@ pub const COMMANDS: &[Spec] = &[
     script::SCRIPT,
 ];
 
-/// What most rows here have in common.
+/// Defaults for most rows here.
 const ROW: Spec = Spec {
     name: "",
     arity: 2,

@@ -60,7 +60,7 @@ pub const COMMANDS: &[Spec] = &[
     wait::WAITAOF,
 ];
 
-/// What most rows here have in common.
+/// Defaults for most rows here.
 const ROW: Spec = Spec {
     name: "",
     arity: 1,

@@ -9,7 +9,7 @@ use crate::session::command::{Handler, SessionContext, Spec};
 use crate::session::slowlog::Entry;
 
 const FLAGS: &[Flag] = &[Flag::Admin, Flag::Loading, Flag::Stale];
-/// What SLOWLOG GET returns when it is not told how many.
+/// The number of entries that SLOWLOG GET returns by default.
 const GET_DEFAULT: usize = 10;
 
 pub(super) const SLOWLOG: Spec = Spec {

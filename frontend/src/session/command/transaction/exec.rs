@@ -79,7 +79,7 @@ fn start(context: &mut SessionContext<'_>, queue: Queue, watched: Vec<Watched>) 
     })
 }
 
-/// What the rest of the queue means for a command.
+/// A command's context in the queue.
 #[derive(Clone, Copy)]
 struct Place {
     /// No key is watched, and no earlier command writes.

@@ -1,4 +1,4 @@
-//! What the worker remembers of its table saves statements, and changes no answer.
+//! The worker's cache of its table saves statements, and changes no answer.
 
 use rand::{RngExt, SeedableRng};
 use tercet_common::{Databases, KeyFilter, PartitionId};
@@ -20,7 +20,7 @@ async fn settle(store: &PostgresStore) {
     redo::settle(&store.session().unwrap(), &Vec::from_iter(PartitionId::all())).await.unwrap();
 }
 
-/// What DBSIZE, KEYS, FLUSHDB and the sweeper ask.
+/// The answers to the queries of DBSIZE, KEYS, FLUSHDB and the sweeper.
 async fn answers(
     store: &dyn Store,
     database: u16,

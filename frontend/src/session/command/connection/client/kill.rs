@@ -23,7 +23,7 @@ pub(super) const KILL: Spec = Spec {
     ..ROW
 };
 
-/// All that are given must fit.
+/// All given conditions must match.
 #[derive(Default)]
 struct Filter {
     id: Option<u64>,

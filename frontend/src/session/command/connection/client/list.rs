@@ -102,7 +102,7 @@ impl ClientType {
     }
 }
 
-/// Who receives a client's invalidations: -1 without tracking, 0 for the client itself.
+/// The client that receives a client's invalidations: -1 without tracking, 0 for the client itself.
 pub(super) fn redirect_id(tracker: Option<&Tracker>) -> i64 {
     tracker.map_or(-1, |tracker| tracker.redirect.as_ref().map_or(0, |target| target.id.cast_signed()))
 }

@@ -154,6 +154,6 @@ pub(crate) fn categories(entry: &Entry) -> Vec<&'static str> {
 
 /// Commands on all keys that are not of the group `generic`.
 const WHOLE_KEYSPACE: &[&str] = &["dbsize", "flushall", "flushdb", "swapdb"];
-/// What may do harm or tell too much, beside administration.
+/// Commands that may do harm or tell too much, beside administration.
 const DANGEROUS: &[&str] =
     &["flushall", "flushdb", "info", "keys", "lastsave", "restore", "restore-asking", "role", "swapdb"];

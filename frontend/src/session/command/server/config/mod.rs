@@ -86,7 +86,7 @@ pub(super) fn value(gateway: &Gateway, name: &str) -> String {
     Parameter::find(name.as_bytes()).map(|parameter| parameter.value(gateway)).unwrap_or_default()
 }
 
-/// What CONFIG SET has changed, for [`restore_parameter`] at the next active frontend.
+/// The parameters that CONFIG SET has changed, for [`restore_parameter`] at the next active frontend.
 pub(crate) fn changed_parameters(gateway: &Gateway) -> impl Iterator<Item = (String, String)> {
     gateway.parameters.lock().clone().into_iter().map(|(name, value)| (name.to_owned(), value))
 }

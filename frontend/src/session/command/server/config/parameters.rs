@@ -23,7 +23,7 @@ type Apply = fn(&Gateway, &str);
 
 enum Get {
     Live(Read),
-    /// What was set last, or this default.
+    /// The value set last, or this default.
     Remembered(&'static str),
 }
 

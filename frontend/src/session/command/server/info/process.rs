@@ -1,4 +1,4 @@
-//! What the operating system says of this process. Zeros where it is not Linux.
+//! Process statistics from the operating system. Zeros where it is not Linux.
 
 use std::time::Duration;
 

@@ -13,7 +13,7 @@ use crate::coordinator::status::ClusterStatus;
 use crate::hub::channels::Kind;
 use crate::session::gateway::{Gateway, REDIS_VERSION};
 
-/// What the sections are made of.
+/// The inputs of the sections.
 pub(super) struct Facts<'a> {
     pub gateway: &'a Gateway,
     pub mode: &'static str,
