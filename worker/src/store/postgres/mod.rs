@@ -34,13 +34,13 @@ mod journal;
 mod leftovers;
 mod list;
 mod maintain;
-mod memory;
 mod metrics;
 mod new_keys;
 mod open;
 mod pool;
 mod purge;
 mod read;
+mod recovery_notes;
 mod redo;
 mod socket;
 #[cfg(test)]
@@ -363,11 +363,11 @@ impl Store for PostgresStore {
     }
 
     fn remember(&self, memory: RecoveryNotes) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async move { memory::remember(&*self.session()?, &memory).await })
+        Box::pin(async move { recovery_notes::remember(&*self.session()?, &memory).await })
     }
 
     fn recall(&self) -> BoxFuture<'_, Result<RecoveryNotes, StoreError>> {
-        Box::pin(async move { memory::recall(&*self.session()?).await })
+        Box::pin(async move { recovery_notes::recall(&*self.session()?).await })
     }
 
     fn keep_register(&self, register: RingRegister) -> BoxFuture<'_, Result<(), StoreError>> {
