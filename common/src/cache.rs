@@ -24,7 +24,7 @@ const ENTRY_BYTES: usize = 64;
 /// once, and the command that adds the entry would wait for it.
 const PIECE: usize = 1024;
 /// After this many marked entries in a row, the next one is evicted even if it is marked.
-const LOOKS_MAX: usize = 64;
+const SCAN_STEPS_MAX: usize = 64;
 
 struct Entry<K, V> {
     print: u32,
@@ -240,7 +240,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
             self.hand = (at + 1) % self.places_made();
             match &mut self.pieces[at / PIECE][at % PIECE] {
                 None => {}
-                Some(entry) if entry.used && looks < LOOKS_MAX => {
+                Some(entry) if entry.used && looks < SCAN_STEPS_MAX => {
                     entry.used = false;
                     looks += 1;
                 }

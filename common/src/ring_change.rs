@@ -83,13 +83,13 @@ pub enum Decision {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Change {
     pub next: RingConfig,
-    pub what: What,
+    pub what: ChangeKind,
     /// Partitions whose row differs from the configuration before.
     pub partitions: usize,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum What {
+pub enum ChangeKind {
     /// A dead worker's partitions are given to others.
     Out(WorkerId),
     /// A leaving worker's partitions are given to others.
@@ -250,7 +250,7 @@ pub fn mark(config: &RingConfig, worker: &WorkerId, leaving: bool) -> Option<Cha
     for member in next.members.iter_mut().filter(|member| member.id == *worker) {
         member.leaving = leaving;
     }
-    Some(Change { next, what: What::Mark(worker.clone()), partitions: 0 })
+    Some(Change { next, what: ChangeKind::Mark(worker.clone()), partitions: 0 })
 }
 
 fn after(epoch: Epoch) -> Epoch {
@@ -276,7 +276,7 @@ fn wanted_members(
     config: &RingConfig,
     candidates: &[Candidate<'_>],
     states: &[State],
-) -> (Vec<Member>, What) {
+) -> (Vec<Member>, ChangeKind) {
     let holds = holders(config);
     // A drained member gets no partitions until it is told to stay. One that lost its partitions by
     // dying must wait like any returning worker.
@@ -309,22 +309,22 @@ fn wanted_members(
             && let Some(other) = waiting.next()
         {
             wanted.push(newcomer(other));
-            return (wanted, What::Replace(id));
+            return (wanted, ChangeKind::Replace(id));
         }
-        return (wanted, What::Out(id));
+        return (wanted, ChangeKind::Out(id));
     }
     let next = waiting.find(|s| config.index_of(&s.id).is_none());
     let leaving = current.iter().copied().find(|ix| config.members[*ix].leaving);
     if let Some(leaving) = leaving.filter(|_| enough(current.len() - 1) || next.is_none()) {
-        return (placed(Some(leaving)), What::Drain(config.members[leaving].id.clone()));
+        return (placed(Some(leaving)), ChangeKind::Drain(config.members[leaving].id.clone()));
     }
     if let Some(next) = next {
         let mut wanted = placed(None);
         wanted.push(newcomer(next));
-        return (wanted, What::In(next.id.clone()));
+        return (wanted, ChangeKind::In(next.id.clone()));
     }
     let idle = current.iter().find(|ix| !holds[**ix]);
-    let what = idle.map_or(What::Tidy, |ix| What::In(config.members[*ix].id.clone()));
+    let what = idle.map_or(ChangeKind::Tidy, |ix| ChangeKind::In(config.members[*ix].id.clone()));
     (placed(None), what)
 }
 
@@ -361,7 +361,7 @@ fn held_back(config: &RingConfig, candidates: &[Candidate<'_>]) -> Option<Wait> 
     })
 }
 
-fn brakes(config: &RingConfig, states: &[State], what: &What) -> Option<Wait> {
+fn brakes(config: &RingConfig, states: &[State], what: &ChangeKind) -> Option<Wait> {
     let suspect = |ix: &u16| states[usize::from(*ix)] != State::Alive;
     let votes = config.voters();
     let members = votes.iter().filter(|votes| **votes).count();
@@ -378,7 +378,7 @@ fn brakes(config: &RingConfig, states: &[State], what: &What) -> Option<Wait> {
         }
     }
     // While a worker is suspected, restore missing replicas but postpone rebalancing.
-    let optional = matches!(what, What::In(_) | What::Drain(_) | What::Tidy);
+    let optional = matches!(what, ChangeKind::In(_) | ChangeKind::Drain(_) | ChangeKind::Tidy);
     (optional && suspected > 0).then_some(Wait::TooManySuspected { suspected, members })
 }
 
@@ -391,10 +391,10 @@ impl Planner {
         situation: &Situation<'_>,
         states: &[State],
         wanted: Vec<Member>,
-        what: What,
+        what: ChangeKind,
     ) -> Result<Option<Change>, Wait> {
         let config = situation.config;
-        if let What::Out(worker) | What::Drain(worker) | What::Replace(worker) = &what {
+        if let ChangeKind::Out(worker) | ChangeKind::Drain(worker) | ChangeKind::Replace(worker) = &what {
             let (left, replicas) = (wanted.len(), config.replicas.min(config.members.len()));
             if left < replicas {
                 return Err(Wait::NoSpare { worker: worker.clone(), left, replicas: config.replicas });
@@ -453,7 +453,7 @@ fn unreachable_for(situation: &Situation<'_>, member: &Member) -> Duration {
 
 /// The outcome for a joint partition.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum JointOutcome {
     Complete,
     Abort,
     Copy,
@@ -477,38 +477,44 @@ fn go_on(situation: &Situation<'_>, states: &[State], mut give_up: impl FnMut(&M
         }
     }
     let dead = |newcomer: &u16| states[usize::from(*newcomer)] == State::Dead;
-    let fate = |partition: PartitionId| {
+    let joint_outcome = |partition: PartitionId| {
         let newcomers = &newcomers[partition.index()];
         if newcomers.iter().any(dead) {
-            Fate::Abort
+            JointOutcome::Abort
         } else if newcomers.iter().all(|m| (situation.copied)(partition, *m)) {
-            Fate::Complete
+            JointOutcome::Complete
         } else {
-            Fate::Copy
+            JointOutcome::Copy
         }
     };
-    let mut fates: Vec<_> = config.joint_partitions().map(|id| (id, fate(id))).collect();
-    let count = |fates: &[(PartitionId, Fate)], of| fates.iter().filter(|(_, fate)| *fate == of).count();
-    if goes_together(config, &states) && count(&fates, Fate::Complete) < fates.len() {
-        let all = if count(&fates, Fate::Abort) > 0 { Fate::Abort } else { Fate::Copy };
-        fates.iter_mut().for_each(|(_, fate)| *fate = all);
+    let mut outcomes: Vec<_> = config.joint_partitions().map(|id| (id, joint_outcome(id))).collect();
+    let count = |outcomes: &[(PartitionId, JointOutcome)], of| {
+        outcomes.iter().filter(|(_, joint_outcome)| *joint_outcome == of).count()
+    };
+    if goes_together(config, &states) && count(&outcomes, JointOutcome::Complete) < outcomes.len() {
+        let all =
+            if count(&outcomes, JointOutcome::Abort) > 0 { JointOutcome::Abort } else { JointOutcome::Copy };
+        outcomes.iter_mut().for_each(|(_, joint_outcome)| *joint_outcome = all);
     }
-    let [completed, aborted, copying] = [Fate::Complete, Fate::Abort, Fate::Copy].map(|of| count(&fates, of));
+    let [completed, aborted, copying] =
+        [JointOutcome::Complete, JointOutcome::Abort, JointOutcome::Copy].map(|of| count(&outcomes, of));
     if completed + aborted == 0 {
         return Decision::Wait(Wait::Copying { partitions: copying });
     }
     let mut next = config.clone();
     next.epoch = after(config.epoch);
-    for (partition, fate) in fates.into_iter().filter(|(_, fate)| *fate != Fate::Copy) {
+    for (partition, joint_outcome) in
+        outcomes.into_iter().filter(|(_, joint_outcome)| *joint_outcome != JointOutcome::Copy)
+    {
         let row = &mut next.partitions[partition.index()];
         row.epoch = next.epoch;
-        let wanted = row.next.take().filter(|_| fate == Fate::Complete);
+        let wanted = row.next.take().filter(|_| joint_outcome == JointOutcome::Complete);
         row.replicas = wanted.unwrap_or_else(|| row.replicas.clone());
     }
     if copying == 0 {
         drop_idle_members(&mut next, &states);
     }
-    let what = if aborted > 0 { What::Abort } else { What::Complete };
+    let what = if aborted > 0 { ChangeKind::Abort } else { ChangeKind::Complete };
     Decision::Change(Box::new(Change { next, what, partitions: completed + aborted }))
 }
 
@@ -639,7 +645,7 @@ mod tests {
         }
 
         /// Carries out what is planned, copies at once, and tells the steps.
-        fn run(&mut self) -> Vec<What> {
+        fn run(&mut self) -> Vec<ChangeKind> {
             let mut steps = Vec::new();
             while let Decision::Change(change) = self.plan() {
                 self.take(*change, &mut steps);
@@ -649,7 +655,7 @@ mod tests {
             steps
         }
 
-        fn take(&mut self, change: Change, steps: &mut Vec<What>) {
+        fn take(&mut self, change: Change, steps: &mut Vec<ChangeKind>) {
             follows(&self.config, &change.next);
             self.config = change.next;
             self.copied.clear();
@@ -710,7 +716,7 @@ mod tests {
         rig.worker("w4").verdict = Verdict::Suspect;
         assert_eq!(rig.plan(), Decision::Rest, "suspicion moves nothing");
         rig.worker("w4").verdict = Verdict::Dead;
-        assert_eq!(rig.run(), [What::Out(id("w4")), What::Complete]);
+        assert_eq!(rig.run(), [ChangeKind::Out(id("w4")), ChangeKind::Complete]);
         assert_eq!(rig.members(), "w1, w2, w3");
         assert!(rig.config.partitions.iter().all(|row| row.replicas.len() == 3));
 
@@ -718,7 +724,7 @@ mod tests {
         (back.verdict, back.returns) = (Verdict::Alive, 1);
         assert!(matches!(rig.waits(), Wait::Damped { left, .. } if left == JOIN_AFTER));
         rig.worker("w4").up_for = JOIN_AFTER;
-        assert_eq!(rig.run(), [What::In(id("w4")), What::Complete]);
+        assert_eq!(rig.run(), [ChangeKind::In(id("w4")), ChangeKind::Complete]);
         let fresh = Rig::of(&["w1", "w2", "w3", "w4"]);
         let sets =
             |config: &RingConfig| config.partitions.iter().map(|r| r.replicas.clone()).collect::<Vec<_>>();
@@ -734,11 +740,11 @@ mod tests {
         let back = rig.worker("w4");
         (back.verdict, back.returns) = (Verdict::Alive, 2);
         rig.copy_all();
-        assert_eq!(rig.run(), [What::Complete]);
+        assert_eq!(rig.run(), [ChangeKind::Complete]);
         assert_eq!(rig.members(), "w1, w2, w3, w4");
         assert_eq!(rig.waits(), Wait::Damped { worker: id("w4"), returns: 2, left: JOIN_AFTER * 2 });
         rig.worker("w4").up_for = JOIN_AFTER * 2;
-        assert_eq!(rig.run(), [What::In(id("w4")), What::Complete]);
+        assert_eq!(rig.run(), [ChangeKind::In(id("w4")), ChangeKind::Complete]);
     }
 
     #[test]
@@ -750,7 +756,7 @@ mod tests {
         rig.worker("w2").verdict = Verdict::Alive;
         assert_eq!(rig.waits(), Wait::Unreachable { worker: id("w9") });
         rig.worker("w9").unreachable_for = Duration::ZERO;
-        assert_eq!(rig.run(), [What::In(id("w9")), What::Complete]);
+        assert_eq!(rig.run(), [ChangeKind::In(id("w9")), ChangeKind::Complete]);
     }
 
     #[test]
@@ -764,14 +770,14 @@ mod tests {
             rig.worker("w9").unreachable_for = UNREACHABLE_AFTER - Duration::from_millis(1);
             assert!(matches!(rig.waits(), Wait::Copying { .. }));
             rig.worker("w9").unreachable_for = UNREACHABLE_AFTER;
-            assert!(matches!(rig.plan(), Decision::Change(c) if c.what == What::Abort));
-            assert_eq!(rig.run(), [What::Abort], "looking twice gives it up once");
+            assert!(matches!(rig.plan(), Decision::Change(c) if c.what == ChangeKind::Abort));
+            assert_eq!(rig.run(), [ChangeKind::Abort], "looking twice gives it up once");
             assert_eq!(rig.members(), "w1, w2, w3");
             rig.worker("w9").unreachable_for = Duration::ZERO;
             assert!(matches!(rig.waits(), Wait::NoSpare { .. }));
             rig.now += wait;
         }
-        assert_eq!(rig.run(), [What::Replace(id("w2")), What::Complete]);
+        assert_eq!(rig.run(), [ChangeKind::Replace(id("w2")), ChangeKind::Complete]);
     }
 
     #[test]
@@ -780,7 +786,7 @@ mod tests {
         rig.worker("w4").verdict = Verdict::Dead;
         rig.worker("w1").unreachable_for = UNREACHABLE_AFTER;
         let steps = rig.run();
-        assert_eq!(steps, [What::Out(id("w4")), What::Complete], "what others take over goes on");
+        assert_eq!(steps, [ChangeKind::Out(id("w4")), ChangeKind::Complete], "what others take over goes on");
         assert_eq!(rig.waits(), Wait::Unreachable { worker: id("w1") });
         rig.worker("w1").unreachable_for = Duration::ZERO;
         assert_eq!(rig.run(), steps);
@@ -819,7 +825,7 @@ mod tests {
         rig.worker("w2").verdict = Verdict::Dead;
         assert_eq!(rig.waits(), Wait::NoSpare { worker: id("w2"), left: 2, replicas: 3 });
         rig.workers.push(alive("w9"));
-        assert_eq!(rig.run(), [What::Replace(id("w2")), What::Complete]);
+        assert_eq!(rig.run(), [ChangeKind::Replace(id("w2")), ChangeKind::Complete]);
         assert_eq!(rig.members(), "w1, w3, w9");
     }
 
@@ -836,11 +842,14 @@ mod tests {
         assert_eq!(rig.waits(), Wait::Copying { partitions: usize::from(crate::PARTITIONS) });
         rig.worker("w9").verdict = Verdict::Dead;
         let given_up = rig.plan();
-        assert!(matches!(given_up, Decision::Change(c) if c.what == What::Abort && c.next.is_stable()));
+        assert!(matches!(given_up, Decision::Change(c) if c.what == ChangeKind::Abort && c.next.is_stable()));
         rig.worker("w9").verdict = Verdict::Alive;
         rig.copied.insert(last);
         let Decision::Change(change) = rig.plan() else { panic!() };
-        assert_eq!((&change.what, change.next.member_list()), (&What::Complete, "w1, w3, w9".to_owned()));
+        assert_eq!(
+            (&change.what, change.next.member_list()),
+            (&ChangeKind::Complete, "w1, w3, w9".to_owned())
+        );
     }
 
     #[test]
@@ -851,7 +860,9 @@ mod tests {
         rig.take(*change, &mut Vec::new());
         rig.copy_all();
         rig.copied.pop_last().unwrap();
-        assert!(matches!(rig.plan(), Decision::Change(c) if c.what == What::Complete && !c.next.is_stable()));
+        assert!(
+            matches!(rig.plan(), Decision::Change(c) if c.what == ChangeKind::Complete && !c.next.is_stable())
+        );
         rig.worker("w1").verdict = Verdict::Suspect;
         assert!(matches!(rig.waits(), Wait::Copying { .. }), "w4 could take the majority with it");
     }
@@ -860,12 +871,12 @@ mod tests {
     fn a_silent_member_that_holds_nothing_brakes_nothing() {
         let mut rig = Rig::of(&["w1", "w2", "w3", "w4"]);
         rig.config = mark(&rig.config, &id("w4"), true).unwrap().next;
-        assert_eq!(rig.run(), [What::Drain(id("w4")), What::Complete]);
+        assert_eq!(rig.run(), [ChangeKind::Drain(id("w4")), ChangeKind::Complete]);
         rig.worker("w4").verdict = Verdict::Dead;
         rig.worker("w1").verdict = Verdict::Dead;
         assert!(matches!(rig.waits(), Wait::NoSpare { .. }));
         rig.workers.push(alive("w9"));
-        assert_eq!(rig.run(), [What::Replace(id("w1")), What::Complete]);
+        assert_eq!(rig.run(), [ChangeKind::Replace(id("w1")), ChangeKind::Complete]);
         assert_eq!(rig.members(), "w2, w3, w9");
     }
 
@@ -873,7 +884,7 @@ mod tests {
     fn a_worker_over_other_data_replaces_itself_where_nobody_else_can() {
         let mut rig = Rig::of(&["w1", "w2", "w3"]);
         rig.worker("w2").uuid = "new-data".to_owned();
-        assert_eq!(rig.run(), [What::Replace(id("w2")), What::Complete]);
+        assert_eq!(rig.run(), [ChangeKind::Replace(id("w2")), ChangeKind::Complete]);
         assert_eq!(rig.members(), "w1, w2, w3");
         assert_eq!(rig.config.members[1].uuid, "new-data");
     }
@@ -885,7 +896,7 @@ mod tests {
         for name in ["w5", "w6"] {
             rig.worker(name).verdict = Verdict::Dead;
         }
-        assert_eq!(rig.run(), [What::Out(id("w5")), What::Complete]);
+        assert_eq!(rig.run(), [ChangeKind::Out(id("w5")), ChangeKind::Complete]);
         assert_eq!(rig.members(), "w1, w2, w3, w4");
         assert!(rig.config.partitions.iter().all(|row| row.replicas.len() == 3));
     }
@@ -909,7 +920,7 @@ mod tests {
         rig.worker("w2").verdict = Verdict::Suspect;
         assert!(matches!(rig.waits(), Wait::TooManySuspected { .. }));
         rig.worker("w2").verdict = Verdict::Alive;
-        assert_eq!(rig.run(), [What::In(id("w5")), What::Complete]);
+        assert_eq!(rig.run(), [ChangeKind::In(id("w5")), ChangeKind::Complete]);
         assert_eq!(rig.members(), "w1, w2, w3, w4, w5");
     }
 
@@ -920,7 +931,7 @@ mod tests {
         assert!(mark(&rig.config, &id("w3"), true).is_none());
         rig.workers.retain(|w| w.id != id("w3") || w.verdict == Verdict::Alive);
         let Decision::Change(change) = rig.plan() else { panic!() };
-        assert_eq!(change.what, What::Drain(id("w3")));
+        assert_eq!(change.what, ChangeKind::Drain(id("w3")));
         rig.take(*change, &mut Vec::new());
         assert_eq!(rig.waits(), Wait::Copying { partitions: rig.config.joint_partitions().count() });
         rig.copy_all();
@@ -934,7 +945,7 @@ mod tests {
         let holds = rig.config.ownership()[2].replicas;
         assert_eq!(holds, 0);
         rig.worker("w3").verdict = Verdict::Dead;
-        assert_eq!(rig.run(), [What::Out(id("w3"))]);
+        assert_eq!(rig.run(), [ChangeKind::Out(id("w3"))]);
         assert_eq!(rig.members(), "w1, w2, w4");
     }
 
@@ -948,7 +959,7 @@ mod tests {
         rig.config = mark(&rig.config, &id("w2"), true).unwrap().next;
         assert!(mark(&rig.config, &id("w2"), true).is_none());
         rig.copy_all();
-        assert_eq!(rig.run(), [What::Complete]);
+        assert_eq!(rig.run(), [ChangeKind::Complete]);
         let w2 = rig.config.members.iter().find(|m| m.id == id("w2")).unwrap();
         assert_eq!((w2.uuid.as_str(), w2.leaving), ("x-new", true));
     }
@@ -959,7 +970,7 @@ mod tests {
         rig.config = mark(&rig.config, &id("w3"), true).unwrap().next;
         rig.run();
         rig.config = mark(&rig.config, &id("w3"), false).unwrap().next;
-        assert_eq!(rig.run(), [What::In(id("w3")), What::Complete]);
+        assert_eq!(rig.run(), [ChangeKind::In(id("w3")), ChangeKind::Complete]);
     }
 
     #[test]
@@ -968,7 +979,15 @@ mod tests {
         rig.config = mark(&rig.config, &id("w3"), true).unwrap().next;
         assert!(matches!(rig.waits(), Wait::NoSpare { .. }));
         rig.workers.push(alive("w4"));
-        assert_eq!(rig.run(), [What::In(id("w4")), What::Complete, What::Drain(id("w3")), What::Complete]);
+        assert_eq!(
+            rig.run(),
+            [
+                ChangeKind::In(id("w4")),
+                ChangeKind::Complete,
+                ChangeKind::Drain(id("w3")),
+                ChangeKind::Complete
+            ]
+        );
         assert_eq!(rig.members(), "w1, w2, w3, w4");
         assert_eq!(rig.config.ownership()[2].replicas, 0);
     }
@@ -980,7 +999,7 @@ mod tests {
         let Decision::Change(change) = rig.plan() else { panic!() };
         rig.take(*change, &mut Vec::new());
         rig.worker("w5").verdict = Verdict::Dead;
-        assert_eq!(rig.run(), [What::Abort]);
+        assert_eq!(rig.run(), [ChangeKind::Abort]);
         assert_eq!(rig.members(), "w1, w2, w3, w4");
         assert!(rig.config.is_stable());
     }
@@ -995,7 +1014,7 @@ mod tests {
         let kept: Vec<_> = rig.copied.iter().skip(10).cloned().collect();
         kept.iter().for_each(|done| assert!(rig.copied.remove(done)));
         let Decision::Change(change) = rig.plan() else { panic!() };
-        assert_eq!((change.what.clone(), change.partitions), (What::Complete, 10));
+        assert_eq!((change.what.clone(), change.partitions), (ChangeKind::Complete, 10));
         assert!(!change.next.is_stable());
         follows(&rig.config, &change.next);
     }
@@ -1013,7 +1032,7 @@ mod tests {
             })
         };
         assert_eq!(planned(UNHEARD_AFTER - Duration::from_millis(1)), Decision::Rest);
-        assert!(matches!(planned(UNHEARD_AFTER), Decision::Change(c) if c.what == What::Out(id("w4"))));
+        assert!(matches!(planned(UNHEARD_AFTER), Decision::Change(c) if c.what == ChangeKind::Out(id("w4"))));
     }
 
     proptest! {

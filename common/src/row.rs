@@ -81,8 +81,8 @@ impl Row {
 }
 
 /// Concatenates key and data in one allocation with the reference count. A `Vec` would need two.
-fn small_buffer<const ROOM: usize>(key: &[u8], data: &[u8]) -> Bytes {
-    let (len, mut room) = (key.len() + data.len(), [0; ROOM]);
+fn small_buffer<const CAPACITY: usize>(key: &[u8], data: &[u8]) -> Bytes {
+    let (len, mut room) = (key.len() + data.len(), [0; CAPACITY]);
     room[..key.len()].copy_from_slice(key);
     room[key.len()..len].copy_from_slice(data);
     let mut bytes = Bytes::from_owner(room);

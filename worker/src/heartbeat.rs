@@ -34,7 +34,7 @@ type Probe = Pin<Box<dyn Future<Output = Result<Duration, StoreError>> + Send>>;
 
 /// Status from the frontends' replies.
 #[derive(Default)]
-pub(crate) struct Heard {
+pub(crate) struct FrontendReports {
     /// Since the last heartbeat, one of them has said that it is active.
     active: AtomicBool,
     /// The active one has said that this worker votes and holds its rows. It stays set, so that the
@@ -47,7 +47,7 @@ pub(crate) async fn probe(
     engine: Arc<Engine>,
     interval: Duration,
     beats: watch::Sender<v1::HeartbeatRequest>,
-    heard: Arc<Heard>,
+    heard: Arc<FrontendReports>,
 ) {
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -128,7 +128,7 @@ pub(crate) async fn beat(
     tls: Option<Tls>,
     secret: Secret,
     beats: watch::Receiver<v1::HeartbeatRequest>,
-    heard: Arc<Heard>,
+    heard: Arc<FrontendReports>,
 ) {
     let name = frontend.uri().to_string();
     let policy = BackoffPolicy::new(Duration::from_millis(50), RECONNECT_WAIT_MAX, 0.5);
@@ -160,7 +160,7 @@ async fn beat_once(
     tls: Option<Tls>,
     secret: &Secret,
     beats: watch::Receiver<v1::HeartbeatRequest>,
-    heard: &Heard,
+    heard: &FrontendReports,
     registered: &mut bool,
 ) -> Result<(), Status> {
     let channel = frontend.connect_with_connector(grpc::connector(tls)).await;

@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tracing::debug;
 
-use crate::heartbeat::Heard;
+use crate::heartbeat::FrontendReports;
 
 /// Concurrent scrapers and health checks. Further connections wait.
 const CONNECTIONS_MAX: usize = 32;
@@ -30,7 +30,7 @@ pub(crate) struct Pages {
     metrics: Option<PrometheusHandle>,
     process: Option<Arc<metrics_process::Collector>>,
     open: watch::Receiver<bool>,
-    heard: Arc<Heard>,
+    heard: Arc<FrontendReports>,
     /// Brings the metrics up to date before they are shown.
     refresh: Arc<dyn Fn() + Send + Sync>,
 }
@@ -39,7 +39,7 @@ impl Pages {
     pub(crate) fn new(
         metrics: Option<PrometheusHandle>,
         open: watch::Receiver<bool>,
-        heard: Arc<Heard>,
+        heard: Arc<FrontendReports>,
         refresh: impl Fn() + Send + Sync + 'static,
     ) -> Self {
         let process = metrics.as_ref().map(|_| {

@@ -203,7 +203,7 @@ impl Receiver {
     ) {
         let take_in = async {
             loop {
-                self.replies.wait_for_room().await;
+                self.replies.wait_for_capacity().await;
                 match requests.message().await {
                     Ok(Some(batch)) if batch.requests.len() <= BATCH_LEN_MAX => self.take(batch),
                     Ok(Some(batch)) => {

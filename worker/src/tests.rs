@@ -24,7 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use self::scripted::{Fate, ScriptedStore};
+use self::scripted::{ScriptedOutcome, ScriptedStore};
 use crate::store::StoreError;
 use crate::{Config, RunError, Worker};
 

@@ -137,7 +137,7 @@ impl Worker {
         let stop_on_error = stop.clone().drop_guard();
         let engine = Arc::new(Engine::new(&config, store));
         BUILD_INFO.gauge(&[env!("CARGO_PKG_VERSION"), "worker"]).set(1.0);
-        let heard = Arc::new(heartbeat::Heard::default());
+        let heard = Arc::new(heartbeat::FrontendReports::default());
         if let Some((listener, _)) = metrics_listener {
             let (open, engine) = (engine.watch_open(), engine.clone());
             let pages =

@@ -282,7 +282,7 @@ pub(super) fn read(nodes: &[&Child], misses: usize) -> Arc<Loaded> {
     let pins = wanted.iter().map(|(_, (_, pin))| pin);
     let pager = &pins.clone().next().expect("a missing node is a stored one").owner.pager;
     if misses == 0 && pager.cache.is_overdrawn() {
-        pager.source.make_room();
+        pager.source.free_memory();
     }
     let read = || {
         let contents = pager.read(pins.clone().map(|pin| (&*pin.owner, &*pin.location)))?;

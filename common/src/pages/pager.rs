@@ -27,7 +27,7 @@ pub trait Source: Send + Sync {
     fn read(&self, pages: Vec<Key>) -> Option<Vec<Bytes>>;
 
     /// Waits a while for edited values to be written, because they fill the memory budget.
-    fn make_room(&self) {}
+    fn free_memory(&self) {}
 }
 
 /// Pages in a map, for tests.

@@ -499,11 +499,11 @@ fn event() -> impl Strategy<Value = Event> {
 struct Packet {
     frontend: u64,
     worker: usize,
-    what: What,
+    what: PacketBody,
 }
 
 #[derive(Clone, Debug)]
-enum What {
+enum PacketBody {
     Ask(Ask),
     Answer(RegisterState),
 }
@@ -560,13 +560,13 @@ impl World {
                 let frontend = &self.frontends[frontend];
                 if let Some(ask) = frontend.ask_of(&voter(worker)) {
                     let frontend = frontend.incarnation.0;
-                    self.wire.push(Packet { frontend, worker, what: What::Ask(ask) });
+                    self.wire.push(Packet { frontend, worker, what: PacketBody::Ask(ask) });
                 }
             }
             Event::Ask { frontend, worker } => {
                 if let Some(state) = self.ask(frontend, worker) {
                     let frontend = self.frontends[frontend].incarnation.0;
-                    self.wire.push(Packet { frontend, worker, what: What::Answer(state) });
+                    self.wire.push(Packet { frontend, worker, what: PacketBody::Answer(state) });
                 }
             }
             Event::LoseAnswer { frontend, worker } => drop(self.ask(frontend, worker)),
@@ -580,11 +580,11 @@ impl World {
                     self.wire.swap_remove(which);
                 }
                 match what {
-                    What::Ask(ask) => {
-                        let what = What::Answer(self.take_step(worker, &ask));
+                    PacketBody::Ask(ask) => {
+                        let what = PacketBody::Answer(self.take_step(worker, &ask));
                         self.wire.push(Packet { frontend, worker, what });
                     }
-                    What::Answer(state) => {
+                    PacketBody::Answer(state) => {
                         let asked = self.frontends.iter_mut().find(|f| f.incarnation.0 == frontend);
                         if let Some(frontend) = asked {
                             frontend.answered(&voter(worker), state, self.now);

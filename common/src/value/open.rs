@@ -94,18 +94,18 @@ impl Open {
     }
 
     /// The value without recovered edits that still wait to be applied.
-    fn at_hand(&self) -> &Value {
+    fn loaded_value(&self) -> &Value {
         self.replay.as_ref().and_then(|replay| replay.result.get()).unwrap_or(&self.value)
     }
 
     /// About how many bytes it is stored in.
     pub fn stored_len(&self) -> usize {
-        self.at_hand().stored_len()
+        self.loaded_value().stored_len()
     }
 
     /// About how many elements there are.
     pub fn count(&self) -> usize {
-        self.at_hand().collection().map_or(0, Collection::count)
+        self.loaded_value().collection().map_or(0, Collection::count)
     }
 
     pub fn is_paged(&self) -> bool {
@@ -243,7 +243,7 @@ impl Eq for Open {}
 
 impl fmt::Debug for Open {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.at_hand().fmt(f)
+        self.loaded_value().fmt(f)
     }
 }
 

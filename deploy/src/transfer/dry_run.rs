@@ -69,7 +69,7 @@ impl Plan {
                     self.keys += 1;
                     self.bytes += (record.key.len() + record.value.stored_len()) as u64;
                 }
-                Err(misfit) => self.refuse(&key_name(record.database, &record.key), misfit),
+                Err(fit_error) => self.refuse(&key_name(record.database, &record.key), fit_error),
             },
             Entry::Skipped { database, key, reason } => self.refuse(&key_name(database, &key), reason),
             Entry::Library(_) => self.libraries += 1,

@@ -9,7 +9,7 @@ use super::{Record, commands};
 use crate::client::Client;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Misfit {
+pub(super) enum FitError {
     #[error("the cluster has only {0} databases: raise `databases`")]
     Database(u64),
     #[error("its name is over 64 KiB")]
@@ -35,24 +35,24 @@ impl Fit {
         }
     }
 
-    pub(super) fn check_name(&self, database: u64, key: &[u8]) -> Result<(), Misfit> {
+    pub(super) fn check_name(&self, database: u64, key: &[u8]) -> Result<(), FitError> {
         if database >= self.databases {
-            return Err(Misfit::Database(self.databases));
+            return Err(FitError::Database(self.databases));
         }
-        if key.len() > KEY_BYTES_MAX { Err(Misfit::Name) } else { Ok(()) }
+        if key.len() > KEY_BYTES_MAX { Err(FitError::Name) } else { Ok(()) }
     }
 
     /// The frontend would close the connection at a word that is too long.
-    pub(super) fn check(&self, record: &Record, now: UnixMillis) -> Result<(), Misfit> {
+    pub(super) fn check(&self, record: &Record, now: UnixMillis) -> Result<(), FitError> {
         self.check_name(record.database, &record.key)?;
         let max = self.value_bytes_max;
         let is_too_long = |word: Arg<&[u8]>| matches!(word, Arg::Simple(bytes) if bytes.len() > max);
         match &record.value {
             value if value.stored_len() <= max => Ok(()),
-            Value::String(_) | Value::Rope(_) => Err(Misfit::String(max)),
-            Value::Json(json) if json.text_len() > max => Err(Misfit::String(max)),
+            Value::String(_) | Value::Rope(_) => Err(FitError::String(max)),
+            Value::Json(json) if json.text_len() > max => Err(FitError::String(max)),
             _ if commands::in_pieces(record, now).any(|command| command.args_iter().any(is_too_long)) => {
-                Err(Misfit::Element(max))
+                Err(FitError::Element(max))
             }
             _ => Ok(()),
         }

@@ -112,8 +112,8 @@ impl Comparison {
         if record.has_expired(UnixMillis::now()) || !self.is_new(record.database, &record.key) {
             return Ok(());
         }
-        if let Err(misfit) = self.fit.check_name(record.database, &record.key) {
-            self.miss(&key_name(record.database, &record.key), misfit);
+        if let Err(fit_error) = self.fit.check_name(record.database, &record.key) {
+            self.miss(&key_name(record.database, &record.key), fit_error);
             return Ok(());
         }
         let is_full = self.batch.len() >= BATCH_KEYS || self.batch_bytes >= BATCH_BYTES;

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::account::Account;
 use super::control::{LocalBoxFuture, Supervised};
 use super::datadir::{DataDir, Manifest};
-use super::part::{Action, Handle, Kind, News, Probe, Spec};
+use super::part::{Action, Handle, Kind, PartEvent, Probe, Spec};
 use super::ports::Ports;
 use super::postgres::create;
 use super::postgres::find::Installation;
@@ -88,7 +88,7 @@ struct PartFactory {
     grpc: Vec<SocketAddr>,
     client: http::Client,
     hurry: CancellationToken,
-    news: mpsc::Sender<News>,
+    news: mpsc::Sender<PartEvent>,
 }
 
 impl PartFactory {
@@ -111,7 +111,7 @@ impl Cluster {
     pub(super) fn new(
         mut plan: Plan,
         hurry: &CancellationToken,
-        news: mpsc::Sender<News>,
+        news: mpsc::Sender<PartEvent>,
     ) -> anyhow::Result<Self> {
         let client = http::Client::with_tls("http:", plan.tls.as_ref().map(|tls| tls.client.clone()))?;
         let exe = std::env::current_exe().context("finding this program")?;
@@ -227,7 +227,7 @@ impl Cluster {
     /// serve. Fails if the frontend or all workers fail to start.
     pub(super) async fn start(
         &self,
-        news: &mut mpsc::Receiver<News>,
+        news: &mut mpsc::Receiver<PartEvent>,
         call: &Call,
         progress: &Progress,
     ) -> anyhow::Result<()> {
@@ -249,14 +249,14 @@ impl Cluster {
                 biased;
                 Some(news) = news.recv() => {
                     match &news {
-                        News::Failed(failure) if failure.kind == Kind::Frontend => bail!(failure.told()),
-                        News::Failed(failure) => {
+                        PartEvent::Failed(failure) if failure.kind == Kind::Frontend => bail!(failure.told()),
+                        PartEvent::Failed(failure) => {
                             failed.insert(node_of(&failure.id).to_owned());
                             if failed.len() == n {
                                 bail!("no worker has come up; {}", failure.told());
                             }
                         }
-                        News::Recovered { id, .. } => _ = failed.remove(node_of(id)),
+                        PartEvent::Recovered { id, .. } => _ = failed.remove(node_of(id)),
                     }
                     progress.say(&call.tell(&news));
                 }

@@ -45,7 +45,7 @@ use tokio_util::sync::CancellationToken;
 use self::account::Account;
 use self::cluster::{Cluster, ControlHandler, Plan, node_of};
 use self::datadir::{DataDir, Manifest, Running};
-use self::part::{Failure, Kind, News};
+use self::part::{Failure, Kind, PartEvent};
 use self::ports::Ports;
 use self::postgres::find::{self, Installation, NotFound};
 use self::postgres::server::Server;
@@ -61,8 +61,8 @@ const NEWS: usize = 64;
 /// How often the sizes of log files are checked.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// How often the frontend is polled for the ring's status: while the ring changes, and otherwise.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-const IDLE_LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a run that was killed may take to let go of the clients' ports.
 const PORTS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -289,12 +289,12 @@ async fn installation(
 async fn watch_over(
     cluster: &Cluster,
     interrupt: &Interrupt,
-    told: &mut mpsc::Receiver<News>,
+    told: &mut mpsc::Receiver<PartEvent>,
     call: &Call,
     progress: &Progress,
 ) {
     let mut tick = tokio::time::interval(LOG_INTERVAL);
-    let mut look = tokio::time::interval(LOOK_INTERVAL);
+    let mut look = tokio::time::interval(POLL_INTERVAL);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut changing = None;
     loop {
@@ -303,7 +303,7 @@ async fn watch_over(
             _ = look.tick() => if let Some(status) = cluster.look(progress).await {
                 show_change(status.ring.change, &mut changing, progress);
                 if changing.is_none() {
-                    look.reset_after(IDLE_LOOK_INTERVAL);
+                    look.reset_after(IDLE_POLL_INTERVAL);
                 }
             },
             Some(news) = told.recv() => {
@@ -343,10 +343,10 @@ fn show_change(change: Option<ChangeStatus>, shown: &mut Option<String>, progres
 
 impl Call {
     /// Describes an event of a part, and the remedy.
-    fn tell(&self, news: &News) -> String {
+    fn tell(&self, news: &PartEvent) -> String {
         let failure = match news {
-            News::Recovered { text, .. } => return text.clone(),
-            News::Failed(failure) => failure,
+            PartEvent::Recovered { text, .. } => return text.clone(),
+            PartEvent::Failed(failure) => failure,
         };
         let mut text = failure.told();
         let Failure { id, kind, goes_on, .. } = failure;

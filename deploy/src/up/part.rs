@@ -178,7 +178,7 @@ pub(super) struct Spec {
 
 /// A state change that the user did not request.
 #[derive(Debug)]
-pub(super) enum News {
+pub(super) enum PartEvent {
     Failed(Failure),
     /// The part is running after failed attempts.
     Recovered {
@@ -215,7 +215,7 @@ impl Failure {
 
 /// A part's recent failures.
 #[derive(Debug)]
-struct Trouble {
+struct RetryState {
     /// The backoff for the next attempts.
     pauses: Backoff,
     /// The last failure reported; empty if the part has run since.
@@ -234,7 +234,7 @@ pub(super) struct Handle {
 
 impl Handle {
     /// Starts the task, not yet the process. `hurry` cuts every wait short.
-    pub(super) fn new(spec: Spec, hurry: CancellationToken, news: mpsc::Sender<News>) -> Self {
+    pub(super) fn new(spec: Spec, hurry: CancellationToken, news: mpsc::Sender<PartEvent>) -> Self {
         let (actions, queue) = mpsc::channel(QUEUE);
         let (status, seen) = watch::channel(PartStatus {
             id: spec.id.clone(),
@@ -250,7 +250,7 @@ impl Handle {
         });
         let id = spec.id.clone();
         tokio::task::spawn_local(
-            Part { spec, hurry, news, status, process: None, trouble: None, retry_at: None }.run(queue),
+            Part { spec, hurry, news, status, process: None, retry_state: None, retry_at: None }.run(queue),
         );
         Self { id, actions, status: seen }
     }
@@ -289,10 +289,10 @@ struct Process {
 struct Part {
     spec: Spec,
     hurry: CancellationToken,
-    news: mpsc::Sender<News>,
+    news: mpsc::Sender<PartEvent>,
     status: watch::Sender<PartStatus>,
     process: Option<Process>,
-    trouble: Option<Trouble>,
+    retry_state: Option<RetryState>,
     /// When it is started again.
     retry_at: Option<tokio::time::Instant>,
 }
@@ -331,7 +331,7 @@ impl Part {
                 () = pause => {
                     self.status.send_modify(|status| status.restarts += 1);
                     if let Ok(text) = self.start().await {
-                        self.tell(News::Recovered { id: self.spec.id.clone(), text });
+                        self.tell(PartEvent::Recovered { id: self.spec.id.clone(), text });
                     }
                 }
             }
@@ -340,7 +340,7 @@ impl Part {
 
     /// Drops the event if the queue is full: nobody is reading, and the part's state shows it
     /// anyway.
-    fn tell(&self, news: News) {
+    fn tell(&self, news: PartEvent) {
         let _ = self.news.try_send(news);
     }
 
@@ -353,17 +353,17 @@ impl Part {
             let status = self.status.borrow();
             status.state == State::Running && u128::from(status.age_ms()) >= SETTLED.as_millis()
         };
-        self.trouble.take_if(|_| had_settled);
-        let fresh = || Trouble { pauses: self.spec.pauses.start(now_ms()), told: String::new() };
-        let trouble = self.trouble.get_or_insert_with(fresh);
-        let is_news = trouble.told != detail;
-        trouble.told.clone_from(&detail);
-        self.retry_at = goes_on.then(|| tokio::time::Instant::now() + trouble.pauses.next_wait());
+        self.retry_state.take_if(|_| had_settled);
+        let fresh = || RetryState { pauses: self.spec.pauses.start(now_ms()), told: String::new() };
+        let retry_state = self.retry_state.get_or_insert_with(fresh);
+        let is_news = retry_state.told != detail;
+        retry_state.told.clone_from(&detail);
+        self.retry_at = goes_on.then(|| tokio::time::Instant::now() + retry_state.pauses.next_wait());
         self.set(State::Exited, Some(detail));
         let (id, log) = (self.spec.id.clone(), self.spec.log.clone());
         let failure = Failure { id, kind: self.spec.kind, how, log, tail, goes_on };
         if is_news {
-            self.tell(News::Failed(failure.clone()));
+            self.tell(PartEvent::Failed(failure.clone()));
         }
         failure
     }
@@ -400,7 +400,7 @@ impl Part {
         self.retry_at = None;
         match self.attempt().await {
             Ok(text) => {
-                self.trouble.iter_mut().for_each(|trouble| trouble.told.clear());
+                self.retry_state.iter_mut().for_each(|retry_state| retry_state.told.clear());
                 self.set(State::Running, None);
                 Ok(text)
             }
@@ -462,7 +462,7 @@ impl Part {
 
     async fn stop(&mut self) -> Result<String, String> {
         let id = self.spec.id.clone();
-        (self.trouble, self.retry_at) = (None, None);
+        (self.retry_state, self.retry_at) = (None, None);
         if self.process.is_none() {
             self.set(State::Stopped, None);
             return Ok(format!("{id} does not run"));
@@ -493,7 +493,7 @@ impl Part {
     async fn kill(&mut self) -> Result<String, String> {
         let id = self.spec.id.clone();
         let is_tried_again = self.retry_at.take().is_some();
-        self.trouble = None;
+        self.retry_state = None;
         let Some(process) = &self.process else {
             if !is_tried_again {
                 return Err(format!("{id} does not run"));
@@ -592,7 +592,10 @@ mod tests {
         }
     }
 
-    async fn with<F: AsyncFnOnce(Handle, CancellationToken, mpsc::Receiver<News>)>(script: &str, body: F) {
+    async fn with<F: AsyncFnOnce(Handle, CancellationToken, mpsc::Receiver<PartEvent>)>(
+        script: &str,
+        body: F,
+    ) {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("PG_VERSION"), "15\n").unwrap();
         let (exits, seen) = mpsc::channel(8);
@@ -629,7 +632,7 @@ mod tests {
             nix::unistd::mkfifo(&dir.join("go"), nix::sys::stat::Mode::S_IRWXU).unwrap();
             part.act(Action::Start).await.unwrap();
             tokio::fs::write(dir.join("go"), "\n").await.unwrap();
-            let Some(News::Failed(failure)) = exits.recv().await else { panic!("it has exited") };
+            let Some(PartEvent::Failed(failure)) = exits.recv().await else { panic!("it has exited") };
             assert_eq!(
                 (failure.how.as_str(), failure.tail),
                 ("exited with code 7", vec!["no memory".to_owned()])
@@ -658,10 +661,10 @@ mod tests {
             format!("echo x >> tries; echo out of luck; [ $(wc -l < tries) = 4 ] || exit 1; {ready}");
         with(&script, async |part, _, mut news| {
             assert!(part.act(Action::Start).await.is_err());
-            assert!(matches!(news.recv().await, Some(News::Failed(Failure { goes_on: true, .. }))));
+            assert!(matches!(news.recv().await, Some(PartEvent::Failed(Failure { goes_on: true, .. }))));
             // A repeat of the same failure is not reported.
             assert!(
-                matches!(news.recv().await, Some(News::Recovered { text, .. }) if text.contains("runs as"))
+                matches!(news.recv().await, Some(PartEvent::Recovered { text, .. }) if text.contains("runs as"))
             );
             assert_eq!((part.status().state, part.status().retry_at), (State::Running, None));
         })
@@ -685,7 +688,7 @@ mod tests {
                 nix::unistd::mkfifo(&dir.join("go"), nix::sys::stat::Mode::S_IRWXU).unwrap();
                 part.act(Action::Start).await.unwrap();
                 tokio::fs::write(dir.join("go"), "\n").await.unwrap();
-                let Some(News::Failed(failure)) = news.recv().await else { panic!("it has ended") };
+                let Some(PartEvent::Failed(failure)) = news.recv().await else { panic!("it has ended") };
                 assert_eq!(failure.goes_on, tried_again, "{signal}");
             })
             .await;

@@ -91,7 +91,8 @@ impl Core {
     pub(super) fn call_timer(&mut self, id: Id) {
         let Some(call) = self.calls.get(id) else { return };
         let (worker, target, sent) = (usize::from(call.worker), call.target, call.sent);
-        let at_work = Duration::from_millis((self.in_hand[worker] * 1_000 / STORED_BYTES_PER_SECOND) as u64);
+        let at_work =
+            Duration::from_millis((self.bytes_in_flight[worker] * 1_000 / STORED_BYTES_PER_SECOND) as u64);
         let timeout = self.tuning.replica_timeout + at_work.min(AT_WORK_MAX);
         let mut check_at = sent + self.tuning.slow_timeout.max(timeout * CALL_TIMEOUTS_MAX);
         if self.signs[worker].alive_at.is_some_and(|at| self.now < at + timeout) && self.is_awaited(target) {

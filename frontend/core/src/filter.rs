@@ -176,8 +176,8 @@ impl Core {
         let Some(partition) = self.partition(id) else { return };
         let (filter, group) = (&partition.filter, &partition.group);
         let is_due = is_filtered(key) && filter.wants_stretch() && self.now >= filter.paused_until;
-        let has_room = self.filters.budget.is_some() && self.filters.calls < CALLS_MAX;
-        if !is_due || !has_room || partition.open_promise().is_none() {
+        let has_capacity = self.filters.budget.is_some() && self.filters.calls < CALLS_MAX;
+        if !is_due || !has_capacity || partition.open_promise().is_none() {
             return;
         }
         let is_source =
@@ -229,12 +229,12 @@ impl Core {
         } else if let Some(budget) = &self.filters.budget
             && filter.extend(&stretch.digests, budget).is_err()
         {
-            self.make_room_for_filter(id);
+            self.evict_for_filter(id);
         }
     }
 
     /// Drops idle filters. If there are none, the partition does without a new one for a while.
-    fn make_room_for_filter(&mut self, id: PartitionId) {
+    fn evict_for_filter(&mut self, id: PartitionId) {
         let mut paused_until = self.now + OVER_BUDGET_PAUSE;
         for filter in self.partitions.iter_mut().flatten().map(|partition| &mut partition.filter) {
             if filter.is_kept() && self.now >= filter.used_at + IDLE_AFTER {

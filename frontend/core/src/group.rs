@@ -93,7 +93,7 @@ impl Core {
         self.quorum_without(id, None)
     }
 
-    /// The same, avoiding the replica that gets patient puts, which may be behind.
+    /// The same, avoiding the replica that gets deferred puts, which may be behind.
     pub(super) fn quorum_up_to_date(&self, id: PartitionId) -> Replicas {
         self.quorum_without(id, self.spare(id))
     }
@@ -103,7 +103,7 @@ impl Core {
         self.partition(id).map(|p| pick(&p.group)).unwrap_or_default()
     }
 
-    /// The replica that gets patient puts: the straggler if possible, or else a fixed one.
+    /// The replica that gets deferred puts: the straggler if possible, or else a fixed one.
     pub(super) fn spare(&self, id: PartitionId) -> Option<WorkerIx> {
         let group = &self.partition(id)?.group;
         let workers = self.names.len() as WorkerIx;

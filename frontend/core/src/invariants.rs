@@ -41,7 +41,7 @@ impl Core {
             let sums = calls.fold((0, 0), |(weight, repairs), (_, call)| {
                 (weight + call.weight, repairs + usize::from(matches!(call.target, Target::Repair(_))))
             });
-            assert_eq!(sums, (self.in_hand[worker], self.repairs[worker]));
+            assert_eq!(sums, (self.bytes_in_flight[worker], self.repairs[worker]));
         }
     }
 }

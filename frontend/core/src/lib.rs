@@ -89,7 +89,7 @@ use self::proof::Proofs;
 use self::read::Read;
 use self::straggler::Straggler;
 use self::timer::{Timer, Timers};
-pub use self::transfer::{Cargo, Lacking, Moved, Transfer, TransferId};
+pub use self::transfer::{Lacking, Moved, Payload, Transfer, TransferId};
 use crate::op::{Found, Op, OpError, ReadLevel, ReadOp, Update, Written};
 
 /// The name of one request to one replica. Its top byte is zero and free for the shell.
@@ -259,7 +259,7 @@ pub struct Outgoing {
     pub call: CallId,
     pub request: ReplicaRequest,
     /// The quorum does not need this reply, so the link may delay the request to batch it.
-    pub patient: bool,
+    pub deferred: bool,
 }
 
 /// Something that others hold, or may hold, and a replica does not.
@@ -411,7 +411,7 @@ pub struct Core {
     /// By worker.
     signs: Vec<Signs>,
     /// The weight of what each worker has been sent and not answered.
-    in_hand: Vec<usize>,
+    bytes_in_flight: Vec<usize>,
     /// Repairs in flight, by worker.
     repairs: Vec<usize>,
     partitions: Vec<Option<Partition>>,
@@ -456,7 +456,7 @@ impl Core {
             table[id.index()] = Some(Partition::new(group));
         }
         let (available, signs) = (vec![false; names.len()], vec![Signs::default(); names.len()]);
-        let (in_hand, repairs) = (vec![0; names.len()], vec![0; names.len()]);
+        let (bytes_in_flight, repairs) = (vec![0; names.len()], vec![0; names.len()]);
         let left_at = vec![None; names.len()];
         let cache = OwnerCache::new(tuning.cache_bytes);
         let opened = Opened::new(tuning.opened_bytes, pager);
@@ -472,7 +472,7 @@ impl Core {
             available,
             left_at,
             signs,
-            in_hand,
+            bytes_in_flight,
             repairs,
             partitions: table,
             queues: Arena::new(CallId::BITS),
@@ -640,7 +640,7 @@ impl Core {
     }
 
     fn answer(&mut self, call: Call, answer: Answer, outcome: CallOutcome) {
-        self.in_hand[usize::from(call.worker)] -= call.weight;
+        self.bytes_in_flight[usize::from(call.worker)] -= call.weight;
         if let (Answer::Reply(ReplicaReply::Refused(Refusal::NoBody)), Some((key, body))) =
             (&answer, &call.body)
         {
@@ -747,15 +747,15 @@ impl Core {
 
     /// Sends a request, if the worker may be asked.
     fn call(&mut self, worker: WorkerIx, target: Target, request: ReplicaRequest) -> bool {
-        self.call_at_leisure(worker, target, request, false)
+        self.call_deferrable(worker, target, request, false)
     }
 
-    fn call_at_leisure(
+    fn call_deferrable(
         &mut self,
         worker: WorkerIx,
         target: Target,
         request: ReplicaRequest,
-        patient: bool,
+        deferred: bool,
     ) -> bool {
         if !self.is_available(worker) {
             return false;
@@ -769,10 +769,10 @@ impl Core {
             _ => None,
         };
         let body = request.body().map(|(key, body)| (key.clone(), body));
-        self.in_hand[usize::from(worker)] += weight;
+        self.bytes_in_flight[usize::from(worker)] += weight;
         self.repairs[usize::from(worker)] += usize::from(matches!(target, Target::Repair(_)));
         let id = self.calls.insert(Call { worker, target, kind, sent: self.now, weight, row, body });
-        self.out.sends.push(Outgoing { worker, call: CallId(id.raw()), request, patient });
+        self.out.sends.push(Outgoing { worker, call: CallId(id.raw()), request, deferred });
         self.timers.set_call(self.now + self.tuning.replica_timeout, id);
         true
     }

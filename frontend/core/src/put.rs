@@ -29,8 +29,8 @@ pub(super) struct Put {
     pub(super) attempts: u32,
     pub(super) timer_set: bool,
     pub(super) began: Duration,
-    /// The replica whose copy was sent as patient.
-    patient: Option<WorkerIx>,
+    /// The replica whose copy was sent as deferred.
+    deferred: Option<WorkerIx>,
 }
 
 /// How far the put has come at one replica.
@@ -280,12 +280,12 @@ impl Core {
         batch.sent.push(row.ballot);
         let Some(tracker) = self.partition(partition).map(|p| p.group.tracker()) else { return };
         self.out.counts.tombstones += u64::from(matches!(row.content, Content::Tombstone));
-        let patient = self.spare(partition);
+        let deferred = self.spare(partition);
         let mut deliveries = SmallVec::new();
         for worker in self.replicas(partition) {
             let request = ReplicaRequest::Put { row: row.clone() };
             let sent =
-                self.call_at_leisure(worker, Target::KeyQueue(id, round), request, patient == Some(worker));
+                self.call_deferrable(worker, Target::KeyQueue(id, round), request, deferred == Some(worker));
             deliveries.push((worker, if sent { Delivery::Pending } else { Delivery::Again }));
         }
         let put = Put {
@@ -298,7 +298,7 @@ impl Core {
             attempts: 0,
             timer_set: false,
             began: self.now,
-            patient,
+            deferred,
         };
         self.cacheable.remove(&put.row.key);
         self.put_began(partition);
@@ -499,7 +499,7 @@ impl Core {
             self.missed(*worker, &put.row.key);
         }
         if let Some((late, _)) =
-            put.replicas.iter().find(|(w, d)| *d == Delivery::Pending && put.patient != Some(*w))
+            put.replicas.iter().find(|(w, d)| *d == Delivery::Pending && put.deferred != Some(*w))
         {
             self.straggler.late(*late, self.now);
         }

@@ -41,7 +41,7 @@ impl Core {
         self.available.push(false);
         self.left_at.push(None);
         self.signs.push(Default::default());
-        self.in_hand.push(0);
+        self.bytes_in_flight.push(0);
         self.repairs.push(0);
         (self.names.len() - 1) as WorkerIx
     }

@@ -1,4 +1,4 @@
-//! Chooses the worker that gets patient puts.
+//! Chooses the worker that gets deferred puts.
 //!
 //! A put needs two replies, so one replica can take its copy later, in a larger commit. It is the
 //! same worker for all its partitions, because alternating would give every worker small commits.

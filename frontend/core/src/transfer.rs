@@ -35,11 +35,11 @@ pub struct Transfer {
     pub key: Key,
     pub body: Body,
     pub group: Group,
-    pub cargo: Cargo,
+    pub payload: Payload,
 }
 
 /// The data to transfer.
-pub enum Cargo {
+pub enum Payload {
     /// Upload these bytes to all replicas. Done once a quorum has them.
     Bytes(Bytes),
 
@@ -117,11 +117,11 @@ impl Core {
         if is_opened || self.opened.open(base).is_some() {
             return Some(batch);
         }
-        let cargo = match base.content.data_type() {
-            Some(data_type) if is_collection(base) => Cargo::Open(data_type),
-            _ => Cargo::Fetch,
+        let payload = match base.content.data_type() {
+            Some(data_type) if is_collection(base) => Payload::Open(data_type),
+            _ => Payload::Fetch,
         };
-        self.move_bytes(id, batch, base.clone(), body, Some(origin), cargo);
+        self.move_bytes(id, batch, base.clone(), body, Some(origin), payload);
         None
     }
 
@@ -157,7 +157,7 @@ impl Core {
                 let Some(body) = batch.body_of(data) else {
                     let (len, data) = (data.len() as u64, data.clone());
                     let body = Body::new(BodyId::new(self.me, self.next_seq()), len);
-                    self.move_bytes(id, batch, row, body, None, Cargo::Bytes(data));
+                    self.move_bytes(id, batch, row, body, None, Payload::Bytes(data));
                     return Err(());
                 };
                 row.content = Content::Large { data_type: *data_type, body, expires_at: *expires_at };
@@ -168,7 +168,7 @@ impl Core {
                 if self.tuning.inline_bytes_max == usize::MAX || body.id.is_in_row() =>
             {
                 let body = *body;
-                self.move_bytes(id, batch, row, body, None, Cargo::Fetch);
+                self.move_bytes(id, batch, row, body, None, Payload::Fetch);
                 return Err(());
             }
             _ => {}
@@ -183,10 +183,10 @@ impl Core {
         row: Row,
         body: Body,
         apply: Option<Origin>,
-        cargo: Cargo,
+        payload: Payload,
     ) {
         if let Some((id, key, group)) = self.await_shell(id, batch, row, Some(body), apply) {
-            self.out.transfers.push(Transfer { id, key, body, group, cargo });
+            self.out.transfers.push(Transfer { id, key, body, group, payload });
         }
     }
 

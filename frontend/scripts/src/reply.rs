@@ -9,7 +9,7 @@ use crate::run::check;
 
 /// Nested tables in what a script answers.
 const DEPTH_MAX: usize = 128;
-const VALUES_PER_LOOK: usize = 1_000;
+const VALUES_PER_CHECK: usize = 1_000;
 /// A value's overhead beside its bytes.
 const VALUE_BYTES: usize = 48;
 
@@ -172,7 +172,7 @@ impl<'a> FromLua<'a> {
     fn convert(&mut self, value: &Value, depth: usize) -> mlua::Result<Reply> {
         self.spend(0)?;
         self.count += 1;
-        if self.count.is_multiple_of(VALUES_PER_LOOK) {
+        if self.count.is_multiple_of(VALUES_PER_CHECK) {
             check(self.lua)?;
         }
         Ok(match value {

@@ -15,8 +15,8 @@ use super::raise::Raise;
 use super::sandbox::Limits;
 
 /// Number of Lua instructions between cancellation checks.
-const INSTRUCTIONS_PER_LOOK: u32 = 2_000;
-const INSTRUCTIONS_PER_LOOK_IN_TRIAL: u32 = 500;
+const INSTRUCTIONS_PER_CHECK: u32 = 2_000;
+const INSTRUCTIONS_PER_CHECK_IN_TRIAL: u32 = 500;
 
 /// Lies in the app data of the Lua state while a script runs.
 pub(crate) struct Run {
@@ -66,7 +66,7 @@ pub(crate) fn void_trial(lua: &Lua) {
 
 /// Sees to it that long computations are interrupted, in coroutines too: they inherit the hook.
 pub(crate) fn watch(lua: &Lua, limits: Limits) -> mlua::Result<()> {
-    let instructions = if limits.is_trial { INSTRUCTIONS_PER_LOOK_IN_TRIAL } else { INSTRUCTIONS_PER_LOOK };
+    let instructions = if limits.is_trial { INSTRUCTIONS_PER_CHECK_IN_TRIAL } else { INSTRUCTIONS_PER_CHECK };
     lua.set_global_hook(HookTriggers::new().every_nth_instruction(instructions), look)
 }
 

@@ -87,7 +87,7 @@ pub fn keys_to_read(count: usize, last: Option<&Ahead>, now: Instant) -> usize {
 
 /// The pages read ahead for all scans.
 #[derive(Clone, Default)]
-pub struct ReadAhead(Arc<Mutex<Shelf>>);
+pub struct ReadAhead(Arc<Mutex<ScanCache>>);
 
 impl ReadAhead {
     /// A number for a scan that has begun at `began`.
@@ -121,7 +121,7 @@ impl ReadAhead {
 }
 
 #[derive(Default)]
-struct Shelf {
+struct ScanCache {
     /// By number.
     scans: Vec<Scan>,
     last: ScanNumber,
@@ -139,7 +139,7 @@ struct Scan {
     page: Option<Ahead>,
 }
 
-impl Shelf {
+impl ScanCache {
     fn begin(&mut self, began: Instant) -> ScanNumber {
         self.last = self.last % (NUMBERS - 1) + 1;
         self.take(self.last);
@@ -198,8 +198,8 @@ mod tests {
         Ahead::new(page, KeyFilter::default(), since)
     }
 
-    fn take(shelf: &ReadAhead, number: ScanNumber, now: Instant) -> Option<Key> {
-        let page = shelf.take(number, &KeyFilter::default(), |_| true, now)?;
+    fn take(scan_cache: &ReadAhead, number: ScanNumber, now: Instant) -> Option<Key> {
+        let page = scan_cache.take(number, &KeyFilter::default(), |_| true, now)?;
         page.peek().map(|key| key.key.clone())
     }
 
@@ -209,65 +209,65 @@ mod tests {
 
     #[test]
     fn a_scan_finds_what_was_read_for_it_once_and_not_for_long() {
-        let (shelf, now) = (ReadAhead::default(), Instant::now());
-        let (one, two) = (shelf.begin(now), shelf.begin(now));
+        let (scan_cache, now) = (ReadAhead::default(), Instant::now());
+        let (one, two) = (scan_cache.begin(now), scan_cache.begin(now));
         assert_eq!((one, two), (1, 2));
-        shelf.keep(one, page_of(&["one"], now));
-        shelf.keep(two, page_of(&["two"], now));
-        assert_eq!(take(&shelf, two, now), key("two"));
-        assert_eq!(take(&shelf, two, now), None);
-        assert_eq!(take(&shelf, one, now + AGE_MAX), None);
-        assert_eq!(shelf.0.lock().bytes, 0);
+        scan_cache.keep(one, page_of(&["one"], now));
+        scan_cache.keep(two, page_of(&["two"], now));
+        assert_eq!(take(&scan_cache, two, now), key("two"));
+        assert_eq!(take(&scan_cache, two, now), None);
+        assert_eq!(take(&scan_cache, one, now + AGE_MAX), None);
+        assert_eq!(scan_cache.0.lock().bytes, 0);
     }
 
     #[test]
     fn a_page_is_for_its_place_and_filter() {
-        let (shelf, now) = (ReadAhead::default(), Instant::now());
+        let (scan_cache, now) = (ReadAhead::default(), Instant::now());
         let any = KeyFilter::default();
-        let number = shelf.begin(now);
-        shelf.keep(number, page_of(&["one"], now));
-        assert!(shelf.take(number, &any, |_| false, now).is_none());
-        shelf.keep(number, page_of(&["one"], now));
+        let number = scan_cache.begin(now);
+        scan_cache.keep(number, page_of(&["one"], now));
+        assert!(scan_cache.take(number, &any, |_| false, now).is_none());
+        scan_cache.keep(number, page_of(&["one"], now));
         let other = KeyFilter { prefix: "x".into(), ..any };
-        assert!(shelf.take(number, &other, |_| true, now).is_none());
+        assert!(scan_cache.take(number, &other, |_| true, now).is_none());
     }
 
     #[test]
     fn a_scan_is_never_answered_what_was_read_before_it_began() {
-        let (shelf, now) = (ReadAhead::default(), Instant::now());
+        let (scan_cache, now) = (ReadAhead::default(), Instant::now());
         let later = now + Duration::from_millis(10);
-        let old = shelf.begin(now);
-        shelf.keep(old, page_of(&["old"], now));
+        let old = scan_cache.begin(now);
+        scan_cache.keep(old, page_of(&["old"], now));
         // Its number comes round, while a call of the old scan is under way.
-        let numbers: Vec<_> = (1..NUMBERS).map(|_| shelf.begin(later)).collect();
+        let numbers: Vec<_> = (1..NUMBERS).map(|_| scan_cache.begin(later)).collect();
         assert_eq!(numbers.last(), Some(&old));
-        assert_eq!(take(&shelf, old, later), None);
-        shelf.keep(old, page_of(&["old"], now));
-        assert_eq!(take(&shelf, old, later), None);
-        shelf.keep(old, page_of(&["new"], later));
-        assert_eq!(take(&shelf, old, later), key("new"));
+        assert_eq!(take(&scan_cache, old, later), None);
+        scan_cache.keep(old, page_of(&["old"], now));
+        assert_eq!(take(&scan_cache, old, later), None);
+        scan_cache.keep(old, page_of(&["new"], later));
+        assert_eq!(take(&scan_cache, old, later), key("new"));
     }
 
     #[test]
     fn what_was_flushed_is_forgotten_also_where_it_was_just_being_read() {
-        let (shelf, now) = (ReadAhead::default(), Instant::now());
-        let number = shelf.begin(now);
+        let (scan_cache, now) = (ReadAhead::default(), Instant::now());
+        let number = scan_cache.begin(now);
         let later = now + Duration::from_millis(1);
-        shelf.forget(later);
-        shelf.keep(number, page_of(&["gone"], now));
-        assert_eq!(take(&shelf, number, later), None);
+        scan_cache.forget(later);
+        scan_cache.keep(number, page_of(&["gone"], now));
+        assert_eq!(take(&scan_cache, number, later), None);
     }
 
     #[test]
     fn what_is_kept_is_bounded() {
-        let (shelf, now) = (ReadAhead::default(), Instant::now());
+        let (scan_cache, now) = (ReadAhead::default(), Instant::now());
         let long = "k".repeat(60_000);
         for _ in 0..2 * BYTES_MAX / long.len() {
-            shelf.keep(shelf.begin(now), page_of(&[&long], now));
+            scan_cache.keep(scan_cache.begin(now), page_of(&[&long], now));
         }
-        let shelf = shelf.0.lock();
-        let kept: usize = shelf.scans.iter().filter_map(|scan| Some(scan.page.as_ref()?.bytes)).sum();
-        assert_eq!(shelf.bytes, kept);
+        let scan_cache = scan_cache.0.lock();
+        let kept: usize = scan_cache.scans.iter().filter_map(|scan| Some(scan.page.as_ref()?.bytes)).sum();
+        assert_eq!(scan_cache.bytes, kept);
         assert!((BYTES_MAX / 2..=BYTES_MAX).contains(&kept));
     }
 

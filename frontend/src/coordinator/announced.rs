@@ -11,7 +11,7 @@ use crate::hub::Announcement;
 
 /// How much a write needs to see of the version that it replaces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Sight {
+pub enum ValueDetail {
     /// Nothing, which saves a read. The outline is shown anyway if a keyspace event depends on it.
     Blind,
     /// A large value may come without its bytes.
@@ -23,18 +23,23 @@ impl Coordinator {
     /// Like [`Self::write`], but `decide` chooses the notices. Those of its last run are sent when
     /// the write is acknowledged, whether or not anybody waits for the answer. Ballots may be
     /// provisional.
-    pub fn write_announced<T, F>(&self, key: Key, sight: Sight, decide: F) -> Answer<(Written, T)>
+    pub fn write_announced<T, F>(
+        &self,
+        key: Key,
+        value_detail: ValueDetail,
+        decide: F,
+    ) -> Answer<(Written, T)>
     where
         T: Send + 'static,
         F: FnMut(Option<&Row>, UnixMillis, &mut Announcement) -> (Change, T) + Send + 'static,
     {
-        self.submit_announced(key, sight, false, decide)
+        self.submit_announced(key, value_detail, false, decide)
     }
 
     pub(super) fn submit_announced<T, F>(
         &self,
         key: Key,
-        sight: Sight,
+        value_detail: ValueDetail,
         needs_ballots: bool,
         decide: F,
     ) -> Answer<(Written, T)>
@@ -42,14 +47,17 @@ impl Coordinator {
         T: Send + 'static,
         F: FnMut(Option<&Row>, UnixMillis, &mut Announcement) -> (Change, T) + Send + 'static,
     {
-        let sight =
-            if sight == Sight::Blind && self.hub().needs_old_version() { Sight::Outline } else { sight };
+        let value_detail = if value_detail == ValueDetail::Blind && self.hub().needs_old_version() {
+            ValueDetail::Outline
+        } else {
+            value_detail
+        };
         let (tx, rx) = oneshot::channel();
         let ticket = self.snapshots().ticket();
         let saving = ticket.needs(&key).then(|| ticket.clone());
         let mut update = Box::new(Announced {
             decide,
-            sight,
+            value_detail,
             needs_ballots,
             unchanged: Some(key.clone()),
             announcement: Announcement::new(self.hub().clone()),
@@ -64,7 +72,7 @@ impl Coordinator {
                 Ok(shares) => update.shares = shares,
                 Err(error) => return update.finish(Err(error)),
             }
-            let mut op = WriteOp { key, blind: sight == Sight::Blind, update };
+            let mut op = WriteOp { key, blind: value_detail == ValueDetail::Blind, update };
             if let Some(ticket) = saving {
                 op = ticket.saving(op);
             }
@@ -76,7 +84,7 @@ impl Coordinator {
 
 struct Announced<F, T> {
     decide: F,
-    sight: Sight,
+    value_detail: ValueDetail,
     needs_ballots: bool,
     /// The key, until a run of `decide` changes it.
     unchanged: Option<Key>,
@@ -105,7 +113,7 @@ where
     }
 
     fn looks_at_bytes(&self) -> bool {
-        self.sight != Sight::Outline
+        self.value_detail != ValueDetail::Outline
     }
 
     fn needs_ballots(&self) -> bool {

@@ -19,7 +19,7 @@ pub use tercet_core::op::{Change, Found, Op, OpError, ReadLevel, ReadOp, Update,
 use tokio::sync::oneshot;
 
 use super::ahead::ReadAhead;
-use super::announced::Sight;
+use super::announced::ValueDetail;
 use super::engine::Engine;
 use super::memory_budget::{MemoryBudget, Reservation};
 use super::status::ClusterStatus;
@@ -220,8 +220,8 @@ impl Coordinator {
             else {
                 return Ok(found);
             };
-            let sight = if whole { Sight::Whole } else { Sight::Outline };
-            let stored = this.submit_write(key.clone(), sight, |row, _| {
+            let value_detail = if whole { ValueDetail::Whole } else { ValueDetail::Outline };
+            let stored = this.submit_write(key.clone(), value_detail, |row, _| {
                 (Change::Keep, row.map(|row| row.content.clone()))
             });
             let (Written { ballot, clock, .. }, content) =
@@ -262,7 +262,7 @@ impl Coordinator {
         T: Send + 'static,
         F: FnMut(Option<&Row>, UnixMillis) -> (Change, T) + Send + 'static,
     {
-        self.submit_write(key, Sight::Outline, f)
+        self.submit_write(key, ValueDetail::Outline, f)
     }
 
     /// The live value of a key at the default level.
@@ -288,16 +288,16 @@ impl Coordinator {
         T: Send + 'static,
         F: FnMut(Option<&Row>, UnixMillis) -> (Change, T) + Send + 'static,
     {
-        self.submit_write(key, if blind { Sight::Blind } else { Sight::Whole }, f)
+        self.submit_write(key, if blind { ValueDetail::Blind } else { ValueDetail::Whole }, f)
     }
 
-    fn submit_write<T, F>(&self, key: Key, sight: Sight, mut f: F) -> Answer<(Written, T)>
+    fn submit_write<T, F>(&self, key: Key, value_detail: ValueDetail, mut f: F) -> Answer<(Written, T)>
     where
         T: Send + 'static,
         F: FnMut(Option<&Row>, UnixMillis) -> (Change, T) + Send + 'static,
     {
-        self.submit_announced(key.clone(), sight, true, move |current, now, announcement| {
-            let (change, out) = f(current.filter(|_| sight != Sight::Blind), now);
+        self.submit_announced(key.clone(), value_detail, true, move |current, now, announcement| {
+            let (change, out) = f(current.filter(|_| value_detail != ValueDetail::Blind), now);
             if let Change::Write(content) = &change {
                 announcement.replaced(&key, current.is_some(), content);
             }

@@ -36,7 +36,7 @@ use super::{
 };
 
 /// How many times a key that is being written is checked before it is reported as unsettled.
-const LOOKS_MAX: u32 = 3;
+const ATTEMPTS_MAX: u32 = 3;
 
 /// The result of a comparison.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -265,7 +265,7 @@ async fn settle<P: Peers>(
     mut hashes: Vec<KeyHash>,
     done: &mut Compared,
 ) -> Result<(), HealError> {
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..ATTEMPTS_MAX {
         if hashes.is_empty() {
             return Ok(());
         }

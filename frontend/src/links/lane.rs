@@ -11,7 +11,7 @@
 //! ```
 //!
 //! A lone put never waits, and commits grow with the load. Puts are held for at most [`HOLD_MAX`],
-//! or until there are enough for a batch. *Patient* puts, whose reply nobody awaits, are always
+//! or until there are enough for a batch. *Deferred* puts, whose reply nobody awaits, are always
 //! held, with higher limits, or go along with the next ordinary put. Reads are never held and may
 //! overtake puts, as on any network. All other requests keep their order.
 
@@ -23,15 +23,15 @@ use tercet_proto::{BATCH_BYTES_TARGET, BATCH_LEN_MAX};
 /// The longest that a put is held. Short for a client whose worker hangs, but longer than a commit
 /// on a reasonable disk.
 const HOLD_MAX: Duration = Duration::from_millis(5);
-/// The same if all held puts are patient. A client may need one after all, if another worker hangs.
-const PATIENT_HOLD_MAX: Duration = Duration::from_millis(10);
+/// The same if all held puts are deferred. A client may need one after all, if another worker hangs.
+const DEFERRED_HOLD_MAX: Duration = Duration::from_millis(10);
 /// This many puts are sent at once: further waiting costs clients more than it saves in commits.
 const PUTS_ENOUGH: usize = 16;
 /// The same limit in bytes.
 const PUT_BYTES_ENOUGH: usize = 64 * 1024;
-/// The limits if all held puts are patient. Larger commits save almost nothing more.
-const PATIENT_PUTS_ENOUGH: usize = 512;
-const PATIENT_BYTES_ENOUGH: usize = 128 * 1024;
+/// The limits if all held puts are deferred. Larger commits save almost nothing more.
+const DEFERRED_PUTS_ENOUGH: usize = 512;
+const DEFERRED_BYTES_ENOUGH: usize = 128 * 1024;
 /// Bytes that may wait; beyond it requests are refused as busy.
 const BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Requests that may wait.
@@ -63,7 +63,7 @@ pub(super) struct Waiting {
     held_bytes: usize,
     /// When the oldest held put arrived.
     held_since: Option<Instant>,
-    /// At least one held put is not patient.
+    /// At least one held put is not deferred.
     wanted: bool,
     /// The last put of the latest batch that has any, until it is answered.
     unanswered: Option<u64>,
@@ -77,7 +77,7 @@ impl Waiting {
         &mut self,
         id: u64,
         request: ReplicaRequest,
-        patient: bool,
+        deferred: bool,
         now: Instant,
     ) -> Result<(), Full> {
         let weight = request.weight();
@@ -88,7 +88,7 @@ impl Waiting {
         match request {
             ReplicaRequest::Put { .. } | ReplicaRequest::Grow { .. } => {
                 self.held_since.get_or_insert(now);
-                self.wanted |= !patient;
+                self.wanted |= !deferred;
                 self.held_bytes += weight;
                 self.held.push((id, request));
             }
@@ -137,7 +137,7 @@ impl Waiting {
     }
 
     fn hold_max(&self) -> Duration {
-        if self.wanted { HOLD_MAX } else { PATIENT_HOLD_MAX }
+        if self.wanted { HOLD_MAX } else { DEFERRED_HOLD_MAX }
     }
 
     /// Whether the held puts may be sent.
@@ -145,7 +145,7 @@ impl Waiting {
         let is_over = self.held_since.is_some_and(|since| now >= since + self.hold_max());
         let (puts, bytes) = match self.wanted {
             true => (PUTS_ENOUGH, PUT_BYTES_ENOUGH),
-            false => (PATIENT_PUTS_ENOUGH, PATIENT_BYTES_ENOUGH),
+            false => (DEFERRED_PUTS_ENOUGH, DEFERRED_BYTES_ENOUGH),
         };
         let is_enough = self.held.len() >= puts || self.held_bytes >= bytes;
         self.wanted && self.unanswered.is_none() || is_enough || is_over
@@ -264,30 +264,30 @@ mod tests {
     }
 
     #[test]
-    fn a_patient_put_leaves_with_the_next_that_is_not() {
+    fn a_deferred_put_leaves_with_the_next_that_is_not() {
         let now = Instant::now();
         let mut waiting = Waiting::default();
         waiting.push(1, put(1), true, now).unwrap();
-        assert_eq!(waiting.next(now), Due::At(now + PATIENT_HOLD_MAX));
+        assert_eq!(waiting.next(now), Due::At(now + DEFERRED_HOLD_MAX));
         waiting.push(2, get(), false, now).unwrap();
         assert_eq!(taken(&mut waiting, now), [2]);
         waiting.push(3, put(1), false, now).unwrap();
         assert_eq!(taken(&mut waiting, now), [1, 3]);
         waiting.push(4, put(1), true, now).unwrap();
         assert!(!waiting.answered([3].into_iter()), "it has time");
-        assert_eq!(taken(&mut waiting, now + PATIENT_HOLD_MAX), [4]);
+        assert_eq!(taken(&mut waiting, now + DEFERRED_HOLD_MAX), [4]);
     }
 
     #[test]
-    fn patient_puts_make_large_batches() {
+    fn deferred_puts_make_large_batches() {
         let now = Instant::now();
         let mut waiting = Waiting::default();
-        for id in 1..PATIENT_PUTS_ENOUGH as u64 {
+        for id in 1..DEFERRED_PUTS_ENOUGH as u64 {
             waiting.push(id, put(1), true, now).unwrap();
         }
         assert!(taken(&mut waiting, now).is_empty());
         waiting.push(0, put(1), true, now).unwrap();
-        assert_eq!(waiting.take(now).len(), PATIENT_PUTS_ENOUGH);
+        assert_eq!(waiting.take(now).len(), DEFERRED_PUTS_ENOUGH);
     }
 
     #[test]
@@ -295,7 +295,7 @@ mod tests {
         let now = Instant::now();
         let mut waiting = busy(now);
         waiting.push(1, put(1), true, now).unwrap();
-        assert_eq!(waiting.next(now), Due::At(now + PATIENT_HOLD_MAX));
+        assert_eq!(waiting.next(now), Due::At(now + DEFERRED_HOLD_MAX));
         waiting.push(2, put(1), false, now).unwrap();
         assert!(waiting.is_news(now));
         assert_eq!(waiting.next(now), Due::At(now + HOLD_MAX));

@@ -135,7 +135,7 @@ impl Lane {
 
 /// The availability that was last reported to [`Events`].
 #[derive(Default)]
-struct Told {
+struct ReportedState {
     available: bool,
     /// A report is in progress. Its thread also reports any change that happens meanwhile.
     telling: bool,
@@ -153,7 +153,7 @@ pub struct Link {
     healthy: AtomicBool,
     /// Nothing has arrived since a call timed out.
     silent: AtomicBool,
-    told: Mutex<Told>,
+    told: Mutex<ReportedState>,
     breaker: Mutex<Breaker>,
     breaker_changed: Notify,
     origin: Instant,
@@ -200,9 +200,9 @@ impl Link {
         &self.id
     }
 
-    /// Queues a request. Call [`Link::wake`] after a round of pushes. A `patient` put may be held
+    /// Queues a request. Call [`Link::wake`] after a round of pushes. A `deferred` put may be held
     /// longer.
-    pub fn push(&self, id: u64, request: ReplicaRequest, patient: bool) -> Result<(), Full> {
+    pub fn push(&self, id: u64, request: ReplicaRequest, deferred: bool) -> Result<(), Full> {
         // Healing is never urgent, and its replies are large.
         let bulk = request.weight() > BULK_BYTES || matches!(request, ReplicaRequest::Sync(_));
         let spans = crate::trace::call(&request);
@@ -210,7 +210,7 @@ impl Link {
             spans.iter().for_each(|span| span.set("tercet.worker", self.id.to_string()));
             self.spans.with(|open| open.insert(id, spans));
         }
-        let pushed = self.lanes[usize::from(bulk)].waiting.lock().push(id, request, patient, Instant::now());
+        let pushed = self.lanes[usize::from(bulk)].waiting.lock().push(id, request, deferred, Instant::now());
         if pushed.is_err() {
             self.end_spans(&[(id, ReplicaReply::Refused(Refusal::Busy))]);
         }
@@ -290,7 +290,7 @@ impl Link {
                 if told.telling || told.available == available {
                     return;
                 }
-                *told = Told { available, telling: true };
+                *told = ReportedState { available, telling: true };
                 available
             };
             tracing::info!(worker = %self.id, available, ?state, "worker availability changed");
@@ -479,7 +479,7 @@ impl Link {
     /// While the breaker is not closed, probes the worker with a dummy read, so that no client
     /// request is put at risk.
     async fn probe(&self, lane: &Lane) -> Result<(), LinkError> {
-        const LOOK_EVERY: Duration = Duration::from_millis(50);
+        const POLL_INTERVAL: Duration = Duration::from_millis(50);
         loop {
             if self.breaker_state() == BreakerState::Closed {
                 self.breaker_changed.notified().await;
@@ -493,7 +493,7 @@ impl Link {
                 let _ = lane.waiting.lock().push(PROBE, request, false, Instant::now());
                 lane.wake();
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The shell around [`Council`]: one task feeds it registrations, makes its calls and publishes its
+//! The shell around [`RingManager`]: one task feeds it registrations, makes its calls and publishes its
 //! results. "Embedded" means that the workers store the ring configuration, without an outside
 //! service.
 
@@ -16,29 +16,29 @@ use tokio::time::MissedTickBehavior;
 use tonic::{Code, Status};
 
 use super::beat::described;
-use super::council::{CALLS_MAX, Call, Council, Kind, Reply, Taken, Waits, WorkerCall};
+use super::ring_manager::{CALLS_MAX, Call, Kind, Reply, RingManager, Taken, Waits, WorkerCall};
 use super::shared::Shared;
 use super::{Formation, MembershipError, Timing};
 
-/// Runs the council and accepts proposals for new configurations.
+/// Runs the ring manager and accepts proposals for new configurations.
 pub struct Embedded {
     shared: Arc<Shared>,
     /// The configuration from the settings, kept to log how the workers' one differs.
     bootstrap: Arc<RingConfig>,
-    council: Mutex<Council>,
+    ring_manager: Mutex<RingManager>,
     proposed: Notify,
     formation: watch::Sender<Formation>,
 }
 
 /// Withdraws a proposal when its caller stops waiting, unless a worker may have voted for it.
 struct Withdrawal<'a> {
-    council: &'a Mutex<Council>,
+    ring_manager: &'a Mutex<RingManager>,
     config: &'a Arc<RingConfig>,
 }
 
 impl Drop for Withdrawal<'_> {
     fn drop(&mut self) {
-        self.council.lock().withdraw(self.config);
+        self.ring_manager.lock().withdraw(self.config);
     }
 }
 
@@ -46,9 +46,9 @@ impl Embedded {
     pub(super) fn new(shared: Arc<Shared>, bootstrap: Arc<RingConfig>, retry: BackoffPolicy) -> Self {
         let Timing { form_grace, witness_grace, .. } = shared.timing;
         let waits = Waits { form: form_grace, witness: witness_grace, retry };
-        let council = Council::new(shared.incarnation, bootstrap.clone(), waits);
+        let ring_manager = RingManager::new(shared.incarnation, bootstrap.clone(), waits);
         let formation = watch::Sender::new(Formation::Forming { confirmed: 0, needed: 0 });
-        Self { shared, bootstrap, council: Mutex::new(council), proposed: Notify::new(), formation }
+        Self { shared, bootstrap, ring_manager: Mutex::new(ring_manager), proposed: Notify::new(), formation }
     }
 
     pub(super) fn formation(&self) -> watch::Receiver<Formation> {
@@ -57,12 +57,12 @@ impl Embedded {
 
     #[cfg(test)]
     pub(super) fn is_idle(&self) -> bool {
-        self.council.lock().is_idle()
+        self.ring_manager.lock().is_idle()
     }
 
     /// Asks the workers for the newest configuration now, rather than at the next reminder.
     pub(crate) fn reread(&self) {
-        self.council.lock().reread();
+        self.ring_manager.lock().reread();
         self.proposed.notify_one();
     }
 
@@ -80,9 +80,9 @@ impl Embedded {
         }
         let next = Arc::new(next);
         let mut ring = self.shared.ring.subscribe();
-        let proposed = self.council.lock().propose(next.clone(), self.shared.now());
+        let proposed = self.ring_manager.lock().propose(next.clone(), self.shared.now());
         proposed.map_err(|stale| MembershipError::Stale { expected, current: stale.current })?;
-        let _withdrawal = Withdrawal { council: &self.council, config: &next };
+        let _withdrawal = Withdrawal { ring_manager: &self.ring_manager, config: &next };
         self.proposed.notify_one();
         let is_later =
             |ring: &Option<Arc<RingConfig>>| ring.as_ref().is_some_and(|ring| ring.epoch > expected);
@@ -109,13 +109,13 @@ impl Embedded {
             members.borrow_and_update();
             let due = self.step(CALLS_MAX.saturating_sub(calls.len()));
             calls.extend(due.into_iter().map(|worker_call| self.call(worker_call)));
-            let wake = self.council.lock().wakes_at(calls.len() < CALLS_MAX);
+            let wake = self.ring_manager.lock().wakes_at(calls.len() < CALLS_MAX);
             let wake = wake.map(|at| self.shared.instant(at));
             tokio::select! {
                 Some((worker_call, reply)) = calls.next() => self.take(&worker_call, reply),
                 changed = members.changed() => if changed.is_err() { return },
                 () = self.proposed.notified() => {}
-                _ = reminders.tick() => self.council.lock().remind(),
+                _ = reminders.tick() => self.ring_manager.lock().remind(),
                 () = async { tokio::time::sleep_until(wake.unwrap_or_else(tokio::time::Instant::now)).await },
                     if wake.is_some() => {}
                 () = self.shared.stop.cancelled() => return,
@@ -123,11 +123,11 @@ impl Embedded {
         }
     }
 
-    /// Steps the council and publishes its findings. Returns up to `room` calls to make.
+    /// Steps the ring manager and publishes its findings. Returns up to `room` calls to make.
     fn step(&self, room: usize) -> Vec<WorkerCall> {
         let workers = self.shared.read(|members, _| members.registered());
         self.shared.peers.keep(workers.iter().map(|worker| worker.address.as_str()));
-        let findings = self.council.lock().step(&workers, self.shared.now());
+        let findings = self.ring_manager.lock().step(&workers, self.shared.now());
         for (worker, found) in &findings {
             if found.is_trusted_early && !worker.findings.is_trusted_early {
                 tracing::warn!(worker = %worker.id(),
@@ -140,7 +140,7 @@ impl Embedded {
             news.count() > 0
         });
         self.publish();
-        self.council.lock().due(&workers, room, self.shared.now())
+        self.ring_manager.lock().due(&workers, room, self.shared.now())
     }
 
     fn call(
@@ -167,7 +167,7 @@ impl Embedded {
             Ok(reply) => (Some(reply), None),
             Err(status) => (None, Some(status)),
         };
-        let taken = self.council.lock().answered(worker_call, reply, self.shared.now());
+        let taken = self.ring_manager.lock().answered(worker_call, reply, self.shared.now());
         let (worker, call) = (&worker_call.to.mark, worker_call.call.kind());
         let id = &worker.worker;
         match (taken, error) {
@@ -198,8 +198,8 @@ impl Embedded {
     /// Publishes the configuration in force and the progress of forming.
     fn publish(&self) {
         let (in_force, progress) = {
-            let council = self.council.lock();
-            (council.in_force().cloned(), council.progress())
+            let ring_manager = self.ring_manager.lock();
+            (ring_manager.in_force().cloned(), ring_manager.progress())
         };
         let formation = match &in_force {
             Some(_) => Formation::Formed,

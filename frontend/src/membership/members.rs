@@ -130,7 +130,7 @@ pub enum RegisterError {
     OtherWorker,
 }
 
-/// The controller's findings about one boot of a worker.
+/// The ring manager's findings about one boot of a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Findings {
     pub soundness: Soundness,
@@ -174,7 +174,7 @@ impl Entry {
     }
 }
 
-/// A registered worker, as the council sees it.
+/// A registered worker, as the ring manager sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registered {
     pub mark: JournalMark,
@@ -258,7 +258,7 @@ impl Members {
                 return Err(RegisterError::OutOfDate { id: id.clone(), known, claimed });
             }
         } else {
-            self.make_room(id, now)?;
+            self.free_slot(id, now)?;
         }
         self.sessions += 1;
         let session = Session(self.sessions);
@@ -311,7 +311,7 @@ impl Members {
     }
 
     /// Members always fit. To fit another spare, evicts the dead one that has been silent longest.
-    fn make_room(&mut self, newcomer: &WorkerId, now: Duration) -> Result<(), RegisterError> {
+    fn free_slot(&mut self, newcomer: &WorkerId, now: Duration) -> Result<(), RegisterError> {
         let spares = |id: &&WorkerId| self.ring.index_of(id).is_none();
         let room = WORKERS_MAX - self.ring.members.len();
         if self.ring.index_of(newcomer).is_some() || self.workers.keys().filter(spares).count() < room {

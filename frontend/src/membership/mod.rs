@@ -4,11 +4,11 @@
 //!  worker ──Heartbeat stream──▶ service ──▶ members (registry, failure detector) ──watch──▶ replica links, status
 //!                                              │ who registered      ▲ sound? what does it know?
 //!                                              ▼                     │
-//!  worker ◀──Decide, Recall, Renew, Remember── embedded: council ────┴──watch──▶ ring ──▶ coordinator
+//!  worker ◀──Decide, Recall, Renew, Remember── embedded: ring manager┴──watch──▶ ring ──▶ coordinator
 //!                                                        (proposer, witnesses)
 //! ```
 //!
-//! `members`, `council`, `witnesses`, `beat`, `sightings` and the proposer
+//! `members`, `ring_manager`, `witnesses`, `beat`, `sightings` and the proposer
 //! (`tercet_common::ring_proposer`) are pure, and the simulation (`deploy/testing/sim`) runs them
 //! unchanged. Configuration number 1 comes from the frontend's settings. From then on the workers'
 //! copy is authoritative. The frontend stores nothing: after a restart it asks each worker once.
@@ -19,10 +19,10 @@
 //! missing at startup, a majority serves without them after a short wait.
 
 pub mod beat;
-pub mod council;
 mod embedded;
 pub mod members;
 mod peers;
+pub mod ring_manager;
 mod service;
 mod shared;
 pub mod sightings;

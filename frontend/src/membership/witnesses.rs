@@ -17,7 +17,7 @@
 //! So either a frontend or a worker may restart while other workers are down. If both restart, as
 //! after a power cut, a majority of the others is needed, which in a cluster of three means
 //! everyone. Such a cluster must still survive one failure. So if the worker and the witnesses that
-//! answered form a majority of all, it is *likely* sound, and [`super::council`] accepts it after a
+//! answered form a majority of all, it is *likely* sound, and [`super::ring_manager`] accepts it after a
 //! wait. That is wrong only after a double failure: its disk was rolled back, and only the missing
 //! witness had the higher mark. The loss is then detected when that witness returns.
 //!
@@ -96,7 +96,7 @@ struct Asked {
 
 /// This frontend's last observation of a worker that it let vote.
 #[derive(Debug)]
-struct Saw {
+struct LastSeen {
     uuid: String,
     reached: Reached,
     /// No other frontend can have seen more.
@@ -118,7 +118,7 @@ pub struct Witnesses {
     /// The highest reported mark, by worker id and uuid. It stays valid after its witness is gone.
     told: BTreeMap<WorkerId, BTreeMap<String, Reached>>,
     identities: usize,
-    seen: BTreeMap<WorkerId, Saw>,
+    seen: BTreeMap<WorkerId, LastSeen>,
     /// Workers whose mark is below a witness's, with the boot generation and heartbeat at which
     /// that was noticed.
     doubts: BTreeMap<Voter, (u64, u64)>,
@@ -207,7 +207,7 @@ impl Witnesses {
 
     /// Records the journal mark of a voting worker.
     pub fn saw(&mut self, mark: &JournalMark, is_ours_alone: bool) {
-        let fresh = || Saw { uuid: mark.uuid.clone(), reached: Reached::default(), is_ours_alone };
+        let fresh = || LastSeen { uuid: mark.uuid.clone(), reached: Reached::default(), is_ours_alone };
         let seen = self.seen.entry(mark.worker.clone()).or_insert_with(fresh);
         if seen.uuid != mark.uuid {
             *seen = fresh();

@@ -35,7 +35,7 @@ impl Default for Origin {
 
 /// The outcome of a command that a lost frontend did not answer.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) enum Fate {
+pub(crate) enum CommandOutcome {
     Answered(Reply),
     /// It had no effect, but a later command had one.
     Passed,
@@ -45,7 +45,7 @@ pub(crate) enum Fate {
 
 /// The list of one connection, as one generation uses it. Neither positions nor generations ever fall
 /// along the list.
-pub struct Book {
+pub struct ReceiptLog {
     pub(super) key: Key,
     origin: Origin,
     state: Mutex<State>,
@@ -64,7 +64,7 @@ struct State {
     is_stored: bool,
 }
 
-impl Book {
+impl ReceiptLog {
     pub(crate) fn new(origin: Origin) -> Arc<Self> {
         Arc::new(Self { key: names::receipts(origin.id), origin, state: Mutex::default() })
     }
@@ -143,7 +143,7 @@ impl Book {
     }
 
     /// The call that shuts earlier generations out, whose commands may still be waiting to run. Its
-    /// reply is for [`Self::fates`].
+    /// reply is for [`Self::command_outcomes`].
     pub(crate) fn fence(self: &Arc<Self>) -> Call {
         let book = self.clone();
         change_list(&self.key, move |view| {
@@ -159,8 +159,8 @@ impl Book {
         })
     }
 
-    /// The fates of the commands that end at these offsets. `None` if the list is damaged.
-    pub(crate) fn fates(&self, fenced: Reply, ends: &[usize]) -> Option<Vec<Fate>> {
+    /// The outcomes of the commands that end at these offsets. `None` if the list is damaged.
+    pub(crate) fn command_outcomes(&self, fenced: Reply, ends: &[usize]) -> Option<Vec<CommandOutcome>> {
         let Reply::Array(items) = fenced else { return None };
         let mut receipts = BTreeMap::new();
         for item in items {
@@ -169,12 +169,12 @@ impl Book {
             // A fence repeats the position before it.
             receipts.entry(receipt.position).or_insert(receipt);
         }
-        let fate = |position| match receipts.range(position..).next() {
-            Some((found, receipt)) if *found == position => Fate::Answered(receipt.reply()),
-            Some(_) => Fate::Passed,
-            None => Fate::Unapplied,
+        let command_outcome = |position| match receipts.range(position..).next() {
+            Some((found, receipt)) if *found == position => CommandOutcome::Answered(receipt.reply()),
+            Some(_) => CommandOutcome::Passed,
+            None => CommandOutcome::Unapplied,
         };
-        Some(ends.iter().map(|end| fate(self.position(*end))).collect())
+        Some(ends.iter().map(|end| command_outcome(self.position(*end))).collect())
     }
 
     /// The call that deletes the list after the connection has left. One with a fence has to expire.

@@ -15,7 +15,7 @@ use tercet_common::value::Value;
 use tercet_common::{Key, UnixMillis};
 use tercet_core::transactions::names;
 
-pub(crate) use self::connection::{Book, Fate, Origin};
+pub(crate) use self::connection::{CommandOutcome, Origin, ReceiptLog};
 pub(crate) use self::format::NOT_KEPT;
 use self::format::Receipt;
 
@@ -29,7 +29,7 @@ pub(crate) const KEY_REUSED: &str = "ERR this Idempotency-Key was used for anoth
 #[derive(Clone)]
 pub enum CommandId {
     /// The command that ends at this position in the input of a relayed connection.
-    Relayed { book: Arc<Book>, position: u64, may_write: bool },
+    Relayed { book: Arc<ReceiptLog>, position: u64, may_write: bool },
     /// An HTTP request with an `Idempotency-Key`.
     Request { key: Key, fingerprint: Bytes },
 }
@@ -48,7 +48,7 @@ impl CommandId {
     }
 
     /// The reply of an earlier attempt, given the list. Fails if the command must not run.
-    pub(crate) fn recall(&self, stored: Option<&Entry>) -> Result<Option<Reply>, CommandError> {
+    pub(crate) fn find_receipt(&self, stored: Option<&Entry>) -> Result<Option<Reply>, CommandError> {
         let Some(last) = last_receipt(stored)? else { return Ok(None) };
         match self {
             Self::Relayed { book, .. } => book.check_generation(&last).map(|()| None),

@@ -126,7 +126,7 @@ impl Waiting {
 /// not to be served any more.
 fn try_serve(waiter: &Arc<Waiter>, draft: &mut Draft, spared_keys: usize) -> Option<bool> {
     let claim = waiter.claim()?;
-    if let Some(earlier) = waiter.id.as_ref().and_then(|id| draft.recall(id).transpose()) {
+    if let Some(earlier) = waiter.id.as_ref().and_then(|id| draft.find_receipt(id).transpose()) {
         draft.served.push((claim, earlier));
         return Some(true);
     }

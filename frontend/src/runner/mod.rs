@@ -32,7 +32,7 @@ use self::look::SingleRead;
 pub(crate) use self::look::aside;
 pub use self::pending::{Failure, Pending};
 pub use self::sequence::Sequence;
-use crate::coordinator::announced::Sight;
+use crate::coordinator::announced::ValueDetail;
 use crate::coordinator::{Answer, Coordinator, Found, ReadLevel, Written};
 use crate::hub::Announcement;
 
@@ -120,7 +120,7 @@ fn overwrite(coordinator: &Coordinator, mut call: Call) -> Pending {
             (rows::change(change), reply)
         }
     };
-    Pending::Written(coordinator.write_announced(key, Sight::Blind, decide))
+    Pending::Written(coordinator.write_announced(key, ValueDetail::Blind, decide))
 }
 
 /// Runs a call on its only key, and returns the change with the reply.

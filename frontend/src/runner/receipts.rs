@@ -45,7 +45,7 @@ impl<T: Output> Program<T> {
             keys.names.extend((keys.whole && !keys.is_blind).then(|| key.clone()));
         }
         let run = move |scope: &Arc<Scope>| -> Result<T, Halt> {
-            if let Some(reply) = scope.draft().recall(&id)? {
+            if let Some(reply) = scope.draft().find_receipt(&id)? {
                 return Ok(T::from_reply(reply));
             }
             let output = run(scope)?;
@@ -57,14 +57,14 @@ impl<T: Output> Program<T> {
 }
 
 impl Draft {
-    /// Locks the command's receipts. See [`CommandId::recall`].
-    pub(crate) fn recall(&mut self, id: &CommandId) -> Result<Option<Reply>, CommandError> {
+    /// Locks the command's receipts. See [`CommandId::find_receipt`].
+    pub(crate) fn find_receipt(&mut self, id: &CommandId) -> Result<Option<Reply>, CommandError> {
         let Some(key) = id.key() else { return Ok(None) };
         self.lock_if(true, [key])?;
-        self.with_pages(|draft| id.recall(draft.look_at(key)?.as_ref()))
+        self.with_pages(|draft| id.find_receipt(draft.look_at(key)?.as_ref()))
     }
 
-    /// Call it after [`Self::recall`] and the command.
+    /// Call it after [`Self::find_receipt`] and the command.
     pub(crate) fn record(&mut self, id: &CommandId, reply: &Reply) -> Result<(), CommandError> {
         if !self.missing.is_empty() || self.interrupt.is_some() || !self.wanted_databases.is_empty() {
             // This run does not count, so its reply must not be remembered.

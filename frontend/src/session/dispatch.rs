@@ -18,7 +18,7 @@ use super::command::table::{Entry, unknown_command};
 use super::command::{Handler, SessionContext};
 use super::failover::HOLD;
 use super::gateway::{Gateway, PARTIAL_BYTES_MAX, unix_seconds};
-use super::pipeline::{Call, Course, Footprint, Pipeline, Slot};
+use super::pipeline::{Call, Disposition, Footprint, Pipeline, Slot};
 use super::slowlog::Words;
 use super::stats::Outcome;
 use super::{Session, monitor};
@@ -174,7 +174,7 @@ impl Dispatcher {
         let deadline = command.resume();
         // Not even a refusal may follow a barrier early: the barrier may answer with a push, or be
         // taken back.
-        if !self.pipeline.has_room() || self.pipeline.has_barrier() {
+        if !self.pipeline.has_capacity() || self.pipeline.has_barrier() {
             return Some(command);
         }
         let now = Instant::now();
@@ -188,7 +188,7 @@ impl Dispatcher {
                 Ok(Decision::Replay(reply)) => {
                     hooks.before_run(&self.session, entry, &command.words);
                     self.session.distrust_reads(&self.gateway);
-                    self.answer(Some(entry), now, Course::Ran, Ok(Pending::Ready(reply)));
+                    self.answer(Some(entry), now, Disposition::Ran, Ok(Pending::Ready(reply)));
                 }
                 Ok(Decision::Run(admitted)) => {
                     hooks.before_run(&self.session, entry, &command.words);
@@ -418,7 +418,7 @@ impl Dispatcher {
         let args = Args::new(entry.name, self.session.database(), words)
             .within(runner::limits(coordinator))
             .in_resp3(self.session.is_resp3());
-        let mut course = Course::Ran;
+        let mut disposition = Disposition::Ran;
         let traced = self
             .gateway
             .config
@@ -432,7 +432,7 @@ impl Dispatcher {
                 if let Some(mut wait) = call.wait.take() {
                     self.session.blocked =
                         Some(Blocked::begin(&mut wait, self.session.interrupted.take(), now));
-                    course = Course::Waited;
+                    disposition = Disposition::Waited;
                     let call = self.session.guard(entry, blocking_words, call);
                     let unblocked = self.session.client.clone().unblocked();
                     let id = self.session.sequence.id.take().filter(|id| id.key().is_some());
@@ -443,7 +443,7 @@ impl Dispatcher {
             Some(Handler::Data(run)) => run(coordinator, args),
             Some(Handler::Session(run)) => {
                 if matches!(entry.name, "wait" | "waitaof") {
-                    course = Course::Waited;
+                    disposition = Disposition::Waited;
                 }
                 let (gateway, session) = (&self.gateway, &mut self.session);
                 run(&mut SessionContext { gateway, session, may_wait: true, coordinator }, args)
@@ -455,7 +455,7 @@ impl Dispatcher {
             answer = Ok(super::traced::follow(command, &self.session, answer));
         }
         let muted = self.session.end_command(Some(entry));
-        let call = Call { entry: Some(entry), started_at: now, words: kept, keys, course, muted };
+        let call = Call { entry: Some(entry), started_at: now, words: kept, keys, disposition, muted };
         self.pipeline.push(Slot {
             call,
             answer: answer.map_err(Failure::from),
@@ -475,7 +475,7 @@ impl Dispatcher {
             queue.push(entry, words);
         }
         let queued = Pending::Ready(Reply::Simple("QUEUED".into()));
-        self.answer(Some(entry), now, Course::Queued, Ok(queued));
+        self.answer(Some(entry), now, Disposition::Queued, Ok(queued));
     }
 
     pub(crate) fn reject(
@@ -488,7 +488,7 @@ impl Dispatcher {
             queue.is_broken = true;
         }
         hooks.rejected();
-        self.answer(entry, Instant::now(), Course::Rejected, Err(error.into()));
+        self.answer(entry, Instant::now(), Disposition::Rejected, Err(error.into()));
     }
 
     /// Queues the reply of a command that does not run.
@@ -496,12 +496,12 @@ impl Dispatcher {
         &mut self,
         entry: Option<&'static Entry>,
         now: Instant,
-        course: Course,
+        disposition: Disposition,
         answer: Result<Pending, Failure>,
     ) {
         self.session.reply_mode.next_command();
         let muted = self.session.end_command(entry);
-        let call = Call { entry, started_at: now, words: Words::default(), keys: 0, course, muted };
+        let call = Call { entry, started_at: now, words: Words::default(), keys: 0, disposition, muted };
         let footprint = Footprint::Ordered;
         self.pipeline.push(Slot { call, answer, footprint, weight: 0, _turn: None });
     }
@@ -512,15 +512,15 @@ impl Dispatcher {
         if let Err(Failure::Op(OpError::NoQuorum { .. } | OpError::ReadUnavailable)) = answer {
             self.gateway.admission.open();
         }
-        let took = match call.course {
-            Course::Waited => {
+        let took = match call.disposition {
+            Disposition::Waited => {
                 self.session.client.was_active(Instant::now());
                 Duration::ZERO
             }
             _ => call.started_at.elapsed(),
         };
         match answer {
-            _ if call.course == Course::Queued => {}
+            _ if call.disposition == Disposition::Queued => {}
             Ok(reply) => self.count(call, reply, took),
             Err(failure) => self.count(call, &Reply::Error(failure.line()), took),
         }
@@ -528,7 +528,7 @@ impl Dispatcher {
 
     fn count(&self, call: &Call, reply: &Reply, took: Duration) {
         let outcome = match reply {
-            Reply::Error(line) if call.course == Course::Rejected => Outcome::Rejected(line),
+            Reply::Error(line) if call.disposition == Disposition::Rejected => Outcome::Rejected(line),
             Reply::Error(line) => Outcome::Failed(line),
             _ => Outcome::Ok,
         };
@@ -536,7 +536,7 @@ impl Dispatcher {
         if let (Some(entry), Outcome::Ok) = (call.entry, outcome) {
             self.gateway.stats.count_lookups(entry, reply, call.keys);
         }
-        if call.course != Course::Rejected {
+        if call.disposition != Disposition::Rejected {
             self.note_slowness(call, reply, took);
         }
     }

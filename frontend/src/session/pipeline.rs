@@ -81,14 +81,14 @@ pub struct Call {
     pub started_at: Instant,
     pub words: Words,
     pub keys: usize,
-    pub course: Course,
+    pub disposition: Disposition,
     /// CLIENT REPLY: the answer is not sent.
     pub muted: bool,
 }
 
 /// Classifies a command for the statistics on its time and outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Course {
+pub enum Disposition {
     Ran,
     /// Ran, and may have waited for others: its time says nothing.
     Waited,
@@ -197,7 +197,7 @@ impl Pipeline {
     }
 
     /// Whether there is room for one more, whatever it is.
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.slots.len() < self.window.min(self.window_max)
     }
 
@@ -206,7 +206,7 @@ impl Pipeline {
         if self.slots.is_empty() {
             return true;
         }
-        if self.barrier || !self.has_room() || self.bytes + weight > BYTES_MAX {
+        if self.barrier || !self.has_capacity() || self.bytes + weight > BYTES_MAX {
             return false;
         }
         match footprint {
@@ -298,7 +298,7 @@ mod tests {
                 started_at: Instant::now(),
                 words: Words::default(),
                 keys: 0,
-                course: Course::Ran,
+                disposition: Disposition::Ran,
                 muted: false,
             },
             answer: Ok(Pending::Ready(Reply::OK)),

@@ -23,7 +23,7 @@ const HEARSAY_DELAY: Duration = Duration::from_secs(5);
 
 /// The outcome of polling the active frontend's address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum News {
+pub(super) enum PeerStatus {
     Alive,
     /// Alive, but most workers send it neither replies nor signs of life.
     CutOff,
@@ -57,7 +57,7 @@ pub(super) struct Election {
     heard_at: Duration,
     failures: u32,
     /// The last answer, and since when it has been the same.
-    answer: Option<(News, Duration)>,
+    answer: Option<(PeerStatus, Duration)>,
 }
 
 impl Election {
@@ -65,15 +65,15 @@ impl Election {
         Self { deposed_at, looked_at: now, has_met: false, heard_at: now, failures: 0, answer: None }
     }
 
-    pub(super) fn hear(&mut self, news: News, now: Duration) {
-        if news == News::Unreachable {
+    pub(super) fn hear(&mut self, peer_status: PeerStatus, now: Duration) {
+        if peer_status == PeerStatus::Unreachable {
             self.failures = self.failures.saturating_add(1);
             return;
         }
         (self.failures, self.heard_at) = (0, now);
-        self.has_met |= news != News::Replaced;
-        if self.answer.is_none_or(|(last, _)| last != news) {
-            self.answer = Some((news, now));
+        self.has_met |= peer_status != PeerStatus::Replaced;
+        if self.answer.is_none_or(|(last, _)| last != peer_status) {
+            self.answer = Some((peer_status, now));
         }
     }
 
@@ -87,16 +87,18 @@ impl Election {
         }
         let deposed_at = self.deposed_at;
         let suspicion = match self.answer {
-            Some((News::Released { to_us: true }, _)) => return Some("the active frontend has handed over"),
-            Some((News::Released { .. }, since)) => {
+            Some((PeerStatus::Released { to_us: true }, _)) => {
+                return Some("the active frontend has handed over");
+            }
+            Some((PeerStatus::Released { .. }, since)) => {
                 return (now - since >= SUCCESSOR_TIMEOUT)
                     .then_some("the chosen successor has not taken over");
             }
-            Some((News::Replaced, _)) if deposed_at.is_none() => {
+            Some((PeerStatus::Replaced, _)) if deposed_at.is_none() => {
                 return Some("the active frontend has restarted");
             }
-            Some((News::Replaced, _)) => "another frontend answers at the active one's address",
-            Some((News::CutOff, since)) if workers.are_alive && now - since >= WITHOUT_WORKERS => {
+            Some((PeerStatus::Replaced, _)) => "another frontend answers at the active one's address",
+            Some((PeerStatus::CutOff, since)) if workers.are_alive && now - since >= WITHOUT_WORKERS => {
                 "the active frontend has lost the workers"
             }
             _ if self.failures >= FAILURES => "the active frontend cannot be reached",
@@ -124,30 +126,30 @@ mod tests {
 
     fn met() -> Election {
         let mut election = Election::new(None, ms(0));
-        election.hear(News::Alive, ms(0));
+        election.hear(PeerStatus::Alive, ms(0));
         election
     }
 
     /// When it claims, if it gets this news every 100 ms for a minute.
-    fn claims_at(mut election: Election, news: Option<News>, workers: Workers) -> Option<u64> {
+    fn claims_at(mut election: Election, peer_status: Option<PeerStatus>, workers: Workers) -> Option<u64> {
         (0..60_000).step_by(100).find(|now| {
-            news.inspect(|news| election.hear(*news, ms(*now)));
+            peer_status.inspect(|peer_status| election.hear(*peer_status, ms(*now)));
             election.look(workers, ms(*now)).is_some()
         })
     }
 
     #[test]
     fn each_kind_of_news_has_its_delay() {
-        for (news, expected) in [
-            (Some(News::Alive), None),
+        for (peer_status, expected) in [
+            (Some(PeerStatus::Alive), None),
             (None, Some(800)),
-            (Some(News::Unreachable), Some(100)),
-            (Some(News::Replaced), Some(0)),
-            (Some(News::CutOff), Some(400)),
-            (Some(News::Released { to_us: true }), Some(0)),
-            (Some(News::Released { to_us: false }), Some(1_500)),
+            (Some(PeerStatus::Unreachable), Some(100)),
+            (Some(PeerStatus::Replaced), Some(0)),
+            (Some(PeerStatus::CutOff), Some(400)),
+            (Some(PeerStatus::Released { to_us: true }), Some(0)),
+            (Some(PeerStatus::Released { to_us: false }), Some(1_500)),
         ] {
-            assert_eq!(claims_at(met(), news, USUAL), expected, "{news:?}");
+            assert_eq!(claims_at(met(), peer_status, USUAL), expected, "{peer_status:?}");
         }
     }
 
@@ -169,12 +171,12 @@ mod tests {
 
     #[test]
     fn frontends_that_cannot_reach_each_other_do_not_take_turns() {
-        for news in [None, Some(News::Unreachable), Some(News::Replaced)] {
+        for peer_status in [None, Some(PeerStatus::Unreachable), Some(PeerStatus::Replaced)] {
             let deposed = || Election::new(DEPOSED, ms(0));
-            assert_eq!(claims_at(deposed(), news, USUAL), None, "{news:?}");
+            assert_eq!(claims_at(deposed(), peer_status, USUAL), None, "{peer_status:?}");
             assert!(
-                claims_at(deposed(), news, Workers { hear_active: false, ..USUAL }).is_some(),
-                "{news:?}"
+                claims_at(deposed(), peer_status, Workers { hear_active: false, ..USUAL }).is_some(),
+                "{peer_status:?}"
             );
         }
     }
@@ -183,16 +185,16 @@ mod tests {
     fn a_frontend_that_restarts_does_not_wait_for_its_former_self() {
         let started = || Election::new(None, ms(0));
         assert_eq!(claims_at(started(), None, Workers { know_only_us: true, ..USUAL }), Some(0));
-        assert_eq!(claims_at(started(), Some(News::Replaced), USUAL), Some(0));
+        assert_eq!(claims_at(started(), Some(PeerStatus::Replaced), USUAL), Some(0));
     }
 
     #[test]
     fn workers_that_fail_everybody_cause_no_stream_of_claims() {
-        assert_eq!(claims_at(met(), Some(News::CutOff), Workers::default()), None);
+        assert_eq!(claims_at(met(), Some(PeerStatus::CutOff), Workers::default()), None);
     }
 
     #[test]
     fn a_frontend_that_was_deposed_takes_over_as_soon_as_any() {
-        assert_eq!(claims_at(Election::new(DEPOSED, ms(0)), Some(News::CutOff), USUAL), Some(400));
+        assert_eq!(claims_at(Election::new(DEPOSED, ms(0)), Some(PeerStatus::CutOff), USUAL), Some(400));
     }
 }

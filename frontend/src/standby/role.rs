@@ -17,7 +17,7 @@ use tokio::time::{Interval, MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::election::{Election, News, SILENCE, Workers};
+use super::election::{Election, PeerStatus, SILENCE, Workers};
 use super::instance::Instance;
 use super::isolation::Isolation;
 use super::watcher::{self, ANYBODY, Watcher, or_never};
@@ -170,11 +170,11 @@ impl Role {
             tokio::select! {
                 () = self.next_event() => {}
                 () = or_never(claiming.as_mut()) => claiming = None,
-                polled = watcher.next() => if let Some((news, report)) = polled {
-                    election.hear(news, self.origin.elapsed());
+                polled = watcher.next() => if let Some((peer_status, report)) = polled {
+                    election.hear(peer_status, self.origin.elapsed());
                     let Report { claim, inheritance, .. } = report.unwrap_or_default();
                     self.hear_of(claim);
-                    if news != News::Replaced && inheritance.is_some() {
+                    if peer_status != PeerStatus::Replaced && inheritance.is_some() {
                         self.inheritance = inheritance;
                     }
                 }
@@ -394,8 +394,8 @@ impl Role {
             release.successor = if report.is_stopping { ANYBODY } else { report.incarnation };
             self.publish();
         }
-        let has_room = self.standbys.len() < REPORTS_MAX || self.standbys.contains_key(&report.name);
-        if self.is_named() && report.incarnation != self.instance.cluster.me.0 && has_room {
+        let has_capacity = self.standbys.len() < REPORTS_MAX || self.standbys.contains_key(&report.name);
+        if self.is_named() && report.incarnation != self.instance.cluster.me.0 && has_capacity {
             self.isolation.meet_another();
             self.standbys.insert(report.name.clone(), (Instant::now(), report));
         }

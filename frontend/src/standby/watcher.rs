@@ -11,7 +11,7 @@ use tercet_proto::frontends::{Claim, Phase, PollRequest, Report};
 use tonic::Status;
 
 use super::Shared;
-use super::election::News;
+use super::election::PeerStatus;
 use super::peer::{Peer, in_time};
 use super::relay::uplink::Uplink;
 
@@ -52,7 +52,7 @@ impl Watcher {
     }
 
     /// The outcome of the next poll, or `None` if the uplink has changed first. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Option<(News, Option<Report>)> {
+    pub(super) async fn next(&mut self) -> Option<(PeerStatus, Option<Report>)> {
         tokio::select! {
             Some(polled) = self.polls.next() => return Some((self.judge(&polled), polled.ok())),
             connected = or_never(self.connecting.as_mut()) => {
@@ -63,7 +63,7 @@ impl Watcher {
         None
     }
 
-    fn judge(&mut self, polled: &Result<Report, Status>) -> News {
+    fn judge(&mut self, polled: &Result<Report, Status>) -> PeerStatus {
         let was_failing = std::mem::replace(&mut self.is_failing, polled.is_err());
         let report = match polled {
             Ok(report) => report,
@@ -71,17 +71,17 @@ impl Watcher {
                 if !was_failing {
                     tracing::info!(address = self.active.address, %error, "the active frontend does not answer");
                 }
-                return News::Unreachable;
+                return PeerStatus::Unreachable;
             }
         };
         if let Some(release) = report.release.filter(|release| release.incarnation == self.active.incarnation)
         {
             self.is_handing_over = true;
             let us = self.shared.report.borrow().incarnation;
-            return News::Released { to_us: [us, ANYBODY].contains(&release.successor) };
+            return PeerStatus::Released { to_us: [us, ANYBODY].contains(&release.successor) };
         }
         if report.incarnation != self.active.incarnation {
-            return News::Replaced;
+            return PeerStatus::Replaced;
         }
         self.is_handing_over = report.phase() == Phase::Leaving;
         let keeps_receipts = report.keeps_receipts;
@@ -90,7 +90,7 @@ impl Watcher {
             let peer = Peer::new(&self.shared.config, &self.active.address);
             self.connecting = Some(async move { Uplink::connect(peer?, keeps_receipts).await }.boxed());
         }
-        if report.has_workers { News::Alive } else { News::CutOff }
+        if report.has_workers { PeerStatus::Alive } else { PeerStatus::CutOff }
     }
 }
 

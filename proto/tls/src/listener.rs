@@ -69,14 +69,14 @@ impl Listener {
     /// failed handshakes are logged and skipped. Cancel-safe.
     pub async fn accept(&mut self) -> io::Result<(Stream, SocketAddr)> {
         loop {
-            let has_room = self.handshakes.len() < HANDSHAKES_MAX;
+            let has_capacity = self.handshakes.len() < HANDSHAKES_MAX;
             let (tcp, remote) = tokio::select! {
                 biased;
                 Some(done) = self.handshakes.join_next() => match done {
                     Ok(Some(accepted)) => return Ok(accepted),
                     _ => continue,
                 },
-                accepted = accept(&self.tcp, self.gate.as_mut()), if has_room => accepted?,
+                accepted = accept(&self.tcp, self.gate.as_mut()), if has_capacity => accepted?,
             };
             let remote = canonical(remote);
             // Fails only if the peer is already gone, which the first read reports.

@@ -139,7 +139,7 @@ impl ReplyQueue {
     }
 
     /// Waits until the stream has taken enough of its answers. Cancel-safe. For one task at a time.
-    pub(crate) async fn wait_for_room(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         while self.state.lock().is_full() {
             self.room.notified().await;
         }
@@ -232,9 +232,9 @@ mod tests {
         let n = BACKLOG_LEN_MAX + 1;
         queue.expect(n);
         queue.push((0..n as u64).map(|id| (id, ReplicaReply::Unknown)));
-        assert_eq!(queue.wait_for_room().now_or_never(), None);
+        assert_eq!(queue.wait_for_capacity().now_or_never(), None);
         assert!(next(&queue).is_some());
-        assert_eq!(queue.wait_for_room().now_or_never(), Some(()));
+        assert_eq!(queue.wait_for_capacity().now_or_never(), Some(()));
     }
 
     #[test]
@@ -242,8 +242,8 @@ mod tests {
         let queue = ReplyQueue::default();
         queue.expect(2);
         queue.push([(1, large(BACKLOG_BYTES_MAX)), (2, large(10))].into_iter());
-        assert_eq!(queue.wait_for_room().now_or_never(), None);
+        assert_eq!(queue.wait_for_capacity().now_or_never(), None);
         assert_eq!(next(&queue), Some(Some(1)));
-        assert_eq!(queue.wait_for_room().now_or_never(), Some(()));
+        assert_eq!(queue.wait_for_capacity().now_or_never(), Some(()));
     }
 }

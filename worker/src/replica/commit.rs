@@ -85,7 +85,7 @@ impl Replica {
         if row.ballot == Ballot::ZERO || !self.limits.allow(row) {
             return Err(Refusal::Invalid);
         }
-        self.check_room(weight)?;
+        self.check_capacity(weight)?;
         let partition = self.partition(row_id);
         if partition.hides(row_id.hash, row.ballot) {
             // A newcomer must not acknowledge a row that it would hide. The copy brings the row if
@@ -207,7 +207,7 @@ impl Replica {
         if chosen.is_none() {
             self.check_promise(id, promise)?;
         }
-        self.check_room(FLUSH_WEIGHT)?;
+        self.check_capacity(FLUSH_WEIGHT)?;
         let partition = &self.partitions[id.index()];
         if partition.hides_flush(ballot) {
             return Err(Refusal::Unavailable);
@@ -225,7 +225,7 @@ impl Replica {
         Ok(())
     }
 
-    fn check_room(&self, weight: usize) -> Result<(), Refusal> {
+    fn check_capacity(&self, weight: usize) -> Result<(), Refusal> {
         if self.read_only {
             return Err(Refusal::Unavailable);
         }

@@ -55,11 +55,11 @@ pub(super) struct PromiseWaiter {
     pub(super) ticket: Ticket,
     pub(super) need: Promise,
     pub(super) behind: Mark,
-    pub(super) then: Then,
+    pub(super) then: Continuation,
 }
 
 #[derive(Debug)]
-pub(super) enum Then {
+pub(super) enum Continuation {
     AnswerPrepared,
     Read { row_id: RowId, wanted: Wanted },
     Scan(Scan),
@@ -138,8 +138,10 @@ impl Partition {
 
     pub(super) fn is_ready(&self, waiter: &PromiseWaiter) -> bool {
         let waits = match &waiter.then {
-            Then::Change(change) if change.collects() => !mutants::on(Mutant::CollectWithoutBarrier),
-            Then::AnswerPrepared | Then::Read { .. } => !mutants::on(Mutant::PrepareWithoutBarrier),
+            Continuation::Change(change) if change.collects() => !mutants::on(Mutant::CollectWithoutBarrier),
+            Continuation::AnswerPrepared | Continuation::Read { .. } => {
+                !mutants::on(Mutant::PrepareWithoutBarrier)
+            }
             _ => true,
         };
         self.durable >= waiter.need && (!waits || self.barrier.passed(waiter.behind))

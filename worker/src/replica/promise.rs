@@ -5,7 +5,7 @@ use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Epoch, Key, PartitionId, Promise, Refusal, ReplicaReply};
 
 use super::barrier::Mark;
-use super::partition::{PromiseWaiter, Then};
+use super::partition::{Continuation, PromiseWaiter};
 use super::read::Wanted;
 use super::{Replica, RowId, Ticket, fence};
 use crate::store::StoreError;
@@ -18,7 +18,7 @@ impl Replica {
         promise: Promise,
     ) -> Result<(), Refusal> {
         self.check_promise(partition, promise)?;
-        self.await_promise(ticket, partition, promise, Then::AnswerPrepared)
+        self.await_promise(ticket, partition, promise, Continuation::AnswerPrepared)
     }
 
     pub(super) fn get_for_write(
@@ -33,7 +33,7 @@ impl Replica {
         }
         self.check_promise(row_id.partition, promise)?;
         let wanted = Wanted { epoch: promise.epoch, key, digest: false };
-        self.await_promise(ticket, row_id.partition, promise, Then::Read { row_id, wanted })
+        self.await_promise(ticket, row_id.partition, promise, Continuation::Read { row_id, wanted })
     }
 
     pub(super) fn get(
@@ -49,7 +49,12 @@ impl Replica {
         // writes of older epochs must have ended.
         let fenced = mutants::on(Mutant::EpochWithoutFence);
         if fence(epoch) > self.partition(row_id).durable && !fenced {
-            return self.await_promise(ticket, row_id.partition, fence(epoch), Then::Read { row_id, wanted });
+            return self.await_promise(
+                ticket,
+                row_id.partition,
+                fence(epoch),
+                Continuation::Read { row_id, wanted },
+            );
         }
         self.look_up(ticket, row_id, wanted);
         Ok(())
@@ -71,7 +76,7 @@ impl Replica {
         ticket: Ticket,
         id: PartitionId,
         need: Promise,
-        then: Then,
+        then: Continuation,
     ) -> Result<(), Refusal> {
         self.check_waiting()?;
         let behind = self.partition_mut(id).barrier.mark();
@@ -79,7 +84,14 @@ impl Replica {
         Ok(())
     }
 
-    pub(super) fn wait(&mut self, ticket: Ticket, id: PartitionId, need: Promise, behind: Mark, then: Then) {
+    pub(super) fn wait(
+        &mut self,
+        ticket: Ticket,
+        id: PartitionId,
+        need: Promise,
+        behind: Mark,
+        then: Continuation,
+    ) {
         self.waiting_promises += 1;
         let partition = &mut self.partitions[id.index()];
         partition.raise(need, &mut self.raised);
@@ -140,14 +152,14 @@ impl Replica {
     fn pass(&mut self, id: PartitionId, PromiseWaiter { ticket, then, .. }: PromiseWaiter) {
         self.waiting_promises -= 1;
         match then {
-            Then::AnswerPrepared => {
+            Continuation::AnswerPrepared => {
                 let partition = &self.partitions[id.index()];
                 let (vector, highest) = (partition.vector.clone(), partition.highest);
                 self.answer(ticket, ReplicaReply::Prepared { vector, highest });
             }
-            Then::Read { row_id, wanted } => self.look_up(ticket, row_id, wanted),
-            Then::Scan(scan) => self.scans.push(scan),
-            Then::Change(change) => self.changes.push(*change),
+            Continuation::Read { row_id, wanted } => self.look_up(ticket, row_id, wanted),
+            Continuation::Scan(scan) => self.scans.push(scan),
+            Continuation::Change(change) => self.changes.push(*change),
         }
     }
 
@@ -222,9 +234,13 @@ impl Replica {
     fn refuse_waiter(&mut self, PromiseWaiter { ticket, then, .. }: PromiseWaiter, refusal: Refusal) {
         self.waiting_promises -= 1;
         match then {
-            Then::AnswerPrepared | Then::Read { .. } => self.answer(ticket, ReplicaReply::Refused(refusal)),
-            Then::Scan(scan) => self.end_sync_job(ticket, scan.weight, ReplicaReply::Refused(refusal)),
-            Then::Change(change) => self.refuse_change(&change, refusal),
+            Continuation::AnswerPrepared | Continuation::Read { .. } => {
+                self.answer(ticket, ReplicaReply::Refused(refusal))
+            }
+            Continuation::Scan(scan) => {
+                self.end_sync_job(ticket, scan.weight, ReplicaReply::Refused(refusal))
+            }
+            Continuation::Change(change) => self.refuse_change(&change, refusal),
         }
     }
 

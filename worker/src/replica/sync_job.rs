@@ -13,7 +13,7 @@ use tercet_common::{
 
 use super::change::Change;
 use super::membership::Role;
-use super::partition::Then;
+use super::partition::Continuation;
 use super::scan::{Scan, ScanJob};
 use super::{Replica, Ticket, fence};
 
@@ -143,7 +143,7 @@ impl Replica {
             Task::Worker(job) => self.scans.push(Scan { ticket, weight, job }),
             Task::Scan(id, epoch, job) => {
                 let scan = Scan { ticket, weight, job };
-                self.await_promise(ticket, id, fence(epoch), Then::Scan(scan))?;
+                self.await_promise(ticket, id, fence(epoch), Continuation::Scan(scan))?;
             }
             Task::Change(id, need, mutation) => self.await_change(ticket, weight, id, need, mutation)?,
         }
@@ -192,7 +192,7 @@ impl Replica {
         let behind = partition.barrier.mark();
         let generation = partition.barrier.enter();
         let change = Change { ticket, weight, partition: id, need, generation, mutation };
-        self.wait(ticket, id, need, behind, Then::Change(Box::new(change)));
+        self.wait(ticket, id, need, behind, Continuation::Change(Box::new(change)));
         Ok(())
     }
 

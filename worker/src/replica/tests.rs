@@ -115,7 +115,7 @@ fn promise_in(epoch: u64, n: u64) -> Promise {
 }
 
 /// The worker's role in the test partition, according to a configuration.
-enum Says {
+enum ConfiguredRole {
     Others,
     Replica,
     /// It stays a replica while another is replaced.
@@ -124,13 +124,13 @@ enum Says {
 }
 
 /// A configuration of this number that last changed the partition.
-fn membership(number: u64, says: &Says) -> Membership {
+fn membership(number: u64, says: &ConfiguredRole) -> Membership {
     // The worker is the last member.
     let (replicas, next) = match says {
-        Says::Others => (smallvec![0, 1, 2], None),
-        Says::Replica => (smallvec![0, 1, 4], None),
-        Says::Stays => (smallvec![0, 1, 4], Some(smallvec![0, 3, 4])),
-        Says::Newcomer => (smallvec![0, 1, 2], Some(smallvec![0, 1, 4])),
+        ConfiguredRole::Others => (smallvec![0, 1, 2], None),
+        ConfiguredRole::Replica => (smallvec![0, 1, 4], None),
+        ConfiguredRole::Stays => (smallvec![0, 1, 4], Some(smallvec![0, 3, 4])),
+        ConfiguredRole::Newcomer => (smallvec![0, 1, 2], Some(smallvec![0, 1, 4])),
     };
     let members = ["w1", "w2", "w3", "w4", "w5"].map(|id| Member::named(WorkerId::new(id).unwrap(), 16, ""));
     let mut table = vec![
@@ -217,7 +217,7 @@ impl Rig {
         promises
     }
 
-    fn hold(&mut self, number: u64, says: &Says) {
+    fn hold(&mut self, number: u64, says: &ConfiguredRole) {
         self.replica.set_membership(membership(number, says));
     }
 

@@ -127,7 +127,7 @@ impl Memtable {
     }
 
     /// Whether another commit may go to the log.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.bytes < MEMTABLE_BYTES_MAX && self.log_bytes < 2 * REDO_BYTES_TARGET
     }
 
@@ -507,9 +507,9 @@ mod tests {
         assert_eq!(table.due_at(), Some(now + AGE_MAX), "never quiet");
         table.insert(99, [row("c", 1)], REDO_BYTES_TARGET, now + seconds(60));
         assert_eq!(table.due_at(), Some(now), "at once");
-        assert!(table.has_room());
+        assert!(table.has_capacity());
         table.insert(100, [row("d", 1)], REDO_BYTES_TARGET, now + seconds(60));
-        assert!(!table.has_room());
+        assert!(!table.has_capacity());
     }
 
     #[test]

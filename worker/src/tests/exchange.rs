@@ -33,7 +33,7 @@ async fn puts_gets_and_prepares_travel_over_one_stream() {
 async fn what_waits_while_a_commit_is_under_way_becomes_one_commit() {
     let (store, mut begins) = ScriptedStore::new();
     let (go, hold) = oneshot::channel();
-    store.state.lock().fates.push_back(Fate::Hold(hold));
+    store.state.lock().scripted_outcomes.push_back(ScriptedOutcome::Hold(hold));
     let worker = Worker::start(Config { writers: 1, ..config() }, store.clone(), None).await.unwrap();
     let mut stream = Exchange::open(&worker).await;
     stream.send([put("first", 1)]).await;

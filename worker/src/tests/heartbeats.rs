@@ -127,7 +127,7 @@ async fn a_full_disk_is_told_and_ends_with_a_proof_that_commits() {
     let mut stream = Exchange::open(&worker).await;
     let full = StoreError::DiskFull("no space left on device".into());
     store.state.lock().proofs.extend(vec![full.clone(); 100_000]);
-    store.state.lock().fates.push_back(Fate::Abort(full));
+    store.state.lock().scripted_outcomes.push_back(ScriptedOutcome::Abort(full));
     let mut next_with = async |read_only: bool| {
         while beats.recv().await.unwrap().1.health.unwrap().read_only != read_only {}
     };

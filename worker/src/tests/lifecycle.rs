@@ -16,7 +16,7 @@ pub(super) async fn reopened(worker: &Worker, store: &ScriptedStore) {
 async fn a_commit_of_unknown_outcome_reopens_the_store_and_is_told_as_unknown() {
     for applied in [false, true] {
         let (store, _) = ScriptedStore::new();
-        store.state.lock().fates.push_back(Fate::Lose { applied });
+        store.state.lock().scripted_outcomes.push_back(ScriptedOutcome::Lose { applied });
         store.state.lock().openings.clear();
         let worker = start(&store).await;
         store.state.lock().openings.push_back(StoreError::Unreachable("starting up".into()));
@@ -41,7 +41,7 @@ async fn answers_name_the_journal_only_of_the_start_that_the_stream_means() {
     };
     let mut early = Exchange::open(&worker).await;
     assert_eq!(journal_seq(&mut early, "a", 1).await, 1);
-    store.state.lock().fates.push_back(Fate::Lose { applied: false });
+    store.state.lock().scripted_outcomes.push_back(ScriptedOutcome::Lose { applied: false });
     assert_eq!(early.ask(put("b", 2)).await, ReplicaReply::Unknown);
     reopened(&worker, &store).await;
     assert_eq!(journal_seq(&mut early, "c", 3).await, 0);
@@ -54,7 +54,11 @@ async fn answers_name_the_journal_only_of_the_start_that_the_stream_means() {
 async fn the_store_is_opened_again_only_when_every_commit_has_ended() {
     let (store, mut begins) = ScriptedStore::new();
     let (go, hold) = oneshot::channel();
-    store.state.lock().fates.extend([Fate::Hold(hold), Fate::Lose { applied: false }]);
+    store
+        .state
+        .lock()
+        .scripted_outcomes
+        .extend([ScriptedOutcome::Hold(hold), ScriptedOutcome::Lose { applied: false }]);
     let worker = start(&store).await;
     let mut stream = Exchange::open(&worker).await;
     stream.send([put("slow", 1)]).await;
@@ -170,7 +174,7 @@ async fn a_taken_port_is_named() {
 async fn stopping_answers_what_is_under_way_and_closes_the_store() {
     let (store, mut begins) = ScriptedStore::new();
     let (go, hold) = oneshot::channel();
-    store.state.lock().fates.push_back(Fate::Hold(hold));
+    store.state.lock().scripted_outcomes.push_back(ScriptedOutcome::Hold(hold));
     let worker = start(&store).await;
     let mut stream = Exchange::open(&worker).await;
     stream.send([put("a", 1)]).await;

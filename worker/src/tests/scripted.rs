@@ -21,7 +21,7 @@ use crate::store::{
 };
 
 /// The outcome of the next commit.
-pub(super) enum Fate {
+pub(super) enum ScriptedOutcome {
     Abort(StoreError),
     /// The outcome is unknown; whether it happened is told.
     Lose {
@@ -46,7 +46,7 @@ pub(super) struct State {
     /// Errors for the next openings and commit probes.
     pub(super) openings: VecDeque<StoreError>,
     pub(super) proofs: VecDeque<StoreError>,
-    pub(super) fates: VecDeque<Fate>,
+    pub(super) scripted_outcomes: VecDeque<ScriptedOutcome>,
     /// Rows of each batch that was committed.
     pub(super) batches: Vec<usize>,
     pub(super) closed: bool,
@@ -122,16 +122,16 @@ impl Store for ScriptedStore {
     fn commit(&self, batch: CommitBatch) -> BoxFuture<'_, CommitOutcome> {
         let _ = self.commits_begin.send(batch.rows.len());
         async move {
-            let fate = self.state.lock().fates.pop_front();
-            match fate {
-                Some(Fate::Abort(error)) => return CommitOutcome::Aborted(error),
-                Some(Fate::Lose { applied }) => {
+            let scripted_outcome = self.state.lock().scripted_outcomes.pop_front();
+            match scripted_outcome {
+                Some(ScriptedOutcome::Abort(error)) => return CommitOutcome::Aborted(error),
+                Some(ScriptedOutcome::Lose { applied }) => {
                     if applied {
                         self.state.lock().apply(batch);
                     }
                     return CommitOutcome::Unknown(StoreError::Unreachable("connection reset".into()));
                 }
-                Some(Fate::Hold(go)) => go.await.unwrap(),
+                Some(ScriptedOutcome::Hold(go)) => go.await.unwrap(),
                 None => {}
             }
             self.state.lock().apply(batch)

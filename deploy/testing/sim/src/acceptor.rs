@@ -11,10 +11,10 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use tercet_common::RingConfig;
 use tercet_common::ring_register::RegisterState;
-use tercet_frontend::membership::council::Call;
+use tercet_frontend::membership::ring_manager::Call;
 use tercet_worker::store::{MemoryStore, RingRegister, Store};
 
-use crate::calls::Parcel;
+use crate::calls::Envelope;
 
 /// Every register state written to a disk. Encoding 1024 rows would dominate the run time, so the
 /// store holds only an index into this list. Losing or rolling back the disk affects that index.
@@ -43,7 +43,7 @@ impl Archive {
 }
 
 struct Keeping {
-    parcel: Parcel,
+    envelope: Envelope,
     next: RegisterState,
     kept: Option<bool>,
 }
@@ -52,7 +52,7 @@ struct Keeping {
 #[derive(Default)]
 pub(crate) struct Acceptor {
     state: RegisterState,
-    waiting: VecDeque<Parcel>,
+    waiting: VecDeque<Envelope>,
     keeping: Option<Keeping>,
 }
 
@@ -67,8 +67,8 @@ impl Acceptor {
         &self.state
     }
 
-    pub(crate) fn submit(&mut self, parcel: Parcel) {
-        self.waiting.push_back(parcel);
+    pub(crate) fn submit(&mut self, envelope: Envelope) {
+        self.waiting.push_back(envelope);
     }
 
     /// Drops the waiting calls unanswered, because the store is unusable.
@@ -82,16 +82,16 @@ impl Acceptor {
 
     /// Handles waiting calls until one needs a write to the store. `uuid` identifies this worker's
     /// data; calls for another uuid are not meant for it.
-    pub(crate) fn go_on(&mut self, uuid: &str, answers: &mut Vec<(Parcel, RegisterState)>) {
+    pub(crate) fn go_on(&mut self, uuid: &str, answers: &mut Vec<(Envelope, RegisterState)>) {
         while self.keeping.is_none() {
-            let Some(parcel) = self.waiting.pop_front() else { return };
-            let Call::Decide(ask) = parcel.call() else { continue };
-            if parcel.life().0 != uuid {
+            let Some(envelope) = self.waiting.pop_front() else { return };
+            let Call::Decide(ask) = envelope.call() else { continue };
+            if envelope.life().0 != uuid {
                 continue;
             }
             match self.state.step(ask) {
-                None => answers.push((parcel, self.state.clone())),
-                Some(next) => self.keeping = Some(Keeping { parcel, next, kept: None }),
+                None => answers.push((envelope, self.state.clone())),
+                Some(next) => self.keeping = Some(Keeping { envelope, next, kept: None }),
             }
         }
     }
@@ -107,12 +107,12 @@ impl Acceptor {
 
     /// Finishes the pending step, and answers it if the write succeeded. Returns the decided
     /// configuration if it is new to the worker.
-    pub(crate) fn kept(&mut self, answers: &mut Vec<(Parcel, RegisterState)>) -> Option<Arc<RingConfig>> {
-        let Keeping { parcel, next, .. } =
+    pub(crate) fn kept(&mut self, answers: &mut Vec<(Envelope, RegisterState)>) -> Option<Arc<RingConfig>> {
+        let Keeping { envelope, next, .. } =
             self.keeping.take_if(|keeping| keeping.kept.is_some()).filter(Keeping::is_kept)?;
         let news = next.decided.clone().filter(|_| next.number() > self.state.number());
         self.state = next;
-        answers.push((parcel, self.state.clone()));
+        answers.push((envelope, self.state.clone()));
         news
     }
 }

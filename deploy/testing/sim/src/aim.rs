@@ -13,17 +13,17 @@ use tercet_common::{PartitionId, ReplicaRequest};
 use tercet_core::rare::{self, Branch};
 
 use crate::agenda::Time;
-use crate::plan::Trouble;
+use crate::plan::Fault;
 use crate::world::{Event, World};
 
 /// Aimed faults of one schedule. Without a limit, one that is aimed at recovery would never end.
 const STRIKES_MAX: u32 = 8;
 
-/// Trouble that strikes in `percent` of the times that a branch is reached.
+/// A fault that strikes in `percent` of the times that a branch is reached.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Aim {
     pub branch: Branch,
-    pub trouble: Trouble,
+    pub fault: Fault,
     pub percent: u64,
 }
 
@@ -36,8 +36,8 @@ pub(crate) struct Aiming {
     strikes: u32,
     /// For each of the next active frontends, a worker that it does not use.
     unheard: VecDeque<usize>,
-    /// Trouble that strikes once so many more operations of clients have ended.
-    sequel: Option<(u64, Trouble)>,
+    /// A fault that strikes once so many more operations of clients have ended.
+    sequel: Option<(u64, Fault)>,
 }
 
 /// A frontend's puts to this partition reach only the `keeper`.
@@ -62,16 +62,16 @@ impl World {
                 continue;
             }
             self.aiming.strikes += 1;
-            match aim.trouble {
-                Trouble::Leftover => self.leave_leftover(),
-                trouble => self.strike_within(8, trouble),
+            match aim.fault {
+                Fault::Leftover => self.leave_leftover(),
+                fault => self.strike_within(8, fault),
             }
         }
     }
 
-    fn strike_within(&mut self, round_trips: u64, trouble: Trouble) {
+    fn strike_within(&mut self, round_trips: u64, fault: Fault) {
         let delay = self.random.below(round_trips * self.plan.round_trip());
-        self.agenda.plan(self.now + delay, Event::Strike(trouble));
+        self.agenda.plan(self.now + delay, Event::Strike(fault));
     }
 
     /// The frontend with the latest claim.
@@ -103,7 +103,7 @@ impl World {
         let (mut replicas, spared) = (self.replicas_at(nth, partition), self.replicas_at(nth, 1 - partition));
         replicas.sort_by_key(|worker| spared.contains(worker));
         replicas.into_iter().take(2).for_each(|worker| self.suspect(nth, worker, until));
-        let sequel = *self.random.pick(&self.plan.troubles);
+        let sequel = *self.random.pick(&self.plan.faults);
         self.follow_with(sequel);
     }
 
@@ -127,11 +127,11 @@ impl World {
             return false;
         }
         if ends_at.is_none() {
-            leftover.ends_at = Some(self.now + self.plan.trouble_lasts);
+            leftover.ends_at = Some(self.now + self.plan.fault_duration);
             self.aiming.unheard =
                 [keeper, other].into_iter().skip(usize::from(self.random.percent(20))).collect();
             if self.random.percent(80) {
-                self.strike_within(4, Trouble::Failover);
+                self.strike_within(4, Fault::Failover);
             }
         }
         worker != keeper
@@ -140,22 +140,22 @@ impl World {
     /// Makes a new active frontend miss the last leftover, or find it.
     pub(crate) fn choose_quorum(&mut self, nth: usize) {
         let Some(worker) = self.aiming.unheard.pop_front().filter(|_| !self.calm) else { return };
-        self.suspect(nth, worker, self.now + self.plan.trouble_lasts);
+        self.suspect(nth, worker, self.now + self.plan.fault_duration);
         if !self.aiming.unheard.is_empty() {
-            self.follow_with(Trouble::Failover);
+            self.follow_with(Fault::Failover);
         }
     }
 
     /// After a fault, the next one is likely to come as soon as clients have built on its effects.
-    fn follow_with(&mut self, trouble: Trouble) {
-        self.aiming.sequel = Some((self.random.below(4), trouble)).filter(|_| self.random.percent(80));
+    fn follow_with(&mut self, fault: Fault) {
+        self.aiming.sequel = Some((self.random.below(4), fault)).filter(|_| self.random.percent(80));
     }
 
     /// Counts an operation of a client towards the sequel of the last fault.
     pub(crate) fn approach_sequel(&mut self) {
         match self.aiming.sequel.take() {
-            Some((0, trouble)) => self.strike_within(0, trouble),
-            later => self.aiming.sequel = later.map(|(left, trouble)| (left - 1, trouble)),
+            Some((0, fault)) => self.strike_within(0, fault),
+            later => self.aiming.sequel = later.map(|(left, fault)| (left - 1, fault)),
         }
     }
 }

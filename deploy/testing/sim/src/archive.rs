@@ -11,7 +11,7 @@ use tercet_core::op::Op;
 use tercet_core::transactions::record::{Position, Redo};
 use tercet_core::transactions::{Event, Transactions, names, tap};
 
-use crate::plan::{Kind, Plan, Trouble};
+use crate::plan::{Fault, Kind, Plan};
 use crate::random::Random;
 use crate::world::World;
 
@@ -29,7 +29,7 @@ impl Archive {
     pub(crate) fn draw(seed: u64, plan: &Plan) -> Option<Self> {
         let mut random = Random::new(!seed);
         let fits =
-            !plan.troubles.contains(&Trouble::Exit) && (!plan.flushes || Kind::of(seed) == Kind::Databases);
+            !plan.faults.contains(&Fault::Exit) && (!plan.flushes || Kind::of(seed) == Kind::Databases);
         (plan.transactions && fits && random.percent(35)).then(|| Self {
             has_untapped_tenures: random.percent(30),
             random,

@@ -11,7 +11,7 @@ use tercet_common::body::PIECE_BYTES;
 use tercet_common::value::Open;
 use tercet_common::{Body, Content, Key, Refusal, ReplicaRequest, Row};
 use tercet_core::op::OpError;
-use tercet_core::{Cargo, Completion, Group, Lacking, Moved, Transfer, WorkerIx};
+use tercet_core::{Completion, Group, Lacking, Moved, Payload, Transfer, WorkerIx};
 use tercet_worker::store::{MemoryStore, PieceOf, Store};
 
 use crate::world::World;
@@ -32,11 +32,11 @@ impl World {
         self.workers[usize::from(worker)].store().filter(|_| !is_lost)
     }
 
-    pub(crate) fn transfer(&mut self, frontend: usize, Transfer { id, key, body, group, cargo }: Transfer) {
-        let moved = match cargo {
-            Cargo::Bytes(bytes) => self.bring(frontend, &group, &key, body, bytes),
-            Cargo::Fetch => self.fetch(frontend, &key, body),
-            Cargo::Open(data_type) => match self.fetch(frontend, &key, body) {
+    pub(crate) fn transfer(&mut self, frontend: usize, Transfer { id, key, body, group, payload }: Transfer) {
+        let moved = match payload {
+            Payload::Bytes(bytes) => self.bring(frontend, &group, &key, body, bytes),
+            Payload::Fetch => self.fetch(frontend, &key, body),
+            Payload::Open(data_type) => match self.fetch(frontend, &key, body) {
                 Moved::Done(bytes) => match Open::decode(data_type, &bytes) {
                     Ok(open) => Moved::Opened(Arc::new(open)),
                     Err(error) => return self.violate(format!("{body:?}: {error}")),

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use tercet_frontend::membership::council::{Call, WorkerCall};
+use tercet_frontend::membership::ring_manager::{Call, WorkerCall};
 
 use crate::network::Stream;
 
 /// A call and its sender.
 #[derive(Clone, Debug)]
-pub(crate) struct Parcel {
+pub(crate) struct Envelope {
     pub stream: Stream,
     pub worker_call: Arc<WorkerCall>,
 }
 
-impl Parcel {
+impl Envelope {
     pub(crate) fn nr(&self) -> u64 {
         self.worker_call.nr
     }

@@ -2,7 +2,7 @@
 //! drive them, also at once.
 //!
 //! ```text
-//!   wish, or plan ─▶ hold ─▶ propose joint ─▶ in force ─▶ copy (the real procedure) ─▶ propose new ─▶ in force
+//! request, or plan ─▶ hold ─▶ propose joint ─▶ in force ─▶ copy (the real procedure) ─▶ propose new ─▶ in force
 //!                                                          └─ fails ─▶ again, or propose the old set in a new epoch
 //! ```
 //!
@@ -22,9 +22,9 @@ use tercet_frontend::healing::copy::CopyJob;
 use tercet_frontend::membership::{Seen, WorkerView};
 
 use crate::agenda::{MILLISECOND, SECOND, Time};
-use crate::council::slot_of;
-use crate::driver::{CopyName, Deciding, Wish};
+use crate::driver::{ChangeRequest, CopyName, Deciding};
 use crate::ring::{Configuration, Step, after, without};
+use crate::ring_manager::slot_of;
 use crate::tasks::Job;
 use crate::worker::Worker;
 use crate::world::{Event, World};
@@ -36,7 +36,7 @@ const WHIMS: u64 = 2;
 
 impl World {
     /// Requests a ring change at one frontend, or a different change at each of them.
-    pub(crate) fn wish(&mut self) {
+    pub(crate) fn change_request(&mut self) {
         let everywhere = self.random.percent(self.plan.rivals);
         let one = self.random.index(self.frontends.len());
         for nth in 0..self.frontends.len() {
@@ -44,14 +44,14 @@ impl World {
                 continue;
             }
             let Some(configuration) = self.frontends[nth].configuration.clone() else { continue };
-            let wish = if self.plan.planned {
+            let change_request = if self.plan.planned {
                 let member = self.random.pick(&configuration.ring.members).clone();
-                Wish::Mark { worker: member.id, leaving: !member.leaving }
+                ChangeRequest::Mark { worker: member.id, leaving: !member.leaving }
             } else {
-                Wish::Replace { partition: self.random.index(self.plan.partitions) }
+                ChangeRequest::Replace { partition: self.random.index(self.plan.partitions) }
             };
-            self.trace.say(self.now, || format!("f{} is to {wish:?}", nth + 1));
-            self.frontends[nth].driver.wish = Some(wish);
+            self.trace.say(self.now, || format!("f{} is to {change_request:?}", nth + 1));
+            self.frontends[nth].driver.change_request = Some(change_request);
             let at = self.now + self.random.spread(50, 10 * MILLISECOND);
             self.plan_drive(nth, at);
         }
@@ -112,8 +112,8 @@ impl World {
         }
         if configuration.ring != deciding.next {
             self.trace.say(now, || format!("f{} has not got #{}", nth + 1, deciding.next.epoch.0));
-            if let Some(council) = &mut self.frontends[nth].council {
-                council.withdraw(&deciding.next);
+            if let Some(ring_manager) = &mut self.frontends[nth].ring_manager {
+                ring_manager.withdraw(&deciding.next);
             }
             for partition in deciding.held {
                 let id = self.partition_id(partition);
@@ -126,8 +126,8 @@ impl World {
     fn propose(&mut self, nth: usize, next: RingConfig) {
         let Some(configuration) = self.frontends[nth].configuration.clone() else { return };
         let (next, now) = (Arc::new(next), self.now);
-        let Some(council) = &mut self.frontends[nth].council else { return };
-        if council.propose(next.clone(), now).is_err() {
+        let Some(ring_manager) = &mut self.frontends[nth].ring_manager else { return };
+        if ring_manager.propose(next.clone(), now).is_err() {
             // Something newer is decided, and not in force yet.
             let at = now + self.random.spread(MILLISECOND, 50 * MILLISECOND);
             return self.plan_drive(nth, at);
@@ -152,8 +152,8 @@ impl World {
 
     /// The real planner's next configuration, given this frontend's view.
     fn next_by_plan(&mut self, nth: usize, configuration: &Configuration) -> Option<RingConfig> {
-        let wish = self.frontends[nth].driver.wish.take();
-        if let Some(Wish::Mark { worker, leaving }) = wish.filter(|_| !self.calm)
+        let change_request = self.frontends[nth].driver.change_request.take();
+        if let Some(ChangeRequest::Mark { worker, leaving }) = change_request.filter(|_| !self.calm)
             && let Some(change) = ring_change::mark(&configuration.ring, &worker, leaving)
         {
             return Some(change.next);
@@ -189,13 +189,13 @@ impl World {
     fn sightings(&mut self, nth: usize) -> Vec<Sighting> {
         let now = self.now;
         let frontend = &mut self.frontends[nth];
-        let Some(council) = &frontend.council else { return Vec::new() };
+        let Some(ring_manager) = &frontend.ring_manager else { return Vec::new() };
         let links = &frontend.links;
         let is_connected = |_: &WorkerView, seen: &Seen| {
             let link = &links[slot_of(&seen.address)?];
             Some(link.up && link.suspected_until <= now)
         };
-        let (view, at) = (council.view(now), Duration::from_micros(now));
+        let (view, at) = (ring_manager.view(now), Duration::from_micros(now));
         let mut sightings = frontend.driver.sightings.look(&view, is_connected, at);
         for sighting in &mut sightings {
             // Turn off flap damping, whose delay would outlast the schedule.
@@ -207,7 +207,7 @@ impl World {
     /// Any table that may come next, at random.
     fn next_by_hand(&mut self, nth: usize, configuration: &Configuration) -> Option<RingConfig> {
         let partitions = self.plan.partitions;
-        let wish = self.frontends[nth].driver.wish.take().filter(|_| !self.calm);
+        let change_request = self.frontends[nth].driver.change_request.take().filter(|_| !self.calm);
         for partition in 0..partitions {
             let group = &configuration.groups[partition];
             let gone = |slot: &WorkerIx| self.workers[usize::from(*slot)].is_gone;
@@ -224,9 +224,9 @@ impl World {
                 }
             } else {
                 let lost = group.replicas.iter().position(gone);
-                let wished = wish == Some(Wish::Replace { partition });
+                let requested = change_request == Some(ChangeRequest::Replace { partition });
                 // A lost replica is always replaced eventually.
-                let wanted = wished || lost.is_some() && (self.calm || self.random.percent(40));
+                let wanted = requested || lost.is_some() && (self.calm || self.random.percent(40));
                 wanted.then(|| self.replacement(group.replicas.to_vec(), lost)).flatten()
             };
             if let Some(step) = step {

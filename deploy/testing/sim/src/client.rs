@@ -30,10 +30,10 @@ fn time_of(wall: UnixMillis) -> Time {
 /// How an operation ended.
 pub(crate) struct Ended {
     pub operation: usize,
-    pub result: Result<Told, OpError>,
+    pub result: Result<ClientReply, OpError>,
 }
 
-pub(crate) struct Told {
+pub(crate) struct ClientReply {
     pub answer: Answer,
     /// The version that was read or written; `None` if the answer came from no row.
     pub version: Option<(Ballot, VectorClock)>,
@@ -64,7 +64,7 @@ impl Answers {
         work(&mut self.state().values)
     }
 
-    pub(crate) fn give(&self, operation: usize, result: Result<Told, OpError>) {
+    pub(crate) fn give(&self, operation: usize, result: Result<ClientReply, OpError>) {
         self.state().ended.push(Ended { operation, result });
     }
 
@@ -97,7 +97,7 @@ impl Answers {
     pub(crate) fn flushed(&self, operation: usize) -> Box<dyn FnOnce(Result<(), OpError>) + Send> {
         let answers = self.clone();
         Box::new(move |result| {
-            answers.give(operation, result.map(|()| Told { answer: Answer::Done, version: None }));
+            answers.give(operation, result.map(|()| ClientReply { answer: Answer::Done, version: None }));
         })
     }
 
@@ -106,7 +106,7 @@ impl Answers {
         if command == Command::Get {
             let answers = self.clone();
             let done = Box::new(move |result: Result<Option<Found>, OpError>| {
-                let told = result.map(|found| Told {
+                let told = result.map(|found| ClientReply {
                     answer: Answer::Saw(found.as_ref().and_then(|found| answers.number(&found.row))),
                     version: found.map(|found| (found.row.ballot, found.row.clock.clone())),
                 });
@@ -157,8 +157,8 @@ impl Update for Running {
 
     fn finish(self: Box<Self>, outcome: Result<Written, OpError>) {
         let answer = if self.command.is_blind() { Answer::Done } else { Answer::Saw(self.saw) };
-        let told =
-            outcome.map(|Written { ballot, clock, .. }| Told { answer, version: Some((ballot, clock)) });
+        let told = outcome
+            .map(|Written { ballot, clock, .. }| ClientReply { answer, version: Some((ballot, clock)) });
         self.answers.give(self.operation, told);
     }
 }

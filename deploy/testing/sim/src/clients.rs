@@ -6,7 +6,7 @@ use tercet_core::{Missed, WorkerIx};
 use tercet_frontend::coordinator::ReadLevel;
 
 use crate::agenda::MILLISECOND;
-use crate::client::{Ended, Told};
+use crate::client::{ClientReply, Ended};
 use crate::history::{Issued, Purpose, Version};
 use crate::model::{Answer, Command};
 use crate::values::TORN;
@@ -165,7 +165,7 @@ impl World {
             return self.violate(format!("#{operation} was answered twice"));
         }
         match (&result, purpose) {
-            (Ok(Told { answer: Answer::Saw(Some(TORN)), .. }), _) => {
+            (Ok(ClientReply { answer: Answer::Saw(Some(TORN)), .. }), _) => {
                 self.violate(format!("#{operation} saw a value that nobody wrote"));
             }
             (Err(error), Purpose::Final) => {
@@ -187,7 +187,7 @@ impl World {
             _ => {}
         }
         // A write that went through the transaction log has no ballot of its own yet.
-        if let Ok(Told { version: Some((ballot, clock)), answer }) = result
+        if let Ok(ClientReply { version: Some((ballot, clock)), answer }) = result
             && ballot.epoch > tercet_common::Epoch(0)
         {
             self.check_durable(operation, key, ballot, answer);

@@ -1,4 +1,4 @@
-//! Decides and spreads configurations: connects councils to workers over the simulated network.
+//! Decides and spreads configurations: connects ring managers to workers over the simulated network.
 //!
 //! ```text
 //!  pulse ─▶ beats ─┐
@@ -15,13 +15,13 @@ use std::sync::Arc;
 use tercet_common::RingConfig;
 use tercet_core::{Core, WorkerIx};
 use tercet_frontend::membership::beat::Beat;
-use tercet_frontend::membership::council::{Call, Reply, WorkerCall};
+use tercet_frontend::membership::ring_manager::{Call, Reply, WorkerCall};
 
 use crate::agenda::{MILLISECOND, Time};
-use crate::calls::Parcel;
-use crate::council::{Council, address, slot_of};
+use crate::calls::Envelope;
 use crate::network::Stream;
 use crate::ring::Configuration;
+use crate::ring_manager::{RingManager, address, slot_of};
 use crate::world::{Event, World};
 
 /// Every configuration that any process considered decided, by number. All copies seen are kept,
@@ -63,7 +63,7 @@ impl World {
         }
     }
 
-    /// Schedules the frontend's council to run no later than `at`.
+    /// Schedules the frontend's ring manager to run no later than `at`.
     pub(crate) fn plan_attend(&mut self, nth: usize, at: Time) {
         let frontend = &mut self.frontends[nth];
         if frontend.is_running() && frontend.attend_at.is_none_or(|planned| at < planned) {
@@ -77,16 +77,16 @@ impl World {
         if frontend.attend_at.take_if(|at| *at <= self.now).is_none() {
             return;
         }
-        let Some(council) = &mut frontend.council else { return };
-        council.look(self.now);
-        let (decided, in_force) = (council.decided().cloned(), council.in_force().cloned());
+        let Some(ring_manager) = &mut frontend.ring_manager else { return };
+        ring_manager.look(self.now);
+        let (decided, in_force) = (ring_manager.decided().cloned(), ring_manager.in_force().cloned());
         decided.iter().chain(&in_force).for_each(|ring| self.note_decided(ring));
         if let Some(ring) = in_force {
             self.adopt(nth, &ring);
         }
         self.look_at_peers(nth);
         self.make_calls(nth);
-        let wakes_at = self.frontends[nth].council.as_ref().and_then(Council::wakes_at);
+        let wakes_at = self.frontends[nth].ring_manager.as_ref().and_then(RingManager::wakes_at);
         if let Some(at) = wakes_at {
             self.plan_attend(nth, at.max(self.now + 1));
         }
@@ -125,8 +125,9 @@ impl World {
             let frontend = &mut self.frontends[nth];
             // A new connection learns the worker's boot generation.
             let generation = self.workers[worker].generation();
-            let council = frontend.council.as_ref();
-            let member = council.is_some_and(|council| council.is_member_since(worker, generation));
+            let ring_manager = frontend.ring_manager.as_ref();
+            let member =
+                ring_manager.is_some_and(|ring_manager| ring_manager.is_member_since(worker, generation));
             let link = &mut frontend.links[worker];
             let usable = link.up && link.suspected_until <= now && member && frontend.core.is_some();
             if std::mem::replace(&mut link.usable, usable) != usable {
@@ -140,55 +141,66 @@ impl World {
     fn make_calls(&mut self, nth: usize) {
         let (now, life) = (self.now, self.frontends[nth].life);
         let timeout = self.plan.tuning.replica_timeout.as_micros() as Time * 4;
-        let due = self.frontends[nth].council.as_mut().map(|council| council.due(now)).unwrap_or_default();
+        let due = self.frontends[nth]
+            .ring_manager
+            .as_mut()
+            .map(|ring_manager| ring_manager.due(now))
+            .unwrap_or_default();
         for worker_call in due.into_iter().map(Arc::new) {
             let Some(worker) = slot_of(&worker_call.to.address) else { continue };
             let frontend = &mut self.frontends[nth];
-            if let Some(council) = frontend.council.as_mut().filter(|_| !frontend.links[worker].up) {
+            if let Some(ring_manager) = frontend.ring_manager.as_mut().filter(|_| !frontend.links[worker].up)
+            {
                 // The worker is unreachable.
-                council.answered(&worker_call, None, now);
+                ring_manager.answered(&worker_call, None, now);
                 continue;
             }
             let gives_up = Event::CallTimeout { frontend: nth, life, worker_call: worker_call.clone() };
             self.agenda.plan(now + timeout, gives_up);
             let stream = self.frontends[nth].stream(nth, worker);
-            self.send_parcel(Parcel { stream, worker_call });
+            self.send_envelope(Envelope { stream, worker_call });
         }
     }
 
-    fn send_parcel(&mut self, parcel: Parcel) {
-        let Stream { frontend, worker, .. } = parcel.stream;
+    fn send_envelope(&mut self, envelope: Envelope) {
+        let Stream { frontend, worker, .. } = envelope.stream;
         let cut = self.frontends[frontend].links[worker].cut_to > self.now;
         let lost = self.is_lost(cut);
         self.trace.say(self.now, || {
             let lost = if lost { "  LOST" } else { "" };
-            format!("f{}→w{} !{} {}{lost}", frontend + 1, worker + 1, parcel.nr(), show_call(parcel.call()))
+            format!(
+                "f{}→w{} !{} {}{lost}",
+                frontend + 1,
+                worker + 1,
+                envelope.nr(),
+                show_call(envelope.call())
+            )
         });
         if lost {
             return;
         }
         if !self.calm && self.random.permille(self.plan.doubled) {
             let at = self.now + self.delay() * 2;
-            self.agenda.plan(at, Event::Call(parcel.clone()));
+            self.agenda.plan(at, Event::Call(envelope.clone()));
         }
         let at = self.now + self.delay();
-        self.agenda.plan(at, Event::Call(parcel));
+        self.agenda.plan(at, Event::Call(envelope));
     }
 
     /// Delivers a call to the process at the worker's address, which refuses calls for another
     /// life.
-    pub(crate) fn deliver_call(&mut self, parcel: Parcel) {
-        let slot = parcel.stream.worker;
+    pub(crate) fn deliver_call(&mut self, envelope: Envelope) {
+        let slot = envelope.stream.worker;
         let worker = &mut self.workers[slot];
         if worker.paused_until > self.now {
-            return self.agenda.plan(worker.paused_until, Event::Call(parcel));
+            return self.agenda.plan(worker.paused_until, Event::Call(envelope));
         }
-        if !worker.is_open() || parcel.life() != worker.life_of_data() {
+        if !worker.is_open() || envelope.life() != worker.life_of_data() {
             return;
         }
-        let reply = match parcel.call() {
+        let reply = match envelope.call() {
             Call::Decide(_) => {
-                worker.decide(parcel);
+                worker.decide(envelope);
                 return self.pump(slot);
             }
             Call::Recall => worker.recall().map(Reply::Marks),
@@ -196,42 +208,44 @@ impl World {
             Call::Renew => self.renew(slot).map(Reply::NewUuid),
         };
         if let Some(reply) = reply {
-            self.send_answer(parcel, reply);
+            self.send_answer(envelope, reply);
         }
     }
 
-    pub(crate) fn send_answer(&mut self, parcel: Parcel, reply: Reply) {
-        let Stream { frontend, worker, .. } = parcel.stream;
+    pub(crate) fn send_answer(&mut self, envelope: Envelope, reply: Reply) {
+        let Stream { frontend, worker, .. } = envelope.stream;
         let cut = self.frontends[frontend].links[worker].cut_from > self.now;
         let lost = self.is_lost(cut);
         self.trace.say(self.now, || {
             let lost = if lost { "  LOST" } else { "" };
-            format!("w{}→f{} !{} {}{lost}", worker + 1, frontend + 1, parcel.nr(), show_reply(&reply))
+            format!("w{}→f{} !{} {}{lost}", worker + 1, frontend + 1, envelope.nr(), show_reply(&reply))
         });
         if !lost {
             let at = self.now + self.delay();
-            self.agenda.plan(at, Event::Answer(Box::new((parcel, reply))));
+            self.agenda.plan(at, Event::Answer(Box::new((envelope, reply))));
         }
     }
 
-    /// Tells the council that the caller has given up on a call.
+    /// Tells the ring manager that the caller has given up on a call.
     pub(crate) fn call_failed(&mut self, nth: usize, worker_call: &WorkerCall) {
         let now = self.now;
-        let council = self.frontends[nth].council.as_mut();
-        if council.is_some_and(|council| council.answered(worker_call, None, now)) {
+        let ring_manager = self.frontends[nth].ring_manager.as_mut();
+        if ring_manager.is_some_and(|ring_manager| ring_manager.answered(worker_call, None, now)) {
             self.plan_attend(nth, now);
         }
     }
 
-    pub(crate) fn call_answered(&mut self, parcel: &Parcel, reply: Reply) {
-        let Stream { frontend: nth, life, .. } = parcel.stream;
+    pub(crate) fn call_answered(&mut self, envelope: &Envelope, reply: Reply) {
+        let Stream { frontend: nth, life, .. } = envelope.stream;
         let now = self.now;
         let frontend = &mut self.frontends[nth];
-        let Some(council) = frontend.council.as_mut().filter(|_| frontend.life == life) else { return };
-        if !council.answered(&parcel.worker_call, Some(reply), now) {
+        let Some(ring_manager) = frontend.ring_manager.as_mut().filter(|_| frontend.life == life) else {
+            return;
+        };
+        if !ring_manager.answered(&envelope.worker_call, Some(reply), now) {
             return;
         }
-        if let Some(ring) = council.decided().cloned() {
+        if let Some(ring) = ring_manager.decided().cloned() {
             self.note_decided(&ring);
         }
         self.plan_attend(nth, now);
@@ -239,11 +253,11 @@ impl World {
 
     /// Sends the answers of a worker's register, and records its decisions.
     pub(crate) fn send_decided(&mut self, slot: usize) {
-        for (parcel, state) in std::mem::take(&mut self.workers[slot].decided) {
+        for (envelope, state) in std::mem::take(&mut self.workers[slot].decided) {
             if let Some(ring) = &state.decided {
                 self.note_decided(ring);
             }
-            self.send_answer(parcel, Reply::State(state));
+            self.send_answer(envelope, Reply::State(state));
         }
     }
 
@@ -252,8 +266,8 @@ impl World {
         let Some(beat) = self.heartbeat(nth, worker) else { return };
         let now = self.now;
         let stream = (self.frontends[nth].links[worker].generation, self.workers[worker].life);
-        if let Some(council) = &mut self.frontends[nth].council {
-            council.hear(worker, stream, beat, now);
+        if let Some(ring_manager) = &mut self.frontends[nth].ring_manager {
+            ring_manager.hear(worker, stream, beat, now);
             self.plan_attend(nth, now);
         }
     }
@@ -278,8 +292,8 @@ impl World {
         let reminds = !self.calm && self.backups.iter().any(Option::is_some) || self.random.percent(10);
         // A real frontend always reminds, and so learns of a newer ring. Chance must not keep that from it for long.
         let reminds = reminds || self.calm && self.now > self.quiet_at + self.settling_time() / 2;
-        if let Some(council) = self.frontends[nth].council.as_mut().filter(|_| reminds) {
-            council.remind();
+        if let Some(ring_manager) = self.frontends[nth].ring_manager.as_mut().filter(|_| reminds) {
+            ring_manager.remind();
         }
         self.plan_attend(nth, self.now);
         let looks = if self.calm { self.now <= self.steady_at } else { self.random.percent(10) };

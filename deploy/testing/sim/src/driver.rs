@@ -15,7 +15,7 @@ pub(crate) type CopyName = (usize, Epoch, WorkerIx);
 
 /// A change requested by an operator.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Wish {
+pub(crate) enum ChangeRequest {
     /// Replace one of the partition's replicas, for no particular reason.
     Replace { partition: usize },
     /// Drain a worker, or cancel its drain.
@@ -35,7 +35,7 @@ pub(crate) struct Deciding {
 /// Each frontend incarnation has its own.
 #[derive(Default)]
 pub(crate) struct Driver {
-    pub wish: Option<Wish>,
+    pub change_request: Option<ChangeRequest>,
     pub deciding: Option<Deciding>,
     /// The copies that have succeeded, and those still running, in the current configuration.
     pub copied: BTreeSet<CopyName>,

@@ -1,4 +1,4 @@
-//! A frontend process: a council that says which configuration is in force, a core once there is
+//! A frontend process: a ring manager that says which configuration is in force, a core once there is
 //! one, its links, and the queue of what replicas missed.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,10 +12,10 @@ use tercet_core::{Core, FilterBudget, Group, Missed, Tuning, WorkerIx};
 use crate::agenda::Time;
 use crate::aim::Leftover;
 use crate::client::wall;
-use crate::council::Council;
 use crate::driver::Driver;
 use crate::network::Stream;
 use crate::ring::Configuration;
+use crate::ring_manager::RingManager;
 use crate::tasks::Tasks;
 use crate::tenure::Tenure;
 
@@ -40,7 +40,7 @@ pub(crate) struct Link {
 
 pub(crate) struct Frontend {
     /// Present while the process runs.
-    pub council: Option<Council>,
+    pub ring_manager: Option<RingManager>,
     /// Present once the frontend knows that the cluster has formed.
     pub core: Option<Core>,
     pub pager: Option<Arc<Pager>>,
@@ -57,7 +57,7 @@ pub(crate) struct Frontend {
     pub skew: i64,
     /// When the next tick is on the agenda.
     pub tick_at: Option<Time>,
-    /// When its council runs next.
+    /// When its ring manager runs next.
     pub attend_at: Option<Time>,
     pub driver: Driver,
     pub links: Vec<Link>,
@@ -72,7 +72,7 @@ pub(crate) struct Frontend {
 impl Frontend {
     pub(crate) fn new(workers: usize, skew: i64) -> Self {
         Self {
-            council: None,
+            ring_manager: None,
             core: None,
             pager: None,
             tenure: None,
@@ -110,7 +110,7 @@ impl Frontend {
         // Scramble the incarnations, so that their order says nothing about their age.
         let rank = self.life.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 60;
         self.incarnation = Incarnation((rank << 16) | (self.life << 4) | (nth as u64 + 1));
-        self.council = Some(Council::new(self.incarnation, first, grace, pulse, self.links.len()));
+        self.ring_manager = Some(RingManager::new(self.incarnation, first, grace, pulse, self.links.len()));
     }
 
     /// Creates the core, once the cluster has formed.
@@ -132,7 +132,7 @@ impl Frontend {
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        self.council.is_some()
+        self.ring_manager.is_some()
     }
 
     /// The connection to a worker as it is now.
@@ -141,7 +141,7 @@ impl Frontend {
     }
 
     pub(crate) fn kill(&mut self) {
-        self.council = None;
+        self.ring_manager = None;
         (self.core, self.tenure, self.claimed, self.leftover) = (None, None, None, None);
         self.driver = Driver::default();
         self.missed_keys.clear();
@@ -166,7 +166,7 @@ impl Frontend {
             && self.tasks.is_idle()
             && self.driver.rests
             && self.tenure.as_ref().is_none_or(Tenure::is_idle)
-            && self.council.as_ref().is_some_and(Council::is_at_rest)
+            && self.ring_manager.as_ref().is_some_and(RingManager::is_at_rest)
             && self.core.as_ref().is_some_and(|core| core.in_flight() == (0, 0, 0) && core.waiting() == 0)
     }
 

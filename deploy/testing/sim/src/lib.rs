@@ -10,7 +10,7 @@
 //!
 //! No process has a global view of the ring. A starting frontend learns it from the workers,
 //! several frontends change it concurrently, and each acts on the configuration that it knows
-//! (`council`, `decide`, `change`).
+//! (`ring_manager`, `decide`, `change`).
 //!
 //! No thread and no real time: the next event comes from an [agenda](agenda::Agenda) in simulated
 //! microseconds, so each schedule replays from its seed. The cores' invariants are checked after every
@@ -24,19 +24,19 @@ mod bodies;
 mod calls;
 pub mod campaign;
 mod change;
-mod chores;
 mod client;
 mod clients;
-mod council;
 mod decide;
 mod driver;
 mod exit;
+mod fault;
 mod frontend;
 mod gateway;
 mod history;
 mod judge;
 mod keys;
 mod loss;
+mod maintenance;
 mod model;
 mod network;
 mod pages;
@@ -44,13 +44,13 @@ mod plan;
 mod random;
 mod repair;
 mod ring;
+mod ring_manager;
 pub mod schedule;
 mod slow;
 mod tasks;
 mod tenure;
 pub mod trace;
 mod transaction;
-mod trouble;
 mod values;
 mod worker;
 mod world;

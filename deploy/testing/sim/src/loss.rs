@@ -97,8 +97,8 @@ impl World {
     /// Whether the frontend has admitted all members but `slot` as voters. It then knows that their
     /// data is intact for as long as it runs.
     fn knows_others(&self, nth: usize, slot: usize, newest: &Configuration) -> bool {
-        let Some(council) = &self.frontends[nth].council else { return false };
-        self.members(newest).into_iter().all(|other| other == slot || council.is_member(other))
+        let Some(ring_manager) = &self.frontends[nth].ring_manager else { return false };
+        self.members(newest).into_iter().all(|other| other == slot || ring_manager.is_member(other))
     }
 
     /// Whether a frontend may die.

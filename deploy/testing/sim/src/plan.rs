@@ -37,7 +37,7 @@ impl Kind {
 
 /// A kind of trouble, which comes at a random moment or at a rare branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub(crate) enum Fault {
     /// A worker process dies at once, and comes back with its disk.
     WorkerCrash,
     /// A frontend process dies with all it knows, and comes back under a new incarnation.
@@ -74,7 +74,7 @@ pub(crate) enum Trouble {
     SlowDisks,
 }
 
-impl Trouble {
+impl Fault {
     pub(crate) const ALL: [Self; 11] = [
         Self::WorkerCrash,
         Self::FrontendCrash,
@@ -116,12 +116,12 @@ pub(crate) struct Plan {
     pub commit_time: Time,
     /// Of 1,000 commits, those that fail or end with an unknown outcome.
     pub failing_commits: u64,
-    pub troubles: Vec<Trouble>,
+    pub faults: Vec<Fault>,
     /// Slow disks are the only trouble, so commands may fail only where transactions are in their way.
     pub is_only_slow: bool,
     /// The longest gap between two faults.
-    pub trouble_every: Time,
-    pub trouble_lasts: Time,
+    pub fault_interval: Time,
+    pub fault_duration: Time,
     /// How far the clock of a frontend may be from the true time.
     pub skew: Time,
     pub tuning: Tuning,
@@ -149,7 +149,7 @@ pub(crate) struct Plan {
     /// Checkpoints come so late that most frontends leave their whole log to the next.
     pub lazy_checkpoints: bool,
     /// Replicas are compared, tombstones collected and journals read all the time.
-    pub chores: bool,
+    pub maintenance: bool,
     /// The percentage of commands that delete.
     pub deletes: u64,
     pub expiry: bool,
@@ -173,25 +173,25 @@ impl Plan {
 
     /// Rings change, disks are lost and tombstones are collected all the time.
     fn heal(&mut self, random: &mut Random) {
-        self.troubles = vec![Trouble::RingChange, Trouble::RingChange, Trouble::Backup, Trouble::LostDisk];
-        self.troubles.extend([Trouble::WorkerCrash].into_iter().filter(|_| random.percent(30)));
+        self.faults = vec![Fault::RingChange, Fault::RingChange, Fault::Backup, Fault::LostDisk];
+        self.faults.extend([Fault::WorkerCrash].into_iter().filter(|_| random.percent(30)));
         (self.workers, self.spares) = (random.between(4, 5) as usize, 2);
         self.operations = random.between(30, 44) as usize;
-        self.chores = true;
+        self.maintenance = true;
         self.deletes = 25;
-        self.trouble_every = random.spread(10 * MILLISECOND, 80 * MILLISECOND);
-        self.trouble_lasts = self.trouble_lasts.min(200 * MILLISECOND);
+        self.fault_interval = random.spread(10 * MILLISECOND, 80 * MILLISECOND);
+        self.fault_duration = self.fault_duration.min(200 * MILLISECOND);
         self.think_time = random.spread(5 * MILLISECOND, 60 * MILLISECOND);
     }
 
     /// Several frontends want the ring changed all the time, each in its own way, and little else
     /// happens.
     fn quarrel(&mut self, random: &mut Random) {
-        self.troubles = vec![Trouble::RingChange; 4];
-        let beside = [Trouble::FrontendCrash, Trouble::WorkerCrash, Trouble::OneWayCut, Trouble::Pause];
-        self.troubles.extend(beside.into_iter().filter(|_| random.percent(30)));
+        self.faults = vec![Fault::RingChange; 4];
+        let beside = [Fault::FrontendCrash, Fault::WorkerCrash, Fault::OneWayCut, Fault::Pause];
+        self.faults.extend(beside.into_iter().filter(|_| random.percent(30)));
         if random.percent(40) {
-            self.troubles.extend([Trouble::Backup, Trouble::LostDisk]);
+            self.faults.extend([Fault::Backup, Fault::LostDisk]);
             self.spares = 2;
         }
         (self.workers, self.frontends) = (random.between(4, 5) as usize, random.between(2, 3) as usize);
@@ -199,8 +199,8 @@ impl Plan {
         self.think_time = random.spread(5 * MILLISECOND, 60 * MILLISECOND);
         (self.late, self.lost) = (random.between(20, 150), random.below(60));
         self.delay.1 = random.spread(10 * MILLISECOND, 300 * MILLISECOND);
-        self.trouble_every = random.spread(3 * MILLISECOND, 40 * MILLISECOND);
-        self.trouble_lasts = self.trouble_lasts.min(100 * MILLISECOND);
+        self.fault_interval = random.spread(3 * MILLISECOND, 40 * MILLISECOND);
+        self.fault_duration = self.fault_duration.min(100 * MILLISECOND);
         (self.planned, self.rivals) = (random.percent(10), 100);
     }
 
@@ -209,33 +209,29 @@ impl Plan {
         (self.transactions, self.counter) = (true, false);
         // With more than three workers, the log can lose its quorum while other keys keep theirs. A
         // frontend that starts while a disk is lost needs five to check the others.
-        let loses_disks = self.troubles.contains(&Trouble::LostDisk);
+        let loses_disks = self.faults.contains(&Fault::LostDisk);
         self.workers = if loses_disks { 5 } else { random.between(3, 5) as usize };
-        self.troubles.extend(vec![Trouble::Claim; random.between(1, 3) as usize]);
-        self.troubles.extend(
-            [Trouble::Failover, Trouble::Leftover, Trouble::Outage]
-                .into_iter()
-                .filter(|_| random.percent(25)),
+        self.faults.extend(vec![Fault::Claim; random.between(1, 3) as usize]);
+        self.faults.extend(
+            [Fault::Failover, Fault::Leftover, Fault::Outage].into_iter().filter(|_| random.percent(25)),
         );
         (self.frontends, self.partitions, self.keys) = (3, 2, random.between(2, 3) as usize);
         self.operations = random.between(24, 48) as usize;
         // Long enough for most claims to succeed.
-        self.trouble_every = self.trouble_every.max(10 * (self.commit_time + self.delay.0));
+        self.fault_interval = self.fault_interval.max(10 * (self.commit_time + self.delay.0));
     }
 
     /// Frontends follow each other faster than checkpoints empty the log, over a network that is
     /// otherwise quick. Few clients write, so that few outcomes are unknown.
     fn recover(&mut self, random: &mut Random) {
-        self.troubles = vec![Trouble::Failover, Trouble::Leftover, Trouble::Outage];
-        self.troubles.extend(
-            [Trouble::Outage, Trouble::Claim, Trouble::WorkerCrash]
-                .into_iter()
-                .filter(|_| random.percent(25)),
+        self.faults = vec![Fault::Failover, Fault::Leftover, Fault::Outage];
+        self.faults.extend(
+            [Fault::Outage, Fault::Claim, Fault::WorkerCrash].into_iter().filter(|_| random.percent(25)),
         );
-        self.troubles.extend(vec![Trouble::Exit; *random.pick(&[0, 0, 4])]);
+        self.faults.extend(vec![Fault::Exit; *random.pick(&[0, 0, 4])]);
         (self.workers, self.spares, self.keys) = (5, 0, 2);
         (self.late, self.lost, self.doubled, self.failing_commits) = (0, 0, 0, 0);
-        (self.planned, self.chores, self.flushes) = (false, random.percent(5), false);
+        (self.planned, self.maintenance, self.flushes) = (false, random.percent(5), false);
         self.lazy_checkpoints = random.percent(60);
         if random.percent(60) {
             (self.sets, self.transacts, self.transaction_keys, self.hot_key) = (4, 90, 1, 80);
@@ -244,31 +240,31 @@ impl Plan {
         (self.delay, self.commit_time) = ((400, 10 * MILLISECOND), MILLISECOND);
         self.clients = random.between(1, 3) as usize;
         self.think_time = random.spread(2 * MILLISECOND, 30 * MILLISECOND);
-        self.trouble_every = self.think_time * random.between(2, 10) + 40 * MILLISECOND;
-        self.trouble_lasts = random.spread(200 * MILLISECOND, SECOND);
+        self.fault_interval = self.think_time * random.between(2, 10) + 40 * MILLISECOND;
+        self.fault_duration = random.spread(200 * MILLISECOND, SECOND);
         self.types.extend([*random.pick(&[DataType::Hash, DataType::List]); 4]);
     }
 
     /// Values are small lists, because the runner would move work on pages to other threads. Some
     /// schedules are slow enough for a flushed database to be emptied and used again.
     fn use_databases(&mut self, random: &mut Random) {
-        self.troubles.retain(|trouble| *trouble != Trouble::Exit);
+        self.faults.retain(|fault| *fault != Fault::Exit);
         (self.flushes, self.swaps, self.blocks) =
             (random.percent(70), random.percent(50), random.percent(60));
         (self.keys, self.expiry, self.clients) = (2, false, self.clients.max(2));
         (self.types, self.padding, self.page_sizes) = (vec![DataType::List], 0, Sizes::REAL);
         self.tuning.inline_bytes_max = usize::MAX;
         let slowdown = *random.pick(&[1, 2, 10]);
-        (self.think_time, self.trouble_every) = (self.think_time * slowdown, self.trouble_every * slowdown);
+        (self.think_time, self.fault_interval) = (self.think_time * slowdown, self.fault_interval * slowdown);
     }
 
     /// Picks a few rare branches, and for each the trouble that strikes there.
     fn aim(&mut self, random: &mut Random) {
         let share = *random.pick(&[0, 10, 20, 30]);
         for &branch in Branch::ALL {
-            if !self.troubles.is_empty() && random.percent(share) {
-                let (trouble, percent) = (*random.pick(&self.troubles), *random.pick(&[10, 30, 80]));
-                self.aims.push(Aim { branch, trouble, percent });
+            if !self.faults.is_empty() && random.percent(share) {
+                let (fault, percent) = (*random.pick(&self.faults), *random.pick(&[10, 30, 80]));
+                self.aims.push(Aim { branch, fault, percent });
             }
         }
     }
@@ -291,12 +287,12 @@ impl Plan {
     fn draw_registers(random: &mut Random) -> Self {
         let page_sizes = *random.pick(&[Sizes::REAL, Sizes::REAL, Sizes::SMALL, Sizes::TINY]);
         let types = [DataType::String, DataType::String, DataType::Hash, DataType::List];
-        let trouble = random.percent(85);
-        let mut troubles = Vec::new();
-        if trouble {
-            troubles.extend(Trouble::ALL.into_iter().filter(|_| random.percent(35)));
+        let fault = random.percent(85);
+        let mut faults = Vec::new();
+        if fault {
+            faults.extend(Fault::ALL.into_iter().filter(|_| random.percent(35)));
         }
-        let changes = troubles.contains(&Trouble::RingChange);
+        let changes = faults.contains(&Fault::RingChange);
         let delay = random.spread(200, 5 * MILLISECOND);
         let scale = *random.pick(&[10, 50, 100]);
         let milliseconds = |n: u64| Duration::from_millis(n);
@@ -304,7 +300,7 @@ impl Plan {
         let keys = partitions.max(random.between(1, 3) as usize);
         let mut plan = Self {
             workers: random.between(3, if changes || partitions > 1 { 5 } else { 3 }) as usize,
-            spares: usize::from(troubles.contains(&Trouble::LostDisk)) * 2,
+            spares: usize::from(faults.contains(&Fault::LostDisk)) * 2,
             frontends: random.between(1, 3) as usize,
             partitions,
             keys,
@@ -318,10 +314,10 @@ impl Plan {
             writers: random.between(1, 3) as usize,
             commit_time: random.spread(500, 40 * MILLISECOND),
             failing_commits: if random.percent(30) { random.below(60) } else { 0 },
-            troubles,
+            faults,
             is_only_slow: false,
-            trouble_every: random.spread(10 * MILLISECOND, 400 * MILLISECOND),
-            trouble_lasts: random.spread(10 * MILLISECOND, 2 * SECOND),
+            fault_interval: random.spread(10 * MILLISECOND, 400 * MILLISECOND),
+            fault_duration: random.spread(10 * MILLISECOND, 2 * SECOND),
             skew: random.below(8) * MILLISECOND,
             tuning: Tuning {
                 hedge_after: milliseconds(scale / 2),
@@ -341,7 +337,7 @@ impl Plan {
             flushes: random.percent(40),
             swaps: false,
             blocks: false,
-            chores: random.percent(40),
+            maintenance: random.percent(40),
             deletes: *random.pick(&[0, 9, 9]),
             transactions: false,
             transacts: *random.pick(&[30, 55, 90]),

@@ -69,7 +69,7 @@ impl World {
         self.calm_down();
         if self.plan.transactions {
             // A claim of a frontend that has stopped may still be decided.
-            let until = self.quiet_at + self.plan.trouble_lasts + 16 * self.plan.pulse;
+            let until = self.quiet_at + self.plan.fault_duration + 16 * self.plan.pulse;
             let has_voted =
                 |worker: &Worker| worker.register().is_some_and(|register| register.vote.is_some());
             self.run(until, |world| {

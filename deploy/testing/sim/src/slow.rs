@@ -7,7 +7,7 @@ use tercet_common::ring_register::{RegisterState, number};
 use tercet_core::op::OpError;
 
 use crate::agenda::{MILLISECOND, SECOND, Time};
-use crate::plan::{Plan, Trouble};
+use crate::plan::{Fault, Plan};
 use crate::random::Random;
 use crate::world::{Event, World};
 
@@ -19,13 +19,13 @@ impl Plan {
         }
         self.tuning.request_timeout = self.tuning.replica_timeout * 2;
         self.tuning.slow_timeout = self.tuning.request_timeout * 3;
-        (self.trouble_lasts, self.is_only_slow) = (2 * SECOND, random.percent(50));
+        (self.fault_duration, self.is_only_slow) = (2 * SECOND, random.percent(50));
         if self.is_only_slow {
-            (self.troubles, self.aims, self.frontends) = (Vec::new(), Vec::new(), 1);
+            (self.faults, self.aims, self.frontends) = (Vec::new(), Vec::new(), 1);
             (self.late, self.lost, self.failing_commits, self.planned) = (0, 0, 0, false);
             self.tuning.slow_timeout = Duration::from_secs(30);
         }
-        self.troubles.extend([Trouble::SlowDisks; 2]);
+        self.faults.extend([Fault::SlowDisks; 2]);
         self
     }
 }

@@ -56,7 +56,7 @@ enum Order {
 }
 
 #[derive(Default)]
-struct Papers {
+struct TaskState {
     orders: Vec<Order>,
     /// The core's current view, by partition.
     views: Vec<Option<OwnerView>>,
@@ -65,10 +65,10 @@ struct Papers {
 
 /// State shared between a frontend's procedures and the simulation.
 #[derive(Clone, Default)]
-struct Desk(Arc<Mutex<Papers>>);
+struct SharedTaskState(Arc<Mutex<TaskState>>);
 
-impl Desk {
-    fn papers(&self) -> MutexGuard<'_, Papers> {
+impl SharedTaskState {
+    fn task_state(&self) -> MutexGuard<'_, TaskState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -79,14 +79,14 @@ impl Desk {
             return answer;
         }
         for (key, body) in request.bodies() {
-            self.papers().orders.push(Order::Provide(Lacking { worker, key: key.clone(), body }));
+            self.task_state().orders.push(Order::Provide(Lacking { worker, key: key.clone(), body }));
         }
         self.send_once(worker, request).await
     }
 
     async fn send_once(&self, worker: WorkerIx, request: ReplicaRequest) -> Answer {
         let (sender, answer) = oneshot::channel();
-        self.papers().orders.push(Order::Ask(worker, request, sender));
+        self.task_state().orders.push(Order::Ask(worker, request, sender));
         match answer.await {
             Ok(Ok(ReplicaReply::Refused(refusal))) => Err(Unanswered::Refused(refusal)),
             Ok(answer) => answer,
@@ -102,7 +102,7 @@ impl Desk {
     }
 }
 
-impl Peers for Desk {
+impl Peers for SharedTaskState {
     async fn ask(&self, worker: WorkerIx, request: SyncRequest) -> Result<SyncReply, Unanswered> {
         match self.send(worker, ReplicaRequest::Sync(Box::new(request))).await? {
             ReplicaReply::Synced(reply) => Ok(*reply),
@@ -121,27 +121,27 @@ impl Peers for Desk {
 
     async fn rewrite(&self, key: Key) -> Result<(), OpError> {
         let (sender, done) = oneshot::channel();
-        self.papers().orders.push(Order::Rewrite(key, sender));
+        self.task_state().orders.push(Order::Rewrite(key, sender));
         done.await.unwrap_or(Err(OpError::Uncertain))
     }
 
     fn owner_view(&self, partition: PartitionId) -> Option<OwnerView> {
-        self.papers().views.get(partition.index()).cloned().flatten()
+        self.task_state().views.get(partition.index()).cloned().flatten()
     }
 
     fn passed(&self, partition: PartitionId, promise: Promise) {
-        self.papers().orders.push(Order::Passed(partition, promise));
+        self.task_state().orders.push(Order::Passed(partition, promise));
     }
 
     fn stable(&self, partition: PartitionId) -> Option<Stable> {
-        self.papers().stables.get(partition.index()).cloned().flatten()
+        self.task_state().stables.get(partition.index()).cloned().flatten()
     }
 }
 
 /// The procedures under way at a frontend.
 #[derive(Default)]
 pub(crate) struct Tasks {
-    desk: Desk,
+    shared_state: SharedTaskState,
     running: Vec<BoxFuture<'static, Done>>,
     asks: BTreeMap<u64, (WorkerIx, oneshot::Sender<Answer>)>,
     last_ask: u64,
@@ -159,24 +159,24 @@ impl Tasks {
     }
 
     fn start(&mut self, job: Job) {
-        let desk = self.desk.clone();
+        let shared_state = self.shared_state.clone();
         self.running.push(Box::pin(async move {
             match job {
                 Job::Copy(job) => {
-                    let result = copy(&desk, &job, &mut Copied::default(), &mut |_| ()).await;
+                    let result = copy(&shared_state, &job, &mut Copied::default(), &mut |_| ()).await;
                     Done::Copy { name: (job.partition.index(), job.epoch, job.newcomer), result }
                 }
                 Job::Compare(group) => {
                     let mut compared = Compared::default();
-                    let result = compare(&desk, &group, &mut compared).await;
+                    let result = compare(&shared_state, &group, &mut compared).await;
                     Done::Compare { compared, result }
                 }
                 Job::Collect(group) => {
-                    let _ = collect(&desk, &group, &mut Collected::default()).await;
+                    let _ = collect(&shared_state, &group, &mut Collected::default()).await;
                     Done::Other
                 }
                 Job::Delta(job) => {
-                    let _ = delta(&desk, &job, &mut Delta::default()).await;
+                    let _ = delta(&shared_state, &job, &mut Delta::default()).await;
                     Done::Other
                 }
             }
@@ -209,7 +209,7 @@ impl World {
                 None => true,
             });
             done.into_iter().for_each(|done| self.task_ended(nth, done));
-            let orders = std::mem::take(&mut self.frontends[nth].tasks.desk.papers().orders);
+            let orders = std::mem::take(&mut self.frontends[nth].tasks.shared_state.task_state().orders);
             if orders.is_empty() {
                 break;
             }
@@ -218,12 +218,12 @@ impl World {
         self.frontends[nth].tasks.polling = false;
     }
 
-    /// Copies the core's current view to the desk.
+    /// Copies the core's current view to the shared state.
     fn show_core(&mut self, nth: usize) {
         let frontend = &self.frontends[nth];
         let (Some(core), Some(configuration)) = (&frontend.core, &frontend.configuration) else { return };
-        let mut papers = frontend.tasks.desk.papers();
-        let Papers { views, stables, .. } = &mut *papers;
+        let mut task_state = frontend.tasks.shared_state.task_state();
+        let TaskState { views, stables, .. } = &mut *task_state;
         (*views, *stables) = (Vec::new(), Vec::new());
         for (partition, group) in configuration.groups.iter().enumerate() {
             let id = self.partition_id(partition);

@@ -103,12 +103,12 @@ impl World {
             if self.calm {
                 self.start_frontend(nth);
             }
-        } else if let Some(council) = &mut frontend.council
+        } else if let Some(ring_manager) = &mut frontend.ring_manager
             && frontend.claimed.replace(ring.epoch) != Some(ring.epoch)
         {
             let active = Active { incarnation: frontend.incarnation, address: format!("f{nth}") };
             // If it is stale, a newer configuration comes into force and is claimed.
-            let _ = council.propose(Arc::new(ring.claimed_by(active)), self.now);
+            let _ = ring_manager.propose(Arc::new(ring.claimed_by(active)), self.now);
         }
         false
     }

@@ -31,7 +31,7 @@ use tercet_worker::store::{CommitOutcome, MemoryDisk, MemoryStore, Store, StoreE
 
 use crate::acceptor::{Acceptor, Archive};
 use crate::agenda::{MILLISECOND, Time};
-use crate::calls::Parcel;
+use crate::calls::Envelope;
 use crate::random::Random;
 
 /// Look-ups of one worker under way at once.
@@ -146,7 +146,7 @@ pub(crate) struct Worker {
     /// Steps to put on the agenda: after how long, and what.
     pub planned: Vec<(Time, Step)>,
     /// Answers of the register that are to be sent.
-    pub decided: Vec<(Parcel, RegisterState)>,
+    pub decided: Vec<(Envelope, RegisterState)>,
 }
 
 impl Worker {

@@ -11,14 +11,13 @@ use std::time::Duration;
 use tercet_common::ring_proposer::Voter;
 use tercet_common::{Key, PartitionId, ReplicaReply, ReplicaRequest, RingConfig, WorkerId};
 use tercet_core::{CallId, Core, Lacking, Outgoing, Transfer, WorkerIx};
-use tercet_frontend::membership::council::{Reply, WorkerCall};
+use tercet_frontend::membership::ring_manager::{Reply, WorkerCall};
 
 use crate::agenda::{Agenda, MILLISECOND, SECOND, Time};
 use crate::aim::Aiming;
 use crate::archive::Archive;
-use crate::calls::Parcel;
+use crate::calls::Envelope;
 use crate::client::Answers;
-use crate::council::Council;
 use crate::decide::Ledger;
 use crate::frontend::Frontend;
 use crate::gateway::Runtime;
@@ -27,9 +26,10 @@ use crate::keys::{SimKey, keys};
 use crate::loss::Backup;
 use crate::network::Stream;
 use crate::pages::{PageStep, Pages};
-use crate::plan::{Kind, Plan, Trouble};
+use crate::plan::{Fault, Kind, Plan};
 use crate::random::Random;
 use crate::ring::first;
+use crate::ring_manager::RingManager;
 use crate::trace::Trace;
 use crate::values::Values;
 use crate::worker::{Step, Worker};
@@ -116,14 +116,14 @@ pub(crate) enum Event {
         life: u64,
     },
     /// A call to a worker as a whole, and its answer.
-    Call(Parcel),
-    Answer(Box<(Parcel, Reply)>),
+    Call(Envelope),
+    Answer(Box<(Envelope, Reply)>),
     CallTimeout {
         frontend: usize,
         life: u64,
         worker_call: Arc<WorkerCall>,
     },
-    /// A frontend runs its council (`Attend`) or its ring change driver (`Drive`).
+    /// A frontend runs its ring manager (`Attend`) or its ring change driver (`Drive`).
     Attend {
         frontend: usize,
         life: u64,
@@ -139,9 +139,9 @@ pub(crate) enum Event {
         ask: u64,
     },
     /// Some healing procedure begins somewhere.
-    Chore,
-    Trouble,
-    Strike(Trouble),
+    Maintenance,
+    Fault,
+    Strike(Fault),
     /// A frontend dies, and starts again at once.
     Crash {
         frontend: usize,
@@ -251,15 +251,15 @@ impl World {
         for frontend in 0..self.lasting_frontends() {
             self.start_frontend(frontend);
         }
-        if self.plan.chores {
-            self.plan_chore();
+        if self.plan.maintenance {
+            self.plan_maintenance();
         }
         for client in 0..self.plan.clients {
             let at = self.random.below(self.plan.think_time);
             self.agenda.plan(at, Event::Client(client));
         }
-        if !self.plan.troubles.is_empty() {
-            self.plan_trouble();
+        if !self.plan.faults.is_empty() {
+            self.plan_fault();
         }
     }
 
@@ -340,10 +340,10 @@ impl World {
                 self.beat(frontend, worker);
             }
             Event::Pulse { frontend, life } if self.lives(frontend, life) => self.pulse(frontend),
-            Event::Call(parcel) => self.deliver_call(parcel),
+            Event::Call(envelope) => self.deliver_call(envelope),
             Event::Answer(answer) => {
-                let (parcel, reply) = *answer;
-                self.call_answered(&parcel, reply);
+                let (envelope, reply) = *answer;
+                self.call_answered(&envelope, reply);
             }
             Event::CallTimeout { frontend, life, worker_call } if self.lives(frontend, life) => {
                 self.call_failed(frontend, &worker_call);
@@ -361,9 +361,9 @@ impl World {
                 self.crash_frontend(frontend, self.now)
             }
             Event::Turn { .. } | Event::Crash { .. } => {}
-            Event::Chore => self.chore(),
-            Event::Trouble => self.trouble(),
-            Event::Strike(trouble) => self.strike(trouble),
+            Event::Maintenance => self.maintenance_job(),
+            Event::Fault => self.fault(),
+            Event::Strike(fault) => self.strike(fault),
         }
     }
 
@@ -536,7 +536,7 @@ impl World {
                 (link.cut_to, link.cut_from, link.suspected_until) = (now, now, now);
             }
             self.start_frontend(nth);
-            self.frontends[nth].driver.wish = None;
+            self.frontends[nth].driver.change_request = None;
             self.plan_drive(nth, now + 1);
             for worker in 0..self.workers.len() {
                 self.set_link(nth, worker, true);
@@ -569,8 +569,8 @@ impl World {
         for (nth, frontend) in self.frontends.iter().enumerate() {
             let core = frontend.core.as_ref().map(|core| (core.in_flight(), core.waiting()));
             let missed = (frontend.missed_keys.len(), frontend.missed_flushes.len());
-            let council = frontend.council.as_ref().is_some_and(Council::is_at_rest);
-            let ring = (frontend.number(), council, frontend.driver.rests, frontend.tasks.is_idle());
+            let ring_manager = frontend.ring_manager.as_ref().is_some_and(RingManager::is_at_rest);
+            let ring = (frontend.number(), ring_manager, frontend.driver.rests, frontend.tasks.is_idle());
             let _ = write!(left, " f{}: {core:?}, missed {missed:?}, ring {ring:?};", nth + 1);
         }
         for (nth, worker) in self.workers.iter().enumerate() {

@@ -152,7 +152,7 @@ impl Sketch {
                     self.outdate();
                     return true;
                 }
-                Raised::NoRoom => self.pack_densely(),
+                Raised::DoesNotFit => self.pack_densely(),
             }
         }
         let is_changed = dense::raise(&mut self.registers, register, rank);

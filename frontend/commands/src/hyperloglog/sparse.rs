@@ -72,14 +72,14 @@ pub(super) enum Raised {
     Unchanged,
     Changed,
     /// The registers must be packed densely to hold this.
-    NoRoom,
+    DoesNotFit,
 }
 
 /// Gives a register at least this rank, in valid runs that may take up to `max` bytes. Runs are
 /// split and joined as Redis does it, so that the same additions leave the same bytes.
 pub(super) fn raise(packed: &mut Vec<u8>, register: usize, rank: u8, max: usize) -> Raised {
     if rank > RANK_MAX {
-        return Raised::NoRoom;
+        return Raised::DoesNotFit;
     }
     let (mut at, mut before, mut previous) = (0, 0, 0);
     let run = loop {
@@ -97,7 +97,7 @@ pub(super) fn raise(packed: &mut Vec<u8>, register: usize, rank: u8, max: usize)
     push(&mut split, rank, 1);
     push(&mut split, run.rank, before + run.len - register - 1);
     if split.len() > run.width && packed.len() - run.width + split.len() > max {
-        return Raised::NoRoom;
+        return Raised::DoesNotFit;
     }
     packed.splice(at..at + run.width, split);
     join(packed, previous);
@@ -134,7 +134,7 @@ mod tests {
                 // Most land close together, where runs are split and joined.
                 let register = if register % 4 == 0 { register } else { register % 20 };
                 let expected = match rank {
-                    33.. => Raised::NoRoom,
+                    33.. => Raised::DoesNotFit,
                     _ if rank > model[register] => Raised::Changed,
                     _ => Raised::Unchanged,
                 };
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn what_does_not_fit_changes_nothing() {
         let mut packed = empty();
-        assert_eq!(raise(&mut packed, 5, 1, 3), Raised::NoRoom);
+        assert_eq!(raise(&mut packed, 5, 1, 3), Raised::DoesNotFit);
         assert_eq!(packed, empty());
     }
 }

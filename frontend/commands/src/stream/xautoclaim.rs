@@ -25,7 +25,7 @@ pub(super) const XAUTOCLAIM: Command = Command {
 
 const COUNT_DEFAULT: usize = 100;
 /// So many pending entries are looked at for each that may be claimed.
-const LOOKS_PER_CLAIM: usize = 10;
+const ATTEMPTS_PER_CLAIM: usize = 10;
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {
     let (key, name, consumer) = (args.next_key()?, args.next_bytes()?, args.next_bytes()?);
@@ -72,7 +72,7 @@ impl Sweep {
         // A copy costs nothing, and stands still while the stream changes.
         let before = stream.clone();
         let mut all = before.pending_from(group, self.start);
-        for pending in all.by_ref().take(self.count.saturating_mul(LOOKS_PER_CLAIM)) {
+        for pending in all.by_ref().take(self.count.saturating_mul(ATTEMPTS_PER_CLAIM)) {
             match before.get(pending.id) {
                 None => {
                     stream.release(group, pending.id);

@@ -59,7 +59,7 @@ fn who_has_much_to_store_has_more_time() {
     sets.into_iter().for_each(|set| drop(set.take().unwrap().unwrap()));
     let ended = &world.cores[0].out.ended;
     assert!(ended.iter().all(|ended| ended.outcome == CallOutcome::Ok), "nothing was given up");
-    assert!(world.cores[0].in_hand.iter().all(|bytes| *bytes == 0));
+    assert!(world.cores[0].bytes_in_flight.iter().all(|bytes| *bytes == 0));
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_put_leaves_the_slowest_replica_its_time() {
     let mut world = World::new(1);
     world.set(0, "k", "v");
     world.run_all();
-    assert_eq!(std::mem::take(&mut world.unhurried), [2]);
+    assert_eq!(std::mem::take(&mut world.deferred_to), [2]);
     for _ in 0..100 {
         let set = world.set(0, "k", "v");
         let (late, soon) = std::mem::take(&mut world.wire).into_iter().partition(to(1));
@@ -91,11 +91,11 @@ fn a_put_leaves_the_slowest_replica_its_time() {
         world.run_all();
         world.pass(Duration::from_millis(10), |_| true);
     }
-    assert_eq!(world.unhurried.last(), Some(&1), "it was outrun again and again");
-    world.unhurried.clear();
+    assert_eq!(world.deferred_to.last(), Some(&1), "it was outrun again and again");
+    world.deferred_to.clear();
     world.with(0, |core| core.peer(0, false));
     world.set(0, "k", "v");
-    assert!(world.unhurried.is_empty(), "both others are needed");
+    assert!(world.deferred_to.is_empty(), "both others are needed");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tercet_common::{BodyId, Content, ReplicaRequest, Row, UnixMillis};
 
-use super::super::{Cargo, Moved, Transfer};
+use super::super::{Moved, Payload, Transfer};
 use super::world::{Answer, Packet, World, key, to};
 use crate::op::{Change, Found, Op, OpError, Update, WriteOp, Written};
 
@@ -27,8 +27,8 @@ impl Apart {
     }
 
     fn end(&mut self, frontend: usize, transfer: Transfer) {
-        let Transfer { id, body, cargo, .. } = transfer;
-        if let Cargo::Bytes(bytes) = cargo {
+        let Transfer { id, body, payload, .. } = transfer;
+        if let Payload::Bytes(bytes) = payload {
             self.bodies.insert(body.id, bytes);
         }
         let moved = self.bodies.get(&body.id).cloned().map_or(Moved::Gone, Moved::Done);
@@ -91,7 +91,7 @@ fn bytes_are_there_before_the_row_that_names_them() {
     let set = apart.world.set(0, "k", "large");
     apart.world.run_all();
     let [transfer] = apart.transfers(0).try_into().ok().unwrap();
-    assert!(matches!(&transfer.cargo, Cargo::Bytes(bytes) if bytes == "large"));
+    assert!(matches!(&transfer.payload, Payload::Bytes(bytes) if bytes == "large"));
     assert!(set.take().is_none());
     apart.end(0, transfer);
     let names = |packet: &Packet| match packet {

@@ -168,7 +168,7 @@ fn pause(world: &mut World, paused: &[WorkerIx], time: Duration) {
     world.wire.extend(held);
 }
 
-fn patient_world() -> World {
+fn world_with_deferred_puts() -> World {
     let mut world = world();
     world.with(0, |core| core.tuning.slow_timeout = SLOW_TIMEOUT);
     world
@@ -177,7 +177,7 @@ fn patient_world() -> World {
 #[test]
 fn a_slow_quorum_is_awaited_and_sent_nothing_twice() {
     for paused in [&REPLICAS[..], &REPLICAS[1..]] {
-        let mut world = patient_world();
+        let mut world = world_with_deferred_puts();
         let (set, (incr, _)) = (world.set(0, K, "2"), world.incr(0, "{k}counter"));
         let (read, unowned) = (world.get(0, "{k}cold"), world.set(0, "other", "1"));
         pause(&mut world, paused, SLOW_TIMEOUT - TUNING.request_timeout);
@@ -190,7 +190,7 @@ fn a_slow_quorum_is_awaited_and_sent_nothing_twice() {
 
 #[test]
 fn waiting_for_a_slow_quorum_has_an_end() {
-    let mut world = patient_world();
+    let mut world = world_with_deferred_puts();
     let set = world.set(0, K, "2");
     pause(&mut world, &REPLICAS, SLOW_TIMEOUT + TUNING.replica_timeout * 2);
     assert_eq!(set.take(), Some(Err(OpError::Uncertain)));
@@ -198,7 +198,7 @@ fn waiting_for_a_slow_quorum_has_an_end() {
 
 #[test]
 fn a_slow_worker_that_nobody_needs_times_out() {
-    let mut world = patient_world();
+    let mut world = world_with_deferred_puts();
     let set = world.set(0, K, "2");
     pause(&mut world, &[2], TUNING.replica_timeout * 2);
     assert!(matches!(set.take(), Some(Ok(_))));
@@ -208,7 +208,7 @@ fn a_slow_worker_that_nobody_needs_times_out() {
 #[test]
 fn failed_workers_are_not_awaited_like_slow_ones() {
     for obstacle in [Unavailable, LateFrontend, Away] {
-        let mut world = patient_world();
+        let mut world = world_with_deferred_puts();
         obstacle.begin(&mut world, 2);
         let (set, read) = (world.set(0, K, "2"), world.get(0, "{k}cold"));
         world.pass(TUNING.request_timeout + TUNING.replica_timeout * 2, |_| false);

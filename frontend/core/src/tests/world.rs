@@ -62,7 +62,7 @@ pub(super) struct World {
     pub(super) now: Duration,
     pub(super) wall: UnixMillis,
     /// The workers that were sent a deferred put since the last check.
-    pub(super) unhurried: Vec<WorkerIx>,
+    pub(super) deferred_to: Vec<WorkerIx>,
 }
 
 impl World {
@@ -99,7 +99,7 @@ impl World {
             wire: Vec::new(),
             now: Duration::ZERO,
             wall: UnixMillis(1_000_000),
-            unhurried: Vec::new(),
+            deferred_to: Vec::new(),
         }
     }
 
@@ -120,8 +120,8 @@ impl World {
         if std::mem::take(&mut core.out.proof_due) {
             core.prove();
         }
-        for Outgoing { worker, call, request, patient } in core.out.sends.drain(..) {
-            self.unhurried.extend(patient.then_some(worker));
+        for Outgoing { worker, call, request, deferred } in core.out.sends.drain(..) {
+            self.deferred_to.extend(deferred.then_some(worker));
             self.wire.push(Packet::Request { frontend, worker, call, request });
         }
         let completions = std::mem::take(&mut core.out.completions);

@@ -8,7 +8,7 @@ use tercet_common::{Ballot, Key, Row, VectorClock};
 use super::exit::{self, Marker};
 use super::operations::{Purpose, Write};
 use super::record::{Position, Redo};
-use super::working_set::{Entry, EntryId, Logged, Setback, Step, Version};
+use super::working_set::{Entry, EntryId, LoadFailure, Logged, Step, Version};
 use super::{Cores, TICK, Transactions, names};
 use crate::op::{CommitError, Written};
 use crate::rare::Branch;
@@ -100,9 +100,9 @@ impl Transactions {
     /// Starts the next register operation that brings a key's steps closer to being applied.
     pub(super) fn work_on(&mut self, cores: &mut impl Cores, at: EntryId) {
         let (complete, entry) = (self.complete_position(), &mut self.entries[at]);
-        let next = match entry.setback {
+        let next = match entry.load_failure {
             _ if entry.is_working => return,
-            Some(Setback::NotApplied { retry_at }) if self.now < retry_at => None,
+            Some(LoadFailure::NotApplied { retry_at }) if self.now < retry_at => None,
             _ if mutants::on(Mutant::ApplyBeforeLog) => entry.next_operation(at, self.log.open_position()),
             _ => entry.next_operation(at, complete),
         };
@@ -118,7 +118,10 @@ impl Transactions {
     pub(super) fn apply_ended(&mut self, at: EntryId, succeeded: bool) -> &mut Entry {
         self.due.push_back(at);
         let entry = &mut self.entries[at];
-        entry.work_ended((!succeeded).then_some(Setback::NotApplied { retry_at: self.now + TICK }), self.now);
+        entry.work_ended(
+            (!succeeded).then_some(LoadFailure::NotApplied { retry_at: self.now + TICK }),
+            self.now,
+        );
         entry
     }
 

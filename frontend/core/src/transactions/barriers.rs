@@ -76,9 +76,9 @@ impl Transactions {
 
     /// A log that has failed takes no more steps, so its length is no reason to wait.
     pub(super) fn is_admitting(&self) -> bool {
-        let has_room =
+        let has_capacity =
             self.segment.weight <= BACKLOG_SEGMENTS_MAX * self.limits.segment_max || self.log.has_failed;
-        self.is_ready() && has_room
+        self.is_ready() && has_capacity
     }
 
     /// Whether a flush waits for one of these keys, or is deleting it.

@@ -223,7 +223,7 @@ impl Transactions {
                 };
                 let share = entry.row().map_or(0, bytes).clamp(SHARE_MIN, SHARE_MAX);
                 // Each checkpoint makes an attempt of its own.
-                (entry.checkpoint_share, entry.setback) = (Some(share), None);
+                (entry.checkpoint_share, entry.load_failure) = (Some(share), None);
                 checkpoint.in_flight += share;
                 self.due.push_back(at);
             }
@@ -235,7 +235,7 @@ impl Transactions {
         let entry = &mut self.entries[at];
         let (Some(share), Some(checkpoint)) = (entry.checkpoint_share, &mut self.checkpoint) else { return };
         if entry.needs_segment(checkpoint.segment.number) {
-            if entry.setback.is_none()
+            if entry.load_failure.is_none()
                 && cores.with(entry.partition, |core| core.is_reachable(entry.partition))
             {
                 return self.work_on(cores, at);

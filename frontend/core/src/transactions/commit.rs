@@ -12,7 +12,7 @@ use tercet_common::{Content, Key, Row};
 use super::answers::Waiting;
 use super::operations::{Purpose, Write};
 use super::record::{self, Position, Redo};
-use super::working_set::{EntryId, Logged, Setback, Step, Version};
+use super::working_set::{EntryId, LoadFailure, Logged, Step, Version};
 use super::{Caller, Cores, Phase, Transaction, TransactionId, Transactions, names, tap};
 use crate::op::{CommitError, OpError, Written};
 use crate::rare::Branch;
@@ -208,7 +208,8 @@ impl Transactions {
         let (row, promise, in_pages) = cores.with(entry.partition, |core| {
             core.tuning.check(&content)?;
             // More steps that cannot be applied would only fill the log.
-            if !core.has_quorum(entry.partition) || matches!(entry.setback, Some(Setback::NotApplied { .. }))
+            if !core.has_quorum(entry.partition)
+                || matches!(entry.load_failure, Some(LoadFailure::NotApplied { .. }))
             {
                 return Err(core.no_quorum(entry.partition));
             }

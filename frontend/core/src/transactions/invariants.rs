@@ -1,6 +1,6 @@
 //! Checks the invariants that are written on the fields of the transactions' state.
 
-use super::working_set::{Entry, EntryId, Logged, Setback};
+use super::working_set::{Entry, EntryId, LoadFailure, Logged};
 use super::{Cores, Phase, Transactions};
 
 impl Transactions {
@@ -32,7 +32,11 @@ impl Transactions {
         assert!(steps.iter().all(|step| Some(step.segment) <= entry.logged.segment()));
         assert!(steps.iter().all(|step| step.segment >= self.log.head.first_segment), "a step was trimmed");
         assert!(!steps.is_empty() || entry.changed_in <= self.log.durable);
-        assert!(entry.setback.is_none_or(|setback| (setback == Setback::NotLoaded) == steps.is_empty()));
+        assert!(
+            entry
+                .load_failure
+                .is_none_or(|load_failure| (load_failure == LoadFailure::NotLoaded) == steps.is_empty())
+        );
         assert!(
             steps.iter().all(|step| (step.position.tenure < self.log.head.tenure) == entry.is_recovered())
         );

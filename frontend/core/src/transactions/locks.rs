@@ -11,7 +11,7 @@ use tercet_common::{Key, Row, UnixMillis};
 
 use super::answers::Seen;
 use super::operations::{Purpose, Write};
-use super::working_set::{Entry, EntryId, Logged, Rank, Setback, Version};
+use super::working_set::{Entry, EntryId, LoadFailure, Logged, Rank, Version};
 use super::{Caller, Cores, KeyChange, Lock, Phase, Transaction, TransactionId, Transactions};
 use crate::key_queue::{Item, Queued};
 use crate::op::{Change, CommitError, Need, OpError, Versions};
@@ -271,7 +271,7 @@ impl Transactions {
         cores.with(entry.partition, |core| {
             if core.is_settled(&entry.key) {
                 // This is as good as a load that succeeds, even if an earlier one has failed.
-                entry.setback = None;
+                entry.load_failure = None;
                 let cached = if need == Need::Nothing { None } else { core.peek(&entry.key, whole) };
                 entry.version = cached.map_or(Version::Unread, Version::Loaded);
             }
@@ -292,7 +292,7 @@ impl Transactions {
         row: Result<Option<Arc<Row>>, CommitError>,
     ) {
         let entry = &mut self.entries[at];
-        entry.work_ended(row.is_err().then_some(Setback::NotLoaded), self.now);
+        entry.work_ended(row.is_err().then_some(LoadFailure::NotLoaded), self.now);
         self.due.push_back(at);
         match (row, entry.first_in_queue()) {
             (Ok(row), _) => entry.version = Version::Loaded(row),
@@ -353,13 +353,14 @@ impl Transactions {
         let holder = entry.first_in_queue().map(|id| self.open.get(&id).map(|holder| &holder.phase));
         let is_moving = entry.is_working
             || matches!(holder, Some(None | Some(Phase::Committing(_) | Phase::Locking { rank: Rank::Large(_), .. })) if entry.is_granted);
-        entry.setback.is_some() || !is_moving && self.now >= entry.progress_at + self.tuning.replica_timeout
+        entry.load_failure.is_some()
+            || !is_moving && self.now >= entry.progress_at + self.tuning.replica_timeout
     }
 
     /// How long past its deadline a transaction waits for a stalled key.
     fn overtime_at(&self, entry: &Entry, blocks_other_keys: bool) -> Duration {
         match entry.first_in_queue().and_then(|id| self.open.get(&id)) {
-            _ if entry.setback.is_some() => Duration::ZERO,
+            _ if entry.load_failure.is_some() => Duration::ZERO,
             // A script that does not end must not hold up the waiter's other keys for long.
             Some(Transaction { phase: Phase::Running, .. }) if blocks_other_keys => {
                 self.log_overtime.min(self.tuning.request_timeout)
@@ -383,7 +384,7 @@ impl Transactions {
             let error = match phase {
                 Phase::Locking { .. } => {
                     match entries.find(|entry| !entry.is_held_by(id) && is_lost(entry)) {
-                        Some(&Entry { setback: Some(_), partition, .. }) => {
+                        Some(&Entry { load_failure: Some(_), partition, .. }) => {
                             cores.with(partition, |core| core.no_quorum(partition))
                         }
                         Some(_) => OpError::Busy,

@@ -46,7 +46,7 @@ pub(super) struct Entry {
     pub(super) checkpoint_share: Option<usize>,
     /// A load, or an operation that applies steps, is under way. There is one at a time.
     pub(super) is_working: bool,
-    pub(super) setback: Option<Setback>,
+    pub(super) load_failure: Option<LoadFailure>,
     pub(super) progress_at: Duration,
 }
 
@@ -80,7 +80,7 @@ pub(super) enum Logged {
 
 /// The last operation for a key has failed. It stays set while the next attempt is under way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Setback {
+pub(super) enum LoadFailure {
     /// The key has no steps.
     NotLoaded,
     /// The key has steps, and takes no more.
@@ -144,10 +144,10 @@ impl Entry {
         self.queue.front().map(|(_, id)| *id)
     }
 
-    pub(super) fn work_ended(&mut self, setback: Option<Setback>, now: Duration) {
+    pub(super) fn work_ended(&mut self, load_failure: Option<LoadFailure>, now: Duration) {
         assert!(self.is_working, "an operation ends once");
-        (self.is_working, self.setback) = (false, setback);
-        if setback.is_none() {
+        (self.is_working, self.load_failure) = (false, load_failure);
+        if load_failure.is_none() {
             self.progress_at = now;
         }
     }
@@ -202,7 +202,7 @@ impl WorkingSet {
             put_upto: Position::default(),
             checkpoint_share: None,
             is_working: false,
-            setback: None,
+            load_failure: None,
             progress_at: now,
         }));
         let earlier = self.index[part_of(&key)].insert(key, id);

@@ -11,7 +11,7 @@ const ENCODE_DEPTH_MAX: usize = 16;
 const DECODE_DEPTH_MAX: usize = 1_000;
 /// As much as fits on Lua's stack with some room.
 const RESULTS_MAX: usize = 7_999;
-const VALUES_PER_LOOK: usize = 1_000;
+const VALUES_PER_CHECK: usize = 1_000;
 
 pub(crate) fn table(lua: &Lua) -> mlua::Result<Table> {
     let table = lua.create_table()?;
@@ -49,7 +49,7 @@ struct Writer<'a> {
 impl Writer<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> Result<(), Raise> {
         self.count += 1;
-        if self.count.is_multiple_of(VALUES_PER_LOOK) {
+        if self.count.is_multiple_of(VALUES_PER_CHECK) {
             check(self.lua)?;
         }
         match value {
@@ -207,7 +207,7 @@ impl Reader<'_> {
         let mut open: Vec<Open> = Vec::new();
         loop {
             self.count += 1;
-            if self.count.is_multiple_of(VALUES_PER_LOOK) {
+            if self.count.is_multiple_of(VALUES_PER_CHECK) {
                 check(self.lua)?;
             }
             let (table, left, place) = match self.item()? {

@@ -8,7 +8,7 @@ const CAPTURES_MAX: usize = 32;
 /// Nested tries; each is a frame on the stack.
 const DEPTH_MAX: usize = 200;
 /// Number of steps between cancellation checks.
-const STEPS_PER_LOOK: u32 = 10_000;
+const STEPS_PER_CHECK: u32 = 10_000;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum PatternError {
@@ -122,7 +122,7 @@ impl<'a> Matcher<'a> {
 
     fn step(&mut self) -> Result<()> {
         self.steps += 1;
-        if self.steps < STEPS_PER_LOOK {
+        if self.steps < STEPS_PER_CHECK {
             return Ok(());
         }
         self.steps = 0;

@@ -18,7 +18,7 @@ use tercet_common::body::PIECE_BYTES;
 use tercet_common::value::Open;
 use tercet_common::{Body, BodyId, DataType, Key, Row};
 use tercet_core::{
-    Cargo, Completion, Group, Lacking, Moved, Packing, ReadDone, Replicas, Transfer, WorkerIx,
+    Completion, Group, Lacking, Moved, Packing, Payload, ReadDone, Replicas, Transfer, WorkerIx,
 };
 use tercet_proto::v1;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -193,18 +193,18 @@ fn piece_bytes(body: Body, nth: u32) -> Range<usize> {
 }
 
 impl Cluster {
-    async fn transfer(self: Arc<Self>, Transfer { id, key, body, group, cargo }: Transfer) {
+    async fn transfer(self: Arc<Self>, Transfer { id, key, body, group, payload }: Transfer) {
         let missing = |missing| match missing {
             Missing::Gone => Moved::Gone,
             Missing::Stalled | Missing::Full => Moved::Stalled,
         };
         let brought = |all| if all { Moved::Done(Bytes::new()) } else { Moved::Stalled };
-        let moved = match cargo {
-            Cargo::Bytes(data) => brought(self.clone().bring(&key, body, data, &group).await),
-            Cargo::Fetch => {
+        let moved = match payload {
+            Payload::Bytes(data) => brought(self.clone().bring(&key, body, data, &group).await),
+            Payload::Fetch => {
                 self.fetch(&key, body, 0..body.len as usize).await.map_or_else(missing, Moved::Done)
             }
-            Cargo::Open(data_type) => match self.fetch(&key, body, 0..body.len as usize).await {
+            Payload::Open(data_type) => match self.fetch(&key, body, 0..body.len as usize).await {
                 Ok(data) => match aside(move || Open::decode(data_type, &data).map_err(|_| data)).await {
                     Some(Ok(open)) => Moved::Opened(Arc::new(open)),
                     // The operation that uses the bytes reports the damage.

@@ -158,9 +158,9 @@ fn send_all(core: &mut Core, formed: &Formed, shard: usize) {
     formed.roster.with_links(|peers| {
         let mut touched = 0u64;
         while !core.out.sends.is_empty() {
-            for Outgoing { worker, call, request, patient } in std::mem::take(&mut core.out.sends) {
+            for Outgoing { worker, call, request, deferred } in std::mem::take(&mut core.out.sends) {
                 let id = (shard as u64) << CallId::BITS | call.raw();
-                match peers[usize::from(worker)].link.push(id, request, patient) {
+                match peers[usize::from(worker)].link.push(id, request, deferred) {
                     Ok(()) => touched |= 1 << (worker % 64),
                     Err(_) => core.not_sent(call),
                 }

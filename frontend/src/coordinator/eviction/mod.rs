@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use self::candidates::{Candidate, Candidates};
 use self::pace::Pace;
-use super::announced::Sight;
+use super::announced::ValueDetail;
 use super::api::{Change, Coordinator, KeyCounts, OpError};
 use crate::activity::ACTIVITY;
 use crate::hub::Announcement;
@@ -102,7 +102,7 @@ async fn round(
         _ = tokio::task::spawn_blocking(move || hub.usage_table().grow_for(keys)).await;
     }
     match bytes.cast_signed() > settings.bytes_max {
-        true => make_room(coordinator, settings, &counts, candidates, pace).await?,
+        true => evict_to_limit(coordinator, settings, &counts, candidates, pace).await?,
         false => limit.conclude(settings, false),
     }
     Ok((bytes.cast_signed(), pace.pause(began.elapsed())))
@@ -113,7 +113,7 @@ fn totals(counts: &KeyCounts) -> (u64, u64) {
     counts.values().fold((0, 0), |(keys, bytes), count| (keys + count.live, bytes + count.bytes))
 }
 
-async fn make_room(
+async fn evict_to_limit(
     coordinator: &Coordinator,
     settings: Settings,
     counts: &KeyCounts,
@@ -176,7 +176,7 @@ async fn evict(
         (Change::Write(Content::Tombstone), Some((size, content.is_paged())))
     };
     let (_, Some((size, is_paged))) =
-        coordinator.write_announced(key.clone(), Sight::Outline, decide).await?
+        coordinator.write_announced(key.clone(), ValueDetail::Outline, decide).await?
     else {
         return Ok(0);
     };

@@ -12,7 +12,7 @@ use std::mem::Discriminant;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tercet_common::ring_change::{self, Change, Decision, Planner, Sighting, Situation, Wait, What};
+use tercet_common::ring_change::{self, Change, ChangeKind, Decision, Planner, Sighting, Situation, Wait};
 use tercet_common::{PartitionId, RingConfig};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -229,7 +229,7 @@ impl Driver {
     fn is_due(&self, change: &Change) -> bool {
         let left = self.config.joint_partitions().count();
         let many = change.next.is_stable() || change.partitions * COMPLETE_SHARE >= left;
-        !matches!(change.what, What::Complete)
+        !matches!(change.what, ChangeKind::Complete)
             || many
             || self.last_change.is_none_or(|at| at.elapsed() >= COMPLETE_EVERY)
     }
@@ -342,16 +342,16 @@ async fn drain(cluster: &Cluster, partitions: &[PartitionId]) {
     }
 }
 
-fn described(what: &What) -> String {
+fn described(what: &ChangeKind) -> String {
     match what {
-        What::Out(worker) => format!("{worker} goes out"),
-        What::Drain(worker) => format!("{worker} hands over"),
-        What::In(worker) => format!("{worker} comes in"),
-        What::Replace(worker) => format!("{worker} is replaced"),
-        What::Complete => "newcomers take over".to_owned(),
-        What::Abort => "newcomers are given up".to_owned(),
-        What::Tidy => "partitions go where they belong".to_owned(),
-        What::Mark(worker) => format!("{worker} is told to leave or stay"),
+        ChangeKind::Out(worker) => format!("{worker} goes out"),
+        ChangeKind::Drain(worker) => format!("{worker} hands over"),
+        ChangeKind::In(worker) => format!("{worker} comes in"),
+        ChangeKind::Replace(worker) => format!("{worker} is replaced"),
+        ChangeKind::Complete => "newcomers take over".to_owned(),
+        ChangeKind::Abort => "newcomers are given up".to_owned(),
+        ChangeKind::Tidy => "partitions go where they belong".to_owned(),
+        ChangeKind::Mark(worker) => format!("{worker} is told to leave or stay"),
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{Connection, End, Input};
 use crate::coordinator::OpError;
-use crate::receipts::{Book, CommandId, Fate, Origin};
+use crate::receipts::{CommandId, CommandOutcome, Origin, ReceiptLog};
 use crate::resp::handover::{self, Arrival, Handover, Ledger, Relayed, ResumePoint, SavedSession, Verdict};
 use crate::resp::output::Output;
 use crate::resp::scanner::write_command;
@@ -22,15 +22,15 @@ use crate::session::command::Handler;
 use crate::session::command::table::Entry;
 use crate::session::dispatch::Hooks;
 use crate::session::gateway::Gateway;
-use crate::session::pipeline::{Call, Course};
+use crate::session::pipeline::{Call, Disposition};
 use crate::session::{ReplyMode, Session};
 
 pub(super) struct Moving<S> {
     /// False for the connections of REST requests, which end where they began.
     is_movable: bool,
-    verdicts: VecDeque<(Verdict, Option<Fate>)>,
+    verdicts: VecDeque<(Verdict, Option<CommandOutcome>)>,
     /// For the command that was scanned last.
-    verdict: Option<(Verdict, Option<Fate>)>,
+    verdict: Option<(Verdict, Option<CommandOutcome>)>,
     /// A command that was started here and had no effect. It runs again at the next gateway.
     taken_back: Option<Vec<Bytes>>,
     /// Set if the client is connected to a standby.
@@ -45,12 +45,12 @@ impl<S> Default for Moving<S> {
 
 impl<S> Hooks for Moving<S> {
     fn veto(&self, session: &Session, entry: &Entry) -> Option<Result<Reply, CommandError>> {
-        let (verdict, fate) = self.verdict.as_ref()?;
-        verdict.reply(fate.as_ref(), session, entry)
+        let (verdict, command_outcome) = self.verdict.as_ref()?;
+        verdict.reply(command_outcome.as_ref(), session, entry)
     }
 
     fn is_passed(&self) -> bool {
-        matches!(self.verdict, Some((_, Some(Fate::Passed))))
+        matches!(self.verdict, Some((_, Some(CommandOutcome::Passed))))
     }
 
     fn id(&self, session: &Session, entry: &Entry) -> Option<CommandId> {
@@ -71,9 +71,9 @@ impl<S> Hooks for Moving<S> {
     }
 }
 
-/// Runs [`Book::fence`]. A failure makes the client's writes uncertain, so it tries again where that
+/// Runs [`ReceiptLog::fence`]. A failure makes the client's writes uncertain, so it tries again where that
 /// can help.
-async fn fence(book: &Arc<Book>, gateway: &Gateway) -> Option<Reply> {
+async fn fence(book: &Arc<ReceiptLog>, gateway: &Gateway) -> Option<Reply> {
     const RETRY_AFTER: Duration = Duration::from_millis(20);
     let deadline = Instant::now() + gateway.config.slow_timeout;
     loop {
@@ -90,7 +90,7 @@ async fn fence(book: &Arc<Book>, gateway: &Gateway) -> Option<Reply> {
 
 pub(super) struct Relay<S> {
     pub(super) ledger: Ledger,
-    book: Option<Arc<Book>>,
+    book: Option<Arc<ReceiptLog>>,
     send: fn(&mut S, Option<ResumePoint>),
 }
 
@@ -114,12 +114,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let mut verdicts: VecDeque<_> = arrival.verdicts.into_iter().map(|verdict| (verdict, None)).collect();
         if let Some(book) = arrival.book.filter(|_| !arrival.ends.is_empty()) {
             let fenced = fence(&book, &gateway).await;
-            let fates = fenced.and_then(|fenced| book.fates(fenced, &arrival.ends)).unwrap_or_default();
+            let command_outcomes =
+                fenced.and_then(|fenced| book.command_outcomes(fenced, &arrival.ends)).unwrap_or_default();
             verdicts
                 .iter_mut()
                 .rev()
-                .zip(fates.into_iter().rev())
-                .for_each(|((_, slot), fate)| *slot = Some(fate));
+                .zip(command_outcomes.into_iter().rev())
+                .for_each(|((_, slot), command_outcome)| *slot = Some(command_outcome));
         }
         this.moving = Moving { is_movable: true, verdicts, ..Moving::default() };
         Some(this)
@@ -148,7 +149,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Serves a client of a standby. After [`End::Moved`], the returned output and resume point are
     /// still to be sent.
-    pub(crate) async fn run_relayed(mut self, book: Option<Arc<Book>>) -> (End, Bytes, Option<ResumePoint>)
+    pub(crate) async fn run_relayed(
+        mut self,
+        book: Option<Arc<ReceiptLog>>,
+    ) -> (End, Bytes, Option<ResumePoint>)
     where
         S: Relayed,
     {
@@ -220,7 +224,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// started after it. Returns whether it did.
     pub(super) fn take_back(&mut self, call: &Call, answer: &Result<Reply, Failure>) -> bool {
         use OpError::{Loading, NoQuorum, NotTaken, ReadUnavailable};
-        let blocked = self.dispatcher.session.blocked.take_if(|_| call.course == Course::Waited);
+        let blocked = self.dispatcher.session.blocked.take_if(|_| call.disposition == Disposition::Waited);
         if let Some(relay) = self.moving.relay.as_mut().filter(|_| blocked.is_some()) {
             // The saved session gains an interrupted wait, or may lose one.
             relay.ledger.session_changed();
@@ -229,7 +233,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return false;
         };
         let is_call = call.entry.is_some_and(|entry| matches!(entry.spec.run, Some(Handler::Call(_))));
-        let is_repeatable = call.course == Course::Waited || call.course == Course::Ran && is_call;
+        let is_repeatable =
+            call.disposition == Disposition::Waited || call.disposition == Disposition::Ran && is_call;
         if !(is_repeatable
             && self.is_leaving()
             && self.dispatcher.pipeline.is_empty()

@@ -18,7 +18,7 @@ pub(super) use self::ledger::Ledger;
 pub(super) use self::saved::{SavedSession, subscriptions};
 pub(crate) use self::verdict::Verdict;
 pub(super) use self::verdict::command_id;
-use crate::receipts::{Book, Origin};
+use crate::receipts::{Origin, ReceiptLog};
 use crate::session::command::table::TABLE;
 
 /// Names, each with one bit for every [`crate::hub::channels::Kind`] that it is subscribed as.
@@ -62,7 +62,7 @@ pub(crate) struct Arrival {
     /// For the first commands of the input; the rest just run.
     pub(crate) verdicts: Vec<Verdict>,
     /// `None` from a standby of a release without receipts.
-    pub(crate) book: Option<Arc<Book>>,
+    pub(crate) book: Option<Arc<ReceiptLog>>,
     /// Where the commands of the last verdicts end in the input, as far as receipts can tell their fates.
     pub(crate) ends: Vec<usize>,
 }
@@ -121,7 +121,7 @@ impl Handover {
             session: self.session.clone(),
             subscriptions: self.subscriptions.clone(),
             verdicts,
-            book: Some(Book::new(self.origin)),
+            book: Some(ReceiptLog::new(self.origin)),
             ends,
         }
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use tercet_commands::{CommandError, Flag, Reply};
 
-use crate::receipts::{Book, CommandId, Fate};
+use crate::receipts::{CommandId, CommandOutcome, ReceiptLog};
 use crate::resp::scanner::{Limits, Scanner};
 use crate::session::Session;
 use crate::session::command::table::{CommandTable, Entry};
@@ -38,23 +38,23 @@ impl Verdict {
         }
     }
 
-    /// The reply that the command gets instead of running. `fate` is what the receipts say, if anything.
+    /// The reply that the command gets instead of running. `command_outcome` comes from the receipts.
     pub(in crate::resp) fn reply(
         self,
-        fate: Option<&Fate>,
+        command_outcome: Option<&CommandOutcome>,
         session: &Session,
         entry: &Entry,
     ) -> Option<Result<Reply, CommandError>> {
-        let error = match fate {
+        let error = match command_outcome {
             _ if session.queues(entry) => return None,
-            Some(Fate::Answered(reply)) => return Some(Ok(reply.clone())),
-            _ if (fate.is_none() || !takes_receipt(session, entry))
+            Some(CommandOutcome::Answered(reply)) => return Some(Ok(reply.clone())),
+            _ if (command_outcome.is_none() || !takes_receipt(session, entry))
                 && parts(session, entry).any(has_effect) =>
             {
                 UNCERTAIN
             }
-            Some(Fate::Unapplied) => return None,
-            Some(Fate::Passed) if session.writes(entry) => PASSED,
+            Some(CommandOutcome::Unapplied) => return None,
+            Some(CommandOutcome::Passed) if session.writes(entry) => PASSED,
             _ if self == Self::Overtaken => OVERTAKEN,
             _ => return None,
         };
@@ -77,7 +77,7 @@ fn takes_receipt(session: &Session, entry: &Entry) -> bool {
 
 /// The id of the relayed command that ends at this offset, if it can have a receipt.
 pub(in crate::resp) fn command_id(
-    book: &Arc<Book>,
+    book: &Arc<ReceiptLog>,
     end: usize,
     session: &Session,
     entry: &Entry,

@@ -283,9 +283,9 @@ async fn transact(
     let run = move |scope: &Arc<Scope>| {
         let draft = &mut *scope.draft();
         if let Some(id) = &id
-            && let Some(receipt) = draft.recall(id)?
+            && let Some(receipt) = draft.find_receipt(id)?
         {
-            return Ok(recalled(receipt, operations.len()));
+            return Ok(from_receipt(receipt, operations.len()));
         }
         for (index, operation) in operations.iter().enumerate() {
             if operation.reads_value()
@@ -311,7 +311,7 @@ async fn transact(
 }
 
 /// The outcome in a receipt: what was done, or the index of the condition that did not hold.
-fn recalled(receipt: Reply, count: usize) -> Result<Vec<Done>, Problem> {
+fn from_receipt(receipt: Reply, count: usize) -> Result<Vec<Done>, Problem> {
     let done: Option<Vec<_>> = match receipt {
         Reply::Integer(index) => return Err(failed_condition(index as usize, count)),
         Reply::Error(line) => return Err(Problem::of_error_line(&line)),
@@ -323,8 +323,9 @@ fn recalled(receipt: Reply, count: usize) -> Result<Vec<Done>, Problem> {
 
 /// Binds an `Idempotency-Key` to a request of several transactions, before any of them runs.
 pub(super) async fn bind(app: &App, id: CommandId) -> Result<(), Problem> {
-    let bind =
-        move |draft: &mut Draft| draft.recall(&id)?.map_or_else(|| draft.record(&id, &Reply::OK), |_| Ok(()));
+    let bind = move |draft: &mut Draft| {
+        draft.find_receipt(&id)?.map_or_else(|| draft.record(&id, &Reply::OK), |_| Ok(()))
+    };
     Ok(atomic::transact(app.coordinator.clone(), Keys::default(), bind).await?)
 }
 

@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Streaming;
 
 use super::{Credit, WINDOW_BYTES, wire};
-use crate::receipts::Book;
+use crate::receipts::ReceiptLog;
 use crate::resp::connection::{Connection, End};
 use crate::resp::handover::{Arrival, Relayed, ResumePoint};
 use crate::resp::output::OUTPUT_BYTES_MAX;
@@ -67,7 +67,7 @@ pub(in crate::standby) fn serve(
 /// The data that the standby has sent for one connection.
 #[derive(Default)]
 struct Received {
-    book: Option<Arc<Book>>,
+    book: Option<Arc<ReceiptLog>>,
     /// The bytes of input so far.
     total: usize,
     input: BytesMut,
@@ -112,7 +112,7 @@ struct Port {
 }
 
 impl Port {
-    fn new(id: u64, book: Option<Arc<Book>>, frames: mpsc::UnboundedSender<Output>) -> Self {
+    fn new(id: u64, book: Option<Arc<ReceiptLog>>, frames: mpsc::UnboundedSender<Output>) -> Self {
         let received = Arc::new(Mutex::new(Received { book, ..Received::default() }));
         Self { id, received, credit: Credit::default(), written: Vec::new(), frames }
     }

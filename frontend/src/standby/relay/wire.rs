@@ -3,7 +3,7 @@
 use tercet_common::UnixMillis;
 use tercet_proto::frontends as wire;
 
-use crate::receipts::{Book, Origin};
+use crate::receipts::{Origin, ReceiptLog};
 use crate::resp::handover::{Arrival, Handover, ResumePoint, Subscriptions, Verdict};
 use crate::session::clients::{Peer, Port};
 
@@ -29,7 +29,7 @@ pub(super) fn arrival(open: wire::Open) -> (Peer, Arrival) {
         Some(Origin { id, generation, confirmed, waiting_since: UnixMillis(waiting_since_ms) })
     });
     let arrival = Arrival {
-        book: origin.map(Book::new),
+        book: origin.map(ReceiptLog::new),
         ends: open.ends.into_iter().map(|end| end as usize).collect(),
         session: open.session,
         subscriptions: from_wire(open.subscriptions),

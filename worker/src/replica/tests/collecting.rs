@@ -85,7 +85,7 @@ fn what_would_let_an_older_put_in_is_invalid() {
 
 #[test]
 fn nothing_is_collected_in_a_joint_epoch() {
-    for says in [Says::Stays, Says::Newcomer] {
+    for says in [ConfiguredRole::Stays, ConfiguredRole::Newcomer] {
         let mut rig = Rig::new();
         rig.hold(1, &says);
         assert_eq!(rig.ask(collect(1, term(1).ballot(1), &[])), refused(Refusal::Invalid));
@@ -191,7 +191,7 @@ fn a_put_that_is_there_already_is_settled_below_the_floor_without_the_queue() {
 #[test]
 pub(super) fn a_collection_waits_for_an_install_of_the_epoch_before() {
     let mut rig = Rig::with_limits(LIMITS);
-    rig.hold(2, &Says::Newcomer);
+    rig.hold(2, &ConfiguredRole::Newcomer);
     rig.open(PartitionRecord { promise: fence(Epoch(2)), ..Default::default() });
     let epoch = Epoch(2);
     rig.submit(sync(SyncRequest::Begin {
@@ -212,7 +212,7 @@ pub(super) fn a_collection_waits_for_an_install_of_the_epoch_before() {
         copied_to: None,
     }));
     let install = rig.change();
-    rig.hold(3, &Says::Replica);
+    rig.hold(3, &ConfiguredRole::Replica);
     let promise = promise_in(3, 1);
     let tombstones = vec![(key("a").hash(), term(1).ballot(5))];
     let floor = term(1).ballot(7);

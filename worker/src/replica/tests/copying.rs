@@ -34,7 +34,7 @@ fn flushed(ballot: Ballot) -> ReplicaReply {
 /// A newcomer that was a replica in epoch 1, with the epoch durable already.
 fn newcomer(record: PartitionRecord) -> Rig {
     let mut rig = Rig::with_limits(LIMITS);
-    rig.hold(JOINT, &Says::Newcomer);
+    rig.hold(JOINT, &ConfiguredRole::Newcomer);
     rig.open(PartitionRecord { promise: fence(Epoch(JOINT)), ..record });
     rig
 }
@@ -151,7 +151,7 @@ fn a_read_from_before_the_end_of_the_copy_does_not_show_the_stale_row() {
     let (read, _) = rig.replica.next_read().unwrap();
     rig.submit(finish(Ballot::ZERO));
     rig.make_change();
-    rig.hold(JOINT + 1, &Says::Replica);
+    rig.hold(JOINT + 1, &ConfiguredRole::Replica);
     rig.replica.on_read(read, Ok(vec![Some(row_at("a", term(1).ballot(7)))]));
     assert_eq!(rig.answers()[0], (get, absent()));
 }
@@ -160,9 +160,9 @@ fn a_read_from_before_the_end_of_the_copy_does_not_show_the_stale_row() {
 #[test]
 fn a_read_of_a_former_membership_is_not_answered_as_a_newcomer() {
     let mut rig = Rig::new();
-    rig.hold(1, &Says::Replica);
+    rig.hold(1, &ConfiguredRole::Replica);
     let queued = rig.submit(get("a"));
-    rig.hold(JOINT, &Says::Newcomer);
+    rig.hold(JOINT, &ConfiguredRole::Newcomer);
     rig.read(Some(row_at("a", term(1).ballot(7))));
     assert_eq!(rig.answers(), [(queued, refused(Refusal::Epoch { current: Epoch(JOINT) }))]);
 }
@@ -280,7 +280,7 @@ fn a_copy_that_has_not_begun_is_not_continued() {
 #[test]
 fn only_a_newcomer_copies() {
     let mut rig = Rig::new();
-    rig.hold(JOINT, &Says::Stays);
+    rig.hold(JOINT, &ConfiguredRole::Stays);
     for request in [begin(Ballot::ZERO), install(&[], &[], None), finish(Ballot::ZERO)] {
         assert_eq!(rig.ask(request), refused(Refusal::Invalid));
     }
@@ -335,7 +335,7 @@ fn finish_raises_the_floor() {
 fn the_end_of_the_change_decides_whether_the_copy_counts() {
     let row = row_at("a", term(1).ballot(7));
     let mut rig = begun();
-    rig.hold(JOINT + 1, &Says::Replica);
+    rig.hold(JOINT + 1, &ConfiguredRole::Replica);
     let get = ReplicaRequest::Get { epoch: Epoch(JOINT + 1), key: key("a"), digest: false };
     rig.submit(get.clone());
     rig.keep_promises();
@@ -344,7 +344,7 @@ fn the_end_of_the_change_decides_whether_the_copy_counts() {
     assert_eq!(rig.ask(finish(Ballot::ZERO)), refused(Refusal::Epoch { current: Epoch(JOINT + 1) }));
 
     let mut rig = begun();
-    rig.hold(JOINT + 1, &Says::Others);
+    rig.hold(JOINT + 1, &ConfiguredRole::Others);
     assert_eq!(rig.ask(get), refused(Refusal::NotMember));
 }
 
@@ -353,7 +353,7 @@ fn a_second_change_hides_what_the_first_copied() {
     let mut rig = begun();
     rig.submit(finish(Ballot::ZERO));
     rig.make_change();
-    rig.hold(JOINT + 2, &Says::Newcomer);
+    rig.hold(JOINT + 2, &ConfiguredRole::Newcomer);
     rig.answers();
     rig.submit(ReplicaRequest::Get { epoch: Epoch(JOINT + 2), key: key("a"), digest: false });
     rig.keep_promises();
@@ -369,7 +369,7 @@ fn other_partitions_of_later_configurations_do_not_disturb_a_copy() {
     rig.make_change();
     rig.answers();
     // The same row of the table in a later configuration.
-    let held = membership(JOINT, &Says::Newcomer);
+    let held = membership(JOINT, &ConfiguredRole::Newcomer);
     rig.replica.set_membership(held);
     let id = rig.submit(get_joint("a"));
     rig.read(Some(row.clone()));
@@ -381,7 +381,7 @@ fn a_change_under_way_when_its_epoch_ends_moves_no_later_copy() {
     let mut rig = begun();
     let id = rig.submit(finish(Ballot::ZERO));
     let change = rig.change();
-    rig.hold(JOINT + 2, &Says::Newcomer);
+    rig.hold(JOINT + 2, &ConfiguredRole::Newcomer);
     rig.changed(change);
     assert_eq!(rig.answers(), [(id, done())]);
     rig.submit(ReplicaRequest::Get { epoch: Epoch(JOINT + 2), key: key("a"), digest: false });

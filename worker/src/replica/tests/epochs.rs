@@ -14,10 +14,10 @@ fn get_in(epoch: u64) -> ReplicaRequest {
 #[test]
 fn a_partition_of_others_is_refused() {
     let mut rig = Rig::new();
-    rig.hold(1, &Says::Others);
+    rig.hold(1, &ConfiguredRole::Others);
     assert_eq!(rig.ask(put("a", 1, 1)), refused(Refusal::NotMember));
     assert_eq!(rig.ask(digest_in(1)), refused(Refusal::NotMember));
-    rig.hold(2, &Says::Replica);
+    rig.hold(2, &ConfiguredRole::Replica);
     rig.submit(put_at("a", promise_in(2, 1).ballot(1)));
     assert_eq!(rig.answers(), []);
 }
@@ -25,7 +25,7 @@ fn a_partition_of_others_is_refused() {
 #[test]
 fn a_configuration_ends_older_epochs_at_once() {
     let mut rig = Rig::new();
-    rig.hold(3, &Says::Stays);
+    rig.hold(3, &ConfiguredRole::Stays);
     let old = refused(Refusal::Epoch { current: Epoch(3) });
     for request in [put("a", 9, 1), get("a"), prepare(term(9)), digest_in(1), digest_in(2)] {
         assert_eq!(rig.ask(request), old);
@@ -41,7 +41,7 @@ fn a_configuration_ends_older_epochs_at_once() {
 #[test]
 fn an_epoch_that_the_configuration_does_not_know_has_to_wait_for_it() {
     let mut rig = Rig::new();
-    rig.hold(2, &Says::Replica);
+    rig.hold(2, &ConfiguredRole::Replica);
     for request in [get_in(3), prepare(promise_in(3, 1)), digest_in(3)] {
         assert_eq!(rig.ask(request), refused(Refusal::Unavailable));
     }
@@ -52,8 +52,8 @@ fn an_epoch_that_the_configuration_does_not_know_has_to_wait_for_it() {
 #[test]
 fn an_outdated_configuration_changes_nothing() {
     let mut rig = Rig::new();
-    rig.hold(3, &Says::Replica);
-    rig.hold(2, &Says::Others);
+    rig.hold(3, &ConfiguredRole::Replica);
+    rig.hold(2, &ConfiguredRole::Others);
     assert_eq!(rig.ask(get_in(2)), refused(Refusal::Epoch { current: Epoch(3) }));
     rig.submit(get_in(3));
     assert_eq!(rig.answers(), []);
@@ -62,11 +62,11 @@ fn an_outdated_configuration_changes_nothing() {
 #[test]
 fn who_waits_for_an_epoch_that_ends_is_told_so() {
     let mut rig = Rig::new();
-    rig.hold(2, &Says::Stays);
+    rig.hold(2, &ConfiguredRole::Stays);
     rig.submit(prepare(promise_in(2, 1)));
     rig.submit(get_in(2));
     rig.submit(digest_in(2));
-    rig.hold(3, &Says::Replica);
+    rig.hold(3, &ConfiguredRole::Replica);
     let ended = refused(Refusal::Epoch { current: Epoch(3) });
     assert_eq!(rig.answers(), [(1, ended.clone()), (2, ended.clone()), (3, ended)]);
     assert_eq!(rig.replica.stats().sync_jobs, 0);
@@ -78,7 +78,7 @@ fn a_write_of_the_epoch_before_ends_as_usual_and_is_waited_for() {
     rig.submit(put("a", 1, 1));
     let batch = rig.take();
     rig.submit(put("b", 1, 2));
-    rig.hold(2, &Says::Stays);
+    rig.hold(2, &ConfiguredRole::Stays);
     rig.submit(digest_in(2));
     rig.submit(prepare(promise_in(2, 1)));
     rig.keep_promises();
@@ -101,7 +101,7 @@ fn a_digest_waits_for_an_older_put_even_where_its_epoch_is_durable_already() {
     let mut rig = Rig::new();
     rig.submit(put("a", 1, 1));
     let older = rig.take();
-    rig.hold(2, &Says::Stays);
+    rig.hold(2, &ConfiguredRole::Stays);
     rig.submit(put_at("b", promise_in(2, 1).ballot(1)));
     rig.commit();
     assert_eq!(rig.answers(), [(2, ReplicaReply::Stored)]);
@@ -117,7 +117,7 @@ fn a_replica_that_stays_through_a_change_keeps_and_shows_everything() {
     rig.submit(put("a", 1, 1));
     rig.commit();
     rig.answers();
-    for (number, says) in [(2, Says::Stays), (3, Says::Replica)] {
+    for (number, says) in [(2, ConfiguredRole::Stays), (3, ConfiguredRole::Replica)] {
         rig.hold(number, &says);
         let id = rig.submit(get_in(number));
         rig.keep_promises();
@@ -128,7 +128,7 @@ fn a_replica_that_stays_through_a_change_keeps_and_shows_everything() {
 #[test]
 fn a_replicated_row_of_a_later_epoch_is_invalid_chosen_or_not() {
     let mut rig = Rig::new();
-    rig.hold(2, &Says::Replica);
+    rig.hold(2, &ConfiguredRole::Replica);
     for chosen in [true, false] {
         let row = row_at("a", promise_in(3, 1).ballot(1));
         let request = ReplicaRequest::Replicate { row, chosen, epoch: Epoch(2) };

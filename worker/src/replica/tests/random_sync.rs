@@ -189,7 +189,7 @@ impl World {
             answered: 0,
             collections: 0,
         };
-        world.rig.hold(JOINT, &Says::Newcomer);
+        world.rig.hold(JOINT, &ConfiguredRole::Newcomer);
         world.rig.open(world.disk.record.clone());
         world
     }
@@ -216,7 +216,7 @@ impl World {
             83..97 if !self.ended.is_empty() => self.tell(),
             97 if self.copy == Step::Finished && self.epoch == JOINT => {
                 self.epoch = STABLE;
-                self.rig.hold(STABLE, &Says::Replica);
+                self.rig.hold(STABLE, &ConfiguredRole::Replica);
             }
             98.. => self.reopen_if_lost(),
             _ => {}

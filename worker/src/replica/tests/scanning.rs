@@ -141,7 +141,7 @@ fn fetched_rows_leave_out_what_is_flushed_and_may_stop_early_but_not_at_once() {
 #[test]
 fn what_concerns_the_whole_worker_asks_for_no_membership() {
     let mut rig = Rig::new();
-    rig.hold(3, &Says::Others);
+    rig.hold(3, &ConfiguredRole::Others);
     let changes = Changes { upto: 5, ..Default::default() };
     let request = sync(SyncRequest::Changes { since: 3, limit: 0 });
     rig.submit(request.clone());

@@ -218,14 +218,14 @@ impl<'a> Routes<'a> {
             replaced: Vec::new(),
         };
         let memtable = session.memtable.lock();
-        let has_room = memtable.has_room();
+        let has_capacity = memtable.has_capacity();
         for write in &batch.rows {
             let Write { place, row, known, .. } = write;
             ballot_numbers(row.ballot)?;
             let is_batch = row.key.database() == Database::TRANSACTIONS;
             let is_worth_it =
                 row.weight() <= if is_batch { REDO_BATCH_BYTES_MAX } else { REDO_ROW_BYTES_MAX };
-            if *known && has_room && is_worth_it && row.content.body().is_none() {
+            if *known && has_capacity && is_worth_it && row.content.body().is_none() {
                 routes.redo.push(write);
                 routes.outcomes.push(Some(RowOutcome::Stored));
                 continue;

@@ -15,7 +15,7 @@ use super::read::{NOT_FLUSHED, Reading, query};
 /// Rows that one call looks at.
 const DIGEST_ROWS_MAX: usize = SUMMARY_ROWS_MAX;
 /// Hashes of one statement.
-const LOOK_HASHES_MAX: usize = 4_096;
+const LOOKUP_HASHES_MAX: usize = 4_096;
 
 /// The columns that [`entry`] expects.
 const COLUMNS: &str = "e.epoch, e.n, e.incarnation, e.seq, e.key_hash, e.kind = 0, e.database = 0";
@@ -31,7 +31,7 @@ pub(super) static DIGEST: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// `$1` partition, `$2` hashes. One index look-up per hash, as in [`super::read::READ`].
-pub(super) static LOOK: LazyLock<String> = LazyLock::new(|| {
+pub(super) static LOOKUP: LazyLock<String> = LazyLock::new(|| {
     format!(
         "SELECT {COLUMNS} FROM unnest($2::bytea[]) AS k (hash) \
          CROSS JOIN (SELECT flush FROM tercet.partition WHERE id = $1::smallint) AS p \
@@ -81,8 +81,8 @@ pub(super) async fn look(
     hashes.dedup();
     let reading = Reading::begin(session).await;
     let mut found = Vec::new();
-    for chunk in hashes.chunks(LOOK_HASHES_MAX) {
-        for stored in query(session, &LOOK, &[&id, &chunk]).await? {
+    for chunk in hashes.chunks(LOOKUP_HASHES_MAX) {
+        for stored in query(session, &LOOKUP, &[&id, &chunk]).await? {
             found.push(entry(&stored)?);
         }
     }

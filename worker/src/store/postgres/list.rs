@@ -70,10 +70,10 @@ pub(super) async fn list(
         let live = stored.iter().filter(|row| row.get::<_, i16>(3) != TOMBSTONE);
         let table = live.map(listed_at).collect::<Result<Vec<_>, _>>()?;
         seen.add(stored.len(), &table);
-        let has_room =
+        let has_capacity =
             reading.with(|memtable, flush| merge::listing(table, (at, next), memtable, flush, &mut lister));
         match next {
-            _ if !has_room => return Ok(lister.listing),
+            _ if !has_capacity => return Ok(lister.listing),
             Some(next) if began.elapsed() < PAGE_TIMEOUT && lister.missing() > 0 => at = next,
             next => return Ok(Listing { next, ..lister.listing }),
         }

@@ -56,11 +56,11 @@ const PRUNE: &str = "WITH gone AS ( \
        WHERE EXISTS (SELECT FROM gone) \
      ) SELECT count(*) FROM gone";
 
-const CHORE_EVERY: Duration = Duration::from_secs(5);
-/// Chores go on this many times after the last write, because PostgreSQL's statistics lag by ten seconds.
-const CHORES_AFTER_WRITE: u32 = 4;
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
+/// Maintenance runs this many times after the last write, because PostgreSQL's statistics lag by ten seconds.
+const RUNS_AFTER_WRITE: u32 = 4;
 /// Then only one in this many is done, for what autovacuum has changed or a failure has left.
-const IDLE_CHORE_EVERY: u32 = 12;
+const IDLE_TURNS_PER_RUN: u32 = 12;
 /// Autovacuum has no deadline, but skips a table that is being vacuumed. It gets this long after a failure.
 const VACUUM_RETRY_AFTER: Duration = Duration::from_secs(600);
 
@@ -88,20 +88,20 @@ pub(super) async fn run(session: Arc<Session>) {
 
 /// The rhythm of work that only writes make necessary.
 #[derive(Default)]
-struct Chore {
+struct IdleTracker {
     seen: (u64, Moment),
     idle_turns: u32,
 }
 
-impl Chore {
+impl IdleTracker {
     async fn wait(&mut self, session: &Session) {
         loop {
-            tokio::time::sleep(CHORE_EVERY).await;
+            tokio::time::sleep(MAINTENANCE_INTERVAL).await;
             let seq = session.ledger.lock().durable_seq();
             let seen = (seq, session.memo.lock().now());
             self.idle_turns =
                 if std::mem::replace(&mut self.seen, seen) == seen { self.idle_turns + 1 } else { 0 };
-            if self.idle_turns < CHORES_AFTER_WRITE || self.idle_turns.is_multiple_of(IDLE_CHORE_EVERY) {
+            if self.idle_turns < RUNS_AFTER_WRITE || self.idle_turns.is_multiple_of(IDLE_TURNS_PER_RUN) {
                 return;
             }
         }
@@ -109,9 +109,9 @@ impl Chore {
 }
 
 async fn keep_vacuuming(session: &Session) {
-    let mut chore = Chore::default();
+    let mut idle_tracker = IdleTracker::default();
     loop {
-        chore.wait(session).await;
+        idle_tracker.wait(session).await;
         if let Err(error) = vacuum::vacuum(session).await {
             tracing::debug!(%error, "vacuuming is left to autovacuum for a while");
             tokio::time::sleep(VACUUM_RETRY_AFTER).await;
@@ -120,7 +120,7 @@ async fn keep_vacuuming(session: &Session) {
 }
 
 async fn update_counts(session: &Session) {
-    let mut chore = Chore::default();
+    let mut idle_tracker = IdleTracker::default();
     loop {
         if let Err(error) = super::count::fold(session).await {
             tracing::debug!(%error, "the key counters could not be folded");
@@ -131,7 +131,7 @@ async fn update_counts(session: &Session) {
             Err(error) => tracing::debug!(%error, "the rows could not be estimated"),
         }
         tokio::select! {
-            () = chore.wait(session) => {}
+            () = idle_tracker.wait(session) => {}
             () = session.fold_due.notified() => {}
         }
     }

@@ -170,7 +170,7 @@ impl Connections {
             return;
         }
         let _first = self.queue.lock().await;
-        let mut has_made_room = false;
+        let mut has_evicted = false;
         while self.lost.check().is_ok() {
             let status = self.pool.status();
             if status.available > 0 || !is_pausing(if status.size == 0 { EMPTY_PAUSE } else { GROW_PAUSE }) {
@@ -178,7 +178,7 @@ impl Connections {
             }
             if status.size == 0 {
                 // Closes one idle connection.
-                self.sibling.retain(|_, _| std::mem::replace(&mut has_made_room, true));
+                self.sibling.retain(|_, _| std::mem::replace(&mut has_evicted, true));
             }
             tokio::time::sleep(IDLE_POLL).await;
         }

@@ -786,7 +786,7 @@ async fn every_statement_by_key_goes_through_its_index() {
             (&reader, "list", &list::LIST, list, "entry_pkey"),
             (&reader, "expired", &read::SCAN_EXPIRED, format!("{scan}, 5, true, 0, 1"), "entry_expiry"),
             (&reader, "digest", &digest::DIGEST, digest, "entry_pkey"),
-            (&reader, "look", &digest::LOOK, look, "entry_pkey"),
+            (&reader, "look", &digest::LOOKUP, look, "entry_pkey"),
             (&reader, "excerpt", &excerpts::LOAD, "'{1,2}', 0, 0".to_owned(), "entry_pkey"),
             (&reader, "numbered", &excerpts::LOAD_NUMBERED, "'{1,2}', 1, 1".to_owned(), "entry_database"),
             (&reader, "expiry", read::FIRST_EXPIRY, "'{1,2}'".to_owned(), "entry_expiry"),

@@ -17,7 +17,7 @@ const ALONE: &str = "small ones alone";
 const BESIDE: &str = "beside a large value";
 const LARGE_BYTES: usize = 60 << 20;
 const MIB: f64 = (1 << 20) as f64;
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Bench<'_> {
     pub(super) async fn beside_large(&mut self, target: Target, report: &mut Report) -> anyhow::Result<()> {
@@ -37,7 +37,7 @@ impl Bench<'_> {
             let until = tokio::time::Instant::now() + self.settings.span.lasting;
             let (mut frontend_most, mut worker_most) = (0, 0);
             while tokio::time::Instant::now() < until {
-                tokio::time::sleep(LOOK_INTERVAL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 frontend_most = frontend_most.max(pids.frontend_memory()?);
                 worker_most = worker_most.max(pids.worker_memory()?);
             }

@@ -26,7 +26,7 @@ const DEAF_VALUE_BYTES: usize = 64 * KIB;
 const DEAF_KEY: &str = "deaf";
 /// Commands written at a time.
 const DEAF_COMMANDS: usize = 256;
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const MIB: f64 = (1 << 20) as f64;
 
@@ -121,7 +121,7 @@ async fn most_memory(pids: &Pids, lasting: Duration) -> anyhow::Result<u64> {
     let until = tokio::time::Instant::now() + lasting;
     let mut most = 0;
     while tokio::time::Instant::now() < until {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         most = most.max(pids.frontend_memory()?);
     }
     Ok(most)

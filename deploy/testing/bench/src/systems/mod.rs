@@ -81,7 +81,7 @@ pub(crate) struct Place {
     /// Added to the round trip to Tercet's workers and to Redis's replicas.
     pub(crate) delay: Duration,
     /// Whether Tercet gets longer deadlines than by default.
-    pub(crate) is_patient: bool,
+    pub(crate) has_long_deadlines: bool,
 }
 
 #[derive(Debug)]

@@ -23,7 +23,7 @@ const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 /// For [`Tercet::rest`].
 const REST_DEADLINE: Duration = Duration::from_secs(120);
 /// With `--patient`, a delta sync waits 96 s for earlier puts before it begins.
-const PATIENT_REST_DEADLINE: Duration = Duration::from_secs(600);
+const LONG_REST_DEADLINE: Duration = Duration::from_secs(600);
 /// For `--patient`.
 const LONG_DEADLINES: &[(&str, &str)] = &[
     ("TERCET_REPLICA_TIMEOUT", "10s"),
@@ -87,10 +87,10 @@ impl Tercet {
         env: &[(&str, &str)],
     ) -> anyhow::Result<Self> {
         let count = format!("--workers={workers}");
-        let env = [env, if place.is_patient { LONG_DEADLINES } else { &[] }].concat();
+        let env = [env, if place.has_long_deadlines { LONG_DEADLINES } else { &[] }].concat();
         let up = Up::start_with_env(&place.tercet, &[flags, &[&count]].concat(), &env, &place.dir).await?;
         let http = http::builder().timeout(HTTP_TIMEOUT).build()?;
-        let rest_deadline = if place.is_patient { PATIENT_REST_DEADLINE } else { REST_DEADLINE };
+        let rest_deadline = if place.has_long_deadlines { LONG_REST_DEADLINE } else { REST_DEADLINE };
         let tercet = Self { up, http, rest_deadline, guests: Vec::new(), archive: None, filled: Vec::new() };
         tercet.wait(WHOLE_DEADLINE, "it is whole", Status::is_whole).await?;
         // A new frontend does not know what the workers have missed, so it checks all their data.

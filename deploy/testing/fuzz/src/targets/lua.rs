@@ -22,9 +22,9 @@ const SCRIPTS: [&str; 6] = [
 static SANDBOXES: LazyLock<Pool> = LazyLock::new(|| Pool::new(Limits::TRIAL));
 
 /// Kills the script after so many checks, because a pattern can take exponential time.
-struct Impatient(std::ops::Range<u32>);
+struct LimitedHost(std::ops::Range<u32>);
 
-impl Host for Impatient {
+impl Host for LimitedHost {
     fn call(&mut self, _: Vec<Bytes>) -> Result<Reply, Stop> {
         Err(Stop::Host)
     }
@@ -44,6 +44,6 @@ pub(super) fn fuzz(input: &[u8]) {
     let [choice, rest @ ..] = input else { return };
     let script = Script::new(SCRIPTS[usize::from(*choice) % SCRIPTS.len()].into()).expect("no shebang");
     let args: Vec<_> = rest.splitn(2, |byte| *byte == b'\n').map(Bytes::copy_from_slice).collect();
-    let host = Arc::new(Mutex::new(Impatient(0..10)));
+    let host = Arc::new(Mutex::new(LimitedHost(0..10)));
     SANDBOXES.lend(|sandbox| sandbox.eval(&script, &[], &args, 1, host)).expect("a sandbox can be made");
 }

@@ -9,7 +9,7 @@ use tercet_common::Databases;
 use tercet_frontend::coordinator::{Coordinator, OpError};
 use tercet_frontend::runner::{self, Failure, blocking};
 
-use crate::client::Told;
+use crate::client::ClientReply;
 use crate::history::Purpose;
 use crate::model::{Answer, Command};
 use crate::transaction::Commands;
@@ -124,7 +124,7 @@ impl World {
                     Err(Failure::Op(error)) => Err(error.clone()),
                     Err(Failure::Command(error)) => panic!("{error}"),
                 };
-                answers.give(first + at, answer.map(|answer| Told { answer, version: None }));
+                answers.give(first + at, answer.map(|answer| ClientReply { answer, version: None }));
             }
         }));
         self.with_core(nth, |_| ());

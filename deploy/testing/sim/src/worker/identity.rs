@@ -10,7 +10,7 @@ use tercet_worker::store::memory::Snapshot;
 use tercet_worker::store::{MemoryDisk, Store};
 
 use super::{Worker, new_disk};
-use crate::calls::Parcel;
+use crate::calls::Envelope;
 
 impl Worker {
     /// An old backup takes the place of the disk of a worker that is down. `successor`: see
@@ -82,9 +82,9 @@ impl Worker {
         self.process.as_ref().filter(|p| p.replica.is_open()).map(|p| p.acceptor.state())
     }
 
-    pub(crate) fn decide(&mut self, parcel: Parcel) {
+    pub(crate) fn decide(&mut self, envelope: Envelope) {
         if let Some(process) = &mut self.process {
-            process.acceptor.submit(parcel);
+            process.acceptor.submit(envelope);
         }
     }
 

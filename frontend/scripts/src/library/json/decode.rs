@@ -6,7 +6,7 @@ use super::{DEPTH_MAX, JsonOptions, options};
 use crate::raise::{Args, Raise};
 use crate::run::check;
 
-const VALUES_PER_LOOK: usize = 10_000;
+const VALUES_PER_CHECK: usize = 10_000;
 
 #[derive(Debug, PartialEq)]
 enum Token {
@@ -74,7 +74,7 @@ fn value(lua: &Lua, reader: &mut Reader<'_>, options: &JsonOptions) -> Result<Va
     let mut count = 0;
     loop {
         count += 1;
-        if count % VALUES_PER_LOOK == 0 {
+        if count % VALUES_PER_CHECK == 0 {
             check(lua)?;
         }
         // The next value: a scalar, or a collection that is opened and may be closed at once.

@@ -6,7 +6,7 @@ use super::{DEPTH_MAX, InvalidNumbers, JsonOptions, number, options};
 use crate::raise::{self, Args, Raise, type_name};
 use crate::run::{check, check_text};
 
-const VALUES_PER_LOOK: usize = 1_000;
+const VALUES_PER_CHECK: usize = 1_000;
 
 /// A table of which some elements are still to be written.
 enum Open {
@@ -24,7 +24,7 @@ pub(super) fn encode(args: &Args<'_>) -> Result<Value, Raise> {
     let mut count = 0;
     while let Some(open) = writer.open.last_mut() {
         count += 1;
-        if count % VALUES_PER_LOOK == 0 {
+        if count % VALUES_PER_CHECK == 0 {
             check(args.lua)?;
         }
         let value = match open {

@@ -24,7 +24,7 @@ use crate::coordinator::api::data_of;
 /// The bytes that one write has in flight. Clients' puts wait behind them.
 const WINDOW_BYTES: usize = 1024 * 1024;
 /// The longest wait for a checkpoint to free memory.
-const ROOM_TIMEOUT: Duration = Duration::from_secs(2);
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Pages {
     pub(super) pager: Arc<Pager>,
@@ -101,12 +101,12 @@ impl Source for Replicas {
         Some(pages)
     }
 
-    fn make_room(&self) {
+    fn free_memory(&self) {
         if let (Some(cluster), Some(runtime)) = (self.cluster.upgrade(), &self.runtime) {
             let (tell, told) = mpsc::channel();
             runtime.spawn(async move { tell.send(cluster.transactor.applied().await) });
             // Exceeding the budget is better than failing the command.
-            let _ = told.recv_timeout(ROOM_TIMEOUT);
+            let _ = told.recv_timeout(EVICTION_TIMEOUT);
         }
     }
 }

@@ -15,7 +15,7 @@ pub(super) type Flags = &'static [&'static str];
 
 const READ: Flags = &["RO", "access"];
 /// Not the value, only that or what it is.
-const LOOK: Flags = &["RO"];
+const READ_ONLY: Flags = &["RO"];
 const CHANGE: Flags = &["RW", "update"];
 const READ_CHANGE: Flags = &["RW", "access", "update"];
 /// Reads, but may store what it read in another form.
@@ -192,8 +192,8 @@ fn flags_of(entry: &Entry) -> (Flags, Option<Flags>) {
         | "zunionstore" => REPLACE,
         "msetnx" | "setnx" => CREATE,
         "exists" | "hexists" | "hlen" | "hstrlen" | "llen" | "memory|usage" | "scard" | "sismember"
-        | "strlen" | "touch" | "type" | "watch" | "xlen" | "zcard" => LOOK,
-        name if name.starts_with("object|") => LOOK,
+        | "strlen" | "touch" | "type" | "watch" | "xlen" | "zcard" => READ_ONLY,
+        name if name.starts_with("object|") => READ_ONLY,
         "pfcount" | "pfdebug" => READ_WRITE,
         "georadius" | "georadiusbymember" | "sort" => READ,
         _ if entry.has(Flag::PubSub) => &["not_key"],

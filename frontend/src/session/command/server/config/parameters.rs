@@ -51,7 +51,7 @@ impl Parameter {
     pub(super) fn value(&self, gateway: &Gateway) -> String {
         match self.get {
             Get::Live(read) => read(gateway),
-            Get::Remembered(default) => recall(gateway, self.name, default),
+            Get::Remembered(default) => stored_value(gateway, self.name, default),
         }
     }
 
@@ -296,7 +296,7 @@ const ALIASES: &[(&str, &str)] = &[
 /// Where the buffer limits for replicas, of which there are none, are remembered.
 const REPLICA_BUFFER_LIMITS: &str = "client-output-buffer-limit slave";
 
-fn recall(gateway: &Gateway, name: &str, default: &str) -> String {
+fn stored_value(gateway: &Gateway, name: &str, default: &str) -> String {
     gateway.parameters.lock().get(name).map_or(default, String::as_str).to_owned()
 }
 
@@ -310,7 +310,7 @@ fn yes_no(value: bool) -> String {
 }
 
 fn buffer_limits(gateway: &Gateway) -> String {
-    let replicas = recall(gateway, REPLICA_BUFFER_LIMITS, "slave 268435456 67108864 60");
+    let replicas = stored_value(gateway, REPLICA_BUFFER_LIMITS, "slave 268435456 67108864 60");
     let limits = gateway.hub().inbox_limits();
     let (hard, soft) = (limits.hard_bytes.load(Relaxed), limits.soft_bytes.load(Relaxed));
     format!("normal 0 0 0 {replicas} pubsub {hard} {soft} {}", limits.soft_seconds.load(Relaxed))

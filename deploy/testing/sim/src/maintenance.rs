@@ -12,12 +12,12 @@ use crate::world::{Event, World};
 const COMPARISONS_MAX: u32 = 8;
 
 impl World {
-    pub(crate) fn plan_chore(&mut self) {
+    pub(crate) fn plan_maintenance(&mut self) {
         let at = self.now + self.random.spread(5 * MILLISECOND, 200 * MILLISECOND);
-        self.agenda.plan(at, Event::Chore);
+        self.agenda.plan(at, Event::Maintenance);
     }
 
-    pub(crate) fn chore(&mut self) {
+    pub(crate) fn maintenance_job(&mut self) {
         if self.calm {
             return;
         }
@@ -31,7 +31,7 @@ impl World {
             };
             self.start_task(frontend, job);
         }
-        self.plan_chore();
+        self.plan_maintenance();
     }
 
     /// The partition, if the frontend considers it stable.

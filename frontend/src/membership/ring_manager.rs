@@ -18,7 +18,7 @@
 //! missing at startup is treated like any other failed worker.
 //!
 //! **Reminders** pass each member's journal mark on to the other members, so that lost data can be
-//! detected after a crash (see [`super::witnesses`]). Each [`Council::remind`] causes one call per
+//! detected after a crash (see [`super::witnesses`]). Each [`RingManager::remind`] causes one call per
 //! member, with only the marks that changed.
 
 use std::collections::{BTreeMap, HashSet};
@@ -40,7 +40,7 @@ pub const CALLS_MAX: usize = 64;
 /// them.
 const REMINDERS_MAX: usize = CALLS_MAX / 2;
 
-/// The council's timeouts.
+/// The ring manager's timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Waits {
     /// How long a majority of the first members waits for the rest before the cluster forms.
@@ -102,7 +102,7 @@ pub enum Reply {
 /// A call to be made.
 #[derive(Clone, Debug)]
 pub struct WorkerCall {
-    /// Unique among this council's calls.
+    /// Unique among this ring manager's calls.
     pub nr: u64,
     /// The worker to call. Its reply is ignored if it has registered again in the meantime.
     pub to: Registered,
@@ -223,7 +223,7 @@ impl Known {
 
 /// The membership state of one frontend.
 #[derive(Debug)]
-pub struct Council {
+pub struct RingManager {
     proposer: Proposer,
     witnesses: Witnesses,
     waits: Waits,
@@ -237,7 +237,7 @@ pub struct Council {
     looked: usize,
 }
 
-impl Council {
+impl RingManager {
     /// `first` is configuration number 1, built from the settings.
     pub fn new(me: Incarnation, first: Arc<RingConfig>, waits: Waits) -> Self {
         Self {
@@ -252,7 +252,7 @@ impl Council {
         }
     }
 
-    /// Processes the current registrations and time. Call it before [`Council::due`] whenever
+    /// Processes the current registrations and time. Call it before [`RingManager::due`] whenever
     /// either may have changed. Pass the findings to the registry, and step again if they change
     /// it.
     pub fn step<'a>(&mut self, workers: &'a [Registered], now: Duration) -> Vec<(&'a Registered, Findings)> {
@@ -366,7 +366,7 @@ impl Council {
     }
 
     /// Returns up to `room` calls to make now. `workers` must be those of the last
-    /// [`Council::step`].
+    /// [`RingManager::step`].
     pub fn due(&mut self, workers: &[Registered], room: usize, now: Duration) -> Vec<WorkerCall> {
         let mut due = Vec::new();
         let mut reminders = self.known.values().filter(|known| known.has_under_way(Kind::Remember)).count();
@@ -407,11 +407,11 @@ impl Council {
         due
     }
 
-    /// When the next timer is due. Without room for another call (`has_room`), retries are left
+    /// When the next timer is due. Without room for another call (`has_capacity`), retries are left
     /// out, since they must wait for a call to end.
-    pub fn wakes_at(&self, has_room: bool) -> Option<Duration> {
+    pub fn wakes_at(&self, has_capacity: bool) -> Option<Duration> {
         let attempts = self.known.values().flat_map(|known| known.attempts.iter().flatten());
-        let waiting = attempts.filter(|attempt| has_room && attempt.under_way.is_none());
+        let waiting = attempts.filter(|attempt| has_capacity && attempt.under_way.is_none());
         waiting.map(|attempt| attempt.not_before).chain(self.proposer.wakes_at()).min()
     }
 
@@ -479,7 +479,7 @@ impl Council {
         self.proposer.is_idle()
     }
 
-    /// Whether the council is idle and every registered worker knows the decided configuration.
+    /// Whether the ring manager is idle and every registered worker knows the decided configuration.
     pub fn is_at_rest(&self) -> bool {
         let knows = |known: &Known| !known.is_lost() && self.proposer.ask_of(&known.voter).is_none();
         self.is_idle() && self.known.values().all(knows)
@@ -503,9 +503,9 @@ mod tests {
         WorkerId::new(id).unwrap()
     }
 
-    /// A council, its registry, and the ring registers of well-behaved workers.
+    /// A ring manager, its registry, and the ring registers of well-behaved workers.
     struct Rig {
-        council: Council,
+        ring_manager: RingManager,
         members: Members,
         workers: Vec<Registered>,
         registers: BTreeMap<WorkerId, RegisterState>,
@@ -520,7 +520,7 @@ mod tests {
             let retry = BackoffPolicy::new(ms(100), ms(400), 0.0).unwrap();
             let waits = Waits { form: ms(500), witness: ms(6_000), retry };
             Self {
-                council: Council::new(Incarnation(1), first.clone(), waits),
+                ring_manager: RingManager::new(Incarnation(1), first.clone(), waits),
                 members: Members::new(DetectorConfig::default(), first),
                 workers: Vec::new(),
                 registers: BTreeMap::new(),
@@ -533,7 +533,7 @@ mod tests {
             let mut rig = Self::new(listed);
             listed.iter().for_each(|worker| rig.registers(worker, 1, 0));
             rig.settle();
-            assert!(rig.council.in_force().is_some());
+            assert!(rig.ring_manager.in_force().is_some());
             rig
         }
 
@@ -555,14 +555,14 @@ mod tests {
         fn due(&mut self, room: usize) -> Vec<WorkerCall> {
             loop {
                 self.workers = self.members.registered();
-                for (worker, findings) in self.council.step(&self.workers, self.now) {
+                for (worker, findings) in self.ring_manager.step(&self.workers, self.now) {
                     self.members.found(&worker.mark, findings);
                 }
-                if let Some(ring) = self.council.in_force() {
+                if let Some(ring) = self.ring_manager.in_force() {
                     self.members.set_ring(ring.clone());
                 }
                 if self.members.registered() == self.workers {
-                    return self.council.due(&self.workers, room, self.now);
+                    return self.ring_manager.due(&self.workers, room, self.now);
                 }
             }
         }
@@ -582,7 +582,7 @@ mod tests {
 
         fn answer(&mut self, worker_call: &WorkerCall) -> Taken {
             let reply = self.reply(worker_call);
-            self.council.answered(worker_call, Some(reply), self.now)
+            self.ring_manager.answered(worker_call, Some(reply), self.now)
         }
 
         /// Answers calls until none are left.
@@ -632,17 +632,21 @@ mod tests {
         let first = rig.due(CALLS_MAX);
         assert_eq!(first.iter().map(|e| e.call.kind()).collect::<Vec<_>>(), [Kind::Decide, Kind::Recall]);
         assert!(rig.due(CALLS_MAX).is_empty(), "under way");
-        assert_eq!(rig.council.answered(&first[0], None, rig.now), Taken::Noted);
+        assert_eq!(rig.ring_manager.answered(&first[0], None, rig.now), Taken::Noted);
         assert!(rig.due(CALLS_MAX).is_empty(), "it waits");
-        assert_eq!(rig.council.wakes_at(true), Some(ms(100)));
-        assert_eq!(rig.council.wakes_at(false), None, "no room: when a call ends");
+        assert_eq!(rig.ring_manager.wakes_at(true), Some(ms(100)));
+        assert_eq!(rig.ring_manager.wakes_at(false), None, "no room: when a call ends");
         rig.now = ms(100);
         let again = rig.due(CALLS_MAX);
         assert_eq!(again.len(), 1);
-        assert_eq!(rig.council.answered(&first[0], None, rig.now), Taken::Void, "it was given up before");
+        assert_eq!(
+            rig.ring_manager.answered(&first[0], None, rig.now),
+            Taken::Void,
+            "it was given up before"
+        );
         assert!(rig.due(CALLS_MAX).is_empty(), "the second one is under way");
-        _ = rig.council.answered(&again[0], None, rig.now);
-        assert_eq!(rig.council.wakes_at(true), Some(ms(300)), "twice as long");
+        _ = rig.ring_manager.answered(&again[0], None, rig.now);
+        assert_eq!(rig.ring_manager.wakes_at(true), Some(ms(300)), "twice as long");
     }
 
     #[test]
@@ -687,17 +691,17 @@ mod tests {
         let mut rig = Rig::formed(&["w1", "w2"]);
         let row = |to: &str, of: &str| (to.to_owned(), vec![of.to_owned()]);
         assert_eq!(rig.told(), [], "nobody reminded");
-        rig.council.remind();
+        rig.ring_manager.remind();
         assert_eq!(rig.told(), [row("w1", "w2"), row("w2", "w1")]);
-        rig.council.remind();
+        rig.ring_manager.remind();
         assert_eq!(rig.told(), [], "nothing has changed");
         rig.registers("w1", 1, 50);
         assert_eq!(rig.told(), [], "nobody reminded");
-        rig.council.remind();
+        rig.ring_manager.remind();
         assert_eq!(rig.told(), [row("w2", "w1")]);
         rig.registers("w2", 2, 0);
         rig.settle();
-        rig.council.remind();
+        rig.ring_manager.remind();
         assert_eq!(
             rig.told(),
             [row("w1", "w2"), row("w2", "w1")],
@@ -708,16 +712,16 @@ mod tests {
     #[test]
     fn what_a_member_was_not_told_comes_with_the_next_reminder() {
         let mut rig = Rig::formed(&["w1", "w2"]);
-        rig.council.remind();
+        rig.ring_manager.remind();
         let due = rig.due(CALLS_MAX);
         let told: Vec<_> =
             due.iter().filter(|worker_call| worker_call.call.kind() == Kind::Remember).collect();
         assert_eq!(told.len(), 2);
-        told.iter().for_each(|worker_call| _ = rig.council.answered(worker_call, None, rig.now));
+        told.iter().for_each(|worker_call| _ = rig.ring_manager.answered(worker_call, None, rig.now));
         rig.settle();
         assert!(rig.due(CALLS_MAX).is_empty());
         rig.now += ms(500);
-        rig.council.remind();
+        rig.ring_manager.remind();
         assert_eq!(rig.told().len(), 2);
     }
 
@@ -725,14 +729,17 @@ mod tests {
     fn members_that_hang_on_reminders_leave_room_for_other_calls() {
         let names: Vec<String> = (0..CALLS_MAX).map(|n| format!("w{n}")).collect();
         let mut rig = Rig::formed(&names.iter().map(String::as_str).collect::<Vec<_>>());
-        rig.council.remind();
+        rig.ring_manager.remind();
         let hang = rig.due(CALLS_MAX);
         let reminders = hang.iter().filter(|worker_call| worker_call.call.kind() == Kind::Remember);
         assert_eq!(reminders.count(), REMINDERS_MAX);
-        rig.council.remind();
+        rig.ring_manager.remind();
         let more = rig.due(CALLS_MAX - hang.len());
         assert!(more.iter().all(|worker_call| worker_call.call.kind() != Kind::Remember));
-        assert!(rig.council.wakes_at(true).is_none_or(|at| at > rig.now), "nothing is due that is not made");
+        assert!(
+            rig.ring_manager.wakes_at(true).is_none_or(|at| at > rig.now),
+            "nothing is due that is not made"
+        );
     }
 
     #[test]
@@ -744,7 +751,7 @@ mod tests {
         let due = rig.due(CALLS_MAX);
         let to_w1: Vec<_> = due.iter().filter(|worker_call| *worker_call.to.id() == id("w1")).collect();
         assert_eq!(to_w1.iter().map(|e| e.call.clone()).collect::<Vec<_>>(), [Call::Renew]);
-        assert!(!rig.council.is_at_rest());
+        assert!(!rig.ring_manager.is_at_rest());
         assert_eq!(rig.answer(to_w1[0]), Taken::Renewed("another".to_owned()));
     }
 
@@ -754,11 +761,11 @@ mod tests {
         rig.power_cut(&["w1", "w2"]);
         assert_eq!(rig.trusted().0, Vec::<String>::new(), "the third one has a moment");
         rig.now = ms(5_999);
-        rig.council.remind();
+        rig.ring_manager.remind();
         rig.settle();
         assert_eq!(rig.trusted().0, Vec::<String>::new());
         rig.now = ms(6_000);
-        rig.council.remind();
+        rig.ring_manager.remind();
         rig.due(0);
         assert_eq!(rig.trusted().1, ["w1", "w2"], "which is told");
         rig.settle();
@@ -777,7 +784,7 @@ mod tests {
         assert_eq!(rig.trusted(), (["w1", "w2", "w4"].map(str::to_owned).to_vec(), vec![]));
         rig.power_cut(&["w3"]);
         rig.now = ms(600_000);
-        rig.council.remind();
+        rig.ring_manager.remind();
         rig.settle();
         assert_eq!(rig.trusted().0, Vec::<String>::new());
     }
@@ -788,11 +795,11 @@ mod tests {
         rig.registers("w1", 1, 0);
         rig.registers("w2", 1, 0);
         rig.settle();
-        assert_eq!(rig.council.wakes_at(true), Some(ms(500)), "the third one has a moment");
+        assert_eq!(rig.ring_manager.wakes_at(true), Some(ms(500)), "the third one has a moment");
         rig.now = ms(500);
         rig.settle();
         let uuids = |rig: &Rig| {
-            let ring = rig.council.in_force().unwrap();
+            let ring = rig.ring_manager.in_force().unwrap();
             (ring.epoch, ring.members.iter().map(|member| member.uuid.clone()).collect::<Vec<_>>())
         };
         assert_eq!(uuids(&rig), (Epoch(1), vec!["u-w1".to_owned(), "u-w2".to_owned(), String::new()]));
@@ -800,6 +807,6 @@ mod tests {
         rig.settle();
         assert_eq!(uuids(&rig).0, Epoch(2));
         assert_eq!(uuids(&rig).1[2], "u-w3");
-        assert!(rig.council.is_at_rest());
+        assert!(rig.ring_manager.is_at_rest());
     }
 }

@@ -5,64 +5,64 @@ use tercet_check::Outcome;
 use crate::agenda::{MILLISECOND, Time};
 use crate::history::Purpose;
 use crate::model::Command;
-use crate::plan::Trouble;
+use crate::plan::Fault;
 use crate::world::{Event, World};
 
 impl World {
-    pub(crate) fn plan_trouble(&mut self) {
-        let at = self.now + self.random.between(MILLISECOND, self.plan.trouble_every);
-        self.agenda.plan(at, Event::Trouble);
+    pub(crate) fn plan_fault(&mut self) {
+        let at = self.now + self.random.between(MILLISECOND, self.plan.fault_interval);
+        self.agenda.plan(at, Event::Fault);
     }
 
-    pub(crate) fn trouble(&mut self) {
+    pub(crate) fn fault(&mut self) {
         if !self.calm {
-            let trouble = *self.random.pick(&self.plan.troubles);
-            self.strike(trouble);
-            self.plan_trouble();
+            let fault = *self.random.pick(&self.plan.faults);
+            self.strike(fault);
+            self.plan_fault();
         }
     }
 
-    pub(crate) fn strike(&mut self, trouble: Trouble) {
+    pub(crate) fn strike(&mut self, fault: Fault) {
         if self.calm {
             return;
         }
         let worker = self.random.index(self.workers.len());
         let frontend = self.random.index(self.frontends.len());
-        let lasts = self.random.spread(MILLISECOND, self.plan.trouble_lasts);
+        let lasts = self.random.spread(MILLISECOND, self.plan.fault_duration);
         let until = self.now + lasts;
         self.trace
-            .say(self.now, || format!("{trouble:?} of w{} or f{} until {until}", worker + 1, frontend + 1));
-        match trouble {
-            Trouble::WorkerCrash if self.workers[worker].would_hide_rollback() => {}
-            Trouble::WorkerCrash => self.crash_worker(worker, until),
-            Trouble::FrontendCrash => self.crash_frontend(frontend, until),
-            Trouble::Claim => self.start_frontend(frontend),
-            Trouble::LinkReset => self.break_link(frontend, worker, until),
-            Trouble::OneWayCut => {
+            .say(self.now, || format!("{fault:?} of w{} or f{} until {until}", worker + 1, frontend + 1));
+        match fault {
+            Fault::WorkerCrash if self.workers[worker].would_hide_rollback() => {}
+            Fault::WorkerCrash => self.crash_worker(worker, until),
+            Fault::FrontendCrash => self.crash_frontend(frontend, until),
+            Fault::Claim => self.start_frontend(frontend),
+            Fault::LinkReset => self.break_link(frontend, worker, until),
+            Fault::OneWayCut => {
                 let to = self.random.percent(50);
                 let link = &mut self.frontends[frontend].links[worker];
                 *(if to { &mut link.cut_to } else { &mut link.cut_from }) = until;
             }
-            Trouble::Suspicion => self.suspect(frontend, worker, until),
-            Trouble::DiskFull => {
+            Fault::Suspicion => self.suspect(frontend, worker, until),
+            Fault::DiskFull => {
                 self.set_disk_full(worker, true);
                 self.agenda.plan(until, Event::EndFull(worker));
             }
-            Trouble::DatabaseLost => {
+            Fault::DatabaseLost => {
                 self.workers[worker].database_down_until = until;
                 self.workers[worker].lose_database();
                 self.plan_orphans(worker, lasts);
                 self.pump(worker);
             }
-            Trouble::RingChange => self.wish(),
-            Trouble::LostDisk => self.lose_disk(worker, until),
-            Trouble::Backup => self.back_up(worker),
-            Trouble::Pause => self.workers[worker].paused_until = until,
-            Trouble::SlowDisks => self.slow_disks(until),
-            Trouble::Exit => self.begin_exit(),
-            Trouble::Failover => self.fail_over(),
-            Trouble::Leftover => self.leave_leftover(),
-            Trouble::Outage => self.cut_quorum(until + self.plan.trouble_lasts / 4),
+            Fault::RingChange => self.change_request(),
+            Fault::LostDisk => self.lose_disk(worker, until),
+            Fault::Backup => self.back_up(worker),
+            Fault::Pause => self.workers[worker].paused_until = until,
+            Fault::SlowDisks => self.slow_disks(until),
+            Fault::Exit => self.begin_exit(),
+            Fault::Failover => self.fail_over(),
+            Fault::Leftover => self.leave_leftover(),
+            Fault::Outage => self.cut_quorum(until + self.plan.fault_duration / 4),
         }
     }
 

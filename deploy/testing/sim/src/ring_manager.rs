@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  beats ─▶ registry ─▶ rules ─▶ due(): decide, recall, renew, remember ─▶ network ─▶ workers
-//!           (Members)   (Council) ◀───────────────────────────────── answers
+//!           (Members) (RingManager) ◀─────────────────────────────── answers
 //!               └──────────┴──▶ is_member(slot), in_force() ─▶ the core, and its links
 //! ```
 //!
@@ -18,8 +18,10 @@ use tercet_common::detector::DetectorConfig;
 use tercet_common::ring_proposer::StaleProposal;
 use tercet_common::{Epoch, Incarnation, RingConfig, UnixMillis};
 use tercet_frontend::membership::beat::Beat;
-use tercet_frontend::membership::council::{CALLS_MAX, Council as Rules, Reply, Taken, Waits, WorkerCall};
 use tercet_frontend::membership::members::{Members, MembersView, Registered, Session, Standing};
+use tercet_frontend::membership::ring_manager::{
+    CALLS_MAX, Reply, RingManager as Rules, Taken, Waits, WorkerCall,
+};
 
 use crate::agenda::Time;
 
@@ -36,7 +38,7 @@ pub(crate) fn slot_of(address: &str) -> Option<usize> {
 pub(crate) type BeatStream = (u32, u64);
 
 #[derive(Debug)]
-pub(crate) struct Council {
+pub(crate) struct RingManager {
     rules: Rules,
     members: Members,
     /// The number of the registry's configuration.
@@ -51,7 +53,7 @@ pub(crate) struct Council {
     streams: Vec<Option<(BeatStream, Session)>>,
 }
 
-impl Council {
+impl RingManager {
     /// `pulse` is the heartbeat interval. The other timeouts scale with it, in their real
     /// proportions.
     pub(crate) fn new(
@@ -155,7 +157,7 @@ impl Council {
         self.rules.due(&self.workers, CALLS_MAX, Duration::from_micros(now))
     }
 
-    /// When the council must run next if no message arrives.
+    /// When the ring manager must run next if no message arrives.
     pub(crate) fn wakes_at(&self) -> Option<Time> {
         self.rules.wakes_at(true).map(|at| at.as_micros() as Time)
     }
