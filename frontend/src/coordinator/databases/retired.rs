@@ -131,8 +131,11 @@ impl Coordinator {
         }
         // A flush may be emptying them itself, or an earlier attempt may not have its outcome yet.
         let turn = self.excluding(Vec::new()).await?;
-        let (mut retired, is_awaited) = (turn.engine.numbering.layout().retired, turn.shows_retired());
+        // Those that clients wait for come first, and only they are freed without all workers.
+        let (awaited, all) = (turn.shown_retired(), turn.engine.numbering.layout().retired);
         drop(turn);
+        let is_awaited = !awaited.is_empty();
+        let mut retired = if is_awaited { awaited } else { all };
         if retired.is_empty() {
             return Ok(());
         }
@@ -146,7 +149,7 @@ impl Coordinator {
             return Ok(());
         }
         Branch::SpareFreed.reached();
-        emptied.clear();
+        emptied.retain(|stored| !retired.contains(stored));
         // The last count must not show their keys any more.
         self.count().await?;
         let mut renaming = Renaming::new(self.excluding(Vec::new()).await?);
