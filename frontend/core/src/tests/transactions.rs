@@ -234,6 +234,21 @@ fn the_next_frontend_applies_what_was_acknowledged() {
 }
 
 #[test]
+fn a_deposed_frontend_cannot_prove_that_its_listings_are_complete() {
+    let is_proven = |all: &mut Tenures, nth: usize| {
+        let answer = Answer::default();
+        let given = answer.clone();
+        all.frontends[nth].1.lock().push(Event::ProveActive(Box::new(move |proven| given.give(proven))));
+        all.run(nth);
+        answer.take() == Some(Ok(()))
+    };
+    let mut all = Tenures::new();
+    assert!(is_proven(&mut all, 0));
+    all.claim(&[]);
+    assert!(!is_proven(&mut all, 0) && is_proven(&mut all, 1));
+}
+
+#[test]
 fn a_root_in_the_log_keeps_its_pages_until_it_is_trimmed() {
     let large = |letter: &str| set_of(&[&letter.repeat(200)]);
     let mut all = Tenures::new();

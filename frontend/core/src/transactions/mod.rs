@@ -121,6 +121,9 @@ pub enum Event {
     AwaitApplied(FlushDone),
     /// Answers with the changes to these stored databases that their replicas may lack.
     Unapplied(Databases, UnappliedDone),
+    /// Answers once it is proven that this frontend was still active when it was asked. A deposed one
+    /// does not know its successor's changes.
+    ProveActive(FlushDone),
     /// Answers at once with a pinned key's version, if that is loaded and durable.
     Peek(Key, Peeked),
     /// Holds new transactions back from database 0, and answers once no key is pinned there. Whatever
@@ -307,6 +310,7 @@ impl Transactions {
             Event::Parked(keys) => self.admit_parked(cores, keys),
             Event::AwaitApplied(done) => self.await_applied(done),
             Event::Unapplied(databases, done) => self.answer_unapplied(databases, done),
+            Event::ProveActive(done) => self.prove_active(done),
             Event::Peek(key, done) => done(self.peek(&key).ok_or(())),
             Event::Pause(done) => self.pause(done),
             Event::Resume => self.resume(),

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use tercet_common::{Databases, Row};
 
 use super::answers::{Seen, Waiting};
-use super::{Caller, Transactions};
+use super::{Caller, Transactions, names};
+use crate::FlushDone;
 use crate::op::{CommitError, OpError};
 
 /// With more slices of keys than this, one checkpoint is cheaper than merging them into every page.
@@ -30,6 +31,13 @@ impl Transactions {
         };
         let done = |durable: Result<(), _>| done(durable.map(|()| unapplied).map_err(CommitError::refusal));
         self.await_batch(Waiting::read(Caller::Commit(Box::new(done)), seen, self.deadline()));
+    }
+
+    pub(super) fn prove_active(&mut self, done: FlushDone) {
+        let mut seen = Seen::default();
+        seen.add(names::PARTITION, 0);
+        let done = |proven: Result<(), _>| done(proven.map_err(CommitError::refusal));
+        self.await_read(Waiting::read(Caller::Commit(Box::new(done)), seen, self.deadline()));
     }
 
     /// `None` if they are too many, or not all in the working set.

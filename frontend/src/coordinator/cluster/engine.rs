@@ -96,7 +96,8 @@ impl Listings for ClusterEngine {
         let cluster = self.0.clone();
         Box::pin(async move {
             let unapplied = cluster.transactor.unapplied(filter.database.into()).await?;
-            let page = scan::listing::list(&cluster, from, limit, &filter).await?;
+            let page = scan::listing::list(&cluster, from, limit, &filter);
+            let ((), page) = tokio::try_join!(cluster.transactor.prove_active(), page)?;
             Ok(scan::listing::overlay(page, &unapplied.rows, from, limit, &filter))
         })
     }

@@ -121,6 +121,11 @@ impl Transactor {
         ask(OpError::Loading, |done| self.events.send(Event::Unapplied(databases, done))).await
     }
 
+    /// See [`Event::ProveActive`].
+    pub(super) async fn prove_active(&self) -> Result<(), OpError> {
+        self.barrier(Event::ProveActive).await
+    }
+
     /// See [`Event::Peek`]. `None` if the key has to be read.
     pub(super) async fn peek(&self, key: Key) -> Option<Option<Arc<Row>>> {
         ask((), |done| self.events.send(Event::Peek(key, done))).await.ok()

@@ -10,9 +10,10 @@ use tercet_core::op::ReadLevel;
 use tercet_core::rare::Branch;
 
 use super::copies::with_values;
+use super::numbering::Layout;
 use super::renaming::Renaming;
 use crate::coordinator::api::{Coordinator, OpError, RowId};
-use crate::coordinator::transaction::Transaction;
+use crate::coordinator::transaction::{CommitError, Transaction};
 
 /// A database is small if a listing of this many pages finds all its keys, and no more than these.
 const SMALL_PAGES_MAX: usize = 8;
@@ -129,6 +130,8 @@ impl Transaction {
         databases: Databases,
         keys_max: usize,
     ) -> Result<Option<Vec<Key>>, OpError> {
+        // Even a flush that finds no key must read, to prove that this frontend is still active.
+        self.extend(Layout::keys()).await.map_err(CommitError::refusal)?;
         let renaming = self.renaming()?;
         renaming.has_flushed = true;
         let mut keys = Vec::new();

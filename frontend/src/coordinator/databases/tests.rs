@@ -68,6 +68,25 @@ async fn a_successor_empties_a_flushed_database_and_its_number_is_used_again() {
 }
 
 #[tokio::test]
+async fn a_database_that_clients_wait_for_takes_no_other_retired_one_along() {
+    let (_, coordinator) = filled().await;
+    coordinator.flush(ONE.into()).await.unwrap();
+    let mut layout = coordinator.engine.numbering.layout();
+    layout.retired.insert(Database::new(2).unwrap());
+    coordinator.engine.numbering.set(layout);
+    coordinator.reclaim(&mut BTreeSet::new()).await.unwrap();
+    assert_eq!(coordinator.engine.numbering.layout().retired, [ONE].into());
+}
+
+#[tokio::test]
+async fn a_transaction_that_flushes_an_empty_database_reads_a_key_for_its_proof() {
+    let coordinator = Coordinator::new(MemoryEngine::new());
+    let mut flush = coordinator.excluding(vec![ONE.into()]).await.unwrap().begin(Vec::new()).await.unwrap();
+    assert_eq!(flush.flush(ONE.into(), 0).await, Ok(Some(Vec::new())));
+    assert_eq!(flush.keys().to_vec(), Layout::keys());
+}
+
+#[tokio::test]
 async fn a_database_that_holds_keys_is_no_spare_and_a_flush_does_without_spares() {
     for occupied in [1, Database::CLIENTS_MAX - Database::CLIENTS_DEFAULT] {
         let (_, coordinator) = filled().await;
