@@ -106,6 +106,12 @@ impl Store {
                     is_url || !name.starts_with("AWS_ENDPOINT"),
                     "{name} must begin with https:// or http://"
                 );
+                // The client's errors quote the URL.
+                let is_endpoint = name.to_ascii_uppercase().contains("ENDPOINT");
+                ensure!(
+                    !(is_endpoint && value.contains('@')),
+                    "{name} takes no user or password: use AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+                );
                 builder = builder.with_config(key, value);
             }
         }

@@ -1,10 +1,12 @@
 //! The spool: the frames that are not uploaded yet, each in a hidden key, and an index that says which
 //! of them count.
 
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tercet_common::metrics::ARCHIVE_GAPS;
@@ -126,9 +128,12 @@ impl Shipper {
         let last = taken.batches.last().map_or(taken.after, |batch| batch.position);
         let until = taken.until;
         if index.is_open {
-            match self.append(*index, taken).await {
-                Ok(next) => *index = next,
-                Err(error) => self.end_run(&mut index, &error.to_string()).await,
+            // The batches cannot be taken again, so the run must not go on after a panic.
+            let appended = AssertUnwindSafe(self.append(*index, taken)).catch_unwind().await.ok();
+            match appended {
+                Some(Ok(next)) => *index = next,
+                Some(Err(error)) => self.end_run(&mut index, &error.to_string()).await,
+                None => self.end_run(&mut index, "a panic while changes were spooled").await,
             }
         }
         index.position = index.position.max(pair(last));

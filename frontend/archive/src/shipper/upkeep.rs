@@ -57,8 +57,10 @@ impl Shipper {
         self.observed.send_modify(|observed| {
             (observed.has_base, observed.base_due_in) = (last.is_some() && index.is_open, due_in);
         });
+        // The time of a closed run stands still. Each run's newest base stays until the run is superseded.
+        let now = if index.is_open { index.until } else { UnixMillis::now() };
         // A full archive needs the deletions first, and one that forbids them still needs bases.
-        let (cutoff, mut trimmed) = (UnixMillis(index.until.0.saturating_sub(retention)), Ok(()));
+        let (cutoff, mut trimmed) = (UnixMillis(now.0.saturating_sub(retention)), Ok(()));
         let can_restore = !run.spans().is_empty();
         for old in &catalog.runs {
             if old.number <= run.number {
