@@ -41,6 +41,8 @@ pub(super) enum PeerStatus {
 pub(super) struct Workers {
     /// A majority is alive.
     pub(super) are_alive: bool,
+    /// A majority is in the middle of a slow commit, which commands would still wait for.
+    pub(super) are_slow: bool,
     /// A majority is in touch with a frontend that says it is active.
     pub(super) hear_active: bool,
     /// A majority knows no other frontend than this one.
@@ -116,7 +118,8 @@ impl Election {
 mod tests {
     use super::*;
 
-    const USUAL: Workers = Workers { are_alive: true, hear_active: true, know_only_us: false };
+    const USUAL: Workers =
+        Workers { are_alive: true, are_slow: false, hear_active: true, know_only_us: false };
 
     const DEPOSED: Option<Duration> = Some(ms(0));
 

@@ -30,6 +30,9 @@ use crate::session::command::server::announce_switch;
 const TICK: Duration = Duration::from_millis(100);
 /// How long commands wait for the next active frontend before they get errors.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+/// While most workers have been at one commit for this long, [`WAIT_MAX`] does not run: no frontend can
+/// claim or recover until their disks go on.
+const SLOW_COMMIT: Duration = Duration::from_millis(500);
 /// A standby that has not polled for this long is forgotten.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(1);
 /// After a pause of this process, how long commands wait for news of a successor.
@@ -340,6 +343,9 @@ impl Role {
     /// Does what is due in every phase, and waits until something may have changed. Cancel-safe.
     async fn next_event(&mut self) {
         if matches!(self.phase, Phase::Standby | Phase::Recovering) {
+            if self.waiting_since.is_some() && !self.is_stopping && self.workers().are_slow {
+                self.waiting_since = Some(Instant::now());
+            }
             if self.waiting_since.is_some_and(|since| since.elapsed() >= WAIT_MAX) {
                 tracing::warn!("no active frontend can be reached");
                 self.route(Route::Loading(self.instance.gateways.clone()));
@@ -516,7 +522,10 @@ impl Role {
         let beats: Vec<Beat> = alive.filter_map(|worker| Some(worker.seen.as_ref()?.report)).collect();
         let staying = ring.members.iter().filter(|member| !member.leaving).count();
         let majority = |says: fn(&&Beat) -> bool| 2 * beats.iter().filter(says).count() > staying;
+        let slow = SLOW_COMMIT..self.shared.config.slow_timeout;
+        let commits = beats.iter().filter_map(|beat| beat.commit_running);
         Workers {
+            are_slow: 2 * commits.filter(|time| slow.contains(time)).count() > staying,
             are_alive: majority(|beat| beat.database_commits),
             // Without a majority's word to the contrary, assume that they do.
             hear_active: !majority(|beat| !beat.hears_active) && beats.iter().any(|beat| beat.hears_active),
