@@ -70,9 +70,9 @@ pub struct Config {
     pub request_timeout: Duration,
     /// Its deadline while they are merely slow. Not below `request_timeout`.
     pub slow_timeout: Duration,
-    /// Commands and transactions that may be in flight; above it clients get BUSY.
+    /// Commands and transactions that may be in flight; above it they wait.
     pub operations_max: usize,
-    /// Bytes of commands and replies in flight in both gateways together; above it clients get BUSY.
+    /// Bytes of commands and replies in flight in both gateways together; above it they wait.
     pub operation_bytes_max: usize,
     /// A worker without heartbeats for this long counts as dead.
     pub heartbeat_timeout: Duration,

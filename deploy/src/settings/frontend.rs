@@ -128,12 +128,12 @@ impl Role for FrontendRole {
             "30s",
             "Its deadline while the workers are merely slow; if only `request-timeout` is set, the same as that",
         ),
-        Setting::new("operations-max", "N", "100000", "Commands in flight; above it clients get BUSY"),
+        Setting::new("operations-max", "N", "100000", "Commands in flight; above it they wait"),
         Setting::new(
             "operation-bytes-max",
             "SIZE",
             "1GiB",
-            "Bytes of commands and long replies in flight; above it clients get BUSY",
+            "Bytes of commands and long replies in flight; above it they wait",
         ),
         Setting::new("heartbeat-timeout", "DURATION", "6s", "Silence after which a worker counts as dead"),
         Setting::new(

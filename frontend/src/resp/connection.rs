@@ -38,6 +38,7 @@ use crate::session::budget::{Reserved, reply_bytes};
 use crate::session::clients::{Buffers, Registration};
 use crate::session::dispatch::{Command, Dispatcher};
 use crate::session::gateway::{Gateway, PARTIAL_BYTES_FREE, PARTIAL_BYTES_MAX};
+use crate::session::intake::Intake;
 use crate::session::multi::Queue;
 use crate::session::pipeline::Call;
 
@@ -105,6 +106,7 @@ pub struct Connection<S> {
     pusher: Pusher,
     /// This connection's share of [`Gateway::partial_bytes`].
     partial_bytes: usize,
+    intake: Intake,
     timer: Option<Pin<Box<Sleep>>>,
     cross_protocol: bool,
     shut_down: Option<Instant>,
@@ -127,6 +129,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             output_peak: 0,
             pusher: Pusher::default(),
             partial_bytes: 0,
+            intake: Intake::default(),
             timer: None,
             cross_protocol: false,
             shut_down: None,
@@ -240,6 +243,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     fn close_input(&mut self, state: Input) {
         self.input_state = state;
+        self.intake.release();
         self.held = None;
         self.input = BytesMut::new();
     }
@@ -364,7 +368,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             held.behind =
                 self.input.len() / held.words.iter().map(|word| word.len() + WORD_FRAME_BYTES).sum::<usize>();
             match self.dispatcher.start(held, &mut self.moving, cx) {
-                None => progress = true,
+                None => {
+                    self.intake.release();
+                    progress = true;
+                }
                 Some(held) => {
                     in_line = held.waiting_bytes > 0;
                     self.held = Some(held);
@@ -415,12 +422,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let has_time = || self.input.len() < READ_BYTES && (client.is_paused() || client.is_blocked());
         let wanted = self.input_state == Input::Open && self.long_reply.is_none() && !self.output.is_full();
         if !wanted || self.held.is_some() && !has_time() {
+            self.intake.stop_waiting();
             return Ok(false);
         }
         if self.sends_too_much() {
             self.dispatcher.reject(None, &mut self.moving, CommandError::text(TOO_MUCH));
             self.close_input(Input::Broken);
             return Ok(true);
+        }
+        let gateway = &self.dispatcher.gateway;
+        if self.intake.poll_read(cx, &gateway.passes, gateway.partial_bytes()).is_pending() {
+            return Ok(false);
         }
         match read_into(&mut self.stream, &mut self.input, cx) {
             Poll::Pending => Ok(false),
@@ -430,6 +442,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Ok(true)
             }
             Poll::Ready(Ok(n)) => {
+                self.intake.read(n);
                 self.dispatcher.gateway.stats.count_read(n);
                 if let Some(relay) = &mut self.moving.relay {
                     relay.ledger.read(n);
@@ -478,7 +491,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Ready when a deadline has passed; gives idle memory back otherwise.
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let paused = self.held.as_ref().and_then(|held| held.retry_at);
-        let Some(next) = [paused, self.output.deadline(), self.shut_down].into_iter().flatten().min() else {
+        let is_in_line = self.held.as_ref().is_some_and(|held| held.waiting_bytes > 0);
+        let lease = if is_in_line { None } else { self.intake.check_lease() };
+        let deadlines = [paused, lease, self.output.deadline(), self.shut_down];
+        let Some(next) = deadlines.into_iter().flatten().min() else {
             self.timer = None;
             self.release_memory();
             return Poll::Pending;

@@ -37,7 +37,7 @@ pub(super) async fn receive(
     time: Duration,
     budget: &Budget,
 ) -> Result<Received, Problem> {
-    let started = Instant::now();
+    let mut started = Instant::now();
     let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     let check = |len| match len > bytes_max {
         true => Err(Problem::from(OpError::ValueTooLarge { len, max: bytes_max })),
@@ -58,7 +58,10 @@ pub(super) async fn receive(
         let Ok(data) = frame.into_data() else { continue };
         let len = value.len().saturating_add(data.len());
         check(len)?;
-        reserved.add(budget, data.len())?;
+        let asked_at = Instant::now();
+        reserved.add_in_turn(budget, data.len()).await?;
+        // The wait for memory is not the client's slowness.
+        started += asked_at.elapsed();
         value.extend_from_slice(&data);
     }
     Ok(Received { value: value.into_boxed_slice().into(), reserved })
@@ -155,6 +158,17 @@ mod tests {
         assert_eq!(kind_of(Body::from(vec![0; 2 * KIB]), 1 << 20, LONG, &budget).await, Some(Kind::Busy));
         drop(held);
         assert_eq!(kind_of(Body::from(vec![0; 2 * KIB]), 1 << 20, LONG, &budget).await, None);
+    }
+
+    #[tokio::test]
+    async fn a_burst_of_large_bodies_waits_for_memory() {
+        let budget = Budget::new(8 << 20);
+        let burst = (0..50).map(|_| async {
+            let received = receive(Body::from(vec![0; 1 << 20]), 1 << 20, LONG, &budget).await;
+            tokio::task::yield_now().await;
+            received.is_ok()
+        });
+        assert_eq!(futures_util::future::join_all(burst).await, [true; 50]);
     }
 
     #[tokio::test]

@@ -51,20 +51,14 @@ impl Executor {
         let Self { coordinator, id, written_bytes } = self;
         let program = if let Some(id) = id { program.with_receipt(id) } else { program };
         atomic::execute(coordinator, program)
-            .inspect_ok(move |executed| written_bytes.store(executed.written_bytes(), Relaxed))
+            .inspect_ok(move |executed| _ = written_bytes.fetch_max(executed.written_bytes(), Relaxed))
     }
 }
 
 impl Sequence {
-    /// Call it before each command.
-    pub(crate) fn prepare(&mut self, id: Option<CommandId>) {
-        self.id = id;
-        self.written_bytes.store(0, Relaxed);
-    }
-
-    /// About how many bytes the last command has written as a transaction.
-    pub(crate) fn written_bytes(&self) -> usize {
-        self.written_bytes.load(Relaxed)
+    /// About the most bytes that a command has written as a transaction since the last call.
+    pub(crate) fn take_written_bytes(&self) -> usize {
+        self.written_bytes.swap(0, Relaxed)
     }
 
     pub fn executor(&mut self, coordinator: &Coordinator) -> Executor {

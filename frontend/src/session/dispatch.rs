@@ -193,7 +193,7 @@ impl Dispatcher {
                 Ok(Decision::Run(admitted)) => {
                     hooks.before_run(&self.session, entry, &command.words);
                     let id = hooks.id(&self.session, entry);
-                    self.session.sequence.prepare(id);
+                    self.session.sequence.id = id;
                     self.launch(entry, command.words, admitted, now);
                 }
                 Err(error) => self.reject(Some(entry), hooks, error),
@@ -288,10 +288,20 @@ impl Dispatcher {
         let weight = words.iter().map(|word| word.len() + size_of::<Bytes>()).sum::<usize>();
         let weight = weight + session.queued_bytes(entry) + command.value_bytes;
         // A client with commands in flight waits for those instead of for the budgets.
-        if pipeline.admits(&footprint, weight)
-            && self.poll_turn(cx, entry, command, weight, now).is_ready()
-            && (self.pipeline.is_empty() || self.reserve(entry, weight))
-        {
+        let is_next = pipeline.admits(&footprint, weight);
+        if is_next && self.poll_turn(cx, entry, command, weight, now).is_pending() {
+            // By default a burst only gets slower. A user who has set `request-timeout` wants an answer by then.
+            let config = &self.gateway.config;
+            if config.slow_timeout <= config.request_timeout {
+                let deadline = deadline.unwrap_or(now + config.request_timeout);
+                if deadline <= now {
+                    self.turns = Turns::default();
+                    self.session.end_multi(entry);
+                    return Err(OpError::Busy.into());
+                }
+                (command.retry_at, command.deadline) = (Some(deadline), Some(deadline));
+            }
+        } else if is_next && (self.pipeline.is_empty() || self.reserve(entry, weight)) {
             let mut retry_at = None;
             if self.pipeline.is_empty() && !self.reserve(entry, weight) {
                 self.memory_queue.leave();
@@ -333,12 +343,14 @@ impl Dispatcher {
             return Poll::Ready(());
         }
         let queued = self.session.queued_commands(entry).len();
+        let writes = self.session.writes(entry);
         let demand = Demand {
-            writes: self.session.writes(entry),
-            bytes: weight.max(self.session.sequence.written_bytes()),
+            writes,
+            bytes: if writes { weight.max(self.session.sequence.take_written_bytes()) } else { weight },
             // The replies QUEUED are no work.
             ahead: self.pipeline.len().saturating_sub(queued),
             behind: command.behind,
+            in_flight: self.gateway.operations.used(),
         };
         let polled = self.turns.poll_admit(cx, &self.gateway.admission, demand, now);
         command.waiting_bytes = if polled.is_pending() { weight } else { 0 };
@@ -509,7 +521,11 @@ impl Dispatcher {
     /// Counts a command that has left the pipeline.
     pub(crate) fn finish(&mut self, call: &Call, answer: &Result<Reply, Failure>) {
         self.release();
-        if let Err(Failure::Op(OpError::NoQuorum { .. } | OpError::ReadUnavailable)) = answer {
+        // A read that was merely too slow gets the same error, and more work would not help it.
+        if let Err(Failure::Op(error @ (OpError::NoQuorum { .. } | OpError::ReadUnavailable))) = answer
+            && (*error != OpError::ReadUnavailable
+                || call.started_at.elapsed() < self.gateway.config.slow_timeout)
+        {
             self.gateway.admission.open();
         }
         let took = match call.disposition {

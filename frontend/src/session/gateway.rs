@@ -74,6 +74,8 @@ pub struct Gateway {
     status: Mutex<Option<(Instant, Arc<ClusterStatus>)>>,
     draining: AtomicBool,
     partial_bytes: AtomicUsize,
+    /// See [`super::intake`].
+    pub(crate) passes: Arc<tokio::sync::Semaphore>,
     http_warned_at: AtomicI64,
 }
 
@@ -114,6 +116,7 @@ impl Gateway {
             status: Mutex::default(),
             draining: AtomicBool::new(false),
             partial_bytes: AtomicUsize::new(0),
+            passes: Arc::new(tokio::sync::Semaphore::new(super::intake::PASSES)),
             http_warned_at: AtomicI64::new(0),
         }
     }

@@ -19,6 +19,7 @@ pub(crate) mod exchange;
 pub mod failover;
 pub mod gateway;
 mod growth;
+pub(crate) mod intake;
 mod keyspace;
 pub mod latency;
 mod monitor;

@@ -200,3 +200,56 @@ async fn a_burst_waits_for_its_turns_while_short_commands_pass() {
     server.gateway.admission.set_debt(0.0);
     burst.expect("+OK\r\n".repeat(100)).await;
 }
+
+#[tokio::test]
+async fn a_request_timeout_that_is_set_also_ends_the_wait_for_a_turn() {
+    let timeout = std::time::Duration::from_millis(20);
+    let server =
+        TestServer::with(|config| (config.request_timeout, config.slow_timeout) = (timeout, timeout));
+    server.gateway.admission.set_debt(1.0);
+    let script = format!("SET k {} => -BUSY … \n GET k => nil", "v".repeat(20_000));
+    server.connect().play(&script).await;
+}
+
+#[tokio::test]
+async fn the_bytes_that_a_transaction_wrote_count_for_the_next_one() {
+    let server = TestServer::new();
+    let mut client = server.connect();
+    client.play("MULTI => OK \n SETRANGE k 100000 x => QUEUED \n EXEC => [100001]").await;
+    client.play("MULTI => OK \n INCR n => QUEUED").await;
+    server.gateway.admission.set_debt(1.0);
+    client.send("EXEC\r\n").await;
+    let waits = async {
+        while server.gateway.admission.pressure()[1].waiting_clients == 0 {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(super::support::HANG, waits).await.unwrap();
+    server.gateway.admission.set_debt(0.0);
+    client.expect("*1\r\n:1\r\n").await;
+}
+
+#[tokio::test]
+async fn large_commands_stay_in_their_sockets_in_a_crowd_and_stalled_clients_let_them_pass() {
+    use crate::session::intake::{CROWDED_BYTES, FREE_BYTES, PASSES};
+
+    let server = TestServer::new();
+    server.gateway.change_partial_bytes(0, CROWDED_BYTES + 1);
+    let head = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n", 40 * FREE_BYTES);
+    let mut stalled = Vec::new();
+    for _ in 0..PASSES {
+        let mut client = server.connect();
+        client.send(head.clone() + &"v".repeat(3 * FREE_BYTES / 2)).await;
+        stalled.push(client);
+    }
+    let taken = async {
+        while server.gateway.passes.available_permits() > 0 {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(super::support::HANG, taken).await.unwrap();
+    server.connect().ok("SET small 1").await;
+    let mut large = server.connect();
+    large.send(head + &"v".repeat(40 * FREE_BYTES) + "\r\n").await;
+    large.expect("+OK\r\n").await;
+}

@@ -20,15 +20,20 @@ const REPLY_BYTES_PER_COST: usize = 8;
 /// A client whose unanswered commands cost no more than this needs no turn. It waits for each reply,
 /// so it cannot take more than its share.
 const SHORT_COST: usize = 4 * 1024;
+/// With more commands than this in flight, that holds only for single commands. Thousands of short
+/// pipelines are a burst too.
+const CROWDED_COMMANDS: usize = 2_048;
 
 /// A command that wants to start.
 pub(crate) struct Demand {
     pub(crate) writes: bool,
-    /// Of its arguments, or of what the previous command wrote if that is more.
+    /// Of its arguments. For a write, the bytes that the previous one wrote if those are more.
     pub(crate) bytes: usize,
     /// The client's commands in flight, and about how many wait behind this one.
     pub(crate) ahead: usize,
     pub(crate) behind: usize,
+    /// The commands of all clients that are in flight.
+    pub(crate) in_flight: usize,
 }
 
 #[derive(Default)]
@@ -60,8 +65,10 @@ impl Turns {
         if self.awaited.is_none() && !(cost <= self.credit && self.present.as_ref().is_some_and(covers)) {
             self.present = None;
             let unanswered = cost * (demand.ahead + 1 + demand.behind);
+            let is_single = unanswered == cost;
+            let is_short = unanswered <= SHORT_COST && (is_single || demand.in_flight <= CROWDED_COMMANDS);
             // Debt can stop all turns until a checkpoint ends, and is not the doing of such a client.
-            if unanswered <= SHORT_COST || unanswered == cost && cost <= TURN_COST && admission.has_debt() {
+            if is_short || is_single && cost <= TURN_COST && admission.has_debt() {
                 return Poll::Ready(None);
             }
             // Commands that wait for each other use little of a turn, and small turns come sooner.
@@ -90,5 +97,22 @@ impl Turns {
 
     pub(crate) fn replied(&mut self, bytes: usize) {
         self.reply_bytes = bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn short_pipelines_take_turns_in_a_crowd_and_single_commands_do_not() {
+        let (admission, mut cx) = (Admission::new(), Context::from_waker(Waker::noop()));
+        for (behind, in_flight, takes_turn) in [(3, 100, false), (3, 10_000, true), (0, 10_000, false)] {
+            let demand = Demand { writes: true, bytes: 100, ahead: 0, behind, in_flight };
+            let turn = Turns::default().poll_admit(&mut cx, &admission, demand, Instant::now());
+            assert_eq!(turn.map(|turn| turn.is_some()), Poll::Ready(takes_turn), "{behind}, {in_flight}");
+        }
     }
 }

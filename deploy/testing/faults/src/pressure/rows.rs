@@ -45,12 +45,18 @@ pub(super) enum Row {
     /// The same for 10 s
     #[value(name = "pause-10")]
     Pause10,
+    /// The same through the standby, with a kill of the active frontend during the pause
+    PauseKill,
     /// 3,000 clients, pipelines of 64 small SETs
     ManyClients,
+    /// 3,000 clients, pipelines of 6 small SETs
+    ShortPipelines,
     /// `set` through the standby, which the bystander uses too
     Standby,
     /// 500 clients, pipelines of 4 SETs of 256 kB
     LargeValues,
+    /// 500 clients, one SET of 4 MB each: more than the frontend may hold
+    HugeValues,
     /// Ten times the clients that saturate the cluster, with pipelines of 32 small SETs
     Overload,
     /// RPUSH of 300 MB: 250 and 50 MB in one pipeline, since a command may have 256 MiB
@@ -95,8 +101,19 @@ impl Trial<'_> {
                 (0..SWEEPS).try_for_each(|_| disk.admit(&database_pids(self.cluster)))?;
                 self.measure(active, sets(500, 100, KB)).await
             }
-            Row::Pause3 => self.pause(active, Duration::from_secs(3)).await,
-            Row::Pause10 => self.pause(active, Duration::from_secs(10)).await,
+            Row::Pause3 => self.pause(active, Duration::from_secs(3), None).await,
+            Row::Pause10 => self.pause(active, Duration::from_secs(10), None).await,
+            Row::PauseKill => {
+                let [victim, _] = self.cluster.active_and_standby().await?;
+                self.pause(standby, Duration::from_secs(10), Some(&victim.name)).await?;
+                self.outcome.kills += 1;
+                self.cluster.revive(&victim.name).await
+            }
+            Row::ShortPipelines => self.measure(active, sets(3000, 6, 3)).await,
+            Row::HugeValues => {
+                let set = writes("SET", "new", 1, 4 * KB * KB);
+                self.measure(active, Burst::new(500, set, Until::Rounds(1))).await
+            }
             Row::ManyClients => self.measure(active, sets(3000, 64, 3)).await,
             Row::Standby => self.measure(standby, sets(500, 100, KB)).await,
             Row::LargeValues => self.measure(active, sets(500, 4, 256 * KB)).await,
@@ -131,7 +148,12 @@ impl Trial<'_> {
         record(async { Ok(load.await) }, address, self.args, self.outcome).await
     }
 
-    async fn pause(&mut self, address: SocketAddr, length: Duration) -> anyhow::Result<()> {
+    async fn pause(
+        &mut self,
+        address: SocketAddr,
+        length: Duration,
+        victim: Option<&str>,
+    ) -> anyhow::Result<()> {
         let (before, after) = (Duration::from_secs(1), Duration::from_secs(3));
         let [value, count] = ["value", "count"].map(|name| format!("{name}:{STAMP}"));
         let (set, incr): (&[&str], &[&str]) = (&["SET", &value, "small"], &["INCR", &count]);
@@ -148,10 +170,19 @@ impl Trial<'_> {
         let pause = async {
             sleep(before).await;
             (0..SWEEPS).for_each(|_| processes::signal(&database_pids(self.cluster), Signal::SIGSTOP));
+            let killed = match victim {
+                Some(victim) => self.cluster.kill(victim).await,
+                None => Ok(()),
+            };
             sleep(length).await;
             processes::signal(&database_pids(self.cluster), Signal::SIGCONT);
+            killed
         };
-        record(async { Ok(tokio::join!(load, pause).0) }, address, self.args, self.outcome).await
+        let both = async {
+            let (tally, killed) = tokio::join!(load, pause);
+            killed.map(|()| tally)
+        };
+        record(both, address, self.args, self.outcome).await
     }
 
     async fn overload(&mut self, address: SocketAddr) -> anyhow::Result<()> {
