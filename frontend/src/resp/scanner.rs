@@ -137,9 +137,9 @@ impl Scanner {
         }
     }
 
-    /// Bytes of arguments kept outside the buffer.
+    /// Bytes of arguments kept outside the buffer. An argument that is only announced takes none.
     pub fn held_bytes(&self) -> usize {
-        self.weight
+        if let State::Bulk(announced) = self.state { self.weight - announced } else { self.weight }
     }
 
     pub(super) fn is_between_commands(&self) -> bool {

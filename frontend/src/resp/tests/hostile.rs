@@ -130,6 +130,15 @@ async fn incomplete_commands_of_all_clients_have_a_bound() {
 }
 
 #[tokio::test]
+async fn only_the_bytes_that_have_arrived_count_towards_that_bound() {
+    let server = TestServer::new();
+    let mut client = server.connect();
+    client.send("PING\r\n*2\r\n$4\r\nECHO\r\n$9000000\r\nx").await;
+    client.expect("+PONG\r\n").await;
+    assert!((1..1_000).contains(&server.gateway.partial_bytes()));
+}
+
+#[tokio::test]
 async fn errors_never_break_lines() {
     let server = TestServer::new();
     let mut client = server.connect();
