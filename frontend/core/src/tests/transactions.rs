@@ -234,7 +234,7 @@ fn the_next_frontend_applies_what_was_acknowledged() {
 }
 
 #[test]
-fn a_deposed_frontend_cannot_prove_that_its_listings_are_complete() {
+fn only_the_active_frontend_can_prove_that_its_listings_are_complete() {
     let is_proven = |all: &mut Tenures, nth: usize| {
         let answer = Answer::default();
         let given = answer.clone();
@@ -244,6 +244,13 @@ fn a_deposed_frontend_cannot_prove_that_its_listings_are_complete() {
     };
     let mut all = Tenures::new();
     assert!(is_proven(&mut all, 0));
+    for nth in 0..2 {
+        let keys = vec![names::probe(names::PARTITION, nth)];
+        let lock = Lock { id: 100 + nth as u64, keys, need: Need::Whole, granted: Box::new(drop) };
+        all.frontends[0].1.lock().push(Event::Begin(lock));
+        all.run(0);
+        assert!(is_proven(&mut all, 0), "a probe waits for no lock");
+    }
     all.claim(&[]);
     assert!(!is_proven(&mut all, 0) && is_proven(&mut all, 1));
 }

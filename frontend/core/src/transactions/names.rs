@@ -94,10 +94,10 @@ pub fn is_attachment_of(key: &Key, owner: Incarnation) -> bool {
     key.as_bytes().starts_with(attachment_prefix(owner).as_bytes())
 }
 
-/// A key in this partition that nobody uses. Reading it proves that no other frontend has taken the
-/// partition over. It lies in database 0, which workers of every release know.
-pub(super) fn probe(partition: PartitionId) -> Key {
-    key(Database::ZERO, format!("{{{}}}{PROBE_SUFFIX}", tag_of(partition)))
+/// The `nth` key in this partition that clients have no reason to use. Reading it proves that no other
+/// frontend has taken the partition over. It lies in database 0, which workers of every release know.
+pub(crate) fn probe(partition: PartitionId, nth: usize) -> Key {
+    key(Database::ZERO, format!("{{{}}}{}{PROBE_SUFFIX}", tag_of(partition), "+".repeat(nth)))
 }
 
 /// The lowest number that leads to this partition as a hash tag.
@@ -126,9 +126,9 @@ mod tests {
     #[test]
     fn names_lead_to_their_partitions() {
         assert_eq!([head(), slot(3, 7)].map(|name| name.partition()), [PARTITION; 2]);
-        assert!(PartitionId::all().all(|id| exit_marker(&probe(id)).partition() == id));
+        assert!(PartitionId::all().all(|id| exit_marker(&probe(id, 0)).partition() == id));
         assert_eq!(attachment(Incarnation(7), 1).partition(), PARTITION);
-        assert!(PartitionId::all().all(|id| probe(id).partition() == id && is_probe(&probe(id))));
+        assert!(PartitionId::all().all(|id| probe(id, 1).partition() == id && is_probe(&probe(id, 1))));
     }
 
     #[test]

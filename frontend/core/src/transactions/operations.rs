@@ -187,12 +187,10 @@ impl Transactions {
         });
         cores.with(partition, |core| {
             core.out.internal_operations += 1;
-            core.submit(Op::Read(ReadOp {
-                key: names::probe(partition),
-                level: ReadLevel::Quorum,
-                whole: false,
-                done,
-            }));
+            // A flush may lock the key. A read of it would then be a transaction that needs a probe itself.
+            let mut keys = (0..).map(|nth| names::probe(partition, nth));
+            let key = keys.find(|key| !core.pins.contains_key(key)).expect("only so many keys are pinned");
+            core.submit(Op::Read(ReadOp { key, level: ReadLevel::Quorum, whole: false, done }));
         });
     }
 
