@@ -349,7 +349,8 @@ impl Core {
         if partition.paused_until.is_some() {
             return;
         }
-        let delay = self.resend_delay(partition.attempts);
+        // With its jitter, the pause leaves half of an operation's time for the take-over.
+        let delay = self.resend_delay(partition.attempts).min(self.tuning.request_timeout / 4);
         let until = self.now + delay + self.jitter(delay);
         self.timers.set(until, Timer::Partition(id));
         if let Some(partition) = self.partition_mut(id) {
