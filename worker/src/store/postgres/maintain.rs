@@ -46,10 +46,10 @@ const OVERSIZE: &str = "SELECT seq FROM ( \
      ) AS sample WHERE bytes * $3::bigint > $4::bigint ORDER BY seq DESC LIMIT 1";
 /// Never prunes past the rollup, whatever the parameters. Records the pruned seq in the same
 /// transaction.
-const PRUNE: &str = "WITH gone AS ( \
-       DELETE FROM tercet.journal WHERE seq IN ( \
+pub(super) const PRUNE: &str = "WITH gone AS ( \
+       DELETE FROM tercet.journal WHERE seq = ANY (ARRAY( \
          SELECT seq FROM tercet.journal \
-         WHERE seq <= least($1, (SELECT checkpoint_seq FROM tercet.identity)) ORDER BY seq LIMIT $2) \
+         WHERE seq <= least($1, (SELECT checkpoint_seq FROM tercet.identity)) ORDER BY seq LIMIT $2)) \
        RETURNING seq \
      ), noted AS ( \
        UPDATE tercet.identity SET pruned_seq = GREATEST(pruned_seq, (SELECT max(seq) FROM gone)) \

@@ -52,8 +52,9 @@ const MANY_ROWS: usize = 10_000;
 
 static APPLY: LazyLock<String> = LazyLock::new(|| format!("{INSERT_ROWS} {OVER_LOWER}"));
 
-const TRIM: &str = "DELETE FROM tercet.redo WHERE seq IN \
-     (SELECT seq FROM tercet.redo WHERE seq < $1::bigint ORDER BY seq LIMIT $2::bigint)";
+/// An array, and not `IN`: planned while the table is empty, a join would run the subquery once for each row.
+pub(super) const TRIM: &str = "DELETE FROM tercet.redo WHERE seq = ANY (ARRAY( \
+     SELECT seq FROM tercet.redo WHERE seq < $1::bigint ORDER BY seq LIMIT $2::bigint))";
 
 /// A request to apply all rows of these partitions.
 pub(super) struct Settle {

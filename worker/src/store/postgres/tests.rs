@@ -810,6 +810,17 @@ async fn every_statement_by_key_goes_through_its_index() {
         admin.batch_execute(many).await.unwrap();
         admin.batch_execute("ANALYZE tercet.entry; DELETE FROM tercet.entry").await.unwrap();
     }
+    // The logs are empty whenever the worker has been idle, and a plan outlives that.
+    admin.batch_execute("DELETE FROM tercet.redo; DELETE FROM tercet.journal").await.unwrap();
+    admin.batch_execute("VACUUM ANALYZE tercet.redo, tercet.journal").await.unwrap();
+    let session = store.session().unwrap();
+    let writer = session.writers.get().await.unwrap();
+    for (name, sql) in [("trim_log", redo::TRIM), ("prune_log", maintain::PRUNE)] {
+        writer.batch_execute(&format!("PREPARE {name} AS {sql}")).await.unwrap();
+        let plan = writer.query(&format!("EXPLAIN EXECUTE {name} (1, 1)"), &[]).await.unwrap();
+        let plan: String = plan.iter().map(|line| line.get::<_, &str>(0).to_owned() + "\n").collect();
+        assert!(!plan.contains("Nested Loop") && !plan.contains("Join"), "{plan}");
+    }
 }
 
 #[tokio::test]
