@@ -38,7 +38,7 @@ use crate::session::budget::{Reserved, reply_bytes};
 use crate::session::clients::{Buffers, Registration};
 use crate::session::dispatch::{Command, Dispatcher};
 use crate::session::gateway::{Gateway, PARTIAL_BYTES_FREE, PARTIAL_BYTES_MAX};
-use crate::session::intake::Intake;
+use crate::session::intake::{CROWDED_BYTES, Intake};
 use crate::session::multi::Queue;
 use crate::session::pipeline::Call;
 
@@ -431,7 +431,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return Ok(true);
         }
         let gateway = &self.dispatcher.gateway;
-        if self.intake.poll_read(cx, &gateway.passes, gateway.partial_bytes()).is_pending() {
+        if self.intake.poll_read(cx, &gateway.passes, gateway.partial_bytes() > CROWDED_BYTES).is_pending() {
             return Ok(false);
         }
         match read_into(&mut self.stream, &mut self.input, cx) {

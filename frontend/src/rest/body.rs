@@ -1,7 +1,9 @@
 //! Bodies: values coming in, within limits of size, time and memory, and values going out.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -11,11 +13,13 @@ use bytes::Bytes;
 use http::{HeaderValue, header};
 use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::problem::{Kind, Problem};
 use crate::coordinator::OpError;
 use crate::session::budget::{Budget, Reserved};
+use crate::session::intake::{Intake, LEASE};
 
 /// A body may take this long per byte on top of its fixed time: what a slow line still manages.
 const BYTES_PER_SECOND_MIN: u64 = 64 * 1024;
@@ -26,6 +30,8 @@ pub(super) const OCTET_STREAM: HeaderValue = HeaderValue::from_static("applicati
 pub(super) struct Received {
     pub(super) value: Bytes,
     pub(super) reserved: Reserved,
+    /// Keeps its pass, if it needed one, until the memory is free again.
+    _intake: Intake,
 }
 
 /// Reads a body of at most `bytes_max`. A declared length above that is refused before the first
@@ -36,6 +42,7 @@ pub(super) async fn receive(
     bytes_max: usize,
     time: Duration,
     budget: &Budget,
+    passes: &Arc<Semaphore>,
 ) -> Result<Received, Problem> {
     let mut started = Instant::now();
     let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
@@ -44,11 +51,14 @@ pub(super) async fn receive(
         false => Ok(()),
     };
     check(declared)?;
-    let mut reserved = Reserved::default();
+    let (mut reserved, mut intake) = (Reserved::default(), Intake::default());
     let mut value = Vec::new();
     loop {
         let earned = Duration::from_secs(value.len() as u64 / BYTES_PER_SECOND_MIN);
-        let frame = match timeout_at(started + time + earned, body.frame()).await {
+        let deadline = started + time + earned;
+        let until = intake.check_lease().map_or(deadline, |lease| deadline.min(lease.into()));
+        let frame = match timeout_at(until, body.frame()).await {
+            Err(_) if until < deadline => continue,
             Err(_) => return Err(too_slow(value.len())),
             Ok(None) => break,
             Ok(Some(Err(e))) => return Err(Problem::bad_request(format!("the body broke off: {e}"))),
@@ -59,12 +69,16 @@ pub(super) async fn receive(
         let len = value.len().saturating_add(data.len());
         check(len)?;
         let asked_at = Instant::now();
-        reserved.add_in_turn(budget, data.len()).await?;
+        intake.read(data.len());
+        // Looks again now and then, because a request that blocks may keep its pass for longer than the crowd lasts.
+        while timeout(LEASE, poll_fn(|cx| intake.poll_read(cx, passes, budget.is_crowded()))).await.is_err() {
+        }
+        reserved.add(budget, data.len())?;
         // The wait for memory is not the client's slowness.
         started += asked_at.elapsed();
         value.extend_from_slice(&data);
     }
-    Ok(Received { value: value.into_boxed_slice().into(), reserved })
+    Ok(Received { value: value.into_boxed_slice().into(), reserved, _intake: intake })
 }
 
 fn too_slow(received: usize) -> Problem {
@@ -120,6 +134,7 @@ mod tests {
     use futures_util::stream;
 
     use super::*;
+    use crate::session::intake::PASSES;
 
     const KIB: usize = 1024;
     const LONG: Duration = Duration::from_secs(3600);
@@ -129,14 +144,18 @@ mod tests {
         Body::from_stream(stream::iter(chunks))
     }
 
+    fn passes() -> Arc<Semaphore> {
+        Arc::new(Semaphore::new(PASSES))
+    }
+
     async fn kind_of(body: Body, bytes_max: usize, time: Duration, budget: &Budget) -> Option<Kind> {
-        receive(body, bytes_max, time, budget).await.err().map(|problem| problem.kind)
+        receive(body, bytes_max, time, budget, &passes()).await.err().map(|problem| problem.kind)
     }
 
     #[tokio::test]
     async fn chunks_become_one_value() {
         let budget = Budget::new(1 << 20);
-        let received = receive(chunked(&[b"ab", b"", b"c"]), 3, LONG, &budget).await.ok().unwrap();
+        let received = receive(chunked(&[b"ab", b"", b"c"]), 3, LONG, &budget, &passes()).await.ok().unwrap();
         assert_eq!(received.value, "abc");
         assert_eq!(received.reserved.amount(), 3);
         drop(received);
@@ -162,13 +181,26 @@ mod tests {
 
     #[tokio::test]
     async fn a_burst_of_large_bodies_waits_for_memory() {
-        let budget = Budget::new(8 << 20);
+        let (budget, passes) = (Budget::new(8 << 20), passes());
         let burst = (0..50).map(|_| async {
-            let received = receive(Body::from(vec![0; 1 << 20]), 1 << 20, LONG, &budget).await;
+            let received = receive(Body::from(vec![0; 1 << 20]), 1 << 20, LONG, &budget, &passes).await;
             tokio::task::yield_now().await;
             received.is_ok()
         });
         assert_eq!(futures_util::future::join_all(burst).await, [true; 50]);
+    }
+
+    #[tokio::test]
+    async fn a_slow_upload_loses_its_pass() {
+        let (budget, pass) = (Budget::new(8 << 20), Arc::new(Semaphore::new(1)));
+        let _crowd = budget.reserve(4 << 20).unwrap();
+        let start = stream::iter([Ok::<_, std::io::Error>(Bytes::from(vec![0; 100 * KIB]))]);
+        let slow = Body::from_stream(futures_util::StreamExt::chain(start, stream::pending()));
+        tokio::select! {
+            biased;
+            _ = receive(slow, 1 << 20, LONG, &budget, &pass) => panic!("the slow body has no end"),
+            fast = receive(Body::from(vec![0; 1 << 20]), 1 << 20, LONG, &budget, &pass) => assert!(fast.is_ok()),
+        }
     }
 
     #[tokio::test]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use tercet_common::{Content, UnixMillis};
 
-use super::body::{Pieces, Received};
+use super::body::Pieces;
 use super::caller::Caller;
 use super::collection;
 use super::condition::{Conditions, Verdict, describe};
@@ -32,7 +32,8 @@ pub(super) async fn write(caller: Caller, request: Request) -> Result<Response, 
     let ttl = WriteQuery::ttl_of(request.uri())?;
     let conditions = Conditions::of(request.headers())?;
     refuse_encoded(request.headers())?;
-    let Received { value, reserved: _held } = app.receive(request.into_body()).await?;
+    let mut body = app.receive(request.into_body()).await?;
+    let value = std::mem::take(&mut body.value);
 
     let blind = conditions.is_empty();
     let permit = caller.admit("set", Some(&key), value.len()).await?;

@@ -85,6 +85,9 @@ struct App {
     listings: Arc<Semaphore>,
     /// Change feeds that may start.
     feeds: Arc<Semaphore>,
+    /// For large bodies. Redis clients have their own, because they keep a pass while they wait for the
+    /// memory that bodies hold.
+    passes: Arc<Semaphore>,
     record_writes: RecordWrites,
     rates: Rates,
     shutdown: CancellationToken,
@@ -113,6 +116,7 @@ impl App {
             requests: RequestMetrics::new(),
             listings: Arc::new(Semaphore::new(listing::LISTINGS_MAX)),
             feeds: Arc::new(Semaphore::new(v1::changes::FEEDS_MAX)),
+            passes: Arc::new(Semaphore::new(crate::session::intake::PASSES)),
             record_writes: RecordWrites::default(),
             rates: Rates::default(),
             shutdown,
@@ -148,7 +152,8 @@ impl App {
 
     /// A body that is one value.
     async fn receive(&self, body: Body) -> Result<Received, Problem> {
-        body::receive(body, self.coordinator.value_bytes_max(), self.body_time, &self.gateway.memory).await
+        let bytes_max = self.coordinator.value_bytes_max();
+        body::receive(body, bytes_max, self.body_time, &self.gateway.memory, &self.passes).await
     }
 
     /// A JSON body, which may be as long as a Redis command. Memory is reserved for its parsed
@@ -156,7 +161,8 @@ impl App {
     async fn receive_json(&self, body: Body) -> Result<Received, Problem> {
         const ELEMENT_BYTES: usize = 96;
         let bytes_max = self.gateway.command_bytes_max();
-        let mut received = body::receive(body, bytes_max, self.body_time, &self.gateway.memory).await?;
+        let mut received =
+            body::receive(body, bytes_max, self.body_time, &self.gateway.memory, &self.passes).await?;
         let elements = memchr::memchr_iter(b',', &received.value).count();
         received.reserved.add(&self.gateway.memory, received.value.len() + elements * ELEMENT_BYTES)?;
         Ok(received)

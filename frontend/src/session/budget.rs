@@ -4,9 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tercet_commands::Reply;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::intake::{FREE_BYTES, PASSES};
 use crate::coordinator::OpError;
 
 /// Longer arrays are weighed by a sample of about this many elements.
@@ -17,8 +15,6 @@ const SAMPLE_LEN: usize = 4096;
 pub(crate) struct Budget {
     used: Arc<AtomicUsize>,
     pub(super) max: usize,
-    /// For [`Reserved::add_in_turn`].
-    passes: Arc<Semaphore>,
 }
 
 /// A share of one [`Budget`], which is given back when this is dropped.
@@ -26,16 +22,21 @@ pub(crate) struct Budget {
 pub(crate) struct Reserved {
     amount: usize,
     used: Option<Arc<AtomicUsize>>,
-    pass: Option<OwnedSemaphorePermit>,
 }
 
 impl Budget {
     pub(crate) fn new(max: usize) -> Self {
-        Self { used: Arc::default(), max, passes: Arc::new(Semaphore::new(PASSES)) }
+        Self { used: Arc::default(), max }
     }
 
     pub(super) fn used(&self) -> usize {
         self.used.load(Ordering::Relaxed)
+    }
+
+    /// Whether large HTTP bodies need a [pass](super::intake). Those that came without one still have room
+    /// for their parsed form.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.used() > self.max / 4
     }
 
     pub(crate) fn reserve(&self, amount: usize) -> Result<Reserved, OpError> {
@@ -62,16 +63,6 @@ impl Reserved {
         self.grow_to(budget, self.amount.saturating_add(amount), budget.max)
             .then_some(())
             .ok_or(OpError::Busy)
-    }
-
-    /// Like [`Self::add`], but only a few large shares at a time may grow into the second half of the budget.
-    /// The others wait for one of those to be dropped, so a burst of them cannot use it up.
-    pub(crate) async fn add_in_turn(&mut self, budget: &Budget, amount: usize) -> Result<(), OpError> {
-        let total = self.amount.saturating_add(amount);
-        if total > FREE_BYTES && self.pass.is_none() && !self.grow_to(budget, total, budget.max / 2) {
-            self.pass = budget.passes.clone().acquire_owned().await.ok();
-        }
-        self.add(budget, total - self.amount)
     }
 
     /// Holds at least `amount`, unless all shares together would then exceed `limit`.

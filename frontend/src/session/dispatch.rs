@@ -271,12 +271,7 @@ impl Dispatcher {
         }
         if session.waits_for_eviction(gateway, entry, words)? {
             let deadline = deadline.unwrap_or(now + gateway.config.slow_timeout);
-            if deadline <= now {
-                session.end_multi(entry);
-                return Err(OpError::Busy.into());
-            }
-            (command.retry_at, command.deadline) = (Some(now + BUDGET_RETRY), Some(deadline));
-            return Ok(Decision::Wait);
+            return self.wait_until(deadline, Some(BUDGET_RETRY), entry, command, now);
         }
         if session.queues(entry) {
             return match entry.has(Flag::NoMulti) {
@@ -289,23 +284,22 @@ impl Dispatcher {
         let weight = weight + session.queued_bytes(entry) + command.value_bytes;
         // A client with commands in flight waits for those instead of for the budgets.
         let is_next = pipeline.admits(&footprint, weight);
+        let mut decision = Ok(Decision::Wait);
         if is_next && self.poll_turn(cx, entry, command, weight, now).is_pending() {
             // By default a burst only gets slower. A user who has set `request-timeout` wants an answer by then.
             let config = &self.gateway.config;
             if config.slow_timeout <= config.request_timeout {
                 let deadline = deadline.unwrap_or(now + config.request_timeout);
-                if deadline <= now {
+                decision = self.wait_until(deadline, None, entry, command, now);
+                if decision.is_err() {
                     self.turns = Turns::default();
-                    self.session.end_multi(entry);
-                    return Err(OpError::Busy.into());
                 }
-                (command.retry_at, command.deadline) = (Some(deadline), Some(deadline));
             }
         } else if is_next && (self.pipeline.is_empty() || self.reserve(entry, weight)) {
-            let mut retry_at = None;
+            let mut retry = None;
             if self.pipeline.is_empty() && !self.reserve(entry, weight) {
                 self.memory_queue.leave();
-                retry_at = Some(now + BUDGET_RETRY);
+                retry = Some(BUDGET_RETRY);
             } else if let Poll::Ready(reservation) =
                 self.memory_queue.poll_enter(cx, if writes { weight } else { 0 })
             {
@@ -317,15 +311,33 @@ impl Dispatcher {
                 }));
             }
             self.release();
-            let deadline = deadline.unwrap_or(now + self.gateway.config.slow_timeout);
-            if deadline <= now || self.gateway.partial_bytes() > PARTIAL_BYTES_MAX {
-                self.session.end_multi(entry);
-                return Err(OpError::Busy.into());
-            }
-            command.retry_at = retry_at.or(Some(deadline));
-            (command.deadline, command.waiting_bytes) = (Some(deadline), weight);
+            let deadline = match self.gateway.partial_bytes() > PARTIAL_BYTES_MAX {
+                true => now,
+                false => deadline.unwrap_or(now + self.gateway.config.slow_timeout),
+            };
+            command.waiting_bytes = weight;
+            decision = self.wait_until(deadline, retry, entry, command, now);
         }
         command.footprint = Some(footprint);
+        decision
+    }
+
+    /// Lets a command wait, or refuses it as BUSY once `deadline` has come. `retry` is for waits whose
+    /// end wakes nobody.
+    fn wait_until(
+        &mut self,
+        deadline: Instant,
+        retry: Option<Duration>,
+        entry: &'static Entry,
+        command: &mut Command,
+        now: Instant,
+    ) -> Result<Decision, Failure> {
+        if deadline <= now {
+            self.session.end_multi(entry);
+            return Err(OpError::Busy.into());
+        }
+        command.retry_at = Some(retry.map_or(deadline, |retry| now + retry));
+        command.deadline = Some(deadline);
         Ok(Decision::Wait)
     }
 

@@ -1,4 +1,4 @@
-//! Leaves a burst of large commands in the clients' sockets.
+//! Leaves a burst of large commands or HTTP bodies in the clients' sockets.
 //!
 //! A command has to be read whole before it can wait for its turn. If all clients read at once, their
 //! commands would fill the memory before one is complete. So while incomplete and waiting commands take
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::PollSemaphore;
 
-/// Passes are needed while the incomplete and waiting commands of all clients take more than this.
+/// RESP clients need passes while the incomplete and waiting commands of all clients take more than this.
 pub(crate) const CROWDED_BYTES: usize = 128 * 1024 * 1024;
 /// A client may read this much of a command without a pass.
 pub(crate) const FREE_BYTES: usize = 64 * 1024;
@@ -19,7 +19,7 @@ pub(crate) const FREE_BYTES: usize = 64 * 1024;
 /// [`super::gateway::PARTIAL_BYTES_MAX`].
 pub(crate) const PASSES: usize = 3;
 /// A client that sends slowly loses its pass after this long, so that it cannot keep the others out.
-const LEASE: Duration = Duration::from_secs(1);
+pub(crate) const LEASE: Duration = Duration::from_secs(1);
 
 /// One connection's progress with the command that it is reading.
 #[derive(Default)]
@@ -41,15 +41,17 @@ enum Pass {
 }
 
 impl Intake {
-    /// Ready once the client may read. `partial_bytes` are those of all clients. A caller that stops
-    /// polling after `Pending` must call [`Self::stop_waiting`].
+    /// Ready once the client may read. A caller that stops polling after `Pending` must call
+    /// [`Self::stop_waiting`].
     pub(crate) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
         passes: &Arc<Semaphore>,
-        partial_bytes: usize,
+        is_crowded: bool,
     ) -> Poll<()> {
-        if matches!(self.pass, Pass::None) && self.read_bytes > FREE_BYTES && partial_bytes > CROWDED_BYTES {
+        if !is_crowded {
+            self.stop_waiting();
+        } else if matches!(self.pass, Pass::None) && self.read_bytes > FREE_BYTES {
             self.pass = Pass::Awaited(PollSemaphore::new(passes.clone()));
         }
         if let Pass::Awaited(queue) = &mut self.pass {
