@@ -135,13 +135,32 @@ groups:
           runbook: deploy/prometheus/RUNBOOK.md#archivebehind
 
       - alert: ArchiveGap
-        expr: sum by (cluster) (increase(tercet_archive_gaps_total[1h])) > 0
+        # increase() misses a gap from before a process's first scrape, so in its first hour any gap counts.
+        expr: |
+          sum by (cluster) (
+            increase(tercet_archive_gaps_total[1h]) > 0
+              or tercet_archive_gaps_total and time() - process_start_time_seconds < 3600
+          ) > 0
         labels:
           severity: warning
         annotations:
           summary: "The archive has missed writes"
           description: "The moments up to the end of its next base cannot be restored."
           runbook: deploy/prometheus/RUNBOOK.md#archivegap
+
+      - alert: ArchiveStopped
+        # The lag is above 0 only on an active frontend that has an archive.
+        expr: |
+          max by (cluster) (max_over_time(tercet_archive_lag_seconds[1d])) > 0
+            and max by (cluster) (tercet_frontend_active) == 1
+            unless max by (cluster) (tercet_archive_lag_seconds) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The active frontend does not archive"
+          description: "The cluster had an archive within the last day. New writes cannot be restored."
+          runbook: deploy/prometheus/RUNBOOK.md#archivestopped
 
       - alert: DamagedKeys
         expr: max by (cluster) (tercet_damaged_keys) > 0

@@ -14,6 +14,15 @@ async fn json(args: &[&str]) -> Option<Vec<Value>> {
     output.status.success().then(|| lines.map(Result::unwrap).collect())
 }
 
+/// Stores a value with a content type over REST. The key must not exist.
+async fn put_typed(cluster: &Cluster, content_type: &str) {
+    let put = cluster.rest().request(reqwest::Method::PUT, "/v1/kv/typed");
+    assert_eq!(
+        put.header("content-type", content_type).body("a,b").send().await.expect("an answer").status(),
+        201
+    );
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flush_is_undone_although_the_frontend_has_crashed() {
     let dir = directory();
@@ -23,6 +32,10 @@ async fn a_flush_is_undone_although_the_frontend_has_crashed() {
 
     let (mut client, large) = (cluster.client().await, "x".repeat(1_100_000));
     let library = "#!lua name=l\nredis.register_function('f', function() return 7 end)";
+    // Changes to a short hash or document would be archived as whole values, not as edits.
+    let padding = &large[..1_000];
+    let document = serde_json::json!({ "padding": padding, "n": 1, "list": [1], "gone": true }).to_string();
+    put_typed(&cluster, "text/csv").await;
     for command in [
         &["FUNCTION", "LOAD", library][..],
         &["ACL", "SETUSER", "ann", "on"],
@@ -31,6 +44,10 @@ async fn a_flush_is_undone_although_the_frontend_has_crashed() {
         &["SET", "plain", "v", "EX", "1000"],
         &["RPUSH", "list", &large],
         &["SET", "large", &large],
+        &["HSET", "hash", "a", padding, "b", "v", "c", "v"],
+        &["HEXPIREAT", "hash", "4000000000", "FIELDS", "2", "a", "b"],
+        &["JSON.SET", "document", "$", &document],
+        &["JSON.NUMINCRBY", "document", "$.n", "2"],
     ] {
         assert!(!matches!(client.call(command).await, Reply::Error(_)), "{}", command[0]);
     }
@@ -39,9 +56,19 @@ async fn a_flush_is_undone_although_the_frontend_has_crashed() {
     cluster.wait_until_whole().await;
     let mut client = cluster.client().await;
     assert_eq!(client.call(&["RPUSH", "list", &large]).await, Reply::Integer(2));
-    for line in ["FLUSHALL", "FUNCTION FLUSH", "ACL DELUSER ann"] {
-        client.command(line).await;
+    for line in [
+        "HPERSIST hash FIELDS 1 b",
+        "HEXPIREAT hash 4000000001 FIELDS 1 c",
+        "JSON.ARRAPPEND document $.list 2",
+        "JSON.DEL document $.gone",
+        "FLUSHALL",
+        "FUNCTION FLUSH",
+        "ACL DELUSER ann",
+    ] {
+        assert!(!matches!(client.command(line).await, Reply::Error(_)), "{line}");
     }
+    // A flush leaves the record of a content type behind, so this replaces it.
+    put_typed(&cluster, "text/plain").await;
 
     let events = eventually("the flush is archived", async || {
         json(&["archive", "history", url, "list"]).await.filter(|events| events.len() > 2)
@@ -55,7 +82,7 @@ async fn a_flush_is_undone_although_the_frontend_has_crashed() {
     assert_eq!(json(&restore).await, None, "the cluster is not empty");
     json(&[&restore[..], &["--merge"]].concat()).await.unwrap();
     for (line, expected) in [
-        ("DBSIZE", 1104),
+        ("DBSIZE", 1107),
         ("LLEN list", 2),
         ("STRLEN large", 1_100_000),
         ("PERSIST plain", 1),
@@ -65,6 +92,12 @@ async fn a_flush_is_undone_although_the_frontend_has_crashed() {
     ] {
         assert_eq!(client.command(line).await, Reply::Integer(expected), "{line}");
     }
+    let expiries = client.command("HEXPIRETIME hash FIELDS 3 a b c").await;
+    assert_eq!(expiries.to_string(), "[4000000000, -1, 4000000001]");
+    let document: Value =
+        serde_json::from_str(&client.command("JSON.GET document").await.expect_text()).unwrap();
+    assert_eq!(document, serde_json::json!({ "padding": padding, "n": 3, "list": [1, 2] }));
+    assert_eq!(cluster.rest().get("/v1/kv/typed").await.header("content-type"), Some("text/csv"));
     cluster.stop().await;
     json(&["archive", "verify", url]).await.unwrap();
     assert_eq!(json(&["archive", "status", url]).await.unwrap()[0]["gaps"], serde_json::json!([]));

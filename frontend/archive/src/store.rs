@@ -1,6 +1,7 @@
 //! Where an archive lies: a directory, or a prefix in an S3 bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::fmt;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
@@ -93,28 +94,7 @@ impl Store {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
         let retry = RetryConfig { backoff, max_retries: 12, retry_timeout: Duration::from_secs(40) };
-        let mut builder = AmazonS3Builder::new().with_allow_http(true).with_retry(retry);
-        // Compose and Helm pass unset variables as empty ones.
-        for (name, value) in std::env::vars_os().filter(|(_, value)| !value.is_empty()) {
-            let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
-            if let (true, Ok(key)) = (name.starts_with("AWS_"), name.to_ascii_lowercase().parse()) {
-                // The client panics on a header or a URL that it cannot build.
-                let value = value.trim();
-                ensure!(!value.contains(char::is_control), "{name} has a control character");
-                let is_url = value.starts_with("http://") || value.starts_with("https://");
-                ensure!(
-                    is_url || !name.starts_with("AWS_ENDPOINT"),
-                    "{name} must begin with https:// or http://"
-                );
-                // The client's errors quote the URL.
-                let is_endpoint = name.to_ascii_uppercase().contains("ENDPOINT");
-                ensure!(
-                    !(is_endpoint && value.contains('@')),
-                    "{name} takes no user or password: use AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
-                );
-                builder = builder.with_config(key, value);
-            }
-        }
+        let builder = s3_builder(std::env::vars_os())?.with_retry(retry);
         let bucket = builder.with_bucket_name(bucket).build().map_err(failed("opening", "the bucket"))?;
         Ok(Self(Box::new(PrefixStore::new(bucket, prefix))))
     }
@@ -168,6 +148,35 @@ impl Store {
         }
         Ok(())
     }
+}
+
+/// Applies the variables named `AWS_…`. Errors quote no value, which may hold a password.
+pub(crate) fn s3_builder(
+    variables: impl Iterator<Item = (OsString, OsString)>,
+) -> anyhow::Result<AmazonS3Builder> {
+    let mut builder = AmazonS3Builder::new().with_allow_http(true);
+    // Compose and Helm pass unset variables as empty ones.
+    for (name, value) in variables.filter(|(_, value)| !value.is_empty()) {
+        let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+        if let (true, Ok(key)) = (name.starts_with("AWS_"), name.to_ascii_lowercase().parse()) {
+            // The client panics on a header or a URL that it cannot build.
+            let value = value.trim();
+            ensure!(!value.contains(char::is_control), "{name} has a control character");
+            let is_url = value.starts_with("http://") || value.starts_with("https://");
+            ensure!(
+                is_url || !name.starts_with("AWS_ENDPOINT"),
+                "{name} must begin with https:// or http://"
+            );
+            // The client's errors quote the URL.
+            let is_endpoint = name.to_ascii_uppercase().contains("ENDPOINT");
+            ensure!(
+                !(is_endpoint && value.contains('@')),
+                "{name} takes no user or password: use AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+            );
+            builder = builder.with_config(key, value);
+        }
+    }
+    Ok(builder)
 }
 
 fn failed(action: &str, name: &str) -> impl FnOnce(Error) -> anyhow::Error {

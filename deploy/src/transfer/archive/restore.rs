@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
+use std::sync::mpsc;
 
 use anyhow::{Context, ensure};
 use redis::cmd;
@@ -105,15 +106,22 @@ pub(in crate::transfer) fn run(
         )))
     };
     save(first)?;
-    for bucket in first..BUCKETS {
-        bar.set_position(bucket as u64);
-        for restored in replay.bucket(bucket)? {
-            load(&mut loader, restored, choice)?;
-            if loader.has_stored_all() {
-                save(bucket)?;
+    // The next bucket is decoded while this one is sent. The channel has no room, so at most two are in
+    // memory. An error drops its receiver, which ends the decoding.
+    std::thread::scope(|scope| -> anyhow::Result<()> {
+        let (sender, decoded) = mpsc::sync_channel::<anyhow::Result<Vec<Restored>>>(0);
+        scope.spawn(move || (first..BUCKETS).try_for_each(|bucket| sender.send(replay.bucket(bucket)).ok()));
+        for (bucket, keys) in (first..BUCKETS).zip(decoded) {
+            bar.set_position(bucket as u64);
+            for restored in keys? {
+                load(&mut loader, restored, choice)?;
+                if loader.has_stored_all() {
+                    save(bucket)?;
+                }
             }
         }
-    }
+        Ok(())
+    })?;
     let loaded = Loaded { moment: Some(timestamp(moment)), ..loader.finish()? };
     bar.finish_and_clear();
     // After a refusal the key stays, so that the restore can be resumed once the cause is fixed.

@@ -181,3 +181,27 @@ impl Shipper {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::assert_stored_as;
+
+    #[test]
+    fn the_resume_point_keeps_its_stored_form() {
+        let point = ResumePoint {
+            run_id: 1,
+            base: Base { start: Link { number: 2, hash: 3 }, from: NO_TIME, parts: vec![4, u128::MAX] },
+            end: Link { number: 5, hash: 6 },
+            partition: 7,
+            hash: *b"0123456789abcdef",
+        };
+        let stored = concat!(
+            r#"{"run_id":1,"base":{"start":{"number":2,"hash":3},"from":0,"#,
+            r#""parts":[4,340282366920938463463374607431768211455]},"end":{"number":5,"hash":6},"#,
+            r#""partition":7,"hash":[48,49,50,51,52,53,54,55,56,57,97,98,99,100,101,102]}"#,
+        );
+        assert_stored_as(&point, stored);
+        assert_eq!(names::spool(RESUME_POINT).as_bytes(), b"{t10790}spool.base");
+    }
+}

@@ -233,3 +233,35 @@ impl Shipper {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::assert_stored_as;
+
+    /// A release that cannot find or read its predecessor's index needs a new archive.
+    #[test]
+    fn the_index_keeps_its_stored_form() {
+        let index = Index {
+            id: u64::MAX,
+            run: 2,
+            run_id: 3,
+            began: UnixMillis(4),
+            is_open: true,
+            position: (5, 6),
+            until: UnixMillis(7),
+            end: Link { number: 8, hash: u128::MAX },
+            uploaded: Link { number: 9, hash: 10 },
+            uploaded_until: UnixMillis(11),
+            deleted: 12,
+            backlog_bytes: 13,
+        };
+        let stored = concat!(
+            r#"{"id":18446744073709551615,"run":2,"run_id":3,"began":4,"is_open":true,"position":[5,6],"#,
+            r#""until":7,"end":{"number":8,"hash":340282366920938463463374607431768211455},"#,
+            r#""uploaded":{"number":9,"hash":10},"uploaded_until":11,"deleted":12,"backlog_bytes":13}"#,
+        );
+        assert_stored_as(&index, stored);
+        assert_eq!(names::spool(INDEX).as_bytes(), b"{t10790}spool.index");
+    }
+}

@@ -34,6 +34,7 @@ pub(super) struct State {
     pub(super) listings: usize,
     /// Runs before each listing, which fails if it returns `false`.
     pub(super) before_listing: Option<fn(&mut Self) -> bool>,
+    pub(super) next_put_panics: bool,
 }
 
 impl State {
@@ -93,6 +94,8 @@ impl Source for Mutex<State> {
     }
 
     fn put(&self, key: Key, content: Content) -> Answer<'_, ()> {
+        let panics = std::mem::take(&mut self.lock().next_put_panics);
+        assert!(!panics, "the test asks for this panic");
         self.lock().keys.insert(key, content);
         Box::pin(ready(Ok(())))
     }

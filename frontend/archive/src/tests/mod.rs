@@ -1,16 +1,19 @@
 mod cluster;
 
+use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tempfile::tempdir;
 use tercet_common::{Content, DataType, Database, UnixMillis, Value};
 use tercet_core::transactions::names;
 use tercet_core::transactions::record::Position;
 
 use self::cluster::{Cluster, State, key, restore, store, verify};
-use crate::objects::OWNER;
-use crate::store::without_secrets;
+use crate::objects::{self, OWNER};
+use crate::store::{s3_builder, without_secrets};
 use crate::{Catalog, EventKind, Location};
 
 /// Bytes that do not compress.
@@ -18,6 +21,14 @@ fn noise(len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     blake3::Hasher::new().finalize_xof().fill(&mut bytes);
     bytes
+}
+
+/// Checks that a document is stored as this line of JSON, and is read back without loss.
+pub(crate) fn assert_stored_as<T: Serialize + DeserializeOwned>(document: &T, json: &str) {
+    let stored = objects::encode(document);
+    assert_eq!(String::from_utf8_lossy(&stored).lines().next(), Some(json));
+    let read: T = objects::decode("the document", &stored).unwrap();
+    assert_eq!(objects::encode(&read), stored);
 }
 
 async fn spans(dir: &Path) -> usize {
@@ -124,6 +135,23 @@ async fn missed_writes_make_a_gap_and_a_new_base() {
 }
 
 #[tokio::test]
+async fn a_panic_in_the_spool_makes_a_gap() {
+    let dir = tempdir().unwrap();
+    let cluster = Cluster::start(dir.path()).await;
+    let before = cluster.push("list", "before");
+    cluster.settle().await;
+    let (missed, _) = cluster.push("missed", "v");
+    cluster.state.lock().next_put_panics = true;
+    cluster.settle().await;
+    let after = cluster.push("list", "after");
+    cluster.settle().await;
+    cluster.expect(&before).await;
+    cluster.expect(&after).await;
+    restore(dir.path(), Some(missed)).await.unwrap_err();
+    assert_eq!((spans(dir.path()).await, &*verify(dir.path()).await), (2, ""));
+}
+
+#[tokio::test]
 async fn a_clock_that_is_set_back_hides_no_write() {
     for step in [5_000, 50_000] {
         let dir = tempdir().unwrap();
@@ -181,6 +209,29 @@ async fn the_retention_is_kept_and_no_more() {
     }
     restore(dir.path(), Some(marks[3].0)).await.unwrap_err();
     assert!(store(dir.path()).list("000001/log").await.unwrap().len() <= 6);
+    assert_eq!(verify(dir.path()).await, "");
+}
+
+/// The cluster's clock is in 1970, so by the wall clock all of its moments are past the retention.
+#[tokio::test]
+async fn a_closed_run_ages_by_the_wall_clock_and_keeps_its_newest_base() {
+    let dir = tempdir().unwrap();
+    let cluster = Cluster::start(dir.path()).await;
+    let old = cluster.push("list", "old");
+    // A second base is due after half of the retention.
+    cluster.state.lock().now += Cluster::RETENTION_MS * 6 / 10;
+    cluster.settle().await;
+    let kept = cluster.push("list", "kept");
+    cluster.settle().await;
+    cluster.expect(&old).await;
+
+    // Missed writes close the run, and the backlog keeps the next one from beginning.
+    cluster.push("list", "waiting");
+    fail_upload(&cluster).await;
+    cluster.state.lock().complete_after = Position { tenure: 2, batch: 0 };
+    cluster.shipper.upkeep().await.unwrap();
+    restore(dir.path(), Some(old.0)).await.unwrap_err();
+    cluster.expect(&kept).await;
     assert_eq!(verify(dir.path()).await, "");
 }
 
@@ -304,4 +355,16 @@ fn credentials_are_never_quoted() {
         without_secrets(error, ["KEY".to_owned(), String::new()].into_iter()),
         "403 for …: ExpiredToken"
     );
+}
+
+#[test]
+fn an_endpoint_with_a_password_is_refused_and_not_quoted() {
+    for name in ["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL_STS"] {
+        let set = |url: &str| s3_builder(std::iter::once((OsString::from(name), OsString::from(url))));
+        assert!(set("https://store.invalid").is_ok(), "{name}");
+        let Err(error) = set("https://ann:hunter2@store.invalid") else { panic!("{name} is accepted") };
+        let message = format!("{error:#}");
+        assert!(message.starts_with(&format!("{name} takes no user or password")), "{message}");
+        assert!(!message.contains("hunter2"), "{message}");
+    }
 }

@@ -297,6 +297,21 @@ mod tests {
     }
 
     #[test]
+    fn the_fields_for_the_archive_keep_their_stored_form() {
+        let head =
+            Head { tenure: 2, complete_after: Some(Position { tenure: 1, batch: 7 }), ..Head::default() };
+        let (position, time) = (Position { tenure: 2, batch: 5 }, UnixMillis(1_798_401_898_773));
+        let mut encoded = Vec::new();
+        encode_head(head, &mut encoded);
+        encode_batch(position, 0, false, time, &mut encoded);
+        let stored = b"\x0a\x0a\x52\x08\x08\x02\x32\x04\x08\x01\x10\x07\
+            \x12\x04\x08\x02\x10\x05\x28\x95\xf2\xec\xc8\xab\x34";
+        assert_eq!(encoded, stored);
+        let records = vec![Record::Head(head)];
+        assert_eq!(decode(stored), Ok(Stored { records, position, time, ..Stored::default() }));
+    }
+
+    #[test]
     fn a_cut_or_unknown_step_is_refused() {
         assert_eq!(decode(&STORED[..STORED.len() - 1]), Err(Damaged));
         assert_eq!(decode(b"\x0a\x05\x0a\x01a\x78\x01"), Err(Damaged));
