@@ -44,6 +44,16 @@ pub(crate) fn record_len(name: &[u8], data: &[u8]) -> usize {
 
 #[inline]
 pub(crate) fn take_number(input: &mut &[u8]) -> Result<u64, Damaged> {
+    // Every search in a block reads dozens of short lengths, so their case is small enough to be inlined.
+    if let [byte @ ..0x80, rest @ ..] = *input {
+        *input = rest;
+        return Ok(u64::from(*byte));
+    }
+    take_long_number(input)
+}
+
+#[inline(never)]
+fn take_long_number(input: &mut &[u8]) -> Result<u64, Damaged> {
     let (mut number, mut shift) = (0, 0);
     loop {
         let [byte, rest @ ..] = *input else { return Err(Damaged) };

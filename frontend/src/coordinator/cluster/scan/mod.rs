@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tercet_common::{Database, PartitionId, Row, UnixMillis};
+use tercet_common::{Database, PARTITIONS, PartitionId, Row, UnixMillis};
 use tercet_core::WorkerIx;
 use tercet_core::op::ReadLevel;
 use tercet_proto::v1;
@@ -179,11 +179,14 @@ fn share_out(
     behind: &HashSet<(PartitionId, WorkerIx)>,
 ) -> Option<BTreeMap<usize, Vec<PartitionId>>> {
     let mut shares: BTreeMap<usize, Vec<PartitionId>> = BTreeMap::new();
+    // Most partitions need no look-up in the sets.
+    let mut is_listed = [false; PARTITIONS as usize];
+    behind.iter().chain(being_written).for_each(|(id, _)| is_listed[id.index()] = true);
     for id in partitions {
         let replicas = ring.config.assignment(*id).replicas.iter().map(|ix| usize::from(*ix));
         let counter = replicas.filter(|ix| up[*ix]).min_by_key(|ix| {
             let replica = (*id, ring.workers[*ix]);
-            (behind.contains(&replica), being_written.contains(&replica))
+            is_listed[id.index()].then(|| (behind.contains(&replica), being_written.contains(&replica)))
         });
         shares.entry(counter?).or_default().push(*id);
     }
