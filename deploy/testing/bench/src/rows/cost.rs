@@ -21,7 +21,7 @@ const BYTES: usize = 100;
 /// Commands in each pipeline of a bulk load.
 const PIPELINE: u64 = 200;
 const BULK_COMMANDS: u64 = 300_000;
-/// A cluster is idle once it has been quiet for this many seconds, the interval of autovacuum.
+/// A cluster is idle once it has been quiet for this many seconds, a worker's maintenance interval.
 const QUIET_SECONDS: usize = 5;
 /// Cores that a quiet system may use beyond its use before any load.
 const QUIET_MARGIN: f64 = 0.05;
