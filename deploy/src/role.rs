@@ -100,7 +100,7 @@ mod linked {
 
 type Metrics = Option<metrics_exporter_prometheus::PrometheusHandle>;
 
-/// What both roles share: logs, metrics, threads, signals.
+/// The setup that both roles share: logs, metrics, threads, signals.
 fn run<F>(role: &'static str, process: &Process, exit_with_parent: bool, body: F) -> anyhow::Result<()>
 where
     F: AsyncFnOnce(Metrics, CancellationToken) -> anyhow::Result<()>,

@@ -245,6 +245,46 @@ tests:
               description: The moments up to the end of its next base cannot be restored.
               runbook: deploy/prometheus/RUNBOOK.md#archivegap
 
+  - name: a gap before the first scrape counts for an hour
+    interval: 1m
+    input_series:
+      - { series: 'tercet_archive_gaps_total{cluster="t",instance="f1"}', values: '_ _ 1x70' }
+      - { series: 'process_start_time_seconds{cluster="t",instance="f1"}', values: '_ _ 100x70' }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ArchiveGap
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: t }
+            exp_annotations:
+              summary: The archive has missed writes
+              description: The moments up to the end of its next base cannot be restored.
+              runbook: deploy/prometheus/RUNBOOK.md#archivegap
+      - { eval_time: 65m, alertname: ArchiveGap }
+
+  - name: a failover to a frontend without the archive, and back
+    interval: 1m
+    input_series:
+      - { series: 'tercet_frontend_active{cluster="t",instance="f1"}', values: '1 1 stale _ _ _ 1 1' }
+      - { series: 'tercet_archive_lag_seconds{cluster="t",instance="f1"}', values: '1 2 stale _ _ _ 1 2' }
+      - { series: 'tercet_frontend_active{cluster="t",instance="f2"}', values: '0 0 1 1 1 1 0 0' }
+      - { series: 'tercet_archive_lag_seconds{cluster="t",instance="f2"}', values: '0x7' }
+      # These two stay quiet.
+      - { series: 'tercet_frontend_active{cluster="never archived",instance="f"}', values: '1x7' }
+      - { series: 'tercet_archive_lag_seconds{cluster="never archived",instance="f"}', values: '0x7' }
+      - { series: 'tercet_frontend_active{cluster="none active",instance="f"}', values: '1 0x6' }
+      - { series: 'tercet_archive_lag_seconds{cluster="none active",instance="f"}', values: '1 0x6' }
+    alert_rule_test:
+      - { eval_time: 3m, alertname: ArchiveStopped }
+      - eval_time: 5m
+        alertname: ArchiveStopped
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: t }
+            exp_annotations:
+              summary: The active frontend does not archive
+              description: The cluster had an archive within the last day. New writes cannot be restored.
+              runbook: deploy/prometheus/RUNBOOK.md#archivestopped
+      - { eval_time: 6m, alertname: ArchiveStopped }
+
   - name: damaged keys until they are deleted
     interval: 1m
     input_series:

@@ -1,4 +1,4 @@
-//! What the doctor has found.
+//! The doctor's findings.
 
 pub(crate) mod machine;
 

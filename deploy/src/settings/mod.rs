@@ -34,7 +34,7 @@ fn former_key(key: &str) -> Option<&'static str> {
 pub(crate) struct Setting {
     /// In kebab case, as in `--hedge-after`.
     pub(crate) key: &'static str,
-    /// What the value is, for `--help`.
+    /// The kind of value, for `--help`.
     pub(crate) value: &'static str,
     /// As a user would write it; empty if there is none. A test compares it with the library's
     /// default.

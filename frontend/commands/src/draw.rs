@@ -29,10 +29,10 @@ pub(crate) fn draw<T>(
         let places = places(view.random, wanted, len);
         return Ok(places.into_iter().filter_map(|place| Some(at(place)?.0)).collect());
     }
-    let (mut drawn, mut room) = (Vec::new(), view.limits.value_bytes_max);
+    let (mut drawn, mut bytes_left) = (Vec::new(), view.limits.value_bytes_max);
     for _ in 0..wanted {
         let Some((member, bytes)) = at(view.random.below(len)) else { break };
-        room = room.checked_sub(bytes + size_of::<Reply>()).ok_or(OUT_OF_RANGE)?;
+        bytes_left = bytes_left.checked_sub(bytes + size_of::<Reply>()).ok_or(OUT_OF_RANGE)?;
         drawn.push(member);
     }
     Ok(drawn)

@@ -418,7 +418,7 @@ impl Link {
     async fn send(&self, lane: &Lane, stream: &mpsc::Sender<RequestBatch>) -> Result<(), LinkError> {
         loop {
             // Reserve first, so that all requests queued during the wait go into one batch.
-            let room = stream.reserve().await.map_err(|_| LinkError::Closed)?;
+            let permit = stream.reserve().await.map_err(|_| LinkError::Closed)?;
             let batch = lane.next_batch().await;
             self.batch_sizes.record(batch.len() as f64);
             let traces = self.spans.if_any(|open| {
@@ -430,7 +430,7 @@ impl Link {
                 traced.map(to_wire).collect::<Vec<_>>()
             });
             let requests = batch.into_iter().map(|(id, request)| convert::request_to_wire(id, request));
-            room.send(RequestBatch { requests: requests.collect(), traces });
+            permit.send(RequestBatch { requests: requests.collect(), traces });
         }
     }
 

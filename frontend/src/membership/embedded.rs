@@ -124,7 +124,7 @@ impl Embedded {
     }
 
     /// Steps the ring manager and publishes its findings. Returns up to `room` calls to make.
-    fn step(&self, room: usize) -> Vec<WorkerCall> {
+    fn step(&self, capacity: usize) -> Vec<WorkerCall> {
         let workers = self.shared.read(|members, _| members.registered());
         self.shared.peers.keep(workers.iter().map(|worker| worker.address.as_str()));
         let findings = self.ring_manager.lock().step(&workers, self.shared.now());
@@ -140,7 +140,7 @@ impl Embedded {
             news.count() > 0
         });
         self.publish();
-        self.ring_manager.lock().due(&workers, room, self.shared.now())
+        self.ring_manager.lock().due(&workers, capacity, self.shared.now())
     }
 
     fn call(

@@ -313,8 +313,8 @@ impl Members {
     /// Members always fit. To fit another spare, evicts the dead one that has been silent longest.
     fn free_slot(&mut self, newcomer: &WorkerId, now: Duration) -> Result<(), RegisterError> {
         let spares = |id: &&WorkerId| self.ring.index_of(id).is_none();
-        let room = WORKERS_MAX - self.ring.members.len();
-        if self.ring.index_of(newcomer).is_some() || self.workers.keys().filter(spares).count() < room {
+        let capacity = WORKERS_MAX - self.ring.members.len();
+        if self.ring.index_of(newcomer).is_some() || self.workers.keys().filter(spares).count() < capacity {
             return Ok(());
         }
         let dead = |id: &&WorkerId| self.detector.verdict(id, now) == Verdict::Dead;

@@ -367,13 +367,13 @@ impl RingManager {
 
     /// Returns up to `room` calls to make now. `workers` must be those of the last
     /// [`RingManager::step`].
-    pub fn due(&mut self, workers: &[Registered], room: usize, now: Duration) -> Vec<WorkerCall> {
+    pub fn due(&mut self, workers: &[Registered], capacity: usize, now: Duration) -> Vec<WorkerCall> {
         let mut due = Vec::new();
         let mut reminders = self.known.values().filter(|known| known.has_under_way(Kind::Remember)).count();
         for worker in workers {
             let Some(known) = self.known.get_mut(worker.id()) else { continue };
             for kind in Kind::ALL {
-                if due.len() >= room {
+                if due.len() >= capacity {
                     return due;
                 }
                 // Skip early: building a reminder is expensive in a large cluster.
@@ -552,7 +552,7 @@ mod tests {
         }
 
         /// Steps until nothing changes, and returns the calls that are due.
-        fn due(&mut self, room: usize) -> Vec<WorkerCall> {
+        fn due(&mut self, capacity: usize) -> Vec<WorkerCall> {
             loop {
                 self.workers = self.members.registered();
                 for (worker, findings) in self.ring_manager.step(&self.workers, self.now) {
@@ -562,7 +562,7 @@ mod tests {
                     self.members.set_ring(ring.clone());
                 }
                 if self.members.registered() == self.workers {
-                    return self.ring_manager.due(&self.workers, room, self.now);
+                    return self.ring_manager.due(&self.workers, capacity, self.now);
                 }
             }
         }

@@ -92,7 +92,7 @@ impl ReceiptLog {
         if may_write {
             state.last_write = position;
         }
-        (position > state.waived).then(|| CommandId::Relayed { book: self.clone(), position, may_write })
+        (position > state.waived).then(|| CommandId::Relayed { log: self.clone(), position, may_write })
     }
 
     pub(crate) fn has_unconfirmed_write(&self) -> bool {
@@ -121,12 +121,12 @@ impl ReceiptLog {
     /// The call that adds a receipt after the remembered ones, and drops those that are confirmed.
     pub(super) fn record(self: &Arc<Self>, position: u64, reply: &Reply) -> Call {
         let reply = format::encode(reply, REPLY_BYTES_MAX).unwrap_or_default();
-        let (book, receipt) = (self.clone(), Receipt { reply, ..self.receipt(position) });
+        let (log, receipt) = (self.clone(), Receipt { reply, ..self.receipt(position) });
         change_list(&self.key, move |view| {
             let stored = last_receipt(view.entry(0))?.map_or(0, |last| last.position);
             // The list may have to wait for pages, so the lock is not held meanwhile.
             let (confirmed, remembered) = {
-                let mut state = book.state.lock();
+                let mut state = log.state.lock();
                 state.is_stored = true;
                 state.remembered.retain(|earlier| stored < earlier.position && earlier.position < position);
                 (state.confirmed, state.remembered.clone())
@@ -145,16 +145,16 @@ impl ReceiptLog {
     /// The call that shuts earlier generations out, whose commands may still be waiting to run. Its
     /// reply is for [`Self::command_outcomes`].
     pub(crate) fn fence(self: &Arc<Self>) -> Call {
-        let book = self.clone();
+        let log = self.clone();
         change_list(&self.key, move |view| {
             let last = last_receipt(view.entry(0))?;
             // The other half of the lifetime allows for clocks that differ.
-            if last.is_none() && view.now().0.saturating_sub(book.origin.waiting_since.0) > LIFETIME_MS / 2 {
+            if last.is_none() && view.now().0.saturating_sub(log.origin.waiting_since.0) > LIFETIME_MS / 2 {
                 return Err(CommandError::text("ERR the receipts may have expired"));
             }
             let last = last.unwrap_or_default();
-            book.check_generation(&last)?;
-            append(view, &book.receipt(last.position))?;
+            log.check_generation(&last)?;
+            append(view, &log.receipt(last.position))?;
             Ok(Reply::array(view.list_mut(0)?.iter().map(Reply::Bulk)))
         })
     }

@@ -144,6 +144,37 @@ mod tests {
     }
 
     #[test]
+    fn replies_keep_their_stored_form() {
+        let parts: [&[u8]; 8] = [
+            b"*\x05",
+            b"%\x04_\x00n\x00",
+            b":\x80\x80\x80\x80\x80\x80\x80\x80\x80\x01",
+            b",\x80\x80\x80\x80\x80\x80\x80\xf0\xbf\x01",
+            b"p\x02#\x01+\x02OK",
+            b"m\x02-\x06ERR no~\x00",
+            b">\x03.\x041.50(\x017=\x04text",
+            b"$\x03\xff\r\n",
+        ];
+        let stored = Bytes::from(parts.concat());
+        assert_eq!(encode(&of_every_kind(), 100), Some(stored.clone()));
+        assert_eq!(decode(stored), Some(of_every_kind()));
+    }
+
+    #[test]
+    fn a_receipt_keeps_its_stored_form() {
+        let receipt = Receipt {
+            generation: 7,
+            position: 300,
+            fingerprint: Bytes::from_static(b"id"),
+            reply: Bytes::from_static(b"+\x02OK"),
+        };
+        let stored = Bytes::from_static(b"\x08\x07\x10\xac\x02\x1a\x02id\x22\x04+\x02OK");
+        assert_eq!(receipt.to_bytes(), stored);
+        assert_eq!(receipt.reply(), Reply::OK);
+        assert_eq!(Receipt::from_bytes(stored).ok(), Some(receipt));
+    }
+
+    #[test]
     fn a_reply_is_kept_exactly_or_not_at_all() {
         assert_eq!(encode(&of_every_kind(), 100).and_then(decode), Some(of_every_kind()));
         assert_eq!(encode(&of_every_kind(), 40), None);

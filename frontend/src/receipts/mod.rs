@@ -29,7 +29,7 @@ pub(crate) const KEY_REUSED: &str = "ERR this Idempotency-Key was used for anoth
 #[derive(Clone)]
 pub enum CommandId {
     /// The command that ends at this position in the input of a relayed connection.
-    Relayed { book: Arc<ReceiptLog>, position: u64, may_write: bool },
+    Relayed { log: Arc<ReceiptLog>, position: u64, may_write: bool },
     /// An HTTP request with an `Idempotency-Key`.
     Request { key: Key, fingerprint: Bytes },
 }
@@ -42,7 +42,7 @@ impl CommandId {
     /// The list that the command's transaction has to lock. A read has none.
     pub(crate) fn key(&self) -> Option<&Key> {
         match self {
-            Self::Relayed { book, may_write, .. } => may_write.then_some(&book.key),
+            Self::Relayed { log, may_write, .. } => may_write.then_some(&log.key),
             Self::Request { key, .. } => Some(key),
         }
     }
@@ -51,7 +51,7 @@ impl CommandId {
     pub(crate) fn find_receipt(&self, stored: Option<&Entry>) -> Result<Option<Reply>, CommandError> {
         let Some(last) = last_receipt(stored)? else { return Ok(None) };
         match self {
-            Self::Relayed { book, .. } => book.check_generation(&last).map(|()| None),
+            Self::Relayed { log, .. } => log.check_generation(&last).map(|()| None),
             Self::Request { fingerprint, .. } if *fingerprint == last.fingerprint => Ok(Some(last.reply())),
             Self::Request { .. } => Err(CommandError::text(KEY_REUSED)),
         }
@@ -60,11 +60,11 @@ impl CommandId {
     /// The call that stores the command's receipt, if it needs one now.
     pub(crate) fn record(&self, reply: &Reply, has_effect: bool) -> Option<Call> {
         match self {
-            Self::Relayed { book, position, may_write: true } if has_effect => {
-                Some(book.record(*position, reply))
+            Self::Relayed { log, position, may_write: true } if has_effect => {
+                Some(log.record(*position, reply))
             }
-            Self::Relayed { book, position, .. } => {
-                book.remember(*position, reply);
+            Self::Relayed { log, position, .. } => {
+                log.remember(*position, reply);
                 None
             }
             Self::Request { key, fingerprint } => {

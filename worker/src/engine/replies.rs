@@ -49,7 +49,7 @@ pub(crate) struct ReplyQueue {
     /// Wakes the one sender.
     ready: Notify,
     /// Wakes the one receiver, when answers have left.
-    room: Notify,
+    capacity: Notify,
     /// Wakes [`Self::give_signs_of_life`].
     asked: Notify,
 }
@@ -58,10 +58,10 @@ impl ReplyQueue {
     /// Counts requests that came in, and says how many of them are within the bound.
     pub(crate) fn expect(&self, requests: usize) -> usize {
         let mut state = self.state.lock();
-        let room = UNANSWERED_MAX.saturating_sub(state.unanswered);
+        let capacity = UNANSWERED_MAX.saturating_sub(state.unanswered);
         state.unanswered += requests;
         self.asked.notify_one();
-        room.min(requests)
+        capacity.min(requests)
     }
 
     /// Has signs of life sent for as long as it is polled. An idle stream needs no timer.
@@ -101,7 +101,7 @@ impl ReplyQueue {
     pub(crate) async fn next_batch(&self) -> Option<Vec<v1::Reply>> {
         loop {
             if let Some(batch) = self.take() {
-                self.room.notify_one();
+                self.capacity.notify_one();
                 return Some(batch.into_iter().map(|(id, reply)| reply_to_wire(id, reply)).collect());
             }
             if self.is_done() {
@@ -141,7 +141,7 @@ impl ReplyQueue {
     /// Waits until the stream has taken enough of its answers. Cancel-safe. For one task at a time.
     pub(crate) async fn wait_for_capacity(&self) {
         while self.state.lock().is_full() {
-            self.room.notified().await;
+            self.capacity.notified().await;
         }
     }
 }

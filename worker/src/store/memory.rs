@@ -288,7 +288,7 @@ impl Data {
         format!("{}/{}", self.name, self.drawn)
     }
 
-    fn room(&self) -> Result<(), StoreError> {
+    fn check_space(&self) -> Result<(), StoreError> {
         if self.full { Err(disk_full()) } else { Ok(()) }
     }
 }
@@ -534,7 +534,7 @@ impl Store for MemoryStore {
     fn remember(&self, memory: RecoveryNotes) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
             self.with(|data| {
-                data.room()?;
+                data.check_space()?;
                 data.durable.remember(memory);
                 Ok(())
             })
@@ -550,7 +550,7 @@ impl Store for MemoryStore {
             let ballot = |term: Term| Promise { epoch: Epoch(0), term }.ballot(0);
             storable([ballot(register.promised), ballot(register.accepted)])?;
             self.with(|data| {
-                data.room()?;
+                data.check_space()?;
                 data.note();
                 data.durable.register = register;
                 Ok(())
@@ -561,7 +561,7 @@ impl Store for MemoryStore {
     fn renew_identity(&self) -> BoxFuture<'_, Result<String, StoreError>> {
         Box::pin(async {
             self.with(|data| {
-                data.room()?;
+                data.check_space()?;
                 data.durable.worker_uuid = data.draw_uuid();
                 Ok(data.durable.worker_uuid.clone())
             })
@@ -575,7 +575,7 @@ impl Store for MemoryStore {
     ) -> BoxFuture<'_, Result<u64, StoreError>> {
         Box::pin(async move {
             self.with(|data| {
-                data.room()?;
+                data.check_space()?;
                 Ok(data.durable.drop_leftovers(&partitions, limit))
             })
         })
@@ -584,7 +584,7 @@ impl Store for MemoryStore {
     fn keep_piece(&self, at: PieceOf, data: Bytes) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
             self.with(|data_on_disk| {
-                data_on_disk.room()?;
+                data_on_disk.check_space()?;
                 data_on_disk.durable.keep_piece(at, data);
                 Ok(())
             })
@@ -619,20 +619,20 @@ impl Store for MemoryStore {
     fn keep_conflict(&self, conflict: Conflict) -> BoxFuture<'_, Result<bool, StoreError>> {
         Box::pin(async move {
             self.with(|data| {
-                data.room()?;
+                data.check_space()?;
                 Ok(data.durable.keep_conflict(conflict))
             })
         })
     }
 
     fn probe_commit(&self) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async { self.with(|data| data.room()) })
+        Box::pin(async { self.with(|data| data.check_space()) })
     }
 
     fn keep_promises(&self, promises: Vec<(PartitionId, Promise)>) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
             self.with(|data| {
-                data.room()?;
+                data.check_space()?;
                 data.note();
                 promises.into_iter().for_each(|(partition, promise)| data.durable.raise(partition, promise));
                 Ok(())

@@ -10,6 +10,7 @@ mod codec;
 pub mod fuzzing;
 mod ledger;
 mod memo;
+#[cfg(any(test, feature = "testing"))]
 pub mod memory;
 mod memtable;
 mod merge;
@@ -24,6 +25,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+#[cfg(any(test, feature = "testing"))]
 pub use memory::{MemoryDisk, MemoryStore, Snapshot};
 pub use postgres::PostgresStore;
 pub use postgres::inspect::{Inspection, inspect};

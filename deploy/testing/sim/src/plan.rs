@@ -1,4 +1,4 @@
-//! What a seed decides before anything happens: how large the cluster is, how fast things go, what
+//! The plan that a seed fixes before anything happens: how large the cluster is, how fast things go, what
 //! goes wrong.
 //!
 //! Schedules that do a bit of everything all look alike. So each seed leaves most kinds of trouble

@@ -49,7 +49,7 @@ const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 const REREADS_MAX: usize = 16;
 
 pub(super) struct Bodies {
-    room: Arc<Semaphore>,
+    memory: Arc<Semaphore>,
     lagging: Arc<Semaphore>,
     pieces_fetched: AtomicU64,
     pieces_given: AtomicU64,
@@ -79,9 +79,9 @@ impl Drop for Upload<'_> {
 
 impl Bodies {
     pub(super) fn new(cluster: Weak<Cluster>) -> Self {
-        let room = Arc::new(Semaphore::new(FETCHED_KIB_MAX));
+        let memory = Arc::new(Semaphore::new(FETCHED_KIB_MAX));
         Self {
-            room,
+            memory,
             lagging: Arc::new(Semaphore::new(LAGGING_KIB_MAX)),
             pieces_fetched: AtomicU64::new(0),
             pieces_given: AtomicU64::new(0),
@@ -95,9 +95,9 @@ impl Bodies {
     /// Waits in line for memory, for as long as the fetches ahead make progress.
     async fn reserve(&self, bytes: usize, timeout: Duration) -> Result<OwnedSemaphorePermit, Missing> {
         let units = bytes.div_ceil(1024).min(FETCHED_KIB_MAX) as u32;
-        let room = self.room.clone().acquire_many_owned(units);
+        let memory = self.memory.clone().acquire_many_owned(units);
         let fetched = || self.pieces_fetched.load(Ordering::Relaxed);
-        unless_stalled(timeout, fetched, room).await.and_then(Result::ok).ok_or(Missing::Full)
+        unless_stalled(timeout, fetched, memory).await.and_then(Result::ok).ok_or(Missing::Full)
     }
 
     pub(super) fn pieces_moved(&self) -> u64 {
@@ -149,7 +149,7 @@ impl Bodies {
 /// Fetched bytes, which count against the memory limit until they are dropped.
 struct Held {
     bytes: Vec<u8>,
-    _room: OwnedSemaphorePermit,
+    _memory: OwnedSemaphorePermit,
 }
 
 impl AsRef<[u8]> for Held {
@@ -234,10 +234,10 @@ impl Cluster {
             have.extend(ended.ok().flatten());
         }
         let units = data.len().div_ceil(1024).min(LAGGING_KIB_MAX) as u32;
-        if let Ok(room) = self.bodies.lagging.clone().try_acquire_many_owned(units) {
+        if let Ok(memory) = self.bodies.lagging.clone().try_acquire_many_owned(units) {
             tokio::spawn(async move {
                 while uploads.join_next().await.is_some() {}
-                drop(room);
+                drop(memory);
             });
         }
         true
@@ -301,7 +301,7 @@ impl Cluster {
 
     /// Downloads part of a body. The bytes count against the memory limit until they are dropped.
     async fn fetch(&self, key: &Key, body: Body, range: Range<usize>) -> Result<Bytes, Missing> {
-        let room = self.bodies.reserve(range.len(), self.config.slow_timeout).await?;
+        let memory = self.bodies.reserve(range.len(), self.config.slow_timeout).await?;
         let first = u32::try_from(range.start / PIECE_BYTES).unwrap_or(u32::MAX);
         let end = u32::try_from(range.end.div_ceil(PIECE_BYTES)).unwrap_or(u32::MAX);
         let (pace, source) = (self.bodies.pace(key, body), Source::default());
@@ -317,7 +317,7 @@ impl Cluster {
             bytes.extend_from_slice(&piece?);
             self.bodies.pieces_fetched.fetch_add(1, Ordering::Relaxed);
         }
-        Ok(Bytes::from_owner(Held { bytes, _room: room }))
+        Ok(Bytes::from_owner(Held { bytes, _memory: memory }))
     }
 
     async fn fetch_piece(

@@ -92,9 +92,9 @@ impl Cluster {
 impl Events for Cluster {
     fn replies(&self, worker: WorkerIx, replies: Vec<(u64, ReplicaReply)>) {
         let Some(formed) = self.formed() else { return };
-        let room = replies.len().div_ceil(self.cores);
+        let capacity = replies.len().div_ceil(self.cores);
         let mut by_shard: SmallVec<[Vec<_>; INLINE_CORES_MAX]> =
-            (0..self.cores).map(|_| Vec::with_capacity(room)).collect();
+            (0..self.cores).map(|_| Vec::with_capacity(capacity)).collect();
         for (id, reply) in replies {
             if let ReplicaReply::Refused(Refusal::Epoch { .. }) = reply {
                 self.is_epoch_refused.store(true, Ordering::Relaxed);

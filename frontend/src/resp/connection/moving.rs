@@ -55,7 +55,7 @@ impl<S> Hooks for Moving<S> {
 
     fn id(&self, session: &Session, entry: &Entry) -> Option<CommandId> {
         let relay = self.relay.as_ref()?;
-        handover::command_id(relay.book.as_ref()?, relay.ledger.scanned, session, entry)
+        handover::command_id(relay.receipts.as_ref()?, relay.ledger.scanned, session, entry)
     }
 
     fn before_run(&mut self, session: &Session, entry: &Entry, words: &[Bytes]) {
@@ -73,11 +73,11 @@ impl<S> Hooks for Moving<S> {
 
 /// Runs [`ReceiptLog::fence`]. A failure makes the client's writes uncertain, so it tries again where that
 /// can help.
-async fn fence(book: &Arc<ReceiptLog>, gateway: &Gateway) -> Option<Reply> {
+async fn fence(receipts: &Arc<ReceiptLog>, gateway: &Gateway) -> Option<Reply> {
     const RETRY_AFTER: Duration = Duration::from_millis(20);
     let deadline = Instant::now() + gateway.config.slow_timeout;
     loop {
-        match runner::start(&gateway.coordinator, book.fence()).ok()?.await {
+        match runner::start(&gateway.coordinator, receipts.fence()).ok()?.await {
             Err(Failure::Op(OpError::Busy | OpError::NotTaken | OpError::Uncertain))
                 if Instant::now() < deadline && !gateway.failover.is_leaving() =>
             {
@@ -90,7 +90,7 @@ async fn fence(book: &Arc<ReceiptLog>, gateway: &Gateway) -> Option<Reply> {
 
 pub(super) struct Relay<S> {
     pub(super) ledger: Ledger,
-    book: Option<Arc<ReceiptLog>>,
+    receipts: Option<Arc<ReceiptLog>>,
     send: fn(&mut S, Option<ResumePoint>),
 }
 
@@ -112,10 +112,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
         };
         let mut verdicts: VecDeque<_> = arrival.verdicts.into_iter().map(|verdict| (verdict, None)).collect();
-        if let Some(book) = arrival.book.filter(|_| !arrival.ends.is_empty()) {
-            let fenced = fence(&book, &gateway).await;
-            let command_outcomes =
-                fenced.and_then(|fenced| book.command_outcomes(fenced, &arrival.ends)).unwrap_or_default();
+        if let Some(receipts) = arrival.receipts.filter(|_| !arrival.ends.is_empty()) {
+            let fenced = fence(&receipts, &gateway).await;
+            let command_outcomes = fenced
+                .and_then(|fenced| receipts.command_outcomes(fenced, &arrival.ends))
+                .unwrap_or_default();
             verdicts
                 .iter_mut()
                 .rev()
@@ -151,13 +152,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// still to be sent.
     pub(crate) async fn run_relayed(
         mut self,
-        book: Option<Arc<ReceiptLog>>,
+        receipts: Option<Arc<ReceiptLog>>,
     ) -> (End, Bytes, Option<ResumePoint>)
     where
         S: Relayed,
     {
         self.moving.relay =
-            Some(Box::new(Relay { ledger: Ledger::new(&self.dispatcher.session), book, send: S::send }));
+            Some(Box::new(Relay { ledger: Ledger::new(&self.dispatcher.session), receipts, send: S::send }));
         let end = std::future::poll_fn(|cx| self.poll(cx)).await;
         let output = self.output.buf.split().freeze();
         let resume_point = self.moving.relay.as_mut().and_then(|relay| relay.ledger.wrote(output.len()));

@@ -62,7 +62,7 @@ pub(crate) struct Arrival {
     /// For the first commands of the input; the rest just run.
     pub(crate) verdicts: Vec<Verdict>,
     /// `None` from a standby of a release without receipts.
-    pub(crate) book: Option<Arc<ReceiptLog>>,
+    pub(crate) receipts: Option<Arc<ReceiptLog>>,
     /// Where the commands of the last verdicts end in the input, as far as receipts can tell their fates.
     pub(crate) ends: Vec<usize>,
 }
@@ -121,7 +121,7 @@ impl Handover {
             session: self.session.clone(),
             subscriptions: self.subscriptions.clone(),
             verdicts,
-            book: Some(ReceiptLog::new(self.origin)),
+            receipts: Some(ReceiptLog::new(self.origin)),
             ends,
         }
     }

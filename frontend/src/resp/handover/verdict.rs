@@ -77,17 +77,17 @@ fn takes_receipt(session: &Session, entry: &Entry) -> bool {
 
 /// The id of the relayed command that ends at this offset, if it can have a receipt.
 pub(in crate::resp) fn command_id(
-    book: &Arc<ReceiptLog>,
+    receipts: &Arc<ReceiptLog>,
     end: usize,
     session: &Session,
     entry: &Entry,
 ) -> Option<CommandId> {
     // A message needs the log only if an earlier write might otherwise run again after it.
     let publishes_behind_write =
-        || parts(session, entry).all(Entry::is_transactional) && book.has_unconfirmed_write();
+        || parts(session, entry).all(Entry::is_transactional) && receipts.has_unconfirmed_write();
     match takes_receipt(session, entry) {
-        true => book.command(end, session.writes(entry)),
-        false if publishes_behind_write() => book.command(end, true),
+        true => receipts.command(end, session.writes(entry)),
+        false if publishes_behind_write() => receipts.command(end, true),
         false => None,
     }
 }

@@ -13,10 +13,10 @@ impl Relayed for DuplexStream {
 
 async fn relay(server: &TestServer, handover: &Handover) -> TestClient {
     let ((ours, theirs), arrival) = (tokio::io::duplex(64 * 1024), handover.arrival());
-    let book = arrival.book.clone();
+    let receipts = arrival.receipts.clone();
     let connection =
         Connection::arrive(theirs, server.gateway.clone(), Peer::default(), arrival).await.unwrap();
-    let mut client = TestClient::over(ours, async { drop(connection.run_relayed(book).await) });
+    let mut client = TestClient::over(ours, async { drop(connection.run_relayed(receipts).await) });
     client.send(&handover.input).await;
     client
 }

@@ -43,16 +43,18 @@ pub(in crate::standby) fn serve(
                 let id = frame.connection;
                 if let Some(open) = frame.open.take() {
                     let (peer, arrival) = wire::arrival(*open);
-                    let port = Port::new(id, arrival.book.clone(), frames.clone());
+                    let port = Port::new(id, arrival.receipts.clone(), frames.clone());
                     let received = port.received.clone();
                     let task = tokio::spawn(port.serve(peer, arrival, gateway.clone()));
                     ports.insert(id, (received, AbortOnDropHandle::new(task)));
                 }
                 if frame.is_reset {
-                    let book = ports.remove(&id).and_then(|(received, _)| received.lock().book.take());
+                    let receipts =
+                        ports.remove(&id).and_then(|(received, _)| received.lock().receipts.take());
                     // If this fails, the receipts expire.
                     drop(
-                        book.and_then(|book| book.discard())
+                        receipts
+                            .and_then(|receipts| receipts.discard())
                             .map(|call| runner::start(&gateway.coordinator, call)),
                     );
                 } else if ports.get(&id).is_some_and(|(received, _)| !received.lock().add(frame)) {
@@ -67,7 +69,7 @@ pub(in crate::standby) fn serve(
 /// The data that the standby has sent for one connection.
 #[derive(Default)]
 struct Received {
-    book: Option<Arc<ReceiptLog>>,
+    receipts: Option<Arc<ReceiptLog>>,
     /// The bytes of input so far.
     total: usize,
     input: BytesMut,
@@ -82,10 +84,10 @@ impl Received {
     fn add(&mut self, frame: Input) -> bool {
         self.input.extend_from_slice(&frame.data);
         self.total += frame.data.len();
-        if let Some(book) = &self.book {
-            book.confirm(frame.confirmed);
+        if let Some(receipts) = &self.receipts {
+            receipts.confirm(frame.confirmed);
             if !frame.wants_receipts && !frame.data.is_empty() {
-                book.waive(self.total);
+                receipts.waive(self.total);
             }
         }
         self.is_complete |= frame.is_last;
@@ -112,13 +114,13 @@ struct Port {
 }
 
 impl Port {
-    fn new(id: u64, book: Option<Arc<ReceiptLog>>, frames: mpsc::UnboundedSender<Output>) -> Self {
-        let received = Arc::new(Mutex::new(Received { book, ..Received::default() }));
+    fn new(id: u64, receipts: Option<Arc<ReceiptLog>>, frames: mpsc::UnboundedSender<Output>) -> Self {
+        let received = Arc::new(Mutex::new(Received { receipts, ..Received::default() }));
         Self { id, received, credit: Credit::default(), written: Vec::new(), frames }
     }
 
     async fn serve(mut self, peer: Peer, arrival: Arrival, gateway: Arc<Gateway>) {
-        let book = arrival.book.clone();
+        let receipts = arrival.receipts.clone();
         if arrival.session.is_none()
             && let Err(refusal) = server::admit(&gateway, &peer)
         {
@@ -128,7 +130,7 @@ impl Port {
         else {
             return;
         };
-        match connection.run_relayed(book).await {
+        match connection.run_relayed(receipts).await {
             (End::Moved, mut data, resume_point) => {
                 while data.len() > FRAME_BYTES_MAX {
                     self.emit(Output { data: data.split_to(OUTPUT_BYTES_MAX), ..Output::default() });

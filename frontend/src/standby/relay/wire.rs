@@ -29,7 +29,7 @@ pub(super) fn arrival(open: wire::Open) -> (Peer, Arrival) {
         Some(Origin { id, generation, confirmed, waiting_since: UnixMillis(waiting_since_ms) })
     });
     let arrival = Arrival {
-        book: origin.map(ReceiptLog::new),
+        receipts: origin.map(ReceiptLog::new),
         ends: open.ends.into_iter().map(|end| end as usize).collect(),
         session: open.session,
         subscriptions: from_wire(open.subscriptions),

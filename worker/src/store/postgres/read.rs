@@ -130,13 +130,13 @@ pub(super) async fn read(
         }
     }
     large.sort_unstable();
-    let mut room = LARGE_BYTES_MAX;
+    let mut bytes_left = LARGE_BYTES_MAX;
     for (nth, (at, bytes)) in large.into_iter().enumerate() {
-        if nth > 0 && bytes > room {
+        if nth > 0 && bytes > bytes_left {
             found.truncate(at);
             break;
         }
-        room = room.saturating_sub(bytes);
+        bytes_left = bytes_left.saturating_sub(bytes);
         let (partition, hash) = (smallint(keys[at].0), HashColumn(keys[at].1.0));
         let stored = query(session, &READ, &[&[partition].as_slice(), &[hash].as_slice(), &i32::MAX]).await?;
         found[at] = stored.first().map(|stored| row_at(stored, 2, stored.get(1))).transpose()?;

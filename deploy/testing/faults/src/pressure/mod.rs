@@ -29,7 +29,7 @@ use crate::{NOT_TRIED, VIOLATED};
 const WORKERS: u16 = 4;
 /// A connection that stays silent for so long counts as lost.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// What a frontend logs when it has taken the cluster. Unlike a metric, it outlives the process.
+/// The line a frontend logs when it has taken the cluster. Unlike a metric, it outlives the process.
 const ACTIVATION: &str = "this frontend is active";
 
 #[derive(Debug, clap::Args)]
@@ -103,7 +103,7 @@ async fn try_row(row: Row, args: &Args, binary: &Binary, outcome: &mut Outcome) 
     result
 }
 
-/// What has happened to a cluster since it started.
+/// The events in a cluster since it started.
 struct History {
     activations: u64,
     configuration: u64,
