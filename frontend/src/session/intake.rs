@@ -20,6 +20,9 @@ pub(crate) const FREE_BYTES: usize = 64 * 1024;
 pub(crate) const PASSES: usize = 3;
 /// A client that sends slowly loses its pass after this long, so that it cannot keep the others out.
 pub(crate) const LEASE: Duration = Duration::from_secs(1);
+/// Each time that a holder has sent this much, its lease begins again. Otherwise all commands that take
+/// longer than a lease would grow in turn, and fill the memory before one is complete.
+const RENEWAL_BYTES: usize = 512 * 1024;
 
 /// One connection's progress with the command that it is reading.
 #[derive(Default)]
@@ -61,7 +64,13 @@ impl Intake {
     }
 
     pub(crate) fn read(&mut self, bytes: usize) {
+        let renewals = self.read_bytes / RENEWAL_BYTES;
         self.read_bytes = self.read_bytes.saturating_add(bytes);
+        if let Pass::Held { until, .. } = &mut self.pass
+            && self.read_bytes / RENEWAL_BYTES > renewals
+        {
+            *until = Instant::now() + LEASE;
+        }
     }
 
     pub(crate) fn stop_waiting(&mut self) {
@@ -84,5 +93,20 @@ impl Intake {
         }
         self.release();
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_holder_that_makes_progress_keeps_its_pass() {
+        for (bytes, keeps) in [(RENEWAL_BYTES - 1, false), (RENEWAL_BYTES, true)] {
+            let mut intake =
+                Intake { read_bytes: 0, pass: Pass::Held { _permit: None, until: Instant::now() } };
+            intake.read(bytes);
+            assert_eq!(intake.check_lease().is_some(), keeps);
+        }
     }
 }
