@@ -233,6 +233,8 @@ impl Feed {
         let mut keys: Vec<Key> = keys.into_iter().map(|key| numbering.shown_key(key)).collect();
         let KeyFilter { database, prefix, .. } = &self.filter;
         keys.retain(|key| key.database() == *database && key.as_bytes().starts_with(prefix));
+        // A probe may leave a tombstone, which no client has caused.
+        keys.retain(|key| !names::is_probe(key));
         Ok(unknown.is_empty().then_some(keys))
     }
 }
