@@ -67,8 +67,6 @@ async fn a_flush_is_undone_although_the_frontend_has_crashed() {
     ] {
         assert!(!matches!(client.command(line).await, Reply::Error(_)), "{line}");
     }
-    // A flush leaves the record of a content type behind, so this replaces it.
-    put_typed(&cluster, "text/plain").await;
 
     let events = eventually("the flush is archived", async || {
         json(&["archive", "history", url, "list"]).await.filter(|events| events.len() > 2)
@@ -80,6 +78,8 @@ async fn a_flush_is_undone_although_the_frontend_has_crashed() {
     assert_eq!(json(&[&restore[..], &["--match", "pl*"]].concat()).await.unwrap()[0]["keys"], 1);
     assert!(client.command("FCALL f 0").await.expect_error().contains("not found"));
     assert_eq!(json(&restore).await, None, "the cluster is not empty");
+    // A flush leaves the record of a content type behind, so this replaces it.
+    put_typed(&cluster, "text/plain").await;
     json(&[&restore[..], &["--merge"]].concat()).await.unwrap();
     for (line, expected) in [
         ("DBSIZE", 1107),
