@@ -14,7 +14,8 @@ use tercet_common::pages::{self, Interrupt};
 use tercet_common::{DataType, Databases, Key, Row, UnixMillis};
 use tokio::runtime::Handle;
 
-use super::{check_key_count, look, rows};
+use super::listed::Listed;
+use super::{KEYS_MAX, check_key_count, look, rows};
 use crate::coordinator::{self, CommitError, Transaction};
 use crate::hub::{Hub, Unblocked};
 use crate::waiters::Claim;
@@ -31,6 +32,7 @@ pub struct Draft {
     cells: Vec<Cell>,
     /// The places of changed keys, in the order of their first changes.
     changed: SmallVec<[usize; 4]>,
+    listed: Listed,
     /// Keys that calls wanted and that could not be locked without waiting. Calls go on as if these
     /// did not exist, which finds further missing keys; but nothing of the draft counts.
     pub(super) missing: Vec<Key>,
@@ -78,6 +80,7 @@ impl Draft {
             random: Random::new(seed),
             limits,
             changed: SmallVec::new(),
+            listed: Listed::default(),
             missing: Vec::new(),
             refusal: None,
             interrupt: None,
@@ -252,18 +255,28 @@ impl Draft {
         self.transaction.renaming.as_ref().map_or(database, |renaming| renaming.names.stored(database))
     }
 
+    /// Announces keys that the next calls may use one by one, in this order.
+    pub fn foresee(&mut self, keys: impl IntoIterator<Item = Key>) {
+        self.listed = Listed::new(keys);
+    }
+
     /// Locks the keys that are not locked yet, or notes them as missing.
     pub(super) fn lock_if<'a>(
         &mut self,
         may_extend: bool,
         keys: impl IntoIterator<Item = &'a Key>,
     ) -> Result<(), CommandError> {
-        let keys: Vec<Key> =
-            keys.into_iter().filter(|key| self.transaction.place_of(key).is_none()).cloned().collect();
+        let is_locked = |key: &Key| self.transaction.place_of(key).is_some();
+        let mut keys: Vec<Key> = keys.into_iter().filter(|key| !is_locked(key)).cloned().collect();
         if keys.is_empty() {
             return Ok(());
         }
-        check_key_count(self.cells.len() + self.missing.len() + keys.len())?;
+        let count = self.cells.len() + self.missing.len() + keys.len();
+        check_key_count(count)?;
+        if self.missing.is_empty() {
+            let following = self.listed.following(&keys, is_locked);
+            keys.extend(following.into_iter().take(KEYS_MAX - count));
+        }
         let extended = match &self.runtime {
             _ if !self.missing.is_empty() => None,
             _ if !may_extend => Some(Err(CommitError::Again)),

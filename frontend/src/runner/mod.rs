@@ -10,6 +10,7 @@ pub mod atomic;
 pub mod batch;
 pub mod blocking;
 pub mod draft;
+mod listed;
 mod look;
 mod pending;
 pub mod program;

@@ -64,6 +64,20 @@ fn one_key_is_written_read_changed_and_deleted() {
 }
 
 #[test]
+fn foreseen_keys_are_locked_ahead_of_their_use() {
+    let (_, coordinator) = engine();
+    let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    let keys = atomic::Keys { whole: true, ..atomic::Keys::default() };
+    let locked = atomic::transact(coordinator.clone(), keys, move |draft| {
+        draft.foresee(names.map(key));
+        names[..4].iter().try_for_each(|name| draft.run(&mut set(name, "v")).map(drop))?;
+        Ok(draft.keys().len())
+    });
+    assert_eq!(locked.now_or_never().unwrap().ok(), Some(7));
+    assert_eq!(run(&coordinator, get(&["d", "e"])), Ok(Reply::array([Reply::bulk("v"), Reply::Null])));
+}
+
+#[test]
 fn a_collection_waits_until_every_worker_can_store_it() {
     let engine = MemoryEngine::new();
     let coordinator = Coordinator::new(engine.clone());
