@@ -186,6 +186,25 @@ fn who_comes_after_others_gave_up_takes_the_partition_at_once() {
 }
 
 #[test]
+fn the_pause_between_take_overs_fits_into_a_short_timeout() {
+    let step = Duration::from_millis(50);
+    for refused_writes in 20..40 {
+        let mut world = World::new(1);
+        world.cores[0].tuning.request_timeout = 4 * step;
+        let promised = Promise { epoch: Epoch(1), term: Term { n: 9, incarnation: Incarnation(200) } };
+        world.replicas.iter_mut().for_each(|r| r.refusing = Some(Refusal::Promise { promised }));
+        for _ in 0..refused_writes {
+            world.set(0, KEY, "v");
+            world.pass(step, |_| false);
+        }
+        world.replicas.iter_mut().for_each(|r| r.refusing = None);
+        let set = world.set(0, KEY, "w");
+        world.pass(4 * step, |_| false);
+        assert!(set.take().unwrap().is_ok(), "after {refused_writes} writes");
+    }
+}
+
+#[test]
 fn who_did_not_know_of_a_term_takes_a_higher_one_at_once() {
     let mut world = World::new(2);
     world.set(1, KEY, "v");

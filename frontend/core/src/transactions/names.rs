@@ -128,7 +128,11 @@ mod tests {
         assert_eq!([head(), slot(3, 7)].map(|name| name.partition()), [PARTITION; 2]);
         assert!(PartitionId::all().all(|id| exit_marker(&probe(id, 0)).partition() == id));
         assert_eq!(attachment(Incarnation(7), 1).partition(), PARTITION);
-        assert!(PartitionId::all().all(|id| probe(id, 1).partition() == id && is_probe(&probe(id, 1))));
+        for nth in 0..3 {
+            assert!(
+                PartitionId::all().all(|id| probe(id, nth).partition() == id && is_probe(&probe(id, nth)))
+            );
+        }
     }
 
     #[test]

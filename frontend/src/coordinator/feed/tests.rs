@@ -157,7 +157,7 @@ async fn only_later_changes_of_the_database_and_prefix_are_reported_and_once() {
     let (workers, mut mirror) = (Workers::new(), Mirror::default());
     workers.write(key("k-before"), Some(1)).await;
     let mut feed = workers.feed(None).await;
-    for key in [key("k"), key("other"), key("k").within(Database::SCRIPTS)] {
+    for key in [key("k"), key("other"), key("k\0tercet probe"), key("k").within(Database::SCRIPTS)] {
         workers.write(key, Some(2)).await;
     }
     mirror.catch_up(&mut feed).await;
