@@ -8,7 +8,7 @@ use crate::certs::ClientTlsArgs;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct HealthcheckArgs {
-    /// What to ask; a worker's is http://127.0.0.1:9380/readyz
+    /// The URL to check; a worker's is http://127.0.0.1:9380/readyz
     #[arg(default_value = "http://127.0.0.1:8080/readyz", env = "TERCET_HEALTHCHECK_URL")]
     pub(crate) url: String,
     /// How long to wait for the answer

@@ -8,7 +8,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
         "log",
         "FILTER",
         "info",
-        "What is logged: a level, or levels by module, such as `info,tercet_worker=debug`",
+        "The log level, or levels by module, such as `info,tercet_worker=debug`",
     ),
     Setting::new("log-format", "FORMAT", "text", "`text` for people, `json` for collectors"),
     Setting::new(

@@ -21,7 +21,7 @@ use crate::output;
 /// was interrupted.
 #[derive(clap::Args, Debug)]
 pub(crate) struct RestoreArgs {
-    /// What `tercet backup` wrote, or an archive: a directory or s3://BUCKET/PREFIX
+    /// A file from `tercet backup`, or an archive: a directory or s3://BUCKET/PREFIX
     #[arg(value_name = "SOURCE")]
     dir: PathBuf,
 

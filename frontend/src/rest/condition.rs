@@ -36,7 +36,7 @@ enum Tags {
     Listed(Vec<String>),
 }
 
-/// What conditions say of the version that is there.
+/// The result of checking conditions against the stored version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Proceed,

@@ -1,4 +1,4 @@
-//! What is not about keys: health, metrics, status, and pages that explain.
+//! The routes for health, metrics, status and help.
 
 use std::fmt::Write as _;
 use std::sync::Arc;

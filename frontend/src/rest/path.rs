@@ -16,7 +16,7 @@ use super::problem::{Kind, Problem};
 
 pub(super) const KV: &str = "/api/kv/";
 
-/// What stands as it is in a path segment: the unreserved characters of RFC 3986.
+/// A path segment escapes all but the unreserved characters of RFC 3986.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// About 317 years, which is far from overflow.

@@ -13,7 +13,7 @@ use crate::coordinator::{DrainError, OpError, WorkerReadError};
 use crate::receipts::{KEY_REUSED, NOT_KEPT};
 use crate::runner::Failure;
 
-/// What a client may wait before it tries again after a refusal for load, in seconds.
+/// How long a client should wait after a refusal for load.
 const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
 
 /// A problem's `type`, and all that follows from it.
@@ -50,7 +50,7 @@ pub(super) enum Kind {
     Damaged,
 }
 
-/// What is known of a kind.
+/// The fixed properties of a kind of problem.
 pub(super) struct Facts {
     pub(super) status: StatusCode,
     /// The last segment of the `type`, which `GET /problems/{name}` explains.

@@ -38,7 +38,7 @@ struct Batch {
     operations: Vec<BatchOperation>,
 }
 
-/// What a request to `/v1/kv/{key}` would do.
+/// One operation, like a request to `/v1/kv/{key}`.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct BatchOperation {
@@ -79,7 +79,7 @@ struct BatchResults {
 struct BatchResult {
     /// The status that a request of its own would have got.
     status: u16,
-    /// What `get` has found.
+    /// The result of `get`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Document, required = false)]
     document: Option<Box<RawValue>>,

@@ -1,4 +1,4 @@
-//! What is stored under a key, its ETag, and its JSON.
+//! A key's stored value, its ETag, and its JSON.
 
 use serde::Serialize;
 use tercet_commands::Entry;

@@ -70,7 +70,7 @@ pub(super) enum NewValue {
         bytes: Bytes,
         media_type: Option<String>,
     },
-    /// What `command` makes of an absent key when it is called with each list of arguments.
+    /// Built by calling `command` on an absent key with each list of arguments.
     Collection {
         command: &'static str,
         calls: Vec<Words>,
