@@ -18,6 +18,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::draft::Draft;
+use super::listed::Listed;
 use super::program::{Halt, Program, Scope};
 use super::{Failure, Pending, blocking, check_key_count, limits, old_workers};
 use crate::activity::ACTIVITY;
@@ -132,6 +133,8 @@ struct Execution<T> {
     /// The keys that the last run missed are needed only by blocked clients.
     has_missed_for_others: bool,
     serves_others: bool,
+    /// See [`Listed`].
+    locks_ahead: bool,
 }
 
 /// How a run has ended.
@@ -165,6 +168,7 @@ pub async fn execute<T: Send + 'static>(
         restarts: 0,
         has_missed_for_others: false,
         serves_others: true,
+        locks_ahead: true,
     };
     if this.program.keys.names.len() > INLINE_KEYS_MAX {
         return this.on_thread(None).await;
@@ -196,6 +200,7 @@ impl<T: Send + 'static> Execution<T> {
             return Ok(Ran::NeedsThread(draft));
         }
         draft.runtime = runtime;
+        draft.listed = self.locks_ahead.then(Listed::default);
         let scope = Scope::new(draft);
         let output = (self.program.run)(&scope);
         let mut draft = scope.end();
@@ -256,6 +261,7 @@ impl<T: Send + 'static> Execution<T> {
     /// waits for it. Later ones keep the locks, or a busy key could name another one each time.
     async fn supply(&mut self, mut draft: Box<Draft>) -> Result<Transaction, Failure> {
         let (missing, refusal) = (std::mem::take(&mut draft.missing), draft.refusal.take());
+        let has_locked_ahead = draft.has_locked_ahead();
         let mut transaction = draft.into_transaction();
         self.misses += 1;
         let error = match refusal {
@@ -271,6 +277,7 @@ impl<T: Send + 'static> Execution<T> {
             },
         };
         match error {
+            _ if has_locked_ahead => self.locks_ahead = false,
             CommitError::Again => {
                 self.program.keys.names = transaction.keys().to_vec();
                 self.program.keys.extend(missing);

@@ -15,7 +15,7 @@ use tercet_common::{DataType, Databases, Key, Row, UnixMillis};
 use tokio::runtime::Handle;
 
 use super::listed::Listed;
-use super::{KEYS_MAX, check_key_count, look, rows};
+use super::{check_key_count, look, rows};
 use crate::coordinator::{self, CommitError, Transaction};
 use crate::hub::{Hub, Unblocked};
 use crate::waiters::Claim;
@@ -32,7 +32,8 @@ pub struct Draft {
     cells: Vec<Cell>,
     /// The places of changed keys, in the order of their first changes.
     changed: SmallVec<[usize; 4]>,
-    listed: Listed,
+    /// `None` if only the keys that calls name may be locked.
+    pub(super) listed: Option<Listed>,
     /// Keys that calls wanted and that could not be locked without waiting. Calls go on as if these
     /// did not exist, which finds further missing keys; but nothing of the draft counts.
     pub(super) missing: Vec<Key>,
@@ -80,7 +81,7 @@ impl Draft {
             random: Random::new(seed),
             limits,
             changed: SmallVec::new(),
-            listed: Listed::default(),
+            listed: None,
             missing: Vec::new(),
             refusal: None,
             interrupt: None,
@@ -257,7 +258,13 @@ impl Draft {
 
     /// Announces keys that the next calls may use one by one, in this order.
     pub fn foresee(&mut self, keys: impl IntoIterator<Item = Key>) {
-        self.listed = Listed::new(keys);
+        if let Some(listed) = &mut self.listed {
+            listed.replace(keys);
+        }
+    }
+
+    pub(super) fn has_locked_ahead(&self) -> bool {
+        self.listed.as_ref().is_some_and(|listed| listed.has_locked_ahead)
     }
 
     /// Locks the keys that are not locked yet, or notes them as missing.
@@ -271,11 +278,15 @@ impl Draft {
         if keys.is_empty() {
             return Ok(());
         }
-        let count = self.cells.len() + self.missing.len() + keys.len();
-        check_key_count(count)?;
-        if self.missing.is_empty() {
-            let following = self.listed.following(&keys, is_locked);
-            keys.extend(following.into_iter().take(KEYS_MAX - count));
+        if let Err(too_many) = check_key_count(self.cells.len() + self.missing.len() + keys.len()) {
+            if !self.has_locked_ahead() {
+                return Err(too_many);
+            }
+            (self.refusal, self.missing) = (Some(CommitError::Again), keys);
+            return Ok(());
+        }
+        if let Some(listed) = self.listed.as_mut().filter(|_| self.missing.is_empty()) {
+            keys.extend(listed.following(&keys, is_locked));
         }
         let extended = match &self.runtime {
             _ if !self.missing.is_empty() => None,
@@ -284,7 +295,13 @@ impl Draft {
             None => self.transaction.extend(keys.clone()).now_or_never(),
         };
         match extended {
-            Some(Ok(())) => self.cells.resize_with(self.transaction.keys().len(), Cell::default),
+            Some(Ok(())) => {
+                if let Some(listed) = &mut self.listed {
+                    let rows = self.transaction.rows()[self.cells.len()..].iter().flatten();
+                    listed.fetched(rows.map(|row| row.content.data_len()).sum());
+                }
+                self.cells.resize_with(self.transaction.keys().len(), Cell::default);
+            }
             Some(Err(error)) => (self.refusal, self.missing) = (Some(error), keys),
             None => self.missing.extend(keys),
         }

@@ -8,6 +8,7 @@ use tercet_common::{Ballot, Body, BodyId, Content, DataType, Database, Incarnati
 
 use super::*;
 use crate::coordinator::memory::MemoryEngine;
+use crate::coordinator::transaction::{Intent, Need};
 use crate::resp::tests::support::engine;
 
 fn key(name: &'static str) -> Key {
@@ -63,9 +64,8 @@ fn one_key_is_written_read_changed_and_deleted() {
     assert_eq!(coordinator.get(key("z")).now_or_never().unwrap(), Ok(None));
 }
 
-#[test]
-fn foreseen_keys_are_locked_ahead_of_their_use() {
-    let (_, coordinator) = engine();
+/// Sets the first four of eight foreseen keys. Returns how many were locked, unless it had to wait.
+fn set_foreseen(coordinator: &Coordinator) -> Option<usize> {
     let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
     let keys = atomic::Keys { whole: true, ..atomic::Keys::default() };
     let locked = atomic::transact(coordinator.clone(), keys, move |draft| {
@@ -73,7 +73,20 @@ fn foreseen_keys_are_locked_ahead_of_their_use() {
         names[..4].iter().try_for_each(|name| draft.run(&mut set(name, "v")).map(drop))?;
         Ok(draft.keys().len())
     });
-    assert_eq!(locked.now_or_never().unwrap().ok(), Some(7));
+    locked.now_or_never()?.ok()
+}
+
+#[test]
+fn a_foreseen_key_that_is_taken_holds_nothing_up() {
+    let (_, coordinator) = engine();
+    let _held = coordinator.lock(vec![key("e")], Need::Whole, Intent::Write).now_or_never().unwrap().unwrap();
+    assert_eq!(set_foreseen(&coordinator), Some(4));
+}
+
+#[test]
+fn foreseen_keys_are_locked_ahead_of_their_use() {
+    let (_, coordinator) = engine();
+    assert_eq!(set_foreseen(&coordinator), Some(7));
     assert_eq!(run(&coordinator, get(&["d", "e"])), Ok(Reply::array([Reply::bulk("v"), Reply::Null])));
 }
 
@@ -268,7 +281,7 @@ fn calls_share_a_draft_that_grows_by_what_they_need() {
     let work = move |draft: &mut draft::Draft| {
         counted.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         draft.run(&mut set("a", "3"))?;
-        // Whoever swallows the error begins again all the same.
+        // Work that ignores the error still begins again.
         let _ = draft.run(&mut join_into("c", ["a", "b"]));
         draft.run(&mut get(&["a", "c"]))
     };
