@@ -3,7 +3,7 @@
 //! Keys are collected into batches, which go out over several pipelined connections. What the
 //! cluster refuses for good is named and counted, and the rest is still loaded.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::process::ExitCode;
 
@@ -36,6 +36,9 @@ pub(super) struct Loaded {
     pub(super) refused: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) moment: Option<String>,
+    /// See [`Loader::find_extras`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) extras: Vec<String>,
 }
 
 impl Loaded {
@@ -57,7 +60,8 @@ impl fmt::Display for Loaded {
             ("already expired", self.expired),
             ("NOT LOADED", self.refused),
         ];
-        super::write_counts(f, &others)
+        super::write_counts(f, &others)?;
+        self.extras.iter().try_for_each(|extra| write!(f, "\n{extra} is not from that moment, and stays"))
     }
 }
 
@@ -69,6 +73,8 @@ pub(super) struct Loader {
     media_types: Vec<Vec<u8>>,
     batch_keys: usize,
     batch_bytes: usize,
+    /// The function libraries and users that were loaded or spared, as [`label`] names them.
+    labels: HashSet<String>,
     loaded: Loaded,
 }
 
@@ -81,6 +87,7 @@ impl Loader {
             media_types: Vec::new(),
             batch_keys: 0,
             batch_bytes: 0,
+            labels: HashSet::new(),
             loaded: Loaded::default(),
         }
     }
@@ -208,8 +215,11 @@ impl Loader {
     }
 
     pub(super) fn library(&mut self, text: &[u8]) -> anyhow::Result<()> {
-        match self.clients[0].call(cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(text)) {
-            Ok(()) => self.loaded.libraries += 1,
+        match self.clients[0].call::<Vec<u8>>(cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(text)) {
+            Ok(name) => {
+                self.labels.insert(label("function library", &name));
+                self.loaded.libraries += 1;
+            }
             Err(error) => self.refuse("a function library", error.downcast::<Refusal>()?),
         }
         Ok(())
@@ -224,16 +234,31 @@ impl Loader {
             let words: Vec<&[u8]> =
                 line.split(|byte| *byte == b' ').filter(|word| word != b"alldbs").collect();
             let [b"user", name, rules @ ..] = &words[..] else { continue };
+            self.labels.insert(label("user", name));
             if *name == b"default" || *name == own {
                 continue;
             }
             match self.clients[0].call(cmd("ACL").arg("SETUSER").arg(name).arg("reset").arg(rules)) {
                 Ok(()) => self.loaded.users += 1,
-                Err(error) => {
-                    self.refuse(&format!("user {}", name.escape_ascii()), error.downcast::<Refusal>()?)
-                }
+                Err(error) => self.refuse(&label("user", name), error.downcast::<Refusal>()?),
             }
         }
+        Ok(())
+    }
+
+    /// Adds the cluster's other function libraries and users to the report. It does not delete them,
+    /// because an operator may have made them for this cluster.
+    pub(super) fn find_extras(&mut self) -> anyhow::Result<()> {
+        let client = &mut self.clients[0];
+        let libraries: Vec<HashMap<String, redis::Value>> = client.call(cmd("FUNCTION").arg("LIST"))?;
+        let mut extras = Vec::new();
+        for name in libraries.into_iter().filter_map(|mut library| library.remove("library_name")) {
+            extras.push(label("function library", &redis::from_redis_value::<Vec<u8>>(name)?));
+        }
+        let users: Vec<Vec<u8>> = client.call(cmd("ACL").arg("USERS"))?;
+        extras.extend(users.iter().filter(|name| *name != b"default").map(|name| label("user", name)));
+        extras.retain(|extra| !self.labels.contains(extra));
+        self.loaded.extras = extras;
         Ok(())
     }
 
@@ -252,6 +277,10 @@ impl Loader {
         self.flush()?;
         Ok(self.loaded)
     }
+}
+
+fn label(kind: &str, name: &[u8]) -> String {
+    format!("{kind} {}", name.escape_ascii())
 }
 
 /// Runs independent commands, repeating those that fail for a passing reason. Returns the keys

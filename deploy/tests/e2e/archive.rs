@@ -80,7 +80,10 @@ async fn a_flush_is_undone_although_the_frontend_has_crashed() {
     assert_eq!(json(&restore).await, None, "the cluster is not empty");
     // A flush leaves the record of a content type behind, so this replaces it.
     put_typed(&cluster, "text/plain").await;
-    json(&[&restore[..], &["--merge"]].concat()).await.unwrap();
+    client.call(&["FUNCTION", "LOAD", &library.replace("=l", "=later").replace("'f'", "'g'")]).await;
+    client.command("ACL SETUSER bob").await;
+    let report = json(&[&restore[..], &["--merge"]].concat()).await.unwrap();
+    assert_eq!(report[0]["extras"], serde_json::json!(["function library later", "user bob"]));
     for (line, expected) in [
         ("DBSIZE", 1107),
         ("LLEN list", 2),

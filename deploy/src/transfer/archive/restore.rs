@@ -122,6 +122,13 @@ pub(in crate::transfer) fn run(
         }
         Ok(())
     })?;
+    // A resumed restore does not know which ones it has loaded earlier.
+    if choice.pattern.is_none()
+        && first == 0
+        && let Err(error) = loader.find_extras()
+    {
+        eprintln!("cannot list the cluster's function libraries and users: {error:#}");
+    }
     let loaded = Loaded { moment: Some(timestamp(moment)), ..loader.finish()? };
     bar.finish_and_clear();
     // After a refusal the key stays, so that the restore can be resumed once the cause is fixed.
