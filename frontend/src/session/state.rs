@@ -209,7 +209,8 @@ impl Session {
     pub(super) fn meets_script(&self, locked: &HashSet<Key>, entry: &Entry, words: &[Bytes]) -> bool {
         let is_locked = |name| Key::new(self.database(), name).is_ok_and(|key| locked.contains(&key));
         let meets = |entry: &Entry, words: &[Bytes]| {
-            matches!(entry.name, "ping" | "flushdb" | "flushall" | "swapdb")
+            matches!(entry.name, "ping" | "flushall" | "swapdb")
+                || entry.name == "flushdb" && locked.iter().any(|key| key.database() == self.database())
                 || keys_of(entry, words).into_iter().flatten().any(|(name, _)| is_locked(name))
         };
         let mut queued = self.queued_commands(entry).iter();

@@ -133,6 +133,7 @@ async fn a_script_that_never_ends_is_killed_and_changes_nothing() {
         EVAL \"return redis.call('incr', KEYS[1])\" 1 other => 2
         SELECT 1 => OK
         INCR k => 1
+        FLUSHDB => OK
         SELECT 0 => OK
         FUNCTION KILL => -BUSY …
         SCRIPT KILL => OK
