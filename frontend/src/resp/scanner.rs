@@ -31,7 +31,7 @@ pub const UNAUTHENTICATED_BULK_BYTES_MAX: usize = 16 * 1024;
 const SHARED_BULK_BYTES_MIN: usize = 64 * 1024;
 /// Arguments up to this size are copied into a chunk that they share: most commands are made of
 /// nothing else, and an allocation for each word would cost more than all the rest of scanning.
-/// Whoever keeps such a word for long keeps a chunk.
+/// Keeping such a word keeps its whole chunk in memory.
 const SMALL_BULK_BYTES_MAX: usize = 128;
 const CHUNK_BYTES: usize = 512;
 /// The most arguments that room is made for before they have come.

@@ -78,7 +78,7 @@ pub(crate) fn entry(row: Option<&Row>) -> Result<Option<Entry>, CommandError> {
         Content::Open { open, expires_at } => {
             Ok(Some(Entry { value: open.value().clone(), expires_at: *expires_at }))
         }
-        // Whoever reads a whole value gets its bytes.
+        // A read of the whole value has fetched its bytes.
         Content::Large { .. } => Err(CommandError::text("ERR the bytes of a value are missing")),
     }
 }

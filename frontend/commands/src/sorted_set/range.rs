@@ -125,7 +125,7 @@ impl Query {
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }
-        // Whoever reads backwards by score or name says the higher end first.
+        // A reverse range by score or name gives its higher end first.
         let is_swapped = is_reverse && by != By::Rank;
         let (min, max) = if is_swapped { (second, first) } else { (first, second) };
         let limit = if by == By::Rank { (0, -1) } else { limit };

@@ -118,7 +118,7 @@ fn what_all_replicas_have_passed_goes_from_the_clocks() {
     assert_eq!(seen, [Incarnation(2), Incarnation(3)]);
 }
 
-/// Whoever was deposed meanwhile has been told nothing about the puts of others.
+/// A frontend that was deposed meanwhile has been told nothing about the puts of others.
 #[test]
 fn a_comparison_under_an_older_promise_prunes_nothing() {
     let mut world = World::new(1);

@@ -460,7 +460,7 @@ fn a_rewrite_puts_values_and_tombstones_under_a_fresh_ballot() {
     world.with(0, |core| core.rewrite(key("never{k}"), finish));
     world.run_all();
     assert_eq!(nothing.lock().unwrap().take(), Some(Ok(())));
-    // Whoever asks for it has seen a left-over somewhere; a tombstone ends that.
+    // The caller has seen a left-over somewhere; a tombstone ends that.
     assert_eq!(world.replicas[0].rows[&key("never{k}")].content, Content::Tombstone);
 }
 

@@ -150,7 +150,7 @@ async fn remove_if_unused(coordinator: &Coordinator, record: Row) -> Result<bool
     if coordinator.outline(key).await?.is_some() {
         return Ok(false);
     }
-    // Whoever has stored the key with a type meanwhile has written the record, too.
+    // A request that stored the key with a type meanwhile has written the record, too.
     let remove = move |current: Option<&Row>, _| match current {
         Some(current) if current.ballot == record.ballot => (Change::Write(Content::Tombstone), true),
         _ => (Change::Keep, false),

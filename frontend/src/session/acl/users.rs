@@ -172,7 +172,7 @@ impl Users {
         accounts.retain(|name, account| {
             let user = users.remove(name);
             let exists = user.is_some();
-            // Whoever still holds a deleted account can do nothing with it.
+            // A connection that still holds a deleted account can do nothing with it.
             account.set(user.unwrap_or_default());
             exists
         });
