@@ -21,7 +21,7 @@ use crate::output;
 /// was interrupted.
 #[derive(clap::Args, Debug)]
 pub(crate) struct RestoreArgs {
-    /// A file from `tercet backup`, or an archive: a directory or s3://BUCKET/PREFIX
+    /// The directory of a backup, or an archive: a directory or s3://BUCKET/PREFIX
     #[arg(value_name = "SOURCE")]
     dir: PathBuf,
 
