@@ -15,6 +15,10 @@ pub const KNOWS_DATABASES: u32 = 2;
 pub const KNOWS_PAGES: u32 = 4;
 /// The feature level that adds JSON documents.
 pub const KNOWS_JSON: u32 = 5;
+/// It can leave keys out of a count, up to [`COUNT_EXCEPTIONS_MAX`] of them.
+pub const KNOWS_COUNT_EXCEPTIONS: u32 = 6;
+
+pub const COUNT_EXCEPTIONS_MAX: usize = 16 * 1024;
 
 /// The feature level that a worker needs to store values of a type.
 pub const fn level_for(data_type: DataType) -> u32 {

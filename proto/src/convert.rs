@@ -12,9 +12,9 @@ use tercet_common::ring_config::Replicas;
 use tercet_common::ring_register::{Ask, RegisterState, Vote};
 use tercet_common::worker_id::InvalidWorkerId;
 use tercet_common::{
-    Assignment, Ballot, Body, BodyId, Content, DataType, Database, Epoch, Incarnation, Key, Member,
+    Assignment, Ballot, Body, BodyId, Content, DataType, Database, Epoch, Incarnation, Key, KeyHash, Member,
     PARTITIONS, PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest, RingConfig, RingError, Row,
-    Term, UnixMillis, VectorClock, WorkerId,
+    RowId, Term, UnixMillis, VectorClock, WorkerId,
 };
 
 use crate::{clock as wire, v1};
@@ -409,6 +409,20 @@ impl TryFrom<v1::Term> for Term {
     type Error = WireError;
     fn try_from(term: v1::Term) -> Result<Self, WireError> {
         Ok(Self { n: bounded(term.n)?, incarnation: Incarnation(bounded(term.incarnation)?) })
+    }
+}
+
+impl From<RowId> for v1::ScanPosition {
+    fn from(RowId { partition, hash }: RowId) -> Self {
+        Self { partition: partition.get().into(), hash: hash.0.to_vec().into() }
+    }
+}
+
+impl TryFrom<v1::ScanPosition> for RowId {
+    type Error = WireError;
+    fn try_from(wire: v1::ScanPosition) -> Result<Self, WireError> {
+        let hash = wire.hash.as_ref().try_into().map_err(|_| WireError::Malformed("key hashes"))?;
+        Ok(Self { partition: partition_from_wire(wire.partition)?, hash: KeyHash(hash) })
     }
 }
 

@@ -596,13 +596,14 @@ impl Engine {
     pub(crate) async fn count(
         &self,
         partitions: Vec<tercet_common::PartitionId>,
+        except: std::collections::BTreeSet<tercet_common::RowId>,
         now: tercet_common::UnixMillis,
         is_estimate: bool,
     ) -> Result<Counts, StoreError> {
         let _gate = self.pass()?;
         match is_estimate {
             true => self.store.estimate_count(partitions, now).await,
-            false => self.store.count(partitions, now).await,
+            false => self.store.count(partitions, except, now).await,
         }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures_util::{Stream, stream};
 use tercet_common::body::PIECE_BYTES;
+use tercet_common::message::COUNT_EXCEPTIONS_MAX;
 use tercet_common::ring_register::Ask;
 use tercet_common::{
     Body, Database, Databases, KeyHash, PartitionId, Refusal, ReplicaReply, ReplicaRequest, UnixMillis,
@@ -164,7 +165,7 @@ impl ReplicaService for Service {
     }
 
     async fn count(&self, request: Request<v1::CountRequest>) -> Result<Response<v1::CountReply>, Status> {
-        let v1::CountRequest { partitions, now_ms, estimate } = request.into_inner();
+        let v1::CountRequest { partitions, now_ms, estimate, except } = request.into_inner();
         if partitions.len() > usize::from(tercet_common::PARTITIONS) {
             return Err(Status::invalid_argument("more partitions than there are"));
         }
@@ -172,9 +173,16 @@ impl ReplicaService for Service {
         let mut partitions: Vec<PartitionId> = partitions.collect::<Result<_, _>>().map_err(invalid)?;
         partitions.sort_unstable();
         partitions.dedup();
+        if except.len() > COUNT_EXCEPTIONS_MAX {
+            return Err(Status::invalid_argument("too many keys to leave out"));
+        }
+        let except = except.into_iter().map(RowId::try_from).collect::<Result<_, _>>().map_err(invalid)?;
         let _permit = self.scan_permit().await?;
-        let counts =
-            self.engine.count(partitions, UnixMillis(now_ms), estimate).await.map_err(store_status)?;
+        let counts = self
+            .engine
+            .count(partitions, except, UnixMillis(now_ms), estimate)
+            .await
+            .map_err(store_status)?;
         Ok(Response::new(counts_to_wire(counts)))
     }
 }
@@ -340,7 +348,7 @@ fn listing_to_wire(listing: &Listing) -> v1::ScanReply {
 }
 
 fn place_to_wire((partition, hash): Place) -> v1::ScanPosition {
-    v1::ScanPosition { partition: partition.get().into(), hash: hash.0.to_vec().into() }
+    RowId { partition, hash }.into()
 }
 
 fn invalid(error: WireError) -> Status {

@@ -69,6 +69,19 @@ async fn listings_and_flushes_see_writes_that_only_the_log_holds() {
     assert_eq!(client.command("EXISTS a b").await, Reply::Integer(0));
 }
 
+/// It takes long enough for checkpoints to begin and end meanwhile.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_count_is_exact_after_each_logged_creation_and_deletion() {
+    let cluster = alone().await;
+    let mut client = cluster.client().await;
+    client.command("FLUSHALL").await;
+    for n in 1..=150 {
+        client.command(&format!("MSET a{n} 1 b{n} 1")).await;
+        client.command(&format!("DEL a{} b{n}", n + 1)).await;
+        assert_eq!(client.command("DBSIZE").await, Reply::Integer(n));
+    }
+}
+
 /// w1 has missed the value, an uncertain deletion has reached only w2, and w3 misses the flush.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flush_deletes_a_value_that_only_an_absent_worker_shows() {

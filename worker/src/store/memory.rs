@@ -7,7 +7,7 @@
 
 mod durable;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
@@ -488,12 +488,14 @@ impl Store for MemoryStore {
     fn count(
         &self,
         partitions: Vec<PartitionId>,
+        except: BTreeSet<RowId>,
         now: UnixMillis,
     ) -> BoxFuture<'_, Result<Counts, StoreError>> {
         Box::pin(async move {
             self.with(|data| {
                 let wanted = |row: &&Row| {
                     partitions.contains(&row.key.partition())
+                        && !except.contains(&RowId::of(&row.key))
                         && Databases::CLIENTS.has(row.key.database())
                         && row.content.is_live(now)
                         && !data.durable.flushed(row)

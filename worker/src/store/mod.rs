@@ -19,7 +19,7 @@ mod size;
 #[cfg(test)]
 mod suite;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -459,10 +459,11 @@ pub trait Store: Send + Sync + 'static {
     fn scan(&self, from: RowId, options: ScanOptions) -> BoxFuture<'_, Result<Page, StoreError>>;
     /// The live keys at or after `from`. Where many others were deleted, an answer may come short.
     fn list(&self, from: RowId, options: ListOptions) -> BoxFuture<'_, Result<Listing, StoreError>>;
-    /// Live values at `now`.
+    /// Live values at `now`, without the rows in `except`.
     fn count(
         &self,
         partitions: Vec<PartitionId>,
+        except: BTreeSet<RowId>,
         now: UnixMillis,
     ) -> BoxFuture<'_, Result<Counts, StoreError>>;
     /// Like [`Store::count`], but quick at any load, and approximate after recent writes.
@@ -471,7 +472,7 @@ pub trait Store: Send + Sync + 'static {
         partitions: Vec<PartitionId>,
         now: UnixMillis,
     ) -> BoxFuture<'_, Result<Counts, StoreError>> {
-        self.count(partitions, now)
+        self.count(partitions, BTreeSet::new(), now)
     }
     /// Like [`Store::commit`], beside the group commits, with a journal row that names the hashes
     /// of `rows` and `evict`.

@@ -514,7 +514,7 @@ pub(crate) async fn the_count_minds_expiry_deletion_and_flush(fixture: &dyn Fixt
     put(&*store, rows).await;
     let here = row("{t}", 0, "").key.partition();
     let count = async |partitions: &[PartitionId], now| {
-        let counted = store.count(partitions.to_vec(), UnixMillis(now)).await.unwrap();
+        let counted = store.count(partitions.to_vec(), [].into(), UnixMillis(now)).await.unwrap();
         counted.get(&Database::ZERO).map_or((0, 0), |count| (count.live, count.expiring))
     };
     assert_eq!(count(&[here], 100).await, (3, 1), "there in the millisecond it names");
@@ -523,7 +523,7 @@ pub(crate) async fn the_count_minds_expiry_deletion_and_flush(fixture: &dyn Fixt
     let flushes = vec![(here, ballot(5), VectorClock::new())];
     outcomes(&*store, CommitBatch { flushes, ..CommitBatch::default() }).await;
     assert_eq!(count(&PartitionId::all().collect::<Vec<_>>(), 99).await, (2, 1));
-    assert_eq!(store.count(vec![], UnixMillis(0)).await, Ok(Counts::new()));
+    assert_eq!(store.count(vec![], [].into(), UnixMillis(0)).await, Ok(Counts::new()));
 }
 
 pub(crate) async fn all_is_there_after_a_restart(fixture: &dyn Fixture) {
@@ -635,7 +635,7 @@ pub(crate) async fn the_same_bytes_are_a_key_in_each_database(fixture: &dyn Fixt
         let page = all_pages(&*store, in_stretch(numbers[first], numbers[last])).await;
         assert_eq!(page, within.cloned().collect::<Vec<_>>());
     }
-    let counted = store.count(vec![places[0].0], UnixMillis(0)).await;
+    let counted = store.count(vec![places[0].0], [].into(), UnixMillis(0)).await;
     let one = Count { live: 1, expiring: 0, bytes: row("k", 0, "in 0").weight() as u64 };
     assert_eq!(counted, Ok(Counts::from([(numbers[0], one), (numbers[1], one)])), "those of clients");
     // From the table, whatever was in the log.

@@ -99,7 +99,7 @@ async fn a_caller_without_the_secret_is_turned_away() {
     let (store, _) = ScriptedStore::new();
     let config = Config { cluster_secret: Some("s3cret".into()), ..config() };
     let worker = Worker::start(config, store.clone(), None).await.unwrap();
-    let count = v1::CountRequest { partitions: vec![1], now_ms: 0, estimate: false };
+    let count = v1::CountRequest { partitions: vec![1], ..v1::CountRequest::default() };
     let error = client(&worker).await.count(count.clone()).await.unwrap_err();
     assert_eq!(error.code(), Code::Unauthenticated);
     let mut request = tonic::Request::new(count);
@@ -125,7 +125,7 @@ async fn scans_come_in_pages_and_counts_are_counted() {
         (request.first_partition, request.from_hash) = (next.partition, next.hash);
     }
     assert_eq!(pages, [10, 10, 5]);
-    let count = v1::CountRequest { partitions: (0..1_024).collect(), now_ms: 0, estimate: false };
+    let count = v1::CountRequest { partitions: (0..1_024).collect(), ..v1::CountRequest::default() };
     assert_eq!(client.count(count).await.unwrap().into_inner().live, 25);
 
     for invalid in [
@@ -136,7 +136,7 @@ async fn scans_come_in_pages_and_counts_are_counted() {
         assert_eq!(client.scan(invalid).await.unwrap_err().code(), Code::InvalidArgument);
     }
     for partitions in [vec![1_024], vec![0; 1_025]] {
-        let count = v1::CountRequest { partitions, now_ms: 0, estimate: false };
+        let count = v1::CountRequest { partitions, ..v1::CountRequest::default() };
         assert_eq!(client.count(count).await.unwrap_err().code(), Code::InvalidArgument);
     }
     worker.stop().await.unwrap();

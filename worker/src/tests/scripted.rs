@@ -1,6 +1,6 @@
 //! A store in memory that fails on demand.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -172,6 +172,7 @@ impl Store for ScriptedStore {
     fn count(
         &self,
         partitions: Vec<PartitionId>,
+        _: BTreeSet<RowId>,
         now: UnixMillis,
     ) -> BoxFuture<'_, Result<Counts, StoreError>> {
         let state = self.state.lock();

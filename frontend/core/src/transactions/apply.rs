@@ -145,7 +145,6 @@ impl Transactions {
             return;
         }
         entry.steps.retain(|step| step.position > upto);
-        entry.count_changed_at.take_if(|at| *at <= upto);
         if !entry.steps.is_empty() {
             return;
         }

@@ -379,7 +379,7 @@ impl Transactions {
             let result = row.content.open().is_some().then(|| row.clone());
             let counted = |row: &Arc<Row>| (row.content.data_type().is_some(), row.content.expires_at());
             if entry.row().map(counted) != Some(counted(&row)) {
-                entry.count_changed_at = Some(*position);
+                entry.recounted_in = Some(self.segment.number);
             }
             (entry.version, entry.changed_in) = (Version::Loaded(Some(row)), position.batch);
             self.add_step(at, Step { redo, result, position: *position, segment: self.segment.number });

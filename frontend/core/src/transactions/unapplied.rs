@@ -18,8 +18,9 @@ const SLICES_MAX: usize = 16;
 pub struct Unapplied {
     /// The latest version of each changed key, which may be a tombstone.
     pub rows: Vec<Arc<Row>>,
-    /// Whether one of the changes may have created or deleted its key, or changed its expiry.
-    pub changes_counts: bool,
+    /// The latest version of each key that the log may have created or deleted, or given another expiry.
+    /// Keys that the running checkpoint has put are among them, since a third replica may still lack those.
+    pub recounted: Vec<Arc<Row>>,
 }
 
 pub type UnappliedDone = Box<dyn FnOnce(Result<Unapplied, OpError>) + Send>;
@@ -50,18 +51,19 @@ impl Transactions {
             for entry in
                 segment.keys.iter().filter(|at| self.entries.contains(**at)).map(|at| &self.entries[*at])
             {
-                let is_applied = entry.steps.is_empty() && !entry.is_recovered();
-                if is_applied
-                    || !databases.has(entry.key.database())
-                    || entry.logged.segment() != Some(segment.number)
-                {
+                if !databases.has(entry.key.database()) || entry.logged.segment() != Some(segment.number) {
+                    continue;
+                }
+                if entry.recounted_in >= Some(self.log.head.first_segment) {
+                    unapplied.recounted.extend(entry.row().cloned());
+                }
+                if entry.steps.is_empty() && !entry.is_recovered() {
                     continue;
                 }
                 if unapplied.rows.len() == SLICES_MAX * self.limits.slice_keys {
                     return None;
                 }
                 unapplied.rows.push(entry.row()?.clone());
-                unapplied.changes_counts |= entry.count_changed_at.is_some();
                 seen.batch = seen.batch.max(entry.changed_in);
             }
         }

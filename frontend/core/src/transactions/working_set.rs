@@ -37,8 +37,8 @@ pub(super) struct Entry {
     pub(super) logged: Logged,
     /// The batch of its last change. It is durable if there are no steps.
     pub(super) changed_in: BatchNumber,
-    /// The last change among its steps that may have created or deleted the key, or changed its expiry.
-    pub(super) count_changed_at: Option<Position>,
+    /// The last segment that may have created or deleted the key, or changed its expiry.
+    pub(super) recounted_in: Option<u64>,
     /// The last position that a put has covered. Every step that is added lies behind it, because the
     /// end of a put drops all steps up to its position.
     pub(super) put_upto: Position,
@@ -198,7 +198,7 @@ impl WorkingSet {
             steps: Vec::new(),
             logged: Logged::No,
             changed_in: 0,
-            count_changed_at: None,
+            recounted_in: None,
             put_upto: Position::default(),
             checkpoint_share: None,
             is_working: false,

@@ -1,12 +1,13 @@
 //! A recent count of keys, so that INFO asks no worker.
 //!
-//! While clients write, the workers are asked for estimates. An exact count needs a checkpoint,
+//! While clients write, the workers are asked for estimates. An exact size needs a checkpoint,
 //! so it is taken only once the writes have stopped.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tercet_common::message::{COUNT_EXCEPTIONS_MAX, KNOWS_COUNT_EXCEPTIONS};
 use tercet_common::{Database, Databases};
 use tercet_proto::v1::DatabaseCount;
 
@@ -101,21 +102,23 @@ impl Cluster {
         if is_exact {
             self.transactor.applied().await?;
         }
-        self.count_stored(is_exact, writes).await
+        let counts = scan::count(self, is_exact, &[]).await?;
+        let basis = if is_exact { Basis::Exact } else { Basis::Estimate };
+        self.census.record(Counted { counts: counts.clone(), writes, basis });
+        Ok(counts)
     }
 
     /// See [`crate::coordinator::engine::Listings::count_keys`].
     pub(super) async fn count_keys(&self) -> Result<KeyCounts, OpError> {
         let writes = self.census.writes();
-        match self.transactor.unapplied(Databases::CLIENTS).await?.changes_counts {
-            true => self.count(true).await,
-            false => self.count_stored(true, writes).await,
+        let logged = self.transactor.unapplied(Databases::CLIENTS).await?.recounted;
+        let exceptions_max = if self.features() >= KNOWS_COUNT_EXCEPTIONS { COUNT_EXCEPTIONS_MAX } else { 0 };
+        if logged.len() > exceptions_max {
+            return self.count(true).await;
         }
-    }
-
-    async fn count_stored(&self, is_exact: bool, writes: u64) -> Result<KeyCounts, OpError> {
-        let counts = scan::count(self, is_exact).await?;
-        let basis = if is_exact { Basis::Exact } else { Basis::Estimate };
+        let counts = scan::count(self, true, &logged).await?;
+        // The stored size of a logged value is not known yet.
+        let basis = if logged.is_empty() { Basis::Exact } else { Basis::Estimate };
         self.census.record(Counted { counts: counts.clone(), writes, basis });
         Ok(counts)
     }

@@ -45,7 +45,7 @@ pub(super) type Sums = [i64; 3];
 
 /// The live keys that the table has of one partition.
 pub(super) struct Tally {
-    /// Keys that are left out, because the memtable has newer versions.
+    /// Keys that are left out, because the memtable or the frontend has newer versions. Sorted.
     pub(super) without: Vec<KeyHash>,
     /// It holds while the latest expiry that is over lies in this range.
     pub(super) valid: Range<UnixMillis>,

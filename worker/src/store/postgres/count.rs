@@ -5,11 +5,11 @@
 //! Keys that are in the memtable are subtracted too, and counted there. The result for each partition is
 //! [remembered](super::super::memo::Tally).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 
-use tercet_common::{Database, Databases, KeyHash, PARTITIONS, PartitionId, UnixMillis};
+use tercet_common::{Database, Databases, KeyHash, PARTITIONS, PartitionId, RowId, UnixMillis};
 
 use super::super::memo::{Sums, Tally};
 use super::super::size::size;
@@ -84,9 +84,10 @@ static FOLD: LazyLock<String> = LazyLock::new(|| {
 pub(super) async fn count(
     session: &Session,
     partitions: &[PartitionId],
+    except: &BTreeSet<RowId>,
     now: UnixMillis,
 ) -> Result<Counts, StoreError> {
-    count_sample(session, partitions, now, 1).await
+    count_sample(session, partitions, except, now, 1).await
 }
 
 pub(super) async fn estimate(
@@ -98,13 +99,14 @@ pub(super) async fn estimate(
         let memtable = session.memtable.lock();
         partitions.iter().map(|id| memtable.len_of(*id)).sum()
     };
-    count_sample(session, partitions, now, logged / SAMPLE_ROWS + 1).await
+    count_sample(session, partitions, &BTreeSet::new(), now, logged / SAMPLE_ROWS + 1).await
 }
 
 /// Counts the table, and one in `step` of the memtable's rows.
 async fn count_sample(
     session: &Session,
     partitions: &[PartitionId],
+    except: &BTreeSet<RowId>,
     now: UnixMillis,
     step: usize,
 ) -> Result<Counts, StoreError> {
@@ -114,12 +116,14 @@ async fn count_sample(
         let (memtable, purge, memo) = (session.memtable.lock(), session.purge.lock(), session.memo.lock());
         let (view, mut passed) = (memtable.since(memtable.now()), 0);
         for &id in partitions {
-            let mut without = Vec::new();
+            let excepted = except.range(RowId::start_of(id)..).take_while(|row| row.partition == id);
+            let mut without: Vec<_> = excepted.map(|row| row.hash).collect();
             if view.has_any(id, Databases::CLIENTS) {
                 // A partition's rows come in no order, so its first ones are as good as any.
                 let share = (passed + memtable.len_of(id)) / step - passed / step;
                 passed += memtable.len_of(id);
                 let rows = view.newest_from((id, KeyHash([0; 16]))).take(share);
+                let rows = rows.filter(|&(hash, _)| !except.contains(&RowId { partition: id, hash }));
                 for (hash, row) in rows.filter(|(_, row)| !row.key.database().is_hidden()) {
                     without.push(hash);
                     if row.content.is_live(now) && !row.is_flushed_by(purge.flush_of(id)) {
@@ -128,6 +132,8 @@ async fn count_sample(
                     }
                 }
             }
+            // The tally still fits when an excepted key has reached the memtable.
+            without.sort_unstable();
             let fits = |tally: &&Tally| tally.without == without && tally.valid.contains(&recount.over);
             match memo.tally(id).filter(fits) {
                 Some(tally) if step == 1 || without.is_empty() => total.add(&tally.sums),

@@ -47,6 +47,7 @@ mod socket;
 mod tests;
 mod vacuum;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -319,9 +320,10 @@ impl Store for PostgresStore {
     fn count(
         &self,
         partitions: Vec<PartitionId>,
+        except: BTreeSet<RowId>,
         now: UnixMillis,
     ) -> BoxFuture<'_, Result<Counts, StoreError>> {
-        Box::pin(async move { count::count(&*self.session()?, &partitions, now).await })
+        Box::pin(async move { count::count(&*self.session()?, &partitions, &except, now).await })
     }
 
     fn estimate_count(

@@ -1095,8 +1095,11 @@ async fn the_log_makes_no_difference_to_anybody() {
             }
             _ => {
                 let all: Vec<_> = tercet_common::PartitionId::all().collect();
-                let (counted, expected) =
-                    join(store.count(all.clone(), UnixMillis(5)), model.count(all, UnixMillis(5))).await;
+                let except = (0..rng.random_range(0..12))
+                    .map(|n| tercet_common::RowId::of(&row(&key(2 * n), 0, "").key));
+                let now = UnixMillis(5);
+                let counted = store.count(all.clone(), except.clone().collect(), now);
+                let (counted, expected) = join(counted, model.count(all, except.collect(), now)).await;
                 assert_eq!(counted, expected);
             }
         }
@@ -1118,11 +1121,15 @@ async fn an_estimate_includes_the_redo_log_and_folding_changes_no_count() {
     log(&store, rows(1_000..4_000, 4)).await;
     let sampled = live(store.estimate_count(all(), UnixMillis(0)).await.unwrap());
     assert!(sampled.abs_diff(3_160) < 300, "{sampled}");
-    assert_eq!(store.count(all(), UnixMillis(0)).await.map(live), Ok(3_160), "without waiting for the table");
+    assert_eq!(
+        store.count(all(), [].into(), UnixMillis(0)).await.map(live),
+        Ok(3_160),
+        "without waiting for the table"
+    );
     admin.batch_execute("COMMIT").await.unwrap();
     for _ in 0..2 {
         store.open().await.unwrap();
-        assert_eq!(store.count(all(), UnixMillis(0)).await.map(live), Ok(3_160));
+        assert_eq!(store.count(all(), [].into(), UnixMillis(0)).await.map(live), Ok(3_160));
         super::count::fold(&store.session().unwrap()).await.unwrap();
     }
     assert_eq!(count(&admin, "key_count_change").await, 0);

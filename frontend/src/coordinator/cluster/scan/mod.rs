@@ -131,19 +131,36 @@ async fn page(link: Arc<Link>, request: v1::ScanRequest) -> Result<ScanPage, Str
 /// Counts each partition on one reachable replica, preferring one that has all writes. Without
 /// concurrent writes or failures the count is exact. A slow worker is soon skipped for the next
 /// replica; the full timeout applies only when a partition has no other.
-pub(super) async fn count(cluster: &Cluster, is_exact: bool) -> Result<KeyCounts, OpError> {
+///
+/// The workers leave out the keys of `logged`, which count as those versions say.
+pub(super) async fn count(
+    cluster: &Cluster,
+    is_exact: bool,
+    logged: &[Arc<Row>],
+) -> Result<KeyCounts, OpError> {
     let formed = cluster.formed().ok_or(OpError::Loading)?;
     let view = View::of(formed);
     let (being_written, behind) = (formed.being_written(), formed.behind());
     let now_ms = UnixMillis::now().0;
     let mut total = KeyCounts::new();
+    let mut except: BTreeMap<PartitionId, Vec<v1::ScanPosition>> = BTreeMap::new();
+    for Row { key, content, .. } in logged.iter().map(Arc::as_ref) {
+        except.entry(key.partition()).or_default().push(RowId::of(key).into());
+        if content.is_live(UnixMillis(now_ms)) {
+            let total = total.entry(key.database()).or_default();
+            total.live += 1;
+            total.expiring += u64::from(content.expires_at().is_some());
+            total.bytes += Row::weight_of(key, content.data_len()) as u64;
+        }
+    }
     let mut left: Vec<PartitionId> = PartitionId::all().collect();
     for timeout in [cluster.config.replica_timeout * 2, PAGE_TIMEOUT] {
         let mut up = view.up();
         while let Some(shares) = share_out(&view.ring, &left, &up, &being_written, &behind) {
             let counts = shares.into_iter().map(async |(ix, share)| {
                 let partitions = share.iter().map(|id| id.get().into()).collect();
-                let request = v1::CountRequest { partitions, now_ms, estimate: !is_exact };
+                let except = share.iter().filter_map(|id| except.get(id)).flatten().cloned().collect();
+                let request = v1::CountRequest { partitions, now_ms, estimate: !is_exact, except };
                 (ix, count_at(&view.links[ix], request, timeout).await, share)
             });
             left.clear();

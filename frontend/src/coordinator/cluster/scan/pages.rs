@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tercet_common::quorum::majority;
-use tercet_common::{KeyHash, PARTITIONS, PartitionId};
+use tercet_common::{PARTITIONS, PartitionId};
 use tercet_proto::v1;
 
 use crate::coordinator::api::{OpError, RowId};
@@ -159,9 +159,7 @@ pub(super) fn request(from: RowId, limit: usize) -> v1::ScanRequest {
 }
 
 pub(super) fn position(wire: v1::ScanPosition) -> Result<RowId, String> {
-    let partition = tercet_proto::convert::partition_from_wire(wire.partition).map_err(|e| e.to_string())?;
-    let hash = KeyHash(wire.hash.as_ref().try_into().map_err(|_| "a key hash has 16 bytes".to_owned())?);
-    Ok(RowId { partition, hash })
+    RowId::try_from(wire).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

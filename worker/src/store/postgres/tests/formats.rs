@@ -250,7 +250,8 @@ async fn large_values_of_earlier_releases_count_with_their_length() {
         }
         let sql = "SELECT sum(tercet.size_of(key, value, outer_len))::bigint FROM tercet.entry \
                    WHERE kind > 0 AND database < 16384";
-        let counts = store.count(tercet_common::PartitionId::all().collect(), UnixMillis(0)).await.unwrap();
+        let counts =
+            store.count(tercet_common::PartitionId::all().collect(), [].into(), UnixMillis(0)).await.unwrap();
         let bytes: u64 = counts.values().map(|count| count.bytes).sum();
         assert_eq!(bytes as i64, client.query_one(sql, &[]).await.unwrap().get::<_, i64>(0));
     }

@@ -32,7 +32,7 @@ async fn answers(
     let scan = ScanOptions { limit, with_data: false, databases: database.into(), ..suite::everything() };
     let expired = ScanOptions { expired_by: Some(UnixMillis(now)), databases: Databases::ALL, ..scan };
     (
-        store.count(PartitionId::all().collect(), UnixMillis(now)).await.unwrap(),
+        store.count(PartitionId::all().collect(), [].into(), UnixMillis(now)).await.unwrap(),
         suite::all_keys(store, ListOptions { limit, filter, ..suite::live_at(now) }).await,
         suite::all_pages(store, scan).await,
         suite::all_pages(store, expired).await,
@@ -125,7 +125,7 @@ async fn keys_that_are_wrongly_taken_for_new_are_written_all_the_same() {
         settle(&store).await;
         assert_eq!(count(&admin, &format!("entry WHERE seq = {seq}")).await, 200 * seq as i64);
     }
-    assert_eq!(store.count(vec![id], UnixMillis(0)).await.unwrap()[&Database::ZERO].live, 600);
+    assert_eq!(store.count(vec![id], [].into(), UnixMillis(0)).await.unwrap()[&Database::ZERO].live, 600);
 }
 
 #[tokio::test]
