@@ -13,7 +13,7 @@ use tercet_core::{Core, FilterBudget, Tuning};
 use super::gather::Survey;
 use super::repair::RepairQueue;
 use super::roster::{Peer, RingState, Roster};
-use super::{Cluster, Formed, OPENED_SHARE, Shard, gather};
+use super::{Cluster, CoreCell, Formed, OPENED_SHARE, gather};
 use crate::links::link::Link;
 
 /// Key filters may take this fraction of `owner-cache-bytes`, in addition to the owner cache.
@@ -37,9 +37,9 @@ impl Cluster {
                         core.add_worker(peer.id.clone());
                     });
                 }
-                for shard in 0..formed.shards.len() {
-                    self.with_core(formed, shard, |core| {
-                        for id in self.partitions_of(shard) {
+                for cell in 0..formed.cells.len() {
+                    self.with_core(formed, cell, |core| {
+                        for id in self.partitions_of(cell) {
                             core.reconfigure(id, ring.group(id));
                         }
                     });
@@ -52,8 +52,8 @@ impl Cluster {
                 let (roster, repairs) = (Roster::default(), RepairQueue::default());
                 let ring = self.number(&roster, &repairs, config, &mut new);
                 let filters = FilterBudget::new(self.config.owner_cache_bytes / FILTER_SHARE);
-                let shards = (0..self.cores).map(|shard| self.shard(shard, &ring, &new, &filters)).collect();
-                Formed { ring: RwLock::new(Arc::new(ring)), roster, shards, repairs }
+                let cells = (0..self.cores).map(|cell| self.cell(cell, &ring, &new, &filters)).collect();
+                Formed { ring: RwLock::new(Arc::new(ring)), roster, cells, repairs }
             }),
         };
         debug_assert_eq!(formed.ring().config.epoch, config.epoch);
@@ -103,14 +103,14 @@ impl Cluster {
         }
     }
 
-    fn shard(&self, shard: usize, ring: &RingState, peers: &[Peer], filters: &FilterBudget) -> Shard {
-        let mine = self.partitions_of(shard).map(|id| (id, ring.group(id)));
+    fn cell(&self, cell: usize, ring: &RingState, peers: &[Peer], filters: &FilterBudget) -> CoreCell {
+        let mine = self.partitions_of(cell).map(|id| (id, ring.group(id)));
         let names = peers.iter().map(|peer| peer.id.clone()).collect();
         let mut core = Core::new(self.me, self.tuning(), self.pages.pager.clone(), names, mine);
         if self.config.owner_cache_bytes > 0 {
             core.keep_filters(filters.clone());
         }
-        Shard {
+        CoreCell {
             core: Mutex::new(core),
             next_timer: AtomicU64::new(u64::MAX),
             proof_due: AtomicBool::new(false),

@@ -11,18 +11,18 @@ use super::{Cluster, Formed};
 
 impl Cluster {
     /// The core that serves a partition.
-    pub(super) fn shard_of(&self, id: PartitionId) -> usize {
+    pub(super) fn cell_of(&self, id: PartitionId) -> usize {
         id.index() % self.cores
     }
 
     /// The partitions that a core serves.
-    pub(super) fn partitions_of(&self, shard: usize) -> impl Iterator<Item = PartitionId> {
-        PartitionId::all().filter(move |id| self.shard_of(*id) == shard)
+    pub(super) fn partitions_of(&self, cell: usize) -> impl Iterator<Item = PartitionId> {
+        PartitionId::all().filter(move |id| self.cell_of(*id) == cell)
     }
 
     /// Runs `event` on a partition's core; `None` before the cluster has formed.
     pub(crate) fn with_partition<T>(&self, id: PartitionId, event: impl FnOnce(&mut Core) -> T) -> Option<T> {
-        Some(self.with_core(self.formed()?, self.shard_of(id), event))
+        Some(self.with_core(self.formed()?, self.cell_of(id), event))
     }
 
     /// Runs `event` for each of these partitions, locking each core once.
@@ -32,53 +32,48 @@ impl Cluster {
         mut event: impl FnMut(&mut Core, PartitionId),
     ) {
         let Some(formed) = self.formed() else { return };
-        for shard in 0..formed.shards.len() {
-            let mut mine = partitions.iter().filter(|id| self.shard_of(**id) == shard).peekable();
+        for cell in 0..formed.cells.len() {
+            let mut mine = partitions.iter().filter(|id| self.cell_of(**id) == cell).peekable();
             if mine.peek().is_some() {
-                self.with_core(formed, shard, |core| mine.for_each(|id| event(core, *id)));
+                self.with_core(formed, cell, |core| mine.for_each(|id| event(core, *id)));
             }
         }
     }
 
     /// Does not return while a core's lock is stuck.
     pub(crate) fn check_cores(&self) {
-        self.formed().iter().flat_map(|formed| &formed.shards).for_each(|shard| drop(shard.core.lock()));
+        self.formed().iter().flat_map(|formed| &formed.cells).for_each(|cell| drop(cell.core.lock()));
     }
 
     pub(super) fn each_core(&self, mut event: impl FnMut(&mut Core)) {
         if let Some(formed) = self.formed() {
-            for shard in 0..formed.shards.len() {
-                self.with_core(formed, shard, &mut event);
+            for cell in 0..formed.cells.len() {
+                self.with_core(formed, cell, &mut event);
             }
         }
     }
 
     /// Feeds one core and carries out what it decides.
-    pub(super) fn with_core<T>(
-        &self,
-        formed: &Formed,
-        shard: usize,
-        event: impl FnOnce(&mut Core) -> T,
-    ) -> T {
+    pub(super) fn with_core<T>(&self, formed: &Formed, cell: usize, event: impl FnOnce(&mut Core) -> T) -> T {
         let result;
         let (completions, ended, counts, missed, side_effects) = {
-            let mut core = formed.shards[shard].core.lock();
+            let mut core = formed.cells[cell].core.lock();
             core.at(self.origin.elapsed(), UnixMillis::now());
             result = or_abort(|| event(&mut core));
             if core.out.internal_operations > 0 {
                 self.in_flight
                     .fetch_add(std::mem::take(&mut core.out.internal_operations), Ordering::Relaxed);
             }
-            or_abort(|| send_all(&mut core, formed, shard));
+            or_abort(|| send_all(&mut core, formed, cell));
             let next = core.next_timer().map_or(u64::MAX, |at| at.as_micros() as u64);
-            let before = formed.shards[shard].next_timer.swap(next, Ordering::Relaxed);
+            let before = formed.cells[cell].next_timer.swap(next, Ordering::Relaxed);
             if before == u64::MAX && next != u64::MAX {
                 self.timers_set.notify_one();
             }
             if std::mem::take(&mut core.out.proof_due)
-                && !formed.shards[shard].proof_due.swap(true, Ordering::Relaxed)
+                && !formed.cells[cell].proof_due.swap(true, Ordering::Relaxed)
             {
-                self.core_due[shard].notify_one();
+                self.core_due[cell].notify_one();
             }
             let out = &mut core.out;
             if !out.parked.is_empty() {
@@ -151,7 +146,7 @@ impl Cluster {
 }
 
 /// Moves requests into the links' queues; a full queue is a refusal, which may make more requests.
-fn send_all(core: &mut Core, formed: &Formed, shard: usize) {
+fn send_all(core: &mut Core, formed: &Formed, cell: usize) {
     if core.out.sends.is_empty() {
         return;
     }
@@ -159,7 +154,7 @@ fn send_all(core: &mut Core, formed: &Formed, shard: usize) {
         let mut touched = 0u64;
         while !core.out.sends.is_empty() {
             for Outgoing { worker, call, request, deferred } in std::mem::take(&mut core.out.sends) {
-                let id = (shard as u64) << CallId::BITS | call.raw();
+                let id = (cell as u64) << CallId::BITS | call.raw();
                 match peers[usize::from(worker)].link.push(id, request, deferred) {
                     Ok(()) => touched |= 1 << (worker % 64),
                     Err(_) => core.not_sent(call),

@@ -62,8 +62,8 @@ impl Values for ClusterEngine {
     }
 
     fn remembers_absence(&self, key: &Key) -> bool {
-        let shard = self.0.shard_of(key.partition());
-        self.0.serving([key]).is_ok_and(|formed| formed.shards[shard].core.lock().remembers_absence(key))
+        let cell = self.0.cell_of(key.partition());
+        self.0.serving([key]).is_ok_and(|formed| formed.cells[cell].core.lock().remembers_absence(key))
     }
 
     fn reclaim_pages(&self, key: Key) {
@@ -238,9 +238,9 @@ impl Cluster {
         let Some(formed) = self.formed() else { return Err(OpError::Loading) };
         let paused = Arc::new(self.transactor.pause().await?);
         let mut answers = Vec::with_capacity(usize::from(PARTITIONS));
-        for shard in 0..formed.shards.len() {
-            self.with_core(formed, shard, |core| {
-                for id in self.partitions_of(shard) {
+        for cell in 0..formed.cells.len() {
+            self.with_core(formed, cell, |core| {
+                for id in self.partitions_of(cell) {
                     let (tx, rx) = oneshot::channel();
                     answers.push(rx);
                     self.in_flight.fetch_add(1, Ordering::Relaxed);

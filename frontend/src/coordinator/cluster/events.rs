@@ -39,10 +39,10 @@ impl Cluster {
             };
             let now = self.micros();
             let mut set = false;
-            for shard in 0..formed.shards.len() {
-                let next = formed.shards[shard].next_timer.load(Ordering::Relaxed);
+            for cell in 0..formed.cells.len() {
+                let next = formed.cells[cell].next_timer.load(Ordering::Relaxed);
                 if next <= now {
-                    self.with_core(formed, shard, Core::tick);
+                    self.with_core(formed, cell, Core::tick);
                 }
                 set |= next != u64::MAX;
             }
@@ -56,27 +56,27 @@ impl Cluster {
 
     /// One task for each core, which handles its replies and begins its rounds of proofs.
     pub(crate) fn core_tasks(self: &Arc<Self>) -> impl Iterator<Item = impl Future<Output = ()> + use<>> {
-        (0..self.cores).map(|shard| self.clone().run_core(shard))
+        (0..self.cores).map(|cell| self.clone().run_core(cell))
     }
 
-    async fn run_core(self: Arc<Self>, shard: usize) {
+    async fn run_core(self: Arc<Self>, cell: usize) {
         loop {
-            self.core_due[shard].notified().await;
+            self.core_due[cell].notified().await;
             let Some(formed) = self.formed() else { continue };
-            let replies = std::mem::take(&mut *formed.shards[shard].replies.lock());
-            self.handle_replies(formed, shard, replies);
-            if formed.shards[shard].proof_due.load(Ordering::Relaxed) {
+            let replies = std::mem::take(&mut *formed.cells[cell].replies.lock());
+            self.handle_replies(formed, cell, replies);
+            if formed.cells[cell].proof_due.load(Ordering::Relaxed) {
                 // Yield, so that other ready tasks can add their reads to the round.
                 tokio::task::yield_now().await;
-                formed.shards[shard].proof_due.store(false, Ordering::Relaxed);
-                self.with_core(formed, shard, Core::prove);
+                formed.cells[cell].proof_due.store(false, Ordering::Relaxed);
+                self.with_core(formed, cell, Core::prove);
             }
         }
     }
 
-    fn handle_replies(&self, formed: &Formed, shard: usize, replies: Vec<(CallId, ReplicaReply)>) {
+    fn handle_replies(&self, formed: &Formed, cell: usize, replies: Vec<(CallId, ReplicaReply)>) {
         if !replies.is_empty() {
-            self.with_core(formed, shard, |core| {
+            self.with_core(formed, cell, |core| {
                 core.expect(replies.iter().map(|(call, _)| *call));
                 replies.into_iter().for_each(|(call, reply)| core.reply(call, reply));
             });
@@ -93,7 +93,7 @@ impl Events for Cluster {
     fn replies(&self, worker: WorkerIx, replies: Vec<(u64, ReplicaReply)>) {
         let Some(formed) = self.formed() else { return };
         let capacity = replies.len().div_ceil(self.cores);
-        let mut by_shard: SmallVec<[Vec<_>; INLINE_CORES_MAX]> =
+        let mut by_cell: SmallVec<[Vec<_>; INLINE_CORES_MAX]> =
             (0..self.cores).map(|_| Vec::with_capacity(capacity)).collect();
         for (id, reply) in replies {
             if let ReplicaReply::Refused(Refusal::Epoch { .. }) = reply {
@@ -103,18 +103,18 @@ impl Events for Cluster {
                 self.asks.reply(id, reply);
                 continue;
             }
-            let (shard, call) = ((id >> CallId::BITS) as usize, id & ((1 << CallId::BITS) - 1));
-            match by_shard.get_mut(shard) {
+            let (cell, call) = ((id >> CallId::BITS) as usize, id & ((1 << CallId::BITS) - 1));
+            match by_cell.get_mut(cell) {
                 Some(replies) => replies.push((CallId::from_raw(call), reply)),
                 None => tracing::warn!(worker, id, "reply to a request that was never made"),
             }
         }
-        for (shard, replies) in by_shard.into_iter().enumerate() {
+        for (cell, replies) in by_cell.into_iter().enumerate() {
             if self.cores <= INLINE_CORES_MAX {
-                self.handle_replies(formed, shard, replies);
+                self.handle_replies(formed, cell, replies);
             } else if !replies.is_empty() {
-                formed.shards[shard].replies.lock().extend(replies);
-                self.core_due[shard].notify_one();
+                formed.cells[cell].replies.lock().extend(replies);
+                self.core_due[cell].notify_one();
             }
         }
     }

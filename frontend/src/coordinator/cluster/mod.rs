@@ -66,7 +66,7 @@ const OPENED_SHARE: usize = 4;
 /// Timers are looked at this often while any is set.
 const TICK: Duration = Duration::from_millis(5);
 
-struct Shard {
+struct CoreCell {
     core: Mutex<Core>,
     /// Microseconds since the origin; `u64::MAX`: no timer.
     next_timer: AtomicU64,
@@ -80,7 +80,7 @@ struct Shard {
 struct Formed {
     ring: RwLock<Arc<RingState>>,
     roster: Roster,
-    shards: Vec<Shard>,
+    cells: Vec<CoreCell>,
     repairs: RepairQueue,
 }
 

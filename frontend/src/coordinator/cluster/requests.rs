@@ -46,7 +46,7 @@ impl Cluster {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         // The caller may have stopped waiting.
         let done = Box::new(move |result| drop(tx.send(result)));
-        self.with_core(formed, self.shard_of(key.partition()), |core| core.rewrite(key, done));
+        self.with_core(formed, self.cell_of(key.partition()), |core| core.rewrite(key, done));
         rx.await.unwrap_or(Err(OpError::Uncertain))
     }
 
@@ -69,14 +69,14 @@ impl Cluster {
             Ok(formed) => formed,
             Err(error) => return refuse(op, error),
         };
-        let shard = self.shard_of(key.partition());
+        let cell = self.cell_of(key.partition());
         if self.in_flight.fetch_add(1, Ordering::Relaxed) >= self.config.operations_max {
             self.in_flight.fetch_sub(1, Ordering::Relaxed);
             return refuse(op, OpError::Busy);
         }
         match op {
             Op::Write(op) if self.archive.is_some() && tap::covers(&op.key) => self.handle(Event::Write(op)),
-            op => self.with_core(formed, shard, |core| core.submit(op)),
+            op => self.with_core(formed, cell, |core| core.submit(op)),
         }
     }
 
@@ -100,7 +100,7 @@ impl Cluster {
         clock: VectorClock,
     ) {
         if let Some(formed) = self.formed() {
-            self.with_core(formed, self.shard_of(partition), |core| {
+            self.with_core(formed, self.cell_of(partition), |core| {
                 core.repair_flush(worker, partition, ballot, clock)
             });
         }

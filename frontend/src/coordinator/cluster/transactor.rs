@@ -144,7 +144,7 @@ impl Transactor {
 /// The cores during one event or turn. Their decisions are carried out together at its end.
 ///
 /// Only the holder of the transactions' mutex locks several cores, so their order does not matter.
-struct Shards<'a> {
+struct LockedCores<'a> {
     cluster: &'a Cluster,
     formed: &'a Formed,
     time: (Duration, UnixMillis),
@@ -154,28 +154,28 @@ struct Shards<'a> {
     due: SmallVec<[usize; 4]>,
 }
 
-impl Shards<'_> {
+impl LockedCores<'_> {
     fn unlock(&mut self) {
-        for (shard, core) in self.locked.drain(..) {
-            let timer = self.formed.shards[shard].next_timer.load(Ordering::Relaxed);
+        for (cell, core) in self.locked.drain(..) {
+            let timer = self.formed.cells[cell].next_timer.load(Ordering::Relaxed);
             let has_new_timer = core.next_timer().is_some_and(|at| (at.as_micros() as u64) < timer);
-            if (core.out.is_urgent() || has_new_timer) && !self.due.contains(&shard) {
-                self.due.push(shard);
+            if (core.out.is_urgent() || has_new_timer) && !self.due.contains(&cell) {
+                self.due.push(cell);
             }
         }
     }
 }
 
-impl Cores for Shards<'_> {
+impl Cores for LockedCores<'_> {
     fn with<T>(&mut self, partition: PartitionId, event: impl FnOnce(&mut Core) -> T) -> T {
-        let shard = self.cluster.shard_of(partition);
-        let at = self.locked.iter().position(|(locked, _)| *locked == shard).unwrap_or_else(|| {
+        let cell = self.cluster.cell_of(partition);
+        let at = self.locked.iter().position(|(locked, _)| *locked == cell).unwrap_or_else(|| {
             if !self.keeps_locks {
                 self.unlock();
             }
-            let mut core = self.formed.shards[shard].core.lock();
+            let mut core = self.formed.cells[cell].core.lock();
             core.at(self.time.0, self.time.1);
-            self.locked.push((shard, core));
+            self.locked.push((cell, core));
             self.locked.len() - 1
         });
         event(&mut self.locked[at].1)
@@ -189,7 +189,7 @@ impl Cores for Shards<'_> {
     fn each_of(&mut self, keys: &[Key], mut visit: impl FnMut(&mut Core)) {
         let mut is_visited = [false; CORES_MAX];
         for partition in keys.iter().map(Key::partition) {
-            if !std::mem::replace(&mut is_visited[self.cluster.shard_of(partition)], true) {
+            if !std::mem::replace(&mut is_visited[self.cluster.cell_of(partition)], true) {
                 self.with(partition, &mut visit);
             }
         }
@@ -216,10 +216,13 @@ impl Drop for Running<'_> {
 
 impl Cluster {
     /// `None` unless the task runs.
-    fn with_transactions<T>(&self, work: impl FnOnce(&mut Transactions, &mut Shards<'_>) -> T) -> Option<T> {
+    fn with_transactions<T>(
+        &self,
+        work: impl FnOnce(&mut Transactions, &mut LockedCores<'_>) -> T,
+    ) -> Option<T> {
         let (formed, mut guard) = (self.formed()?, self.transactor.transactions.lock());
         let (transactions, time) = (guard.as_mut()?, (self.origin.elapsed(), UnixMillis::now()));
-        let mut shards = Shards {
+        let mut cells = LockedCores {
             cluster: self,
             formed,
             time,
@@ -228,11 +231,11 @@ impl Cluster {
             due: SmallVec::new(),
         };
         transactions.at(time.0, time.1);
-        let output = or_abort(|| work(transactions, &mut shards));
+        let output = or_abort(|| work(transactions, &mut cells));
         self.transactor.in_flight.store(transactions.in_flight(), Ordering::Relaxed);
-        shards.unlock();
+        cells.unlock();
         drop(guard);
-        shards.due.iter().for_each(|shard| self.with_core(formed, *shard, |_| ()));
+        cells.due.iter().for_each(|cell| self.with_core(formed, *cell, |_| ()));
         Some(output)
     }
 
