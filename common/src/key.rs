@@ -194,7 +194,7 @@ impl Key {
     }
 
     pub fn partition(&self) -> PartitionId {
-        PartitionId(self.slot() / (SLOTS / PARTITIONS))
+        PartitionId::of_slot(self.slot)
     }
 
     /// BLAKE3 of the bytes in database 0. Other databases use BLAKE3's keyed mode, with the
@@ -239,6 +239,12 @@ pub struct PartitionId(u16);
 
 impl PartitionId {
     pub const MIN: Self = Self(0);
+    pub const MAX: Self = Self(PARTITIONS - 1);
+
+    /// The partition of a hash slot, which is below [`SLOTS`].
+    pub const fn of_slot(slot: u16) -> Self {
+        Self(slot / (SLOTS / PARTITIONS))
+    }
 
     /// `None` when there is no such partition.
     pub const fn new(id: u16) -> Option<Self> {

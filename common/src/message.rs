@@ -17,6 +17,8 @@ pub const KNOWS_PAGES: u32 = 4;
 pub const KNOWS_JSON: u32 = 5;
 /// It can leave keys out of a count, up to [`COUNT_EXCEPTIONS_MAX`] of them.
 pub const KNOWS_COUNT_EXCEPTIONS: u32 = 6;
+/// It stores ring configurations with several shards.
+pub const KNOWS_SHARDS: u32 = 7;
 
 pub const COUNT_EXCEPTIONS_MAX: usize = 16 * 1024;
 

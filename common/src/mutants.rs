@@ -189,6 +189,24 @@ mutants! {
     ArchiveGapUnmarked => "archive-gap-unmarked",
     /// A flush does not wait for the transactions under way.
     FlushAmidTransactions => "flush-amid-transactions",
+    /// A shard moves to another frontend without new epochs for its partitions.
+    MoveWithoutEpochs => "move-without-epochs",
+    /// The number of shards changes without new epochs.
+    ReshardWithoutEpochs => "reshard-without-epochs",
+    /// A frontend that gets a shard back goes on with the state of its earlier tenure.
+    TenureResumed => "tenure-resumed",
+    /// The number of shards changes although nobody has closed the log of a failed frontend.
+    ReshardPastFailure => "reshard-past-failure",
+    /// A log counts as closed because its frontend closed it in an earlier tenure.
+    ClosedByEarlierTenure => "closed-by-earlier-tenure",
+    /// A log counts as closed before it is recovered.
+    CloseUnrecovered => "close-unrecovered",
+    /// A log counts as closed before its steps are applied.
+    CloseUnapplied => "close-unapplied",
+    /// A log counts as closed before its applied steps are trimmed.
+    CloseUntrimmed => "close-untrimmed",
+    /// A closed log takes further transactions.
+    BeginAfterClose => "begin-after-close",
 }
 
 #[cfg(any(test, feature = "mutants"))]

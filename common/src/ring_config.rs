@@ -22,11 +22,11 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use crate::mutants::{self, Mutant};
 use crate::ring::{
     ADDRESS_BYTES_MAX, MEMBERS_MAX, REPLICAS_MAX, Ring, VIRTUAL_NODES_MAX, check_members, check_name,
     check_word,
 };
+use crate::shards::{Resharding, Shard};
 use crate::{Epoch, Incarnation, PARTITIONS, PartitionId, WorkerId};
 
 /// A worker of the ring.
@@ -102,11 +102,14 @@ pub struct RingConfig {
     pub members: Vec<Member>,
     /// One for each of the 1024 partitions, by index.
     pub partitions: Vec<Assignment>,
-    /// The only frontend that may use these epochs. `None` until one has claimed the cluster.
-    pub active: Option<Active>,
+    /// The ranges of [`crate::Partitions::split`], each with the only frontend that may use its epochs.
+    /// Empty until a frontend has claimed the cluster.
+    pub shards: Vec<Shard>,
+    /// Present if there are several shards, or ever were.
+    pub resharding: Option<Resharding>,
 }
 
-/// The active frontend: see `docs/protocol.md#the-active-frontend`.
+/// An active frontend: see `docs/protocol.md#the-active-frontend`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Active {
     pub incarnation: Incarnation,
@@ -157,7 +160,7 @@ impl RingConfig {
             Assignment { epoch, replicas, next: None }
         };
         let partitions = PartitionId::all().map(place).collect();
-        Ok(Self { cluster_id, epoch, replicas, members, partitions, active: None })
+        Ok(Self { cluster_id, epoch, replicas, members, partitions, shards: Vec::new(), resharding: None })
     }
 
     /// A whole table, as decided before. Checks every limit and every index; does not sort.
@@ -188,21 +191,7 @@ impl RingConfig {
                 check_set(set, members.len(), replicas).map_err(malformed)?;
             }
         }
-        Ok(Self { cluster_id, epoch, replicas, members, partitions, active: None })
-    }
-
-    /// The next configuration, in which `active` is the active frontend. Every partition gets a new
-    /// epoch, so the workers refuse the previous frontend's reads and writes.
-    pub fn claimed_by(&self, active: Active) -> Self {
-        let mut next = Self { epoch: Epoch(self.epoch.0 + 1), active: Some(active), ..self.clone() };
-        if !mutants::on(Mutant::ClaimWithoutEpochs) {
-            next.partitions.iter_mut().for_each(|row| row.epoch = next.epoch);
-        }
-        next
-    }
-
-    pub fn is_active(&self, frontend: Incarnation) -> bool {
-        self.active.as_ref().is_some_and(|active| active.incarnation == frontend)
+        Ok(Self { cluster_id, epoch, replicas, members, partitions, shards: Vec::new(), resharding: None })
     }
 
     pub fn assignment(&self, partition: PartitionId) -> &Assignment {

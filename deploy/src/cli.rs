@@ -10,7 +10,7 @@ use crate::node::NodeArgs;
 use crate::role::{FrontendArgs, WorkerArgs};
 use crate::status::StatusArgs;
 use crate::up::args::UpArgs;
-use crate::{doctor, failover, manual, top, transfer};
+use crate::{doctor, failover, manual, shards, top, transfer};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -99,6 +99,7 @@ Examples:
     )]
     Drain(DrainArgs),
     Failover(failover::FailoverArgs),
+    Shards(shards::ShardsArgs),
     Doctor(doctor::DoctorArgs),
     Top(top::TopArgs),
     Backup(transfer::backup::BackupArgs),

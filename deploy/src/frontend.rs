@@ -42,6 +42,10 @@ pub(crate) struct Frontend {
 }
 
 impl Frontend {
+    pub(crate) fn at(rest: std::net::SocketAddr, password: Option<String>, tls: Option<Tls>) -> Self {
+        Self { base: http::base_url(&rest.to_string(), tls.is_some()), user: None, password, tls }
+    }
+
     /// Without `--rest`, uses the local cluster if there is one, and reads the address and password
     /// from its data directory.
     pub(crate) fn find(at: &FrontendAt) -> anyhow::Result<Self> {

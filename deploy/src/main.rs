@@ -6,6 +6,7 @@
 //! | `tercet node list\|stop\|kill\|start\|add\|replace` | acts on the parts of the cluster that `up` runs |
 //! | `tercet status` | workers, ring, epoch and health of any cluster |
 //! | `tercet failover` | makes a standby the active frontend |
+//! | `tercet shards N` | changes the number of shards |
 //! | `tercet frontend`, `tercet worker` | the two roles, for real deployments |
 //! | `tercet certs DIR` | a private authority and certificates for TLS |
 //! | `tercet healthcheck` | asks `/readyz`, for containers |
@@ -58,6 +59,7 @@ mod progress;
 mod role;
 mod rollout;
 mod settings;
+mod shards;
 mod signals;
 mod status;
 mod text_file;
@@ -84,6 +86,7 @@ fn main() -> ExitCode {
         Command::Node(args) => node::run(args),
         Command::Status(args) => status::run(args),
         Command::Failover(args) => failover::run(&args).map(done),
+        Command::Shards(args) => shards::run(&args).map(done),
         Command::Drain(args) => drain::run(&args),
         Command::Doctor(args) => doctor::run(args),
         Command::Top(args) => top::run(&args).map(done),

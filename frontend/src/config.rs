@@ -94,6 +94,8 @@ pub struct Config {
     pub archive_backlog_bytes: usize,
     /// Answers as a Redis Cluster of one shard.
     pub cluster_enabled: bool,
+    /// The number of shards. It is acted on when it changes.
+    pub shards: Option<u16>,
 }
 
 /// Which subcommands of DEBUG clients may use.
@@ -181,6 +183,7 @@ impl Config {
             archive_retention: Duration::from_secs(7 * 86_400),
             archive_backlog_bytes: 1024 * 1024 * 1024,
             cluster_enabled: false,
+            shards: None,
         }
     }
 }

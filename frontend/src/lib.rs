@@ -16,6 +16,7 @@ pub mod healing;
 pub mod hub;
 pub mod links;
 pub mod membership;
+mod peer;
 pub mod rdb_writer;
 pub mod receipts;
 pub mod resp;

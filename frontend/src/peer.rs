@@ -14,18 +14,18 @@ use crate::links::link::authorize;
 use crate::membership::{CONNECTION_WINDOW, STREAM_WINDOW};
 
 /// For connecting, for a poll, and for an HTTP/2 ping.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// It connects when it is first used.
 #[derive(Clone)]
-pub(super) struct Peer {
+pub(crate) struct Peer {
     channel: Channel,
     secret: Option<Secret>,
 }
 
 impl Peer {
-    pub(super) fn new(config: &Config, address: &str) -> Result<Self, Status> {
+    pub(crate) fn new(config: &Config, address: &str) -> Result<Self, Status> {
         let channel = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| Status::invalid_argument(error.to_string()))?
             .connect_timeout(TIMEOUT)
@@ -37,17 +37,17 @@ impl Peer {
         Ok(Self { channel, secret: config.cluster_secret.clone() })
     }
 
-    pub(super) fn client(&self) -> FrontendClient<Channel> {
+    pub(crate) fn client(&self) -> FrontendClient<Channel> {
         FrontendClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    pub(super) fn request<T>(&self, message: T) -> Request<T> {
+    pub(crate) fn request<T>(&self, message: T) -> Request<T> {
         authorize(message, self.secret.as_ref())
     }
 }
 
 /// Fails a call that takes longer than [`TIMEOUT`].
-pub(super) async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+pub(crate) async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     let answer = tokio::time::timeout(TIMEOUT, call).await;
     answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
 }

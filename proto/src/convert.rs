@@ -447,10 +447,9 @@ impl From<&RingConfig> for v1::RingConfiguration {
             replicas: u32::try_from(config.replicas).unwrap_or(u32::MAX),
             members: config.members.iter().map(member).collect(),
             partitions: config.partitions.iter().map(assignment).collect(),
+            ..Self::default()
         };
-        if let Some(active) = &config.active {
-            crate::active::insert(&mut wire, active);
-        }
+        crate::shards::insert(&mut wire, config);
         wire
     }
 }
@@ -458,7 +457,7 @@ impl From<&RingConfig> for v1::RingConfiguration {
 impl TryFrom<v1::RingConfiguration> for RingConfig {
     type Error = WireError;
     fn try_from(mut config: v1::RingConfiguration) -> Result<Self, WireError> {
-        let active = crate::active::take(&mut config)?;
+        let (shards, resharding) = crate::shards::take(&mut config)?;
         if config.members.len() > MEMBERS_MAX {
             return Err(RingError::Members(config.members.len()).into());
         }
@@ -479,7 +478,11 @@ impl TryFrom<v1::RingConfiguration> for RingConfig {
             return Err(RingError::Partitions(config.partitions.len()).into());
         }
         let table = config.partitions.into_iter().map(assignment_from_wire).collect::<Result<_, _>>()?;
-        Ok(Self { active, ..Self::from_table(config.cluster_id, epoch, replicas, members, table)? })
+        Ok(Self {
+            shards,
+            resharding,
+            ..Self::from_table(config.cluster_id, epoch, replicas, members, table)?
+        })
     }
 }
 

@@ -8,6 +8,7 @@ pub mod clock;
 pub mod convert;
 pub mod life;
 pub mod listing;
+mod shards;
 mod sync;
 pub mod trace;
 

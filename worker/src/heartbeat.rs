@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, stream};
 use tercet_common::backoff::BackoffPolicy;
-use tercet_common::message::KNOWS_COUNT_EXCEPTIONS;
+use tercet_common::message::KNOWS_SHARDS;
 use tercet_proto::v1;
 use tercet_proto::v1::controller_client::ControllerClient;
 use tercet_tls::{Tls, grpc};
@@ -105,7 +105,7 @@ pub(crate) async fn probe(
 }
 
 /// The features that this worker understands: see `HeartbeatRequest.features`.
-const FEATURES: u32 = KNOWS_COUNT_EXCEPTIONS;
+const FEATURES: u32 = KNOWS_SHARDS;
 
 /// The part of a beat that never changes.
 pub(crate) fn first_beat(config: &Config, address: String) -> v1::HeartbeatRequest {

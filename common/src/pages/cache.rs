@@ -13,7 +13,7 @@ use super::node::Node;
 
 pub(super) struct PageCache {
     bytes: Arc<AtomicUsize>,
-    bytes_max: usize,
+    bytes_max: AtomicUsize,
     clock: Mutex<VecDeque<Weak<Node>>>,
 }
 
@@ -28,7 +28,7 @@ impl Drop for Charge {
 
 impl PageCache {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes: Arc::default(), bytes_max, clock: Mutex::default() }
+        Self { bytes: Arc::default(), bytes_max: bytes_max.into(), clock: Mutex::default() }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -36,12 +36,16 @@ impl PageCache {
     }
 
     pub(super) fn bytes_max(&self) -> usize {
-        self.bytes_max
+        self.bytes_max.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn resize(&self, bytes_max: usize) {
+        self.bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
     /// Whether eviction has failed to keep the budget, because edited segments fill it.
     pub(super) fn is_overdrawn(&self) -> bool {
-        self.bytes() > self.bytes_max.saturating_add(self.bytes_max / 16)
+        self.bytes() > self.bytes_max().saturating_add(self.bytes_max() / 16)
     }
 
     pub(super) fn charge(&self, bytes: usize) -> Charge {
@@ -57,7 +61,7 @@ impl PageCache {
             clock.retain(|node| node.strong_count() > 0);
         }
         for _ in 0..2 * clock.len() {
-            let Some(oldest) = clock.pop_front_if(|_| self.bytes() > self.bytes_max) else { break };
+            let Some(oldest) = clock.pop_front_if(|_| self.bytes() > self.bytes_max()) else { break };
             if oldest.upgrade().is_some_and(|node| !node.evict()) {
                 clock.push_back(oldest);
             }

@@ -92,6 +92,11 @@ impl Pager {
         self.cache.bytes()
     }
 
+    /// Changes the memory for stored nodes. The next load evicts any excess.
+    pub fn resize(&self, bytes_max: usize) {
+        self.cache.resize(bytes_max);
+    }
+
     /// Notes that the value of a stored key may be damaged.
     pub fn suspect(&self, key: &Key) {
         let mut suspects = self.suspects.lock();

@@ -172,6 +172,12 @@ impl Role for FrontendRole {
             "Changes that the workers keep while the archive is unreachable",
         ),
         Setting::new("cluster-enabled", "YES|NO", "no", "Answer clients as a Redis Cluster of one shard"),
+        Setting::new(
+            "shards",
+            "N",
+            "",
+            "Ranges of hash slots that frontends serve side by side; acted on when it changes",
+        ),
     ];
 }
 
@@ -231,6 +237,7 @@ pub(crate) fn read(
     r.apply("archive-retention", &mut c.archive_retention, retention);
     r.apply("archive-backlog-bytes", &mut c.archive_backlog_bytes, size);
     r.apply("cluster-enabled", &mut c.cluster_enabled, yes_no);
+    c.shards = r.get("shards", crate::shards::count);
     let process = Process::read(&mut r);
     c.trace_sample = r.get("trace-sample", share).or(process.otlp_endpoint.as_ref().map(|_| TRACE_SAMPLE));
     relations(&mut r, &c);
@@ -426,6 +433,7 @@ mod tests {
             ("archive-retention", "2d"),
             ("archive-backlog-bytes", "15MiB"),
             ("cluster-enabled", "yes"),
+            ("shards", "3"),
         ];
         assert_eq!(other.len(), FrontendRole::SETTINGS.len());
         let before = format!("{:#?}", parse(&[("workers", "w1,w2,w3")]).unwrap());

@@ -13,9 +13,12 @@ pub(crate) struct UpArgs {
     /// number
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(3..=64))]
     pub(crate) workers: Option<u16>,
-    /// Frontends: one is active, and the others stand by on the next ports
+    /// Frontends, on consecutive ports. Those without a shard stand by
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16))]
     pub(crate) frontends: u16,
+    /// Divide the hash slots among the frontends, for cluster clients. A data directory keeps its number
+    #[arg(long, value_name = "N", value_parser = crate::shards::count)]
+    pub(crate) shards: Option<u16>,
     #[command(flatten)]
     pub(crate) place: PlaceArgs,
     /// Keep the data in a temporary directory and remove it at the end

@@ -282,7 +282,7 @@ impl Cluster {
             standby.act(Action::Start).await.map_err(anyhow::Error::msg)?;
             self.wait_until_ready(standby, progress).await;
             let [resp, rest] = self.factory.borrow().plan.frontends[index];
-            progress.say(&format!("{} stands by: resp={resp} rest={rest}", standby.id()));
+            progress.say(&format!("{} is ready: resp={resp} rest={rest}", standby.id()));
         }
         Ok(())
     }

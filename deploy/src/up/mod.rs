@@ -52,7 +52,9 @@ use self::postgres::server::Server;
 use self::postgres::{create, fetch, upgrade};
 use self::tls::LocalTls;
 use self::welcome::Call;
+use crate::frontend::Frontend;
 use crate::progress::Progress;
+use crate::shards;
 use crate::signals;
 use crate::up::args::UpArgs;
 
@@ -183,8 +185,18 @@ async fn up(args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
     })?;
 
     let call = Call::new(&args, &dir);
+    let mut is_sharded = false;
+    let start = async {
+        cluster.start(&mut told, &call, progress).await?;
+        let first =
+            Frontend::at(welcome::dial(rest), password.clone(), tls.as_ref().map(|tls| tls.client.clone()));
+        let shards = shards::spread(&first, args.shards, frontends.len()).await?;
+        is_sharded = shards.is_some();
+        shards.inspect(|shards| progress.say(shards));
+        Ok(())
+    };
     let started = tokio::select! {
-        started = cluster.start(&mut told, &call, progress) => started,
+        started = start => started,
         () = interrupt.stop.cancelled() => Ok(()),
     };
     if started.is_ok() && !interrupt.stop.is_cancelled() {
@@ -192,7 +204,15 @@ async fn up(args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
         welcome::print_ready(begun.elapsed(), resp, rest, dir.root());
         let psql = cluster.psql();
         let tls = tls.as_ref().map(LocalTls::client_options);
-        progress.say(&welcome::welcome(resp, rest, &call, &psql, password.is_some(), tls.as_deref()));
+        progress.say(&welcome::welcome(
+            resp,
+            rest,
+            &call,
+            &psql,
+            password.is_some(),
+            tls.as_deref(),
+            is_sharded,
+        ));
         progress.say(match args.ephemeral {
             true => "Ctrl-C stops the cluster and deletes its data.",
             false => "Ctrl-C stops the cluster; the next start finds the data again.",

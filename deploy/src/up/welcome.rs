@@ -33,12 +33,16 @@ pub(super) fn welcome(
     psql: &str,
     password: bool,
     tls_options: Option<&str>,
+    is_sharded: bool,
 ) -> String {
     let Call { program: tercet, options } = call;
     let (resp, rest) = (dial(resp), dial(rest));
     let mut redis = format!("redis-cli -p {}", resp.port());
     if resp.ip() != IpAddr::V4(Ipv4Addr::LOCALHOST) {
         redis = format!("redis-cli -h {} -p {}", resp.ip(), resp.port());
+    }
+    if is_sharded {
+        redis.push_str(" -c");
     }
     let mut curl = "curl".to_owned();
     let rest = crate::http::base_url(&rest.to_string(), tls_options.is_some());
@@ -161,6 +165,7 @@ mod tests {
             "psql",
             true,
             None,
+            false,
         );
         for part in [
             "redis-cli -p 7000 -a",

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tercet_common::{Key, UnixMillis};
-use tercet_core::transactions::names;
+use tercet_core::transactions::names::Names;
 
 use crate::catalog::Catalog;
 use crate::frame::Link;
@@ -116,7 +116,11 @@ impl Catalog<'_> {
             for (base, span) in spans {
                 let mut follower = Follower {
                     key,
-                    layout: [names::numbering(), names::retired(), names::flushed()],
+                    layout: [
+                        Names::UNSHARDED.numbering(),
+                        Names::UNSHARDED.retired(),
+                        Names::UNSHARDED.flushed(),
+                    ],
                     stored: key.database().get().into(),
                     retired: BTreeSet::new(),
                     pending: Vec::new(),

@@ -56,12 +56,12 @@ fn parse_words<T, C: FromIterator<T>>(text: &[u8], parse: impl Fn(&str) -> Optio
     words.context("the table of databases is damaged")
 }
 
-/// The stored databases in the value of `names::retired`.
+/// The stored databases in the value of `Names::retired`.
 pub(crate) fn retired(text: &[u8]) -> anyhow::Result<BTreeSet<u32>> {
     parse_words(text, |word| word.parse().ok())
 }
 
-/// The value of `names::numbering`, from stored databases to those of clients.
+/// The value of `Names::numbering`, from stored databases to those of clients.
 #[derive(Default)]
 pub(crate) struct Numbering(BTreeMap<u32, u32>);
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use prost::Message;
 use tercet_common::value::{Damaged, Open};
 use tercet_common::{DataType, Database, Key, UnixMillis, Value, pages};
-use tercet_core::transactions::names;
+use tercet_core::transactions::names::Names;
 
 use crate::catalog::{Catalog, Run};
 use crate::frame::{Link, hash};
@@ -135,7 +135,7 @@ impl Catalog<'_> {
         let buckets: Result<_, _> = (0..BUCKETS).map(|_| tempfile::tempfile().map(BufWriter::new)).collect();
         let buckets = buckets.with_context(in_temporary_files)?;
         let mut replay = Replay { moment, exact_from: base.from, numbering: Numbering::default(), buckets };
-        let (numbering, retired) = (names::numbering(), names::retired());
+        let (numbering, retired) = (Names::UNSHARDED.numbering(), Names::UNSHARDED.retired());
         let mut sort = |record: Record| {
             if record.is_of(&numbering) {
                 replay.numbering = Numbering::parse(&record.data)?;
@@ -166,7 +166,7 @@ impl Replay {
         let mut file = BufReader::new(self.buckets[bucket].get_ref());
         file.rewind()?;
         let mut databases = BTreeMap::<u32, HashMap<Vec<u8>, Version>>::new();
-        let (mut retired, retired_key) = (BTreeSet::new(), names::retired());
+        let (mut retired, retired_key) = (BTreeSet::new(), Names::UNSHARDED.retired());
         while !file.fill_buf()?.is_empty() {
             let mut len = [0; 4];
             file.read_exact(&mut len)?;

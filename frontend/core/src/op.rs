@@ -41,6 +41,9 @@ pub enum OpError {
     /// A value that the operation needs cannot be decoded. Trying again does not help.
     #[error("{}", Damaged)]
     Damaged,
+    /// A key belongs to another shard than the transaction, or to another frontend.
+    #[error("a key belongs to another shard; nothing was done")]
+    OtherShard,
 }
 
 impl From<Damaged> for OpError {
@@ -152,6 +155,23 @@ pub struct WriteOp {
 pub enum Op {
     Read(ReadOp),
     Write(WriteOp),
+}
+
+impl Op {
+    pub fn key(&self) -> &Key {
+        match self {
+            Self::Read(op) => &op.key,
+            Self::Write(op) => &op.key,
+        }
+    }
+
+    /// Ends an operation that was not started.
+    pub fn refuse(self, error: OpError) {
+        match self {
+            Self::Read(op) => (op.done)(Err(error)),
+            Self::Write(op) => op.update.finish(Err(error)),
+        }
+    }
 }
 
 /// Why a transaction was not committed.

@@ -22,6 +22,7 @@ use super::ahead::ReadAhead;
 use super::announced::ValueDetail;
 use super::engine::Engine;
 use super::memory_budget::{MemoryBudget, Reservation};
+use super::shards::{Router, Shards};
 use super::status::ClusterStatus;
 use crate::coordinator::databases::locks::Exclusive;
 use crate::coordinator::databases::numbering::{CurrentNumbering, Numbering};
@@ -72,6 +73,14 @@ pub struct KeyCount {
     pub bytes: u64,
 }
 
+impl std::ops::AddAssign for KeyCount {
+    fn add_assign(&mut self, more: Self) {
+        self.live += more.live;
+        self.expiring += more.expiring;
+        self.bytes += more.bytes;
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WorkerReadError {
     #[error("there is no worker `{0}`, or it is offline")]
@@ -108,6 +117,7 @@ struct Shared {
     snapshots: Snapshots,
     ahead: ReadAhead,
     waiters: Waiters,
+    shards: Option<Arc<Shards>>,
 }
 
 impl Coordinator {
@@ -119,6 +129,24 @@ impl Coordinator {
             shared: Arc::default(),
             reservation: None,
         }
+    }
+
+    /// The handle of a frontend in a cluster of several shards: see [`Router`].
+    pub(crate) fn sharded(router: Router) -> Self {
+        let shared = Shared { shards: Some(router.shards.clone()), ..Shared::default() };
+        Self { shared: Arc::new(shared), ..Self::new(Arc::new(router)) }
+    }
+
+    /// The handle for one of this frontend's shards. All but the engine is shared with this one.
+    pub(crate) fn for_shard(&self, engine: impl Into<Engine>) -> Self {
+        let (engine, locks) = (engine.into(), self.engine.locks.clone());
+        let engine = Renumbered { locks, ..Renumbered::new(engine.properties.numbering(), engine) };
+        Self { engine: Arc::new(engine), ..self.clone() }
+    }
+
+    /// `None` unless the cluster has several shards.
+    pub(crate) fn shards(&self) -> Option<&Arc<Shards>> {
+        self.shared.shards.as_ref()
     }
 
     /// Where commands with large values wait before they are begun.

@@ -14,6 +14,7 @@ pub mod locking;
 #[cfg(feature = "testing")]
 pub mod memory;
 pub mod memory_budget;
+pub(crate) mod shards;
 pub mod snapshot;
 pub mod stall;
 pub mod status;

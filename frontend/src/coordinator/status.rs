@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tercet_common::WorkerId;
+use tercet_common::key::SLOTS;
 
 pub use crate::membership::Health;
 
@@ -45,6 +46,26 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
+    /// The shards in order, or the only one. Those of a frontend that has failed are missing.
+    pub fn shards(&self) -> Vec<(ShardStatus, &FrontendStatus)> {
+        let only = [ShardStatus { first_slot: 0, last_slot: SLOTS - 1, served: true }];
+        let mut all = Vec::new();
+        for frontend in self.frontends.iter().filter(|frontend| frontend.active) {
+            let shards = if frontend.shards.is_empty() { &only[..] } else { &frontend.shards };
+            all.extend(shards.iter().map(|shard| (shard.clone(), frontend)));
+        }
+        all.sort_by_key(|(shard, _)| shard.first_slot);
+        all
+    }
+
+    /// The number of shards, if every slot is served.
+    pub fn served_shards(&self) -> Option<usize> {
+        let shards = self.shards();
+        let served = shards.iter().filter(|(shard, _)| shard.served);
+        let slots: usize = served.map(|(shard, _)| (shard.first_slot..=shard.last_slot).len()).sum();
+        (slots == usize::from(SLOTS)).then_some(shards.len())
+    }
+
     pub fn versions(&self) -> Versions<'_> {
         let mut parts = BTreeMap::<_, Vec<_>>::new();
         for frontend in &self.frontends {
@@ -166,6 +187,17 @@ pub struct FrontendStatus {
     pub ready: bool,
     /// `None` from 0.1.0, whose frontends do not report it.
     pub version: Option<String>,
+    /// Empty unless the cluster has several.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shards: Vec<ShardStatus>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct ShardStatus {
+    pub first_slot: u16,
+    pub last_slot: u16,
+    /// It is not on its way to or from its frontend.
+    pub served: bool,
 }
 
 /// The ring's current activity.

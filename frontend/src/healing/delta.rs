@@ -24,7 +24,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tercet_common::sync::{Changes, Position, RecoveryNotes, SYNC_ENTRIES_MAX};
-use tercet_common::{KeyHash, PartitionId, SyncReply, SyncRequest};
+use tercet_common::{KeyHash, PartitionId, Partitions, SyncReply, SyncRequest};
 use tercet_core::WorkerIx;
 
 use super::compare::{Compared, compare, compare_flush, compare_keys};
@@ -46,6 +46,8 @@ pub struct Peer {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DeltaJob {
+    /// A position speaks for all partitions, so the sync of one shard among several moves none.
+    pub partitions: Partitions,
     pub targets: Vec<WorkerIx>,
     /// All workers that share a partition with a target. Targets may be among them.
     pub peers: Vec<Peer>,
@@ -72,7 +74,7 @@ pub async fn delta<P: Peers>(peers: &P, job: &DeltaJob, done: &mut Delta) -> Res
         notes.push((*target, recall(peers, *target).await?));
     }
     let mut journals: Vec<_> = job.peers.iter().filter_map(|peer| Journal::new(peer, &notes)).collect();
-    let mut sync = Sync { peers, targets: &job.targets, whole: BTreeSet::new(), done };
+    let mut sync = Sync { peers, job, whole: BTreeSet::new(), done };
     let mut outcome = Ok(());
     while !journals.is_empty() {
         let (mut gathered, mut read) = (Gathered::new(), Vec::new());
@@ -88,7 +90,9 @@ pub async fn delta<P: Peers>(peers: &P, job: &DeltaJob, done: &mut Delta) -> Res
                 sync.whole(&journal).await?;
                 journal.upto = Some(journal.peer.journal_seq);
             }
-            journal.remember(peers).await?;
+            if job.partitions == Partitions::ALL {
+                journal.remember(peers).await?;
+            }
             journals.extend((end == End::Full).then_some(journal));
         }
     }
@@ -169,7 +173,7 @@ enum End {
 
 struct Sync<'a, P> {
     peers: &'a P,
-    targets: &'a [WorkerIx],
+    job: &'a DeltaJob,
     /// Partitions already compared in full. That covered all their replicas, so later peers skip
     /// them.
     whole: BTreeSet<PartitionId>,
@@ -220,11 +224,14 @@ impl<P: Peers> Sync<'_, P> {
 
     /// The partition's replicas, if a target is among them. A partition in a ring change is deferred.
     fn group(&mut self, partition: PartitionId) -> Option<Stable> {
+        if !self.job.partitions.has(partition) {
+            return None;
+        }
         let group = self.peers.stable(partition);
         if group.is_none() {
             self.done.later.insert(partition);
         }
-        group.filter(|group| group.replicas.iter().any(|replica| self.targets.contains(replica)))
+        group.filter(|group| group.replicas.iter().any(|replica| self.job.targets.contains(replica)))
     }
 
     async fn compare(&mut self, gathered: Gathered) -> Result<(), HealError> {

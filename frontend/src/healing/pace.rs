@@ -5,7 +5,7 @@
 //! partitions take turns, at a pace that follows the deletions: tombstones stay a share of the rows,
 //! and each costs a constant number of digests.
 
-use tercet_common::{PARTITIONS, PartitionId};
+use tercet_common::{PartitionId, Partitions};
 
 /// All partitions have their turn while one part in this many of the rows is deleted.
 const ROWS_SHARE: u64 = 2;
@@ -20,6 +20,7 @@ const WAITING_MAX: usize = 16;
 pub(super) struct CollectionPace {
     /// Deletions that no turn has been given for.
     deletions: u64,
+    partitions: Partitions,
     next: usize,
     live_rows: u64,
     last_collected: u64,
@@ -27,8 +28,8 @@ pub(super) struct CollectionPace {
 
 impl CollectionPace {
     /// Choose the number of the `first` partition at random, so that failovers starve none.
-    pub(super) fn new(first: usize) -> Self {
-        Self { deletions: 0, next: first, live_rows: 0, last_collected: 0 }
+    pub(super) fn new(partitions: Partitions, first: usize) -> Self {
+        Self { deletions: 0, partitions, next: first % partitions.count(), live_rows: 0, last_collected: 0 }
     }
 
     /// A comparison has counted the rows of a partition, without tombstones.
@@ -47,12 +48,12 @@ impl CollectionPace {
         let wanted = DELETIONS_MIN.max(self.live_rows / ROWS_SHARE);
         let per_turn = if self.last_collected < wanted / 2 { wanted * SLOWDOWN } else { wanted };
         // One round collects everything, however much has piled up.
-        self.deletions = (self.deletions + deletions).min(per_turn * u64::from(PARTITIONS));
+        self.deletions = (self.deletions + deletions).min(per_turn * self.partitions.count() as u64);
         let turns = WAITING_MAX.saturating_sub(waiting).min((self.deletions / per_turn) as usize);
         self.deletions -= turns as u64 * per_turn;
         let first = self.next;
-        self.next = (first + turns) % usize::from(PARTITIONS);
-        PartitionId::all().skip(first).chain(PartitionId::all()).take(turns).collect()
+        self.next = (first + turns) % self.partitions.count();
+        self.partitions.iter().cycle().skip(first).take(turns).collect()
     }
 }
 
@@ -60,12 +61,12 @@ impl CollectionPace {
 mod tests {
     use super::*;
 
-    const RING: u64 = PARTITIONS as u64;
+    const RING: u64 = tercet_common::PARTITIONS as u64;
 
     /// Deletes a key in each partition, `times` times. Returns the number of collections, and the
     /// most tombstones that there ever were.
     fn churn(live_rows: u64, times: u64, keys_differ: bool) -> (u64, u64) {
-        let (mut pace, mut tombstones) = (CollectionPace::new(700), vec![0; RING as usize]);
+        let (mut pace, mut tombstones) = (CollectionPace::new(Partitions::ALL, 700), vec![0; RING as usize]);
         pace.counted(live_rows);
         let (mut collections, mut most) = (0, 0);
         for _ in 0..times {
@@ -95,7 +96,7 @@ mod tests {
 
     #[test]
     fn what_has_piled_up_gives_each_partition_one_turn_and_few_at_once() {
-        let mut pace = CollectionPace::new(700);
+        let mut pace = CollectionPace::new(Partitions::ALL, 700);
         assert_eq!(pace.due(u32::MAX.into(), WAITING_MAX), []);
         let mut turns: Vec<_> = (0..RING).flat_map(|_| pace.due(0, WAITING_MAX - 3)).collect();
         assert_eq!(turns[0].index(), 700);

@@ -117,6 +117,11 @@ impl Positions {
         }
     }
 
+    /// Whether the target is known to lack nothing.
+    pub fn is_whole(&self, target: WorkerIx) -> bool {
+        self.targets.get(&target).is_some_and(|target| target.whole.is_some() && target.due.is_none())
+    }
+
     /// Whether a delta sync of the target should begin now.
     pub fn is_due(&self, target: WorkerIx, now: Duration) -> bool {
         self.targets.get(&target).and_then(|target| target.due).is_some_and(|due| due <= now)

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use tercet_common::{Ballot, Key};
+use tercet_common::{Ballot, Key, Partitions};
 use tercet_core::op::is_provisional;
 
 use super::Hub;
@@ -35,6 +35,14 @@ impl Watches {
         {
             counts.carried_over = Some(replaced);
         }
+    }
+
+    /// Counts the watched keys of these partitions as written, since another frontend may write them.
+    pub(crate) fn lose_sight_of(&self, partitions: Partitions) {
+        let mut keys = self.keys.lock();
+        keys.iter_mut()
+            .filter(|(key, _)| partitions.has(key.partition()))
+            .for_each(|(_, counts)| counts.writes += 1);
     }
 
     pub(crate) fn written(&self, changed: &[Key]) {

@@ -1,4 +1,4 @@
-//! `/admin/failover`: a planned change of the active frontend.
+//! `/admin/failover` and `/admin/shards`: planned changes of the active frontends.
 
 use axum::response::{IntoResponse, Response};
 use http::{StatusCode, Uri, header};
@@ -23,4 +23,23 @@ pub(super) async fn failover(caller: Caller, target: Uri) -> Result<Response, Pr
     };
     Ok((StatusCode::ACCEPTED, [(header::CONTENT_TYPE, TEXT)], format!("{successor} takes over.\n"))
         .into_response())
+}
+
+/// Change the number of shards
+#[utoipa::path(post, path = "/admin/shards", tag = "Cluster",
+    params(("count" = u16, Query, description = "The new number of shards", minimum = 1, maximum = 64)),
+    responses((status = 202, description = "Begun; `/admin/status` shows the shards", body = String),
+        (status = 409)))]
+pub(super) async fn reshard(caller: Caller, target: Uri) -> Result<Response, Problem> {
+    caller.permit("sentinel|failover", None)?;
+    let count =
+        path::parameter(&target, "count")?.and_then(|count| str::from_utf8(&count).ok()?.parse().ok());
+    let count = count.ok_or_else(|| Problem::bad_request("the parameter `count` has to be a number"))?;
+    caller
+        .app
+        .gateway
+        .reshard(count)
+        .await
+        .map_err(|reason| Problem::new(Kind::ReshardingRefused, reason))?;
+    Ok((StatusCode::ACCEPTED, [(header::CONTENT_TYPE, TEXT)], "The change has begun.\n").into_response())
 }

@@ -30,13 +30,14 @@ pub(super) enum Endpoint {
     AdminStatus,
     AdminDrain,
     AdminFailover,
+    AdminShards,
     Help,
     /// No such path, or not with this method.
     Unknown,
 }
 
 impl Endpoint {
-    const ALL: [(Self, &'static str); 21] = [
+    const ALL: [(Self, &'static str); 22] = [
         (Self::Get, "v1_get"),
         (Self::Put, "v1_put"),
         (Self::Delete, "v1_delete"),
@@ -56,6 +57,7 @@ impl Endpoint {
         (Self::AdminStatus, "admin_status"),
         (Self::AdminDrain, "admin_drain"),
         (Self::AdminFailover, "admin_failover"),
+        (Self::AdminShards, "admin_shards"),
         (Self::Help, "help"),
         (Self::Unknown, "unknown"),
     ];

@@ -37,6 +37,7 @@ use super::{App, frontends, help, idempotency, kv, listing, upstash, workers};
         upstash::command, upstash::pipeline, upstash::multi_exec,
         kv::read, kv::write, kv::delete, listing::list, workers::list, workers::drain, workers::stay,
         help::index, help::healthz, help::readyz, help::metrics, help::admin_status, frontends::failover,
+        frontends::reshard,
     ),
     components(schemas(ProblemDocument)),
 )]

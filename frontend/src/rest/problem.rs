@@ -40,6 +40,7 @@ pub(super) enum Kind {
     WrongType,
     TooManyFeeds,
     NoStandby,
+    ReshardingRefused,
     NoQuorum,
     ReadUnavailable,
     Loading,
@@ -62,7 +63,7 @@ pub(super) struct Facts {
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 29] = [
+    pub(super) const ALL: [Self; 30] = [
         Self::BadRequest,
         Self::Unauthorized,
         Self::ProtectedMode,
@@ -84,6 +85,7 @@ impl Kind {
         Self::WrongType,
         Self::TooManyFeeds,
         Self::NoStandby,
+        Self::ReshardingRefused,
         Self::NoQuorum,
         Self::ReadUnavailable,
         Self::Loading,
@@ -251,6 +253,13 @@ impl Kind {
                 Outcome::Refused,
                 "A hand-over needs a second frontend that is in touch with the workers. Nothing was done.",
             ),
+            Self::ReshardingRefused => (
+                S::CONFLICT,
+                "resharding-refused",
+                "The number of shards cannot be changed",
+                Outcome::Refused,
+                "The detail says what stands in the way. Nothing was done.",
+            ),
             Self::NoQuorum => (
                 S::SERVICE_UNAVAILABLE,
                 "no-quorum",
@@ -407,7 +416,7 @@ impl From<OpError> for Problem {
         let kind = match error {
             OpError::NoQuorum { .. } | OpError::NotTaken => Kind::NoQuorum,
             OpError::Uncertain => Kind::Uncertain,
-            OpError::Busy | OpError::OldWorkers => Kind::Busy,
+            OpError::Busy | OpError::OldWorkers | OpError::OtherShard => Kind::Busy,
             OpError::ReadUnavailable => Kind::ReadUnavailable,
             OpError::Damaged => Kind::Damaged,
             OpError::Loading => Kind::Loading,

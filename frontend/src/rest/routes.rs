@@ -58,6 +58,7 @@ fn routes() -> Vec<(&'static str, Endpoint, MethodRouter<Arc<App>>)> {
         ("/metrics", E::Metrics, get(help::metrics)),
         ("/admin/status", E::AdminStatus, get(help::admin_status)),
         ("/admin/failover", E::AdminFailover, post(frontends::failover)),
+        ("/admin/shards", E::AdminShards, post(frontends::reshard)),
         ("/admin/workers/{id}/drain", E::AdminDrain, post(workers::drain).delete(workers::stay)),
 
         ("/", E::Help, get(help::index)),

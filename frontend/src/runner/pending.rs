@@ -75,7 +75,8 @@ impl Failure {
                 error @ (OpError::ValueTooLarge { .. }
                 | OpError::TooManyElements { .. }
                 | OpError::Damaged
-                | OpError::OldWorkers),
+                | OpError::OldWorkers
+                | OpError::OtherShard),
             ) => ("ERR", error),
         };
         Cow::Owned(format!("{prefix} {error}"))

@@ -47,8 +47,8 @@ pub(crate) async fn reap(coordinator: &Coordinator, now: UnixMillis) {
     let due = stream::iter(std::iter::from_fn(|| ending.pop_due(now)));
     let deletions = due.for_each_concurrent(REAPED_AT_ONCE, |key| async move {
         // If the hash lives on, this call reports its new end, as every call does.
-        if async { super::start(coordinator, hash::remove_expired_fields(key.clone()))?.await }.await.is_err()
-        {
+        let removed = async { super::start(coordinator, hash::remove_expired_fields(key.clone()))?.await };
+        if !matches!(removed.await, Ok(_) | Err(Failure::Op(OpError::OtherShard))) {
             ending.note(&key, UnixMillis(now.0 + RETRY_MILLIS));
             coordinator.hub().tracking().invalidate(&[key], None);
         }
@@ -56,12 +56,13 @@ pub(crate) async fn reap(coordinator: &Coordinator, now: UnixMillis) {
     deletions.await;
 }
 
-/// Searches at the start, and after SWAPDB, which leaves the schedule with the wrong databases.
+/// Searches at the start, when a shard has arrived, and after SWAPDB, which leaves the schedule with the
+/// wrong databases.
 async fn keep_searching(coordinator: &Coordinator) {
     let (numbering, mut searched) = (coordinator.engine().numbering(), None);
     loop {
         sleep(SEARCH_DELAY).await;
-        let changes = numbering.changes();
+        let changes = numbering.changes() + coordinator.shards().map_or(0, |shards| shards.map().arrivals);
         if searched.replace(changes) != Some(changes) {
             search(coordinator).await;
         }

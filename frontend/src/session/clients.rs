@@ -67,10 +67,10 @@ impl Port {
     }
 
     /// As INFO and HELLO name it.
-    pub(super) fn mode(self, config: &crate::Config) -> &'static str {
+    pub(super) fn mode(self, is_cluster: bool) -> &'static str {
         match self {
             Self::Sentinel => "sentinel",
-            _ if config.cluster_enabled => "cluster",
+            _ if is_cluster => "cluster",
             _ => "standalone",
         }
     }

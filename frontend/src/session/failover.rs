@@ -18,6 +18,9 @@ const MASTER_NAME_BYTES_MAX: usize = 256;
 /// `standby` writes this; connections and commands read it.
 pub struct Failover {
     is_standby: AtomicBool,
+    was_resharded: AtomicBool,
+    /// Set while there are several shards.
+    own_name: Mutex<String>,
     is_leaving: AtomicBool,
     has_left: AtomicBool,
     origin: Instant,
@@ -40,6 +43,8 @@ impl Default for Failover {
     fn default() -> Self {
         Self {
             is_standby: false.into(),
+            was_resharded: false.into(),
+            own_name: Mutex::default(),
             is_leaving: false.into(),
             has_left: false.into(),
             origin: Instant::now(),
@@ -63,6 +68,24 @@ impl Failover {
 
     pub(crate) fn set_standby(&self, is_standby: bool) {
         self.is_standby.store(is_standby, Ordering::Relaxed);
+    }
+
+    /// Whether the cluster has several shards, or ever had.
+    pub(crate) fn was_resharded(&self) -> bool {
+        self.was_resharded.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_resharded(&self) {
+        self.was_resharded.store(true, Ordering::Relaxed);
+    }
+
+    /// This frontend's name among [`Self::frontends`], if there are several shards.
+    pub fn own_name(&self) -> String {
+        self.own_name.lock().clone()
+    }
+
+    pub(crate) fn set_own_name(&self, name: String) {
+        *self.own_name.lock() = name;
     }
 
     /// Connections start no more commands. The caller wakes them.
@@ -111,7 +134,7 @@ impl Failover {
         at.saturating_duration_since(self.origin).as_millis() as u64
     }
 
-    /// This frontend and its standbys; empty unless it is active.
+    /// The active frontends, then the standbys. Empty at a standby that relays.
     pub fn frontends(&self) -> Vec<FrontendStatus> {
         self.frontends.lock().clone()
     }

@@ -16,6 +16,7 @@ use super::command::table::CommandTable;
 use super::failover::Failover;
 use super::latency::Monitor;
 use super::pause::Pause;
+use super::resharding::Orders;
 use super::saving::Saving;
 use super::scripting::Scripting;
 use super::slowlog::Slowlog;
@@ -53,6 +54,7 @@ pub struct Gateway {
     pub latency: Monitor,
     pub pause: Pause,
     pub failover: Failover,
+    pub(crate) reshardings: Orders,
     pub(crate) scripting: Scripting,
     pub(super) saving: Saving,
     pub(crate) admission: Admission,
@@ -110,6 +112,7 @@ impl Gateway {
             latency: Monitor::default(),
             pause: Pause::default(),
             failover: Failover::default(),
+            reshardings: Orders::default(),
             started_at: Instant::now(),
             port,
             run_id: format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>()),
@@ -123,6 +126,11 @@ impl Gateway {
 
     pub fn hub(&self) -> &Hub {
         self.coordinator.hub()
+    }
+
+    /// Whether it answers as a Redis Cluster. After a merge of the shards, their clients still need that.
+    pub fn is_cluster(&self) -> bool {
+        self.config.cluster_enabled || self.config.shards > Some(1) || self.failover.was_resharded()
     }
 
     pub fn command_bytes_max(&self) -> usize {

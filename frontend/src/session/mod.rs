@@ -26,6 +26,7 @@ mod monitor;
 pub(crate) mod multi;
 pub mod pause;
 pub mod pipeline;
+pub(crate) mod resharding;
 mod saving;
 pub(crate) mod scripting;
 pub mod slowlog;

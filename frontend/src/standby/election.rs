@@ -39,6 +39,8 @@ pub(super) enum PeerStatus {
 /// The state reported by the workers' heartbeats.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Workers {
+    /// How many may be asked.
+    pub(super) count: u32,
     /// A majority is alive.
     pub(super) are_alive: bool,
     /// A majority is in the middle of a slow commit, which commands would still wait for.
@@ -119,7 +121,7 @@ mod tests {
     use super::*;
 
     const USUAL: Workers =
-        Workers { are_alive: true, are_slow: false, hear_active: true, know_only_us: false };
+        Workers { count: 3, are_alive: true, are_slow: false, hear_active: true, know_only_us: false };
 
     const DEPOSED: Option<Duration> = Some(ms(0));
 

@@ -12,9 +12,11 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::coordinator::cluster::{Cluster, ClusterEngine, repair};
-use crate::coordinator::{Coordinator, eviction, sweeper};
-use crate::healing::shell::{HEAD_START, changes};
+use super::runtime::{RETRY, ShardRuntime};
+use crate::coordinator::cluster::{Cluster, ClusterEngine};
+use crate::coordinator::databases::numbering::CurrentNumbering;
+use crate::coordinator::{Coordinator, eviction};
+use crate::hub::Hub;
 use crate::membership::MembershipHandle;
 use crate::rest::api::Api;
 use crate::runner::{Failure, reaper};
@@ -23,12 +25,7 @@ use crate::session::command::table::TABLE;
 use crate::session::gateway::Gateway;
 use crate::{Config, resp};
 
-const UPKEEP: Duration = Duration::from_secs(1);
-/// How long the third copies of the last writes may take. A comparison finds those that don't make
-/// it.
-const LAST_COPIES_TIMEOUT: Duration = Duration::from_secs(1);
 const SETTLE_POLL: Duration = Duration::from_millis(1);
-const RETRY: Duration = Duration::from_millis(20);
 /// More client ids than the previous frontend can have given out since its last report.
 const CLIENT_ID_GAP: u64 = 1_000_000;
 
@@ -53,6 +50,27 @@ impl Gateways {
         tokio::spawn(ended.clone().run_until_cancelled_owned(resp::server::sample(resp.clone())));
         let rest = Api::start(resp.clone(), prometheus, ended.clone());
         Arc::new(Self { resp, rest, requests: TaskTracker::new(), ended })
+    }
+
+    pub(super) fn over(
+        config: &Arc<Config>,
+        coordinator: Coordinator,
+        prometheus: Option<PrometheusHandle>,
+    ) -> Arc<Self> {
+        Self::new(
+            Arc::new(Gateway::new(config.clone(), coordinator, &TABLE, config.resp_listen.port())),
+            prometheus,
+        )
+    }
+
+    /// Arriving sessions name their users. If those are damaged, clients are told so.
+    pub(super) fn load_users(&self) -> impl Future<Output = ()> + use<> {
+        let users = self.resp.users.clone();
+        async move {
+            while let Err(Failure::Op(_)) = users.load().await {
+                sleep(RETRY).await;
+            }
+        }
     }
 
     /// Starts nothing new, and waits a bounded time for what has been started.
@@ -121,11 +139,7 @@ impl Gateways {
 pub(super) struct Instance {
     pub(super) cluster: Arc<Cluster>,
     pub(super) gateways: Arc<Gateways>,
-    tasks: TaskTracker,
-    /// Ends ring changes, healing and the sweeper, which only the active frontend may run.
-    deposed: CancellationToken,
-    /// Ends links and timers, which commands need until they are answered.
-    stopped: CancellationToken,
+    pub(super) runtime: ShardRuntime,
 }
 
 impl Instance {
@@ -135,11 +149,16 @@ impl Instance {
         membership: &Arc<MembershipHandle>,
         prometheus: Option<PrometheusHandle>,
     ) -> Self {
-        let cluster = Cluster::new(config.clone(), membership.clone(), draw_incarnation());
+        let cluster = Cluster::new(
+            config.clone(),
+            membership.clone(),
+            draw_incarnation(),
+            CurrentNumbering::default(),
+            Hub::default(),
+        );
         let coordinator = Coordinator::new(Arc::new(ClusterEngine(cluster.clone())));
-        let gateway = Gateway::new(config.clone(), coordinator, &TABLE, config.resp_listen.port());
-        let (gateways, stopped) = (Gateways::new(Arc::new(gateway), prometheus), CancellationToken::new());
-        Self { cluster, gateways, tasks: TaskTracker::new(), deposed: stopped.child_token(), stopped }
+        let runtime = ShardRuntime::new(cluster.clone(), coordinator.clone());
+        Self { cluster, gateways: Gateways::over(config, coordinator, prometheus), runtime }
     }
 
     /// Starts work with a configuration that names this incarnation. The future is ready when
@@ -149,55 +168,13 @@ impl Instance {
         ring: Arc<RingConfig>,
         membership: Arc<MembershipHandle>,
     ) -> impl Future<Output = ()> + use<> {
-        let (cluster, coordinator) = (self.cluster.clone(), self.gateways.resp.coordinator.clone());
-        let (tasks, stopped) = (self.tasks.clone(), self.stopped.clone());
-        self.tasks.spawn(self.deposed.clone().run_until_cancelled_owned(Box::pin(async move {
-            let chores = async {
-                sleep(HEAD_START).await;
-                tokio::join!(
-                    sweeper::run(coordinator.clone(), cluster.config.sweep_interval),
-                    cluster.run_census(),
-                    coordinator.keep_reclaiming(),
-                    reaper::run(coordinator.clone()),
-                    async {
-                        while cluster.delete_old_attachments(&coordinator).await.is_err() {
-                            sleep(UPKEEP).await;
-                        }
-                    },
-                )
-            };
-            tokio::join!(
-                changes::run(&cluster, ring, &membership, &tasks, &stopped),
-                repair::run(&cluster, coordinator.clone()),
-                cluster.run_sweeps(),
-                cluster.watch_damage(&coordinator),
-                chores,
-                async {
-                    loop {
-                        cluster.refresh();
-                        sleep(UPKEEP).await;
-                    }
-                },
-            )
-        })));
-        self.tasks.spawn(self.deposed.clone().run_until_cancelled_owned(self.cluster.clone().run_archive()));
-        let timers = self.cluster.clone();
-        self.tasks
-            .spawn(self.stopped.clone().run_until_cancelled_owned(async move { timers.run_timers().await }));
-        for core in self.cluster.core_tasks() {
-            self.tasks.spawn(self.stopped.clone().run_until_cancelled_owned(core));
+        if ring.resharding.is_some() {
+            self.gateways.resp.failover.set_resharded();
         }
-        let (cluster, users) = (self.cluster.clone(), self.gateways.resp.users.clone());
-        let coordinator = self.gateways.resp.coordinator.clone();
-        async move {
-            cluster.recovered().await;
-            while coordinator.shows_retired() {
-                sleep(RETRY).await;
-            }
-            // Arriving sessions name their users. If those are damaged, clients are told so.
-            while let Err(Failure::Op(_)) = users.load().await {
-                sleep(RETRY).await;
-            }
+        let (recovered, users) = (self.runtime.activate(ring, membership), self.gateways.load_users());
+        async {
+            recovered.await;
+            users.await;
         }
     }
 
@@ -212,15 +189,14 @@ impl Instance {
 
     /// Call it once the parameters are inherited: until then, `maxmemory` may be one that CONFIG SET
     /// has raised or lifted.
-    pub(super) fn start_eviction(&self) {
-        let eviction = Box::pin(eviction::run(self.gateways.resp.coordinator.clone()));
-        self.tasks.spawn(self.deposed.clone().run_until_cancelled_owned(eviction));
+    pub(super) fn start_chores(&self) {
+        self.runtime.spawn(eviction::run(self.gateways.resp.coordinator.clone()));
+        self.runtime.spawn(reaper::run(self.gateways.resp.coordinator.clone()));
     }
 
     /// Stops once the clients have moved on or closed, and cuts off those that take too long.
     pub(super) fn stop(self) -> impl Future<Output = ()> {
-        self.deposed.cancel();
-        async move {
+        self.runtime.stop(async move {
             let Gateways { resp, requests, .. } = &*self.gateways;
             let gone = async {
                 while !(resp.clients.is_empty() && requests.is_empty()) {
@@ -229,10 +205,6 @@ impl Instance {
             };
             let _ = timeout(resp::server::drain_timeout(&resp.config), gone).await;
             resp.clients.kill_all();
-            self.cluster.writes_answered(LAST_COPIES_TIMEOUT).await;
-            self.stopped.cancel();
-            self.tasks.close();
-            self.tasks.wait().await;
-        }
+        })
     }
 }

@@ -1,5 +1,5 @@
 //! Several frontends for one cluster: one is active, and the standbys relay their clients to it.
-//! See `docs/frontends.md`.
+//! See `docs/frontends.md`, and [`sharded`] for several active ones.
 //!
 //! ```text
 //!            ┌─ role: polls the active frontend, asks the election, claims, hands over
@@ -16,17 +16,22 @@ mod instance;
 mod isolation;
 pub(crate) mod listeners;
 mod liveness;
-mod peer;
 mod relay;
+mod reports;
 mod role;
+mod runtime;
 mod service;
+mod sharded;
+mod splitting;
 #[cfg(test)]
 mod tests;
+mod vigil;
 mod watcher;
 
 use std::sync::Arc;
 
-use tercet_proto::frontends::Report;
+use parking_lot::Mutex;
+use tercet_proto::frontends::{Placement, Report};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -38,6 +43,7 @@ use self::relay::uplink::Uplink;
 pub(crate) use self::role::Role;
 pub(crate) use self::service::routes;
 use crate::Config;
+use crate::coordinator::shards::Shards;
 
 /// Reports of other frontends that may wait for the role. More are dropped; they are repeated.
 const REPORTS_MAX: usize = 256;
@@ -63,7 +69,9 @@ pub(crate) struct Shared {
     route: watch::Sender<Route>,
     /// This process's own gateways, active or not.
     own: watch::Sender<Option<Arc<Gateways>>>,
+    /// Without its placement, which is large and seldom sent. That is set first.
     report: watch::Sender<Report>,
+    placement: Mutex<Option<Placement>>,
     heard: mpsc::Sender<Report>,
     /// See [`isolation`].
     is_cut_off: watch::Sender<bool>,
@@ -81,10 +89,16 @@ impl Shared {
             route: watch::Sender::new(Route::Wait),
             own: watch::Sender::default(),
             report: watch::Sender::default(),
+            placement: Mutex::default(),
             heard,
             is_cut_off: watch::Sender::new(false),
             closing: CancellationToken::new(),
         };
         (Arc::new(shared), reports)
+    }
+
+    /// `None` unless the cluster has several shards.
+    fn shards(&self) -> Option<Arc<Shards>> {
+        self.own.borrow().as_ref()?.resp.coordinator.shards().cloned()
     }
 }

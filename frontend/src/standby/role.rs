@@ -17,58 +17,69 @@ use tokio::time::{Interval, MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::election::{Election, PeerStatus, SILENCE, Workers};
+use super::election::{Election, PeerStatus, Workers};
 use super::instance::Instance;
 use super::isolation::Isolation;
+use super::reports::{is_ready, status_of};
+use super::sharded::{ShardNews, Sharded};
+use super::vigil::Vigil;
 use super::watcher::{self, ANYBODY, Watcher, or_never};
 use super::{REPORTS_MAX, Route, Shared};
-use crate::coordinator::status::FrontendStatus;
+use crate::coordinator::cluster::Cluster;
 use crate::membership::beat::Report as Beat;
 use crate::membership::{Health, MembershipHandle, Standing};
 use crate::session::command::server::announce_switch;
+use crate::session::gateway::Gateway;
+use crate::session::resharding::Order;
 
 const TICK: Duration = Duration::from_millis(100);
 /// How long commands wait for the next active frontend before they get errors.
-const WAIT_MAX: Duration = Duration::from_secs(5);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
 /// While most workers have been at one commit for this long, [`WAIT_MAX`] does not run: no frontend can
 /// claim or recover until their disks go on.
 const SLOW_COMMIT: Duration = Duration::from_millis(500);
 /// A standby that has not polled for this long is forgotten.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(1);
-/// After a pause of this process, how long commands wait for news of a successor.
-const CATCH_UP: Duration = Duration::from_millis(300);
 /// How long commands wait for the subscribers of the previous frontend.
 const LISTENERS_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long the previous frontend is sent the news that it has been replaced.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Role {
-    shared: Arc<Shared>,
-    membership: Arc<MembershipHandle>,
-    prometheus: Option<PrometheusHandle>,
+    pub(super) shared: Arc<Shared>,
+    pub(super) membership: Arc<MembershipHandle>,
+    pub(super) prometheus: Option<PrometheusHandle>,
     shutdown: CancellationToken,
-    is_stopping: bool,
-    origin: Instant,
+    pub(super) is_stopping: bool,
+    pub(super) origin: Instant,
     tick: Interval,
-    ring: watch::Receiver<Option<Arc<RingConfig>>>,
+    pub(super) ring: watch::Receiver<Option<Arc<RingConfig>>>,
     reports: mpsc::Receiver<Report>,
-    instance: Instance,
+    pub(super) instance: Instance,
     /// Earlier instances that are still stopping.
-    retired: TaskTracker,
+    pub(super) retired: TaskTracker,
     phase: Phase,
     /// The newest claim that the workers or another frontend have told of, and the one before it.
     claim: Option<Claim>,
     previous: Option<Claim>,
     /// The last hand-over, and the name of the standby that was chosen for it.
-    release: Option<(Release, String)>,
-    inheritance: Option<Inheritance>,
+    pub(super) release: Option<(Release, String)>,
+    pub(super) inheritance: Option<Inheritance>,
     /// When it last lost the cluster without handing it over.
-    deposed_at: Option<Duration>,
+    pub(super) deposed_at: Option<Duration>,
     /// Since when the route has been [`Route::Wait`].
     waiting_since: Option<Instant>,
     /// The last report of each standby, by name.
-    standbys: BTreeMap<String, (Instant, Report)>,
-    isolation: Isolation,
+    pub(super) standbys: BTreeMap<String, (Instant, Report)>,
+    pub(super) isolation: Isolation,
+    pub(super) shard_news: ShardNews,
+    pub(super) setting_tried_at: Option<Instant>,
+}
+
+/// Why the only active frontend leaves service of its own accord.
+enum Exit {
+    HandOver(Box<Report>),
+    Split(usize),
 }
 
 impl Role {
@@ -105,6 +116,8 @@ impl Role {
             waiting_since: None,
             standbys: BTreeMap::new(),
             isolation: Isolation::default(),
+            shard_news: ShardNews::default(),
+            setting_tried_at: None,
         }
     }
 
@@ -114,12 +127,16 @@ impl Role {
             loop {
                 self.enter(Phase::Standby);
                 let ring = self.stand_by().await;
+                if ring.is_sharded() {
+                    Box::pin(Sharded::new(&mut self).run()).await;
+                    continue;
+                }
                 if self.lead(ring).await.is_none() {
                     tracing::warn!("another frontend has taken over");
                     self.deposed_at = Some(self.origin.elapsed());
+                    self.route(Route::Wait);
+                    self.renew();
                 }
-                self.route(Route::Wait);
-                self.renew();
             }
         };
         tokio::select! {
@@ -136,24 +153,24 @@ impl Role {
         self.retired.wait().await;
     }
 
-    /// Relays to one active frontend after another, until a configuration names this one.
+    /// Relays to one active frontend after another, until a configuration names this one or has several shards.
     async fn stand_by(&mut self) -> Arc<RingConfig> {
         loop {
-            self.read_ring();
-            let ring = self.ring.borrow().clone();
+            let ring = self.read_ring();
             match (self.claim.clone(), ring) {
+                (_, Some(ring)) if ring.is_sharded() => return ring,
                 (Some(active), _) if !self.is_named() => self.follow(active).await,
                 (Some(_), Some(ring)) if ring.is_active(self.instance.cluster.me) => return ring,
                 (None, Some(_)) if !self.is_stopping => {
                     let mut claiming = self.begin_claim("no frontend is active");
                     while self.claim.is_none() {
                         tokio::select! {
-                            () = self.next_event() => {}
+                            _ = self.next_event() => {}
                             () = &mut claiming => break,
                         }
                     }
                 }
-                _ => self.next_event().await,
+                _ => _ = self.next_event().await,
             }
         }
     }
@@ -171,7 +188,7 @@ impl Role {
                 None => claiming = None,
             }
             tokio::select! {
-                () = self.next_event() => {}
+                _ = self.next_event() => {}
                 () = or_never(claiming.as_mut()) => claiming = None,
                 polled = watcher.next() => if let Some((peer_status, report)) = polled {
                     election.hear(peer_status, self.origin.elapsed());
@@ -182,7 +199,9 @@ impl Role {
                     }
                 }
             }
-            self.read_ring();
+            if self.read_ring().is_some_and(|ring| ring.is_sharded()) {
+                break;
+            }
         }
         if matches!(*self.shared.route.borrow(), Route::Relay(_)) {
             self.route(Route::Wait);
@@ -207,7 +226,7 @@ impl Role {
     }
 
     /// Proposes a configuration that names this frontend. The ring shows the outcome.
-    fn begin_claim(&self, reason: &'static str) -> BoxFuture<'static, ()> {
+    pub(super) fn begin_claim(&self, reason: &'static str) -> BoxFuture<'static, ()> {
         let (register, ring) = (self.membership.membership(), self.ring.borrow().clone());
         let ring = ring.filter(|ring| self.claim.as_ref().is_none_or(|claim| claim.epoch <= ring.epoch.0));
         let me = Active::new(self.instance.cluster.me, self.address());
@@ -227,15 +246,13 @@ impl Role {
         .boxed()
     }
 
-    /// Is the active frontend until it has handed over. `None` if it was deposed instead.
+    /// Is the active frontend until it has handed over and is renewed. `None` if it was deposed instead.
     async fn lead(&mut self, ring: Arc<RingConfig>) -> Option<()> {
         self.enter(Phase::Recovering);
         self.notify_previous();
         self.while_named(self.instance.activate(ring, self.membership.clone())).await?;
         self.open();
-        let successor = self.serve().await?;
-
-        tracing::info!(successor = successor.name, "handing over");
+        let exit = self.serve().await?;
         let gateways = self.instance.gateways.clone();
         gateways.resp.failover.trust_until(None);
         self.route(Route::Wait);
@@ -243,9 +260,17 @@ impl Role {
         self.while_named(gateways.settle()).await?;
         let listeners = gateways.listeners() as u64;
         self.inheritance = Some(Inheritance { listeners, ..self.instance.inheritance(self.resp_address()) });
-        let incarnation = self.instance.cluster.me.0;
-        self.release = Some((Release { incarnation, successor: successor.incarnation }, successor.name));
-        self.waiting_since = Some(Instant::now());
+        let me = self.instance.cluster.me;
+        match exit {
+            Exit::HandOver(successor) => {
+                tracing::info!(successor = successor.name, "handing over");
+                self.release =
+                    Some((Release { incarnation: me.0, successor: successor.incarnation }, successor.name));
+                self.route(Route::Wait);
+                self.renew();
+            }
+            Exit::Split(count) => self.split(count).await?,
+        }
         Some(())
     }
 
@@ -269,7 +294,7 @@ impl Role {
                 announce_switch(&gateway, &inheritance.resp_address, &address);
             });
         }
-        self.instance.start_eviction();
+        self.instance.start_chores();
         self.list_frontends();
         self.route(Route::Local(gateways));
         self.enter(Phase::Active);
@@ -278,70 +303,78 @@ impl Role {
         tracing::info!(incarnation, "this frontend is active");
     }
 
-    /// Serves until there is a standby to hand over to. `None` if it was deposed.
-    async fn serve(&mut self) -> Option<Report> {
+    /// Serves until there is a standby to hand over to, or an order for shards. `None` if it was deposed.
+    async fn serve(&mut self) -> Option<Exit> {
         let gateway = self.instance.gateways.resp.clone();
-        let (mut looked_at, mut caught_up_at) = (Instant::now(), Instant::now());
+        let mut vigil = Vigil::new();
         let mut ordered = None;
         while self.is_named() {
-            let now = Instant::now();
-            let was_paused = now - std::mem::replace(&mut looked_at, now) >= SILENCE;
-            if was_paused {
-                caught_up_at = now + CATCH_UP;
-                self.membership.membership().reread();
-            }
-            if now >= caught_up_at {
+            if vigil.keep(self, &gateway, !self.standbys.is_empty()) {
                 self.list_frontends();
-                gateway.failover.trust_until((!self.standbys.is_empty()).then(|| now + SILENCE));
             }
+            self.follow_setting(&gateway);
             let must_leave = self.is_stopping && !self.shared.closing.is_cancelled();
             let mut ready =
                 self.standbys.values().map(|(_, standby)| standby).filter(|standby| is_ready(standby));
             match ready.find(|standby| must_leave || ordered.as_ref() == Some(&standby.name)) {
-                Some(successor) => return Some(successor.clone()),
+                Some(successor) => return Some(Exit::HandOver(Box::new(successor.clone()))),
                 None if must_leave => self.close(),
                 None => {}
             }
             ordered = tokio::select! {
-                () = self.next_event() => None,
+                _ = self.next_event() => None,
                 name = gateway.failover.ordered() => Some(name),
+                Order { count, taken } = gateway.reshardings.next() => {
+                    let checked = if count > 1 { self.check_releases() } else { Ok(()) };
+                    if taken.send(checked.clone()).is_ok() && checked.is_ok() && count > 1 {
+                        return Some(Exit::Split(count));
+                    }
+                    None
+                }
             };
         }
         None
     }
 
-    fn list_frontends(&mut self) {
+    pub(super) fn forget_silent_standbys(&mut self) {
         self.standbys.retain(|_, (heard_at, _)| heard_at.elapsed() < STANDBY_TIMEOUT);
-        let status = |report: &Report, active| FrontendStatus {
-            name: report.name.clone(),
-            address: report.resp_address.clone(),
-            sentinel_port: report.sentinel_port.try_into().ok().filter(|port| *port != 0),
-            incarnation: format!("{:016x}", report.incarnation),
-            active,
-            ready: is_ready(report),
-            version: Some(report.program_version.clone()).filter(|version| !version.is_empty()),
-        };
-        let mut frontends = vec![status(&self.shared.report.borrow(), true)];
-        frontends.extend(self.standbys.values().map(|(_, standby)| status(standby, false)));
+    }
+
+    fn list_frontends(&mut self) {
+        self.forget_silent_standbys();
+        let mut frontends = vec![status_of(&self.shared.report.borrow(), true)];
+        frontends.extend(self.standbys.values().map(|(_, standby)| status_of(standby, false)));
         let ready = frontends[1..].iter().filter(|standby| standby.ready).count();
         metrics::STANDBYS.gauge(&[]).set(ready as f64);
         self.instance.gateways.resp.failover.set_frontends(frontends);
     }
 
     /// Waits for `work`. `None` if this frontend is deposed first.
-    async fn while_named(&mut self, work: impl Future<Output = ()>) -> Option<()> {
+    pub(super) async fn while_named<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         while self.is_named() {
             tokio::select! {
-                () = self.next_event() => {}
-                () = &mut work => return Some(()),
+                _ = self.next_event() => {}
+                output = &mut work => return Some(output),
             }
         }
         None
     }
 
-    /// Does what is due in every phase, and waits until something may have changed. Cancel-safe.
-    async fn next_event(&mut self) {
+    /// Waits for `work`, whatever happens.
+    pub(super) async fn meanwhile<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        loop {
+            tokio::select! {
+                _ = self.next_event() => {}
+                output = &mut work => return output,
+            }
+        }
+    }
+
+    /// Does what is due in every phase, and waits for an event. Returns `false` if that was a poll of a known
+    /// frontend. Cancel-safe.
+    pub(super) async fn next_event(&mut self) -> bool {
         if matches!(self.phase, Phase::Standby | Phase::Recovering) {
             if self.waiting_since.is_some() && !self.is_stopping && self.workers().are_slow {
                 self.waiting_since = Some(Instant::now());
@@ -356,22 +389,34 @@ impl Role {
         }
         tokio::select! {
             _ = self.tick.tick() => {
-                self.instance.cluster.check_cores();
-                self.shared.commands.pulse();
-                self.instance.gateways.resp.admission.set_debt(self.instance.cluster.checkpoint_debt());
-                if self.instance.cluster.take_epoch_refusal() {
-                    self.membership.membership().reread();
+                if self.phase != Phase::Sharded {
+                    self.check_clusters(&self.instance.gateways.resp, [&*self.instance.cluster].into_iter());
+                    self.check_isolation();
                 }
-                self.check_isolation();
+                self.shared.commands.pulse();
                 self.publish();
             }
-            Ok(()) = self.ring.changed() => self.read_ring(),
-            Some(report) = self.reports.recv() => self.hear(report),
+            Ok(()) = self.ring.changed() => drop(self.read_ring()),
+            Some(report) = self.reports.recv() => return self.hear(report),
             () = self.shutdown.cancelled(), if !self.is_stopping => {
                 self.is_stopping = true;
                 self.publish();
             }
         }
+        true
+    }
+
+    /// Does not return while a core is stuck.
+    pub(super) fn check_clusters<'a>(&self, gateway: &Gateway, clusters: impl Iterator<Item = &'a Cluster>) {
+        let mut debt = 0.0;
+        for cluster in clusters {
+            cluster.check_cores();
+            debt = cluster.checkpoint_debt().max(debt);
+            if cluster.take_epoch_refusal() {
+                self.membership.membership().reread();
+            }
+        }
+        gateway.admission.set_debt(debt);
     }
 
     fn check_isolation(&mut self) {
@@ -380,6 +425,10 @@ impl Role {
             Route::Loading(_) => !self.is_named(),
             Route::Relay(_) | Route::Wait => false,
         };
+        self.note_isolation(is_alone);
+    }
+
+    pub(super) fn note_isolation(&mut self, is_alone: bool) {
         let is_cut_off = self.isolation.is_cut_off(is_alone, self.origin.elapsed());
         if is_cut_off != *self.shared.is_cut_off.borrow() {
             self.shared.is_cut_off.send_replace(is_cut_off);
@@ -390,7 +439,8 @@ impl Role {
         }
     }
 
-    fn hear(&mut self, report: Report) {
+    /// Returns whether a frontend has appeared.
+    fn hear(&mut self, report: Report) -> bool {
         self.hear_of(report.claim.clone());
         if let Some((release, name)) = &mut self.release
             && *name == report.name
@@ -403,22 +453,24 @@ impl Role {
         let has_capacity = self.standbys.len() < REPORTS_MAX || self.standbys.contains_key(&report.name);
         if self.is_named() && report.incarnation != self.instance.cluster.me.0 && has_capacity {
             self.isolation.meet_another();
-            self.standbys.insert(report.name.clone(), (Instant::now(), report));
+            return self.standbys.insert(report.name.clone(), (Instant::now(), report)).is_none();
         }
+        false
     }
 
     /// Another frontend's word is enough to leave service and to relay, but not to begin serving.
-    fn hear_of(&mut self, claim: Option<Claim>) {
+    pub(super) fn hear_of(&mut self, claim: Option<Claim>) {
         if claim.is_some_and(|claim| self.learn(claim)) {
             self.membership.membership().reread();
         }
     }
 
-    fn read_ring(&mut self) {
-        let Some(ring) = self.ring.borrow_and_update().clone() else { return };
-        if let Some(Active { incarnation, address }) = ring.active.clone() {
+    pub(super) fn read_ring(&mut self) -> Option<Arc<RingConfig>> {
+        let ring = self.ring.borrow_and_update().clone()?;
+        if let Some(Active { incarnation, address }) = ring.leader().cloned() {
             self.learn(Claim { epoch: ring.epoch.0, incarnation: incarnation.0, address });
         }
+        Some(ring)
     }
 
     /// Returns whether the claim is news.
@@ -436,25 +488,26 @@ impl Role {
         true
     }
 
-    fn is_named(&self) -> bool {
+    pub(super) fn is_named(&self) -> bool {
         self.claim.as_ref().is_some_and(|claim| claim.incarnation == self.instance.cluster.me.0)
     }
 
-    fn enter(&mut self, phase: Phase) {
+    pub(super) fn enter(&mut self, phase: Phase) {
         self.phase = phase;
-        self.membership.set_active(phase != Phase::Standby);
-        metrics::FRONTEND_ACTIVE.gauge(&[]).set(f64::from(phase != Phase::Standby));
+        let is_active = !matches!(phase, Phase::Standby | Phase::Sharded);
+        self.membership.set_active(is_active);
+        metrics::FRONTEND_ACTIVE.gauge(&[]).set(f64::from(is_active));
         metrics::FRONTEND_TAKEOVERS.counter(&[]).increment(0);
         self.publish();
     }
 
-    fn route(&mut self, route: Route) {
+    pub(super) fn route(&mut self, route: Route) {
         self.waiting_since = matches!(route, Route::Wait).then(Instant::now);
         self.shared.route.send_replace(route);
     }
 
     /// Replaces the instance. The route must not lead to the old one any more.
-    fn renew(&mut self) {
+    pub(super) fn renew(&mut self) {
         let fresh = Instance::new(&self.shared.config, &self.membership, self.prometheus.clone());
         self.shared.own.send_replace(Some(fresh.gateways.clone()));
         if self.shared.closing.is_cancelled() {
@@ -468,7 +521,7 @@ impl Role {
     }
 
     /// Closes the listeners, and each connection once it has its answers.
-    fn close(&mut self) {
+    pub(super) fn close(&mut self) {
         if self.waiting_since.is_some() {
             self.route(Route::Loading(self.instance.gateways.clone()));
         }
@@ -479,12 +532,17 @@ impl Role {
     }
 
     /// Updates the report that other frontends get.
-    fn publish(&mut self) {
+    pub(super) fn publish(&mut self) {
         self.instance.gateways.resp.failover.set_standby(self.claim.is_some() && !self.is_named());
         if self.phase == Phase::Active {
             self.inheritance = Some(self.instance.inheritance(self.resp_address()));
         }
-        let config = &self.shared.config;
+        let (config, workers) = (&self.shared.config, self.workers());
+        let placement = &self.shard_news.placement;
+        let has_new_placement = *self.shared.placement.lock() != *placement;
+        if has_new_placement {
+            self.shared.placement.lock().clone_from(placement);
+        }
         let mut report = Report {
             version: 0,
             cluster_id: config.cluster_id.clone(),
@@ -494,10 +552,14 @@ impl Role {
             sentinel_port: self.shared.config.sentinel_listen.map_or(0, |address| address.port().into()),
             incarnation: self.instance.cluster.me.0,
             phase: self.phase.into(),
-            has_workers: match self.is_named() {
+            address: self.address(),
+            workers: workers.count,
+            tenures: self.shard_news.tenures.clone(),
+            placement: None,
+            has_workers: match self.is_named() && self.phase != Phase::Sharded {
                 // Workers that answer, but are slow or refuse, would do the same to a successor.
                 true => self.instance.cluster.hears_majority(),
-                false => self.workers().are_alive,
+                false => self.shard_news.has_workers.unwrap_or(workers.are_alive),
             },
             keeps_receipts: self.instance.cluster.is_log_up(),
             is_stopping: self.is_stopping,
@@ -507,13 +569,13 @@ impl Role {
         };
         self.shared.report.send_if_modified(|published| {
             report.version = published.version;
-            let has_changed = *published != report;
+            let has_changed = has_new_placement || *published != report;
             *published = Report { version: report.version + u64::from(has_changed), ..report };
             has_changed
         });
     }
 
-    fn workers(&self) -> Workers {
+    pub(super) fn workers(&self) -> Workers {
         let Some(ring) = self.ring.borrow().clone() else { return Workers::default() };
         let view = self.membership.subscribe().borrow().clone();
         let alive = view.workers.iter().filter(|worker| {
@@ -525,6 +587,7 @@ impl Role {
         let slow = SLOW_COMMIT..self.shared.config.slow_timeout;
         let commits = beats.iter().filter_map(|beat| beat.commit_running);
         Workers {
+            count: beats.len() as u32,
             are_slow: 2 * commits.filter(|time| slow.contains(time)).count() > staying,
             are_alive: majority(|beat| beat.database_commits),
             // Without a majority's word to the contrary, assume that they do.
@@ -539,7 +602,7 @@ impl Role {
     }
 
     /// Where Redis clients reach this frontend.
-    fn resp_address(&self) -> String {
+    pub(super) fn resp_address(&self) -> String {
         let config = &self.shared.config;
         let host = config.advertise.as_deref().and_then(|address| address.rsplit_once(':'));
         match (&config.resp_advertise, config.resp_listen, host) {
@@ -551,8 +614,4 @@ impl Role {
             }
         }
     }
-}
-
-fn is_ready(frontend: &Report) -> bool {
-    frontend.has_workers && !frontend.is_stopping
 }

@@ -7,7 +7,10 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use tercet_proto::MESSAGE_BYTES_MAX;
 use tercet_proto::frontends::frontend_server::{Frontend, FrontendServer};
-use tercet_proto::frontends::{HttpPart, InputBatch, OutputBatch, PollRequest, Report};
+use tercet_proto::frontends::{
+    HttpPart, InputBatch, OutputBatch, PollRequest, ReadReply, ReadRequest, ReplaceReply, ReplaceRequest,
+    Report,
+};
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status, Streaming};
@@ -15,6 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::election::POLL_INTERVAL;
 use super::relay::{http, port};
 use super::{Route, Shared};
+use crate::coordinator::shards::remote;
 use crate::membership::check_secret;
 
 pub(crate) fn routes(shared: Arc<Shared>) -> Routes {
@@ -27,6 +31,16 @@ pub(crate) fn routes(shared: Arc<Shared>) -> Routes {
 }
 
 struct Service(Arc<Shared>);
+
+impl Service {
+    /// Runs a call's work on the command threads.
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, Status>> + Send + 'static,
+    ) -> Result<T, Status> {
+        self.0.commands.run(work).await.ok_or_else(|| Status::aborted("the request was given up"))?
+    }
+}
 
 #[tonic::async_trait]
 impl Frontend for Service {
@@ -45,7 +59,17 @@ impl Frontend for Service {
         let mut ours = self.0.report.subscribe();
         let _ =
             tokio::time::timeout(POLL_INTERVAL, ours.wait_for(|ours| ours.version != known_version)).await;
-        Ok(Response::new(ours.borrow().clone()))
+        let report = ours.borrow().clone();
+        let placement = (report.version != known_version).then(|| self.0.placement.lock().clone()).flatten();
+        Ok(Response::new(Report { placement, ..report }))
+    }
+
+    async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadReply>, Status> {
+        self.run(remote::serve_read(self.0.shards(), request.into_inner())).await.map(Response::new)
+    }
+
+    async fn replace(&self, request: Request<ReplaceRequest>) -> Result<Response<ReplaceReply>, Status> {
+        self.run(remote::serve_replace(self.0.shards(), request.into_inner())).await.map(Response::new)
     }
 
     async fn relay(
@@ -55,6 +79,9 @@ impl Frontend for Service {
         let Route::Local(gateways) = self.0.route.borrow().clone() else {
             return Err(Status::unavailable("this frontend is not active"));
         };
+        if gateways.resp.coordinator.shards().is_some() {
+            return Err(Status::failed_precondition("this cluster has several shards"));
+        }
         let _spawning_there = self.0.commands.runtime.enter();
         Ok(Response::new(port::serve(gateways.resp.clone(), request.into_inner()).map(Ok).boxed()))
     }
@@ -64,11 +91,11 @@ impl Frontend for Service {
         request: Request<Streaming<HttpPart>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
         let shared = self.0.clone();
-        let served = self.0.commands.run(async move {
+        let served = self.run(async move {
             let parts = Box::pin(http::serve_forwarded(&shared, request.into_inner())).await;
             parts.map(|parts| shared.commands.stream(parts))
         });
-        let parts = served.await.ok_or_else(|| Status::aborted("the request was given up"))??;
+        let parts = served.await?;
         Ok(Response::new(parts.map(Ok).boxed()))
     }
 }

@@ -12,8 +12,8 @@ use tonic::Status;
 
 use super::Shared;
 use super::election::PeerStatus;
-use super::peer::{Peer, in_time};
 use super::relay::uplink::Uplink;
+use crate::peer::{Peer, in_time};
 
 /// The pause after a failed poll, times the failures in a row.
 const RETRY: Duration = Duration::from_millis(10);

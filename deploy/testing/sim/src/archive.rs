@@ -9,7 +9,7 @@ use tercet_common::{Content, Incarnation, Key};
 use tercet_core::Core;
 use tercet_core::op::Op;
 use tercet_core::transactions::record::{Position, Redo};
-use tercet_core::transactions::{Event, Transactions, names, tap};
+use tercet_core::transactions::{Event, Transactions, names::Names, tap};
 
 use crate::plan::{Fault, Kind, Plan};
 use crate::random::Random;
@@ -117,7 +117,7 @@ impl World {
                     Redo::Edit { edits, expires_at } => Some(before?.replayed(&edits)?.expiring(expires_at)),
                 };
                 let Ok(Some(after)) = pages::blocking(|| after().map(Content::packed)) else { continue };
-                if key == names::retired() {
+                if key == Names::UNSHARDED.retired() {
                     let retired = String::from_utf8_lossy(after.inline_data());
                     archive.known.retain(|key, _| {
                         !retired.split(' ').any(|number| number == key.database().to_string())

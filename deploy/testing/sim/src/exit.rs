@@ -5,7 +5,10 @@ use prost::Message;
 use tercet_common::{Ballot, Content, Row, UnixMillis};
 use tercet_core::op::{Change, OpError, Update, WriteOp, Written};
 use tercet_core::transactions::record::{self, Record};
-use tercet_core::transactions::{self, names};
+use tercet_core::transactions::{
+    self,
+    names::{self, Names},
+};
 use tercet_proto::v1::{ExitMarker, LogPosition};
 
 use crate::history::Purpose;
@@ -61,8 +64,9 @@ impl World {
 
     /// The number under which the head of the log knows a frontend.
     fn stored_tenure(&self, nth: usize) -> Option<u64> {
-        let hash = names::head().hash();
-        let heads = self.workers.iter().filter_map(|worker| worker.disk.peek(names::PARTITION, hash).row);
+        let hash = Names::UNSHARDED.head().hash();
+        let heads =
+            self.workers.iter().filter_map(|worker| worker.disk.peek(Names::UNSHARDED.partition(), hash).row);
         let own = heads.filter(|row| row.ballot.term.incarnation == self.frontends[nth].incarnation);
         match record::decode(own.max_by_key(|row| row.ballot)?.content.inline_data()).ok()?.records.last()? {
             Record::Head(head) => Some(head.tenure),

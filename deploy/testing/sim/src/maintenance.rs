@@ -55,7 +55,11 @@ impl World {
             let of = &self.workers[usize::from(*worker)];
             Peer { worker: *worker, uuid: of.voter.uuid.clone(), journal_seq: of.disk.journal_seq() }
         };
-        DeltaJob { targets, peers: group.replicas.iter().map(peer).collect() }
+        DeltaJob {
+            partitions: tercet_common::Partitions::ALL,
+            targets,
+            peers: group.replicas.iter().map(peer).collect(),
+        }
     }
 
     /// After trouble: the replicas are compared until they are equal.

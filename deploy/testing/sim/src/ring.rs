@@ -109,7 +109,8 @@ pub(crate) fn first(
             replicas: REPLICAS,
             members,
             partitions,
-            active: None,
+            shards: Vec::new(),
+            resharding: None,
         })
     };
     ring.expect("within every limit")

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tercet_common::ring_config::Active;
 use tercet_common::{PartitionId, RingConfig};
+use tercet_core::transactions::names::Names;
 use tercet_core::transactions::{self, LogLimits, Transactions};
 use tercet_core::{Core, FlushDone};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -136,7 +137,7 @@ impl World {
             limits.batch_max = 100_000;
         }
         let (me, inbox) = (self.frontends[nth].incarnation, Arc::new(move |event| sender.send(event)));
-        let mut transactions = Transactions::new(me, &self.plan.tuning, limits, inbox);
+        let mut transactions = Transactions::new(me, Names::UNSHARDED, &self.plan.tuning, limits, inbox);
         transactions.store_log();
         let is_tapped = self.archive.as_mut().is_some_and(Archive::taps_next_tenure);
         if is_tapped {

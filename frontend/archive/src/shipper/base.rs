@@ -7,7 +7,7 @@ use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tercet_common::{Content, Database, Key, KeyHash, PartitionId, RowId, UnixMillis};
 use tercet_core::op::{OpError, ReadLevel};
-use tercet_core::transactions::names;
+use tercet_core::transactions::names::{self, Names};
 use tercet_core::transactions::record::Redo;
 use tokio::time::{Instant, sleep};
 
@@ -97,8 +97,12 @@ impl Shipper {
                 let abandoned = run.parts.keys().filter(|name| objects::start_of_part(name) > newest);
                 let _ = store.delete(abandoned.cloned().collect()).await;
                 self.source.checkpoint().await?;
-                self.copy(&mut writer, vec![names::numbering(), names::users(), names::functions()], level)
-                    .await?;
+                self.copy(
+                    &mut writer,
+                    vec![Names::UNSHARDED.numbering(), names::users(), names::functions()],
+                    level,
+                )
+                .await?;
                 RowId::start_of(PartitionId::MIN)
             }
         };
@@ -108,7 +112,7 @@ impl Shipper {
                 writer.end_part().await?;
                 let (base, end, partition) = (writer.base.clone(), writer.framer.end, from.partition.get());
                 let point = ResumePoint { run_id: index.run_id, base, end, partition, hash: from.hash.0 };
-                self.put(names::spool(RESUME_POINT), Some(objects::encode(&point))).await;
+                self.put(Names::UNSHARDED.spool(RESUME_POINT), Some(objects::encode(&point))).await;
                 if self.index().await.run != index.run {
                     return Ok(());
                 }
@@ -129,13 +133,13 @@ impl Shipper {
             store.put(&base.name(run.number), vec![objects::encode(&base)]).await?;
             tracing::info!(parts = base.parts.len(), "the archive has a new base");
         }
-        self.put(names::spool(RESUME_POINT), None).await;
+        self.put(Names::UNSHARDED.spool(RESUME_POINT), None).await;
         Ok(())
     }
 
     async fn resume_point(&self, run: &Run, index: &Index) -> Option<(ResumePoint, RowId)> {
         let point: ResumePoint =
-            objects::decode(RESUME_POINT, &self.get(names::spool(RESUME_POINT)).await?).ok()?;
+            objects::decode(RESUME_POINT, &self.get(Names::UNSHARDED.spool(RESUME_POINT)).await?).ok()?;
         let from = RowId { partition: PartitionId::new(point.partition)?, hash: KeyHash(point.hash) };
         let start = point.base.start.number;
         let is_usable = point.run_id == index.run_id
@@ -153,7 +157,7 @@ impl Shipper {
         level: ReadLevel,
     ) -> anyhow::Result<Option<RowId>> {
         // The keys of a retired database are deleted, and any later ones are in the log.
-        let retired = self.source.read(names::retired(), ReadLevel::Quorum, true).await?;
+        let retired = self.source.read(Names::UNSHARDED.retired(), ReadLevel::Quorum, true).await?;
         let retired = record::retired(retired.as_ref().map_or(&[], Content::inline_data))?;
         let (mut keys, next) = self.source.list(from).await?;
         keys.retain(|key| match key.database() {
@@ -202,6 +206,6 @@ mod tests {
             r#""partition":7,"hash":[48,49,50,51,52,53,54,55,56,57,97,98,99,100,101,102]}"#,
         );
         assert_stored_as(&point, stored);
-        assert_eq!(names::spool(RESUME_POINT).as_bytes(), b"{t10790}spool.base");
+        assert_eq!(Names::UNSHARDED.spool(RESUME_POINT).as_bytes(), b"{t10790}spool.base");
     }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tercet_common::metrics::ARCHIVE_GAPS;
 use tercet_common::{Content, Key, UnixMillis};
 use tercet_core::op::OpError;
-use tercet_core::transactions::names;
+use tercet_core::transactions::names::Names;
 use tercet_core::transactions::record::{Position, Redo};
 use tercet_core::transactions::tap::Taken;
 use tokio::sync::{Mutex, MutexGuard};
@@ -90,7 +90,7 @@ impl Shipper {
 
     pub(super) async fn index(&self) -> MutexGuard<'_, Index> {
         let load = || async {
-            let stored = self.get(names::spool(INDEX)).await.and_then(|bytes| {
+            let stored = self.get(Names::UNSHARDED.spool(INDEX)).await.and_then(|bytes| {
                 let decoded = objects::decode("the index of the spool", &bytes);
                 decoded.inspect_err(|error| tracing::error!(%error, "the cluster needs a new archive")).ok()
             });
@@ -106,7 +106,7 @@ impl Shipper {
     }
 
     pub(super) async fn save(&self, index: &Index) {
-        self.put(names::spool(INDEX), Some(objects::encode(index))).await;
+        self.put(Names::UNSHARDED.spool(INDEX), Some(objects::encode(index))).await;
         self.observed.send_modify(|observed| {
             observed.backlog_bytes = index.backlog_bytes;
             observed.is_dropping = !index.is_open && index.backlog_bytes > 0;
@@ -167,7 +167,7 @@ impl Shipper {
         batches.retain(|batch| pair(batch.position) > index.position);
         if batches.is_empty() {
             // A successor may have taken writes meanwhile, unless this read succeeds.
-            self.get(names::spool(INDEX)).await;
+            self.get(Names::UNSHARDED.spool(INDEX)).await;
             return Ok(Index { until: until.max(index.until), ..index });
         }
         let (mut framer, mut frames) = (Framer::new(index.end), Vec::new());
@@ -212,7 +212,7 @@ impl Shipper {
                 return Ok(record);
             }
             // An outage of the log's own partition does not count.
-            self.get(names::spool(INDEX)).await;
+            self.get(Names::UNSHARDED.spool(INDEX)).await;
             sleep(PAGE_RETRY_AFTER).await;
         }
         bail!("the pages of a new value could not be read")
@@ -225,7 +225,9 @@ impl Shipper {
             "the backlog has reached `archive-backlog-bytes`"
         );
         join_all(
-            frames.into_iter().map(|frame| self.put(names::spool(frame.start.number), Some(frame.bytes))),
+            frames
+                .into_iter()
+                .map(|frame| self.put(Names::UNSHARDED.spool(frame.start.number), Some(frame.bytes))),
         )
         .await;
         // This releases nothing, but shows progress.
@@ -262,6 +264,6 @@ mod tests {
             r#""uploaded":{"number":9,"hash":10},"uploaded_until":11,"deleted":12,"backlog_bytes":13}"#,
         );
         assert_stored_as(&index, stored);
-        assert_eq!(names::spool(INDEX).as_bytes(), b"{t10790}spool.index");
+        assert_eq!(Names::UNSHARDED.spool(INDEX).as_bytes(), b"{t10790}spool.index");
     }
 }

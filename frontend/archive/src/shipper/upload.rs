@@ -4,7 +4,7 @@ use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use tercet_common::metrics::ARCHIVE_UPLOADED;
-use tercet_core::transactions::names;
+use tercet_core::transactions::names::Names;
 
 use super::Shipper;
 use super::spool::{FRAMES_AT_ONCE, Index};
@@ -68,7 +68,7 @@ impl Shipper {
         if may_have_hole {
             self.upkeep_due.notify_one();
         }
-        let delete = |number| self.put(names::spool(number), None);
+        let delete = |number| self.put(Names::UNSHARDED.spool(number), None);
         stream::iter(index.deleted..index.end.number).for_each_concurrent(DELETED_AT_ONCE, delete).await;
         // The next save is soon enough for these.
         let mut latest = self.index().await;
@@ -79,7 +79,8 @@ impl Shipper {
     /// Advances `index.uploaded`, in the caller's copy and in the spool.
     async fn upload_object(&self, store: &Store, index: &mut Index) -> anyhow::Result<()> {
         let (first, mut frames, mut size) = (index.uploaded.number, Vec::new(), 0);
-        let reads = stream::iter(first..index.end.number).map(|number| self.get(names::spool(number)));
+        let reads =
+            stream::iter(first..index.end.number).map(|number| self.get(Names::UNSHARDED.spool(number)));
         let mut reads = reads.buffered(FRAMES_AT_ONCE);
         while size < OBJECT_BYTES
             && let Some(bytes) = reads.next().await

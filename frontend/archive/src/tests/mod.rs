@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tempfile::tempdir;
 use tercet_common::{Content, DataType, Database, UnixMillis, Value};
-use tercet_core::transactions::names;
+use tercet_core::transactions::names::Names;
 use tercet_core::transactions::record::Position;
 
 use self::cluster::{Cluster, State, key, restore, store, verify};
@@ -294,10 +294,10 @@ async fn a_retired_database_is_empty_whenever_its_rows_go() {
         if !is_before_base {
             cluster.settle().await;
         }
-        cluster.state.lock().write(names::retired(), Content::string("0", None));
+        cluster.state.lock().write(Names::UNSHARDED.retired(), Content::string("0", None));
         cluster.settle().await;
         cluster.state.lock().keys.remove(&key("flushed"));
-        cluster.state.lock().write(names::retired(), Content::string("", None));
+        cluster.state.lock().write(Names::UNSHARDED.retired(), Content::string("", None));
         let mark = cluster.push("new", "v");
         cluster.settle().await;
         cluster.expect(&mark).await;

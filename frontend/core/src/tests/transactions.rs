@@ -16,7 +16,10 @@ use tercet_common::{
     Content, Database, Epoch, Key, Member, ReplicaRequest, RingConfig, Row, UnixMillis, Value, WorkerId,
 };
 
-use super::super::transactions::{Event, KeyChange, Lock, LogLimits, Transactions, names};
+use super::super::transactions::{
+    Event, KeyChange, Lock, LogLimits, Transactions,
+    names::{self, Names},
+};
 use super::super::{Group, WorkerIx};
 use super::world::{Answer, PAGES, Packet, TUNING, World, key, text};
 use crate::op::{Change, CommitError, Need, OpError, Versions};
@@ -38,11 +41,11 @@ struct Tenures {
 }
 
 fn is_log(row: &Row) -> bool {
-    row.key.database() == Database::TRANSACTIONS && row.key.partition() == names::PARTITION
+    row.key.database() == Database::TRANSACTIONS && row.key.partition() == Names::UNSHARDED.partition()
 }
 
 fn is_head(row: &Row) -> bool {
-    row.key == names::head()
+    row.key == Names::UNSHARDED.head()
 }
 
 /// Workers 0, 1 and 2 hold the log, and 2, 3 and 4 hold the keys.
@@ -91,19 +94,19 @@ impl Tenures {
         self.ring = self.ring.claimed_by(Active { incarnation: me, address: String::new() });
         self.world.with(nth, |core| {
             out_of_reach.iter().for_each(|worker| core.peer(*worker, false));
-            for id in [names::PARTITION, key("a").partition(), key("b").partition()] {
+            for id in [Names::UNSHARDED.partition(), key("a").partition(), key("b").partition()] {
                 core.reconfigure(
                     id,
                     Group::stable(
                         self.ring.assignment(id).epoch,
-                        if id == names::PARTITION { 0..3 } else { 2..5 },
+                        if id == Names::UNSHARDED.partition() { 0..3 } else { 2..5 },
                     ),
                 );
             }
         });
         let inbox = events.clone();
         let inbox = Arc::new(move |event| inbox.lock().push(event));
-        let mut transactions = Transactions::new(me, &TUNING, self.limits, inbox);
+        let mut transactions = Transactions::new(me, Names::UNSHARDED, &TUNING, self.limits, inbox);
         transactions.store_log();
         if self.taps {
             transactions.open_tap();
@@ -245,7 +248,7 @@ fn only_the_active_frontend_can_prove_that_its_listings_are_complete() {
     let mut all = Tenures::new();
     assert!(is_proven(&mut all, 0));
     for nth in 0..2 {
-        let keys = vec![names::probe(names::PARTITION, nth)];
+        let keys = vec![names::probe(Names::UNSHARDED.partition(), nth)];
         let lock = Lock { id: 100 + nth as u64, keys, need: Need::Whole, granted: Box::new(drop) };
         all.frontends[0].1.lock().push(Event::Begin(lock));
         all.run(0);
@@ -309,7 +312,7 @@ fn edits_that_do_not_fit_quarantine_their_key_and_leave_the_log() {
 fn a_log_of_format_2_is_replayed_even_after_another_crash() {
     let mut all = Tenures::new();
     let steps = Content::string(&b"\x0a\x08\x0a\x01a\x18\x01\x32\x01v\x0a\x05\x0a\x01b\x28\x01"[..], None);
-    all.world.write_key(0, names::head(), true, move |_, _| Change::Write(steps.clone()));
+    all.world.write_key(0, Names::UNSHARDED.head(), true, move |_, _| Change::Write(steps.clone()));
     all.run(0);
     all.claim(&[]);
     all.claim(&[]);
@@ -352,10 +355,10 @@ fn a_late_write_is_uncertain_only_once_the_log_stops_making_progress() {
     let first = all.set_both(0, "first");
     let second = all.set_both(0, "second");
     all.pass(0, Duration::from_millis(10));
-    all.loses = |row, _| is_log(row) && row.key != names::slot(1, 0);
+    all.loses = |row, _| is_log(row) && row.key != Names::UNSHARDED.slot(1, 0);
     // The first batch gets through, but the transactions hear of it only at their deadline.
     all.world.pass(TUNING.request_timeout, |packet| {
-  matches!(packet, Packet::Request { request: ReplicaRequest::Put { row }, .. } if row.key != names::slot(1, 0))
+  matches!(packet, Packet::Request { request: ReplicaRequest::Put { row }, .. } if row.key != Names::UNSHARDED.slot(1, 0))
  });
     all.run(0);
     assert!(first.take().unwrap().is_ok() && !second.is_given());

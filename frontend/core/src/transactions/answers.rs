@@ -12,7 +12,7 @@ use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Key, PartitionId};
 
 use super::log::BatchNumber;
-use super::{Caller, Cores, Transactions, names};
+use super::{Caller, Cores, Transactions};
 use crate::op::{CommitError, OpError, Written};
 use crate::rare::Branch;
 
@@ -110,7 +110,7 @@ impl Transactions {
             self.begin_round(
                 cores,
                 reads,
-                [names::PARTITION].into(),
+                [self.names.partition()].into(),
                 Some(self.now + self.tuning.hedge_after * 2),
             );
         } else {

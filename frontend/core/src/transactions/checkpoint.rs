@@ -115,7 +115,8 @@ impl Transactions {
         let Segment { began_at: Some(began_at), grew_at, weight, has_carried, .. } = self.segment else {
             return false;
         };
-        let is_wanted = self.barriers.want_checkpoint() || self.now >= grew_at + self.limits.quiet;
+        let is_wanted =
+            self.is_closing || self.barriers.want_checkpoint() || self.now >= grew_at + self.limits.quiet;
         // Carried steps would probably fail again if they were tried at once.
         let rest = if has_carried { self.limits.segment_age_max / 4 } else { Duration::ZERO };
         is_wanted && self.now >= began_at + rest
@@ -278,6 +279,10 @@ impl Transactions {
         trimmed.hidden_keys.into_iter().for_each(|name| self.delete(cores, name));
         if !self.segment.has_carried {
             self.barriers.applied_before(self.segment.number);
+        }
+        // There may be no later frontend that uses this log.
+        if self.is_closing && self.segment.is_empty() {
+            self.clear_slots(cores);
         }
     }
 }

@@ -13,7 +13,7 @@ use super::answers::Waiting;
 use super::operations::{Purpose, Write};
 use super::record::{self, Position, Redo};
 use super::working_set::{EntryId, LoadFailure, Logged, Step, Version};
-use super::{Caller, Cores, Phase, Transaction, TransactionId, Transactions, names, tap};
+use super::{Caller, Cores, Phase, Transaction, TransactionId, Transactions, tap};
 use crate::op::{CommitError, OpError, Written};
 use crate::rare::Branch;
 
@@ -291,7 +291,7 @@ impl Transactions {
         commit: &mut Commit,
         content: Content,
     ) -> Key {
-        let name = names::attachment(self.me, self.next_own_id());
+        let name = self.names.attachment(self.me, self.next_own_id());
         commit.weight += content.data_len();
         commit.attachments.push(name.clone());
         self.put_for(cores, id, commit, name.clone(), Write::Put(content));

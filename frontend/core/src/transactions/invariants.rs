@@ -20,6 +20,7 @@ impl Transactions {
         for (at, entry) in self.entries.iter() {
             assert_eq!(self.entries.find(&entry.key), Some(at));
             assert!(cores.with(entry.partition, |core| core.pins.contains_key(&entry.key)));
+            assert!(self.names.partitions.has(entry.partition));
             assert!(!entry.is_granted || !entry.queue.is_empty());
             self.check_steps(at, entry);
         }

@@ -11,9 +11,10 @@ use bytes::Bytes;
 use tercet_common::Content;
 use tercet_common::mutants::{self, Mutant};
 
+use super::names::Names;
 use super::operations::{Purpose, Write};
 use super::record::{self, Head, Position, Slot};
-use super::{Cores, Transactions, names};
+use super::{Cores, Transactions};
 use crate::op::{OpError, Written};
 use crate::rare::Branch;
 
@@ -35,6 +36,7 @@ const BATCH_WEIGHT: usize = 2 * 1024;
 
 #[derive(Default)]
 pub(super) struct Log {
+    names: Names,
     /// Whether the head names this frontend. It does not while a worker is too old to store the log;
     /// changes are then put straight to their keys.
     pub(super) is_stored: bool,
@@ -86,6 +88,10 @@ impl Put {
 }
 
 impl Log {
+    pub(super) fn new(names: Names) -> Self {
+        Self { names, ..Self::default() }
+    }
+
     pub(super) fn open_position(&self) -> Position {
         Position { tenure: self.head.tenure, batch: self.durable + self.closed.len() as u64 + 1 }
     }
@@ -103,13 +109,14 @@ impl Log {
     pub(super) fn is_up(&self, cores: &mut impl Cores) -> bool {
         self.is_stored
             && !self.has_failed
-            && cores.with(names::PARTITION, |core| core.is_reachable(names::PARTITION))
+            && cores.with(self.names.partition(), |core| core.is_reachable(self.names.partition()))
     }
 
     /// Why no more transactions are logged for the time being.
     pub(super) fn refusal(&self, cores: &mut impl Cores) -> Option<OpError> {
-        cores.with(names::PARTITION, |core| {
-            (self.has_failed || !core.has_quorum(names::PARTITION)).then(|| core.no_quorum(names::PARTITION))
+        cores.with(self.names.partition(), |core| {
+            (self.has_failed || !core.has_quorum(self.names.partition()))
+                .then(|| core.no_quorum(self.names.partition()))
         })
     }
 
@@ -186,7 +193,7 @@ impl Transactions {
         if self.log.may_be_stored && self.log.head_put.take_due(is_tick) {
             let mut bytes = self.log.head_steps.clone();
             record::encode_head(self.log.head, &mut bytes);
-            self.start(cores, names::head(), Write::Put(Content::string(bytes, None)), Purpose::Head);
+            self.start(cores, self.names.head(), Write::Put(Content::string(bytes, None)), Purpose::Head);
         }
         if self.batch_due_at().is_some_and(|at| self.now >= at) {
             self.close_batch(false);
@@ -195,7 +202,7 @@ impl Transactions {
             let Batch { slot, bytes, put } = &mut self.log.closed[nth];
             if put.take_due(is_tick) {
                 let (name, content) =
-                    (names::slot(slot.segment, slot.index), Content::string(bytes.clone(), None));
+                    (self.names.slot(slot.segment, slot.index), Content::string(bytes.clone(), None));
                 self.start(
                     cores,
                     name,
@@ -234,9 +241,9 @@ impl Transactions {
     pub(super) fn clear_slots(&mut self, cores: &mut impl Cores) {
         const AT_ONCE: u64 = 16;
         let used = self.log.head.slots_used;
-        self.log.head.slots_used = used.saturating_sub(AT_ONCE);
+        self.log.head.slots_used = if self.is_closing { 0 } else { used.saturating_sub(AT_ONCE) };
         for index in self.log.head.slots_used..used {
-            (0..2).for_each(|segment| self.delete(cores, names::slot(segment, index)));
+            (0..2).for_each(|segment| self.delete(cores, self.names.slot(segment, index)));
         }
     }
 }

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! This is a write-ahead log on top of the single-key registers of the [`Core`]s. It relies on
-//! there being one active frontend. The rules and their reasons: `docs/protocol.md#transactions`.
+//! one frontend being active for all of its keys. The rules and their reasons: `docs/protocol.md#transactions`.
 //!
 //! Requests and the outcomes of register operations both arrive as [`Event`]s, which
 //! [`Transactions::handle`] takes as far as it can at once. [`Transactions::turn`] sends what has
@@ -18,6 +18,7 @@ mod answers;
 mod apply;
 mod barriers;
 mod checkpoint;
+mod closing;
 mod commit;
 mod exit;
 mod invariants;
@@ -45,6 +46,7 @@ use self::checkpoint::{Checkpoint, Segment};
 pub use self::commit::KeyChange;
 use self::commit::{Commit, Unlock};
 use self::log::Log;
+use self::names::Names;
 pub use self::operations::Outcome;
 use self::recovery::Recovery;
 use self::tap::Tap;
@@ -221,6 +223,8 @@ enum Caller {
 /// See the module.
 pub struct Transactions {
     me: Incarnation,
+    /// Every key that is locked or logged lies in its partitions.
+    names: Names,
     tuning: Tuning,
     limits: LogLimits,
     inbox: Inbox,
@@ -250,14 +254,17 @@ pub struct Transactions {
     barriers: Barriers,
     /// Present if there is an archive.
     tap: Option<Tap>,
+    /// See [`Self::close`]. It is never reset.
+    is_closing: bool,
 }
 
 impl Transactions {
     /// Recovery begins with the first turn. The cores must serve no client until
     /// [`Self::is_ready`].
-    pub fn new(me: Incarnation, tuning: &Tuning, limits: LogLimits, inbox: Inbox) -> Self {
+    pub fn new(me: Incarnation, names: Names, tuning: &Tuning, limits: LogLimits, inbox: Inbox) -> Self {
         Self {
             me,
+            names,
             tuning: tuning.clone(),
             limits,
             inbox,
@@ -272,13 +279,14 @@ impl Transactions {
             sliced: Vec::new(),
             unlocking: Vec::new(),
             last_own_id: u64::MAX / 2,
-            recovery: Some(Recovery::default()),
-            log: Log::default(),
+            recovery: Some(Recovery::new(names)),
+            log: Log::new(names),
             segment: Segment::default(),
             checkpoint: None,
             answers: Answers::default(),
             barriers: Barriers::default(),
             tap: None,
+            is_closing: false,
         }
     }
 
@@ -290,6 +298,7 @@ impl Transactions {
     /// Handles an event. Free locks of keys in memory are granted before it returns. A turn must
     /// follow soon.
     pub fn handle(&mut self, cores: &mut impl Cores, event: Event) {
+        let Some(event) = self.screen(cores, event) else { return };
         match event {
             Event::Begin(lock) => self.admit(cores, lock),
             Event::BeginRead(lock) => self.begin_read(cores, lock),
@@ -325,7 +334,8 @@ impl Transactions {
         let is_tick = self.now >= self.next_tick;
         if is_tick {
             self.next_tick = self.now + TICK;
-            self.log_overtime = cores.with(names::PARTITION, |core| core.overtime(names::PARTITION));
+            self.log_overtime =
+                cores.with(self.names.partition(), |core| core.overtime(self.names.partition()));
             self.expire_transactions(cores);
             self.due.extend(self.postponed.drain(..));
         }

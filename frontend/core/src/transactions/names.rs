@@ -2,13 +2,10 @@
 
 use std::sync::LazyLock;
 
-use tercet_common::{Database, Incarnation, Key, PARTITIONS, PartitionId};
+use tercet_common::{Database, Incarnation, Key, PARTITIONS, PartitionId, Partitions};
 
-/// A hash tag of [`PARTITION`].
+/// A hash tag of partition 0.
 const TAG: &str = "{t10790}";
-
-/// Holds the log and all attachments.
-pub const PARTITION: PartitionId = PartitionId::MIN;
 
 const PROBE_SUFFIX: &str = "\0tercet probe";
 
@@ -16,41 +13,92 @@ fn key(database: Database, name: String) -> Key {
     Key::new(database, name).expect("a short name")
 }
 
-/// The head of the log, which says where its batches begin.
-pub fn head() -> Key {
-    key(Database::TRANSACTIONS, format!("{TAG}log"))
+/// The keys that each shard has for itself. They lie in its first partition, where the only shard and the
+/// first of several have different names.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Names {
+    pub partitions: Partitions,
 }
 
-/// The slot of a batch. At most two segments are in use at a time, so they take turns in two rows
-/// of slots.
-pub fn slot(segment: u64, index: u64) -> Key {
-    key(Database::TRANSACTIONS, format!("{TAG}log.{}.{index}", segment % 2))
+impl Default for Names {
+    fn default() -> Self {
+        Self::UNSHARDED
+    }
+}
+
+/// The hash tag that the names begin with.
+impl std::fmt::Display for Names {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if *self == Self::UNSHARDED {
+            f.write_str(TAG)
+        } else {
+            write!(f, "{{{}}}", tag_of(self.partition()))
+        }
+    }
+}
+
+impl Names {
+    pub const UNSHARDED: Self = Self { partitions: Partitions::ALL };
+
+    /// Holds the log and all attachments.
+    pub const fn partition(self) -> PartitionId {
+        self.partitions.first
+    }
+
+    /// The head of the log, which says where its batches begin.
+    pub fn head(self) -> Key {
+        key(Database::TRANSACTIONS, format!("{self}log"))
+    }
+
+    /// The slot of a batch. At most two segments are in use at a time, so they take turns in two rows
+    /// of slots.
+    pub fn slot(self, segment: u64, index: u64) -> Key {
+        key(Database::TRANSACTIONS, format!("{self}log.{}.{index}", segment % 2))
+    }
+
+    /// The table of swapped databases. It lies beside the log, because a frontend needs both to start.
+    pub fn numbering(self) -> Key {
+        key(Database::TRANSACTIONS, format!("{self}databases"))
+    }
+
+    /// The stored databases that were flushed and are not empty yet.
+    pub fn retired(self) -> Key {
+        key(Database::TRANSACTIONS, format!("{self}retired"))
+    }
+
+    /// Written by a flush that deletes keys of stored database 0 one by one, so that change feeds reset.
+    pub fn flushed(self) -> Key {
+        key(Database::TRANSACTIONS, format!("{self}flushed"))
+    }
+
+    /// The list of the keys that are known to be damaged.
+    pub fn damaged(self) -> Key {
+        key(Database::SHARED, format!("{self}damaged"))
+    }
+
+    /// A key of the archive's spool. It lies beside the log, whose trimming waits for it, and in the log's
+    /// database, to which workers do not apply `value-bytes-max`.
+    pub fn spool(self, name: impl std::fmt::Display) -> Key {
+        key(Database::TRANSACTIONS, format!("{self}spool.{name}"))
+    }
+
+    fn attachment_prefix(self, owner: Incarnation) -> String {
+        format!("{self}{:x}.", owner.0)
+    }
+
+    pub(super) fn attachment(self, owner: Incarnation, number: u64) -> Key {
+        key(Database::ATTACHMENTS, format!("{}{number:x}", self.attachment_prefix(owner)))
+    }
+
+    pub fn is_attachment_of(self, key: &Key, owner: Incarnation) -> bool {
+        key.as_bytes().starts_with(self.attachment_prefix(owner).as_bytes())
+    }
 }
 
 /// The exit marker of a key, in the key's own partition.
 pub fn exit_marker(of: &Key) -> Key {
     let (tag, hash) = (tag_of(of.partition()), u128::from_be_bytes(of.hash().0));
     key(Database::TRANSACTIONS, format!("{{{tag}}}exit.{hash:032x}"))
-}
-
-/// The table of swapped databases. It lies beside the log, because a frontend needs both to start.
-pub fn numbering() -> Key {
-    key(Database::TRANSACTIONS, format!("{TAG}databases"))
-}
-
-/// The stored databases that were flushed and are not empty yet.
-pub fn retired() -> Key {
-    key(Database::TRANSACTIONS, format!("{TAG}retired"))
-}
-
-/// Written by a flush that deletes keys of stored database 0 one by one, so that change feeds reset.
-pub fn flushed() -> Key {
-    key(Database::TRANSACTIONS, format!("{TAG}flushed"))
-}
-
-/// The list of the keys that are known to be damaged.
-pub fn damaged() -> Key {
-    key(Database::SHARED, format!("{TAG}damaged"))
 }
 
 /// The name of [`users`].
@@ -70,28 +118,10 @@ pub fn functions() -> Key {
     key(Database::SCRIPTS, FUNCTIONS.to_owned())
 }
 
-/// A key of the archive's spool. It lies beside the log, whose trimming waits for it, and in the log's
-/// database, to which workers do not apply `value-bytes-max`.
-pub fn spool(name: impl std::fmt::Display) -> Key {
-    key(Database::TRANSACTIONS, format!("{TAG}spool.{name}"))
-}
-
 /// The receipts of a relayed connection or of an HTTP request. They lie beside the log, which their
 /// transactions need anyway.
 pub fn receipts(id: u128) -> Key {
     key(Database::RECEIPTS, format!("{TAG}{id:x}"))
-}
-
-fn attachment_prefix(owner: Incarnation) -> String {
-    format!("{TAG}{:x}.", owner.0)
-}
-
-pub(super) fn attachment(owner: Incarnation, number: u64) -> Key {
-    key(Database::ATTACHMENTS, format!("{}{number:x}", attachment_prefix(owner)))
-}
-
-pub fn is_attachment_of(key: &Key, owner: Incarnation) -> bool {
-    key.as_bytes().starts_with(attachment_prefix(owner).as_bytes())
 }
 
 /// The `nth` key in this partition that clients have no reason to use. Reading it proves that no other
@@ -101,7 +131,7 @@ pub(crate) fn probe(partition: PartitionId, nth: usize) -> Key {
 }
 
 /// The lowest number that leads to this partition as a hash tag.
-fn tag_of(partition: PartitionId) -> u32 {
+pub fn tag_of(partition: PartitionId) -> u32 {
     static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
         let mut found = std::collections::BTreeMap::new();
         for tag in 0u32.. {
@@ -125,9 +155,11 @@ mod tests {
 
     #[test]
     fn names_lead_to_their_partitions() {
-        assert_eq!([head(), slot(3, 7)].map(|name| name.partition()), [PARTITION; 2]);
+        for names in (1..=3).flat_map(Partitions::split).map(|partitions| Names { partitions }) {
+            let keys = [names.head(), names.slot(3, 7), names.attachment(Incarnation(7), 1)];
+            assert_eq!(keys.map(|name| name.partition()), [names.partition(); 3]);
+        }
         assert!(PartitionId::all().all(|id| exit_marker(&probe(id, 0)).partition() == id));
-        assert_eq!(attachment(Incarnation(7), 1).partition(), PARTITION);
         for nth in 0..3 {
             assert!(
                 PartitionId::all().all(|id| probe(id, nth).partition() == id && is_probe(&probe(id, nth)))
@@ -137,7 +169,11 @@ mod tests {
 
     #[test]
     fn an_attachment_belongs_to_one_incarnation() {
-        let name = attachment(Incarnation(0x71), 1);
-        assert!(is_attachment_of(&name, Incarnation(0x71)) && !is_attachment_of(&name, Incarnation(7)));
+        let names = Names::UNSHARDED;
+        let name = names.attachment(Incarnation(0x71), 1);
+        assert!(
+            names.is_attachment_of(&name, Incarnation(0x71))
+                && !names.is_attachment_of(&name, Incarnation(7))
+        );
     }
 }

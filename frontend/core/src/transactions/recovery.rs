@@ -12,10 +12,11 @@ use tercet_common::{Key, Row};
 
 use super::exit::Marker;
 use super::log::Put;
+use super::names::Names;
 use super::operations::{Purpose, Write};
 use super::record::{self, Head, Position, Record, Redo, Slot, Stored};
 use super::working_set::{Logged, Step};
-use super::{Cores, Transactions, names, tap};
+use super::{Cores, Transactions, tap};
 use crate::op::CommitError;
 use crate::rare::Branch;
 
@@ -25,6 +26,7 @@ const READS_MAX: u64 = 1_024;
 
 #[derive(Default)]
 pub(super) struct Recovery {
+    names: Names,
     /// The keys of the log that have been read.
     read: HashMap<Key, Result<Option<Stored>, Damaged>>,
     reading: usize,
@@ -43,6 +45,10 @@ enum Obstacle {
 type Extent = (Head, Vec<Slot>, Slot);
 
 impl Recovery {
+    pub(super) fn new(names: Names) -> Self {
+        Self { names, ..Self::default() }
+    }
+
     fn get(&self, key: &Key) -> Result<Option<&Stored>, Obstacle> {
         match self.read.get(key) {
             None => Err(Obstacle::Unread(vec![key.clone()])),
@@ -55,14 +61,15 @@ impl Recovery {
     }
 
     fn extent(&self) -> Result<Extent, Obstacle> {
-        let Some(&Record::Head(head)) = self.get(&names::head())?.and_then(|stored| stored.records.last())
+        let Some(&Record::Head(head)) =
+            self.get(&self.names.head())?.and_then(|stored| stored.records.last())
         else {
             return Ok(Extent::default());
         };
         let (mut slots, mut parts) = (Vec::new(), Vec::new());
         let mut slot = Slot { segment: head.first_segment, index: 0 };
         loop {
-            let name = |index| names::slot(slot.segment, index);
+            let name = |index| self.names.slot(slot.segment, index);
             if !self.read.contains_key(&name(slot.index)) {
                 let count = (slots.len() as u64 * 4).clamp(READS_MIN, READS_MAX);
                 return Err(Obstacle::Unread((slot.index..slot.index + count).map(name).collect()));
@@ -104,7 +111,7 @@ impl Transactions {
     /// Says that no log can have been committed, so that recovery need not read it.
     pub fn assume_no_log(&mut self) {
         if let Some(recovery) = &mut self.recovery {
-            recovery.read.insert(names::head(), Ok(None));
+            recovery.read.insert(self.names.head(), Ok(None));
         }
     }
 
@@ -128,7 +135,7 @@ impl Transactions {
                 recovery.has_read_all = true;
             }
             Ok(extent) => {
-                self.log.may_be_stored |= matches!(recovery.get(&names::head()), Ok(Some(_)));
+                self.log.may_be_stored |= matches!(recovery.get(&self.names.head()), Ok(Some(_)));
                 self.replay(cores, &mut recovery, extent);
                 if !self.log.may_be_stored {
                     return;
@@ -152,7 +159,7 @@ impl Transactions {
     fn replay(&mut self, cores: &mut impl Cores, recovery: &mut Recovery, (head, slots, gap): Extent) {
         self.segment.number = head.first_segment;
         self.log.head.complete_after = head.complete_after;
-        for record in recovery.take(&names::head()).records {
+        for record in recovery.take(&self.names.head()).records {
             if let Record::Step { key, redo, .. } = &record {
                 redo.encode(key, None, &mut self.log.head_steps);
             }
@@ -160,7 +167,7 @@ impl Transactions {
         }
         for slot in &slots {
             let Stored { records, position, ends_segment, time, .. } =
-                recovery.take(&names::slot(slot.segment, slot.index));
+                recovery.take(&self.names.slot(slot.segment, slot.index));
             for record in records {
                 if let Record::Part(name) = record {
                     recovery
@@ -185,8 +192,8 @@ impl Transactions {
         }
         Branch::LogTakenOver.reached();
         // Each claim raises the epoch, which makes the tenure unique even where there was no head.
-        let epoch = cores.with(names::PARTITION, |core| {
-            core.partition(names::PARTITION).map_or(0, |partition| partition.group.epoch.0)
+        let epoch = cores.with(self.names.partition(), |core| {
+            core.partition(self.names.partition()).map_or(0, |partition| partition.group.epoch.0)
         });
         let slots_used = slots.iter().map(|slot| slot.index + 1).fold(head.slots_used, u64::max);
         let tenure = epoch.max(head.tenure + 1);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tercet_common::{Databases, Row};
 
 use super::answers::{Seen, Waiting};
-use super::{Caller, Transactions, names};
+use super::{Caller, Transactions};
 use crate::FlushDone;
 use crate::op::{CommitError, OpError};
 
@@ -36,7 +36,7 @@ impl Transactions {
 
     pub(super) fn prove_active(&mut self, done: FlushDone) {
         let mut seen = Seen::default();
-        seen.add(names::PARTITION, 0);
+        seen.add(self.names.partition(), 0);
         let done = |proven: Result<(), _>| done(proven.map_err(CommitError::refusal));
         self.await_read(Waiting::read(Caller::Commit(Box::new(done)), seen, self.deadline()));
     }

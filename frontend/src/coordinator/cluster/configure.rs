@@ -140,11 +140,15 @@ impl Cluster {
             let inline_bytes_max = if knows_bodies { INLINE_BYTES_MAX } else { usize::MAX };
             self.each_core(|core| core.keep_inline(inline_bytes_max));
         }
-        self.membership.set_caught_up(gather::caught_up(self, &ring, &members));
+        if self.leads() {
+            self.membership.set_caught_up(gather::caught_up(self, &ring, &members));
+        }
+        let shards = self.shards_here.load(Ordering::Relaxed);
+        self.pages.pager.resize(super::page_bytes(&self.config) / shards);
         self.pages.update_gauge();
-        formed.share(self.config.owner_cache_bytes, Core::cache_bytes, Core::resize_cache);
+        formed.share(self.config.owner_cache_bytes / shards, Core::cache_bytes, Core::resize_cache);
         formed.share(
-            self.config.collection_memory_bytes / OPENED_SHARE,
+            self.config.collection_memory_bytes / OPENED_SHARE / shards,
             Core::opened_bytes,
             Core::resize_opened,
         );

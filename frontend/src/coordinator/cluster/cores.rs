@@ -17,7 +17,7 @@ impl Cluster {
 
     /// The partitions that a core serves.
     pub(super) fn partitions_of(&self, cell: usize) -> impl Iterator<Item = PartitionId> {
-        PartitionId::all().filter(move |id| self.cell_of(*id) == cell)
+        self.partitions.iter().filter(move |id| self.cell_of(*id) == cell)
     }
 
     /// Runs `event` on a partition's core; `None` before the cluster has formed.

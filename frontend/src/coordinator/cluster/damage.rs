@@ -12,7 +12,6 @@ use tercet_common::metrics::DAMAGED_KEYS;
 use tercet_common::pages::SUSPECTS_MAX;
 use tercet_common::value::Open;
 use tercet_common::{Content, Database, Key, Row};
-use tercet_core::transactions::names;
 use tokio::time::sleep;
 
 use super::{Cluster, with_pages};
@@ -36,11 +35,13 @@ impl Cluster {
     pub(crate) async fn watch_damage(&self, coordinator: &Coordinator) {
         let (coordinator, gauge) = (coordinator.as_stored(), DAMAGED_KEYS.gauge(&[]));
         let mut stored = loop {
-            match coordinator.get(names::damaged()).await {
+            match coordinator.get(self.names().damaged()).await {
                 Ok(row) => break row.and_then(|row| decode(row.content.inline_data())).unwrap_or_default(),
                 Err(_) => sleep(PAUSE_MIN).await,
             }
         };
+        // The shard may have been larger.
+        stored.retain(|key| self.partitions.has(key.partition()));
         let (mut damaged, mut recheck_at) = (stored.clone(), Instant::now());
         loop {
             self.damaged.lock().clone_from(&damaged);
@@ -68,7 +69,7 @@ impl Cluster {
                     Err(_) => self.pages.pager.suspect(&key),
                 }
             }
-            if damaged != stored && coordinator.set(names::damaged(), encode(&damaged)).await.is_ok() {
+            if damaged != stored && coordinator.set(self.names().damaged(), encode(&damaged)).await.is_ok() {
                 stored.clone_from(&damaged);
             }
         }

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use smallvec::SmallVec;
 use tercet_common::sync::JournalMark;
 use tercet_common::{Refusal, ReplicaReply};
-use tercet_core::transactions::names;
 use tercet_core::{CallId, Core, WorkerIx};
 
 use super::asks::Asks;
@@ -132,7 +131,7 @@ impl Events for Cluster {
         self.each_core(|core| core.peer(worker, available));
         if available && !self.is_recovered() {
             // Recovery begins before the links are up, and all clients would wait for its backoff.
-            self.with_partition(names::PARTITION, |core| core.take_over(names::PARTITION));
+            self.with_partition(self.names().partition(), |core| core.take_over(self.names().partition()));
         }
     }
 

@@ -81,7 +81,8 @@ fn start_obstacles(cluster: &Cluster, formed: &Formed, ring: &RingState) -> Vec<
     };
     let flushed = (!cluster.numbering.layout().shown_retired(cluster.config.databases).is_empty())
         .then(|| "no frontend can start: a flushed database has to be emptied first".to_owned());
-    let needed = [("the transaction log", names::PARTITION), ("the users", names::users().partition())];
+    let needed =
+        [("the transaction log", cluster.names().partition()), ("the users", names::users().partition())];
     needed
         .into_iter()
         .filter(|(_, id)| !ring.group(*id).is_quorum(is_up))
@@ -96,8 +97,11 @@ pub(super) fn caught_up(cluster: &Cluster, ring: &RingState, members: &MembersVi
     let identity = |(nth, (member, worker)): (u16, (&Member, &WorkerIx))| {
         let view = members.get(&member.id).filter(|view| view.standing == Standing::Member)?;
         let seen = view.seen.as_ref().filter(|seen| member.is(&view.id, &seen.identity.uuid))?;
-        (!newcomers.contains(&nth) && cluster.is_available(*worker) && cluster.repairs_of(*worker).is_done)
-            .then(|| seen.identity.clone())
+        (!newcomers.contains(&nth)
+            && cluster.is_available(*worker)
+            && cluster.repairs_of(*worker).is_done
+            && !cluster.healing.others.lock().behind.contains(&member.id))
+        .then(|| seen.identity.clone())
     };
     (0..).zip(ring.config.members.iter().zip(&ring.workers)).filter_map(identity).collect()
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use tercet_common::WorkerId;
+use tercet_common::{Epoch, PartitionId, WorkerId};
 use tercet_core::WorkerIx;
 use tokio::sync::{mpsc, oneshot};
 
@@ -25,9 +25,22 @@ pub(crate) struct Order {
     pub(crate) decided: oneshot::Sender<Result<(), DrainError>>,
 }
 
+/// The state of healing in some shards, as far as the leader needs it.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub(crate) struct ShardHealing {
+    /// The partitions that all newcomers have copied, each with its joint epoch.
+    pub(crate) copied: BTreeSet<(PartitionId, Epoch)>,
+    /// The workers that may lack a write.
+    pub(crate) behind: BTreeSet<WorkerId>,
+}
+
 /// The interface of healing to the rest of the frontend.
 pub(crate) struct Healing {
     pub(crate) progress: Progress,
+    /// Of this shard, if it is not the first. `None` until it is known.
+    pub(crate) own: Mutex<Option<ShardHealing>>,
+    /// Of all other shards, if this is the first.
+    pub(crate) others: Mutex<ShardHealing>,
     orders: mpsc::Sender<Order>,
     /// Taken by the task that carries out the orders.
     pub(crate) queue: Mutex<Option<mpsc::Receiver<Order>>>,
@@ -42,6 +55,8 @@ impl Healing {
         let (orders, queue) = mpsc::channel(ORDERS);
         Self {
             progress: Progress::new(),
+            own: Mutex::default(),
+            others: Mutex::default(),
             orders,
             queue: Mutex::new(Some(queue)),
             missed: Mutex::default(),

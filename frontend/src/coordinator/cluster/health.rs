@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tercet_common::{PartitionId, WorkerIx};
+use tercet_common::WorkerIx;
 
 use super::{Cluster, Formed};
 use crate::membership::MembersView;
@@ -22,7 +22,7 @@ impl Cluster {
                 && peer(worker).is_some_and(|peer| peer.link.is_heard())
         };
         let is_needed = |worker| {
-            let mut groups = PartitionId::all().map(|id| ring.group(id));
+            let mut groups = self.partitions.iter().map(|id| ring.group(id));
             groups.any(|group| group.contains(worker) && !group.is_quorum(is_quick))
         };
         for peer in &peers {

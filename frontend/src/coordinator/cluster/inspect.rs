@@ -29,7 +29,7 @@ impl Cluster {
         }
         let hashes: Vec<_> = tombstones.iter().map(|(hash, _)| *hash).collect();
         for row in self.rows_of(worker, partition, &hashes).await.iter().flatten().flatten() {
-            self.names.keep(&row.key);
+            self.key_names.keep(&row.key);
         }
     }
 
@@ -90,6 +90,6 @@ impl Inspect for Cluster {
     }
 
     fn names(&self) -> &KeyNames {
-        &self.names
+        &self.key_names
     }
 }

@@ -43,7 +43,13 @@ fn outcome(error: Option<&OpError>) -> usize {
         Some(OpError::NoQuorum { .. } | OpError::NotTaken) => 1,
         Some(OpError::Uncertain) => 2,
         Some(OpError::Busy) => 3,
-        Some(OpError::ReadUnavailable | OpError::Loading | OpError::OldWorkers | OpError::Damaged) => 4,
+        Some(
+            OpError::ReadUnavailable
+            | OpError::Loading
+            | OpError::OldWorkers
+            | OpError::Damaged
+            | OpError::OtherShard,
+        ) => 4,
         Some(OpError::ValueTooLarge { .. } | OpError::TooManyElements { .. }) => 5,
     }
 }

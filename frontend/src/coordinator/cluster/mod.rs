@@ -37,7 +37,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
-use tercet_common::{Incarnation, Key, ReplicaReply};
+use tercet_common::{Incarnation, Key, Partitions, ReplicaReply};
+use tercet_core::transactions::names::Names;
 use tercet_core::{CallId, Core};
 use tokio::sync::Notify;
 
@@ -66,6 +67,10 @@ const OPENED_SHARE: usize = 4;
 /// Timers are looked at this often while any is set.
 const TICK: Duration = Duration::from_millis(5);
 
+fn page_bytes(config: &Config) -> usize {
+    config.collection_memory_bytes - config.collection_memory_bytes / OPENED_SHARE
+}
+
 struct CoreCell {
     core: Mutex<Core>,
     /// Microseconds since the origin; `u64::MAX`: no timer.
@@ -90,12 +95,16 @@ impl Formed {
     }
 }
 
-/// The cores of one frontend, and their links to the workers.
+/// The cores of one shard, and their links to the workers.
 pub struct Cluster {
     pub(crate) config: Arc<Config>,
     membership: Arc<MembershipHandle>,
     formed: OnceLock<Formed>,
     pub(crate) me: Incarnation,
+    /// The cores have these partitions and no others.
+    pub(crate) partitions: Partitions,
+    /// The number of shards that divide this process's caches between them. Not 0.
+    shards_here: AtomicUsize,
     origin: Instant,
     in_flight: AtomicUsize,
     expired_keys: AtomicU64,
@@ -111,7 +120,7 @@ pub struct Cluster {
     damaged: Mutex<BTreeSet<Key>>,
     instruments: Instruments,
     asks: Asks,
-    names: super::inspect::KeyNames,
+    key_names: super::inspect::KeyNames,
     bodies: Bodies,
     pages: pages::Pages,
     transactor: Transactor,
@@ -123,23 +132,32 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn new(config: Arc<Config>, membership: Arc<MembershipHandle>, me: Incarnation) -> Arc<Self> {
+    /// `numbering` says which partitions it serves.
+    pub fn new(
+        config: Arc<Config>,
+        membership: Arc<MembershipHandle>,
+        me: Incarnation,
+        numbering: CurrentNumbering,
+        hub: Hub,
+    ) -> Arc<Self> {
         let threads =
             tokio::runtime::Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
-        let page_bytes = config.collection_memory_bytes - config.collection_memory_bytes / OPENED_SHARE;
-        let cores = threads.clamp(1, CORES_MAX);
+        let partitions = numbering.names().partitions;
+        let cores = threads.clamp(1, CORES_MAX.min(partitions.count()));
         Arc::new_cyclic(|this| Self {
             archive: archive::shipper(&config, this.clone()),
-            pages: pages::Pages::new(this.clone(), me, page_bytes),
+            pages: pages::Pages::new(this.clone(), me, page_bytes(&config)),
             config,
             membership,
             formed: OnceLock::new(),
             me,
+            partitions,
+            shards_here: AtomicUsize::new(1),
             origin: Instant::now(),
             in_flight: AtomicUsize::new(0),
             expired_keys: AtomicU64::new(0),
-            hub: Hub::default(),
-            numbering: CurrentNumbering::default(),
+            hub,
+            numbering,
             cores,
             timers_set: Notify::new(),
             core_due: (0..cores).map(|_| Notify::new()).collect(),
@@ -147,13 +165,26 @@ impl Cluster {
             damaged: Mutex::default(),
             instruments: Instruments::new(),
             asks: Asks::default(),
-            names: super::inspect::KeyNames::default(),
+            key_names: super::inspect::KeyNames::default(),
             bodies: Bodies::new(this.clone()),
             transactor: Transactor::new(),
             features: AtomicU32::new(u32::MAX),
             is_epoch_refused: AtomicBool::new(false),
             healing: Healing::new(),
         })
+    }
+
+    fn names(&self) -> Names {
+        self.numbering.names()
+    }
+
+    /// Whether it has the first shard, whose frontend changes the ring.
+    pub(crate) fn leads(&self) -> bool {
+        self.partitions.first == Partitions::ALL.first
+    }
+
+    pub(crate) fn set_shards_here(&self, count: usize) {
+        self.shards_here.store(count.max(1), Ordering::Relaxed);
     }
 
     fn formed(&self) -> Option<&Formed> {

@@ -67,6 +67,10 @@ impl Cluster {
         self.formed()?.roster.find(id, uuid)
     }
 
+    pub(crate) fn worker_id(&self, worker: WorkerIx) -> Option<WorkerId> {
+        Some(self.formed()?.roster.get(worker)?.id)
+    }
+
     /// Partitions without a quorum in reach; all of them before the cluster has formed.
     pub(crate) fn unavailable_partitions(&self) -> usize {
         let survey = |formed: &Formed| Survey::of(formed, &formed.ring()).partitions.unavailable;
@@ -89,7 +93,7 @@ impl Cluster {
     /// Whether all partitions are owned. If so, earlier owners can no longer commit anything that
     /// becomes chosen.
     pub(crate) fn owns_all(&self) -> bool {
-        self.formed().is_some_and(|formed| formed.owned() == usize::from(PARTITIONS))
+        self.formed().is_some_and(|formed| formed.owned() == self.partitions.count())
     }
 
     /// Whether most of the workers that are not leaving send replies, however late.

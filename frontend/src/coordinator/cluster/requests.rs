@@ -53,26 +53,29 @@ impl Cluster {
     /// Checks that operations on these keys may start.
     pub(super) fn serving<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) -> Result<&Formed, OpError> {
         let formed = self.formed().filter(|_| self.transactor.is_ready()).ok_or(OpError::Loading)?;
-        if self.features() < KNOWS_DATABASES && keys.into_iter().any(|key| key.database() != Database::ZERO) {
-            return Err(OpError::OldWorkers);
+        let has_databases = self.features() >= KNOWS_DATABASES;
+        for key in keys {
+            if !self.partitions.has(key.partition()) {
+                return Err(OpError::OtherShard);
+            }
+            if !has_databases && key.database() != Database::ZERO {
+                return Err(OpError::OldWorkers);
+            }
         }
         Ok(formed)
     }
 
     /// Starts an operation of a client.
     pub(super) fn start(&self, op: Op) {
-        let key = match &op {
-            Op::Read(op) => &op.key,
-            Op::Write(op) => &op.key,
-        };
+        let key = op.key();
         let formed = match self.serving([key]) {
             Ok(formed) => formed,
-            Err(error) => return refuse(op, error),
+            Err(error) => return op.refuse(error),
         };
         let cell = self.cell_of(key.partition());
         if self.in_flight.fetch_add(1, Ordering::Relaxed) >= self.config.operations_max {
             self.in_flight.fetch_sub(1, Ordering::Relaxed);
-            return refuse(op, OpError::Busy);
+            return op.refuse(OpError::Busy);
         }
         match op {
             Op::Write(op) if self.archive.is_some() && tap::covers(&op.key) => self.handle(Event::Write(op)),
@@ -116,12 +119,5 @@ struct GiveUp<'a> {
 impl Drop for GiveUp<'_> {
     fn drop(&mut self) {
         self.asks.give_up(self.id);
-    }
-}
-
-fn refuse(op: Op, error: OpError) {
-    match op {
-        Op::Read(op) => (op.done)(Err(error)),
-        Op::Write(op) => op.update.finish(Err(error)),
     }
 }

@@ -14,14 +14,13 @@ use tercet_common::message::KNOWS_DATABASES;
 use tercet_common::{Content, Database, Databases, Key, KeyFilter, PartitionId, Row, UnixMillis};
 use tercet_core::transactions::record::Position;
 use tercet_core::transactions::tap::Taken;
-use tercet_core::transactions::{Cores, Event, LogLimits, Transactions, Unapplied, names};
+use tercet_core::transactions::{Cores, Event, LogLimits, Transactions, Unapplied};
 use tercet_core::{Core, FlushDone};
 use tokio::sync::{Notify, mpsc};
 
 use super::fail_stop::or_abort;
 use super::{CORES_MAX, Cluster, Formed};
 use crate::coordinator::api::{Coordinator, OpError, RowId};
-use crate::coordinator::databases::numbering::Layout;
 use crate::coordinator::locking::{self, ask};
 use crate::coordinator::transaction::{Intent, Locked, Need};
 
@@ -249,6 +248,22 @@ impl Cluster {
         self.with_transactions(|transactions, cores| transactions.is_log_up(cores)) == Some(true)
     }
 
+    /// See [`Transactions::close`]. The future is ready once the log is closed.
+    pub(crate) fn close_log(&self) -> impl Future<Output = ()> {
+        self.with_transactions(|transactions, _| transactions.close());
+        self.transactor.turn_due.notify_one();
+        async {
+            while self.with_transactions(|transactions, _| transactions.is_closed()) != Some(true) {
+                tokio::time::sleep(super::TICK).await;
+            }
+        }
+    }
+
+    /// Refuses all further operations.
+    pub(crate) fn stop_serving(&self) {
+        self.transactor.is_ready.store(false, Ordering::Release);
+    }
+
     pub(super) fn take_tapped(&self) -> Option<Taken> {
         self.with_transactions(|transactions, _| transactions.take_tapped())?
     }
@@ -291,9 +306,9 @@ impl Cluster {
     async fn load_numbering(self: &Arc<Self>) -> Result<(), OpError> {
         // It is written through the log, so there is none where there is no log.
         let is_absent = self.formed().is_some_and(|formed| self.old_workers_hold_log(formed));
-        let keys = if is_absent { Vec::new() } else { Layout::keys() };
+        let keys = if is_absent { Vec::new() } else { self.numbering.keys() };
         let locked = self.begin(keys, Need::Whole, Intent::Write).await?;
-        self.numbering.set(Layout::decode(&locked.versions.rows)?);
+        self.numbering.set(self.numbering.decode(&locked.versions.rows)?);
         Ok(())
     }
 
@@ -302,7 +317,8 @@ impl Cluster {
         let Some(mut inbox) = self.transactor.inbox.lock().take() else { return };
         let sender = self.transactor.events.clone();
         let sender = Arc::new(move |event| sender.send(event));
-        let mut transactions = Transactions::new(self.me, &self.tuning(), LogLimits::default(), sender);
+        let mut transactions =
+            Transactions::new(self.me, self.names(), &self.tuning(), LogLimits::default(), sender);
         if self.archive.is_some() {
             transactions.open_tap();
         }
@@ -354,7 +370,7 @@ impl Cluster {
         let features =
             |worker| Some(members.get(&formed.roster.get(worker)?.id)?.seen.as_ref()?.report.features);
         let is_old = |worker| features(worker).is_some_and(|features| features < KNOWS_DATABASES);
-        self.group(names::PARTITION).is_some_and(|group| group.is_quorum(is_old))
+        self.group(self.names().partition()).is_some_and(|group| group.is_quorum(is_old))
     }
 
     /// Waits until the previous frontend's transactions are taken over and clients can be served.
@@ -371,11 +387,11 @@ impl Cluster {
         self.recovered().await;
         self.transactor.applied().await?;
         let filter = KeyFilter { database: Database::ATTACHMENTS, ..KeyFilter::default() };
-        let mut from = Some(RowId::start_of(names::PARTITION));
-        while let Some(at) = from.filter(|at| at.partition == names::PARTITION) {
+        let mut from = Some(RowId::start_of(self.names().partition()));
+        while let Some(at) = from {
             let page = coordinator.keys(at, PAGE_KEYS, filter.clone()).await?;
             for listed in
-                page.keys.into_iter().filter(|listed| !names::is_attachment_of(&listed.key, self.me))
+                page.keys.into_iter().filter(|listed| !self.names().is_attachment_of(&listed.key, self.me))
             {
                 coordinator.set(listed.key, Content::Tombstone).await?;
             }

@@ -10,10 +10,9 @@ use tercet_core::op::ReadLevel;
 use tercet_core::rare::Branch;
 
 use super::copies::with_values;
-use super::numbering::Layout;
 use super::renaming::Renaming;
 use crate::coordinator::api::{Coordinator, OpError, RowId};
-use crate::coordinator::transaction::{CommitError, Transaction};
+use crate::coordinator::transaction::Transaction;
 
 /// A database is small if a listing of this many pages finds all its keys, and no more than these.
 const SMALL_PAGES_MAX: usize = 8;
@@ -38,6 +37,7 @@ impl Renaming {
     fn is_spare(&self, stored: Database) -> bool {
         self.layout.numbering.shown(stored).get() >= self.coordinator.databases()
             && !self.layout.retired.contains(&stored)
+            && self.coordinator.engine.numbering.resharding().is_none()
     }
 
     /// The keys of stored databases that are not retired. `None` if a limit is exceeded.
@@ -131,7 +131,7 @@ impl Transaction {
         keys_max: usize,
     ) -> Result<Option<Vec<Key>>, OpError> {
         // Even a flush that finds no key must read, to prove that this frontend is still active.
-        self.extend(Layout::keys()).await.map_err(CommitError::refusal)?;
+        self.lock_layout().await?;
         let renaming = self.renaming()?;
         renaming.has_flushed = true;
         let mut keys = Vec::new();
@@ -166,7 +166,18 @@ impl Coordinator {
 
     /// Deletes all keys of one client database or of all, at one moment. After an error other than
     /// [`OpError::Uncertain`], no key was deleted. The future must be polled to its end.
+    ///
+    /// With several shards it flushes those of this frontend, each at its own moment.
     pub async fn flush(&self, databases: Databases) -> Result<(), OpError> {
+        let Some(shards) = self.shards() else { return self.flush_shard(databases).await };
+        for (nth, visit) in shards.visit_own().await?.iter().enumerate() {
+            let flushed = visit.coordinator().flush_shard(Database::ZERO.into()).await;
+            flushed.map_err(|error| if nth == 0 { error } else { OpError::Uncertain })?;
+        }
+        Ok(())
+    }
+
+    async fn flush_shard(&self, databases: Databases) -> Result<(), OpError> {
         // Its listing may need a checkpoint, and other clients need not wait for the bulk of that.
         self.engine.stored.flushes.unapplied(self.numbering().stored_range(databases)).await?;
         let this = self.excluding(vec![databases]).await?;

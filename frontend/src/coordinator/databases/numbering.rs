@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::RwLock;
+use tercet_common::shards::{Partitions, Resharding};
 use tercet_common::{Content, Database, Databases, Key, Row};
 use tercet_core::op::OpError;
-use tercet_core::transactions::names;
+use tercet_core::transactions::names::Names;
 
 /// A permutation of the databases. Cheap to clone.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -97,13 +98,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Two hidden keys, because earlier releases read the first.
-    pub fn keys() -> Vec<Key> {
-        vec![names::numbering(), names::retired()]
-    }
-
-    /// `rows` are those of [`Self::keys`].
-    pub fn decode(rows: &[Option<Arc<Row>>]) -> Result<Self, OpError> {
+    fn decode(rows: &[Option<Arc<Row>>]) -> Result<Self, OpError> {
         let text = |at: usize| {
             rows.get(at).and_then(Option::as_ref).map_or(&[][..], |row| row.content.inline_data())
         };
@@ -126,8 +121,8 @@ impl Layout {
         [self.numbering.encode(), self.retired.iter().map(Database::to_string).collect::<Vec<_>>().join(" ")]
     }
 
-    pub(super) fn changes_from(&self, old: &Self) -> Vec<(Key, Content)> {
-        let texts = Self::keys().into_iter().zip(self.encode()).zip(old.encode());
+    pub(super) fn changes_from(&self, current: &CurrentNumbering) -> Vec<(Key, Content)> {
+        let texts = current.keys().into_iter().zip(self.encode()).zip(current.layout().encode());
         texts
             .filter(|((_, new), old)| new != old)
             .map(|((key, new), _)| (key, Content::string(new, None)))
@@ -135,12 +130,15 @@ impl Layout {
     }
 }
 
-/// The layout in force at a frontend. Clones share it.
+/// The layout in force in a shard. Clones share it.
 #[derive(Clone, Default)]
 pub struct CurrentNumbering(Arc<Current>);
 
 #[derive(Default)]
 struct Current {
+    names: Names,
+    /// Present if there are several shards.
+    resharding: Option<Resharding>,
     layout: RwLock<Layout>,
     changes: AtomicU64,
     /// Whether `layout` has a retired database. It spares most commands the lock.
@@ -148,6 +146,38 @@ struct Current {
 }
 
 impl CurrentNumbering {
+    /// For one of several shards. They share a fixed numbering, and each retires its part of a database alone.
+    pub fn of_shard(partitions: Partitions, resharding: Resharding) -> Self {
+        Self(Arc::new(Current {
+            names: Names { partitions },
+            resharding: Some(resharding),
+            ..Current::default()
+        }))
+    }
+
+    pub fn names(&self) -> Names {
+        self.0.names
+    }
+
+    /// `None` unless it is that of one shard among several.
+    pub fn resharding(&self) -> Option<Resharding> {
+        self.0.resharding
+    }
+
+    /// Where the layout is stored. These are two hidden keys, because earlier releases read the first.
+    pub fn keys(&self) -> Vec<Key> {
+        vec![self.names().numbering(), self.names().retired()]
+    }
+
+    /// `rows` are those of [`Self::keys`].
+    pub fn decode(&self, rows: &[Option<Arc<Row>>]) -> Result<Layout, OpError> {
+        let mut layout = Layout::decode(rows)?;
+        if let Some(Resharding { database, .. }) = self.resharding() {
+            layout.numbering = Numbering::default().swapped(&[(Database::ZERO, database)]);
+        }
+        Ok(layout)
+    }
+
     pub fn get(&self) -> Numbering {
         // Most clusters never renumber, and every command comes through here.
         if self.changes() == 0 { Numbering::default() } else { self.0.layout.read().numbering.clone() }

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Database, Key};
 use tercet_core::rare::Branch;
-use tercet_core::transactions::names;
 use tokio::sync::oneshot;
 
 use super::numbering::{Layout, Numbering};
@@ -38,7 +37,7 @@ impl Renaming {
     pub(crate) fn prepare(&mut self, changes: &mut Vec<(Key, Change)>) {
         changes
             .retain(|(key, _)| !self.layout.retired.contains(&self.layout.numbering.stored(key.database())));
-        let layout = self.layout.changes_from(&self.coordinator.engine.numbering.layout());
+        let layout = self.layout.changes_from(&self.coordinator.engine.numbering);
         changes.extend(layout.into_iter().map(|(key, content)| (key, Change::Write(content))));
         if self.has_flushed {
             self.coordinator.snapshots().ticket().abort("a database was flushed");
@@ -60,11 +59,14 @@ impl Renaming {
         let engine = &self.coordinator.engine;
         // A transaction without changes must read, to prove that this frontend is still active.
         let need = if deleted.is_empty() { Need::Whole } else { Need::Nothing };
-        let mark = deleted.iter().any(|key| key.database() == Database::ZERO).then(names::flushed);
+        let mark = deleted
+            .iter()
+            .any(|key| key.database() == Database::ZERO)
+            .then(|| engine.numbering.names().flushed());
         let mut changes: Vec<_> = deleted.into_iter().map(|key| (key, Content::Tombstone)).collect();
         changes.extend(mark.map(|key| (key, Content::string("", None))));
-        let keys = changes.iter().map(|(key, _)| key.clone()).chain(Layout::keys()).collect();
-        changes.extend(self.layout.changes_from(&engine.numbering.layout()));
+        let keys = changes.iter().map(|(key, _)| key.clone()).chain(engine.numbering.keys()).collect();
+        changes.extend(self.layout.changes_from(&engine.numbering));
         let changes = changes.into_iter().map(|(key, content)| KeyChange::new(key, content, None)).collect();
         let (locked, (tell, told)) =
             (engine.stored.operations.begin(keys, need, Intent::Write).await?, oneshot::channel());
@@ -115,11 +117,21 @@ impl Renaming {
 }
 
 impl Transaction {
+    /// With several shards, no transaction has a whole database.
+    pub(super) async fn lock_layout(&mut self) -> Result<(), OpError> {
+        let coordinator = &self.renaming()?.coordinator;
+        if coordinator.shards().is_some() {
+            return Err(OpError::OtherShard);
+        }
+        let keys = coordinator.engine.numbering.keys();
+        self.extend(keys).await.map_err(CommitError::refusal)
+    }
+
     /// Swaps each pair of databases, which the transaction must hold exclusively. Its keys take
     /// their new names at once.
     pub async fn swap(&mut self, pairs: &[(Database, Database)]) -> Result<(), OpError> {
         if !pairs.is_empty() {
-            self.extend(Layout::keys()).await.map_err(CommitError::refusal)?;
+            self.lock_layout().await?;
             let Renaming { names, layout, .. } = self.renaming()?;
             (*names, layout.numbering) = (names.swapped(pairs), layout.numbering.swapped(pairs));
             let swaps = Numbering::default().swapped(pairs);
@@ -141,14 +153,14 @@ impl Coordinator {
     /// Swaps two databases at one moment.
     pub async fn swap(&self, one: Database, other: Database) -> Result<(), OpError> {
         let mut transaction =
-            self.excluding(vec![one.into(), other.into()]).await?.begin(Layout::keys()).await?;
+            self.excluding(vec![one.into(), other.into()]).await?.begin(self.engine.numbering.keys()).await?;
         transaction.swap(&[(one, other)]).await?;
         transaction.commit(Vec::new()).await.map_err(CommitError::refusal)
     }
 
     async fn read_layout(&self) -> Result<Layout, OpError> {
-        let transaction = self.begin(Layout::keys()).await?;
-        let layout = Layout::decode(transaction.rows())?;
+        let transaction = self.begin(self.engine.numbering.keys()).await?;
+        let layout = self.engine.numbering.decode(transaction.rows())?;
         transaction.commit(Vec::new()).await.map(|()| layout).map_err(CommitError::refusal)
     }
 

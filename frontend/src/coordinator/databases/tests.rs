@@ -36,8 +36,8 @@ async fn filled() -> (Arc<MemoryEngine>, Coordinator) {
 
 async fn successor(engine: &Arc<MemoryEngine>) -> Coordinator {
     let coordinator = Coordinator::new(engine.clone());
-    let stored = coordinator.begin(Layout::keys()).await.unwrap();
-    coordinator.engine.numbering.set(Layout::decode(stored.rows()).unwrap());
+    let stored = coordinator.begin(coordinator.engine.numbering.keys()).await.unwrap();
+    coordinator.engine.numbering.set(coordinator.engine.numbering.decode(stored.rows()).unwrap());
     coordinator
 }
 
@@ -83,7 +83,7 @@ async fn a_transaction_that_flushes_an_empty_database_reads_a_key_for_its_proof(
     let coordinator = Coordinator::new(MemoryEngine::new());
     let mut flush = coordinator.excluding(vec![ONE.into()]).await.unwrap().begin(Vec::new()).await.unwrap();
     assert_eq!(flush.flush(ONE.into(), 0).await, Ok(Some(Vec::new())));
-    assert_eq!(flush.keys().to_vec(), Layout::keys());
+    assert_eq!(flush.keys().to_vec(), coordinator.engine.numbering.keys());
 }
 
 #[tokio::test]

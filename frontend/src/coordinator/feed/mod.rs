@@ -24,7 +24,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tercet_common::quorum::majority;
 use tercet_common::sync::Changes;
 use tercet_common::{Ballot, Database, Key, KeyFilter, KeyHash, Member, PartitionId, RingConfig, Row};
-use tercet_core::transactions::names;
+use tercet_core::transactions::names::{self, Names};
 
 pub use self::cursor::Cursor;
 use super::inspect::Inspect;
@@ -226,7 +226,9 @@ impl Feed {
         }
         let numbering = self.coordinator.numbering();
         let is_zero = numbering.stored(self.filter.database) == Database::ZERO;
-        if keys.contains(&names::numbering()) || is_zero && keys.contains(&names::flushed()) {
+        if keys.contains(&Names::UNSHARDED.numbering())
+            || is_zero && keys.contains(&Names::UNSHARDED.flushed())
+        {
             // Databases were swapped or flushed.
             return Ok(None);
         }

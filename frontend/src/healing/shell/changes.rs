@@ -48,8 +48,8 @@ const DRAIN_POLL: Duration = Duration::from_millis(5);
 /// How long a configuration may take to be decided.
 const DECIDE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Plans and carries out ring changes and healing, from the configuration `first` until one
-/// names another frontend. Links and transactions run until `until` is cancelled.
+/// Heals a shard and follows ring changes, from the configuration `first` until its tenure ends. The
+/// first shard also plans the changes. Links and transactions run until `until` is cancelled.
 pub(crate) async fn run(
     cluster: &Arc<Cluster>,
     first: Arc<RingConfig>,
@@ -57,6 +57,8 @@ pub(crate) async fn run(
     tasks: &TaskTracker,
     until: &CancellationToken,
 ) {
+    let shard = first.shards.iter().find(|shard| shard.partitions == cluster.partitions);
+    let shard = shard.expect("the first configuration has this shard").clone();
     let mut ring = membership.ring();
     ring.mark_changed();
     let Some(mut orders) = cluster.healing.queue.lock().take() else { return };
@@ -73,7 +75,7 @@ pub(crate) async fn run(
         healer: Tasks::new(cluster.clone()),
         last_change: None,
         adopted: false,
-        not_taken: PartitionId::all().collect(),
+        not_taken: cluster.partitions.iter().collect(),
         waits_for: None,
         deciding: None,
     };
@@ -92,7 +94,7 @@ pub(crate) async fn run(
                     return;
                 }
                 let newest = ring.borrow_and_update().clone();
-                match newest.filter(|config| config.is_active(cluster.me)) {
+                match newest.filter(|config| config.holds(&shard)) {
                     Some(config) => driver.adopt(config),
                     None => return,
                 }
@@ -172,9 +174,14 @@ impl Driver {
                 tracing::info!(what, copies, rows, bytes, kept, evicted, ?took, "ring change complete");
             }
         } else if !progress.is_changing() {
-            let copies = self.config.partitions.iter().map(|row| row.newcomers().len()).sum();
+            let copies = self.copies(&self.config);
             progress.began("a ring change that was under way".to_owned(), copies);
         }
+    }
+
+    /// The copies that this shard has to make.
+    fn copies(&self, config: &RingConfig) -> usize {
+        self.cluster.partitions.iter().map(|id| config.assignment(id).newcomers().len()).sum()
     }
 
     /// Takes over the next partitions, so that first writes need not wait. Until the transaction
@@ -191,10 +198,10 @@ impl Driver {
         // A take-over that nobody waits for is given up when its quorum is out of reach for a
         // moment, and delta sync begins only once all partitions are owned.
         if self.not_taken.is_empty() && !self.healer.owned_all {
-            self.not_taken = PartitionId::all().collect();
+            self.not_taken = self.cluster.partitions.iter().collect();
         }
         self.healer.look(&self.membership.members_now());
-        if self.deciding.is_some() {
+        if self.deciding.is_some() || !self.cluster.leads() {
             return;
         }
         match self.plan() {
@@ -211,10 +218,12 @@ impl Driver {
 
     fn plan(&mut self) -> Decision {
         let workers = self.sightings();
+        let copied_elsewhere = self.cluster.healing.others.lock().copied.clone();
         let copied = |partition: PartitionId, member: u16| {
             let epoch = self.config.assignment(partition).epoch;
             let newcomer = self.cluster.number_of(&self.config, member);
             newcomer.is_some_and(|newcomer| self.healer.has_copied(&(partition, epoch, newcomer)))
+                || copied_elsewhere.contains(&(partition, epoch))
         };
         let situation = Situation {
             config: &self.config,
@@ -259,14 +268,14 @@ impl Driver {
     fn decide(&mut self, change: Change, order: Option<oneshot::Sender<Result<(), DrainError>>>) {
         let Change { next, what, partitions } = &change;
         let changed = |id: &PartitionId| next.assignment(*id).epoch != self.config.assignment(*id).epoch;
-        let held: Vec<PartitionId> = PartitionId::all().filter(changed).collect();
+        let held: Vec<PartitionId> = self.cluster.partitions.iter().filter(changed).collect();
         let starts = self.config.is_stable() && !next.is_stable();
         if starts {
             let copies: usize = next.partitions.iter().map(|row| row.newcomers().len()).sum();
             let (what, about_keys) = (described(what), self.about_keys(copies));
             let number = next.epoch.0;
             tracing::info!(what, partitions, copies, about_keys, number, "starting proactive re-replication");
-            self.cluster.healing.progress.began(what, copies);
+            self.cluster.healing.progress.began(what, self.copies(next));
         }
         let (cluster, register) = (self.cluster.clone(), self.register.clone());
         let (expected, next, drained) = (self.config.epoch, next.clone(), held.clone());

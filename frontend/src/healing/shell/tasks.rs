@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tercet_common::sync::RecoveryNotes;
-use tercet_common::{Epoch, PARTITIONS, PartitionId, SyncRequest};
+use tercet_common::{Epoch, PARTITIONS, PartitionId, Partitions, SyncRequest};
 use tercet_core::{WorkerIx, put_life};
 use tokio::task::JoinSet;
 
@@ -20,6 +20,7 @@ use super::super::positions::Positions;
 use super::super::schedule::{Ended, Schedule, Task, Tuning, Work};
 use super::super::{HealError, Peers};
 use crate::coordinator::cluster::Cluster;
+use crate::coordinator::cluster::healing::ShardHealing;
 use crate::coordinator::status::HealingStatus;
 use crate::membership::{MembersView, Seen};
 
@@ -84,13 +85,18 @@ impl Tasks {
     pub(super) fn new(cluster: Arc<Cluster>) -> Self {
         let config = &cluster.config;
         let put_life = put_life(config.replica_timeout, config.slow_timeout);
-        let positions = Positions::new(put_life, config.heartbeat_timeout);
+        // News of what a worker has missed in other shards takes its time.
+        let delay =
+            if cluster.partitions == Partitions::ALL { Duration::ZERO } else { config.heartbeat_timeout };
+        let positions = Positions::new(put_life + delay, config.heartbeat_timeout);
+        // All shards together scrub at the rate of one.
+        let scrub_every = TUNING.scrub_every * u32::from(PARTITIONS) / cluster.partitions.count() as u32;
         let any_partition = || rand::random_range(..usize::from(PARTITIONS));
         Self {
+            pace: CollectionPace::new(cluster.partitions, any_partition()),
             cluster,
             instruments: Arc::default(),
-            schedule: Schedule::new(TUNING, any_partition()),
-            pace: CollectionPace::new(any_partition()),
+            schedule: Schedule::new(Tuning { scrub_every, ..TUNING }, any_partition()),
             positions,
             owned_all: false,
             running: JoinSet::new(),
@@ -116,6 +122,9 @@ impl Tasks {
             let Some(group) = self.cluster.group(partition) else { continue };
             let everyone = group.everyone().to_vec();
             workers.extend(everyone.iter().copied());
+            if !self.cluster.partitions.has(partition) {
+                continue;
+            }
             let newcomers: Vec<WorkerIx> =
                 everyone.iter().copied().filter(|worker| !group.replicas.contains(worker)).collect();
             self.schedule.place(partition, everyone, &newcomers);
@@ -155,7 +164,7 @@ impl Tasks {
             self.workers.iter().for_each(|worker| self.positions.lost_track(*worker, now));
         }
         let seen = self.seen(members);
-        if self.owned_all {
+        if self.owned_all && self.cluster.leads() {
             for (worker, seen) in &seen {
                 self.positions.observe(*worker, &seen.identity.uuid, seen.journal_seq, now);
             }
@@ -163,6 +172,13 @@ impl Tasks {
         for worker in self.workers.iter().copied() {
             let repairs = self.cluster.repairs_of(worker);
             self.positions.repairs(worker, repairs, now);
+            if self
+                .cluster
+                .worker_id(worker)
+                .is_some_and(|id| self.cluster.healing.others.lock().behind.contains(&id))
+            {
+                self.positions.missed(worker);
+            }
             let present = self.cluster.is_available(worker).then(|| Presence {
                 life: seen.get(&worker).map(|seen| seen.identity.boot_generation),
                 forgotten: repairs.forgotten,
@@ -178,7 +194,10 @@ impl Tasks {
                 self.schedule.delta();
             }
         }
-        self.remember();
+        match self.cluster.leads() {
+            true => self.remember(),
+            false => *self.cluster.healing.own.lock() = Some(self.summary()),
+        }
         let backlog = self.schedule.backlog(now);
         for partition in self.pace.due(self.cluster.healing.take_deletions(), backlog.collections) {
             self.schedule.collect(partition);
@@ -190,6 +209,16 @@ impl Tasks {
             oldest_compare_seconds: (backlog.uncompared == 0)
                 .then(|| backlog.oldest_compare.unwrap_or_default().as_secs()),
         });
+    }
+
+    fn summary(&self) -> ShardHealing {
+        let mut copied: BTreeSet<_> = self.copied.iter().map(|&(id, epoch, _)| (id, epoch)).collect();
+        for &(id, epoch, _) in self.called_for.difference(&self.copied) {
+            copied.remove(&(id, epoch));
+        }
+        let behind =
+            self.workers.iter().filter(|worker| !self.owned_all || !self.positions.is_whole(**worker));
+        ShardHealing { copied, behind: behind.filter_map(|worker| self.cluster.worker_id(*worker)).collect() }
     }
 
     /// Sends confirmed positions to their targets. If one is lost, a later one replaces it.
@@ -233,7 +262,8 @@ impl Tasks {
                 Work::Delta => {
                     let is_due = |worker: &WorkerIx| self.positions.is_due(*worker, now);
                     let targets: Vec<WorkerIx> = usable.iter().copied().filter(is_due).collect();
-                    let groups = PartitionId::all().filter_map(|id| self.cluster.group(id));
+                    let partitions = self.cluster.partitions;
+                    let groups = partitions.iter().filter_map(|id| self.cluster.group(id));
                     let shared = groups.filter(|group| targets.iter().any(|target| group.contains(*target)));
                     let sharers: BTreeSet<WorkerIx> = shared.flat_map(|group| group.everyone()).collect();
                     let members = members();
@@ -243,7 +273,7 @@ impl Tasks {
                         uuid: seen.identity.uuid.clone(),
                         journal_seq: seen.journal_seq,
                     };
-                    let job = DeltaJob { targets, peers: seen.map(peer).collect() };
+                    let job = DeltaJob { partitions, targets, peers: seen.map(peer).collect() };
                     let run = run_delta(cluster, instruments, task.clone(), job);
                     self.run(task, run);
                 }

@@ -25,7 +25,11 @@ fn job(world: &World) -> DeltaJob {
         let Worker { uuid, seq, .. } = &state.workers[usize::from(worker)];
         Peer { worker, uuid: uuid.clone(), journal_seq: *seq }
     };
-    DeltaJob { targets: vec![TARGET], peers: vec![peer(0), peer(1), peer(TARGET)] }
+    DeltaJob {
+        partitions: tercet_common::Partitions::ALL,
+        targets: vec![TARGET],
+        peers: vec![peer(0), peer(1), peer(TARGET)],
+    }
 }
 
 /// The target has all of its peers' journals as they are now.

@@ -13,6 +13,7 @@ fn frontend(name: &str, address: &str, active: bool, ready: bool) -> FrontendSta
         active,
         ready,
         version: None,
+        shards: Vec::new(),
     }
 }
 

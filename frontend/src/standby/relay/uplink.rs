@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
-use crate::standby::peer::{Peer, in_time};
+use crate::peer::{Peer, in_time};
 
 /// Where the frames of each connection go; `None` once the stream has ended.
 type Receivers = Mutex<Option<HashMap<u64, mpsc::UnboundedSender<Output>>>>;

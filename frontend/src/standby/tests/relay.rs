@@ -12,13 +12,13 @@ use tokio::net::TcpListener;
 
 use crate::Config;
 use crate::config::Secret;
+use crate::peer::Peer;
 use crate::resp::tests::support::{GatedEngine, TestClient, engine, frame};
 use crate::session::clients;
 use crate::session::command::server::announce_switch;
 use crate::session::command::table::TABLE;
 use crate::session::gateway::Gateway;
 use crate::standby::instance::Gateways;
-use crate::standby::peer::Peer;
 use crate::standby::relay::uplink::Uplink;
 use crate::standby::relay::{self, client};
 use crate::standby::{Route, Shared, routes};

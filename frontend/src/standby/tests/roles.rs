@@ -195,7 +195,7 @@ async fn health_checks_and_polls_are_answered_while_the_command_thread_computes(
         get("/healthz")();
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
             let config = Config::new(Vec::new());
-            let peer = crate::standby::peer::Peer::new(&config, &addresses.grpc.to_string()).unwrap();
+            let peer = crate::peer::Peer::new(&config, &addresses.grpc.to_string()).unwrap();
             let report = Some(Report { cluster_id: config.cluster_id, ..Report::default() });
             peer.client().poll(PollRequest { report, known_version: 0 }).await.unwrap();
         });

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tercet_frontend::coordinator::databases::numbering::Layout;
 use tercet_frontend::coordinator::engine::Operations;
 use tercet_frontend::coordinator::transaction::Intent;
 use tercet_frontend::coordinator::{Coordinator, Need};
@@ -53,10 +52,12 @@ impl Gateway {
         let (starting, reclaiming) = (engine.clone(), coordinator.clone());
         let start = tasks.spawn(async move {
             loop {
-                if let Ok(locked) = starting.begin(Layout::keys(), Need::Whole, Intent::Write).await {
+                if let Ok(locked) =
+                    starting.begin(starting.numbering.keys(), Need::Whole, Intent::Write).await
+                {
                     return starting
                         .numbering
-                        .set(Layout::decode(&locked.versions.rows).expect("a sound layout"));
+                        .set(starting.numbering.decode(&locked.versions.rows).expect("a sound layout"));
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }

@@ -41,7 +41,7 @@ impl Cluster {
     pub(crate) async fn run_sweeps(self: &Arc<Self>) {
         // The roots in the previous frontend's log are pinned from here on.
         self.recovered().await;
-        let (mut next_stretch, mut pause) = (PartitionId::MIN, PAUSE_MIN);
+        let (mut next_stretch, mut pause) = (self.partitions.first, PAUSE_MIN);
         for round in 1.. {
             sleep(pause).await;
             if !self.tuning().pages {
@@ -52,7 +52,7 @@ impl Cluster {
             if round % ROUNDS_PER_STRETCH == 0 {
                 let (stretch, next) = self.list_pages(next_stretch, STRETCH_PAGES).await;
                 listed.extend(stretch);
-                next_stretch = next.unwrap_or(PartitionId::MIN);
+                next_stretch = next.filter(|id| self.partitions.has(*id)).unwrap_or(self.partitions.first);
             }
             // After an error, a later stretch finds the key again.
             let sweeps = stream::iter(listed.into_values()).map(|pages| self.mark(pages));

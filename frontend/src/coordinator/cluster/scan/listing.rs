@@ -49,16 +49,17 @@ pub(crate) async fn list(
     let place = PLACES.acquire().await;
     let view = View::of(cluster.formed().ok_or(OpError::Loading)?);
     let now = UnixMillis::now();
-    let request = with_filter(pages::request(from, limit.min(PAGE_KEYS_MAX)), filter);
+    let (from, partitions) = pages::rest_of(cluster.partitions, from);
+    let request = with_filter(pages::request(from, partitions, limit.min(PAGE_KEYS_MAX)), filter);
     let request = v1::ScanRequest { live_at_ms: Some(now.0), ..request };
     let page = |link: Arc<Link>| {
         let reply = pages::ask(link, request.clone());
         async move { worker_page(reply.await?, filter, now) }
     };
-    let ask = |asked, hedge_after| Plan { from: from.partition, asked, hedge_after, grace: Duration::ZERO };
-    let available = view.available(from.partition)?;
+    let ask = |asked, hedge_after| Plan { partitions, asked, hedge_after, grace: Duration::ZERO };
+    let available = view.available(partitions)?;
     let turn = TURN.fetch_add(1, Ordering::Relaxed);
-    let few = pages::few(&view.ring, from.partition, available.clone(), turn);
+    let few = pages::few(&view.ring, partitions, available.clone(), turn);
     let mut pages = view.gather(ask(few, cluster.config.replica_timeout), &page).await?;
     let assignment = |id| view.ring.config.assignment(id);
     let mut merged = merge(pages.clone(), assignment);

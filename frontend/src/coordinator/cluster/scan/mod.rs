@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tercet_common::{Database, PARTITIONS, PartitionId, Row, UnixMillis};
+use tercet_common::{Database, PARTITIONS, PartitionId, Partitions, Row, UnixMillis};
 use tercet_core::WorkerIx;
 use tercet_core::op::ReadLevel;
 use tercet_proto::v1;
@@ -79,17 +79,18 @@ async fn pages_of_all(
     filter: ScanFilter,
     with_tombstones: bool,
 ) -> Result<Vec<(usize, ScanPage)>, OpError> {
+    let (from, partitions) = pages::rest_of(cluster.partitions, from);
     let request = v1::ScanRequest {
         with_data: filter.with_data,
         expired_by_ms: filter.expired_by.map(|at| at.0),
         with_tombstones,
         first_database: filter.databases.first.get().into(),
         last_database: filter.databases.last.get().into(),
-        ..pages::request(from, filter.limit.min(PAGE_ROWS_MAX))
+        ..pages::request(from, partitions, filter.limit.min(PAGE_ROWS_MAX))
     };
     let plan = Plan {
-        from: from.partition,
-        asked: view.available(from.partition)?,
+        partitions,
+        asked: view.available(partitions)?,
         hedge_after: cluster.config.replica_timeout,
         // A worker that hangs delays the scan by at most this.
         grace: cluster.config.replica_timeout,
@@ -153,7 +154,7 @@ pub(super) async fn count(
             total.bytes += Row::weight_of(key, content.data_len()) as u64;
         }
     }
-    let mut left: Vec<PartitionId> = PartitionId::all().collect();
+    let mut left: Vec<PartitionId> = cluster.partitions.iter().collect();
     for timeout in [cluster.config.replica_timeout * 2, PAGE_TIMEOUT] {
         let mut up = view.up();
         while let Some(shares) = share_out(&view.ring, &left, &up, &being_written, &behind) {
@@ -167,10 +168,7 @@ pub(super) async fn count(
             for (ix, count, share) in join_all(counts).await {
                 if let Some(counts) = count {
                     for (database, count) in counts {
-                        let total = total.entry(database).or_default();
-                        total.live += count.live;
-                        total.expiring += count.expiring;
-                        total.bytes += count.bytes;
+                        *total.entry(database).or_default() += count;
                     }
                 } else {
                     up[ix] = false;
@@ -242,7 +240,7 @@ pub(super) async fn worker_page(
         with_data: true,
         first_database: database.get().into(),
         last_database: database.get().into(),
-        ..pages::request(from, limit.min(PAGE_ROWS_MAX))
+        ..pages::request(from, Partitions::ALL, limit.min(PAGE_ROWS_MAX))
     };
     let mut page =
         page(link.clone(), request).await.map_err(|error| WorkerReadError::Failed(worker, error))?;

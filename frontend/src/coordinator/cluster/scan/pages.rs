@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use tercet_common::Partitions;
 use tercet_common::quorum::majority;
-use tercet_common::{PARTITIONS, PartitionId};
 use tercet_proto::v1;
 
 use crate::coordinator::api::{OpError, RowId};
@@ -28,8 +28,7 @@ pub(super) struct View {
 
 /// Which workers to ask, and how long to wait.
 pub(super) struct Plan {
-    /// The first partition to cover.
-    pub(super) from: PartitionId,
+    pub(super) partitions: Partitions,
     pub(super) asked: Vec<usize>,
     /// After this long without enough answers, or after a failure, all other available workers are
     /// asked too.
@@ -50,9 +49,9 @@ impl View {
     }
 
     /// The available workers, or an error if some partition lacks a quorum.
-    pub(super) fn available(&self, from: PartitionId) -> Result<Vec<usize>, OpError> {
+    pub(super) fn available(&self, partitions: Partitions) -> Result<Vec<usize>, OpError> {
         let up = self.up();
-        if !covers(&self.ring, from, &up) {
+        if !covers(&self.ring, partitions, &up) {
             return Err(OpError::ReadUnavailable);
         }
         Ok((0..up.len()).filter(|ix| up[*ix]).collect())
@@ -67,7 +66,7 @@ impl View {
     where
         Page: Future<Output = Result<T, String>>,
     {
-        let Plan { from, mut asked, hedge_after, grace } = plan;
+        let Plan { partitions, mut asked, hedge_after, grace } = plan;
         let ask = |ix: usize| {
             let page = page(self.links[ix].clone());
             async move { (ix, page.await) }
@@ -77,7 +76,7 @@ impl View {
         let mut pages = Vec::new();
         let deadline = Instant::now() + PAGE_TIMEOUT;
         loop {
-            let covered = covers(&self.ring, from, &answered);
+            let covered = covers(&self.ring, partitions, &answered);
             let timeout = match covered {
                 true if grace.is_zero() => return Ok(pages),
                 true => grace,
@@ -108,10 +107,9 @@ impl View {
     }
 }
 
-/// Whether these workers have a quorum of the replicas of every partition from `from` on among
-/// them.
-fn covers(ring: &RingState, from: PartitionId, workers: &[bool]) -> bool {
-    PartitionId::all().skip(from.index()).all(|id| {
+/// Whether these workers have a quorum of the replicas of each of the partitions among them.
+fn covers(ring: &RingState, partitions: Partitions, workers: &[bool]) -> bool {
+    partitions.iter().all(|id| {
         let row = ring.config.assignment(id);
         std::iter::once(&row.replicas)
             .chain(&row.next)
@@ -119,9 +117,14 @@ fn covers(ring: &RingState, from: PartitionId, workers: &[bool]) -> bool {
     })
 }
 
-/// A minimal subset of `workers` that covers every partition from `from` on. `turn` rotates the
+/// A minimal subset of `workers` that covers the partitions. `turn` rotates the
 /// choice.
-pub(super) fn few(ring: &RingState, from: PartitionId, mut workers: Vec<usize>, turn: usize) -> Vec<usize> {
+pub(super) fn few(
+    ring: &RingState,
+    partitions: Partitions,
+    mut workers: Vec<usize>,
+    turn: usize,
+) -> Vec<usize> {
     let among = |workers: &[usize]| {
         let mut flags = vec![false; ring.workers.len()];
         workers.iter().for_each(|ix| flags[*ix] = true);
@@ -132,7 +135,7 @@ pub(super) fn few(ring: &RingState, from: PartitionId, mut workers: Vec<usize>, 
     let mut at = 0;
     while at < workers.len() {
         let spared = workers.remove(at);
-        if !covers(ring, from, &among(&workers)) {
+        if !covers(ring, partitions, &among(&workers)) {
             workers.insert(at, spared);
             at += 1;
         }
@@ -147,11 +150,18 @@ pub(super) async fn ask(link: Arc<Link>, request: v1::ScanRequest) -> Result<v1:
     Ok(reply.map_err(|status| status.message().to_owned())?.into_inner())
 }
 
-/// A request for what is at or after a position, up to the last partition.
-pub(super) fn request(from: RowId, limit: usize) -> v1::ScanRequest {
+/// The first position of the shard at or after `from`, and its partitions from there on.
+pub(super) fn rest_of(shard: Partitions, from: RowId) -> (RowId, Partitions) {
+    debug_assert!(from.partition <= shard.last);
+    let from = from.max(RowId::start_of(shard.first));
+    (from, Partitions { first: from.partition, ..shard })
+}
+
+/// A request for what is at or after a position, up to the end of `partitions`.
+pub(super) fn request(from: RowId, partitions: Partitions, limit: usize) -> v1::ScanRequest {
     v1::ScanRequest {
         first_partition: from.partition.get().into(),
-        last_partition: u32::from(PARTITIONS) - 1,
+        last_partition: partitions.last.get().into(),
         from_hash: from.hash.0.to_vec().into(),
         limit: u32::try_from(limit.max(1)).unwrap_or(u32::MAX),
         ..v1::ScanRequest::default()
@@ -175,17 +185,17 @@ mod tests {
             let config =
                 RingConfig::new("c", Epoch(1), REPLICAS, (0..members).map(member).collect()).unwrap();
             let ring = RingState { config: Arc::new(config), workers: (0..members as u16).collect() };
-            let from = PartitionId::MIN;
+            let partitions = Partitions::ALL;
             for turn in 0..members {
-                let asked = few(&ring, from, (0..members).collect(), turn);
+                let asked = few(&ring, partitions, (0..members).collect(), turn);
                 let is_asked = |ix: usize| asked.contains(&ix);
                 assert!(
                     asked.len() < members
-                        && covers(&ring, from, &(0..members).map(is_asked).collect::<Vec<_>>())
+                        && covers(&ring, partitions, &(0..members).map(is_asked).collect::<Vec<_>>())
                 );
                 for left_out in &asked {
                     let rest: Vec<_> = (0..members).map(|ix| is_asked(ix) && ix != *left_out).collect();
-                    assert!(!covers(&ring, from, &rest));
+                    assert!(!covers(&ring, partitions, &rest));
                 }
             }
         }

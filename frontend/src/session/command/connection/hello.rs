@@ -71,7 +71,7 @@ fn greeting(context: &SessionContext<'_>) -> Reply {
         ("version", Reply::bulk(REDIS_VERSION)),
         ("proto", Reply::Integer(session.version().number())),
         ("id", Reply::Integer(id)),
-        ("mode", Reply::bulk(session.client.peer.port.mode(&context.gateway.config))),
+        ("mode", Reply::bulk(session.client.peer.port.mode(context.gateway.is_cluster()))),
         ("role", Reply::bulk("master")),
         ("modules", Reply::Array(Vec::new())),
     ];

@@ -116,7 +116,7 @@ impl Shard {
 }
 
 fn check_enabled(context: &SessionContext<'_>) -> Result<(), CommandError> {
-    if context.gateway.config.cluster_enabled { Ok(()) } else { Err(CommandError::text(DISABLED)) }
+    if context.gateway.is_cluster() { Ok(()) } else { Err(CommandError::text(DISABLED)) }
 }
 
 fn accept(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {

@@ -133,7 +133,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Memory,
         "it follows from the size of values, a setting of the frontend",
     ),
-    fixed("cluster-enabled", |g| yes_no(g.config.cluster_enabled)),
+    fixed("cluster-enabled", |g| yes_no(g.is_cluster())),
     fixed("databases", |g| g.config.databases.to_string()),
     fixed("dbfilename", |_| saving::FILE_NAME.to_owned()),
     fixed("dir", |g| {

@@ -32,7 +32,7 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     let mut wanted = choose(&args.rest().iter().map(|name| name.to_ascii_lowercase()).collect::<Vec<_>>());
     let (gateway, port) = (context.gateway.clone(), context.session.client.peer.port);
-    let mode = port.mode(&gateway.config);
+    let mode = port.mode(gateway.is_cluster());
     wanted.retain(|section| {
         port != Port::Sentinel || matches!(section.name, "server" | "clients" | "stats" | "cpu")
     });

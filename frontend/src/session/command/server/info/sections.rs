@@ -202,7 +202,7 @@ fn cpu(_: &Facts<'_>, out: &mut String) {
 
 fn cluster(facts: &Facts<'_>, out: &mut String) {
     let ClusterStatus { ready, epoch, workers, partitions, .. } = &*facts.status;
-    field(out, "cluster_enabled", u8::from(facts.gateway.config.cluster_enabled));
+    field(out, "cluster_enabled", u8::from(facts.gateway.is_cluster()));
     field(out, "tercet_ready", u8::from(*ready));
     field(out, "tercet_ring_epoch", epoch);
     field(out, "tercet_workers", workers.len());

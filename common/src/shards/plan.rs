@@ -1,0 +1,114 @@
+//! The leader's next step in placing the shards. Pure: the configuration and what the frontends report go
+//! in, a step comes out.
+
+use std::collections::BTreeMap;
+
+use super::{Shard, Tenure};
+use crate::RingConfig;
+use crate::mutants::{self, Mutant};
+use crate::ring_config::Active;
+
+/// How far a tenure has come. It never goes back.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Stage {
+    Recovering,
+    Serving,
+    /// It is finishing the commands that it has started.
+    Leaving,
+    /// It has ended. Its successor recovers its log.
+    Released,
+    /// It has ended with an empty log, so its keys may go to other logs.
+    Closed,
+}
+
+/// A frontend that is not known to have failed.
+#[derive(Clone, Debug)]
+pub struct Host {
+    pub active: Active,
+    pub offer: Offer,
+    pub stages: BTreeMap<Tenure, Stage>,
+}
+
+/// Whether a frontend should have shards.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Offer {
+    Takes,
+    /// It gets no more than it has.
+    Keeps,
+    Leaves,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Step {
+    /// Ask these tenures to end, so that their shards can move. Usually there are none.
+    Release(Vec<Tenure>),
+    /// Ask all tenures to close their logs.
+    Close,
+    /// Propose [`RingConfig::moved`].
+    Move(Vec<(usize, Active)>),
+    /// Propose [`RingConfig::resharded`].
+    Reshard(Vec<Active>),
+}
+
+/// `None` if the shard's frontend has failed.
+pub fn stage_of(shard: &Shard, hosts: &[Host]) -> Option<Stage> {
+    let stages = &hosts[place_of(shard, hosts)?].stages;
+    let earlier = stages.iter().find(|(tenure, _)| {
+        mutants::on(Mutant::ClosedByEarlierTenure) && tenure.first == shard.partitions.first
+    });
+    let stage = stages.get(&shard.tenure()).or(earlier.map(|(_, stage)| stage));
+    Some(stage.copied().unwrap_or(Stage::Recovering))
+}
+
+fn place_of(shard: &Shard, hosts: &[Host]) -> Option<usize> {
+    hosts.iter().position(|host| host.active.incarnation == shard.active.incarnation)
+}
+
+/// Among equals, earlier hosts are preferred. `count` is a number of shards that was ordered.
+pub fn plan(config: &RingConfig, hosts: &[Host], count: Option<usize>) -> Step {
+    let takers = || (0..hosts.len()).filter(|host| hosts[*host].offer == Offer::Takes);
+    if takers().next().is_none() {
+        return Step::Release(Vec::new());
+    }
+    let is_closed = |shard| match stage_of(shard, hosts) {
+        Some(stage) => stage == Stage::Closed,
+        None => mutants::on(Mutant::ReshardPastFailure),
+    };
+    if let Some(count) = count.filter(|_| config.shards.iter().all(is_closed)) {
+        return Step::Reshard(takers().cycle().take(count).map(|host| hosts[host].active.clone()).collect());
+    }
+
+    let (vacant, held): (Vec<_>, Vec<_>) =
+        config.shards.iter().enumerate().partition(|(_, shard)| match stage_of(shard, hosts) {
+            None | Some(Stage::Released) => true,
+            Some(Stage::Closed) => count.is_none(),
+            Some(_) => false,
+        });
+    let mut loads = vec![0; hosts.len()];
+    held.iter().filter_map(|(_, shard)| place_of(shard, hosts)).for_each(|host| loads[host] += 1);
+    let least_loaded = |loads: &[usize], previous| {
+        takers().min_by_key(|host| (loads[*host], Some(*host) != previous)).expect("checked above")
+    };
+    if !vacant.is_empty() {
+        let place = |(nth, shard)| {
+            let host = least_loaded(&loads, place_of(shard, hosts));
+            loads[host] += 1;
+            (nth, hosts[host].active.clone())
+        };
+        return Step::Move(vacant.into_iter().map(place).collect());
+    }
+    if count.is_some() {
+        return Step::Close;
+    }
+
+    // From the last shard on, so that the leader stays.
+    let surplus = config.shards.iter().rev().filter_map(|shard| {
+        let (from, to) = (place_of(shard, hosts)?, least_loaded(&loads, None));
+        (hosts[from].offer == Offer::Leaves || loads[from] > loads[to] + 1).then(|| {
+            loads[from] -= 1;
+            loads[to] += 1;
+            shard.tenure()
+        })
+    });
+    Step::Release(surplus.collect())
+}

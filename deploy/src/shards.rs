@@ -1,0 +1,107 @@
+//! `tercet shards`: changes the number of shards of a running cluster.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use clap::Args;
+use tercet_common::shards::SHARDS_MAX;
+use tercet_frontend::coordinator::status::{ClusterStatus, FrontendStatus, ShardStatus};
+
+use crate::exit::Unreached;
+use crate::frontend::{Frontend, FrontendAt};
+use crate::output;
+
+const POLL: Duration = Duration::from_millis(25);
+/// The frontends have given a change up by then.
+const DEADLINE: Duration = Duration::from_secs(20);
+
+/// Divide the hash slots among several active frontends, or merge them again; no data moves
+#[derive(Args, Debug)]
+pub(crate) struct ShardsArgs {
+    /// The number of shards. With more than one, Redis clients must be cluster clients [default: only
+    /// show the shards]
+    #[arg(value_name = "N", value_parser = count)]
+    count: Option<u16>,
+    #[command(flatten)]
+    frontend: FrontendAt,
+}
+
+pub(crate) fn count(text: &str) -> Result<u16, String> {
+    let count = text.parse().ok().filter(|count| (1..=SHARDS_MAX).contains(&usize::from(*count)));
+    count.ok_or_else(|| format!("a number from 1 to {SHARDS_MAX}"))
+}
+
+pub(crate) fn run(args: &ShardsArgs) -> anyhow::Result<()> {
+    let frontend = Frontend::find(&args.frontend).context(Unreached)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let status = match args.count {
+        Some(count) => runtime.block_on(reshard(&frontend, count.into()))?,
+        None => runtime.block_on(frontend.cluster_status()).context(Unreached)??.0,
+    };
+    output::either(table(&status), &status.frontends);
+    Ok(())
+}
+
+fn table(status: &ClusterStatus) -> String {
+    let line = |(shard, frontend): (ShardStatus, &FrontendStatus)| {
+        let (slots, note) = (
+            format!("{}-{}", shard.first_slot, shard.last_slot),
+            if shard.served { "" } else { " (moving)" },
+        );
+        format!("slots {slots:<11}  {} at {}{note}", frontend.name, frontend.address)
+    };
+    status.shards().into_iter().map(line).collect::<Vec<_>>().join(
+        "
+",
+    )
+}
+
+/// For `tercet up`: orders `count` shards, and gives its frontends a moment to get their shares. Returns the
+/// table of the shards, if there are several.
+pub(crate) async fn spread(
+    first: &Frontend,
+    count: Option<u16>,
+    frontends: usize,
+) -> anyhow::Result<Option<String>> {
+    if let Some(count) = count {
+        reshard(first, count.into()).await.context("--shards")?;
+    }
+    let begun = Instant::now();
+    // The stored users may keep `up` from the status.
+    while let Ok(Ok((status, _))) = first.cluster_status().await
+        && status.frontends.iter().any(|it| !it.shards.is_empty())
+    {
+        let share = |nth| status.frontends.get(nth).map_or(0, |it: &FrontendStatus| it.shards.len());
+        let is_even = |count: usize| {
+            (0..frontends)
+                .map(share)
+                .all(|own| (count / frontends..=count.div_ceil(frontends)).contains(&own))
+        };
+        if status.served_shards().is_some_and(is_even) || begun.elapsed() > DEADLINE {
+            return Ok(Some(table(&status)));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(None)
+}
+
+async fn reshard(frontend: &Frontend, count: usize) -> anyhow::Result<ClusterStatus> {
+    let path = format!("/admin/shards?count={count}");
+    let (status, body) = frontend.send(reqwest::Method::POST, &path).await.context(Unreached)?;
+    if status != 202 {
+        return Err(frontend.refusal(&path, status, &body));
+    }
+    let begun = Instant::now();
+    while begun.elapsed() < DEADLINE {
+        if let Ok(Ok((status, _))) = frontend.cluster_status().await
+            && status.served_shards() == Some(count)
+        {
+            return Ok(status);
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    bail!(
+        "the cluster does not serve {count} shards after {} s; the frontends' logs say why",
+        DEADLINE.as_secs()
+    )
+}

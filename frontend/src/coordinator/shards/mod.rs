@@ -1,0 +1,198 @@
+//! Where each shard is, as one frontend of a sharded cluster sees it. `standby` keeps the map current.
+//!
+//! The map only routes. If it is outdated, the workers refuse the shard's previous frontend.
+
+pub(crate) mod remote;
+mod router;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tercet_common::shards::Resharding;
+use tercet_common::{PartitionId, Partitions};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+pub(crate) use self::router::Router;
+use super::{Coordinator, OpError};
+use crate::peer::Peer;
+
+/// A shard that this frontend serves, for one tenure.
+pub(crate) struct OwnShard {
+    pub(crate) coordinator: Coordinator,
+    visits: TaskTracker,
+    /// Cancelled when the tenure begins to end. Visits that could last for ever must watch it.
+    pub(crate) leaving: CancellationToken,
+}
+
+/// Work that is under way in a shard. A planned move waits for it.
+#[derive(Clone)]
+pub(crate) struct Visit {
+    pub(crate) shard: Arc<OwnShard>,
+    _token: TaskTrackerToken,
+}
+
+impl Visit {
+    pub(crate) fn coordinator(&self) -> &Coordinator {
+        &self.shard.coordinator
+    }
+}
+
+impl OwnShard {
+    pub(crate) fn new(coordinator: Coordinator) -> Arc<Self> {
+        Arc::new(Self { coordinator, visits: TaskTracker::new(), leaving: CancellationToken::new() })
+    }
+
+    /// `None` once it is leaving.
+    pub(crate) fn visit(self: &Arc<Self>) -> Option<Visit> {
+        let visit = Visit { shard: self.clone(), _token: self.visits.token() };
+        (!self.visits.is_closed()).then_some(visit)
+    }
+
+    /// Takes no more visits. The future is ready once the last has ended.
+    pub(crate) fn leave(&self) -> impl Future<Output = ()> {
+        self.visits.close();
+        self.leaving.cancel();
+        self.visits.wait()
+    }
+}
+
+/// Another frontend.
+pub(crate) struct Neighbour {
+    /// Where Redis clients reach it.
+    pub(crate) resp_address: String,
+    pub(crate) peer: Peer,
+}
+
+#[derive(Clone)]
+pub(crate) enum Place {
+    Here(Arc<OwnShard>),
+    /// That frontend has said that it serves the shard, so it sends no client back.
+    There(Arc<Neighbour>),
+    /// It is this frontend's, which has yet to recover it or has ended its tenure.
+    Pending,
+    /// It is another frontend's, which does not serve it.
+    Moving,
+}
+
+impl PartialEq for Place {
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Here(one), Self::Here(other)) => Arc::ptr_eq(one, other),
+            (Self::There(one), Self::There(other)) => Arc::ptr_eq(one, other),
+            (Self::Pending, Self::Pending) | (Self::Moving, Self::Moving) => true,
+            _ => false,
+        }
+    }
+}
+
+/// Where work on a partition can be done at the moment.
+pub(crate) enum Destination {
+    Here(Visit),
+    There(Arc<Neighbour>),
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct ShardMap {
+    /// Sorted, and covering all partitions. Empty once the cluster has one shard again.
+    pub(crate) places: Vec<(Partitions, Place)>,
+    pub(crate) resharding: Option<Resharding>,
+    /// All other frontends that the leader is in touch with, standbys included.
+    pub(crate) neighbours: Vec<Arc<Neighbour>>,
+    /// How many tenures this frontend has begun to serve.
+    pub(crate) arrivals: u64,
+}
+
+impl ShardMap {
+    /// `None` while the partition's shard is on its way.
+    pub(crate) fn find(&self, id: PartitionId) -> Option<Destination> {
+        match &self.places.get(self.places.partition_point(|(range, _)| range.last < id))?.1 {
+            Place::Here(shard) => shard.visit().map(Destination::Here),
+            Place::There(neighbour) => Some(Destination::There(neighbour.clone())),
+            Place::Pending | Place::Moving => None,
+        }
+    }
+
+    /// Whether no shard is on its way.
+    pub(crate) fn is_served(&self) -> bool {
+        self.places.iter().all(|(_, place)| matches!(place, Place::Here(_) | Place::There(_)))
+    }
+
+    /// The shards that this frontend serves, in order.
+    pub(crate) fn own(&self) -> impl Iterator<Item = (Partitions, &Arc<OwnShard>)> {
+        self.places.iter().filter_map(|(range, place)| match place {
+            Place::Here(shard) => Some((*range, shard)),
+            _ => None,
+        })
+    }
+
+    /// Visits all shards of this frontend. `None` while one is arriving or leaving.
+    pub(crate) fn visit_own(&self) -> Option<Vec<Visit>> {
+        let is_settled = !self.places.is_empty() && self.places.iter().all(|(_, at)| *at != Place::Pending);
+        is_settled.then(|| self.own().map(|(_, shard)| shard.visit()).collect())?
+    }
+}
+
+pub(crate) struct Shards {
+    map: watch::Sender<Arc<ShardMap>>,
+    /// How long work waits for a shard that is on its way.
+    pub(crate) patience: Duration,
+}
+
+impl Shards {
+    pub(crate) fn new(patience: Duration) -> Arc<Self> {
+        let map = ShardMap { places: vec![(Partitions::ALL, Place::Pending)], ..ShardMap::default() };
+        Arc::new(Self { map: watch::Sender::new(Arc::new(map)), patience })
+    }
+
+    pub(crate) fn map(&self) -> Arc<ShardMap> {
+        self.map.borrow().clone()
+    }
+
+    pub(crate) fn set(&self, map: ShardMap) {
+        self.map.send_replace(Arc::new(map));
+    }
+
+    /// Waits for [`ShardMap::find`].
+    pub(crate) async fn find(&self, id: PartitionId) -> Result<Destination, OpError> {
+        self.wait_for(|map| map.find(id)).await
+    }
+
+    /// Waits for [`ShardMap::visit_own`].
+    pub(crate) async fn visit_own(&self) -> Result<Vec<Visit>, OpError> {
+        self.wait_for(ShardMap::visit_own).await
+    }
+
+    pub(crate) async fn wait_for<T>(&self, look: impl Fn(&ShardMap) -> Option<T>) -> Result<T, OpError> {
+        let (mut maps, mut found) = (self.map.subscribe(), None);
+        let wait = maps.wait_for(|map| {
+            found = look(map);
+            found.is_some() || map.places.is_empty()
+        });
+        let _ = tokio::time::timeout(self.patience, wait).await;
+        found.ok_or(OpError::Loading)
+    }
+}
+
+impl Coordinator {
+    /// The partitions of a shard's handle.
+    pub(crate) fn partitions(&self) -> Partitions {
+        self.engine.numbering.names().partitions
+    }
+
+    /// Voids what depends on which shards this frontend has.
+    pub(crate) fn shards_changed(&self) {
+        self.snapshots().ticket().abort("a shard has moved");
+        self.ahead().forget(std::time::Instant::now());
+        self.hub().size_limit().flushed();
+    }
+
+    /// This frontend hears of no further write to these partitions.
+    pub(crate) fn shard_left(&self, partitions: Partitions) {
+        self.hub().watches().lose_sight_of(partitions);
+        self.hub().tracking().invalidate_all();
+        self.shards_changed();
+    }
+}

@@ -1,0 +1,122 @@
+//! Reads and writes single keys in other frontends' shards. It is for Tercet's own records, such as users:
+//! clients are sent to a key's frontend instead.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tercet_common::{Ballot, Content, Key, Row, UnixMillis, VectorClock, WorkerId};
+use tercet_proto::convert::database_from_wire;
+use tercet_proto::frontends::{ReadReply, ReadRequest, ReplaceReply, ReplaceRequest};
+use tonic::{Code, Status};
+
+use super::{Destination, Neighbour, Shards, Visit};
+use crate::coordinator::{Change, Found, Op, OpError, WriteOp, Written, loaded};
+
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+
+/// Carries an operation out wherever its key is, following the key's shard as it moves.
+pub(super) async fn submit(shards: Arc<Shards>, mut op: Op) {
+    let (key, deadline) = (op.key().clone(), Instant::now() + shards.patience);
+    while Instant::now() < deadline {
+        let neighbour = match shards.find(key.partition()).await {
+            Ok(Destination::Here(visit)) => return visit.coordinator().engine.submit(op),
+            Ok(Destination::There(neighbour)) => neighbour,
+            Err(error) => return op.refuse(error),
+        };
+        let whole = match &op {
+            Op::Read(op) => op.whole,
+            Op::Write(op) => !op.blind && op.update.looks_at_bytes(),
+        };
+        op = match (read(&neighbour, &key, whole).await, op) {
+            (Ok(found), Op::Read(op)) => return (op.done)(Ok(found)),
+            (Ok(found), Op::Write(mut op)) => match write(&neighbour, &mut op, found).await.transpose() {
+                Some(outcome) => return op.update.finish(outcome),
+                None => Op::Write(op),
+            },
+            (Err(status), op) if status.code() == Code::DataLoss => return op.refuse(OpError::Damaged),
+            (Err(_), op) => op,
+        };
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
+    let error = if matches!(op, Op::Read(_)) { OpError::ReadUnavailable } else { OpError::NotTaken };
+    op.refuse(error);
+}
+
+async fn read(Neighbour { peer, .. }: &Neighbour, key: &Key, whole: bool) -> Result<Option<Found>, Status> {
+    let request = ReadRequest { database: key.database().get().into(), key: key.bytes(), whole };
+    let ReadReply { row, source } = peer.client().read(peer.request(request)).await?.into_inner();
+    let Some(row) = row else { return Ok(None) };
+    let (row, source) = (Row::try_from(row).map_err(malformed)?, WorkerId::new(&source).map_err(malformed)?);
+    Ok(Some(Found { row: Arc::new(row), source }))
+}
+
+/// `None` if nothing was written, and the key has to be read again.
+async fn write(
+    Neighbour { peer, .. }: &Neighbour,
+    op: &mut WriteOp,
+    base: Option<Found>,
+) -> Result<Option<Written>, OpError> {
+    let base = base.as_ref().map(|found| &*found.row);
+    let ballot = base.map_or(Ballot::ZERO, |row| row.ballot);
+    let Change::Write(content) = op.update.apply(base.filter(|_| !op.blind), UnixMillis::now()) else {
+        return Ok(Some(Written { ballot, ..Written::default() }));
+    };
+    let row = Row { key: op.key.clone(), ballot, clock: VectorClock::new(), content };
+    let reply = peer.client().replace(peer.request(ReplaceRequest { row: Some(row.into()) })).await;
+    let ballot = reply.map_err(|_| OpError::Uncertain)?.into_inner().ballot.map(Ballot::try_from).transpose();
+    Ok(ballot.map_err(|_| OpError::Uncertain)?.map(|ballot| Written { ballot, ..Written::default() }))
+}
+
+fn malformed(error: impl ToString) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+fn failed(error: OpError) -> Status {
+    Status::new(if error == OpError::Damaged { Code::DataLoss } else { Code::Unavailable }, error.to_string())
+}
+
+fn visit(shards: Option<Arc<Shards>>, key: &Key) -> Option<Visit> {
+    match shards?.map().find(key.partition())? {
+        Destination::Here(visit) => Some(visit),
+        Destination::There(_) => None,
+    }
+}
+
+/// The other end of [`read`].
+pub(crate) async fn serve_read(
+    shards: Option<Arc<Shards>>,
+    request: ReadRequest,
+) -> Result<ReadReply, Status> {
+    let key =
+        Key::new(database_from_wire(request.database).map_err(malformed)?, request.key).map_err(malformed)?;
+    let visit = visit(shards, &key).ok_or_else(|| failed(OpError::OtherShard))?;
+    let found = visit.coordinator().read_stored(key, request.whole).await.map_err(failed)?;
+    let Some(Found { row, source }) = found else { return Ok(ReadReply::default()) };
+    let row = match (request.whole, row.content.data_type()) {
+        (false, Some(data_type)) => {
+            let content =
+                Content::Value { data_type, data: Default::default(), expires_at: row.content.expires_at() };
+            Row { content, ..Row::clone(&row) }
+        }
+        _ => Arc::unwrap_or_clone(loaded(row).await.map_err(failed)?),
+    };
+    Ok(ReadReply { row: Some(row.into()), source: source.to_string() })
+}
+
+/// The other end of [`write`].
+pub(crate) async fn serve_replace(
+    shards: Option<Arc<Shards>>,
+    request: ReplaceRequest,
+) -> Result<ReplaceReply, Status> {
+    let Row { key, ballot, content, .. } = request.row.unwrap_or_default().try_into().map_err(malformed)?;
+    let Some(visit) = visit(shards, &key) else { return Ok(ReplaceReply::default()) };
+    let replaced = visit.coordinator().update_outline(key, move |row, _| {
+        let is_same = row.map_or(Ballot::ZERO, |row| row.ballot) == ballot;
+        (if is_same { Change::Write(content.clone()) } else { Change::Keep }, is_same)
+    });
+    match replaced.await {
+        Ok((written, true)) => Ok(ReplaceReply { ballot: Some(written.ballot.into()) }),
+        Err(error @ OpError::Uncertain) => Err(failed(error)),
+        Ok((_, false)) | Err(_) => Ok(ReplaceReply::default()),
+    }
+}

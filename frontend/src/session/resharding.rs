@@ -1,0 +1,67 @@
+//! Orders to change the number of shards, on their way from a gateway to `standby`.
+
+use tercet_common::Database;
+use tercet_common::shards::SHARDS_MAX;
+use tokio::sync::{Mutex, mpsc, oneshot};
+
+use super::gateway::Gateway;
+use crate::coordinator::Coordinator;
+
+pub(crate) struct Order {
+    /// From 1 to [`SHARDS_MAX`].
+    pub(crate) count: usize,
+    /// Is told that the change has begun, or why not.
+    pub(crate) taken: oneshot::Sender<Result<(), String>>,
+}
+
+pub(crate) struct Orders(mpsc::Sender<Order>, Mutex<mpsc::Receiver<Order>>);
+
+impl Default for Orders {
+    fn default() -> Self {
+        let (sender, receiver) = mpsc::channel(1);
+        Self(sender, receiver.into())
+    }
+}
+
+impl Orders {
+    /// The next order whose sender still waits. Cancel-safe.
+    pub(crate) async fn next(&self) -> Order {
+        loop {
+            let order = self.1.lock().await.recv().await.expect("the sender lives as long");
+            if !order.taken.is_closed() {
+                return order;
+            }
+        }
+    }
+}
+
+impl Gateway {
+    /// Returns once the change has begun.
+    pub(crate) async fn reshard(&self, count: usize) -> Result<(), String> {
+        if !(1..=SHARDS_MAX).contains(&count) {
+            return Err(format!("a cluster has 1 to {SHARDS_MAX} shards"));
+        }
+        if count > 1 && self.coordinator.shards().is_none() {
+            check_databases(&self.coordinator).await?;
+        }
+        let (taken, answer) = oneshot::channel();
+        let busy = || "the frontends are busy with another change; try again".to_owned();
+        self.reshardings.0.try_send(Order { count, taken }).map_err(|_| busy())?;
+        let answer = tokio::time::timeout(self.config.request_timeout, answer).await;
+        answer.ok().and_then(Result::ok).ok_or_else(busy)?
+    }
+}
+
+/// Refuses to divide a shard whose databases would be out of reach afterwards.
+pub(crate) async fn check_databases(coordinator: &Coordinator) -> Result<(), String> {
+    if !coordinator.engine().numbering.layout().retired.is_empty() {
+        return Err("a flushed database is still being emptied; try again".to_owned());
+    }
+    let counts = coordinator.engine().count_keys().await.map_err(|error| error.to_string())?;
+    match counts.into_keys().find(|database| *database != Database::ZERO) {
+        Some(other) => Err(format!(
+            "database {other} has keys, and a cluster of several shards has only database 0; move or flush them first"
+        )),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,309 @@
+//! The life of a frontend while the cluster has several shards. See `docs/protocol.md#shards`.
+//!
+//! Every frontend serves its own clients, with one pair of gateways for all the shards that come and go.
+//! The frontend of the first shard is the *leader*. The others report to it, do what its placement says,
+//! and claim the first shard when it fails.
+
+mod contacts;
+mod held;
+mod leader;
+mod routes;
+pub(super) mod wire;
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join, join_all};
+use tercet_common::ring_config::Active;
+use tercet_common::shards::plan::Stage;
+use tercet_common::shards::{Resharding, Tenure};
+use tercet_common::{Epoch, Incarnation, RingConfig};
+use tercet_proto::frontends::{Phase, Placement, TenureReport};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use self::contacts::Contacts;
+use self::held::{Ending, Held};
+use self::leader::Wishes;
+use super::election::{Election, SILENCE, Workers};
+use super::instance::Gateways;
+use super::reports::is_ready;
+use super::role::WAIT_MAX;
+use super::vigil::Vigil;
+use super::watcher::or_never;
+use super::{Role, Route};
+use crate::coordinator::cluster::ClusterEngine;
+use crate::coordinator::shards::{Neighbour, Router, ShardMap, Shards};
+use crate::coordinator::{Coordinator, eviction};
+use crate::hub::Hub;
+use crate::runner::reaper;
+
+/// When the leader fails, each frontend gives this long to each one that has fewer shards, so that they
+/// seldom outbid each other.
+const CLAIM_STAGGER: Duration = Duration::from_millis(100);
+const CLAIM_DELAY_MAX: Duration = Duration::from_millis(400);
+/// A proposal that no worker has voted for by then is planned anew.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
+const PROPOSAL_PAUSE: Duration = Duration::from_millis(10);
+
+/// The parts of a frontend's report that come from its shards.
+#[derive(Default)]
+pub(super) struct ShardNews {
+    pub(super) tenures: Vec<TenureReport>,
+    pub(super) placement: Option<Placement>,
+    /// `None` without a running shard.
+    pub(super) has_workers: Option<bool>,
+}
+
+pub(super) struct Sharded<'a> {
+    role: &'a mut Role,
+    gateways: Arc<Gateways>,
+    shards: Arc<Shards>,
+    /// Has each tenure that the configuration gives to this frontend, ended ones too: none may begin twice.
+    held: BTreeMap<Tenure, Held>,
+    stage_changed: Arc<Notify>,
+    contacts: Contacts,
+    /// The last one of any leader.
+    placement: Placement,
+    /// By incarnation.
+    neighbours: BTreeMap<u64, Arc<Neighbour>>,
+    proposal: Option<BoxFuture<'static, ()>>,
+    wishes: Wishes,
+    vigil: Vigil,
+    is_leader: bool,
+    stopping_since: Option<Instant>,
+}
+
+impl<'a> Sharded<'a> {
+    /// The role's instance stays idle. Its incarnation names this frontend, so it can become the active one
+    /// when the shards are merged.
+    pub(super) fn new(role: &'a mut Role) -> Self {
+        let was_loading = matches!(*role.shared.route.borrow(), Route::Loading(_));
+        role.route(Route::Wait);
+        if was_loading {
+            role.renew();
+        }
+        let shards = Shards::new(role.shared.config.slow_timeout.clamp(WAIT_MAX, 2 * WAIT_MAX));
+        let idle = Arc::new(ClusterEngine(role.instance.cluster.clone())).into();
+        let coordinator = Coordinator::sharded(Router { shards: shards.clone(), hub: Hub::default(), idle });
+        let gateways = Gateways::over(&role.shared.config, coordinator, role.prometheus.clone());
+        role.inheritance.take().inspect(|inheritance| gateways.inherit(inheritance));
+        gateways.resp.failover.await_listeners(0);
+        gateways.resp.failover.set_resharded();
+        role.shared.own.send_replace(Some(gateways.clone()));
+        role.enter(Phase::Sharded);
+        Self {
+            role,
+            gateways,
+            shards,
+            held: BTreeMap::new(),
+            stage_changed: Arc::default(),
+            contacts: Contacts::default(),
+            placement: Placement::default(),
+            neighbours: BTreeMap::new(),
+            proposal: None,
+            wishes: Wishes::default(),
+            vigil: Vigil::new(),
+            is_leader: false,
+            stopping_since: None,
+        }
+    }
+
+    /// Runs until the cluster has one shard again.
+    pub(super) async fn run(mut self) {
+        let gateway = self.gateways.resp.clone();
+        let chores =
+            join(reaper::run(gateway.coordinator.clone()), eviction::run(gateway.coordinator.clone()));
+        let _chores = AbortOnDropHandle::new(tokio::spawn(chores));
+        let mut users = pin!(timeout(WAIT_MAX, self.gateways.load_users()).fuse());
+        while let Some((ring, resharding)) = self.configuration() {
+            self.step(&ring, resharding);
+            loop {
+                tokio::select! {
+                    is_news = self.role.next_event() => if !is_news { continue },
+                    () = self.stage_changed.notified() => {}
+                    () = or_never(self.proposal.as_mut()) => self.proposal = None,
+                    _ = &mut users => self.role.route(Route::Local(self.gateways.clone())),
+                    order = gateway.reshardings.next() => self.take_order(order),
+                    name = gateway.failover.ordered() => self.wishes.successor = Some(name),
+                    Some((id, polled)) = self.contacts.next() => {
+                        self.role.hear_of(polled.as_ref().ok().and_then(|report| report.claim.clone()));
+                        if !self.contacts.hear(id, polled.ok(), self.role.origin.elapsed()) {
+                            continue;
+                        }
+                    }
+                }
+                break;
+            }
+        }
+        self.leave().await;
+    }
+
+    fn me(&self) -> Incarnation {
+        self.role.instance.cluster.me
+    }
+
+    fn configuration(&mut self) -> Option<(Arc<RingConfig>, Resharding)> {
+        let ring = self.role.read_ring().filter(|ring| ring.is_sharded())?;
+        Some((ring.clone(), ring.resharding?))
+    }
+
+    fn step(&mut self, ring: &Arc<RingConfig>, resharding: Resharding) {
+        self.follow_configuration(ring, resharding);
+        self.report();
+        match self.is_leader {
+            true => self.lead(ring, resharding),
+            false => self.follow_leader(ring),
+        }
+        for (tenure, held) in &self.held {
+            if self.placement.close.contains(&wire::tenure(*tenure)) {
+                held.end(Ending::Close);
+            } else if self.placement.release.contains(&wire::tenure(*tenure)) {
+                held.end(Ending::Release);
+            }
+        }
+        self.update_routes(ring);
+        self.report();
+        self.check_health();
+        self.close_if_due();
+    }
+
+    fn follow_configuration(&mut self, ring: &Arc<RingConfig>, resharding: Resharding) {
+        let (me, gateway) = (self.me(), &self.gateways.resp);
+        self.held.retain(|_, held| ring.holds(&held.shard));
+        for shard in ring.shards.iter().filter(|shard| shard.active.incarnation == me) {
+            let begin =
+                || Held::begin(self.role, gateway, (ring, resharding), shard, self.stage_changed.clone());
+            self.held.entry(shard.tenure()).or_insert_with(begin);
+        }
+        self.held.values().for_each(|held| held.cluster.set_shards_here(self.held.len()));
+        // Another frontend's word is enough to stop leading.
+        let is_leader = ring.shards[0].active.incarnation == me && self.role.is_named();
+        if std::mem::replace(&mut self.is_leader, is_leader) && !is_leader {
+            self.role.deposed_at = Some(self.role.origin.elapsed());
+            (self.wishes, self.contacts, self.proposal) = Default::default();
+        }
+        self.role.membership.set_active(is_leader);
+    }
+
+    /// Polls these frontends, and decides which of them have failed.
+    fn watch(&mut self, mut wanted: Vec<Active>, deposed_at: Option<Duration>, workers: Workers) {
+        let (me, now) = (self.me(), self.role.origin.elapsed());
+        wanted.retain(|active| active.incarnation != me);
+        self.contacts.keep(&wanted, &self.role.shared, || Election::new(deposed_at, now));
+        self.contacts.judge(workers, now);
+    }
+
+    fn follow_leader(&mut self, ring: &RingConfig) {
+        let leader = &ring.shards[0].active;
+        self.watch(vec![leader.clone()], self.role.deposed_at, self.role.workers());
+        let Some(contact) = self.contacts.all.get(&leader.incarnation) else { return };
+        if let Some(placement) = contact.report.as_ref().and_then(|report| report.placement.as_ref()) {
+            self.placement.clone_from(placement);
+        }
+        let Some((reason, since)) = contact.failure else { return self.proposal = None };
+        let rank = |id| (ring.shards.iter().filter(|shard| shard.active.incarnation.0 == id).count(), id);
+        let ahead = self.placement.frontends.iter().filter(|other| {
+            is_ready(other)
+                && other.incarnation != leader.incarnation.0
+                && rank(other.incarnation) < rank(self.me().0)
+        });
+        let is_due =
+            self.role.origin.elapsed() >= since + CLAIM_DELAY_MAX.min(CLAIM_STAGGER * ahead.count() as u32);
+        if is_due && !self.role.is_stopping && self.proposal.is_none() {
+            self.proposal = Some(self.role.begin_claim(reason));
+        }
+    }
+
+    /// Does nothing while an earlier proposal is open. The ring shows the outcome.
+    fn propose(&mut self, what: &'static str, next: impl FnOnce() -> RingConfig) {
+        self.proposal.get_or_insert_with(|| {
+            let (register, next) = (self.role.membership.membership(), next());
+            tracing::info!(number = next.epoch.0, shards = next.shards.len(), "{what}");
+            Box::pin(async move {
+                let decided =
+                    timeout(PROPOSAL_TIMEOUT, register.compare_and_swap(Epoch(next.epoch.0 - 1), next));
+                if !matches!(decided.await, Ok(Ok(()))) {
+                    sleep(PROPOSAL_PAUSE).await;
+                }
+            })
+        });
+    }
+
+    fn running(&self) -> impl Iterator<Item = &Held> {
+        self.held.values().filter(|held| held.stage() < Stage::Released)
+    }
+
+    fn report(&mut self) {
+        let tenures = self.held.iter().map(|(tenure, held)| {
+            wire::tenure_report(*tenure, held.stage(), held.cluster.healing.own.lock().as_ref())
+        });
+        // The links of a shard that has just arrived are not up yet.
+        let linked =
+            self.running().filter(|held| held.stage() > Stage::Recovering || held.began.elapsed() > SILENCE);
+        self.role.shard_news = ShardNews {
+            tenures: tenures.collect(),
+            placement: self.is_leader.then(|| self.placement.clone()),
+            has_workers: linked.map(|held| held.cluster.hears_majority()).max(),
+        };
+        self.role.publish();
+    }
+
+    fn check_health(&mut self) {
+        let gateway = &self.gateways.resp;
+        self.role.check_clusters(gateway, self.running().map(|held| &*held.cluster));
+        self.vigil.keep(self.role, gateway, !self.neighbours.is_empty());
+        let has_company =
+            self.contacts.all.values().any(|contact| contact.failure.is_none() && contact.report.is_some());
+        if has_company {
+            self.role.isolation.meet_another();
+        }
+        let is_alone = !has_company && !self.running().any(|held| held.cluster.reaches_a_worker());
+        self.role.note_isolation(is_alone);
+    }
+
+    /// A frontend that is told to stop closes once its shards have moved, or cannot.
+    fn close_if_due(&mut self) {
+        if !self.role.is_stopping || self.gateways.resp.is_draining() {
+            return;
+        }
+        let is_late = self.stopping_since.get_or_insert_with(Instant::now).elapsed() >= WAIT_MAX;
+        let has_successor =
+            self.placement.frontends.iter().any(|other| is_ready(other) && other.incarnation != self.me().0);
+        let have_moved = self.held.is_empty() && self.shards.map().is_served();
+        if is_late || !has_successor || have_moved {
+            self.role.close();
+            self.gateways.close();
+        }
+    }
+
+    /// Sends the clients on to the only shard.
+    async fn leave(mut self) {
+        let gateways = self.gateways.clone();
+        self.held.clear();
+        self.role.route(Route::Wait);
+        self.role.shard_news = ShardNews::default();
+        gateways.resp.failover.trust_until(None);
+        self.shards.set(ShardMap::default());
+        self.role.meanwhile(gateways.settle()).await;
+        self.role.inheritance = Some(gateways.inheritance(self.role.resp_address()));
+        self.role.shared.own.send_replace(Some(self.role.instance.gateways.clone()));
+        gateways.leave();
+    }
+}
+
+impl Drop for Sharded<'_> {
+    fn drop(&mut self) {
+        // The map and the coordinators of its shards hold each other.
+        self.shards.set(ShardMap::default());
+        let held = std::mem::take(&mut self.held).into_values();
+        self.role.retired.spawn(join_all(held.map(|held| async move {
+            held.cluster.finish_archive().await;
+            drop(held);
+        })));
+    }
+}
