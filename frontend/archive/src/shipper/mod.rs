@@ -86,6 +86,21 @@ pub struct Status {
     pub problem: Option<String>,
 }
 
+impl Status {
+    /// The status of two shards together. A moment needs both, so the worse one counts. Backlogs add up.
+    pub fn worst(self, other: Self) -> Self {
+        let differs = self.location != other.location;
+        let elsewhere = differs.then(|| format!("a shard is archived to {}", other.location));
+        Self {
+            location: self.location,
+            lag_ms: self.lag_ms.max(other.lag_ms),
+            backlog_bytes: self.backlog_bytes.saturating_add(other.backlog_bytes),
+            has_base: self.has_base && other.has_base,
+            problem: self.problem.or(other.problem).or(elsewhere),
+        }
+    }
+}
+
 impl std::fmt::Display for Status {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}, {} s behind", self.location, self.lag_ms / 1000)?;
