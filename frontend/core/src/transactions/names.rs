@@ -124,6 +124,26 @@ pub fn receipts(id: u128) -> Key {
     key(Database::RECEIPTS, format!("{TAG}{id:x}"))
 }
 
+/// What the names of all [`receipts`] begin with.
+pub const RECEIPTS_PREFIX: &str = TAG;
+
+/// The receipt of an HTTP request that writes in this partition, once the cluster has had shards.
+pub fn receipts_in(partition: PartitionId, id: u128) -> Key {
+    key(Database::RECEIPTS, format!("{{{}}}{id:x}", tag_of(partition)))
+}
+
+/// Says which request an `Idempotency-Key` belongs to, once the cluster has had shards.
+pub fn request(id: u128) -> Key {
+    key(Database::RECEIPTS, format!("request.{id:x}"))
+}
+
+/// The record of a key's `Content-Type`. Its name ends with the key's hash. Once the cluster has had
+/// shards, it lies in the key's partition.
+pub fn media_type(of: &Key, was_resharded: bool) -> Key {
+    let tag = if was_resharded { format!("{{{}}}", tag_of(of.partition())) } else { String::new() };
+    Key::new(Database::MEDIA_TYPES, [tag.as_bytes(), &of.hash().0].concat()).expect("a short name")
+}
+
 /// The `nth` key in this partition that clients have no reason to use. Reading it proves that no other
 /// frontend has taken the partition over. It lies in database 0, which workers of every release know.
 pub(crate) fn probe(partition: PartitionId, nth: usize) -> Key {
