@@ -150,13 +150,18 @@ pub struct KeyTooLong {
     pub len: usize,
 }
 
+/// Redis Cluster's slot of a key or shard channel.
+pub fn hash_slot(name: &[u8]) -> u16 {
+    CRC16.checksum(hash_tag(name)) % SLOTS
+}
+
 impl Key {
     pub fn new(database: Database, bytes: impl Into<Bytes>) -> Result<Self, KeyTooLong> {
         let bytes = bytes.into();
         if bytes.len() > KEY_BYTES_MAX {
             return Err(KeyTooLong { len: bytes.len() });
         }
-        let (slot, print) = (CRC16.checksum(hash_tag(&bytes)) % SLOTS, HASHER.hash_one(&bytes[..]) as u32);
+        let (slot, print) = (hash_slot(&bytes), HASHER.hash_one(&bytes[..]) as u32);
         Ok(Self { database, bytes, slot, print })
     }
 

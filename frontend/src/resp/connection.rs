@@ -152,6 +152,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<End> {
         self.registration.client.register(cx.waker());
+        self.dispatcher.follow_channels();
         let turn_ends_at = Instant::now() + TURN_MAX;
         for _ in 0..STEPS_MAX {
             if self.registration.client.is_killed() {
@@ -295,9 +296,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// A hand-over does not wait for a slow reader.
+    /// Neither a hand-over nor the move of a shard waits for a slow reader.
     fn may_add_output(&self) -> bool {
-        !self.output.is_full() || self.is_leaving()
+        !self.output.is_full() || self.is_leaving() || self.dispatcher.gateway.has_leaving_shard()
     }
 
     /// Encodes a slice of the long reply. Returns whether it did.

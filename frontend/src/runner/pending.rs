@@ -62,6 +62,12 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// Whether the command had no effect, and another frontend might serve it.
+    pub(crate) fn is_unserved(&self) -> bool {
+        use OpError::{Loading, NoQuorum, NotTaken, ReadUnavailable};
+        matches!(self, Self::Op(Loading | NoQuorum { .. } | NotTaken | ReadUnavailable))
+    }
+
     /// The error line of RESP without its leading `-`.
     pub fn line(&self) -> Cow<'static, str> {
         let (prefix, error) = match self {

@@ -133,15 +133,17 @@ impl Session {
             gateway.users.log.denied(denial, context, &self.account.name, client_info(gateway, &self.client));
         })
     }
+}
 
-    /// Makes a blocking call check its permissions again each time it is woken.
-    pub(super) fn guard(&self, entry: &'static Entry, words: Vec<Bytes>, mut call: Call) -> Call {
-        let account = self.account.clone();
-        Call::new(call.keys.clone(), move |view| {
-            account.check(entry, &words).map_err(|denial| denial.error(&account.name))?;
-            call.run(view)
-        })
-    }
+/// Makes a blocking call check its permissions again each time it is woken.
+pub(super) fn guard(account: Arc<Account>, entry: &'static Entry, words: Vec<Bytes>, mut call: Call) -> Call {
+    let wait = call.wait.take();
+    let mut guarded = Call::new(call.keys.clone(), move |view| {
+        account.check(entry, &words).map_err(|denial| denial.error(&account.name))?;
+        call.run(view)
+    });
+    guarded.wait = wait;
+    guarded
 }
 
 /// Disconnects the clients of deleted users, and those subscribed to a channel they have lost.

@@ -7,6 +7,7 @@ use tercet_commands::{Bookmark, Wait};
 use tercet_common::value::StreamId;
 
 /// A command that waits at this gateway.
+#[derive(Clone)]
 pub(crate) struct Blocked {
     since: Instant,
     waited_elsewhere: Duration,

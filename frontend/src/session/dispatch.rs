@@ -9,8 +9,9 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tercet_commands::{Args, CommandError, Flag, Reply, wrong_arity};
+use tercet_commands::{Args, CommandError, Flag, Reply, Wait, wrong_arity};
 
+use super::access::guard;
 use super::admission::{Demand, Turn, Turns};
 use super::blocked::Blocked;
 use super::budget::Reserved;
@@ -19,6 +20,8 @@ use super::command::{Handler, SessionContext};
 use super::failover::HOLD;
 use super::gateway::{Gateway, PARTIAL_BYTES_MAX, unix_seconds};
 use super::pipeline::{Call, Disposition, Footprint, Pipeline, Slot};
+use super::routing::following::Restart;
+use super::routing::{Route, Routing, Search, Spread, Stay};
 use super::slowlog::Words;
 use super::stats::Outcome;
 use super::{Session, monitor};
@@ -55,6 +58,7 @@ pub(crate) struct Command {
     pub(crate) behind: usize,
     /// Kept while it waits for memory.
     turn: Option<Arc<Turn>>,
+    search: Search,
 }
 
 impl Command {
@@ -68,6 +72,7 @@ impl Command {
             value_bytes: 0,
             behind: 0,
             turn: None,
+            search: Search::default(),
         }
     }
 
@@ -93,6 +98,11 @@ pub(crate) trait Hooks {
     /// The id of the command that is about to run, if it needs a receipt.
     fn id(&self, _: &Session, _: &Entry) -> Option<CommandId> {
         None
+    }
+
+    /// Whether a command that waits goes on at the next gateway.
+    fn is_movable(&self) -> bool {
+        false
     }
 
     fn before_run(&mut self, _: &Session, _: &Entry, _words: &[Bytes]) {}
@@ -123,6 +133,7 @@ struct Admitted {
     footprint: Footprint,
     weight: usize,
     reservation: Option<Reservation>,
+    stay: Option<Stay>,
 }
 
 /// Runs one client's commands. Their answers are taken from `pipeline` and passed to
@@ -135,6 +146,7 @@ pub(crate) struct Dispatcher {
     pub(crate) started_at: Instant,
     memory_queue: BudgetQueue,
     turns: Turns,
+    routing: Routing,
     memory: Reserved,
     operations: Reserved,
     /// The gateway has reserved the memory of the commands while it received them.
@@ -144,6 +156,7 @@ pub(crate) struct Dispatcher {
 /// Lets a gateway do the work of a command itself. It counts as in flight until this is dropped.
 pub(crate) struct Permit {
     pub(crate) coordinator: Coordinator,
+    _stay: Option<Stay>,
     _operation: Reserved,
     _turn: Option<Arc<Turn>>,
 }
@@ -158,6 +171,7 @@ impl Dispatcher {
             pipeline,
             started_at: Instant::now(),
             turns: Turns::default(),
+            routing: Routing::default(),
             memory: Reserved::default(),
             operations: Reserved::default(),
             is_memory_reserved: false,
@@ -217,12 +231,21 @@ impl Dispatcher {
         let Decision::Run(admitted) = self.decide(entry, command, deadline, &(), Instant::now(), cx)? else {
             return Poll::Pending;
         };
-        let coordinator = self.gateway.coordinator.with_reservation(admitted.reservation);
+        let coordinator =
+            coordinator_of(&self.gateway, admitted.stay.as_ref()).with_reservation(admitted.reservation);
         Poll::Ready(Ok(Permit {
             coordinator,
             _operation: std::mem::take(&mut self.operations),
             _turn: admitted.turn,
+            _stay: admitted.stay,
         }))
+    }
+
+    /// Call it whenever the client is woken: its shard channels may have gone to another frontend.
+    pub(crate) fn follow_channels(&mut self) {
+        if self.session.is_subscribed {
+            self.routing.follow_channels(&self.gateway, &mut self.session);
+        }
     }
 
     /// Gives up the place in the queue for memory. Call it when no command is waiting there.
@@ -239,7 +262,7 @@ impl Dispatcher {
         now: Instant,
         cx: &mut Context<'_>,
     ) -> Result<Decision, Failure> {
-        let Self { gateway, session, pipeline, .. } = self;
+        let Self { gateway, session, pipeline, routing, .. } = self;
         let words = &command.words;
         session.client.set_paused(false);
         if !session.client.peer.port.offers(entry.name) {
@@ -256,6 +279,23 @@ impl Dispatcher {
         if session.poll_admit(cx, gateway, entry, words)?.is_pending() {
             return Ok(Decision::Wait);
         }
+        let route = gateway
+            .coordinator
+            .shards()
+            .map(|shards| routing.route(shards, session, (entry, words), &mut command.search, now));
+        let stay = match route.transpose().inspect_err(|_| session.end_multi(entry))? {
+            None | Some(Route::Frontend) => None,
+            Some(Route::Shard(stay)) => Some(stay),
+            Some(Route::Wait { .. }) if gateway.is_merged() && !hooks.is_movable() => {
+                session.end_multi(entry);
+                return Err(OpError::Loading.into());
+            }
+            Some(Route::Wait { until }) => {
+                // The clients of other shards need the turns.
+                (command.retry_at, command.turn, self.turns) = (Some(until), None, Turns::default());
+                return Ok(Decision::Wait);
+            }
+        };
         if let Some(busy) =
             gateway.scripting.running.busy(|locked| session.meets_script(locked, entry, words))
         {
@@ -282,8 +322,12 @@ impl Dispatcher {
         let footprint = command.footprint.take().unwrap_or_else(|| pipeline.footprint(session, entry, words));
         let weight = words.iter().map(|word| word.len() + size_of::<Bytes>()).sum::<usize>();
         let weight = weight + session.queued_bytes(entry) + command.value_bytes;
+        let spread = if pipeline.is_empty() { Spread::Nowhere } else { routing.spread };
+        let spread = if uses_data(entry) { spread.with(stay.as_ref()) } else { spread };
+        // Only a common log keeps a message behind the client's earlier writes.
+        let may_overtake = spread == Spread::Several && footprint == Footprint::Any;
         // A client with commands in flight waits for those instead of for the budgets.
-        let is_next = pipeline.admits(&footprint, weight);
+        let is_next = !may_overtake && pipeline.admits(&footprint, weight);
         let mut decision = Ok(Decision::Wait);
         if is_next && self.poll_turn(cx, entry, command, weight, now).is_pending() {
             // By default a burst only gets slower. A user who has set `request-timeout` wants an answer by then.
@@ -303,7 +347,9 @@ impl Dispatcher {
             } else if let Poll::Ready(reservation) =
                 self.memory_queue.poll_enter(cx, if writes { weight } else { 0 })
             {
+                self.routing.spread = spread;
                 return Ok(Decision::Run(Admitted {
+                    stay,
                     turn: command.turn.take(),
                     footprint,
                     weight,
@@ -411,7 +457,7 @@ impl Dispatcher {
         &mut self,
         entry: &'static Entry,
         mut words: Vec<Bytes>,
-        Admitted { turn, footprint, weight, reservation }: Admitted,
+        Admitted { turn, footprint, weight, reservation, stay }: Admitted,
         now: Instant,
     ) {
         self.started_at = now;
@@ -422,7 +468,7 @@ impl Dispatcher {
         monitor::show(&self.gateway, &self.session, entry, &words);
 
         let kept = if let Some(redacted) = monitor::redacted(entry, &words) {
-            Words::of(&redacted)
+            Words::of_redacted(&redacted)
         } else if let Some(queue) = self.session.queue_of(entry) {
             Words::of_transaction(queue)
         } else if entry.has(Flag::Blocking) {
@@ -436,9 +482,10 @@ impl Dispatcher {
         self.session.reply_mode.next_command();
         let caller = self.session.caller(entry);
         let needs_handle = reservation.is_some() || caller != Caller::default();
-        let handle =
-            needs_handle.then(|| self.gateway.coordinator.with_reservation(reservation).for_caller(caller));
-        let coordinator = handle.as_ref().unwrap_or(&self.gateway.coordinator);
+        let is_conditional = stay.is_some() && entry.name == "exec" && self.session.watching.is_active();
+        let coordinator = coordinator_of(&self.gateway, stay.as_ref());
+        let handle = needs_handle.then(|| coordinator.with_reservation(reservation).for_caller(caller));
+        let coordinator = handle.as_ref().unwrap_or(coordinator);
         let args = Args::new(entry.name, self.session.database(), words)
             .within(runner::limits(coordinator))
             .in_resp3(self.session.is_resp3());
@@ -449,18 +496,16 @@ impl Dispatcher {
             .trace_sample
             .and_then(|share| trace::Command::sample(share, entry.name, None));
         let _entered = traced.as_ref().map(trace::Command::enter);
+        let mut restart = None;
         let mut answer = match entry.spec.run {
             Some(Handler::Call(parse)) => parse(args).and_then(|mut call| {
                 keys = call.keys.len();
                 call.is_slow |= weight > INLINE_BYTES_MAX;
-                if let Some(mut wait) = call.wait.take() {
-                    self.session.blocked =
-                        Some(Blocked::begin(&mut wait, self.session.interrupted.take(), now));
-                    disposition = Disposition::Waited;
-                    let call = self.session.guard(entry, blocking_words, call);
-                    let unblocked = self.session.client.clone().unblocked();
-                    let id = self.session.sequence.id.take().filter(|id| id.key().is_some());
-                    return Ok(runner::blocking::start(coordinator, call, id, *wait, unblocked));
+                if let Some(wait) = call.wait.take() {
+                    let (place, command) = ((coordinator, stay.as_ref()), (entry, blocking_words));
+                    let (pending, again) = block(&mut self.session, place, command, (call, *wait), now);
+                    (disposition, restart) = (Disposition::Waited, again);
+                    return Ok(pending);
                 }
                 self.session.sequence.start(coordinator, call)
             }),
@@ -475,6 +520,12 @@ impl Dispatcher {
             None => Err(wrong_arity(entry.name)),
         };
         let footprint = footprint.started(answer.as_ref().ok());
+        if let Some(stay) = stay {
+            answer = answer.map(|pending| match restart {
+                Some(restart) => stay.while_blocked(pending, restart),
+                None => stay.until_answered(&self.session, entry, is_conditional, pending),
+            });
+        }
         if let Some(command) = traced {
             answer = Ok(super::traced::follow(command, &self.session, answer));
         }
@@ -588,6 +639,35 @@ impl Dispatcher {
             }
         }
     }
+}
+
+fn coordinator_of<'a>(gateway: &'a Gateway, stay: Option<&'a Stay>) -> &'a Coordinator {
+    stay.map_or(&gateway.coordinator, |stay| stay.visit.coordinator())
+}
+
+/// Starts a call that may block. In a shard, it may have to be started again.
+fn block(
+    session: &mut Session,
+    (coordinator, stay): (&Coordinator, Option<&Stay>),
+    (entry, words): (&'static Entry, Vec<Bytes>),
+    (call, mut wait): (tercet_commands::Call, Wait),
+    now: Instant,
+) -> (Pending, Option<Restart>) {
+    let blocked = session.blocked.insert(Blocked::begin(&mut wait, session.interrupted.take(), now));
+    let (account, client) = (session.account.clone(), session.client.clone());
+    let id = session.sequence.id.take().filter(|id| id.key().is_some());
+    let (Some(stay), Some(Handler::Call(parse))) = (stay, entry.spec.run) else {
+        let call = guard(account, entry, words, call);
+        return (runner::blocking::start(coordinator, call, id, wait, client.unblocked()), None);
+    };
+    let (blocked, call) = (blocked.clone(), guard(account.clone(), entry, words.clone(), call));
+    let pending =
+        runner::blocking::start(coordinator, call, id.clone(), wait, stay.unblocked(client.clone()));
+    let args = Args::new(entry.name, session.database(), words[entry.words..].to_vec())
+        .within(runner::limits(coordinator))
+        .in_resp3(session.is_resp3());
+    let parse = Box::new(move || Ok(guard(account.clone(), entry, words.clone(), parse(args.clone())?)));
+    (pending, Some(Restart { parse, blocked, id, client, caller: coordinator.hub().caller() }))
 }
 
 /// Other commands wait for no turn and no budget: operators need PING, INFO and CLIENT KILL most

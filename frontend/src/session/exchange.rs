@@ -82,15 +82,13 @@ impl Exchange {
 
     /// The next push to a subscriber or monitor; `None` once the session has ended.
     pub(crate) async fn push(&mut self) -> Option<Arc<Push>> {
-        poll_fn(move |cx| match self.is_cut_off(cx) {
-            true => Poll::Ready(None),
-            false => self
-                .registration
-                .client
-                .inbox
-                .take(1, usize::MAX)
-                .pop()
-                .map_or(Poll::Pending, |push| Poll::Ready(Some(push))),
+        poll_fn(move |cx| {
+            if self.is_cut_off(cx) {
+                return Poll::Ready(None);
+            }
+            self.dispatcher.follow_channels();
+            let push = self.registration.client.inbox.take(1, usize::MAX).pop();
+            push.map_or(Poll::Pending, |push| Poll::Ready(Some(push)))
         })
         .await
     }

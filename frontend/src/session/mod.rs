@@ -27,6 +27,7 @@ pub(crate) mod multi;
 pub mod pause;
 pub mod pipeline;
 pub(crate) mod resharding;
+pub(crate) mod routing;
 mod saving;
 pub(crate) mod scripting;
 pub mod slowlog;

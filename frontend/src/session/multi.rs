@@ -76,6 +76,16 @@ impl Watching {
         self.0.lock().has_changed = true;
     }
 
+    /// Whether the next EXEC is already known to fail.
+    pub fn has_changed(&self) -> bool {
+        let watches = self.0.lock();
+        watches.has_changed || watches.keys.values().any(Watched::was_written)
+    }
+
+    pub fn slots(&self) -> Vec<u16> {
+        self.0.lock().keys.keys().map(Key::slot).collect()
+    }
+
     pub fn has(&self, key: &Key) -> bool {
         self.0.lock().keys.contains_key(key)
     }

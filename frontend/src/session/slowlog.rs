@@ -26,7 +26,8 @@ pub const LEN_MAX: i64 = 1_000_000;
 pub struct Words {
     kept: SmallVec<[Bytes; 3]>,
     /// Words that were not kept.
-    more: usize,
+    more: u32,
+    is_redacted: bool,
     /// For EXEC, the last commands of its transaction.
     pub(super) queued: Box<[Words]>,
 }
@@ -37,7 +38,11 @@ impl Words {
             return Self { kept: words.iter().cloned().collect(), ..Self::default() };
         }
         let kept = words.iter().take(ARGS_MAX - 1).cloned().collect();
-        Self { kept, more: words.len() - (ARGS_MAX - 1), ..Self::default() }
+        Self { kept, more: (words.len() - (ARGS_MAX - 1)) as u32, ..Self::default() }
+    }
+
+    pub(super) fn of_redacted(words: &[Bytes]) -> Self {
+        Self { is_redacted: true, ..Self::of(words) }
     }
 
     /// Keeps all of them, however many.
@@ -45,9 +50,9 @@ impl Words {
         Self { kept: words.into(), ..Self::default() }
     }
 
-    /// The words, unless some were dropped for their number.
+    /// The words, unless some were hidden, or dropped for their number.
     pub fn whole(&self) -> Option<&[Bytes]> {
-        (self.more == 0).then_some(&self.kept)
+        (self.more == 0 && !self.is_redacted).then_some(&self.kept)
     }
 
     pub(super) fn of_transaction(queue: &Queue) -> Self {

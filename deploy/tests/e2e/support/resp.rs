@@ -34,6 +34,20 @@ impl Client {
         self.reply().await
     }
 
+    /// As [`Self::command`], but after MOVED it connects to that frontend and asks again.
+    pub(crate) async fn routed(&mut self, line: &str) -> Reply {
+        for _ in 0..16 {
+            match self.command(line).await {
+                Reply::Error(error) if error.starts_with("MOVED ") => {
+                    let address = error.rsplit(' ').next().and_then(|address| address.parse().ok());
+                    *self = Self::connect(address.expect("MOVED names an address")).await;
+                }
+                reply => return reply,
+            }
+        }
+        panic!("`{line}` is redirected again and again");
+    }
+
     pub(crate) async fn send(&mut self, bytes: &[u8]) {
         in_time("sending", self.stream.write_all(bytes)).await.expect("the connection is open");
     }

@@ -58,6 +58,10 @@ impl<S> Hooks for Moving<S> {
         handover::command_id(relay.receipts.as_ref()?, relay.ledger.scanned, session, entry)
     }
 
+    fn is_movable(&self) -> bool {
+        self.is_movable
+    }
+
     fn before_run(&mut self, session: &Session, entry: &Entry, words: &[Bytes]) {
         if let Some(relay) = &mut self.relay {
             relay.ledger.runs(session, entry, words);
@@ -193,6 +197,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     pub(super) fn is_leaving(&self) -> bool {
         self.moving.is_movable && self.dispatcher.gateway.failover.is_leaving()
+            || self.moving.taken_back.is_some()
     }
 
     /// One step on the way out of a gateway that is leaving service.
@@ -224,20 +229,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Keeps a command for the next gateway if it has failed without effect and nothing was
     /// started after it. Returns whether it did.
     pub(super) fn take_back(&mut self, call: &Call, answer: &Result<Reply, Failure>) -> bool {
-        use OpError::{Loading, NoQuorum, NotTaken, ReadUnavailable};
         let blocked = self.dispatcher.session.blocked.take_if(|_| call.disposition == Disposition::Waited);
         if let Some(relay) = self.moving.relay.as_mut().filter(|_| blocked.is_some()) {
             // The saved session gains an interrupted wait, or may lose one.
             relay.ledger.session_changed();
         }
-        let Err(Failure::Op(Loading | NoQuorum { .. } | NotTaken | ReadUnavailable)) = answer else {
+        if !answer.as_ref().is_err_and(Failure::is_unserved) {
             return false;
-        };
-        let is_call = call.entry.is_some_and(|entry| matches!(entry.spec.run, Some(Handler::Call(_))));
+        }
+        // A merge also ends the commands that wait for all shards, or for a stored document.
+        let is_merged = self.moving.is_movable && self.dispatcher.gateway.is_merged();
+        let is_whole = call.entry.is_some_and(|entry| {
+            matches!(entry.spec.run, Some(Handler::Call(_))) || is_merged && entry.name != "exec"
+        });
         let is_repeatable =
-            call.disposition == Disposition::Waited || call.disposition == Disposition::Ran && is_call;
+            call.disposition == Disposition::Waited || call.disposition == Disposition::Ran && is_whole;
         if !(is_repeatable
-            && self.is_leaving()
+            && (self.is_leaving() || is_merged)
             && self.dispatcher.pipeline.is_empty()
             && self.input_state == Input::Open)
         {

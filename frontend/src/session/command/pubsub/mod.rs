@@ -6,6 +6,7 @@ mod subscribe;
 use tercet_commands::{Args, Call, CommandError, Flag, Keys, Message, Reply};
 use tercet_common::key::KEY_BYTES_MAX;
 
+pub(crate) use self::subscribe::end_shard_subscription;
 use super::{Handler, Spec};
 
 pub const COMMANDS: &[Spec] = &[

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tercet_commands::{Args, CommandError, Flag, Reply};
 
 use super::{PUBLISH, check_name};
+use crate::hub::Hub;
 use crate::hub::channels::{Kind, Subscriptions};
 use crate::hub::inbox::{Inbox, Push};
 use crate::runner::Pending;
@@ -102,6 +103,14 @@ fn unsubscribe(
         confirmations.add(Some(name));
     }
     Ok(confirmations.finish(context))
+}
+
+/// Unsubscribes a client that has not asked for it, and tells it so.
+pub(crate) fn end_shard_subscription(hub: &Hub, inbox: &Arc<Inbox>, name: Bytes) {
+    let (inbox, kind) = (inbox.clone(), Kind::Shard);
+    hub.channels().unsubscribe(&inbox, kind, &name);
+    Confirmations { inbox, kind, command: "sunsubscribe", in_transaction: false, reply: None }
+        .add(Some(name));
 }
 
 /// These commands have no reply. They confirm each name through the inbox, so that no message

@@ -13,7 +13,7 @@ mod module;
 mod monitor;
 mod role;
 mod save;
-mod sentinel;
+pub(crate) mod sentinel;
 mod shutdown;
 mod slowlog;
 mod snapshot;

@@ -59,15 +59,21 @@ pub(crate) fn announce_switch(gateway: &Gateway, old: &str, new: &str) {
 }
 
 /// Host and port.
-pub(super) fn split(address: &str) -> (&str, &str) {
+pub(crate) fn split(address: &str) -> (&str, &str) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
     (host.trim_matches(['[', ']']), port)
+}
+
+fn check_one_shard(context: &SessionContext<'_>) -> Result<(), CommandError> {
+    const SHARDED: &str = "ERR a cluster of several shards has no single master; use a Redis Cluster client";
+    context.coordinator.shards().map_or(Ok(()), |_| Err(CommandError::text(SHARDED)))
 }
 
 /// The active frontend, and the standbys that are ready.
 pub(super) fn frontends(
     context: &SessionContext<'_>,
 ) -> Result<(FrontendStatus, Vec<FrontendStatus>), CommandError> {
+    check_one_shard(context)?;
     let mut all = context.gateway.failover.frontends();
     let active = all.iter().find(|frontend| frontend.active).cloned();
     all.retain(|frontend| frontend.ready && !frontend.active);
@@ -159,6 +165,7 @@ fn check_quorum(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, Co
 }
 
 fn failover(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    check_one_shard(context)?;
     match context.gateway.failover.order(None) {
         Some(_) => Ok(Pending::Ready(Reply::OK)),
         None => Err(CommandError::text("NOGOODSLAVE no standby is ready to take over")),

@@ -1,0 +1,122 @@
+//! The frontends as nodes of a Redis Cluster.
+//!
+//! With one shard, the active frontend is the master and the standbys are its replicas. With several,
+//! every frontend is a master. One without a shard has no slots: as a replica it would be sent reads,
+//! which it can only redirect.
+
+use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use sha2::{Digest, Sha256};
+use tercet_commands::{CommandError, Reply};
+use tercet_common::key::SLOTS;
+
+use super::check_enabled;
+use crate::coordinator::OpError;
+use crate::coordinator::shards::{Place, ShardMap};
+use crate::coordinator::status::FrontendStatus;
+use crate::runner::Pending;
+use crate::session::command::SessionContext;
+use crate::session::command::server::sentinel::{frontends, split};
+use crate::session::gateway::Gateway;
+
+/// How long an answer waits for shards that are on their way. ioredis gives up after a second.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+
+#[derive(Clone)]
+pub(super) struct Node {
+    pub(super) id: String,
+    pub(super) host: String,
+    pub(super) port: i64,
+    /// If not, it is a replica of the first node.
+    pub(super) is_master: bool,
+    /// Ascending, and not adjacent.
+    pub(super) slots: Vec<RangeInclusive<u16>>,
+}
+
+impl Node {
+    pub(super) fn new(gateway: &Gateway, name: &str, address: &str, is_master: bool) -> Self {
+        let ((host, port), id) = (split(address), id_of(gateway, name));
+        Self { id, host: host.to_owned(), port: port.parse().unwrap_or(0), is_master, slots: Vec::new() }
+    }
+}
+
+/// 40 hexadecimal digits, which stay the same when a frontend restarts.
+pub(super) fn id_of(gateway: &Gateway, name: &str) -> String {
+    let digest = Sha256::digest(format!("{} {name}", gateway.config.cluster_id));
+    format!("{:x}", Bytes::copy_from_slice(&digest[..20]))
+}
+
+/// Every slot has exactly one master.
+pub(super) struct Topology {
+    pub(super) nodes: Vec<Node>,
+    /// The place of the frontend that the client is connected to.
+    pub(super) asked: usize,
+    /// The ring's configuration number, which rises with each change of an active frontend.
+    pub(super) epoch: u64,
+}
+
+impl Topology {
+    pub(super) fn answer(
+        context: &SessionContext<'_>,
+        reply: impl FnOnce(Self) -> Result<Reply, CommandError> + Send + 'static,
+    ) -> Result<Pending, CommandError> {
+        check_enabled(context)?;
+        let Some(shards) = context.coordinator.shards().cloned() else {
+            return reply(Self::of_one_shard(context)?).map(Pending::Ready);
+        };
+        let (gateway, may_wait) = (context.gateway.clone(), context.may_wait);
+        Ok(Pending::later(async move {
+            if may_wait {
+                let _ = tokio::time::timeout(WAIT_MAX, shards.wait_for(|map| map.is_served().then_some(())))
+                    .await;
+            }
+            Ok(reply(Self::of_shards(&gateway, &shards.map()).ok_or(OpError::Loading)?)?)
+        }))
+    }
+
+    fn of_one_shard(context: &SessionContext<'_>) -> Result<Self, CommandError> {
+        let (gateway, (active, standbys)) = (context.gateway, frontends(context)?);
+        let all: Vec<FrontendStatus> = [active].into_iter().chain(standbys).collect();
+        // Behind a translated address no frontend matches. The master answers for all of them then.
+        let asked = all.iter().position(|frontend| frontend.address == context.session.client.peer.local);
+        let mut nodes: Vec<_> =
+            all.iter().map(|it| Node::new(gateway, &it.name, &it.address, it.active)).collect();
+        nodes[0].slots.push(0..=SLOTS - 1);
+        Ok(Self { nodes, asked: asked.unwrap_or(0), epoch: gateway.recent_status(Instant::now()).epoch })
+    }
+
+    /// A shard that is on its way counts as this frontend's, where its commands wait to be redirected.
+    fn of_shards(gateway: &Gateway, map: &ShardMap) -> Option<Self> {
+        let (mut all, own_name) = (gateway.failover.frontends(), gateway.failover.own_name());
+        all.retain(|it| it.active || it.ready || it.name == own_name);
+        let asked = all.iter().position(|it| it.name == own_name).filter(|_| !map.places.is_empty())?;
+        let mut nodes: Vec<_> =
+            all.iter().map(|it| Node::new(gateway, &it.name, &it.address, true)).collect();
+        for (partitions, place) in &map.places {
+            let owner = match place {
+                Place::There(other) => all.iter().position(|it| it.address == other.resp_address),
+                _ => None,
+            };
+            let (slots, (first, last)) =
+                (&mut nodes[owner.unwrap_or(asked)].slots, partitions.slots().into_inner());
+            let adjacent = slots.pop_if(|before| before.end() + 1 == first);
+            slots.push(adjacent.map_or(first, |before| *before.start())..=last);
+        }
+        Some(Self { nodes, asked, epoch: gateway.recent_status(Instant::now()).epoch })
+    }
+
+    /// Each master, followed by its replicas.
+    pub(super) fn groups(&self) -> impl Iterator<Item = &[Node]> {
+        self.nodes.chunk_by(|_, next| !next.is_master)
+    }
+
+    /// A line of CLUSTER NODES. There is no cluster bus, so its port is 0.
+    pub(super) fn line(&self, Node { id, host, port, is_master, slots }: &Node) -> String {
+        let myself = if *id == self.nodes[self.asked].id { "myself," } else { "" };
+        let (role, master) = if *is_master { ("master", "-") } else { ("slave", &*self.nodes[0].id) };
+        let slots: Vec<_> = slots.iter().map(|range| format!(" {}-{}", range.start(), range.end())).collect();
+        format!("{id} {host}:{port}@0 {myself}{role} {master} 0 0 {} connected{}", self.epoch, slots.concat())
+    }
+}

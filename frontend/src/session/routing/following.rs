@@ -1,0 +1,119 @@
+//! Started commands whose shard leaves.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use tercet_commands::{Call, CommandError, Reply};
+use tercet_common::PartitionId;
+
+use super::{Stay, UNSERVED, moved};
+use crate::coordinator::shards::{Destination, Visit};
+use crate::coordinator::{Coordinator, OpError};
+use crate::receipts::CommandId;
+use crate::runner::{self, Failure, Pending};
+use crate::session::Session;
+use crate::session::blocked::Blocked;
+use crate::session::clients::Client;
+use crate::session::command::table::Entry;
+
+const TRY_AGAIN: &str = "TRYAGAIN the shard has moved; nothing was done";
+
+/// Enough to start a blocking command again.
+pub(in crate::session) struct Restart {
+    pub(in crate::session) parse: Box<dyn Fn() -> Result<Call, CommandError> + Send>,
+    pub(in crate::session) blocked: Blocked,
+    pub(in crate::session) id: Option<CommandId>,
+    pub(in crate::session) client: Arc<Client>,
+    pub(in crate::session) caller: crate::hub::Caller,
+}
+
+impl Stay {
+    /// Stays until the answer. A command that the shard's loss has left without effect is redirected,
+    /// unless it is an EXEC with watched keys, which fails as if they had changed.
+    pub(in crate::session) fn until_answered(
+        self,
+        session: &Session,
+        entry: &Entry,
+        is_conditional: bool,
+        pending: Pending,
+    ) -> Pending {
+        let watching = (entry.name == "watch").then(|| session.watching.clone());
+        Pending::later(async move {
+            let answer = pending.await;
+            // The hub may have given up the shard's watches before these were added.
+            if let Some(watching) = watching.filter(|_| answer.is_ok() && self.is_ending()) {
+                watching.assume_changed();
+            }
+            if !self.has_lost(&answer) {
+                return answer;
+            }
+            if is_conditional {
+                return Ok(Reply::NullArray);
+            }
+            Box::pin(self.follow()).await?;
+            Err(CommandError::text(TRY_AGAIN).into())
+        })
+    }
+
+    /// Ends a blocked command when its shard leaves, or as [`Client::unblocked`] does.
+    pub(in crate::session) fn unblocked(
+        &self,
+        client: Arc<Client>,
+    ) -> impl Future<Output = Result<Reply, Failure>> + use<> {
+        let ended = self.visit.shard.leaving.clone().run_until_cancelled_owned(client.unblocked());
+        async { ended.await.unwrap_or(Err(OpError::Loading.into())) }
+    }
+
+    /// Lets a blocked command wait on for as long as its slot stays at this frontend.
+    pub(in crate::session) fn while_blocked(mut self, mut pending: Pending, restart: Restart) -> Pending {
+        let Restart { parse, mut blocked, id, client, caller } = restart;
+        Pending::later(async move {
+            loop {
+                let answer = pending.await;
+                if !self.has_lost(&answer) {
+                    return answer;
+                }
+                let slot = self.slot;
+                self = tokio::select! {
+                    biased;
+                    ended = client.clone().unblocked() => return ended,
+                    visit = self.follow() => Self { visit: visit?.ok_or(OpError::Loading)?, slot },
+                };
+                let (mut call, now) = (parse()?, Instant::now());
+                let mut wait = call.wait.take().ok_or(CommandError::text(TRY_AGAIN))?;
+                blocked = Blocked::begin(&mut wait, Some(blocked.interrupt(now)), now);
+                let coordinator = Coordinator::clone(self.visit.coordinator()).for_caller(caller);
+                pending = runner::blocking::start(
+                    &coordinator,
+                    call,
+                    id.clone(),
+                    *wait,
+                    self.unblocked(client.clone()),
+                );
+            }
+        })
+    }
+
+    fn is_ending(&self) -> bool {
+        self.visit.shard.leaving.is_cancelled()
+    }
+
+    fn has_lost(&self, answer: &Result<Reply, Failure>) -> bool {
+        answer.as_ref().is_err_and(Failure::is_unserved) && self.is_ending()
+    }
+
+    /// Leaves, and waits until the slot is served again. `None` without a slot, or once the shards are
+    /// merged.
+    async fn follow(self) -> Result<Option<Visit>, CommandError> {
+        let (Some(slot), Some(shards)) = (self.slot, self.visit.coordinator().shards().cloned()) else {
+            return Ok(None);
+        };
+        drop(self);
+        match shards.find(PartitionId::of_slot(slot)).await {
+            Ok(Destination::Here(visit)) => Ok(Some(visit)),
+            Ok(Destination::There(other)) => Err(moved(slot, &other.resp_address)),
+            Err(_) if shards.map().places.is_empty() => Ok(None),
+            Err(_) => Err(CommandError::text(UNSERVED)),
+        }
+    }
+}

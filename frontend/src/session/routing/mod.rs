@@ -1,0 +1,187 @@
+//! Sends each command of a sharded cluster to its shard, or its client to that shard's frontend.
+
+pub(super) mod following;
+mod slots;
+
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use bytes::Bytes;
+use tercet_commands::CommandError;
+use tercet_common::key::hash_slot;
+use tercet_common::{Database, PartitionId, Partitions};
+
+use self::slots::CROSSSLOT;
+pub(crate) use self::slots::{slot_of, slot_of_all};
+use super::Session;
+use super::command::pubsub::end_shard_subscription;
+use super::command::server::sentinel::split;
+use super::command::table::Entry;
+use super::gateway::Gateway;
+use super::scripting::invocation::Form;
+use crate::coordinator::shards::{Destination, ShardMap, Shards, Visit};
+use crate::hub::channels::Kind;
+
+const UNSERVED: &str = "CLUSTERDOWN Hash slot not served";
+
+/// The shard in which a command runs.
+pub(super) struct Stay {
+    pub(super) visit: Visit,
+    /// `None` for a script without keys.
+    slot: Option<u16>,
+}
+
+pub(super) enum Route {
+    Shard(Stay),
+    /// It needs no particular shard.
+    Frontend,
+    /// Its shard is on its way. The client is woken when the map changes.
+    Wait {
+        until: Instant,
+    },
+}
+
+/// Kept with a command while it waits.
+#[derive(Default)]
+pub(super) struct Search {
+    slot: Option<Option<u16>>,
+    deadline: Option<Instant>,
+}
+
+/// Where a client's commands in flight run.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Spread {
+    #[default]
+    Nowhere,
+    /// In this shard, or in none.
+    One(Option<Partitions>),
+    Several,
+}
+
+impl Spread {
+    pub(super) fn with(self, stay: Option<&Stay>) -> Self {
+        let new = Self::One(stay.map(|stay| stay.visit.coordinator().partitions()));
+        if self == Self::Nowhere || self == new { new } else { Self::Several }
+    }
+}
+
+/// One client's state.
+#[derive(Default)]
+pub(super) struct Routing {
+    pub(super) spread: Spread,
+    /// A command has waited in vain under this map, so the rest of its pipeline does not wait.
+    given_up: Weak<ShardMap>,
+    /// The shard subscriptions agree with this map.
+    followed: Weak<ShardMap>,
+}
+
+impl Routing {
+    pub(super) fn route(
+        &mut self,
+        shards: &Shards,
+        session: &Session,
+        (entry, words): (&Entry, &[Bytes]),
+        search: &mut Search,
+        now: Instant,
+    ) -> Result<Route, CommandError> {
+        let (queue, queued) = (session.queue_of(entry), session.queued_commands(entry));
+        // These answer without looking at a key.
+        if queue.is_some_and(|queue| queue.is_broken || session.watching.has_changed()) {
+            return Ok(Route::Frontend);
+        }
+        let commands = || queued.iter().map(|it| (it.entry, &it.words[..])).chain([(entry, words)]);
+        commands().try_for_each(|(entry, _)| check_database(session, entry))?;
+        let named = match search.slot {
+            Some(known) => known,
+            None if queue.is_some() => slot_of_all(commands())?,
+            None => slot_of(entry, words)?,
+        };
+        search.slot = Some(named);
+        let watched = queue.map(|_| session.watching.slots()).unwrap_or_default();
+        let (slot, map) = (named.or(watched.first().copied()), shards.map());
+        let found = match slot.map(|slot| (slot, map.find(PartitionId::of_slot(slot)))) {
+            Some((_, Some(Destination::Here(visit)))) => Some(Some(visit)),
+            // A client that followed MOVED would repeat the transaction without its WATCH.
+            Some((_, Some(Destination::There(_)))) if !watched.is_empty() => {
+                session.watching.assume_changed();
+                Some(None)
+            }
+            Some((slot, Some(Destination::There(other)))) => return Err(moved(slot, &other.resp_address)),
+            Some((_, None)) => None,
+            // It may use keys that it has not declared.
+            None if commands().any(|(entry, _)| Form::of(entry.name).is_some()) => {
+                map.visit_own().map(|visits| visits.into_iter().next())
+            }
+            None => Some(None),
+        };
+        let Some(found) = found else { return self.wait(shards, &map, search, now) };
+        search.deadline = None;
+        let Some(visit) = found else { return Ok(Route::Frontend) };
+        if watched.iter().any(|slot| !visit.coordinator().partitions().slots().contains(slot)) {
+            return Err(CommandError::text(CROSSSLOT));
+        }
+        Ok(Route::Shard(Stay { visit, slot }))
+    }
+
+    fn wait(
+        &mut self,
+        shards: &Shards,
+        map: &Arc<ShardMap>,
+        search: &mut Search,
+        now: Instant,
+    ) -> Result<Route, CommandError> {
+        let until = *search.deadline.get_or_insert(now + shards.patience);
+        if now < until && self.given_up.as_ptr() != Arc::as_ptr(map) {
+            return Ok(Route::Wait { until });
+        }
+        self.given_up = Arc::downgrade(map);
+        Err(CommandError::text(UNSERVED))
+    }
+
+    /// Ends the subscriptions to shard channels that another frontend serves.
+    pub(super) fn follow_channels(&mut self, gateway: &Gateway, session: &mut Session) {
+        let Some(map) = gateway.coordinator.shards().map(|shards| shards.map()) else { return };
+        if self.followed.as_ptr() == Arc::as_ptr(&map) {
+            return;
+        }
+        self.followed = Arc::downgrade(&map);
+        let inbox = &session.client.inbox;
+        for name in inbox.subscriptions.names(Kind::Shard) {
+            if let Some(Destination::There(_)) = map.find(PartitionId::of_slot(hash_slot(&name))) {
+                end_shard_subscription(gateway.hub(), inbox, name);
+            }
+        }
+        session.is_subscribed = session.client.is_subscribed();
+    }
+}
+
+impl Gateway {
+    /// Whether a shard waits for its commands to end.
+    pub(crate) fn has_leaving_shard(&self) -> bool {
+        let shards = self.coordinator.shards();
+        shards.is_some_and(|shards| shards.map().own().any(|(_, shard)| shard.leaving.is_cancelled()))
+    }
+
+    /// Whether the shards have become one, so that this gateway is about to leave service.
+    pub(crate) fn is_merged(&self) -> bool {
+        self.coordinator.shards().is_some_and(|shards| shards.map().places.is_empty())
+    }
+}
+
+/// A session may have selected another database before the cluster was divided.
+fn check_database(session: &Session, entry: &Entry) -> Result<(), CommandError> {
+    let database = session.database();
+    let uses_keys = || entry.is_data() || entry.is_transactional() || entry.name == "watch";
+    if database == Database::ZERO || entry.spec.group == "pubsub" || !uses_keys() {
+        return Ok(());
+    }
+    Err(CommandError::text(format!(
+        "ERR database {database} is selected, but a cluster of several shards has only database 0"
+    )))
+}
+
+/// As in Redis, an IPv6 address has no brackets.
+fn moved(slot: u16, address: &str) -> CommandError {
+    let (host, port) = split(address);
+    CommandError::text(format!("MOVED {slot} {host}:{port}"))
+}
