@@ -5,6 +5,8 @@
 //! sets (commands, workers, reasons), never from clients, so the number of series is bounded. The
 //! dashboards may only use what stands here; a test holds them to it.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use metrics::{Counter, Gauge, Histogram, Label};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
@@ -133,9 +135,14 @@ metrics! {
     RING_OWNERSHIP = Gauge "tercet_ring_ownership_ratio" ["worker"] "Share of all replicas assigned to the worker.";
 
     // Frontend: standbys.
-    FRONTEND_ACTIVE = Gauge "tercet_frontend_active" [] "1 on the active frontend, 0 on a standby.";
-    FRONTEND_TAKEOVERS = Counter "tercet_frontend_takeovers_total" [] "Times this frontend became the active one.";
+    FRONTEND_ACTIVE = Gauge "tercet_frontend_active" [] "1 on an active frontend, 0 on a standby.";
+    FRONTEND_TAKEOVERS = Counter "tercet_frontend_takeovers_total" [] "Times this frontend became the active one of a shard.";
     STANDBYS = Gauge "tercet_frontend_standbys" [] "Standbys that are ready to take over from this frontend.";
+
+    // Frontend: shards.
+    SHARD_OPERATIONS = Counter "tercet_shard_operations_total" ["slots"]
+        "Transactions and operations on single keys, by the hash slots of their shard.";
+    SHARD_KEYS = Gauge "tercet_shard_keys" ["slots"] "Keys at the last count; 0 once the shard has left this frontend.";
 
     // Frontend: healing.
     HEALING_TASKS = Counter "tercet_healing_tasks_total" ["kind", "outcome"]
@@ -188,6 +195,24 @@ metrics! {
     BUILD_INFO = Gauge "tercet_build_info" ["version", "role"] "Always 1; the labels give the version and role.";
 }
 
+/// One shard's part of a gauge that sums up the shards of a process. Dropping it takes the part away.
+pub struct Share {
+    gauge: Gauge,
+    value: AtomicU64,
+}
+
+impl Share {
+    pub fn set(&self, value: u64) {
+        self.gauge.increment(value as f64 - self.value.swap(value, Ordering::Relaxed) as f64);
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
 impl Metric {
     fn key(&self, kind: Kind, values: &[&str]) -> metrics::Key {
         debug_assert_eq!(self.kind, kind, "{}", self.name);
@@ -203,6 +228,10 @@ impl Metric {
 
     pub fn gauge(&self, values: &[&str]) -> Gauge {
         metrics::with_recorder(|r| r.register_gauge(&self.key(Kind::Gauge, values), &METADATA))
+    }
+
+    pub fn share(&self, values: &[&str]) -> Share {
+        Share { gauge: self.gauge(values), value: AtomicU64::new(0) }
     }
 
     pub fn histogram(&self, values: &[&str]) -> Histogram {

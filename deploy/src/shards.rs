@@ -38,22 +38,16 @@ pub(crate) fn run(args: &ShardsArgs) -> anyhow::Result<()> {
         Some(count) => runtime.block_on(reshard(&frontend, count.into()))?,
         None => runtime.block_on(frontend.cluster_status()).context(Unreached)??.0,
     };
-    output::either(table(&status), &status.frontends);
+    output::either(lines(&status).join("\n"), &status.frontends);
     Ok(())
 }
 
-fn table(status: &ClusterStatus) -> String {
+/// One line for each shard.
+pub(crate) fn lines(status: &ClusterStatus) -> Vec<String> {
     let line = |(shard, frontend): (ShardStatus, &FrontendStatus)| {
-        let (slots, note) = (
-            format!("{}-{}", shard.first_slot, shard.last_slot),
-            if shard.served { "" } else { " (moving)" },
-        );
-        format!("slots {slots:<11}  {} at {}{note}", frontend.name, frontend.address)
+        format!("slots {shard:<11}  {} at {}", frontend.name, frontend.address)
     };
-    status.shards().into_iter().map(line).collect::<Vec<_>>().join(
-        "
-",
-    )
+    status.shards().into_iter().map(line).collect()
 }
 
 /// For `tercet up`: orders `count` shards, and gives its frontends a moment to get their shares. Returns the
@@ -69,7 +63,7 @@ pub(crate) async fn spread(
     let begun = Instant::now();
     // The stored users may keep `up` from the status.
     while let Ok(Ok((status, _))) = first.cluster_status().await
-        && status.frontends.iter().any(|it| !it.shards.is_empty())
+        && status.is_sharded()
     {
         let share = |nth| status.frontends.get(nth).map_or(0, |it: &FrontendStatus| it.shards.len());
         let is_even = |count: usize| {
@@ -78,7 +72,7 @@ pub(crate) async fn spread(
                 .all(|own| (count / frontends..=count.div_ceil(frontends)).contains(&own))
         };
         if status.served_shards().is_some_and(is_even) || begun.elapsed() > DEADLINE {
-            return Ok(Some(table(&status)));
+            return Ok(Some(lines(&status).join("\n")));
         }
         tokio::time::sleep(POLL).await;
     }

@@ -83,8 +83,13 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
         (
             "ring",
             format!(
-                "{} partitions × {} replicas; {} under-replicated, {} unavailable, {} owned by this frontend",
-                p.total, status.replicas, p.under_replicated, p.unavailable, p.owned
+                "{} partitions × {} replicas; {} under-replicated, {} unavailable, {} owned{}",
+                p.total,
+                status.replicas,
+                p.under_replicated,
+                p.unavailable,
+                p.owned,
+                if status.is_sharded() { "" } else { " by this frontend" }
             ),
         ),
         ("change", change(status)),
@@ -96,7 +101,8 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
     let archive = status.archive.as_ref().map(|archive| ("archive", archive.to_string()));
     let damage = (status.damaged.count > 0).then(|| ("damage", status.damaged.to_string()));
     let obstacles = status.start_obstacles.iter().map(|obstacle| ("start", obstacle.clone()));
-    for (name, value) in head.into_iter().chain(archive).chain(damage).chain(obstacles) {
+    for (name, value) in head.into_iter().chain(shards(status)).chain(archive).chain(damage).chain(obstacles)
+    {
         let _ = writeln!(out, "{name:<9} {value}");
     }
     let mut table = Table::new();
@@ -141,9 +147,21 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
 
 fn frontend(status: &ClusterStatus) -> String {
     let active = status.frontends.iter().find(|frontend| frontend.active);
-    let active = active.map(|active| format!("; {} is active at {}", active.name, active.address));
+    let role = if status.is_sharded() { "leads" } else { "is active" };
+    let active = active.map(|active| format!("; {} {role} at {}", active.name, active.address));
     let up = age(status.uptime_seconds * 1000);
     format!("incarnation {}, up {up}{}", status.incarnation, active.unwrap_or_default())
+}
+
+fn shards(status: &ClusterStatus) -> impl Iterator<Item = (&'static str, String)> {
+    let shards =
+        status.shards().into_iter().zip(crate::shards::lines(status)).filter(|_| status.is_sharded());
+    shards.map(|((shard, _), line)| match status.load_of(&shard) {
+        Some(load) => {
+            ("shard", format!("{line}: {} keys, {} operations/s", load.keys, load.operations_per_second))
+        }
+        None => ("shard", format!("{line}: on its way")),
+    })
 }
 
 fn standbys(status: &ClusterStatus) -> String {

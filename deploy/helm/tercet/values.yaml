@@ -38,7 +38,7 @@ service:
   annotations: {}
 
 frontend:
-  # One is active, the others stand by.
+  # One is active and the others stand by, unless the settings ask for shards: {shards: 2}.
   replicas: 2
   # Overrides image.tag, to upgrade only the frontends.
   tag: ""

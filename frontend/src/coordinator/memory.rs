@@ -353,6 +353,7 @@ impl Admin for MemoryEngine {
 
     fn status(&self) -> ClusterStatus {
         ClusterStatus {
+            loads: Vec::new(),
             cluster_id: "memory".to_owned(),
             ready: self.failure.lock().is_none(),
             epoch: 1,

@@ -30,9 +30,12 @@ pub struct ClusterStatus {
     pub healing: HealingStatus,
     #[serde(default)]
     pub next_failure: NextFailure,
-    /// The active frontend and the standbys that are in touch with it. The gateway fills it in.
+    /// The active frontends, then the standbys that are in touch with them. The gateway fills it in.
     #[serde(default)]
     pub frontends: Vec<FrontendStatus>,
+    /// Of each shard that is served.
+    #[serde(default)]
+    pub loads: Vec<ShardLoad>,
     #[serde(default)]
     pub damaged: DamagedKeys,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -46,6 +49,14 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
+    pub fn is_sharded(&self) -> bool {
+        self.frontends.iter().any(|frontend| !frontend.shards.is_empty())
+    }
+
+    pub fn load_of(&self, shard: &ShardStatus) -> Option<&ShardLoad> {
+        self.loads.iter().find(|load| shard.served && load.first_slot == shard.first_slot)
+    }
+
     /// The shards in order, or the only one. Those of a frontend that has failed are missing.
     pub fn shards(&self) -> Vec<(ShardStatus, &FrontendStatus)> {
         let only = [ShardStatus { first_slot: 0, last_slot: SLOTS - 1, served: true }];
@@ -200,6 +211,22 @@ pub struct ShardStatus {
     pub served: bool,
 }
 
+impl std::fmt::Display for ShardStatus {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.pad(&format!("{}-{}", self.first_slot, self.last_slot))
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ShardLoad {
+    pub first_slot: u16,
+    /// As of the last count, a few seconds ago.
+    pub keys: u64,
+    pub bytes: u64,
+    /// Transactions, and operations on single keys.
+    pub operations_per_second: u64,
+}
+
 /// The ring's current activity.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct RingStatus {
@@ -304,7 +331,7 @@ pub enum Breaker {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct PartitionStatus {
     pub total: usize,
-    /// Partitions that this frontend has taken over.
+    /// Partitions that the active frontends have taken over.
     pub owned: usize,
     /// Partitions with at least one unreachable replica.
     pub under_replicated: usize,

@@ -13,8 +13,8 @@ const OUTCOMES: [&str; 3] = ["done", "failed", "obsolete"];
 
 pub struct Instruments {
     tasks: [[Counter; OUTCOMES.len()]; Kind::ALL.len()],
-    backlog: [Gauge; Kind::ALL.len()],
-    under_way: Gauge,
+    backlog: [m::Share; Kind::ALL.len()],
+    under_way: m::Share,
     oldest_compare: Gauge,
     /// Sent, kept, evicted.
     copied_rows: [Counter; 3],
@@ -36,8 +36,8 @@ impl Default for Instruments {
         let outcomes = |kind: Kind| OUTCOMES.map(|outcome| m::HEALING_TASKS.counter(&[kind.name(), outcome]));
         Self {
             tasks: Kind::ALL.map(outcomes),
-            backlog: Kind::ALL.map(|kind| m::HEALING_BACKLOG.gauge(&[kind.name()])),
-            under_way: m::HEALING_UNDER_WAY.gauge(&[]),
+            backlog: Kind::ALL.map(|kind| m::HEALING_BACKLOG.share(&[kind.name()])),
+            under_way: m::HEALING_UNDER_WAY.share(&[]),
             oldest_compare: m::HEALING_OLDEST_COMPARE.gauge(&[]),
             copied_rows: ["sent", "kept", "evicted"].map(|result| m::COPIED_ROWS.counter(&[result])),
             copied_bytes: m::COPIED_BYTES.counter(&[]),
@@ -65,9 +65,9 @@ impl Instruments {
 
     pub fn backlog(&self, backlog: &Backlog) {
         for kind in Kind::ALL {
-            self.backlog[kind as usize].set(backlog.of(kind) as f64);
+            self.backlog[kind as usize].set(backlog.of(kind) as u64);
         }
-        self.under_way.set(backlog.under_way as f64);
+        self.under_way.set(backlog.under_way as u64);
         self.oldest_compare.set(backlog.oldest_compare.unwrap_or_default().as_secs_f64());
     }
 

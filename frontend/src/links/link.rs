@@ -274,13 +274,19 @@ impl Link {
         authorize(message, self.secret.as_ref())
     }
 
-    fn tell(&self, events: &dyn Events) {
-        let state = self.breaker_state();
-        self.breaker_gauge.set(match state {
+    /// Sets the worker's gauges.
+    pub(crate) fn export(&self) {
+        self.connected_gauge.set(f64::from(self.is_connected()));
+        self.breaker_gauge.set(match self.breaker_state() {
             BreakerState::Closed => 0.0,
             BreakerState::HalfOpen => 0.5,
             BreakerState::Open => 1.0,
         });
+    }
+
+    fn tell(&self, events: &dyn Events) {
+        self.export();
+        let state = self.breaker_state();
         // Only one thread reports at a time, or reports could arrive out of order. The lock is
         // released first, because the callback may change the state again.
         loop {
@@ -353,7 +359,6 @@ impl Link {
         }
         *self.channel.lock() = None;
         if self.connected.swap(false, Ordering::SeqCst) {
-            self.connected_gauge.set(0.0);
             tracing::warn!(worker = %self.id, "link to worker lost");
         }
         self.tell(events);
@@ -390,7 +395,6 @@ impl Link {
         let mut bulk_stream = self.open(bulk, target).await?;
         self.breaker.lock().reset();
         self.connected.store(true, Ordering::SeqCst);
-        self.connected_gauge.set(1.0);
         tracing::info!(worker = %self.id, address = target.address, "link to worker up");
         self.tell(events);
         tokio::select! {

@@ -115,11 +115,18 @@ struct Readiness {
     responses((status = 200, description = "Ready", body = Readiness),
         (status = 503, description = "Not ready", body = Readiness)))]
 pub(super) async fn readyz(State(app): State<Arc<App>>, target: Uri) -> Response {
-    let cluster = app.coordinator.status();
+    let is_about_frontend =
+        path::query(&target).is_ok_and(|query: ReadyQuery| query.scope.as_deref() == Some("frontend"));
+    // A probe of this frontend must not wait for another one.
+    let cluster =
+        if is_about_frontend { app.coordinator.status() } else { app.coordinator.cluster_status().await };
     let mut readiness = Readiness::of(&cluster);
-    if path::query(&target).is_ok_and(|query: ReadyQuery| query.scope.as_deref() == Some("frontend")) {
+    if is_about_frontend {
         let reaches_keys = cluster.epoch > 0 && cluster.partitions.unavailable < cluster.partitions.total;
-        readiness.ready |= reaches_keys && app.gateway.users.is_loaded();
+        let redirects = app.gateway.failover.is_standby()
+            && app.coordinator.shards().is_some_and(|shards| shards.map().leads_elsewhere());
+        readiness.ready |= (reaches_keys || redirects) && app.gateway.users.is_loaded();
+        readiness.reasons.retain(|_| !(redirects && readiness.ready));
     }
     let status = if readiness.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(readiness)).into_response()
@@ -189,10 +196,10 @@ fn without_cluster_gauges(text: &str) -> String {
     responses((status = 200, description = "What `tercet status` shows", body = Object)))]
 pub(super) async fn admin_status(caller: Caller) -> Result<Response, Problem> {
     caller.permit("info", None)?;
+    let status = caller.app.coordinator.cluster_status().await;
     let frontends = caller.app.gateway.failover.frontends();
     let pressure = caller.app.gateway.admission.pressure();
-    Ok(Json(shown_to(&caller, ClusterStatus { frontends, pressure, ..caller.app.coordinator.status() }))
-        .into_response())
+    Ok(Json(shown_to(&caller, ClusterStatus { frontends, pressure, ..status })).into_response())
 }
 
 /// Leaves out the names of keys, unless the caller may list them.

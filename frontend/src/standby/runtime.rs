@@ -14,7 +14,7 @@ use crate::healing::shell::{HEAD_START, changes};
 use crate::membership::MembershipHandle;
 use crate::session::resharding::check_databases;
 
-const UPKEEP: Duration = Duration::from_secs(1);
+const CLEANUP_RETRY: Duration = Duration::from_secs(1);
 /// How long the third copies of the last writes may take. A comparison finds those that don't make
 /// it.
 const LAST_COPIES_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,7 +60,7 @@ impl ShardRuntime {
                     coordinator.keep_reclaiming(),
                     async {
                         while cluster.delete_old_attachments(&coordinator).await.is_err() {
-                            sleep(UPKEEP).await;
+                            sleep(CLEANUP_RETRY).await;
                         }
                     },
                 )
@@ -71,12 +71,7 @@ impl ShardRuntime {
                 cluster.run_sweeps(),
                 cluster.watch_damage(&coordinator),
                 chores,
-                async {
-                    loop {
-                        cluster.refresh();
-                        sleep(UPKEEP).await;
-                    }
-                },
+                cluster.run_upkeep(),
             )
         });
         self.spawn(self.cluster.clone().run_archive());

@@ -9,7 +9,7 @@ use tercet_proto::MESSAGE_BYTES_MAX;
 use tercet_proto::frontends::frontend_server::{Frontend, FrontendServer};
 use tercet_proto::frontends::{
     HttpPart, InputBatch, OutputBatch, PollRequest, ReadReply, ReadRequest, ReplaceReply, ReplaceRequest,
-    Report,
+    Report, StatusReply, StatusRequest,
 };
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::election::POLL_INTERVAL;
 use super::relay::{http, port};
 use super::{Route, Shared};
-use crate::coordinator::shards::remote;
+use crate::coordinator::shards::{overview, remote};
 use crate::membership::check_secret;
 
 pub(crate) fn routes(shared: Arc<Shared>) -> Routes {
@@ -46,6 +46,10 @@ impl Service {
 impl Frontend for Service {
     type RelayStream = BoxStream<'static, Result<OutputBatch, Status>>;
     type ForwardStream = BoxStream<'static, Result<HttpPart, Status>>;
+
+    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
+        self.run(overview::serve(self.0.shards())).await.map(Response::new)
+    }
 
     async fn poll(&self, request: Request<PollRequest>) -> Result<Response<Report>, Status> {
         let PollRequest { report, known_version } = request.into_inner();

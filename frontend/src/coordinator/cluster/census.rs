@@ -84,7 +84,7 @@ impl Census {
     }
 
     /// The last count of this frontend's own.
-    fn last(&self) -> Option<KeyCounts> {
+    pub(super) fn last(&self) -> Option<KeyCounts> {
         self.last.lock().as_ref().filter(|last| last.basis > Basis::Inherited).map(|last| last.counts.clone())
     }
 

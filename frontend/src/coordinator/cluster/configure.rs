@@ -145,7 +145,6 @@ impl Cluster {
         }
         let shards = self.shards_here.load(Ordering::Relaxed);
         self.pages.pager.resize(super::page_bytes(&self.config) / shards);
-        self.pages.update_gauge();
         formed.share(self.config.owner_cache_bytes / shards, Core::cache_bytes, Core::resize_cache);
         formed.share(
             self.config.collection_memory_bytes / OPENED_SHARE / shards,

@@ -33,7 +33,7 @@ impl Cluster {
 
     /// Keeps the list current and stored, for as long as it is polled.
     pub(crate) async fn watch_damage(&self, coordinator: &Coordinator) {
-        let (coordinator, gauge) = (coordinator.as_stored(), DAMAGED_KEYS.gauge(&[]));
+        let (coordinator, gauge) = (coordinator.as_stored(), DAMAGED_KEYS.share(&[]));
         let mut stored = loop {
             match coordinator.get(self.names().damaged()).await {
                 Ok(row) => break row.and_then(|row| decode(row.content.inline_data())).unwrap_or_default(),
@@ -45,7 +45,7 @@ impl Cluster {
         let (mut damaged, mut recheck_at) = (stored.clone(), Instant::now());
         loop {
             self.damaged.lock().clone_from(&damaged);
-            gauge.set(damaged.len() as f64);
+            gauge.set(damaged.len() as u64);
             sleep(PAUSE_MIN).await;
             let began = Instant::now();
             if began >= recheck_at {

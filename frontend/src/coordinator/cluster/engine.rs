@@ -29,6 +29,7 @@ pub struct ClusterEngine(pub Arc<Cluster>);
 
 impl Operations for ClusterEngine {
     fn submit(&self, op: Op) {
+        self.0.traffic.count();
         self.0.start(op);
     }
 
@@ -38,6 +39,7 @@ impl Operations for ClusterEngine {
         need: Need,
         intent: Intent,
     ) -> BoxFuture<'static, Result<Locked, OpError>> {
+        self.0.traffic.count();
         let refusal = match self.0.serving(&keys) {
             Ok(_) if self.0.load() >= self.0.config.operations_max => OpError::Busy,
             Ok(_) => return self.0.begin(keys, need, intent),

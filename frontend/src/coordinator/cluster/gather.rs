@@ -56,6 +56,7 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
         healing,
         next_failure: survey.next_failure,
         frontends: Vec::new(),
+        loads: vec![cluster.shard_load()],
         pressure: Vec::new(),
         damaged: cluster.damaged_keys(),
         archive: cluster.archive.as_ref().map(|shipper| shipper.status()),

@@ -31,7 +31,6 @@ pub(super) struct Instruments {
     takeovers: [Counter; 2],
     clock_conflicts: Counter,
     expired: Counter,
-    owned: Gauge,
     under_replicated: Gauge,
     unavailable: Gauge,
     workers: RwLock<Vec<WorkerHandles>>,
@@ -70,7 +69,6 @@ impl Instruments {
             takeovers: ["owned", "failed"].map(|outcome| m::TAKEOVERS.counter(&[outcome])),
             clock_conflicts: m::CLOCK_CONFLICTS.counter(&[]),
             expired: m::EXPIRED_KEYS.counter(&[]),
-            owned: m::PARTITIONS_OWNED.gauge(&[]),
             under_replicated: m::PARTITIONS_UNDER_REPLICATED.gauge(&[]),
             unavailable: m::PARTITIONS_UNAVAILABLE.gauge(&[]),
             workers: RwLock::default(),
@@ -142,7 +140,6 @@ impl Instruments {
     }
 
     pub(super) fn partitions(&self, status: &PartitionStatus) {
-        self.owned.set(status.owned as f64);
         self.under_replicated.set(status.under_replicated as f64);
         self.unavailable.set(status.unavailable as f64);
     }

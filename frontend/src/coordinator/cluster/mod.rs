@@ -30,6 +30,7 @@ pub(crate) mod roster;
 mod scan;
 mod shares;
 mod transactor;
+mod upkeep;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
@@ -116,6 +117,7 @@ pub struct Cluster {
     /// Wakes the task of each core.
     core_due: Vec<Notify>,
     census: Census,
+    traffic: upkeep::Traffic,
     /// By their stored names: see [`damage`].
     damaged: Mutex<BTreeSet<Key>>,
     instruments: Instruments,
@@ -162,6 +164,7 @@ impl Cluster {
             timers_set: Notify::new(),
             core_due: (0..cores).map(|_| Notify::new()).collect(),
             census: Census::default(),
+            traffic: upkeep::Traffic::default(),
             damaged: Mutex::default(),
             instruments: Instruments::new(),
             asks: Asks::default(),

@@ -2,6 +2,7 @@
 //!
 //! The map only routes. If it is outdated, the workers refuse the shard's previous frontend.
 
+pub(crate) mod overview;
 pub(crate) mod remote;
 mod router;
 
@@ -113,6 +114,11 @@ impl ShardMap {
             Place::There(neighbour) => Some(Destination::There(neighbour.clone())),
             Place::Pending | Place::Moving => None,
         }
+    }
+
+    /// Whether another frontend serves a shard.
+    pub(crate) fn leads_elsewhere(&self) -> bool {
+        self.places.iter().any(|(_, place)| matches!(place, Place::There(_)))
     }
 
     /// Whether no shard is on its way.

@@ -4,6 +4,7 @@ pub(super) mod docs;
 mod lookup;
 pub(super) mod rates;
 mod ring;
+mod shards;
 pub(super) mod status;
 
 use std::fmt::{self, Display, Write};

@@ -6,7 +6,7 @@ use axum::response::Response;
 use http::Uri;
 use tercet_common::{Key, UnixMillis, WorkerId};
 
-use super::{Html, duration, grouped, html, lookup, preview, ring};
+use super::{Html, duration, grouped, html, lookup, preview, ring, shards};
 use crate::coordinator::status::{Breaker, ClusterStatus, Health, Pressure, Role, WorkerStatus};
 use crate::rest::caller::Caller;
 use crate::rest::problem::Problem;
@@ -20,8 +20,14 @@ const COLORS: usize = 8;
 pub(in crate::rest) async fn serve(caller: &Caller, target: &Uri) -> Result<Response, Problem> {
     caller.permit("info", None)?;
     let app = &caller.app;
-    let status =
-        crate::rest::help::shown_to(caller, ClusterStatus::clone(&app.gateway.recent_status(Instant::now())));
+    let status = match app.coordinator.shards() {
+        Some(_) => app.coordinator.cluster_status().await,
+        None => ClusterStatus::clone(&app.gateway.recent_status(Instant::now())),
+    };
+    let status = crate::rest::help::shown_to(
+        caller,
+        ClusterStatus { frontends: app.gateway.failover.frontends(), ..status },
+    );
     let wanted = lookup::wanted(caller, target);
     let mut out = Html::default();
     html!(
@@ -32,8 +38,8 @@ pub(in crate::rest) async fn serve(caller: &Caller, target: &Uri) -> Result<Resp
     let headline = summary(&mut out, &status, &app.gateway.admission.pressure());
 
     html!(out, "<section id='tiles' class='tiles' data-live>");
-    let has_standby =
-        app.gateway.failover.frontends().iter().any(|frontend| frontend.ready && !frontend.active);
+    // Another active frontend takes over as well as a standby does.
+    let has_standby = status.frontends.iter().skip(1).any(|frontend| frontend.ready);
     safety(&mut out, &status, has_standby);
     app.rates.render(&mut out);
     html!(out, "</section><div class='split'><section id='ring' class='card' data-live><h2>Ring</h2>");
@@ -46,6 +52,7 @@ pub(in crate::rest) async fn serve(caller: &Caller, target: &Uri) -> Result<Resp
     html!(out, "</section>");
     workers(&mut out, &status);
     html!(out, "</div>");
+    shards::render(&mut out, &status);
     lookup::render(&mut out, caller, &wanted).await;
     if caller.may("slowlog|get", None) {
         slow_commands(&mut out, &app.gateway.slowlog);

@@ -21,7 +21,7 @@ use tercet_common::ring_config::Active;
 use tercet_common::shards::plan::Stage;
 use tercet_common::shards::{Resharding, Tenure};
 use tercet_common::{Epoch, Incarnation, RingConfig};
-use tercet_proto::frontends::{Phase, Placement, TenureReport};
+use tercet_proto::frontends::{Inheritance, Phase, Placement, TenureReport};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -41,6 +41,7 @@ use crate::coordinator::shards::{Neighbour, Router, ShardMap, Shards};
 use crate::coordinator::{Coordinator, eviction};
 use crate::hub::Hub;
 use crate::runner::reaper;
+use crate::session::command::server::changed_parameters;
 
 /// When the leader fails, each frontend gives this long to each one that has fewer shards, so that they
 /// seldom outbid each other.
@@ -75,6 +76,8 @@ pub(super) struct Sharded<'a> {
     wishes: Wishes,
     vigil: Vigil,
     is_leader: bool,
+    /// It has the values of CONFIG SET that were in force when it joined.
+    has_inherited: bool,
     stopping_since: Option<Instant>,
 }
 
@@ -91,7 +94,8 @@ impl<'a> Sharded<'a> {
         let idle = Arc::new(ClusterEngine(role.instance.cluster.clone())).into();
         let coordinator = Coordinator::sharded(Router { shards: shards.clone(), hub: Hub::default(), idle });
         let gateways = Gateways::over(&role.shared.config, coordinator, role.prometheus.clone());
-        role.inheritance.take().inspect(|inheritance| gateways.inherit(inheritance));
+        let has_inherited =
+            role.inheritance.take().inspect(|inheritance| gateways.inherit(inheritance)).is_some();
         gateways.resp.failover.await_listeners(0);
         gateways.resp.failover.set_resharded();
         role.shared.own.send_replace(Some(gateways.clone()));
@@ -109,6 +113,7 @@ impl<'a> Sharded<'a> {
             wishes: Wishes::default(),
             vigil: Vigil::new(),
             is_leader: false,
+            has_inherited,
             stopping_since: None,
         }
     }
@@ -205,6 +210,11 @@ impl<'a> Sharded<'a> {
         if let Some(placement) = contact.report.as_ref().and_then(|report| report.placement.as_ref()) {
             self.placement.clone_from(placement);
         }
+        if let Some(inheritance) = contact.report.as_ref().and_then(|report| report.inheritance.as_ref())
+            && !std::mem::replace(&mut self.has_inherited, true)
+        {
+            self.gateways.inherit(inheritance);
+        }
         let Some((reason, since)) = contact.failure else { return self.proposal = None };
         let rank = |id| (ring.shards.iter().filter(|shard| shard.active.incarnation.0 == id).count(), id);
         let ahead = self.placement.frontends.iter().filter(|other| {
@@ -250,6 +260,11 @@ impl<'a> Sharded<'a> {
             placement: self.is_leader.then(|| self.placement.clone()),
             has_workers: linked.map(|held| held.cluster.hears_majority()).max(),
         };
+        self.has_inherited |= self.is_leader;
+        self.role.inheritance = self.is_leader.then(|| Inheritance {
+            parameters: changed_parameters(&self.gateways.resp).collect(),
+            ..Inheritance::default()
+        });
         self.role.publish();
     }
 

@@ -8,9 +8,9 @@ use std::sync::{Arc, Weak, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use metrics::{Counter, Gauge};
+use metrics::Counter;
 use parking_lot::Mutex;
-use tercet_common::metrics::{PAGE_CACHE_BYTES, PAGES};
+use tercet_common::metrics::PAGES;
 use tercet_common::pages::{self, Interrupt, Pager, Source};
 use tercet_common::value::Open;
 use tercet_common::{Content, Incarnation, Key, KeyHash, Row, RowId};
@@ -37,7 +37,6 @@ pub(super) struct Pages {
     reads: Counter,
     writes: Counter,
     deletions: Counter,
-    cached_bytes: Gauge,
 }
 
 impl Pages {
@@ -52,12 +51,7 @@ impl Pages {
             reads,
             writes,
             deletions,
-            cached_bytes: PAGE_CACHE_BYTES.gauge(&[]),
         }
-    }
-
-    pub(super) fn update_gauge(&self) {
-        self.cached_bytes.set(self.pager.cached_bytes() as f64);
     }
 
     pub(super) fn sweep_soon(&self, key: &Key) {

@@ -1,0 +1,66 @@
+//! The chores of every second: applying heartbeats, and measuring the shard's load.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use tercet_common::metrics as m;
+
+use super::Cluster;
+use crate::coordinator::KeyCount;
+use crate::coordinator::status::ShardLoad;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Operations on single keys, and transactions.
+#[derive(Default)]
+pub(super) struct Traffic {
+    /// Since the last upkeep.
+    begun: AtomicU64,
+    per_second: AtomicU64,
+}
+
+impl Traffic {
+    pub(super) fn count(&self) {
+        self.begun.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl Cluster {
+    /// Works for as long as it is polled.
+    pub(crate) async fn run_upkeep(&self) {
+        let slots = self.partitions.to_string();
+        let (operations, keys) = (m::SHARD_OPERATIONS.counter(&[&slots]), m::SHARD_KEYS.share(&[&slots]));
+        let (owned, page_bytes) = (m::PARTITIONS_OWNED.share(&[]), m::PAGE_CACHE_BYTES.share(&[]));
+        loop {
+            self.refresh();
+            keys.set(self.shard_load().keys);
+            page_bytes.set(self.pages.pager.cached_bytes() as u64);
+            if let Some(formed) = self.formed() {
+                owned.set(formed.owned() as u64);
+                // The links of a shard that has left were the last to set these gauges.
+                let ring = formed.ring();
+                (0..ring.workers.len())
+                    .filter_map(|member| formed.link(&ring, member))
+                    .for_each(|link| link.export());
+            }
+            let since = Instant::now();
+            tokio::time::sleep(INTERVAL).await;
+            let begun = self.traffic.begun.swap(0, Ordering::Relaxed);
+            operations.increment(begun);
+            let per_second = begun as f64 / since.elapsed().as_secs_f64();
+            self.traffic.per_second.store(per_second.round() as u64, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn shard_load(&self) -> ShardLoad {
+        let (mut total, retired) = (KeyCount::default(), self.numbering.layout().retired);
+        let counts = self.census.last().into_iter().flatten();
+        counts.filter(|(stored, _)| !retired.contains(stored)).for_each(|(_, count)| total += count);
+        ShardLoad {
+            first_slot: *self.partitions.slots().start(),
+            keys: total.live,
+            bytes: total.bytes,
+            operations_per_second: self.traffic.per_second.load(Ordering::Relaxed),
+        }
+    }
+}
