@@ -10,6 +10,7 @@
 //! [`crate::hub::size_limit`] whether they have to wait for it, or are refused.
 
 mod candidates;
+mod elsewhere;
 mod pace;
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use tercet_common::{Content, Row};
 use tokio::time::{Instant, sleep};
 
 use self::candidates::{Candidate, Candidates};
+use self::elsewhere::Elsewhere;
 use self::pace::Pace;
 use super::announced::ValueDetail;
 use super::api::{Change, Coordinator, KeyCounts, OpError};
@@ -49,8 +51,10 @@ pub async fn run(coordinator: Coordinator) {
         limit.until_set().await;
         let settings = limit.settings();
         candidates.clear();
+        let mut elsewhere = Elsewhere::default();
         while settings.bytes_max > 0 && limit.settings() == settings {
-            match round(&coordinator, settings, &mut candidates).await {
+            let elsewhere = elsewhere.bytes(&coordinator, settings).await;
+            match round(&coordinator, settings, elsewhere, &mut candidates).await {
                 Ok((counted, pause_min)) => until_due(limit, settings, counted, pause_min).await,
                 Err(error) => {
                     tracing::debug!(%error, "maxmemory cannot be enforced; will try again");
@@ -88,6 +92,7 @@ async fn until_due(limit: &SizeLimit, settings: Settings, counted: i64, pause_mi
 async fn round(
     coordinator: &Coordinator,
     settings: Settings,
+    elsewhere: i64,
     candidates: &mut Candidates,
 ) -> Result<(i64, Duration), OpError> {
     let (hub, began) = (coordinator.hub().clone(), Instant::now());
@@ -95,17 +100,18 @@ async fn round(
     let end_count = limit.begin_count(settings);
     let counts = coordinator.count().await?;
     let (keys, bytes) = totals(&counts);
-    end_count(bytes.cast_signed());
+    let size = bytes.cast_signed() + elsewhere;
+    end_count(size);
     let (pace, began) = (Pace { count_took: began.elapsed() }, Instant::now());
 
     if settings.policy.order().is_some() && !hub.usage_table().suits(keys) {
         _ = tokio::task::spawn_blocking(move || hub.usage_table().grow_for(keys)).await;
     }
-    match bytes.cast_signed() > settings.bytes_max {
-        true => evict_to_limit(coordinator, settings, &counts, candidates, pace).await?,
+    match size > settings.bytes_max {
+        true => evict_to_limit(coordinator, settings, size, &counts, candidates, pace).await?,
         false => limit.conclude(settings, false),
     }
-    Ok((bytes.cast_signed(), pace.pause(began.elapsed())))
+    Ok((size, pace.pause(began.elapsed())))
 }
 
 /// The number of keys, and their size.
@@ -116,20 +122,21 @@ fn totals(counts: &KeyCounts) -> (u64, u64) {
 async fn evict_to_limit(
     coordinator: &Coordinator,
     settings: Settings,
+    size: i64,
     counts: &KeyCounts,
     candidates: &mut Candidates,
     pace: Pace,
 ) -> Result<(), OpError> {
     let (limit, began) = (coordinator.hub().size_limit(), Instant::now());
     let (keys, bytes) = totals(counts);
-    let mut excess = bytes.cast_signed() - settings.bytes_max + settings.bytes_max / MARGIN_SHARE;
+    let mut excess = size - settings.bytes_max + settings.bytes_max / MARGIN_SHARE;
     while excess > 0 {
         if pace.is_count_due(began.elapsed(), limit.size() > Some(settings.bytes_max))
             || limit.settings() != settings
         {
             return Ok(());
         }
-        let wanted = excess.cast_unsigned().div_ceil(bytes.div_ceil(keys.max(1))).min(BATCH_KEYS_MAX);
+        let wanted = excess.cast_unsigned().div_ceil(bytes.div_ceil(keys.max(1)).max(1)).min(BATCH_KEYS_MAX);
         let victims = candidates.take(coordinator, settings.policy, counts, wanted as usize).await?;
         if victims.is_empty() {
             limit.conclude(settings, true);
