@@ -334,7 +334,13 @@ fn counts_to_wire(mut counts: Counts) -> v1::CountReply {
         expiring,
         bytes,
     };
-    v1::CountReply { live, expiring, bytes, others: counts.into_iter().map(other).collect() }
+    v1::CountReply {
+        heeds_exceptions: true,
+        live,
+        expiring,
+        bytes,
+        others: counts.into_iter().map(other).collect(),
+    }
 }
 
 fn page_to_wire(page: Page) -> v1::ScanReply {

@@ -1,5 +1,6 @@
 //! Each rule of transactions, in the schedule that needs it. `deploy/testing/sim` has the random ones.
 
+mod counts;
 mod exits;
 mod slices;
 mod tap;

@@ -254,6 +254,9 @@ impl Transactions {
         }
         Branch::StepsCarried.reached();
         let (entry, mut records) = (&mut self.entries[at], Vec::new());
+        if entry.recounted_in == Some(checkpoint.segment.number) {
+            entry.recounted_in = Some(self.segment.number);
+        }
         for step in &mut entry.steps {
             step.segment = self.segment.number;
             if !mutants::on(Mutant::TrimWithoutCarry) {

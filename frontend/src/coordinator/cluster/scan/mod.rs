@@ -210,8 +210,12 @@ fn share_out(
 
 async fn count_at(link: &Link, request: v1::CountRequest, timeout: Duration) -> Option<KeyCounts> {
     let mut client = link.client()?;
+    let has_exceptions = !request.except.is_empty();
     let call = client.count(link.authorize(request));
     let reply = tokio::time::timeout(timeout, call).await.ok()?.ok()?.into_inner();
+    if has_exceptions && !reply.heeds_exceptions {
+        return None;
+    }
     let zero = (Database::ZERO, KeyCount { live: reply.live, expiring: reply.expiring, bytes: reply.bytes });
     let others = reply.others.iter().map(count_from_wire).collect::<Option<Vec<_>>>()?;
     Some(std::iter::once(zero).filter(|(_, count)| count.live > 0).chain(others).collect())
