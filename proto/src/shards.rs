@@ -1,7 +1,8 @@
 //! The shards of a ring configuration on the wire. A single one travels as [`crate::active`] says.
 //!
 //! Earlier releases would skip the fields for several shards, and serve their keys past their logs. So
-//! such a configuration also has a member with an invalid id, which they refuse and quote in their logs.
+//! such a configuration also has a member with an invalid id, which they refuse and quote in their logs. It
+//! stays after a merge: a worker that dropped the last resharding could never vote for what was proposed.
 
 use tercet_common::ring_config::Active;
 use tercet_common::shards::{Partitions, Resharding, SHARDS_MAX, Shard};
@@ -10,7 +11,7 @@ use tercet_common::{Epoch, Incarnation, RingConfig};
 use crate::convert::{WireError, database_from_wire};
 use crate::{active, v1};
 
-const NOTICE: &str = "this cluster has shards, which need a newer release of Tercet";
+const NOTICE: &str = "this cluster has had shards, which need a newer release of Tercet";
 
 pub(crate) fn insert(wire: &mut v1::RingConfiguration, config: &RingConfig) {
     wire.resharding = config.resharding.map(|Resharding { epoch, database, setting }| v1::Resharding {
@@ -22,7 +23,6 @@ pub(crate) fn insert(wire: &mut v1::RingConfiguration, config: &RingConfig) {
         [] => {}
         [only] => active::insert(wire, &only.active),
         several => {
-            wire.members.push(v1::RingMember { id: NOTICE.to_owned(), ..v1::RingMember::default() });
             wire.shards.extend(several.iter().map(|Shard { active, since, .. }| v1::RingShard {
                 incarnation: active.incarnation.0,
                 address: active.address.clone(),
@@ -30,6 +30,9 @@ pub(crate) fn insert(wire: &mut v1::RingConfiguration, config: &RingConfig) {
             }));
         }
     }
+    wire.members.extend(
+        config.resharding.map(|_| v1::RingMember { id: NOTICE.to_owned(), ..v1::RingMember::default() }),
+    );
 }
 
 pub(crate) fn take(wire: &mut v1::RingConfiguration) -> Result<(Vec<Shard>, Option<Resharding>), WireError> {
@@ -42,12 +45,14 @@ pub(crate) fn take(wire: &mut v1::RingConfiguration) -> Result<(Vec<Shard>, Opti
         Ok::<_, WireError>(Resharding { epoch: epoch(wire.epoch)?, database, setting })
     });
     let resharding = resharding.transpose()?;
+    if resharding.is_some() {
+        wire.members.pop_if(|member| member.id == NOTICE).ok_or_else(malformed)?;
+    }
     if wire.shards.is_empty() {
         let only = |active| Shard { partitions: Partitions::ALL, active, since: Epoch(0) };
         return Ok((active::take(wire)?.map(only).into_iter().collect(), resharding));
     }
-    let has_notice = wire.members.pop_if(|member| member.id == NOTICE).is_some();
-    if !has_notice || resharding.is_none() || !(2..=SHARDS_MAX).contains(&wire.shards.len()) {
+    if resharding.is_none() || !(2..=SHARDS_MAX).contains(&wire.shards.len()) {
         return Err(malformed());
     }
     let shards =
@@ -65,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shards_survive_the_wire_and_an_earlier_release_reads_only_a_single_one() {
+    fn shards_survive_the_wire_and_an_earlier_release_refuses_them() {
         let members = vec![Member::named(WorkerId::new("w1").unwrap(), 8, "")];
         let first = RingConfig::new("c", Epoch(1), 3, members).unwrap();
         let active = Active::new(Incarnation(7), "a:1".to_owned()).unwrap();
@@ -74,11 +79,8 @@ mod tests {
             let wire = v1::RingConfiguration::from(&config);
             assert_eq!(RingConfig::try_from(wire.clone()).unwrap(), config);
 
-            match RingConfig::try_from(v1::RingConfiguration { shards: Vec::new(), resharding: None, ..wire })
-            {
-                Ok(as_earlier) => assert_eq!(as_earlier.shards, config.shards),
-                Err(error) => assert!(count > 1 && error.to_string().contains(NOTICE), "{error}"),
-            }
+            let as_earlier = v1::RingConfiguration { shards: Vec::new(), resharding: None, ..wire };
+            assert!(RingConfig::try_from(as_earlier).unwrap_err().to_string().contains(NOTICE));
         }
     }
 }
