@@ -170,7 +170,10 @@ impl Coordinator {
     /// With several shards it flushes those of this frontend, each at its own moment.
     pub async fn flush(&self, databases: Databases) -> Result<(), OpError> {
         let Some(shards) = self.shards() else { return self.flush_shard(databases).await };
-        for (nth, visit) in shards.visit_own().await?.iter().enumerate() {
+        if !databases.has(Database::ZERO) {
+            return Err(OpError::OtherShard);
+        }
+        for (nth, visit) in shards.visit_for_flush().await?.iter().enumerate() {
             let flushed = visit.coordinator().flush_shard(Database::ZERO.into()).await;
             flushed.map_err(|error| if nth == 0 { error } else { OpError::Uncertain })?;
         }

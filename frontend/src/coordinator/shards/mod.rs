@@ -171,6 +171,21 @@ impl Shards {
         self.wait_for(ShardMap::visit_own).await
     }
 
+    /// Like [`Self::visit_own`]. Clients flush one frontend after the other, and would miss a shard that is on its
+    /// way. So this waits for any such shard, and fails if one of this frontend's has left meanwhile.
+    pub(super) async fn visit_for_flush(&self) -> Result<Vec<Visit>, OpError> {
+        let asked_of = self.map();
+        let visits = self.wait_for(|map| map.visit_own().filter(|_| map.is_served())).await?;
+        let had =
+            asked_of.places.iter().filter(|(_, place)| matches!(place, Place::Here(_) | Place::Pending));
+        let is_visited = |id| visits.iter().any(|visit| visit.coordinator().partitions().has(id));
+        if had.flat_map(|(range, _)| range.iter()).all(is_visited) {
+            Ok(visits)
+        } else {
+            Err(OpError::OtherShard)
+        }
+    }
+
     pub(crate) async fn wait_for<T>(&self, look: impl Fn(&ShardMap) -> Option<T>) -> Result<T, OpError> {
         let (mut maps, mut found) = (self.map.subscribe(), None);
         let wait = maps.wait_for(|map| {
