@@ -41,6 +41,9 @@ impl Gateway {
         if !(1..=SHARDS_MAX).contains(&count) {
             return Err(format!("a cluster has 1 to {SHARDS_MAX} shards"));
         }
+        if self.coordinator.status().partitions.unavailable > 0 {
+            return Err("some partitions have no quorum; see `tercet status`".to_owned());
+        }
         if count > 1 && self.coordinator.shards().is_none() {
             check_databases(&self.coordinator).await?;
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_common::{Database, Partitions, RingConfig};
+use tercet_common::{Database, Databases, Partitions, RingConfig};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -95,8 +95,9 @@ impl ShardRuntime {
     pub(super) fn close(&self) -> impl Future<Output = Result<Database, String>> + use<> {
         let (cluster, coordinator) = (self.cluster.clone(), self.coordinator.clone());
         let close = async move {
-            // No flush or swap is under way, and none can begin once the log is closing.
-            let turn = coordinator.excluding(Vec::new()).await.map_err(|error| error.to_string())?;
+            // Waits for flushes, swaps and writes to other databases. None can begin once the log is closing.
+            let turn =
+                coordinator.excluding(vec![Databases::OTHERS]).await.map_err(|error| error.to_string())?;
             if coordinator.shows_retired() {
                 return Err("a flush has not ended".to_owned());
             }

@@ -13,8 +13,8 @@ use super::sharded::wire;
 use super::{Role, Route};
 use crate::session::gateway::Gateway;
 
-/// The pause between two attempts to follow the setting.
-const SETTING_RETRY: Duration = Duration::from_secs(30);
+/// The pause between two attempts to follow the setting. One that fails may have held clients up.
+const SETTING_RETRY: Duration = Duration::from_secs(300);
 
 impl Role {
     /// Orders the number of shards that the setting asks for, if that has changed. For the leader only.

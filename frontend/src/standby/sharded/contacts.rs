@@ -31,6 +31,12 @@ pub(super) struct Contact {
     pub(super) trusted_from: Duration,
 }
 
+impl Contact {
+    fn has_failed_lately(&self, now: Duration) -> bool {
+        self.failures > 0 && now < self.trusted_from + PAUSE * (1 << DOUBLINGS_MAX)
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Contacts {
     /// Has the same keys as `polls`.
@@ -39,10 +45,18 @@ pub(super) struct Contacts {
 }
 
 impl Contacts {
-    /// Polls these frontends and no others.
-    pub(super) fn keep(&mut self, wanted: &[Active], shared: &Arc<Shared>, election: impl Fn() -> Election) {
+    /// Polls these frontends, and those whose failures still count.
+    pub(super) fn keep(
+        &mut self,
+        wanted: &[Active],
+        shared: &Arc<Shared>,
+        now: Duration,
+        election: impl Fn() -> Election,
+    ) {
         let is_wanted = |id: &Incarnation| wanted.iter().any(|active| active.incarnation == *id);
-        for (id, _) in self.all.extract_if(.., |id, _| !is_wanted(id)) {
+        for (id, _) in
+            self.all.extract_if(.., |id, contact| !is_wanted(id) && !contact.has_failed_lately(now))
+        {
             self.polls.remove(&id);
         }
         for active in wanted {
@@ -95,8 +109,8 @@ impl Contacts {
             // A frontend that is starting has not found its workers yet, which is no reason for a pause.
             let has_shards = contact.report.as_ref().is_some_and(|report| !report.tenures.is_empty());
             if contact.failure.is_none() && has_shards {
-                let is_in_a_row = now < contact.trusted_from + PAUSE * (1 << DOUBLINGS_MAX);
-                contact.failures = if is_in_a_row { contact.failures.min(DOUBLINGS_MAX) } else { 0 };
+                contact.failures =
+                    if contact.has_failed_lately(now) { contact.failures.min(DOUBLINGS_MAX) } else { 0 };
                 contact.trusted_from = now + PAUSE * (1 << contact.failures);
                 contact.failures += 1;
                 tracing::warn!(address = contact.active.address, reason, "a frontend has failed");

@@ -19,6 +19,8 @@ use crate::standby::runtime::CLOSE_TIMEOUT;
 pub(super) struct Wishes {
     /// A number of shards, and since when.
     count: Option<(usize, Instant)>,
+    /// The logs are being closed for it.
+    is_closing: bool,
     /// The name of the standby that is to lead.
     pub(super) successor: Option<String>,
 }
@@ -47,18 +49,23 @@ impl Sharded<'_> {
         let hosts = self.hosts(&own);
         self.review_order(ring);
         let stage = |shard| stage_of(shard, &hosts);
-        let mut placement = Placement::default();
-        match plan(ring, &hosts, self.wishes.count.map(|(count, _)| count)) {
+        let (mut placement, mut next) = (Placement::default(), None);
+        // Nobody closes a log only to wait for a shard that cannot recover.
+        self.wishes.is_closing |= self.wishes.count.is_some()
+            && ring.shards.iter().all(|shard| stage(shard) == Some(Stage::Serving));
+        match plan(ring, &hosts, self.wishes.count.filter(|_| self.wishes.is_closing).map(|(count, _)| count))
+        {
             Step::Release(tenures) => placement.release = tenures.into_iter().map(wire::tenure).collect(),
             Step::Close => {
                 placement.close = ring.shards.iter().map(Shard::tenure).map(wire::tenure).collect()
             }
-            Step::Move(moves) => self.propose("moving shards", || ring.moved(moves)),
+            Step::Move(moves) => next = Some(ring.moved(moves)),
             Step::Reshard(actives) => {
                 let setting = self.role.shared.config.shards.unwrap_or(resharding.setting);
-                self.propose("resharding", || ring.resharded(actives, resharding.database, setting));
+                next = Some(ring.resharded(actives, resharding.database, setting));
             }
         }
+        self.propose(next);
         let serving = ring.shards.iter().filter(|shard| stage(shard) == Some(Stage::Serving));
         placement.serving = serving.map(|shard| wire::tenure(shard.tenure())).collect();
 
@@ -109,6 +116,7 @@ impl Sharded<'_> {
         if self.wishes.count.take_if(|(_, since)| since.elapsed() >= CLOSE_TIMEOUT).is_some() {
             tracing::warn!("the number of shards stays as it is, because not all logs were closed in time");
         }
+        self.wishes.is_closing &= self.wishes.count.is_some();
     }
 }
 

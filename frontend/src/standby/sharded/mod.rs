@@ -47,8 +47,6 @@ use crate::session::command::server::changed_parameters;
 /// seldom outbid each other.
 const CLAIM_STAGGER: Duration = Duration::from_millis(100);
 const CLAIM_DELAY_MAX: Duration = Duration::from_millis(400);
-/// A proposal that no worker has voted for by then is planned anew.
-const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 const PROPOSAL_PAUSE: Duration = Duration::from_millis(10);
 
 /// The parts of a frontend's report that come from its shards.
@@ -73,6 +71,8 @@ pub(super) struct Sharded<'a> {
     /// By incarnation.
     neighbours: BTreeMap<u64, Arc<Neighbour>>,
     proposal: Option<BoxFuture<'static, ()>>,
+    /// The configuration of the last proposal that it has made as the leader.
+    proposed: Option<RingConfig>,
     wishes: Wishes,
     vigil: Vigil,
     is_leader: bool,
@@ -110,6 +110,7 @@ impl<'a> Sharded<'a> {
             placement: Placement::default(),
             neighbours: BTreeMap::new(),
             proposal: None,
+            proposed: None,
             wishes: Wishes::default(),
             vigil: Vigil::new(),
             is_leader: false,
@@ -199,7 +200,7 @@ impl<'a> Sharded<'a> {
     fn watch(&mut self, mut wanted: Vec<Active>, deposed_at: Option<Duration>, workers: Workers) {
         let (me, now) = (self.me(), self.role.origin.elapsed());
         wanted.retain(|active| active.incarnation != me);
-        self.contacts.keep(&wanted, &self.role.shared, || Election::new(deposed_at, now));
+        self.contacts.keep(&wanted, &self.role.shared, now, || Election::new(deposed_at, now));
         self.contacts.judge(workers, now);
     }
 
@@ -229,18 +230,22 @@ impl<'a> Sharded<'a> {
         }
     }
 
-    /// Does nothing while an earlier proposal is open. The ring shows the outcome.
-    fn propose(&mut self, what: &'static str, next: impl FnOnce() -> RingConfig) {
-        self.proposal.get_or_insert_with(|| {
-            let (register, next) = (self.role.membership.membership(), next());
-            tracing::info!(number = next.epoch.0, shards = next.shards.len(), "{what}");
-            Box::pin(async move {
-                let decided =
-                    timeout(PROPOSAL_TIMEOUT, register.compare_and_swap(Epoch(next.epoch.0 - 1), next));
-                if !matches!(decided.await, Ok(Ok(()))) {
+    /// Replaces the open proposal unless that is the same, which may take as long as the disks need. The ring
+    /// shows the outcome.
+    fn propose(&mut self, next: Option<RingConfig>) {
+        if self.proposal.is_some() && self.proposed == next {
+            return;
+        }
+        self.proposed.clone_from(&next);
+        let register = self.role.membership.membership();
+        self.proposal = next.map(|next| {
+            tracing::info!(number = next.epoch.0, shards = next.shards.len(), "placing the shards");
+            async move {
+                if register.compare_and_swap(Epoch(next.epoch.0 - 1), next).await.is_err() {
                     sleep(PROPOSAL_PAUSE).await;
                 }
-            })
+            }
+            .boxed()
         });
     }
 
