@@ -77,7 +77,7 @@ fn merge(mut all: ClusterStatus, more: ClusterStatus) -> ClusterStatus {
     all.healing.oldest_compare_seconds = ages.map(|(one, other)| one.max(other));
     all.damaged.count += more.damaged.count;
     all.damaged.names.extend(more.damaged.names);
-    all.archive = all.archive.or(more.archive);
+    all.archive = all.archive.into_iter().chain(more.archive).reduce(tercet_archive::shipper::Status::worst);
     all.start_obstacles.extend(more.start_obstacles);
     all.start_obstacles.sort();
     all.start_obstacles.dedup();
