@@ -20,13 +20,22 @@ impl Document {
         database: Database,
         name: &'static str,
     ) -> Result<Self, OpError> {
-        let key = Key::new(database, name).expect("the names of documents are short");
+        let key = key(database, name);
         let row = match coordinator.get(key.clone()).await {
             // Such a cluster has no hidden databases yet.
             Err(OpError::OldWorkers) => None,
             row => row?,
         };
         Ok(Self { key, version: row.as_ref().map(|row| row.ballot), bytes: row.as_deref().map(data_of) })
+    }
+
+    /// Changes whenever the value does, and at times without. Spares another frontend sending the bytes.
+    pub(crate) async fn version(
+        coordinator: &Coordinator,
+        database: Database,
+        name: &'static str,
+    ) -> Result<Option<Ballot>, OpError> {
+        Ok(coordinator.outline(key(database, name)).await?.map(|found| found.row.ballot))
     }
 
     /// Stores the next version. Returns `false` if somebody else has done so since this one was
@@ -40,4 +49,8 @@ impl Document {
             });
         Ok(replaced.await?.1)
     }
+}
+
+fn key(database: Database, name: &'static str) -> Key {
+    Key::new(database, name).expect("the names of documents are short")
 }

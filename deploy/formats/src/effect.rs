@@ -95,7 +95,11 @@ impl Effect {
 }
 
 pub(crate) fn limits(value_bytes_max: usize) -> Limits {
-    Limits { value_bytes_max: value_bytes_max.min(STRING_BYTES_MAX), databases: Database::CLIENTS_MAX }
+    Limits {
+        value_bytes_max: value_bytes_max.min(STRING_BYTES_MAX),
+        databases: Database::CLIENTS_MAX,
+        is_sharded: false,
+    }
 }
 
 /// Why the keys of a command that fails are not loaded.

@@ -42,12 +42,64 @@ async fn clients_see_a_redis_cluster() {
          WATCH b => OK
          MULTI => OK
          INCR b => QUEUED
-         EXEC => [2]",
+         EXEC => [2]
+         CLUSTER COUNTKEYSINSLOT 3300 => 2
+         SELECT 1 => (ERR SELECT is not allowed
+         SORT {b}list BY {b}* GET # => []
+         SORT {b}list BY {b*} => (ERR BY option
+         EVAL return(redis.call('GET','c')) 1 b => nil
+         EVAL return(redis.call('GET','a')) 1 b => (ERR Script attempted to access a non local key
+         EVAL return(redis.call('FLUSHALL')) 0 => (ERR with several shards",
     )
     .await;
+    check(&mut high, "DBSIZE => 0").await;
+    users_and_code_are_shared(&cluster, &mut low, &mut high).await;
+
+    let mut subscriber = client_of(&cluster, "a").await;
+    check(&mut subscriber, "SSUBSCRIBE b => (MOVED\nSUBSCRIBE news => [").await;
+    low.send(b"EVAL \"redis.call('PUBLISH','news',redis.call('INCR','b'))\" 1 b\r\nPUBLISH news 4\r\n").await;
+    for payload in ["3", "4"] {
+        low.reply().await;
+        assert_eq!(
+            subscriber.reply().await,
+            Reply::Array(["message", "news", payload].map(Reply::bulk).into())
+        );
+    }
 
     high.send(b"BLMOVE a {a}done LEFT LEFT 0\r\n").await;
     reshard(&cluster, "1").await;
-    check(&mut low, "RPUSH a job => 1").await;
+    check(&mut low, "RPUSH a job => 1\nSELECT 1 => OK").await;
     assert_eq!(high.reply().await, Reply::bulk("job"));
+
+    check(&mut subscriber, "SSUBSCRIBE a => [\nSSUBSCRIBE b => [").await;
+    reshard(&cluster, "2").await;
+    let ended = subscriber.reply().await.to_string();
+    assert!(ended.contains("sunsubscribe") && ended.ends_with(", 1]"), "{ended}");
+    check(&mut low, "DBSIZE => (ERR database 1 is selected\nSELECT 0 => OK").await;
+    assert_eq!(low.routed("GET b").await, Reply::bulk("3"));
+}
+
+async fn users_and_code_are_shared(cluster: &Cluster, low: &mut Client, high: &mut Client) {
+    let mut guest = client_of(cluster, "a").await;
+    check(low, "ACL SETUSER guest on >secret => OK").await;
+    check(&mut guest, "AUTH guest secret => OK").await;
+    check(low, "ACL DELUSER guest => 1").await;
+    guest.expect_closed().await;
+
+    let load = ["FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('f', function() return 7 end)"];
+    assert_eq!(low.call(&load).await, Reply::bulk("lib"));
+    check(high, "FCALL f 1 a => 7").await;
+    assert_eq!(high.call(&load).await, Reply::bulk("lib"));
+    check(high, "FUNCTION DELETE lib => OK").await;
+    check(low, "FCALL f 1 b => (ERR Function not found\nFUNCTION DELETE lib => OK").await;
+
+    // Enough for both shards to store some.
+    let mut shas = Vec::new();
+    for number in 0..8 {
+        let sha = low.command(&format!("SCRIPT LOAD return({number})")).await.expect_text();
+        check(high, &format!("EVALSHA {sha} 1 a => {number}")).await;
+        shas.push(sha);
+    }
+    check(low, "SCRIPT FLUSH => OK").await;
+    check(high, &format!("SCRIPT EXISTS {} => {:?}", shas.join(" "), [0; 8])).await;
 }

@@ -113,12 +113,23 @@ impl Args {
         key(self.database, name)
     }
 
-    /// The number of a database; `refusal` is the error for one that there is not.
-    pub fn next_database(&mut self, refusal: &'static str) -> Result<Database, CommandError> {
+    /// Refuses an `action` that a cluster of several shards does not have.
+    pub fn check_one_shard(&self, action: &str) -> Result<(), CommandError> {
+        match self.limits.is_sharded {
+            true => Err(CommandError::text(format!("ERR {action} is not allowed in cluster mode"))),
+            false => Ok(()),
+        }
+    }
+
+    /// The number of a database. `action` is for [`Self::check_one_shard`].
+    pub fn next_database(&mut self, action: &str) -> Result<Database, CommandError> {
         const NO_INT: &str = "ERR value is out of range, value must between -2147483648 and 2147483647";
         let number = i32::try_from(self.next_i64()?).map_err(|_| CommandError::text(NO_INT))?;
+        if number != 0 {
+            self.check_one_shard(action)?;
+        }
         let number = u16::try_from(number).ok().filter(|number| *number < self.limits.databases);
-        number.and_then(Database::new).ok_or(CommandError::text(refusal))
+        number.and_then(Database::new).ok_or(CommandError::text("ERR DB index is out of range"))
     }
 
     pub fn next_i64(&mut self) -> Result<i64, CommandError> {

@@ -115,11 +115,13 @@ pub struct Limits {
     pub value_bytes_max: usize,
     /// How many databases there are.
     pub databases: u16,
+    /// The cluster has several shards: a command stays in database 0 and in one hash slot.
+    pub is_sharded: bool,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { value_bytes_max: 64 * 1024 * 1024, databases: Database::CLIENTS_DEFAULT }
+        Self { value_bytes_max: 64 * 1024 * 1024, databases: Database::CLIENTS_DEFAULT, is_sharded: false }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hashbrown::HashMap;
@@ -13,6 +14,10 @@ use super::inbox::{Inbox, Push};
 
 /// A subscription's approximate memory overhead beside its name.
 const SUBSCRIPTION_OVERHEAD_BYTES: usize = 320;
+
+/// Limits on the [`Backlog`].
+const BACKLOG_TIME_MAX: Duration = Duration::from_secs(5);
+const BACKLOG_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The three namespaces of subscriptions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,15 +72,56 @@ impl Subscriptions {
 /// By client id.
 type Subscribers = BTreeMap<u64, Arc<Inbox>>;
 
+/// The first messages after a cluster was divided or merged, for subscribers that are still moving here.
+struct Backlog {
+    messages: Vec<Message>,
+    bytes: usize,
+    since: Instant,
+    /// By address. A client comes again if its standby has to open a new relay stream.
+    arrived: BTreeSet<String>,
+}
+
+/// A queued message must not keep the whole read buffer of its sender alive.
+pub(super) fn detached(message: &Message) -> Message {
+    let (channel, payload) =
+        (Bytes::copy_from_slice(&message.channel), Bytes::copy_from_slice(&message.payload));
+    Message { channel, payload, ..*message }
+}
+
+pub(super) fn weight(message: &Message) -> usize {
+    size_of::<Message>() + message.channel.len() + message.payload.len()
+}
+
 #[derive(Default)]
-struct Table([HashMap<Bytes, Subscribers>; 3]);
+struct Table {
+    by_kind: [HashMap<Bytes, Subscribers>; 3],
+    backlog: Option<Backlog>,
+}
 
 impl Table {
+    fn subscribe(&mut self, inbox: &Arc<Inbox>, kind: Kind, name: &[u8]) {
+        let name = Bytes::copy_from_slice(name);
+        if self.by_kind[kind as usize]
+            .entry(name.clone())
+            .or_default()
+            .insert(inbox.id, inbox.clone())
+            .is_none()
+        {
+            let mut own = inbox.subscriptions.0.lock();
+            own.bytes += Subscriptions::weight(&name);
+            own.by_kind[kind as usize].insert(name);
+        }
+    }
+
+    fn expire_backlog(&mut self) {
+        self.backlog.take_if(|backlog| backlog.since.elapsed() > BACKLOG_TIME_MAX);
+    }
+
     /// The subscribers of the message's channel, then those of each pattern that matches it.
     fn matching(&self, message: &Message) -> impl Iterator<Item = (Option<&Bytes>, &Subscribers)> {
         let kind = if message.is_sharded { Kind::Shard } else { Kind::Channel };
-        let direct = self.0[kind as usize].get(&message.channel).map(|subscribers| (None, subscribers));
-        let patterns = self.0[Kind::Pattern as usize].iter().take_while(|_| !message.is_sharded);
+        let direct = self.by_kind[kind as usize].get(&message.channel).map(|subscribers| (None, subscribers));
+        let patterns = self.by_kind[Kind::Pattern as usize].iter().take_while(|_| !message.is_sharded);
         let patterns = patterns.filter(|(pattern, _)| glob_match(pattern, &message.channel, false));
         direct.into_iter().chain(patterns.map(|(pattern, subscribers)| (Some(pattern), subscribers)))
     }
@@ -88,18 +134,13 @@ pub struct Channels(Mutex<Table>);
 impl Channels {
     /// Subscribes, and calls `confirm` before the first message can reach the inbox.
     pub fn subscribe(&self, inbox: &Arc<Inbox>, kind: Kind, name: &[u8], confirm: impl FnOnce()) {
-        let name = Bytes::copy_from_slice(name);
         let mut table = self.0.lock();
-        if table.0[kind as usize].entry(name.clone()).or_default().insert(inbox.id, inbox.clone()).is_none() {
-            let mut own = inbox.subscriptions.0.lock();
-            own.bytes += Subscriptions::weight(&name);
-            own.by_kind[kind as usize].insert(name);
-        }
+        table.subscribe(inbox, kind, name);
         confirm();
     }
 
     pub fn unsubscribe(&self, inbox: &Inbox, kind: Kind, name: &[u8]) {
-        let by_name = &mut self.0.lock().0[kind as usize];
+        let by_name = &mut self.0.lock().by_kind[kind as usize];
         let Some(subscribers) = by_name.get_mut(name) else { return };
         if subscribers.remove(&inbox.id).is_some() {
             let mut own = inbox.subscriptions.0.lock();
@@ -122,25 +163,47 @@ impl Channels {
         }
     }
 
-    pub(super) fn publish(&self, message: &Message) {
-        // A queued message must not keep the whole read buffer of its sender alive.
-        let detach = || Message {
-            channel: Bytes::copy_from_slice(&message.channel),
-            payload: Bytes::copy_from_slice(&message.payload),
-            ..*message
-        };
-        let mut detached = None;
-        for (pattern, subscribers) in self.0.lock().matching(message) {
-            let push = Arc::new(Push::Message(detached.get_or_insert_with(detach).clone(), pattern.cloned()));
+    /// To this frontend's subscribers.
+    pub(crate) fn publish(&self, message: &Message) {
+        let (mut table, mut copy) = (self.0.lock(), None);
+        let mut copy = || copy.get_or_insert_with(|| detached(message)).clone();
+        table.expire_backlog();
+        if let Some(backlog) =
+            table.backlog.as_mut().filter(|it| it.bytes + weight(message) <= BACKLOG_BYTES_MAX)
+        {
+            backlog.bytes += weight(message);
+            backlog.messages.push(copy());
+        }
+        for (pattern, subscribers) in table.matching(message) {
+            let push = Arc::new(Push::Message(copy(), pattern.cloned()));
             subscribers.values().for_each(|inbox| inbox.push(push.clone()));
             crate::activity::ACTIVITY.deliveries.increment(subscribers.len() as u64);
         }
     }
 
-    /// Gives a message to one client, as far as that has subscribed to it.
-    pub(crate) fn publish_to(&self, inbox: &Inbox, message: &Message) {
-        for (pattern, subscribers) in self.0.lock().matching(message) {
-            if let Some(inbox) = subscribers.get(&inbox.id) {
+    /// Begins the [`Backlog`].
+    pub(crate) fn expect_arrivals(&self) {
+        self.0.lock().backlog =
+            Some(Backlog { messages: Vec::new(), bytes: 0, since: Instant::now(), arrived: BTreeSet::new() });
+    }
+
+    /// Continues the subscriptions of a client from another gateway. It gets those of the backlog's messages,
+    /// or else of the `announced` ones, that it has subscribed to.
+    pub(crate) fn arrive(
+        &self,
+        inbox: &Arc<Inbox>,
+        address: &str,
+        names: &[(Kind, &Bytes)],
+        announced: &[Message],
+    ) {
+        let mut table = self.0.lock();
+        names.iter().for_each(|(kind, name)| table.subscribe(inbox, *kind, name));
+        table.expire_backlog();
+        let is_new = table.backlog.as_mut().is_some_and(|backlog| backlog.arrived.insert(address.to_owned()));
+        for message in
+            table.backlog.as_ref().filter(|_| is_new).map_or(announced, |backlog| &backlog.messages)
+        {
+            for (pattern, _) in table.matching(message).filter(|(_, all)| all.contains_key(&inbox.id)) {
                 inbox.push(Arc::new(Push::Message(message.clone(), pattern.cloned())));
             }
         }
@@ -152,15 +215,15 @@ impl Channels {
 
     /// The names that have a subscriber, in no order.
     pub fn names(&self, kind: Kind) -> Vec<Bytes> {
-        self.0.lock().0[kind as usize].keys().cloned().collect()
+        self.0.lock().by_kind[kind as usize].keys().cloned().collect()
     }
 
     /// How many names have a subscriber.
     pub fn count(&self, kind: Kind) -> usize {
-        self.0.lock().0[kind as usize].len()
+        self.0.lock().by_kind[kind as usize].len()
     }
 
     pub fn subscribers(&self, kind: Kind, name: &[u8]) -> usize {
-        self.0.lock().0[kind as usize].get(name).map_or(0, Subscribers::len)
+        self.0.lock().by_kind[kind as usize].get(name).map_or(0, Subscribers::len)
     }
 }

@@ -15,6 +15,7 @@ pub mod channels;
 pub mod ending;
 pub mod inbox;
 pub mod monitors;
+pub(crate) mod outboxes;
 mod raw;
 pub mod size_limit;
 pub mod tracking;
@@ -34,6 +35,7 @@ use self::channels::Channels;
 use self::ending::EndingHashes;
 use self::inbox::{Inbox, InboxLimits};
 use self::monitors::Monitors;
+use self::outboxes::Outboxes;
 use self::raw::RawStrings;
 use self::size_limit::{Settings, SizeLimit};
 use self::tracking::Tracking;
@@ -51,6 +53,7 @@ pub struct Hub {
 #[derive(Default)]
 struct Shared {
     channels: Channels,
+    outboxes: Outboxes,
     tracking: Tracking,
     monitors: Monitors,
     usage: UsageTable,
@@ -85,6 +88,10 @@ impl Hub {
 
     pub(crate) fn watches(&self) -> &Watches {
         &self.shared.watches
+    }
+
+    pub(crate) fn outboxes(&self) -> &Outboxes {
+        &self.shared.outboxes
     }
 
     pub fn caller(&self) -> Caller {
@@ -163,7 +170,12 @@ impl Hub {
     pub fn send(&self, notices: Vec<Notice>) {
         for notice in notices {
             match notice {
-                Notice::Message(message) => self.channels().publish(&message),
+                Notice::Message(message) => {
+                    self.channels().publish(&message);
+                    if !message.is_sharded {
+                        self.outboxes().send(&message);
+                    }
+                }
                 Notice::ScriptCommand(database, words) => self.monitors().show(database, "lua", &words),
                 Notice::Event(key, event) => self.notify(&key, event),
             }

@@ -67,7 +67,11 @@ pub fn check_key_count(count: usize) -> Result<(), CommandError> {
 
 /// The limits on a call's arguments and result.
 pub fn limits(coordinator: &Coordinator) -> Limits {
-    Limits { value_bytes_max: coordinator.value_bytes_max(), databases: coordinator.databases() }
+    Limits {
+        value_bytes_max: coordinator.value_bytes_max(),
+        databases: coordinator.databases(),
+        is_sharded: coordinator.shards().is_some(),
+    }
 }
 
 /// Starts a call that reads at most one key.

@@ -319,6 +319,12 @@ impl Dispatcher {
                 false => Ok(Decision::Queue),
             };
         }
+        if gateway.coordinator.shards().is_some() {
+            let Poll::Ready(fetched) = command.search.poll_code(cx, gateway, session, (entry, words)) else {
+                return Ok(Decision::Wait);
+            };
+            fetched.inspect_err(|_| session.end_multi(entry))?;
+        }
         let footprint = command.footprint.take().unwrap_or_else(|| pipeline.footprint(session, entry, words));
         let weight = words.iter().map(|word| word.len() + size_of::<Bytes>()).sum::<usize>();
         let weight = weight + session.queued_bytes(entry) + command.value_bytes;

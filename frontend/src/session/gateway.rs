@@ -15,6 +15,7 @@ use super::clients::Clients;
 use super::command::table::CommandTable;
 use super::failover::Failover;
 use super::latency::Monitor;
+use super::neighbours::messages::Senders;
 use super::pause::Pause;
 use super::resharding::Orders;
 use super::saving::Saving;
@@ -55,6 +56,7 @@ pub struct Gateway {
     pub pause: Pause,
     pub failover: Failover,
     pub(crate) reshardings: Orders,
+    pub(crate) senders: Senders,
     pub(crate) scripting: Scripting,
     pub(super) saving: Saving,
     pub(crate) admission: Admission,
@@ -88,6 +90,9 @@ impl Gateway {
         table: &'static CommandTable,
         port: u16,
     ) -> Self {
+        if coordinator.shards().is_some() {
+            coordinator.hub().channels().expect_arrivals();
+        }
         coordinator.hub().set_event_classes(config.keyspace_events);
         coordinator.hub().change_size_limit(|limit| {
             limit.bytes_max = i64::try_from(config.dataset_bytes_max).unwrap_or(i64::MAX);
@@ -113,6 +118,7 @@ impl Gateway {
             pause: Pause::default(),
             failover: Failover::default(),
             reshardings: Orders::default(),
+            senders: Senders::default(),
             started_at: Instant::now(),
             port,
             run_id: format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>()),

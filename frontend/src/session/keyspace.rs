@@ -11,13 +11,19 @@ use tercet_common::{Database, Databases, Key};
 use super::command::Handler;
 use super::command::generic::{flush, swapdb};
 use super::gateway::Gateway;
-use crate::runner::KEYS_MAX;
+use crate::coordinator::Coordinator;
 use crate::runner::program::{Halt, Scope};
+use crate::runner::{self, KEYS_MAX};
+
+pub(super) const NO_FLUSH: &str =
+    "ERR with several shards, a flush cannot be part of a transaction or script; send it by itself";
 
 /// A database as a running transaction sees it.
 #[derive(Clone, Copy)]
 pub(super) struct Keyspace<'a> {
     pub(super) gateway: &'a Gateway,
+    /// With several shards, listings see what the transaction can reach.
+    pub(super) coordinator: &'a Coordinator,
     pub(super) scope: &'a Scope,
     pub(super) database: Database,
 }
@@ -29,11 +35,12 @@ impl Keyspace<'_> {
     }
 
     pub(super) fn call(self, name: &'static str, words: Vec<Bytes>) -> Result<Reply, Halt> {
-        let mut args = Args::new(name, self.database, words);
+        let mut args = Args::new(name, self.database, words).within(runner::limits(self.coordinator));
         let parsed = match name {
+            "flushdb" | "flushall" if args.limits().is_sharded => Err(CommandError::text(NO_FLUSH)),
             "flushdb" => flush::parse(args).map(|()| self.flush(self.database.into())),
             "flushall" => flush::parse(args).map(|()| self.flush(Databases::CLIENTS)),
-            "swapdb" => swapdb::parse(&self.gateway.coordinator, args).map(|pair| self.swap(pair)),
+            "swapdb" => swapdb::parse(self.coordinator, args).map(|pair| self.swap(pair)),
             _ => Ok(self.list(name, &args.rest())),
         };
         parsed.unwrap_or_else(|error| Ok(Reply::Error(error.line())))
@@ -121,7 +128,7 @@ impl Keyspace<'_> {
         match self.gateway.table.find(name.as_bytes()).and_then(|entry| entry.spec.run) {
             Some(Handler::Call(parse)) => self.scope.call(&mut parse(args)?),
             Some(Handler::Data(start)) => Ok(self.scope.wait(async {
-                match start(&self.gateway.coordinator, args) {
+                match start(self.coordinator, args) {
                     Ok(pending) => pending.await,
                     Err(error) => Ok(Reply::Error(error.line())),
                 }

@@ -24,6 +24,7 @@ mod keyspace;
 pub mod latency;
 mod monitor;
 pub(crate) mod multi;
+pub(crate) mod neighbours;
 pub mod pause;
 pub mod pipeline;
 pub(crate) mod resharding;

@@ -168,6 +168,9 @@ impl Instance {
         ring: Arc<RingConfig>,
         membership: Arc<MembershipHandle>,
     ) -> impl Future<Output = ()> + use<> {
+        if ring.resharding.is_some_and(|merge| merge.epoch == ring.epoch) {
+            self.gateways.resp.hub().channels().expect_arrivals();
+        }
         if ring.resharding.is_some() {
             self.gateways.resp.failover.set_resharded();
         }

@@ -8,8 +8,8 @@ use futures_util::stream::BoxStream;
 use tercet_proto::MESSAGE_BYTES_MAX;
 use tercet_proto::frontends::frontend_server::{Frontend, FrontendServer};
 use tercet_proto::frontends::{
-    HttpPart, InputBatch, OutputBatch, PollRequest, ReadReply, ReadRequest, ReplaceReply, ReplaceRequest,
-    Report, StatusReply, StatusRequest,
+    Done, HttpPart, InputBatch, OutputBatch, PollRequest, PublishRequest, ReadReply, ReadRequest,
+    RefreshRequest, ReplaceReply, ReplaceRequest, Report, StatusReply, StatusRequest,
 };
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
@@ -20,6 +20,8 @@ use super::relay::{http, port};
 use super::{Route, Shared};
 use crate::coordinator::shards::{overview, remote};
 use crate::membership::check_secret;
+use crate::session::gateway::Gateway;
+use crate::session::neighbours::documents;
 
 pub(crate) fn routes(shared: Arc<Shared>) -> Routes {
     let secret = shared.config.cluster_secret.clone();
@@ -33,6 +35,12 @@ pub(crate) fn routes(shared: Arc<Shared>) -> Routes {
 struct Service(Arc<Shared>);
 
 impl Service {
+    fn sharded_gateway(&self) -> Result<Arc<Gateway>, Status> {
+        let gateway = self.0.own.borrow().as_ref().map(|gateways| gateways.resp.clone());
+        let sharded = gateway.filter(|gateway| gateway.coordinator.shards().is_some());
+        sharded.ok_or_else(|| Status::unavailable("this frontend knows of only one shard"))
+    }
+
     /// Runs a call's work on the command threads.
     async fn run<T: Send + 'static>(
         &self,
@@ -66,6 +74,21 @@ impl Frontend for Service {
         let report = ours.borrow().clone();
         let placement = (report.version != known_version).then(|| self.0.placement.lock().clone()).flatten();
         Ok(Response::new(Report { placement, ..report }))
+    }
+
+    async fn publish(&self, request: Request<PublishRequest>) -> Result<Response<Done>, Status> {
+        let gateway = self.sharded_gateway()?;
+        self.run(async move {
+            gateway.senders.receive(gateway.hub(), request.into_inner());
+            Ok(Response::new(Done {}))
+        })
+        .await
+    }
+
+    async fn refresh(&self, request: Request<RefreshRequest>) -> Result<Response<Done>, Status> {
+        let gateway = self.sharded_gateway()?;
+        self.run(async move { documents::serve(&gateway, request.into_inner()).await }).await?;
+        Ok(Response::new(Done {}))
     }
 
     async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadReply>, Status> {

@@ -26,7 +26,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         if args.take_keyword("REPLACE") {
             replaces = true;
         } else if args.len() >= 2 && args.take_keyword("DB") {
-            destination = destination.within(args.next_database("ERR DB index is out of range")?);
+            destination = destination.within(args.next_database("Copying to another database")?);
         } else {
             return Err(CommandError::SYNTAX);
         }

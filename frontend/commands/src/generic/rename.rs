@@ -35,8 +35,9 @@ pub(super) const MOVE: Command = Command {
 };
 
 fn move_key(mut args: Args) -> Result<Call, CommandError> {
+    args.check_one_shard("MOVE")?;
     let source = args.next_key()?;
-    let destination = source.clone().within(args.next_database("ERR DB index is out of range")?);
+    let destination = source.clone().within(args.next_database("MOVE")?);
     args.finish()?;
     if source == destination {
         return Err(SAME_KEY);

@@ -85,6 +85,10 @@ fn call(mut args: Args, may_store: bool) -> Result<Call, CommandError> {
             return Err(CommandError::SYNTAX);
         }
     }
+    if args.limits().is_sharded {
+        by.check_slot("BY", &source)?;
+        get.iter().try_for_each(|pattern| pattern.check_slot("GET", &source))?;
+    }
     // A pattern may find the destination, which has to be shown then.
     let finds_keys = by.finds_keys() || get.iter().any(Pattern::finds_keys);
     let access = if finds_keys { Access::Update } else { Access::Overwrite };

@@ -1,7 +1,7 @@
 //! The patterns of BY and GET, which find a value for an item.
 
 use bytes::Bytes;
-use tercet_common::key::KEY_BYTES_MAX;
+use tercet_common::key::{KEY_BYTES_MAX, hash_slot};
 use tercet_common::{Key, Value};
 
 use crate::{CommandError, View};
@@ -37,6 +37,19 @@ impl Pattern {
 
     pub(super) fn finds_keys(&self) -> bool {
         matches!(self, Self::Key { .. })
+    }
+
+    /// Refuses it unless a hash tag before the `*` keeps all its keys in the slot of what is sorted.
+    pub(super) fn check_slot(&self, option: &str, sorted: &Key) -> Result<(), CommandError> {
+        let Self::Key { before, .. } = self else { return Ok(()) };
+        let tag_end = before.iter().skip_while(|b| **b != b'{').position(|b| *b == b'}');
+        if tag_end.is_some_and(|end| end > 1) && hash_slot(before) == sorted.slot() {
+            return Ok(());
+        }
+        Err(CommandError::text(format!(
+            "ERR {option} option of SORT denied in Cluster mode when keys formed by the pattern may be in \
+             different slots."
+        )))
     }
 
     /// The key to look at for an item of what is sorted. `None` also where it would be too long to

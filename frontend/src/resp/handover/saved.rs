@@ -152,14 +152,15 @@ impl SavedSession {
             (labels.name, labels.lib_name, labels.lib_ver) = (self.name, self.lib_name, self.lib_ver);
         }
         if !subscriptions.is_empty() {
-            let announced = gateway.failover.announced.lock();
+            let mut names = Vec::new();
             for (name, kinds) in &subscriptions {
                 for kind in Kind::ALL.into_iter().filter(|kind| kinds & bit(*kind) != 0) {
                     session.account.user().allows_channel(name, kind == Kind::Pattern).then_some(())?;
-                    gateway.hub().channels().subscribe(&client.inbox, kind, name, || ());
+                    names.push((kind, name));
                 }
             }
-            announced.iter().for_each(|message| gateway.hub().channels().publish_to(&client.inbox, message));
+            let announced = gateway.failover.announced.lock();
+            gateway.hub().channels().arrive(&client.inbox, &client.peer.remote, &names, &announced);
         }
         session.is_subscribed = client.is_subscribed();
         if self.is_monitor {

@@ -110,6 +110,14 @@ impl Users {
         }
     }
 
+    /// Puts into force what another frontend has stored.
+    pub(crate) async fn refresh(self: &Arc<Self>) -> Result<(), Failure> {
+        let _alone = self.changing.lock().await;
+        let (document, this) = (self.read().await?, self.clone());
+        self.install(runner::aside(move || this.decode(&document)).await??);
+        Ok(())
+    }
+
     /// Applies `edit` to the stored users, and puts the result into force once it is durable.
     pub(crate) async fn change<T: Send + 'static>(
         self: &Arc<Self>,

@@ -4,9 +4,11 @@ pub(super) mod following;
 mod slots;
 
 use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use tercet_commands::CommandError;
 use tercet_common::key::hash_slot;
 use tercet_common::{Database, PartitionId, Partitions};
@@ -18,9 +20,11 @@ use super::command::pubsub::end_shard_subscription;
 use super::command::server::sentinel::split;
 use super::command::table::Entry;
 use super::gateway::Gateway;
-use super::scripting::invocation::Form;
+use super::keyspace::NO_FLUSH;
+use super::scripting::invocation::{self, Form};
 use crate::coordinator::shards::{Destination, ShardMap, Shards, Visit};
 use crate::hub::channels::Kind;
+use crate::runner::{Failure, Pending};
 
 const UNSERVED: &str = "CLUSTERDOWN Hash slot not served";
 
@@ -46,6 +50,35 @@ pub(super) enum Route {
 pub(super) struct Search {
     slot: Option<Option<u16>>,
     deadline: Option<Instant>,
+    code: Option<Pending>,
+}
+
+impl Search {
+    /// See [`invocation::fetch`].
+    pub(super) fn poll_code(
+        &mut self,
+        cx: &mut Context<'_>,
+        gateway: &Arc<Gateway>,
+        session: &Session,
+        (entry, words): (&Entry, &[Bytes]),
+    ) -> Poll<Result<(), Failure>> {
+        if self.code.is_none() {
+            self.code = invocation::fetch(gateway, commands_of(session, entry, words));
+        }
+        if let Some(code) = &mut self.code {
+            *code = Pending::Ready(ready!(code.poll_unpin(cx))?);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// The command, after those that it runs if it is an EXEC.
+fn commands_of<'a>(
+    session: &'a Session,
+    entry: &'a Entry,
+    words: &'a [Bytes],
+) -> impl Iterator<Item = (&'a Entry, &'a [Bytes])> {
+    session.queued_commands(entry).iter().map(|it| (it.entry, &it.words[..])).chain([(entry, words)])
 }
 
 /// Where a client's commands in flight run.
@@ -84,12 +117,15 @@ impl Routing {
         search: &mut Search,
         now: Instant,
     ) -> Result<Route, CommandError> {
-        let (queue, queued) = (session.queue_of(entry), session.queued_commands(entry));
+        if session.multi.is_some() && matches!(entry.name, "flushall" | "flushdb") {
+            return Err(CommandError::text(NO_FLUSH));
+        }
+        let queue = session.queue_of(entry);
         // These answer without looking at a key.
         if queue.is_some_and(|queue| queue.is_broken || session.watching.has_changed()) {
             return Ok(Route::Frontend);
         }
-        let commands = || queued.iter().map(|it| (it.entry, &it.words[..])).chain([(entry, words)]);
+        let commands = || commands_of(session, entry, words);
         commands().try_for_each(|(entry, _)| check_database(session, entry))?;
         let named = match search.slot {
             Some(known) => known,
@@ -111,6 +147,10 @@ impl Routing {
             // It may use keys that it has not declared.
             None if commands().any(|(entry, _)| Form::of(entry.name).is_some()) => {
                 map.visit_own().map(|visits| visits.into_iter().next())
+            }
+            // While the shards are closed, the outboxes drain before their subscribers move.
+            None if commands().any(|(entry, _)| entry.name == "publish") => {
+                map.places.iter().any(|(range, _)| map.find(range.first).is_some()).then_some(None)
             }
             None => Some(None),
         };

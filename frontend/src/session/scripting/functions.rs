@@ -62,30 +62,55 @@ impl Catalog {
 pub(crate) struct Functions {
     coordinator: Coordinator,
     sandboxes: Arc<Pool>,
-    /// `None` before the first use, and after a change whose outcome is unknown.
-    catalog: tokio::sync::RwLock<Option<Arc<Catalog>>>,
+    /// `None` before the first use. With one shard, also while the outcome of a change is unknown.
+    catalog: Mutex<Option<Arc<Catalog>>>,
+    /// Makes versions reach memory in the order in which they were stored.
+    changing: tokio::sync::Mutex<()>,
 }
 
 impl Functions {
     pub(super) fn new(coordinator: Coordinator, sandboxes: Arc<Pool>) -> Self {
-        Self { coordinator, sandboxes, catalog: None.into() }
+        Self { coordinator, sandboxes, catalog: None.into(), changing: ().into() }
     }
 
     pub(super) fn cached(&self, name: &[u8]) -> Option<Arc<Function>> {
-        self.catalog.try_read().ok()?.as_ref()?.find(name)
+        self.known()?.find(name)
+    }
+
+    pub(super) fn known(&self) -> Option<Arc<Catalog>> {
+        self.catalog.lock().clone()
     }
 
     pub(crate) async fn catalog(&self) -> Result<Arc<Catalog>, Failure> {
-        if let Some(catalog) = &*self.catalog.read().await {
-            return Ok(catalog.clone());
+        if let Some(catalog) = self.known() {
+            return Ok(catalog);
         }
         // The lock is not held while reading: in an outage, clients would time out one by one.
-        let document = Document::read(&self.coordinator, Database::SCRIPTS, DOCUMENT).await?;
-        let mut known = self.catalog.write().await;
-        match &*known {
-            Some(catalog) => Ok(catalog.clone()),
-            None => Ok(known.insert(self.open(&document).await?).clone()),
+        drop(self.changing.lock().await);
+        if let Some(catalog) = self.known() {
+            return Ok(catalog);
         }
+        let document = self.read().await?;
+        let _alone = self.changing.lock().await;
+        match self.known() {
+            Some(catalog) => Ok(catalog),
+            None => self.install(&document).await,
+        }
+    }
+
+    /// Puts into force what another frontend has stored.
+    pub(crate) async fn refresh(&self) -> Result<(), Failure> {
+        let _alone = self.changing.lock().await;
+        self.install(&self.read().await?).await.map(drop)
+    }
+
+    async fn read(&self) -> Result<Document, Failure> {
+        Ok(Document::read(&self.coordinator, Database::SCRIPTS, DOCUMENT).await?)
+    }
+
+    async fn install(&self, document: &Document) -> Result<Arc<Catalog>, Failure> {
+        let catalog = self.open(document).await?;
+        Ok(self.catalog.lock().insert(catalog).clone())
     }
 
     /// Applies `edit` to the stored libraries, again if somebody else changes them meanwhile.
@@ -93,18 +118,16 @@ impl Functions {
         &self,
         edit: impl Fn(&mut Libraries) -> Result<(), String>,
     ) -> Result<(), Failure> {
-        let mut known = self.catalog.write().await;
+        let _alone = self.changing.lock().await;
         loop {
-            let document = Document::read(&self.coordinator, Database::SCRIPTS, DOCUMENT).await?;
-            let mut libraries = match &*known {
-                Some(catalog) if document.bytes.as_ref() == Some(&catalog.dump) => catalog.libraries.clone(),
-                _ => self.open(&document).await?.libraries.clone(),
-            };
+            let document = self.read().await?;
+            let mut libraries = self.open(&document).await?.libraries.clone();
             edit(&mut libraries).map_err(CommandError::text)?;
             let catalog = Catalog::new(libraries)?;
-            *known = None;
+            // With several shards, calls must not wait for the document's shard, and a refresh ends any doubt.
+            self.catalog.lock().take_if(|_| self.coordinator.shards().is_none());
             if document.replace(&self.coordinator, catalog.dump.clone()).await? {
-                *known = Some(catalog);
+                *self.catalog.lock() = Some(catalog);
                 return Ok(());
             }
         }
@@ -121,6 +144,9 @@ impl Functions {
     }
 
     async fn open(&self, document: &Document) -> Result<Arc<Catalog>, Failure> {
+        if let Some(known) = self.known().filter(|known| document.bytes.as_ref() == Some(&known.dump)) {
+            return Ok(known);
+        }
         let texts = document.bytes.as_ref().map(|dump| restore_functions(dump, Config::VALUE_BYTES_CEILING));
         let mut loaded = Vec::new();
         for text in texts.transpose().map_err(CommandError::text)?.unwrap_or_default() {

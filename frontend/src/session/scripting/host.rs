@@ -7,6 +7,7 @@ use tercet_commands::{Args, CommandError, Flag, Notice, Reply};
 use tercet_common::Database;
 use tercet_scripts::{Host, LogLevel, Stop};
 
+use super::confinement::Confinement;
 use super::running::Registration;
 use crate::runner::program::{Halt, Scope};
 use crate::runner::{self, Pending};
@@ -42,6 +43,7 @@ pub(super) struct ScriptHost {
     is_resp3: bool,
     written_bytes: usize,
     monitored_bytes: usize,
+    pub(super) confinement: Option<Confinement>,
     /// Why this host stopped the script.
     pub(super) halt: Option<Halt>,
 }
@@ -67,6 +69,7 @@ impl ScriptHost {
             is_resp3: false,
             written_bytes: 0,
             monitored_bytes: 0,
+            confinement: None,
             halt: None,
         }
     }
@@ -95,7 +98,7 @@ impl ScriptHost {
     }
 
     /// The command that these words name, if this script may call it.
-    fn admit(&self, words: &[Bytes]) -> Result<&'static Entry, CommandError> {
+    fn admit(&mut self, words: &[Bytes]) -> Result<&'static Entry, CommandError> {
         let entry = self.resolve(words)?;
         // Since Redis 7.2 a script may call commands that block. They answer at once.
         if entry.has(Flag::NoScript) && !entry.has(Flag::Blocking) && entry.name != "wait" {
@@ -110,6 +113,9 @@ impl ScriptHost {
         }
         if self.refuses_growth && entry.has(Flag::DenyOom) {
             return Err(CommandError::text(OOM));
+        }
+        if let Some(confinement) = &mut self.confinement {
+            confinement.check(entry, words)?;
         }
         Ok(entry)
     }
@@ -142,27 +148,26 @@ impl ScriptHost {
         let limits = scope.draft().limits();
         let mut args =
             Args::new(entry.name, self.database, words).within(limits).in_script().in_resp3(self.is_resp3);
-        let keyspace = Keyspace { gateway, scope, database: self.database };
+        let coordinator = self.confinement.as_ref().map_or(&gateway.coordinator, |shard| &shard.coordinator);
+        let keyspace = Keyspace { gateway, coordinator, scope, database: self.database };
         match (entry.name, entry.spec.run) {
             (_, Some(Handler::Call(parse))) => {
                 parse(args).map_or_else(refused, |mut call| scope.call(&mut call))
             }
-            ("select", _) => {
-                args.next_database("ERR DB index is out of range").map_or_else(refused, |database| {
-                    self.database = database;
-                    Ok(Reply::OK)
-                })
-            }
+            ("select", _) => args.next_database("SELECT").map_or_else(refused, |database| {
+                self.database = database;
+                Ok(Reply::OK)
+            }),
             (name, _) if Keyspace::serves(name) => keyspace.call(name, args.rest()),
             (_, Some(Handler::Data(run))) if entry.has(Flag::PubSub) => {
-                scope.wait(runner::batch::finish(run(&gateway.coordinator, args)))
+                scope.wait(runner::batch::finish(run(coordinator, args)))
             }
             (_, Some(Handler::Session(run))) if !has_effects(entry) => {
                 // The others may have to wait, and must not be started twice.
                 if scope.is_inline() && !matches!(entry.name, "time" | "ping" | "echo") {
                     return Err(Halt::NeedsThread);
                 }
-                let (session, coordinator) = (&mut self.session, &gateway.coordinator);
+                let session = &mut self.session;
                 match run(&mut SessionContext { gateway, session, may_wait: false, coordinator }, args) {
                     Ok(Pending::Ready(reply)) => Ok(reply),
                     started => scope.wait(runner::batch::finish(started)),

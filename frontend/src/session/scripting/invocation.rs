@@ -9,18 +9,21 @@ use tercet_common::Database;
 use tercet_scripts::{Flags, Outcome, Sandbox};
 
 use super::NO_SANDBOX;
+use super::confinement::Confinement;
 use super::functions::Function;
 use super::host::ScriptHost;
 use super::pace::Pace;
 use super::running::Kind;
 use super::scripts::Stored;
 use crate::activity::ACTIVITY;
+use crate::coordinator::Coordinator;
 use crate::hub::size_limit::Verdict;
-use crate::runner::Failure;
 use crate::runner::atomic::Keys;
 use crate::runner::program::{Halt, Program, Scope};
+use crate::runner::{Failure, Pending, atomic};
 use crate::session::Session;
 use crate::session::command::SessionContext;
+use crate::session::command::table::Entry;
 use crate::session::gateway::Gateway;
 use crate::session::growth::{OOM, refuses_code};
 
@@ -91,6 +94,8 @@ pub(crate) struct Invocation {
     gateway: Arc<Gateway>,
     session: Session,
     database: Database,
+    /// Set if there are several.
+    shard: Option<Box<Coordinator>>,
     form: Form,
     words: Vec<Bytes>,
     /// The same for every run, so that a repeated run asks for the same keys.
@@ -104,7 +109,17 @@ impl Invocation {
         let words = [form.name.into()].into_iter().chain(args.rest()).collect();
         let (gateway, session) = (context.gateway.clone(), context.session.fork());
         let is_over_limit = gateway.hub().size_limit().verdict() == Verdict::Refuse;
-        Self { gateway, session, database: args.database(), form, words, seed: rand::random(), is_over_limit }
+        let shard = context.coordinator.shards().map(|_| Box::new(context.coordinator.clone()));
+        Self {
+            gateway,
+            session,
+            shard,
+            database: args.database(),
+            form,
+            words,
+            seed: rand::random(),
+            is_over_limit,
+        }
     }
 
     /// The keys that the client has declared.
@@ -122,6 +137,11 @@ impl Invocation {
         }
         let code = find(&self.gateway, self.form.source, &self.words[1]).await?;
         let keys = self.keys()?;
+        if self.shard.is_some() && code.flags().is_some_and(|flags| flags.no_cluster) {
+            return Err(
+                CommandError::text("ERR Can not run script on cluster, 'no-cluster' flag is set.").into()
+            );
+        }
         if self.form.is_read_only && code.flags().is_some_and(|flags| !flags.no_writes) {
             return Err(CommandError::text(
                 "ERR Can not execute a script with write flag using *_ro command.",
@@ -153,7 +173,7 @@ impl Invocation {
             false => (&*scripting.sandboxes, Some(scripting.running.enter(kind, self.words.clone()))),
         };
         let is_read_only = self.form.is_read_only || code.flags().is_some_and(|flags| flags.no_writes);
-        let host = ScriptHost::new(
+        let mut host = ScriptHost::new(
             self.gateway.clone(),
             self.session.fork(),
             self.database,
@@ -162,8 +182,10 @@ impl Invocation {
             is_read_only,
             self.is_over_limit && code.flags().is_none(),
         );
-        let host = Arc::new(Mutex::new(host));
         let (keys, args) = self.form.split(&self.words)?;
+        host.confinement =
+            self.shard.as_deref().map(|shard| Confinement::new(shard.clone(), keys, code.flags()));
+        let host = Arc::new(Mutex::new(host));
         let run = |sandbox: &mut Sandbox| match code {
             Code::Script(stored) => sandbox.eval(&stored.script, keys, args, self.seed, host.clone()),
             Code::Function(function) => {
@@ -178,12 +200,45 @@ impl Invocation {
     }
 }
 
+/// Brings the code of these commands into memory. `None` if it is there.
+///
+/// With several shards this comes before a command enters its shard: the shard that stores the code may
+/// be waiting for that one to close.
+pub(crate) fn fetch<'a>(
+    gateway: &Arc<Gateway>,
+    commands: impl Iterator<Item = (&'a Entry, &'a [Bytes])>,
+) -> Option<Pending> {
+    let (mut shas, mut needs_functions) = (Vec::new(), false);
+    for (entry, words) in commands {
+        match Form::of(entry.name).map(|form| form.source) {
+            Some(Source::Sha) if gateway.scripting.scripts.cached_as(&words[1]).is_none() => {
+                shas.push(words[1].clone())
+            }
+            Some(Source::Function) => needs_functions = gateway.scripting.functions.known().is_none(),
+            _ => {}
+        }
+    }
+    let gateway = (needs_functions || !shas.is_empty()).then(|| gateway.clone())?;
+    Some(atomic::start(async move {
+        for sha in shas {
+            gateway.scripting.scripts.find(&sha).await?;
+        }
+        if needs_functions {
+            gateway.scripting.functions.catalog().await?;
+        }
+        Ok(Reply::OK)
+    }))
+}
+
 async fn find(gateway: &Gateway, source: Source, word: &Bytes) -> Result<Code, Failure> {
     let scripting = &gateway.scripting;
     Ok(match source {
         Source::Text => Code::Script(scripting.scripts.add(word.clone(), false).await?),
         Source::Sha => {
-            let script = scripting.scripts.find(word).await?;
+            let script = match gateway.coordinator.shards() {
+                Some(_) => scripting.scripts.find_fetched(word),
+                None => scripting.scripts.find(word).await?,
+            };
             Code::Script(script.ok_or(CommandError::text("NOSCRIPT No matching script. Please use EVAL."))?)
         }
         Source::Function => {

@@ -3,6 +3,7 @@
 //! The interpreter is the crate `tercet_scripts`, the transaction around a run is
 //! [`crate::runner::program`], and the commands are in `command/scripting`.
 
+mod confinement;
 pub(crate) mod functions;
 pub(crate) mod host;
 pub(crate) mod invocation;
@@ -26,7 +27,7 @@ const NO_SANDBOX: &str = "ERR not enough memory for a Lua interpreter";
 
 /// A gateway's state for scripting. What is stored in the cluster is read on first use.
 pub(crate) struct Scripting {
-    pub(crate) scripts: Scripts,
+    pub(crate) scripts: Arc<Scripts>,
     pub(crate) functions: Functions,
     pub(crate) running: Arc<Running>,
     sandboxes: Arc<Pool>,
@@ -37,7 +38,7 @@ impl Scripting {
     pub(crate) fn new(coordinator: &Coordinator) -> Self {
         let sandboxes = Arc::new(Pool::new(Limits::default()));
         Self {
-            scripts: Scripts::new(coordinator.clone(), sandboxes.clone()),
+            scripts: Arc::new(Scripts::new(coordinator.clone(), sandboxes.clone())),
             functions: Functions::new(coordinator.clone(), sandboxes.clone()),
             running: Arc::default(),
             sandboxes,
@@ -49,9 +50,7 @@ impl Scripting {
     pub(super) fn declared_flags(&self, command: &str, words: &[Bytes]) -> Option<Flags> {
         match command {
             "eval" => Script::new(words[1].clone()).ok()?.flags,
-            "evalsha" => {
-                self.scripts.cached(&str::from_utf8(&words[1]).ok()?.to_ascii_lowercase())?.script.flags
-            }
+            "evalsha" => self.scripts.cached_as(&words[1])?.script.flags,
             "fcall" => Some(self.functions.cached(&words[1])?.flags),
             _ => None,
         }

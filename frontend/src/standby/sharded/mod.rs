@@ -42,6 +42,7 @@ use crate::coordinator::{Coordinator, eviction};
 use crate::hub::Hub;
 use crate::runner::reaper;
 use crate::session::command::server::changed_parameters;
+use crate::session::neighbours;
 
 /// When the leader fails, each frontend gives this long to each one that has fewer shards, so that they
 /// seldom outbid each other.
@@ -125,6 +126,7 @@ impl<'a> Sharded<'a> {
         let chores =
             join(reaper::run(gateway.coordinator.clone()), eviction::run(gateway.coordinator.clone()));
         let _chores = AbortOnDropHandle::new(tokio::spawn(chores));
+        let _neighbours = AbortOnDropHandle::new(tokio::spawn(neighbours::run(gateway.clone())));
         let mut users = pin!(timeout(WAIT_MAX, self.gateways.load_users()).fuse());
         while let Some((ring, resharding)) = self.configuration() {
             self.step(&ring, resharding);

@@ -17,6 +17,6 @@ pub(super) const SELECT: Spec = Spec {
 };
 
 fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
-    context.session.select(args.next_database("ERR DB index is out of range")?);
+    context.session.select(args.next_database("SELECT")?);
     Ok(Pending::Ready(Reply::OK))
 }

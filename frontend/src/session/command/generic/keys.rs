@@ -46,8 +46,8 @@ pub(super) const DBSIZE: Spec = Spec {
     ..KEYS
 };
 
-const KEYS_MAX: usize = 1_000_000;
-const KEYS_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(crate) const KEYS_MAX: usize = 1_000_000;
+pub(crate) const KEYS_BYTES_MAX: usize = 64 * 1024 * 1024;
 const PAGE_KEYS: usize = 10_000;
 
 fn start() -> Option<RowId> {
@@ -77,13 +77,18 @@ fn keys(coordinator: &Coordinator, mut args: Args) -> Result<Pending, CommandErr
 }
 
 #[derive(Debug, Default)]
-struct Found {
-    keys: Vec<Reply>,
+pub(crate) struct Found {
+    pub(crate) keys: Vec<Reply>,
     bytes: usize,
 }
 
 impl Found {
-    fn push(&mut self, key: bytes::Bytes, keys_max: usize, bytes_max: usize) -> Result<(), CommandError> {
+    pub(crate) fn push(
+        &mut self,
+        key: bytes::Bytes,
+        keys_max: usize,
+        bytes_max: usize,
+    ) -> Result<(), CommandError> {
         self.bytes += key.len();
         if self.keys.len() >= keys_max || self.bytes > bytes_max {
             return Err(CommandError::text(format!(

@@ -1,7 +1,7 @@
 //! Commands on the whole store.
 
 pub(crate) mod flush;
-mod keys;
+pub(super) mod keys;
 mod scan;
 pub(crate) mod swapdb;
 

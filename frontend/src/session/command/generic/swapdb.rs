@@ -22,6 +22,7 @@ pub(super) const SWAPDB: Spec = Spec {
 };
 
 pub(crate) fn parse(coordinator: &Coordinator, mut args: Args) -> Result<(Database, Database), CommandError> {
+    args.check_one_shard("SWAPDB")?;
     let mut next = |no_number| {
         let number = args.next_i64().ok().and_then(|number| i32::try_from(number).ok());
         number.ok_or(CommandError::text(no_number))

@@ -2,12 +2,15 @@
 
 use tercet_commands::rdb::restore_functions;
 use tercet_commands::{Args, CommandError, Flag, Reply, quoted, wrong_subcommand_arity};
-use tercet_scripts::{Libraries, RestorePolicy};
+use tercet_proto::frontends::Stale;
+use tercet_scripts::{Libraries, Library, RestorePolicy};
 
 use super::{ROW, is_flush_mode, kill, start};
-use crate::runner::Pending;
+use crate::runner::{Failure, Pending};
 use crate::session::command::help::help;
 use crate::session::command::{Handler, SessionContext, Spec};
+use crate::session::gateway::Gateway;
+use crate::session::neighbours::documents::announce;
 use crate::session::scripting::running::Kind;
 
 pub(super) const FUNCTION: Spec = Spec {
@@ -97,16 +100,31 @@ pub(super) const FUNCTION: Spec = Spec {
     ..ROW
 };
 
+async fn change(
+    gateway: &Gateway,
+    edit: impl Fn(&mut Libraries) -> Result<(), String>,
+) -> Result<(), Failure> {
+    gateway.scripting.functions.change(edit).await?;
+    announce(gateway, Stale::Functions).await;
+    Ok(())
+}
+
+/// Cluster clients send each change to every master, so with several shards a repetition is no error.
+fn allow_repetition(gateway: &Gateway, all: &mut Libraries, library: &Library) {
+    if gateway.coordinator.shards().is_some() && all.iter().any(|stored| stored.text == library.text) {
+        all.delete(&library.name);
+    }
+}
+
 fn delete(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     let name = args.next_bytes()?;
-    let delete = move |all: &mut Libraries| match all.delete(&String::from_utf8_lossy(&name)) {
+    // See `allow_repetition`.
+    let may_be_gone = args.limits().is_sharded;
+    let delete = move |all: &mut Libraries| match all.delete(&String::from_utf8_lossy(&name)) || may_be_gone {
         true => Ok(()),
         false => Err("ERR Library not found".to_owned()),
     };
-    start(
-        context,
-        |gateway| async move { gateway.scripting.functions.change(delete).await.map(|()| Reply::OK) },
-    )
+    start(context, |gateway| async move { change(&gateway, delete).await.map(|()| Reply::OK) })
 }
 
 fn dump(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
@@ -123,7 +141,7 @@ fn flush(context: &mut SessionContext<'_>, args: Args) -> Result<Pending, Comman
         return Err(CommandError::text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
     }
     start(context, |gateway| async move {
-        gateway.scripting.functions.change(|all| all.restore(Vec::new(), RestorePolicy::Flush)).await?;
+        change(&gateway, |all| all.restore(Vec::new(), RestorePolicy::Flush)).await?;
         Ok(Reply::OK)
     })
 }
@@ -159,7 +177,11 @@ fn load(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Com
     start(context, |gateway| async move {
         let functions = &gateway.scripting.functions;
         let library = functions.compile(&text).await?;
-        functions.change(|all| all.add(library.clone(), replace)).await?;
+        change(&gateway, |all| {
+            allow_repetition(&gateway, all, &library);
+            all.add(library.clone(), replace)
+        })
+        .await?;
         Ok(Reply::bulk(library.name))
     })
 }
@@ -187,7 +209,11 @@ fn restore(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, 
         for text in texts {
             libraries.push(functions.compile(&text).await?);
         }
-        functions.change(|all| all.restore(libraries.clone(), policy)).await?;
+        change(&gateway, |all| {
+            libraries.iter().for_each(|library| allow_repetition(&gateway, all, library));
+            all.restore(libraries.clone(), policy)
+        })
+        .await?;
         Ok(Reply::OK)
     })
 }

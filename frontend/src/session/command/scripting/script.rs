@@ -6,6 +6,7 @@ use super::{ROW, is_flush_mode, kill, start};
 use crate::runner::Pending;
 use crate::session::command::help::help;
 use crate::session::command::{Handler, SessionContext, Spec};
+use crate::session::neighbours::documents::flush_scripts;
 use crate::session::scripting::running::Kind;
 
 pub(super) const SCRIPT: Spec = Spec {
@@ -101,7 +102,7 @@ fn flush(context: &mut SessionContext<'_>, args: Args) -> Result<Pending, Comman
     if !is_flush_mode(args) {
         return Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
-    start(context, |gateway| async move { gateway.scripting.scripts.flush().await.map(|()| Reply::OK) })
+    start(context, |gateway| async move { flush_scripts(&gateway).await.map(|()| Reply::OK) })
 }
 
 fn load(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {

@@ -100,9 +100,7 @@ fn step(context: &mut SessionContext<'_>, Queued { entry, mut words }: Queued, p
     }
     match entry.spec.run {
         Some(Handler::Call(parse)) => parse(args).map_or_else(|error| Step::Started(Err(error)), Step::Call),
-        Some(Handler::Data(_)) if Keyspace::serves(entry.name) => {
-            on_keyspace(context.gateway.clone(), entry.name, args)
-        }
+        Some(Handler::Data(_)) if Keyspace::serves(entry.name) => on_keyspace(context, entry.name, args),
         Some(Handler::Data(run)) => {
             let when = if entry.has(Flag::Write) { When::Between } else { When::After };
             Step::Outside(when, Box::new(move |coordinator| run(coordinator, args)))
@@ -134,10 +132,12 @@ fn when(entry: &Entry, place: Place) -> Option<When> {
     }
 }
 
-fn on_keyspace(gateway: Arc<Gateway>, name: &'static str, mut args: Args) -> Step {
+fn on_keyspace(context: &SessionContext<'_>, name: &'static str, mut args: Args) -> Step {
+    let (gateway, coordinator) = (context.gateway.clone(), context.coordinator.clone());
     let (database, args) = (args.database(), args.rest());
-    let run =
-        move |scope: &Arc<Scope>| Keyspace { gateway: &gateway, scope, database }.call(name, args.clone());
+    let run = move |scope: &Arc<Scope>| {
+        Keyspace { gateway: &gateway, coordinator: &coordinator, scope, database }.call(name, args.clone())
+    };
     let program = Program { keys: Keys::default(), run: Box::new(run) };
     Step::Program(Box::pin(std::future::ready(Ok(program))))
 }

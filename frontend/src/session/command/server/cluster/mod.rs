@@ -1,5 +1,6 @@
 //! CLUSTER, READONLY, READWRITE and ASKING, with `cluster-enabled` or several shards.
 
+mod keys;
 mod topology;
 
 use std::ops::RangeInclusive;
@@ -16,6 +17,8 @@ use crate::session::command::{Handler, SessionContext, SessionHandler, Spec};
 /// Clients ask whether they speak to a Redis Cluster; this text, to the letter, says no.
 const DISABLED: &str = "ERR This instance has cluster support disabled";
 
+const OF_LISTING: &str = "O(N) for N keys in the slot's partition";
+
 const fn row(name: &'static str, arity: i16, summary: &'static str, run: SessionHandler) -> Spec {
     let (flags, run) = (&[Flag::Stale], Some(Handler::Session(run)));
     Spec { name, arity, flags, group: "cluster", summary, since: "3.0.0", run, ..ROW }
@@ -30,31 +33,39 @@ const REPLICAS: Spec = Spec {
 pub(super) const CLUSTER: Spec = Spec {
     flags: &[],
     complexity: "Depends on subcommand.",
-    notes: "Needs the setting `cluster-enabled`, and has only what [cluster clients](frontends.md#cluster-clients) ask.",
+    notes: "Needs several shards or the setting `cluster-enabled`, and has only what [cluster clients](frontends.md#cluster-clients) ask.",
     subcommands: &[
+        Spec {
+            complexity: OF_LISTING,
+            ..row("countkeysinslot", 3, "Counts the keys in a hash slot.", keys::count)
+        },
+        Spec { complexity: OF_LISTING, ..row("getkeysinslot", 4, "Lists keys of a hash slot.", keys::list) },
         Spec { group: "cluster", run: Some(Handler::Session(|context, _| help(context, "cluster"))), ..HELP },
         row("info", 2, "Returns the state of the cluster.", info),
         row("keyslot", 3, "Returns the hash slot of a key.", key_slot),
         row("myid", 2, "Returns the ID of this frontend.", my_id),
-        Spec { since: "7.2.0", ..row("myshardid", 2, "Returns the ID of the only shard.", my_shard_id) },
+        Spec {
+            since: "7.2.0",
+            ..row("myshardid", 2, "Returns the ID of this frontend's shard.", my_shard_id)
+        },
         row("nodes", 2, "Lists the frontends.", nodes),
         REPLICAS,
-        Spec { since: "7.0.0", ..row("shards", 2, "Describes the only shard.", shards) },
+        Spec { since: "7.0.0", ..row("shards", 2, "Describes the shards.", shards) },
         Spec { name: "slaves", since: "3.0.0", ..REPLICAS },
-        row("slots", 2, "Returns the frontends, which serve all hash slots.", slots),
+        row("slots", 2, "Returns the frontends of each range of hash slots.", slots),
     ],
     ..row("cluster", -2, "A container for Redis Cluster commands.", unsupported)
 };
 
 pub(super) const READONLY: Spec = Spec {
     flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
-    ..row("readonly", 1, "Does nothing: a standby serves all commands anyway.", accept)
+    ..row("readonly", 1, "Does nothing: reads go where writes go.", accept)
 };
 
 pub(super) const READWRITE: Spec = Spec { name: "readwrite", ..READONLY };
 
 pub(super) const ASKING: Spec =
-    Spec { flags: &[Flag::Fast], ..row("asking", 1, "Does nothing: slots never move.", accept) };
+    Spec { flags: &[Flag::Fast], ..row("asking", 1, "Does nothing: a slot moves as a whole.", accept) };
 
 fn check_enabled(context: &SessionContext<'_>) -> Result<(), CommandError> {
     if context.gateway.is_cluster() { Ok(()) } else { Err(CommandError::text(DISABLED)) }
