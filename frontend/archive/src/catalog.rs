@@ -1,222 +1,172 @@
-//! An archive's contents and restorable states, judged from its listing and its documents.
+//! What a whole archive can restore. A moment needs every track of its period.
+//!
+//! Until a track has a base, it continues from the end of the previous period. This *bridge* counts only
+//! if the heads prove that no write lies in between: `docs/protocol.md#the-archive`.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use anyhow::ensure;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::future::try_join_all;
 use tercet_common::UnixMillis;
 
-use crate::objects::{self, Base, Head, LogObject, OWNER, Owner, head_name};
+use crate::objects::{self, Base, OWNER, Owner, RunId, SHARDED_FORMAT, TrackId, UNSHARDED_FORMAT};
 use crate::store::Store;
+use crate::track::{CLOCK_STEP_MAX_MS, Overlap, Run, Span, Track};
 
-const DOCUMENTS_AT_ONCE: usize = 16;
-
-/// Moments that can be restored, both ends included.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Span {
-    pub from: UnixMillis,
-    pub to: UnixMillis,
-}
-
-impl Span {
-    pub fn contains(&self, moment: UnixMillis) -> bool {
-        (self.from..=self.to).contains(&moment)
-    }
-}
-
-pub struct Catalog<'a> {
-    pub(crate) store: &'a Store,
+pub struct Catalog {
     /// Names the cluster that writes the archive. A restore can do without it.
     pub id: Option<u64>,
+    pub format: u32,
+    /// The cluster was resharded, and no track tells of the time after that.
+    has_lost_end: bool,
     /// Oldest first.
-    pub(crate) runs: Vec<Run>,
+    pub(crate) periods: Vec<Period>,
 }
 
-/// A stretch of history in which the archive got every write.
-#[derive(Default)]
-pub(crate) struct Run {
+/// The time between two reshardings.
+pub(crate) struct Period {
     pub(crate) number: u64,
-    pub(crate) head: Option<Head>,
-    /// When a later run began. This one reaches past that only if a clock was wrong.
-    superseded_at: Option<UnixMillis>,
-    /// Oldest first.
-    pub(crate) bases: Vec<Base>,
-    /// With their sizes. They may overlap, because a successor sends again what it does not know to
-    /// have arrived.
-    pub(crate) log: BTreeMap<LogObject, u64>,
-    pub(crate) parts: BTreeMap<String, u64>,
-    /// The documents that do not decode, each with its error.
-    pub(crate) damaged: BTreeMap<String, String>,
+    /// One for each shard, in order. One that is missing has no runs.
+    pub(crate) tracks: Vec<Track>,
 }
 
-/// Frames of a log without a hole.
-#[derive(Clone, Copy)]
-pub(crate) struct Reach {
-    /// The number of the first frame that is not there.
-    pub(crate) end: u64,
-    pub(crate) until: UnixMillis,
-}
-
-impl Run {
-    /// Documents are read before the objects that they name are listed, because they are written
-    /// after them.
-    async fn read(store: &Store, number: u64) -> anyhow::Result<Self> {
-        let (mut run, head) = (Self { number, ..Self::default() }, head_name(number));
-        let names = store.list(&format!("{number:06}/bases")).await?.into_keys().chain([head.clone()]);
-        let get = |name: String| async move { store.get(&name).await.map(|bytes| (name, bytes)) };
-        let documents: Vec<_> =
-            stream::iter(names).map(get).buffered(DOCUMENTS_AT_ONCE).try_collect().await?;
-        for (name, bytes) in documents {
-            let decoded = match bytes {
-                None => continue,
-                Some(bytes) if name == head => {
-                    objects::decode(&name, &bytes).map(|head| run.head = Some(head))
-                }
-                Some(bytes) => objects::decode(&name, &bytes).map(|base| run.bases.push(base)),
-            };
-            run.damaged.extend(decoded.err().map(|error| (name, format!("{error:#}"))));
+impl Period {
+    /// Those of which there is any object, oldest first and without bridges.
+    pub(crate) async fn read_all(store: &Store) -> anyhow::Result<Vec<Self>> {
+        let mut firsts = BTreeSet::from([TrackId::default()]);
+        firsts.extend(store.tracks().await?.into_iter().map(|id| TrackId { nth: 0, ..id }));
+        let mut periods = Vec::new();
+        for first in firsts {
+            let tracks = try_join_all(first.siblings().map(|id| Track::read(store, id))).await?;
+            periods.push(Self { number: first.period, tracks });
         }
-        run.parts = store.list(&format!("{number:06}/parts")).await?;
-        let log = store.list(&format!("{number:06}/log")).await?;
-        run.log = log.into_iter().filter_map(|(name, size)| Some((LogObject::parse(&name)?, size))).collect();
-        Ok(run)
+        periods.retain(|period| period.runs().next().is_some());
+        Ok(periods)
     }
 
-    /// The objects with the frames from `next` on, up to the first hole.
-    pub(crate) fn log_from(&self, mut next: u64) -> impl Iterator<Item = &LogObject> {
-        self.log.keys().filter(move |object| {
-            let continues = (object.first..=object.last).contains(&next);
-            if continues {
-                next = object.last.saturating_add(1);
-            }
-            continues
+    pub(crate) fn runs(&self) -> impl Iterator<Item = (RunId, &Run)> {
+        self.tracks.iter().flat_map(|track| track.runs.iter().map(|run| (track.id_of(run), run)))
+    }
+
+    pub(crate) fn spans(&self) -> Vec<Span> {
+        self.tracks.iter().map(Track::spans).reduce(Span::intersect).unwrap_or_default()
+    }
+
+    /// Small differences between the frontends' clocks do not count.
+    fn overlap(&self, later: &Self) -> Option<Overlap> {
+        let (first, to) = self.runs().map(|(id, run)| (id, run.until())).max_by_key(|(_, until)| *until)?;
+        let starts = later.runs().filter_map(|(id, run)| Some((id, run.head?.began)));
+        let (second, from) = starts.min_by_key(|(_, began)| *began)?;
+        (to.0.saturating_sub(from.0) > CLOCK_STEP_MAX_MS).then_some(Overlap {
+            first,
+            second,
+            span: Span { from, to },
         })
     }
 
-    pub(crate) fn reach(&self, start: u64) -> Reach {
-        let last = self.log_from(start).last();
-        let (end, until) =
-            last.map_or((start, UnixMillis(0)), |last| (last.last.saturating_add(1), last.until));
-        let head = self.head.filter(|head| head.end.number == end);
-        Reach { end, until: head.map_or(until, |head| head.until.max(until)) }
+    /// The first moment after all of its changes, if each log was closed for the resharding that began `next`.
+    fn end_before(&self, next: &Self) -> Option<UnixMillis> {
+        self.tracks.iter().try_fold(UnixMillis(0), |end, track| {
+            let head = track.runs.last()?.head?;
+            let is_final = head.closed_in?.checked_add(1) == Some(next.number);
+            is_final.then(|| end.max(UnixMillis(head.until.0.saturating_add(1))))
+        })
     }
 
-    pub(crate) fn has_parts(&self, base: &Base) -> bool {
-        base.part_names(self.number).all(|name| self.parts.contains_key(&name))
-    }
-
-    /// The bases that can restore anything, oldest first.
-    pub(crate) fn spans(&self) -> Vec<(&Base, Span)> {
-        let (mut spans, mut known) = (Vec::new(), None::<Reach>);
-        for base in self.bases.iter().filter(|base| self.has_parts(base)) {
-            let shared = known.filter(|reach| base.start.number <= reach.end);
-            let reach = known.insert(shared.unwrap_or_else(|| self.reach(base.start.number)));
-            let to = self.superseded_at.map_or(reach.until, |at| at.min(reach.until));
-            spans.extend((base.from <= to).then_some((base, Span { from: base.from, to })));
-        }
-        spans
-    }
-
-    /// The latest moment that it is known to have had.
-    pub(crate) fn until(&self) -> UnixMillis {
-        let times = self.log.keys().map(|object| object.until);
-        times.chain(self.head.map(|head| head.until)).max().unwrap_or_default()
-    }
-
-    fn problems(&self) -> Vec<String> {
-        let (mut missing, head) = (Vec::new(), head_name(self.number));
-        if let Some(first) = self.bases.first() {
-            missing.extend((self.head.is_none() && !self.damaged.contains_key(&head)).then_some(head));
-            // A listing may miss objects that were written while it ran. They lie behind the head.
-            let (mut next, end) = (first.start.number, self.head.map(|head| head.end.number));
-            let ranges = self.log.keys().map(|object| (object.first, object.last));
-            for (first, last) in ranges.chain(end.map(|end| (end, end))) {
-                if first > next && end.is_none_or(|end| next < end) {
-                    missing.push(format!("{:06}/log/{next:012}-*", self.number));
-                }
-                next = next.max(last.saturating_add(1));
+    fn bridge_to(&mut self, next: &mut Self) {
+        let Some(end) = self.end_before(next).filter(|_| self.overlap(next).is_none()) else { return };
+        let heads = self.tracks.iter_mut().filter_map(|track| track.runs.last_mut()?.head.as_mut());
+        heads.for_each(|head| head.until = end);
+        if self.tracks.iter().all(|track| track.last_span().is_some()) {
+            for run in next.tracks.iter_mut().flat_map(|track| &mut track.runs) {
+                let origin = run.head.and_then(|head| head.origin);
+                run.bridge = origin.map(|start| Base { start, from: end, parts: Vec::new() });
             }
         }
-        let parts = self.bases.iter().flat_map(|base| base.part_names(self.number));
-        missing.extend(parts.filter(|name| !self.parts.contains_key(name)));
-        self.damaged
-            .values()
-            .cloned()
-            .chain(missing.iter().map(|name| format!("{name} is missing")))
-            .collect()
     }
 }
 
-impl<'a> Catalog<'a> {
-    pub async fn read(store: &'a Store) -> anyhow::Result<Self> {
-        let owner = store.get(OWNER).await?.and_then(|bytes| objects::decode(OWNER, &bytes).ok());
-        let (id, mut runs, mut superseded_at) = (owner.map(Owner::known_id).transpose()?, Vec::new(), None);
-        for number in store.runs().await?.into_iter().rev() {
-            let run = Run { superseded_at, ..Run::read(store, number).await? };
-            superseded_at = superseded_at.into_iter().chain(run.head.map(|head| head.began)).min();
-            if run.head.is_some() || run.bases.len() + run.log.len() + run.parts.len() + run.damaged.len() > 0
-            {
-                runs.insert(0, run);
+impl Catalog {
+    pub async fn read(store: &Store) -> anyhow::Result<Self> {
+        let owner = store.get(OWNER).await?.and_then(|bytes| objects::decode::<Owner>(OWNER, &bytes).ok());
+        let id = owner.map(Owner::known_id).transpose()?;
+        let mut periods = Vec::<Period>::new();
+        for mut period in Period::read_all(store).await? {
+            if let Some(previous) = periods.last_mut() {
+                previous.bridge_to(&mut period);
             }
+            periods.push(period);
         }
-        ensure!(id.is_some() || !runs.is_empty(), "there is no archive at that location");
-        Ok(Self { store, id, runs })
+        ensure!(id.is_some() || !periods.is_empty(), "there is no archive at that location");
+        let is_resharded = periods.iter().any(|period| period.number > 0);
+        let format =
+            if is_resharded { SHARDED_FORMAT } else { owner.map_or(UNSHARDED_FORMAT, |owner| owner.format) };
+        Ok(Self { id, format, has_lost_end: format == SHARDED_FORMAT && !is_resharded, periods })
+    }
+
+    pub(crate) fn tracks(&self) -> impl Iterator<Item = &Track> {
+        self.periods.iter().flat_map(|period| &period.tracks)
+    }
+
+    /// The number of shards in the last period.
+    pub fn shards(&self) -> usize {
+        self.periods.last().map_or(1, |period| period.tracks.len())
     }
 
     /// Sorted, and with a gap between any two.
     pub fn spans(&self) -> Vec<Span> {
-        let mut spans: Vec<_> = self.runs.iter().flat_map(Run::spans).map(|(_, span)| span).collect();
-        spans.sort();
-        spans.dedup_by(|next, kept| {
-            let overlaps = next.from <= kept.to;
-            if overlaps {
-                kept.to = kept.to.max(next.to);
-            }
-            overlaps
+        Span::unite(self.periods.iter().flat_map(Period::spans))
+    }
+
+    /// Nothing tells which clock was right, so these are restored only after [`Self::keep_runs`].
+    pub fn overlaps(&self) -> Vec<Overlap> {
+        let across = self.periods.iter().enumerate().flat_map(|(nth, period)| {
+            self.periods[nth + 1..].iter().filter_map(|later| period.overlap(later))
         });
-        spans
+        self.tracks().flat_map(Track::overlaps).chain(across).collect()
     }
 
-    /// The times that came twice because a clock was set back, each with the run that had it first.
-    /// Nothing tells which clock was right, so they are restored only after [`Self::keep_run`].
-    pub fn overlaps(&self) -> Vec<(u64, Span)> {
-        let overlap = |run: &Run| {
-            let began = run.superseded_at.filter(|began| *began < run.until())?;
-            Some((run.number, Span { from: began, to: run.until() }))
-        };
-        self.runs.iter().filter_map(overlap).collect()
+    /// Forgets the other runs of these runs' tracks, and the other periods. If none is named, it keeps the last
+    /// run of each shard.
+    pub fn keep_runs(&mut self, runs: &[RunId]) {
+        let number =
+            runs.first().map(|run| run.track.period).or(self.periods.last().map(|period| period.number));
+        self.periods.retain(|period| Some(period.number) == number);
+        for track in self.periods.iter_mut().flat_map(|period| &mut period.tracks) {
+            let named = runs.iter().find(|run| run.track == track.id);
+            if named.is_some() || runs.is_empty() {
+                track.keep_run(named.map(|run| run.number));
+            }
+            track.runs.iter_mut().for_each(|run| run.bridge = None);
+        }
     }
 
-    /// Forgets all runs but one, by default the last.
-    pub fn keep_run(&mut self, number: Option<u64>) {
-        let number = number.or(self.runs.last().map(|run| run.number));
-        self.runs.retain(|run| Some(run.number) == number);
-        self.runs.iter_mut().for_each(|run| run.superseded_at = None);
-    }
-
-    /// The last moment of the archive. `None` if that is unknown or cannot be restored, so that an
-    /// earlier one never passes for it.
+    /// The last moment of the archive: the end of the track that is furthest behind. `None` if that is
+    /// unknown or cannot be restored, so that an earlier one never passes for it.
     pub fn latest(&self) -> Option<UnixMillis> {
-        let run = self.runs.last()?;
-        Some(run.spans().last()?.1.to).filter(|to| run.head.is_some_and(|head| head.until <= *to))
+        let period = self.periods.last().filter(|_| !self.has_lost_end)?;
+        let ends = period.tracks.iter().map(|track| Vec::from_iter(track.last_span()));
+        Some(ends.reduce(Span::intersect)?.pop()?.to)
     }
 
     pub fn bases(&self) -> usize {
-        self.runs.iter().map(|run| run.bases.len()).sum()
+        self.tracks().flat_map(|track| &track.runs).map(|run| run.bases.len()).sum()
     }
 
     /// The size of each log object and each part.
     pub fn sizes(&self) -> impl Iterator<Item = u64> {
-        self.runs.iter().flat_map(|run| run.log.values().chain(run.parts.values())).copied()
+        let runs = self.tracks().flat_map(|track| &track.runs);
+        runs.flat_map(|run| run.log.values().chain(run.parts.values())).copied()
     }
 
     /// The missing objects and the damaged documents.
     pub fn problems(&self) -> Vec<String> {
-        let mut problems: Vec<_> = self.runs.iter().flat_map(Run::problems).collect();
+        let current = self.periods.last().map(|period| period.number);
+        let mut problems: Vec<_> =
+            self.tracks().flat_map(|track| track.problems(Some(track.id.period) == current)).collect();
         problems.extend(self.id.is_none().then(|| format!("the object `{OWNER}` is missing or damaged")));
-        let unfinished = self.runs.last().filter(|run| run.bases.is_empty());
         problems.extend(
-            unfinished.map(|run| format!("{:06}/bases/* is missing, or not complete yet", run.number)),
+            self.has_lost_end.then(|| format!("{}/* is missing, or not written yet", objects::TRACKS)),
         );
         problems
     }

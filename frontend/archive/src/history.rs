@@ -2,12 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::anyhow;
 use tercet_common::{Key, UnixMillis};
 use tercet_core::transactions::names::Names;
 
 use crate::catalog::Catalog;
 use crate::frame::Link;
+use crate::objects::Base;
 use crate::record::{self, Kind, Numbering, Record};
+use crate::track::{Run, Track};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Event {
@@ -100,38 +103,74 @@ impl Follower<'_> {
         events.into_iter().filter(|_| at.0 != 0).for_each(&mut *self.tell);
         Ok(())
     }
+
+    /// Takes the numbering from a base of the first shard, which begins with it.
+    async fn renumber(
+        &mut self,
+        track: &Track,
+        (run, base): (&Run, &Base),
+        progress: &dyn Fn(u64),
+    ) -> anyhow::Result<()> {
+        self.stored = self.key.database().get().into();
+        let first_part = base.part_names(run.number).take(1).collect();
+        track.read_chain(first_part, Link::default(), progress, &mut |record| self.visit(record)).await?;
+        self.settle()
+    }
+
+    async fn follow(&mut self, track: &Track, progress: &dyn Fn(u64)) -> anyhow::Result<()> {
+        self.layout = layout(track.id.names());
+        for run in &track.runs {
+            let mut spans = run.spans();
+            spans.dedup_by_key(|(_, span)| span.to);
+            for (base, span) in spans {
+                self.retired.clear();
+                if track.id.count == 1 && !run.is_bridge(base) {
+                    self.renumber(track, (run, base), progress).await?;
+                }
+                track.read_log((run, base), span.to, progress, &mut |record| self.visit(record)).await?;
+                self.settle()?;
+            }
+        }
+        Ok(())
+    }
 }
 
-impl Catalog<'_> {
-    /// Tells the events of all spans, oldest first. It reads the whole log.
+fn layout(names: Names) -> [Key; 3] {
+    [Names::UNSHARDED.numbering(), names.retired(), names.flushed()]
+}
+
+impl Catalog {
+    /// Tells the events of all spans, oldest first. It reads the whole log of the key's shard.
     pub async fn history(
         &self,
         key: &Key,
         progress: &dyn Fn(u64),
         tell: &mut dyn FnMut(Event),
     ) -> anyhow::Result<()> {
-        for run in &self.runs {
-            let mut spans = run.spans();
-            spans.dedup_by_key(|(_, span)| span.to);
-            for (base, span) in spans {
-                let mut follower = Follower {
-                    key,
-                    layout: [
-                        Names::UNSHARDED.numbering(),
-                        Names::UNSHARDED.retired(),
-                        Names::UNSHARDED.flushed(),
-                    ],
-                    stored: key.database().get().into(),
-                    retired: BTreeSet::new(),
-                    pending: Vec::new(),
-                    tell,
-                };
-                let mut visit = |record| follower.visit(record);
-                // A base begins with the numbering.
-                let first_part = base.part_names(run.number).take(1).collect();
-                self.read_chain(first_part, Link::default(), progress, &mut visit).await?;
-                self.read_log((run, base), span.to, progress, &mut visit).await?;
-                follower.settle()?;
+        let mut follower = Follower {
+            key,
+            layout: layout(Names::UNSHARDED),
+            stored: key.database().get().into(),
+            retired: BTreeSet::new(),
+            pending: Vec::new(),
+            tell,
+        };
+        for period in self.periods.iter().filter(|period| !period.spans().is_empty()) {
+            // Several shards keep one numbering. If no base has it, a bridge leads here.
+            if let [first, _, ..] = &period.tracks[..]
+                && let Some(base) = first
+                    .runs
+                    .iter()
+                    .find_map(|run| Some((run, run.bases.iter().find(|base| run.has_parts(base))?)))
+            {
+                follower
+                    .renumber(first, base, progress)
+                    .await
+                    .map_err(|error| anyhow!(first.id.locate(error)))?;
+            }
+            for track in period.tracks.iter().filter(|track| track.id.names().partitions.has(key.partition()))
+            {
+                follower.follow(track, progress).await.map_err(|error| anyhow!(track.id.locate(error)))?;
             }
         }
         Ok(())

@@ -5,6 +5,8 @@
 //! transaction log ─▶ spool on the workers ─▶ log objects ─┐
 //! scan of all keys ────────────────────────▶ a base ──────┴─▶ replay ─▶ the keys at one moment
 //! ```
+//!
+//! With several shards, each does this for its own keys, in a *track*.
 
 mod catalog;
 mod frame;
@@ -17,9 +19,11 @@ pub mod shipper;
 mod store;
 #[cfg(test)]
 mod tests;
+mod track;
 
-pub use self::catalog::{Catalog, Span};
+pub use self::catalog::Catalog;
 pub use self::history::{Event, EventKind};
-pub use self::objects::{FORMAT, is_archive};
+pub use self::objects::{RunId, TrackId, is_archive};
 pub use self::replay::{BUCKETS, Replay, Restored};
 pub use self::store::{Location, Store};
+pub use self::track::{Overlap, Span};

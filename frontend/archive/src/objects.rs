@@ -1,22 +1,31 @@
 //! The names of an archive's objects, and the objects that are documents.
 
+use std::fmt;
 use std::path::Path;
+use std::str::FromStr;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tercet_common::UnixMillis;
+use tercet_common::shards::SHARDS_MAX;
+use tercet_common::{Partitions, UnixMillis};
+use tercet_core::transactions::names::Names;
 
 use crate::frame::{Link, hash};
 
-pub const FORMAT: u32 = 1;
+pub(crate) const UNSHARDED_FORMAT: u32 = 1;
+/// The format from the first resharding on. Releases without shards must refuse it: they would take the
+/// end of the first track for the latest moment.
+pub(crate) const SHARDED_FORMAT: u32 = 2;
+/// The directory of all tracks but the first.
+pub(crate) const TRACKS: &str = "shards";
 /// The object that makes a place an archive.
 pub(crate) const OWNER: &str = "archive";
 /// An object takes no further frame once it has this size.
 pub(crate) const OBJECT_BYTES: usize = 8 * 1024 * 1024;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Owner {
     pub(crate) format: u32,
     /// Drawn by the cluster, which keeps it with its data.
@@ -27,11 +36,85 @@ impl Owner {
     /// Refuses a format that this release does not know.
     pub(crate) fn known_id(self) -> anyhow::Result<u64> {
         ensure!(
-            self.format == FORMAT,
-            "the archive has format {}, and this release knows {FORMAT}",
+            (UNSHARDED_FORMAT..=SHARDED_FORMAT).contains(&self.format),
+            "the archive has format {}, and this release knows those up to {SHARDED_FORMAT}",
             self.format
         );
         Ok(self.id)
+    }
+}
+
+/// Names a *track*: the archive of one shard for one *period*, which is the time between two reshardings.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct TrackId {
+    /// The number of the ring configuration that began the period; 0 before the first resharding.
+    pub period: u64,
+    pub count: usize,
+    /// Below `count`.
+    pub nth: usize,
+}
+
+impl Default for TrackId {
+    fn default() -> Self {
+        Self { period: 0, count: 1, nth: 0 }
+    }
+}
+
+impl TrackId {
+    pub(crate) fn names(self) -> Names {
+        Names { partitions: Partitions::split(self.count).nth(self.nth).expect("`nth` is below `count`") }
+    }
+
+    /// The tracks of its period.
+    pub(crate) fn siblings(self) -> impl Iterator<Item = Self> {
+        (0..self.count).map(move |nth| Self { nth, ..self })
+    }
+
+    /// `None` for the first track, which lies at the top of the archive.
+    pub(crate) fn directory(self) -> Option<String> {
+        (self.period > 0).then(|| format!("{TRACKS}/{:06}-{}-of-{}", self.period, self.nth + 1, self.count))
+    }
+
+    pub(crate) fn parse(directory: &str) -> Option<Self> {
+        let (period, shard) = directory.split_once('/')?.1.split_once('-')?;
+        let (number, count) = shard.split_once("-of-")?;
+        let nth = number.parse::<usize>().ok()?.checked_sub(1)?;
+        let id = Self { period: period.parse().ok()?, count: count.parse().ok()?, nth };
+        (nth < id.count && id.count <= SHARDS_MAX && id.directory()? == directory).then_some(id)
+    }
+
+    /// Completes a message that names one of its objects.
+    pub(crate) fn locate(self, message: impl fmt::Display) -> String {
+        self.directory()
+            .map_or_else(|| format!("{message:#}"), |directory| format!("in {directory}: {message:#}"))
+    }
+}
+
+/// A run, as `--run` names it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RunId {
+    pub(crate) track: TrackId,
+    pub(crate) number: u64,
+}
+
+impl fmt::Display for RunId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.track.directory().iter().try_for_each(|directory| write!(f, "{directory}/"))?;
+        self.number.fmt(f)
+    }
+}
+
+impl FromStr for RunId {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let (track, number) = match text.rsplit_once('/') {
+            Some((directory, number)) => (TrackId::parse(directory), number),
+            None => (Some(TrackId::default()), text),
+        };
+        let (track, number) =
+            track.zip(number.parse().ok()).context("expected a run such as 2 or shards/000007-1-of-3/2")?;
+        Ok(Self { track, number })
     }
 }
 
@@ -44,6 +127,13 @@ pub(crate) struct Head {
     pub(crate) end: Link,
     /// The frames before `end` hold every change before this time.
     pub(crate) until: UnixMillis,
+    /// The start of the run's log, if that has every change since the period began.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) origin: Option<Link>,
+    /// The number of the ring configuration in which the transaction log was closed at `end`. That is the
+    /// end of the period only if the very next configuration is the resharding.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) closed_in: Option<u64>,
 }
 
 /// A scan of all keys. Each is shown as it was at some time between `start` and `from`.
@@ -84,7 +174,7 @@ pub(crate) fn run_of(directory: &str) -> Option<u64> {
 /// Whether a directory holds an archive, or the remains of one.
 pub fn is_archive(directory: &Path) -> bool {
     let mut names = directory.read_dir().into_iter().flatten().flatten().map(|entry| entry.file_name());
-    names.any(|name| name == OWNER || name.to_str().and_then(run_of).is_some())
+    names.any(|name| name == OWNER || name == TRACKS || name.to_str().and_then(run_of).is_some())
 }
 
 pub(crate) fn head_name(run: u64) -> String {

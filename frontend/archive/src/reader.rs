@@ -6,10 +6,11 @@ use anyhow::{Context, ensure};
 use futures_util::{Stream, StreamExt, stream};
 use tercet_common::UnixMillis;
 
-use crate::catalog::{Catalog, Run};
+use crate::catalog::Catalog;
 use crate::frame::{Frame, Link};
 use crate::objects::{Base, LogObject, start_of_part};
 use crate::record::Record;
+use crate::track::{Run, Track};
 
 const OBJECTS_AT_ONCE: usize = 16;
 
@@ -59,7 +60,18 @@ impl Run {
     }
 }
 
-impl Catalog<'_> {
+impl Catalog {
+    /// Reads every object, and names those that are damaged or missing.
+    pub async fn verify(&self, progress: &dyn Fn(u64)) -> Vec<String> {
+        let mut problems = self.problems();
+        for track in self.tracks() {
+            problems.extend(track.verify(progress).await.iter().map(|problem| track.id.locate(problem)));
+        }
+        problems
+    }
+}
+
+impl Track {
     fn fetch(&self, names: Vec<String>) -> impl Stream<Item = (String, anyhow::Result<Vec<Frame>>)> + Unpin {
         let fetch = move |name: String| async move {
             let frames = self.store.get(&name).await.and_then(|bytes| {
@@ -110,9 +122,8 @@ impl Catalog<'_> {
         Ok(())
     }
 
-    /// Reads every object, and names those that are damaged or missing.
-    pub async fn verify(&self, progress: &dyn Fn(u64)) -> Vec<String> {
-        let mut problems = self.problems();
+    async fn verify(&self, progress: Progress<'_>) -> Vec<String> {
+        let mut problems = Vec::new();
         for run in &self.runs {
             let lost = run.lost_bases().into_iter();
             problems.extend(lost.map(|start| format!("{:06}/bases/{start:012}-* is missing", run.number)));

@@ -1,4 +1,4 @@
-//! Computes the keys of one moment from a base and the log behind it.
+//! Computes the keys of one moment from a base and the log behind it, for each shard.
 //!
 //! The records are first sorted by key into temporary files, the *buckets*. So all of the input is
 //! checked before any key is given out, and only one bucket's keys are in memory at a time.
@@ -10,14 +10,16 @@ use std::io::{BufRead, BufReader, BufWriter, Read, Seek, Write};
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use prost::Message;
+use tercet_common::key::hash_slot;
 use tercet_common::value::{Damaged, Open};
-use tercet_common::{DataType, Database, Key, UnixMillis, Value, pages};
+use tercet_common::{DataType, Database, Key, PartitionId, UnixMillis, Value, pages};
 use tercet_core::transactions::names::Names;
 
-use crate::catalog::{Catalog, Run};
+use crate::catalog::Catalog;
 use crate::frame::{Link, hash};
-use crate::objects::Base;
+use crate::objects::{Base, TrackId};
 use crate::record::{self, Kind, Numbering, Record};
+use crate::track::{Overlap, Run, Track};
 
 /// A key is in the same bucket in every replay, so that a restore can resume.
 pub const BUCKETS: usize = 128;
@@ -33,9 +35,10 @@ pub struct Restored {
 
 pub struct Replay {
     moment: UnixMillis,
-    /// The base shows no change from this time on.
-    exact_from: UnixMillis,
+    /// For each leg, the names of its shard, and the time from which its base shows no change.
+    legs: Vec<(Names, UnixMillis)>,
     numbering: Numbering,
+    /// Each record follows the index of its leg and its length.
     buckets: Vec<BufWriter<File>>,
 }
 
@@ -84,11 +87,43 @@ impl Version {
     }
 }
 
+fn partition_of(name: &[u8]) -> PartitionId {
+    PartitionId::of_slot(hash_slot(name))
+}
+
 fn in_temporary_files() -> String {
     format!("writing to {} (set TMPDIR to use another directory)", std::env::temp_dir().display())
 }
 
-impl Catalog<'_> {
+/// The part of a replay that one track gives.
+struct Leg<'a> {
+    track: &'a Track,
+    run: &'a Run,
+    base: &'a Base,
+    moment: UnixMillis,
+    /// The keys of the track's other partitions come from a base of a later period.
+    partitions: BTreeSet<PartitionId>,
+}
+
+impl Leg<'_> {
+    fn bytes(&self) -> u64 {
+        let Self { run, base, moment, .. } = self;
+        let log = run.log_until(base, *moment).into_iter().map(|object| run.log[object]);
+        log.chain(base.part_names(run.number).map(|name| run.parts[&name])).sum()
+    }
+}
+
+impl Track {
+    /// The bases to try for a moment, nearest first.
+    fn bases_for(&self, moment: UnixMillis) -> impl Iterator<Item = (&Run, &Base)> {
+        self.runs.iter().rev().flat_map(move |run| {
+            let spans = run.spans().into_iter().rev().filter(move |(_, span)| span.contains(moment));
+            spans.take(2).map(move |(base, _)| (run, base))
+        })
+    }
+}
+
+impl Catalog {
     /// Reads what a moment needs. `is_wanted` chooses among clients' keys by name. `progress` is told
     /// the bytes read so far, and their total. If the nearest base fails, the one before it is tried.
     pub async fn replay(
@@ -97,67 +132,102 @@ impl Catalog<'_> {
         is_wanted: &dyn Fn(&[u8]) -> bool,
         progress: &dyn Fn(u64, u64),
     ) -> anyhow::Result<Replay> {
-        if let Some((run, _)) = self.overlaps().iter().find(|(_, span)| span.contains(moment)) {
+        if let Some(Overlap { first, second, .. }) =
+            self.overlaps().iter().find(|it| it.span.contains(moment))
+        {
             bail!(
-                "a clock was set back, so that moment came twice: use --run {run} if the clock was right before, \
-                 or --run {} if it was right afterwards",
-                run + 1
+                "a clock was set back, so that moment came twice: use --run {first} if the clock was right before, \
+                 or --run {second} if it was right afterwards"
             );
         }
-        let mut failure = None;
-        for run in self.runs.iter().rev() {
-            let spans = run.spans().into_iter().rev();
-            for (base, _) in spans.filter(|(_, span)| span.contains(moment)).take(2) {
-                match self.replay_base((run, base), moment, is_wanted, progress).await {
-                    Ok(replay) => return Ok(replay),
-                    Err(error) => _ = failure.get_or_insert(error),
+        let (mut failure, mut failed) = (None, Vec::new());
+        'plans: while let Some(legs) = self.plan(moment, &failed) {
+            let (total, read) = (legs.iter().map(Leg::bytes).sum(), std::cell::Cell::new(0));
+            let progress = |bytes| {
+                read.set(read.get() + bytes);
+                progress(read.get(), total);
+            };
+            let mut replay = Replay::new(moment)?;
+            for leg in &legs {
+                if let Err(error) = replay.read(leg, is_wanted, &progress).await {
+                    failure.get_or_insert(anyhow!(leg.track.id.locate(error)));
+                    failed.push(leg.track.id);
+                    continue 'plans;
                 }
             }
+            return Ok(replay);
         }
         Err(failure.unwrap_or_else(|| anyhow!("the archive does not have that moment")))
     }
 
-    async fn replay_base(
-        &self,
-        (run, base): (&Run, &Base),
-        moment: UnixMillis,
-        is_wanted: &dyn Fn(&[u8]) -> bool,
-        progress: &dyn Fn(u64, u64),
-    ) -> anyhow::Result<Replay> {
-        let parts: Vec<_> = base.part_names(run.number).collect();
-        let log = run.log_until(base, moment).into_iter().map(|object| run.log[object]);
-        let (total, read) =
-            (log.chain(parts.iter().map(|name| run.parts[name])).sum(), std::cell::Cell::new(0));
-        let progress = |bytes| {
-            read.set(read.get() + bytes);
-            progress(read.get(), total);
-        };
-        let buckets: Result<_, _> = (0..BUCKETS).map(|_| tempfile::tempfile().map(BufWriter::new)).collect();
-        let buckets = buckets.with_context(in_temporary_files)?;
-        let mut replay = Replay { moment, exact_from: base.from, numbering: Numbering::default(), buckets };
-        let (numbering, retired) = (Names::UNSHARDED.numbering(), Names::UNSHARDED.retired());
-        let mut sort = |record: Record| {
-            if record.is_of(&numbering) {
-                replay.numbering = Numbering::parse(&record.data)?;
-            } else if record.is_of(&retired) {
-                (0..BUCKETS).try_for_each(|bucket| replay.append(bucket, &record))?;
-            } else if record.is_hidden() || is_wanted(&record.key) {
-                replay.append(hash(&record.key) as usize % BUCKETS, &record)?;
+    /// Legs that lead each partition from a base to the moment, oldest period first. It skips one base of a
+    /// track for each time that this has `failed`.
+    fn plan(&self, mut moment: UnixMillis, failed: &[TrackId]) -> Option<Vec<Leg<'_>>> {
+        let last = self
+            .periods
+            .iter()
+            .rposition(|period| period.spans().iter().any(|span| span.contains(moment)))?;
+        let (mut legs, mut without_base) = (Vec::new(), BTreeSet::from_iter(PartitionId::all()));
+        for period in self.periods[..=last].iter().rev() {
+            let (wanted, until) = (std::mem::take(&mut without_base), moment);
+            for track in &period.tracks {
+                let partitions =
+                    BTreeSet::from_iter(track.id.names().partitions.iter().filter(|id| wanted.contains(id)));
+                if partitions.is_empty() {
+                    continue;
+                }
+                let (run, base) =
+                    track.bases_for(until).nth(failed.iter().filter(|id| **id == track.id).count())?;
+                if run.is_bridge(base) {
+                    without_base.extend(&partitions);
+                    moment = base.from;
+                }
+                legs.push(Leg { track, run, base, moment: until, partitions });
             }
-            Ok(())
-        };
-        self.read_chain(parts, Link::default(), &progress, &mut sort).await?;
-        self.read_log((run, base), moment, &progress, &mut sort).await?;
-        replay.buckets.iter_mut().try_for_each(Write::flush).with_context(in_temporary_files)?;
-        Ok(replay)
+        }
+        legs.reverse();
+        without_base.is_empty().then_some(legs)
     }
 }
 
 impl Replay {
+    fn new(moment: UnixMillis) -> anyhow::Result<Self> {
+        let buckets: Result<_, _> = (0..BUCKETS).map(|_| tempfile::tempfile().map(BufWriter::new)).collect();
+        let buckets = buckets.with_context(in_temporary_files)?;
+        Ok(Self { moment, legs: Vec::new(), numbering: Numbering::default(), buckets })
+    }
+
+    async fn read(
+        &mut self,
+        Leg { track, run, base, moment, partitions }: &Leg<'_>,
+        is_wanted: &dyn Fn(&[u8]) -> bool,
+        progress: &dyn Fn(u64),
+    ) -> anyhow::Result<()> {
+        let names = track.id.names();
+        let (numbering, retired) = (Names::UNSHARDED.numbering(), names.retired());
+        let is_whole = partitions.len() == names.partitions.count();
+        let mut sort = |record: Record| {
+            if record.is_of(&retired) {
+                (0..BUCKETS).try_for_each(|bucket| self.append(bucket, &record))?;
+            } else if !is_whole && !partitions.contains(&partition_of(&record.key)) {
+                return Ok(());
+            } else if record.is_of(&numbering) {
+                self.numbering = Numbering::parse(&record.data)?;
+            } else if record.is_hidden() || is_wanted(&record.key) {
+                self.append(hash(&record.key) as usize % BUCKETS, &record)?;
+            }
+            Ok(())
+        };
+        track.read_chain(base.part_names(run.number).collect(), Link::default(), progress, &mut sort).await?;
+        track.read_log((run, base), *moment, progress, &mut sort).await?;
+        self.legs.push((names, base.from));
+        self.buckets.iter_mut().try_for_each(Write::flush).with_context(in_temporary_files)
+    }
+
     fn append(&mut self, bucket: usize, record: &Record) -> anyhow::Result<()> {
         let (file, bytes) = (&mut self.buckets[bucket], record.encode_to_vec());
-        let written =
-            file.write_all(&(bytes.len() as u32).to_be_bytes()).and_then(|()| file.write_all(&bytes));
+        let header = [self.legs.len(), bytes.len()].map(|number| (number as u32).to_be_bytes());
+        let written = file.write_all(header.as_flattened()).and_then(|()| file.write_all(&bytes));
         written.with_context(in_temporary_files)
     }
 
@@ -166,17 +236,22 @@ impl Replay {
         let mut file = BufReader::new(self.buckets[bucket].get_ref());
         file.rewind()?;
         let mut databases = BTreeMap::<u32, HashMap<Vec<u8>, Version>>::new();
-        let (mut retired, retired_key) = (BTreeSet::new(), Names::UNSHARDED.retired());
+        let mut retirements =
+            Vec::from_iter(self.legs.iter().map(|(names, _)| (names.retired(), BTreeSet::new())));
         while !file.fill_buf()?.is_empty() {
-            let mut len = [0; 4];
-            file.read_exact(&mut len)?;
-            let mut bytes = vec![0; u32::from_be_bytes(len) as usize];
+            let mut header = [[0; 4]; 2];
+            file.read_exact(header.as_flattened_mut())?;
+            let [leg, len] = header.map(|number| u32::from_be_bytes(number) as usize);
+            let ((names, exact_from), (retired_key, retired)) = (self.legs[leg], &mut retirements[leg]);
+            let mut bytes = vec![0; len];
             file.read_exact(&mut bytes)?;
             let record = Record::decode(Bytes::from(bytes))?;
-            if record.is_of(&retired_key) {
+            if record.is_of(retired_key) {
                 // A retired database is emptied before its next use, but not always through the log.
-                retired = record::retired(&record.data)?;
-                databases.retain(|stored, _| !retired.contains(stored));
+                *retired = record::retired(&record.data)?;
+                for (_, keys) in databases.iter_mut().filter(|(stored, _)| retired.contains(*stored)) {
+                    keys.retain(|name, _| !names.partitions.has(partition_of(name)));
+                }
             } else if !retired.contains(&record.database) {
                 let keys = databases.entry(record.database).or_default();
                 match record.kind() {
@@ -184,7 +259,7 @@ impl Replay {
                     _ => keys
                         .entry(record.key.to_vec())
                         .or_default()
-                        .apply(&record, record.time_ms >= self.exact_from.0),
+                        .apply(&record, record.time_ms >= exact_from.0),
                 }
             }
         }

@@ -6,6 +6,7 @@ use std::fmt;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
@@ -17,7 +18,7 @@ use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{BackoffConfig, Error, ObjectStore, ObjectStoreExt, PutMode, PutPayload, RetryConfig};
 
-use crate::objects::{OBJECT_BYTES, run_of};
+use crate::objects::{OBJECT_BYTES, TRACKS, TrackId, run_of};
 
 const OBJECT_BYTES_MAX: u64 = 8 * OBJECT_BYTES as u64;
 const SECRETS: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
@@ -68,7 +69,8 @@ impl fmt::Display for Location {
 }
 
 /// The objects of one archive. A put is whole and durable, or has no effect.
-pub struct Store(Box<dyn ObjectStore>);
+#[derive(Clone)]
+pub struct Store(Arc<dyn ObjectStore>);
 
 impl Store {
     /// Like [`Self::open`], but creates a missing directory, which only its owner may read.
@@ -87,7 +89,7 @@ impl Store {
             Location::Directory(path) => {
                 ensure!(path.is_dir(), "there is no directory {location}");
                 let files = LocalFileSystem::new_with_prefix(path)?;
-                return Ok(Self(Box::new(files.with_fsync(true).with_automatic_cleanup(true))));
+                return Ok(Self(Arc::new(files.with_fsync(true).with_automatic_cleanup(true))));
             }
         };
         // It fails if there is a provider already.
@@ -96,7 +98,20 @@ impl Store {
         let retry = RetryConfig { backoff, max_retries: 12, retry_timeout: Duration::from_secs(40) };
         let builder = s3_builder(std::env::vars_os())?.with_retry(retry);
         let bucket = builder.with_bucket_name(bucket).build().map_err(failed("opening", "the bucket"))?;
-        Ok(Self(Box::new(PrefixStore::new(bucket, prefix))))
+        Ok(Self(Arc::new(PrefixStore::new(bucket, prefix))))
+    }
+
+    /// The objects of one track.
+    pub(crate) fn of(&self, track: TrackId) -> Self {
+        let within = |directory: String| Self(Arc::new(PrefixStore::new(self.0.clone(), directory)));
+        track.directory().map_or_else(|| self.clone(), within)
+    }
+
+    /// The tracks that have a directory.
+    pub(crate) async fn tracks(&self) -> anyhow::Result<BTreeSet<TrackId>> {
+        let listed =
+            self.0.list_with_delimiter(Some(&TRACKS.into())).await.map_err(failed("listing", TRACKS))?;
+        Ok(listed.common_prefixes.iter().filter_map(|name| TrackId::parse(name.as_ref())).collect())
     }
 
     pub(crate) async fn get(&self, name: &str) -> anyhow::Result<Option<Bytes>> {

@@ -1,11 +1,18 @@
 //! Orders to change the number of shards, on their way from a gateway to `standby`.
 
+use std::time::{Duration, Instant};
+
 use tercet_common::Database;
 use tercet_common::shards::SHARDS_MAX;
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::gateway::Gateway;
 use crate::coordinator::Coordinator;
+
+/// Twice the time between two uploads.
+const ARCHIVE_LAG_MAX_MS: u64 = 4_000;
+/// A frontend that has just begun is behind until its first upload.
+const ARCHIVE_PATIENCE: Duration = Duration::from_secs(2);
 
 pub(crate) struct Order {
     /// From 1 to [`SHARDS_MAX`].
@@ -47,12 +54,25 @@ impl Gateway {
         if count > 1 && self.coordinator.shards().is_none() {
             check_databases(&self.coordinator).await?;
         }
+        check_archive(&self.coordinator).await?;
         let (taken, answer) = oneshot::channel();
         let busy = || "the frontends are busy with another change; try again".to_owned();
         self.reshardings.0.try_send(Order { count, taken }).map_err(|_| busy())?;
         let answer = tokio::time::timeout(self.config.request_timeout, answer).await;
         answer.ok().and_then(Result::ok).ok_or_else(busy)?
     }
+}
+
+/// Clients would wait in vain: a log closes only once the archive has all of it.
+async fn check_archive(coordinator: &Coordinator) -> Result<(), String> {
+    let began = Instant::now();
+    while let Some(archive) = coordinator.status().archive.filter(|it| it.lag_ms > ARCHIVE_LAG_MAX_MS) {
+        if began.elapsed() >= ARCHIVE_PATIENCE {
+            return Err(format!("the archive has to catch up first: {archive}"));
+        }
+        tokio::time::sleep(ARCHIVE_PATIENCE / 20).await;
+    }
+    Ok(())
 }
 
 /// Refuses to divide a shard whose databases would be out of reach afterwards.

@@ -51,6 +51,7 @@ impl ShardRuntime {
     ) -> impl Future<Output = ()> + use<> {
         let (cluster, coordinator) = (self.cluster.clone(), self.coordinator.clone());
         let (tasks, stopped) = (self.tasks.clone(), self.stopped.clone());
+        self.spawn(self.cluster.clone().run_archive(&ring, &coordinator));
         self.spawn(async move {
             let chores = async {
                 sleep(HEAD_START).await;
@@ -74,7 +75,6 @@ impl ShardRuntime {
                 cluster.run_upkeep(),
             )
         });
-        self.spawn(self.cluster.clone().run_archive());
         let timers = self.cluster.clone();
         self.tasks
             .spawn(self.stopped.clone().run_until_cancelled_owned(async move { timers.run_timers().await }));
@@ -107,7 +107,7 @@ impl ShardRuntime {
             let closed = cluster.close_log();
             drop(turn);
             closed.await;
-            cluster.finish_archive().await;
+            cluster.close_archive().await?;
             Ok(coordinator.numbering().stored(Database::ZERO))
         };
         async {

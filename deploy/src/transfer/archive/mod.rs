@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use indicatif::HumanBytes;
 use serde_json::json;
-use tercet_archive::{Catalog, Event, FORMAT, Span, Store};
+use tercet_archive::{Catalog, Event, Overlap, Span, Store};
 use tercet_common::{Database, Key, UnixMillis};
 use tokio::runtime::Runtime;
 
@@ -92,7 +92,7 @@ fn coverage(catalog: &Catalog) -> String {
         lines.push(format!("restores  {}", shown(span)));
         lines.extend(gaps.next().map(|gap| format!("GAP       {}", shown(&gap))));
     }
-    for (run, span) in catalog.overlaps() {
+    for Overlap { first: run, span, .. } in catalog.overlaps() {
         lines.push(format!(
             "TWICE     {}: a clock was set back after run {run}; choose with --run",
             shown(&span)
@@ -108,14 +108,16 @@ fn status(catalog: &Catalog) -> bool {
     let lag_ms = latest.map(|latest| (UnixMillis::now().0 - latest.0).max(0) as u64);
     let (objects, bytes, bases) = (catalog.sizes().count(), catalog.sizes().sum(), catalog.bases());
     let lag = lag_ms.map(|ms| format!("\nlag       {}", age(ms))).unwrap_or_default();
+    let shards = if catalog.shards() > 1 { format!("; shards: {}", catalog.shards()) } else { String::new() };
     let text = format!(
-        "{}{lag}\nsize      {} in {objects} objects; bases: {bases}",
+        "{}{lag}\nsize      {} in {objects} objects; bases: {bases}{shards}",
         coverage(catalog),
         HumanBytes(bytes)
     );
     let as_json = |Span { from, to }: &Span| json!({ "from": timestamp(*from), "to": timestamp(*to), "from_ms": from, "to_ms": to });
     let json = json!({
-        "format": FORMAT,
+        "format": catalog.format,
+        "shards": catalog.shards(),
         "id": catalog.id.map(|id| format!("{id:016x}")),
         "earliest": earliest.map(timestamp),
         "earliest_ms": earliest,
@@ -127,14 +129,14 @@ fn status(catalog: &Catalog) -> bool {
         "bases": bases,
         "spans": Vec::from_iter(spans.iter().map(as_json)),
         "gaps": Vec::from_iter(gaps(&spans).iter().map(as_json)),
-        "overlaps": Vec::from_iter(catalog.overlaps().iter().map(|(_, span)| as_json(span))),
+        "overlaps": Vec::from_iter(catalog.overlaps().iter().map(|overlap| as_json(&overlap.span))),
         "problems": problems,
     });
     output::either(text, &json);
     catalog.latest().is_some() && problems.is_empty()
 }
 
-async fn verify(catalog: &Catalog<'_>) -> bool {
+async fn verify(catalog: &Catalog) -> bool {
     let (objects, bytes) = (catalog.sizes().count(), catalog.sizes().sum());
     let bar = bytes_bar(bytes);
     let problems = catalog.verify(&move |bytes| bar.inc(bytes)).await;
@@ -144,7 +146,7 @@ async fn verify(catalog: &Catalog<'_>) -> bool {
     problems.is_empty()
 }
 
-async fn history(catalog: &Catalog<'_>, key: &Key) -> anyhow::Result<bool> {
+async fn history(catalog: &Catalog, key: &Key) -> anyhow::Result<bool> {
     let (bar, mut count) = (bytes_bar(catalog.sizes().sum()), 0u64);
     let mut tell = |Event { at, kind, bytes }| {
         let size = if bytes > 0 { format!(", {}", HumanBytes(bytes as u64)) } else { String::new() };

@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use redis::cmd;
 use serde_json::json;
 use sha2::{Digest, Sha256};
-use tercet_archive::{BUCKETS, Catalog, Replay, Restored};
+use tercet_archive::{BUCKETS, Catalog, Replay, Restored, RunId};
 use tercet_commands::glob::glob_match;
 use tercet_commands::rdb::restore_functions;
 use tercet_common::value::Damaged;
@@ -41,9 +41,9 @@ pub(in crate::transfer) struct Choice {
     #[arg(long = "match", value_name = "GLOB")]
     pattern: Option<OsString>,
 
-    /// Only this run of the archive, for a moment that came twice because a clock was set back
+    /// Only this run of the archive, for a moment that came twice because a clock was set back; one per shard
     #[arg(long, value_name = "N", requires = "at")]
-    run: Option<u64>,
+    run: Vec<RunId>,
 }
 
 impl Choice {
@@ -58,7 +58,8 @@ impl Choice {
 
     /// It depends on the words of `--at`, so that "10 minutes ago" resumes with its first meaning.
     fn progress_key(&self, archive: u64) -> String {
-        let hash = Sha256::digest(format!("{archive} {:?} {:?} {:?}", self.at, self.pattern, self.run));
+        let runs = (!self.run.is_empty()).then(|| Vec::from_iter(self.run.iter().map(RunId::to_string)));
+        let hash = Sha256::digest(format!("{archive} {:?} {:?} {runs:?}", self.at, self.pattern));
         hash[..16].iter().fold(PROGRESS_PREFIX.to_owned(), |key, byte| format!("{key}{byte:02x}"))
     }
 }
@@ -75,8 +76,8 @@ pub(in crate::transfer) fn run(
     let (runtime, store) = open(url)?;
     let mut catalog = runtime.block_on(Catalog::read(&store))?;
     // The latest state is that of the last run, whatever its clock said.
-    if choice.run.is_some() || asked.is_none() && !catalog.overlaps().is_empty() {
-        catalog.keep_run(choice.run);
+    if !choice.run.is_empty() || asked.is_none() && !catalog.overlaps().is_empty() {
+        catalog.keep_runs(&choice.run);
     }
     let Some(mut client) = client else {
         let moment = choose(&catalog, asked)?;
@@ -148,7 +149,7 @@ fn choose(catalog: &Catalog, asked: Option<UnixMillis>) -> anyhow::Result<UnixMi
     Ok(moment)
 }
 
-async fn replay(catalog: &Catalog<'_>, moment: UnixMillis, choice: &Choice) -> anyhow::Result<Replay> {
+async fn replay(catalog: &Catalog, moment: UnixMillis, choice: &Choice) -> anyhow::Result<Replay> {
     let bar = bytes_bar(0);
     let progress = |read, total| {
         bar.set_length(total);

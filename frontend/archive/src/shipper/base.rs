@@ -15,11 +15,11 @@ use super::Shipper;
 use super::pieces::Pieces;
 use super::spool::Index;
 use super::upload::put_frames;
-use crate::catalog::Run;
 use crate::frame::{Frame, Framer, Link};
 use crate::objects::{self, Base, OBJECT_BYTES};
 use crate::record;
 use crate::store::Store;
+use crate::track::Run;
 
 const RESUME_POINT: &str = "base";
 const RESUME_POINT_INTERVAL: Duration = if cfg!(test) { Duration::ZERO } else { Duration::from_secs(10) };
@@ -97,13 +97,11 @@ impl Shipper {
                 let abandoned = run.parts.keys().filter(|name| objects::start_of_part(name) > newest);
                 let _ = store.delete(abandoned.cloned().collect()).await;
                 self.source.checkpoint().await?;
-                self.copy(
-                    &mut writer,
-                    vec![Names::UNSHARDED.numbering(), names::users(), names::functions()],
-                    level,
-                )
-                .await?;
-                RowId::start_of(PartitionId::MIN)
+                // Several shards keep the numbering that the only one had.
+                let mut hidden = vec![Names::UNSHARDED.numbering(), names::users(), names::functions()];
+                hidden.retain(|key| self.names.partitions.has(key.partition()));
+                self.copy(&mut writer, hidden, level).await?;
+                RowId::start_of(self.names.partition())
             }
         };
         let mut saved_at = Instant::now();
@@ -112,7 +110,7 @@ impl Shipper {
                 writer.end_part().await?;
                 let (base, end, partition) = (writer.base.clone(), writer.framer.end, from.partition.get());
                 let point = ResumePoint { run_id: index.run_id, base, end, partition, hash: from.hash.0 };
-                self.put(Names::UNSHARDED.spool(RESUME_POINT), Some(objects::encode(&point))).await;
+                self.put(self.names.spool(RESUME_POINT), Some(objects::encode(&point))).await;
                 if self.index().await.run != index.run {
                     return Ok(());
                 }
@@ -133,13 +131,13 @@ impl Shipper {
             store.put(&base.name(run.number), vec![objects::encode(&base)]).await?;
             tracing::info!(parts = base.parts.len(), "the archive has a new base");
         }
-        self.put(Names::UNSHARDED.spool(RESUME_POINT), None).await;
+        self.put(self.names.spool(RESUME_POINT), None).await;
         Ok(())
     }
 
     async fn resume_point(&self, run: &Run, index: &Index) -> Option<(ResumePoint, RowId)> {
         let point: ResumePoint =
-            objects::decode(RESUME_POINT, &self.get(Names::UNSHARDED.spool(RESUME_POINT)).await?).ok()?;
+            objects::decode(RESUME_POINT, &self.get(self.names.spool(RESUME_POINT)).await?).ok()?;
         let from = RowId { partition: PartitionId::new(point.partition)?, hash: KeyHash(point.hash) };
         let start = point.base.start.number;
         let is_usable = point.run_id == index.run_id
@@ -157,7 +155,7 @@ impl Shipper {
         level: ReadLevel,
     ) -> anyhow::Result<Option<RowId>> {
         // The keys of a retired database are deleted, and any later ones are in the log.
-        let retired = self.source.read(Names::UNSHARDED.retired(), ReadLevel::Quorum, true).await?;
+        let retired = self.source.read(self.names.retired(), ReadLevel::Quorum, true).await?;
         let retired = record::retired(retired.as_ref().map_or(&[], Content::inline_data))?;
         let (mut keys, next) = self.source.list(from).await?;
         keys.retain(|key| match key.database() {

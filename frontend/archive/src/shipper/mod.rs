@@ -1,4 +1,4 @@
-//! Writes an archive, on the active frontend. Three loops share the work:
+//! Writes one shard's track, on that shard's active frontend. Three loops share the work:
 //!
 //! ```text
 //! spool     the log's batches ─▶ frames in hidden keys      checkpoints wait for this, and only this
@@ -9,27 +9,31 @@
 //! All state that a successor needs is on the workers, which refuse a deposed frontend.
 
 mod base;
+mod gauges;
 mod pieces;
 mod spool;
 mod upkeep;
 mod upload;
 
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::anyhow;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tercet_common::metrics::{ARCHIVE_BACKLOG, ARCHIVE_FAILING, ARCHIVE_GAPS, ARCHIVE_LAG, ARCHIVE_UPLOADED};
 use tercet_common::{Content, Key, RowId, UnixMillis};
 use tercet_core::op::{OpError, ReadLevel};
+use tercet_core::transactions::names::Names;
 use tercet_core::transactions::record::Position;
 use tercet_core::transactions::tap::Taken;
 use tokio::sync::{Mutex, Notify, OnceCell, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use self::gauges::Gauges;
+pub use self::gauges::export_metrics;
 use self::spool::Index;
+use crate::objects::TrackId;
 use crate::store::{Location, Store};
 
 const UPLOAD_INTERVAL: Duration = Duration::from_secs(2);
@@ -41,7 +45,7 @@ const LAG_MAX: Duration = Duration::from_secs(30);
 
 pub type Answer<'a, T> = BoxFuture<'a, Result<T, OpError>>;
 
-/// The cluster, with its databases numbered as they are stored.
+/// The shard, with its databases numbered as they are stored.
 pub trait Source: Send + Sync {
     /// See `Transactions::take_tapped`.
     fn take(&self) -> Option<Taken>;
@@ -52,6 +56,9 @@ pub trait Source: Send + Sync {
     /// Reads a key of the spool or an attachment, however busy clients keep the frontend. Success
     /// proves that the frontend was still active.
     fn get(&self, key: Key) -> Answer<'_, Option<Content>>;
+
+    /// Reads a key that may lie in another shard. Only used while there are several.
+    fn get_anywhere(&self, key: Key) -> Answer<'_, Option<Content>>;
 
     /// Writes a key of the spool.
     fn put(&self, key: Key, content: Content) -> Answer<'_, ()>;
@@ -74,8 +81,16 @@ pub struct Settings {
     pub backlog_bytes_max: u64,
 }
 
+/// The tenure that a shipper serves.
+#[derive(Clone, Copy, Default)]
+pub struct Tenure {
+    pub track: TrackId,
+    /// The resharding itself gave the shard to this frontend, so its log began empty.
+    pub begins_period: bool,
+}
+
 /// The archive as its frontend sees it.
-#[derive(Clone, PartialEq, Debug, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Default, PartialEq, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Status {
     pub location: String,
     /// The age of the last moment that is known to be uploaded.
@@ -121,6 +136,8 @@ struct Observed {
     backlog_bytes: u64,
     has_base: bool,
     is_dropping: bool,
+    /// All that was spooled before [`Shipper::close`] is uploaded.
+    is_closed: bool,
     /// The weight of log objects after which a base is due.
     base_due_in: Option<u64>,
     upload_error: Option<String>,
@@ -130,8 +147,14 @@ struct Observed {
 /// It serves one tenure of one frontend.
 pub struct Shipper {
     settings: Settings,
+    tenure: Tenure,
+    names: Names,
     source: Arc<dyn Source>,
+    /// The whole archive.
     store: OnceCell<Store>,
+    cluster_id: OnceCell<u64>,
+    /// The argument of [`Self::close`].
+    closing_in: OnceLock<u64>,
     /// Its holder is the only one to take batches or to write the index.
     index: OnceCell<Mutex<Index>>,
     observed: watch::Sender<Observed>,
@@ -140,29 +163,15 @@ pub struct Shipper {
     upkeep_due: Notify,
 }
 
-/// Sets the gauges. Without a status they are 0.
-pub fn export_metrics(status: Option<&Status>) {
-    ARCHIVE_LAG.gauge(&[]).set(status.map_or(0.0, |status| status.lag_ms as f64 / 1e3));
-    ARCHIVE_BACKLOG.gauge(&[]).set(status.map_or(0.0, |status| status.backlog_bytes as f64));
-    ARCHIVE_FAILING.gauge(&[]).set(u8::from(status.is_some_and(|status| status.problem.is_some())));
-    ARCHIVE_UPLOADED.counter(&[]).increment(0);
-    ARCHIVE_GAPS.counter(&[]).increment(0);
-}
-
-/// Clears the gauges when the tenure ends.
-struct Gauges;
-
-impl Drop for Gauges {
-    fn drop(&mut self) {
-        export_metrics(None);
-    }
-}
-
 impl Shipper {
-    pub fn new(settings: Settings, source: Arc<dyn Source>) -> Self {
+    pub fn new(settings: Settings, tenure: Tenure, source: Arc<dyn Source>) -> Self {
         Self {
             settings,
+            tenure,
+            names: tenure.track.names(),
             source,
+            cluster_id: OnceCell::new(),
+            closing_in: OnceLock::new(),
             store: OnceCell::new(),
             index: OnceCell::new(),
             observed: watch::Sender::default(),
@@ -201,9 +210,9 @@ impl Shipper {
             }
         };
         let gauges = async {
-            let _gauges = Gauges;
+            let gauges = Gauges::new();
             loop {
-                export_metrics(Some(&self.status()));
+                gauges.show(self.status());
                 sleep(GAUGES_INTERVAL).await;
             }
         };
@@ -225,6 +234,18 @@ impl Shipper {
         self.upload_due.notify_one();
         let is_over = |seen: &Observed| seen.uploaded_until > Some(now) || seen.upload_error.is_some();
         let _ = self.observed.subscribe().wait_for(is_over).await;
+    }
+
+    /// Ends the track for a resharding, and waits until the archive has all of it. The transaction log must be
+    /// closed, and `configuration` is the number of a ring configuration that holds this tenure.
+    pub async fn close(&self, configuration: u64) -> Result<(), String> {
+        // The loops do the work, because the caller may give up at any point.
+        self.closing_in.get_or_init(|| configuration);
+        self.upload_due.notify_one();
+        let is_over = |seen: &Observed| seen.is_closed || seen.upload_error.is_some();
+        let _ = self.observed.subscribe().wait_for(is_over).await;
+        let seen = self.observed.borrow();
+        seen.upload_error.clone().filter(|_| !seen.is_closed).map_or(Ok(()), Err)
     }
 
     pub fn status(&self) -> Status {

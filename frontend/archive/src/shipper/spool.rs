@@ -4,7 +4,7 @@
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
@@ -23,21 +23,22 @@ use super::pieces::Pieces;
 use crate::frame::{Frame, Framer, Link};
 use crate::objects;
 use crate::record::Record;
+use crate::track::CLOCK_STEP_MAX_MS;
 
 const INDEX: &str = "index";
+const INDEX_TITLE: &str = "the index of the spool";
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The log's own batches wait behind these.
 pub(super) const FRAMES_AT_ONCE: usize = 4;
 /// Checkpoints wait while the pages of a new value cannot be read, so that is soon given up.
 const PAGE_ATTEMPTS: usize = 4;
 const PAGE_RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Changes are dated later than they were made until a clock that was set back has caught up. A
-/// longer step begins a new run.
-const CLOCK_STEP_MAX_MS: i64 = 10_000;
+/// After a resharding, the first shard may be served a little later than the others.
+const CLUSTER_ID_ATTEMPTS: usize = 50;
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Index {
-    /// See [`crate::objects::Owner`].
+    /// See [`crate::objects::Owner`]. Only that of the unsharded index counts.
     pub(super) id: u64,
     /// The run of all frames in the spool; 0 before the first.
     pub(super) run: u64,
@@ -57,6 +58,29 @@ pub(super) struct Index {
     pub(super) deleted: u64,
     /// The size of the frames from `uploaded` to `end`.
     pub(super) backlog_bytes: u64,
+    /// That of its track, unless that is 0. Later periods use the same keys again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    period: Option<u64>,
+    /// See [`crate::objects::Head`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) origin: Option<Link>,
+    /// Likewise. It is not stored: if the resharding fails, a successor continues the run.
+    #[serde(skip)]
+    pub(super) closed_in: Option<u64>,
+}
+
+impl Index {
+    /// An index without a run. Frames that are left over are deleted after the next upload.
+    fn for_period(self, period: Option<u64>) -> Self {
+        let Self { id, end, deleted, .. } = self;
+        Self { id, period, end, uploaded: end, deleted, uploaded_until: UnixMillis::now(), ..Self::default() }
+    }
+
+    /// The spool must be empty.
+    fn next_run(self, began: UnixMillis) -> Self {
+        let (run, run_id, end) = (self.run + 1, rand::random(), Link { hash: rand::random(), ..self.end });
+        Self { run, run_id, began, is_open: true, until: began, end, uploaded: end, origin: None, ..self }
+    }
 }
 
 fn pair(Position { tenure, batch }: Position) -> (u64, u64) {
@@ -88,15 +112,44 @@ impl Shipper {
         }
     }
 
+    /// No run continues from another period, since other logs may have had writes in between.
+    async fn load_index(&self, names: Names) -> Index {
+        let period = Some(self.tenure.track.period).filter(|period| *period > 0);
+        let stored = self.get(names.spool(INDEX)).await.and_then(|bytes| {
+            let decoded = objects::decode::<Index>(INDEX_TITLE, &bytes);
+            decoded.inspect_err(|error| tracing::error!(%error, "the cluster needs a new archive")).ok()
+        });
+        match stored {
+            Some(index) if index.period == period => index,
+            Some(index) => index.for_period(period),
+            None => Index { id: rand::random(), ..Index::default() }.for_period(period),
+        }
+    }
+
+    /// Clients never wait for this, so it may depend on another shard.
+    pub(super) async fn read_cluster_id(&self) -> anyhow::Result<u64> {
+        if self.names == Names::UNSHARDED {
+            return Ok(self.index().await.id);
+        }
+        for _ in 0..CLUSTER_ID_ATTEMPTS {
+            let found = self.source.get_anywhere(Names::UNSHARDED.spool(INDEX)).await;
+            match found.context("asking the first shard for the cluster's id")? {
+                Some(content) => return Ok(objects::decode::<Index>(INDEX_TITLE, content.inline_data())?.id),
+                None => sleep(RETRY_AFTER).await,
+            }
+        }
+        bail!("the frontend of the first shard does not have the setting `archive`")
+    }
+
     pub(super) async fn index(&self) -> MutexGuard<'_, Index> {
         let load = || async {
-            let stored = self.get(Names::UNSHARDED.spool(INDEX)).await.and_then(|bytes| {
-                let decoded = objects::decode("the index of the spool", &bytes);
-                decoded.inspect_err(|error| tracing::error!(%error, "the cluster needs a new archive")).ok()
-            });
-            let fresh =
-                || Index { id: rand::random(), uploaded_until: UnixMillis::now(), ..Index::default() };
-            let index = stored.unwrap_or_else(fresh);
+            // This gives the cluster an id if it has none. It also ends the unsharded run for a release that
+            // knows no periods.
+            if self.tenure.track.nth == 0 && self.names != Names::UNSHARDED {
+                let unsharded = self.load_index(Names::UNSHARDED).await;
+                self.put(Names::UNSHARDED.spool(INDEX), Some(objects::encode(&unsharded))).await;
+            }
+            let index = self.load_index(self.names).await;
             // A predecessor's uncertain put must not come back once its frames are overwritten.
             self.save(&index).await;
             self.observed.send_modify(|observed| observed.uploaded_until = Some(index.uploaded_until));
@@ -106,7 +159,7 @@ impl Shipper {
     }
 
     pub(super) async fn save(&self, index: &Index) {
-        self.put(Names::UNSHARDED.spool(INDEX), Some(objects::encode(index))).await;
+        self.put(self.names.spool(INDEX), Some(objects::encode(index))).await;
         self.observed.send_modify(|observed| {
             observed.backlog_bytes = index.backlog_bytes;
             observed.is_dropping = !index.is_open && index.backlog_bytes > 0;
@@ -124,9 +177,19 @@ impl Shipper {
     /// Moves the durable batches from the log to the spool, and returns the index after that.
     pub(super) async fn spool(&self) -> Index {
         let mut index = self.index().await;
+        // Other logs may have writes by now, which no read in this one's partition would show.
+        if index.closed_in.is_some() {
+            return *index;
+        }
+        let closed_in = self.closing_in.get().copied();
         let Some(taken) = self.source.take() else { return *index };
         let last = taken.batches.last().map_or(taken.after, |batch| batch.position);
         let until = taken.until;
+        if index.run == 0 && self.tenure.begins_period {
+            let first = index.next_run(taken.batches.first().map_or(until, |batch| batch.time));
+            *index = Index { origin: Some(first.end), position: pair(taken.after), ..first };
+            self.save(&index).await;
+        }
         if index.is_open {
             // The batches cannot be taken again, so the run must not go on after a panic.
             let appended = AssertUnwindSafe(self.append(*index, taken)).catch_unwind().await.ok();
@@ -138,20 +201,11 @@ impl Shipper {
         }
         index.position = index.position.max(pair(last));
         if !index.is_open && index.uploaded == index.end {
-            let (run, end) = (index.run + 1, Link { hash: rand::random(), ..index.end });
-            *index = Index {
-                run,
-                run_id: rand::random(),
-                began: until,
-                is_open: true,
-                until,
-                end,
-                uploaded: end,
-                ..*index
-            };
+            *index = index.next_run(until);
             self.save(&index).await;
             self.upkeep_due.notify_one();
         }
+        index.closed_in = closed_in;
         self.source.release(last);
         *index
     }
@@ -167,7 +221,7 @@ impl Shipper {
         batches.retain(|batch| pair(batch.position) > index.position);
         if batches.is_empty() {
             // A successor may have taken writes meanwhile, unless this read succeeds.
-            self.get(Names::UNSHARDED.spool(INDEX)).await;
+            self.get(self.names.spool(INDEX)).await;
             return Ok(Index { until: until.max(index.until), ..index });
         }
         let (mut framer, mut frames) = (Framer::new(index.end), Vec::new());
@@ -212,7 +266,7 @@ impl Shipper {
                 return Ok(record);
             }
             // An outage of the log's own partition does not count.
-            self.get(Names::UNSHARDED.spool(INDEX)).await;
+            self.get(self.names.spool(INDEX)).await;
             sleep(PAGE_RETRY_AFTER).await;
         }
         bail!("the pages of a new value could not be read")
@@ -225,9 +279,7 @@ impl Shipper {
             "the backlog has reached `archive-backlog-bytes`"
         );
         join_all(
-            frames
-                .into_iter()
-                .map(|frame| self.put(Names::UNSHARDED.spool(frame.start.number), Some(frame.bytes))),
+            frames.into_iter().map(|frame| self.put(self.names.spool(frame.start.number), Some(frame.bytes))),
         )
         .await;
         // This releases nothing, but shows progress.
@@ -257,6 +309,7 @@ mod tests {
             uploaded_until: UnixMillis(11),
             deleted: 12,
             backlog_bytes: 13,
+            ..Index::default()
         };
         let stored = concat!(
             r#"{"id":18446744073709551615,"run":2,"run_id":3,"began":4,"is_open":true,"position":[5,6],"#,
@@ -264,6 +317,8 @@ mod tests {
             r#""uploaded":{"number":9,"hash":10},"uploaded_until":11,"deleted":12,"backlog_bytes":13}"#,
         );
         assert_stored_as(&index, stored);
+        let index = Index { period: Some(14), origin: Some(Link::default()), closed_in: Some(15), ..index };
+        assert_stored_as(&index, &stored.replace("13}", r#"13,"period":14,"origin":{"number":0,"hash":0}}"#));
         assert_eq!(Names::UNSHARDED.spool(INDEX).as_bytes(), b"{t10790}spool.index");
     }
 }

@@ -4,9 +4,10 @@
 use tercet_common::UnixMillis;
 
 use super::Shipper;
-use crate::catalog::{Catalog, Run};
+use crate::catalog::Period;
 use crate::objects::{Base, head_name, start_of_part};
 use crate::store::Store;
+use crate::track::{Run, Track};
 
 /// A base is due when the log behind the last one weighs this many times as much, and the minimum.
 const LOG_PER_BASE: u64 = 4;
@@ -42,13 +43,48 @@ impl Run {
     }
 }
 
+impl Track {
+    /// Trims the runs up to `last`. `is_superseded`: not even that one has to keep a base.
+    async fn trim(&self, last: &Run, cutoff: UnixMillis, is_superseded: bool) -> anyhow::Result<()> {
+        let (can_restore, mut trimmed) = (!last.spans().is_empty(), Ok(()));
+        for run in &self.runs[..self.runs.partition_point(|run| run.number <= last.number)] {
+            let is_superseded = is_superseded || can_restore && run.number < last.number;
+            trimmed = trimmed.and(run.trim(&self.store, cutoff, is_superseded).await);
+        }
+        trimmed
+    }
+}
+
+/// Periods that have ended have no shipper, so the first shard trims them. A bridge needs the end of one
+/// until each shard of a later one has a base from before the cutoff.
+async fn trim_periods_before(archive: &Store, current: u64, cutoff: UnixMillis) -> anyhow::Result<()> {
+    let has_earlier = archive.tracks().await?.first().is_some_and(|first| first.period < current);
+    if !has_earlier && archive.runs().await?.is_empty() {
+        return Ok(());
+    }
+    let periods = Period::read_all(archive).await?;
+    let needed =
+        periods.iter().rfind(|period| period.spans().first().is_some_and(|span| span.from <= cutoff));
+    for period in &periods[..periods.partition_point(|period| period.number < current)] {
+        let is_superseded = needed.is_some_and(|needed| period.number < needed.number)
+            && period.runs().all(|(_, run)| run.until() < cutoff);
+        for track in &period.tracks {
+            if let Some(last) = track.runs.last() {
+                track.trim(last, cutoff, is_superseded).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
 impl Shipper {
     pub(crate) async fn upkeep(&self) -> anyhow::Result<()> {
         let index = self.spool().await;
         // The first upload calls for the upkeep.
         let (store, Some(_)) = self.claim(&index).await? else { return Ok(()) };
-        let catalog = Catalog::read(store).await?;
-        let Some(run) = catalog.runs.iter().find(|run| run.number == index.run) else { return Ok(()) };
+        let archive = self.store().await?;
+        let track = Track::read(archive, self.tenure.track).await?;
+        let Some(run) = track.runs.iter().find(|run| run.number == index.run) else { return Ok(()) };
         let is_whole =
             |base: &&Base| run.has_parts(base) && run.reach(base.start.number).end >= index.uploaded.number;
         let last = run.bases.last().filter(is_whole);
@@ -60,15 +96,13 @@ impl Shipper {
         // The time of a closed run stands still. Each run's newest base stays until the run is superseded.
         let now = if index.is_open { index.until } else { UnixMillis::now() };
         // A full archive needs the deletions first, and one that forbids them still needs bases.
-        let (cutoff, mut trimmed) = (UnixMillis(now.0.saturating_sub(retention)), Ok(()));
-        let can_restore = !run.spans().is_empty();
-        for old in &catalog.runs {
-            if old.number <= run.number {
-                trimmed = trimmed.and(old.trim(store, cutoff, can_restore && old.number < run.number).await);
-            }
+        let cutoff = UnixMillis(now.0.saturating_sub(retention));
+        let mut trimmed = track.trim(run, cutoff, false).await;
+        if track.id.nth == 0 && track.id.period > 0 {
+            trimmed = trimmed.and(trim_periods_before(archive, track.id.period, cutoff).await);
         }
         if due_in.is_none() && index.is_open {
-            self.write_base(store, run, &index, last.is_none()).await?;
+            self.write_base(&store, run, &index, last.is_none()).await?;
             self.upload_due.notify_one();
             self.upkeep_due.notify_one();
         }

@@ -4,13 +4,14 @@ use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use tercet_common::metrics::ARCHIVE_UPLOADED;
-use tercet_core::transactions::names::Names;
 
 use super::Shipper;
 use super::spool::{FRAMES_AT_ONCE, Index};
 use super::upkeep::weight;
 use crate::frame::Frame;
-use crate::objects::{self, FORMAT, Head, LogObject, OBJECT_BYTES, OWNER, Owner, head_name};
+use crate::objects::{
+    self, Head, LogObject, OBJECT_BYTES, OWNER, Owner, SHARDED_FORMAT, TrackId, UNSHARDED_FORMAT, head_name,
+};
 use crate::store::Store;
 
 const DELETED_AT_ONCE: usize = 64;
@@ -25,19 +26,35 @@ pub(super) async fn put_frames(store: &Store, name: &str, frames: Vec<Frame>) ->
 }
 
 impl Shipper {
-    /// Makes sure that no other cluster writes the archive, not even one from a copy of these disks.
-    /// Returns the run's head too, if it has an intact one.
-    pub(super) async fn claim(&self, index: &Index) -> anyhow::Result<(&Store, Option<Head>)> {
-        ensure!(index.run > 0, "there is no transaction log yet");
-        let store = self.store().await?;
+    /// Makes sure that the archive is this cluster's, and has not gone on to another period.
+    async fn claim_archive(&self) -> anyhow::Result<&Store> {
+        let (store, own) = (self.store().await?, self.tenure.track);
+        let id = *self.cluster_id.get_or_try_init(|| self.read_cluster_id()).await?;
+        let format = if own.period == 0 { UNSHARDED_FORMAT } else { SHARDED_FORMAT };
         let mut owner = store.get(OWNER).await?;
         if owner.is_none() {
-            store.put_if_absent(OWNER, objects::encode(&Owner { format: FORMAT, id: index.id })).await?;
+            store.put_if_absent(OWNER, objects::encode(&Owner { format, id })).await?;
             owner = store.get(OWNER).await?;
         }
         let owner =
             objects::decode::<Owner>(OWNER, &owner.context("the archive does not keep its objects")?)?;
-        ensure!(owner.known_id()? == index.id, "it is the archive of another cluster: choose a new location");
+        ensure!(owner.known_id()? == id, "it is the archive of another cluster: choose a new location");
+        if owner.format < format {
+            store.put(OWNER, vec![objects::encode(&Owner { format, id })]).await?;
+        }
+        let fits = |other: TrackId| other.period < own.period || TrackId { nth: own.nth, ..other } == own;
+        ensure!(
+            owner.format <= format && (own.period == 0 || store.tracks().await?.into_iter().all(fits)),
+            "it has a resharding that this cluster does not know of: choose a new location"
+        );
+        Ok(store)
+    }
+
+    /// Makes sure that no other cluster writes the track, not even one from a copy of these disks.
+    /// Returns the track's objects, and the run's head if it has an intact one.
+    pub(super) async fn claim(&self, index: &Index) -> anyhow::Result<(Store, Option<Head>)> {
+        ensure!(index.run > 0, "there is no transaction log yet");
+        let store = self.claim_archive().await?.of(self.tenure.track);
         let newest = store.runs().await?.pop_last().unwrap_or(index.run);
         let name = head_name(newest);
         let head = store.get(&name).await?.and_then(|bytes| objects::decode::<Head>(&name, &bytes).ok());
@@ -60,27 +77,29 @@ impl Shipper {
         let (store, head) = self.claim(&index).await?;
         let may_have_hole = head.is_none_or(|head| head.end != index.uploaded);
         while index.uploaded != index.end {
-            self.upload_object(store, &mut index).await?;
+            self.upload_object(&store, &mut index).await?;
         }
-        let head = Head { run_id: index.run_id, began: index.began, end: index.end, until: index.until };
+        let Index { run_id, began, end, until, origin, .. } = index;
+        let head =
+            Head { run_id, began, end, until, origin, closed_in: index.closed_in.filter(|_| index.is_open) };
         store.put(&head_name(index.run), vec![objects::encode(&head)]).await?;
         self.observed.send_modify(|observed| observed.uploaded_until = Some(index.until));
         if may_have_hole {
             self.upkeep_due.notify_one();
         }
-        let delete = |number| self.put(Names::UNSHARDED.spool(number), None);
+        let delete = |number| self.put(self.names.spool(number), None);
         stream::iter(index.deleted..index.end.number).for_each_concurrent(DELETED_AT_ONCE, delete).await;
         // The next save is soon enough for these.
         let mut latest = self.index().await;
         (latest.deleted, latest.uploaded_until) = (index.end.number, index.until);
+        self.observed.send_modify(|observed| observed.is_closed = index.closed_in.is_some());
         Ok(())
     }
 
     /// Advances `index.uploaded`, in the caller's copy and in the spool.
     async fn upload_object(&self, store: &Store, index: &mut Index) -> anyhow::Result<()> {
         let (first, mut frames, mut size) = (index.uploaded.number, Vec::new(), 0);
-        let reads =
-            stream::iter(first..index.end.number).map(|number| self.get(Names::UNSHARDED.spool(number)));
+        let reads = stream::iter(first..index.end.number).map(|number| self.get(self.names.spool(number)));
         let mut reads = reads.buffered(FRAMES_AT_ONCE);
         while size < OBJECT_BYTES
             && let Some(bytes) = reads.next().await

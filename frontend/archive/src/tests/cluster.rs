@@ -14,7 +14,7 @@ use tercet_core::op::{OpError, ReadLevel};
 use tercet_core::transactions::record::{Position, Redo};
 use tercet_core::transactions::tap::{Taken, Tapped};
 
-use crate::shipper::{Answer, Settings, Shipper, Source};
+use crate::shipper::{Answer, Settings, Shipper, Source, Tenure};
 use crate::{BUCKETS, Catalog, Location, Store};
 
 pub(super) type Keys = BTreeMap<Key, Bytes>;
@@ -27,9 +27,12 @@ pub(super) fn key(name: &str) -> Key {
 pub(super) struct State {
     pub(super) keys: BTreeMap<Key, Content>,
     pub(super) now: i64,
+    pub(super) tenure: Tenure,
+    /// `None` if it is this one.
+    pub(super) first_shard: Option<Arc<Mutex<State>>>,
     /// It is never trimmed, so each successor is offered all batches again.
-    log: Vec<(UnixMillis, Key, Redo)>,
-    taken: usize,
+    pub(super) log: Vec<(UnixMillis, Key, Redo)>,
+    pub(super) taken: usize,
     pub(super) complete_after: Position,
     pub(super) listings: usize,
     /// Runs before each listing, which fails if it returns `false`.
@@ -93,6 +96,11 @@ impl Source for Mutex<State> {
             .cloned())))
     }
 
+    fn get_anywhere(&self, key: Key) -> Answer<'_, Option<Content>> {
+        let first = self.lock().first_shard.clone();
+        Box::pin(async move { first.as_deref().unwrap_or(self).get(key).await })
+    }
+
     fn put(&self, key: Key, content: Content) -> Answer<'_, ()> {
         let panics = std::mem::take(&mut self.lock().next_put_panics);
         assert!(!panics, "the test asks for this panic");
@@ -130,13 +138,14 @@ impl Cluster {
     pub(super) const BACKLOG_BYTES: usize = 2_000_000;
 
     pub(super) fn with(dir: &Path, state: State) -> Self {
+        let tenure = state.tenure;
         let state = Arc::new(Mutex::new(State { taken: 0, now: state.now.max(1_000_000), ..state }));
         let settings = Settings {
             location: Location::Directory(dir.to_owned()),
             retention: Duration::from_millis(Self::RETENTION_MS as u64),
             backlog_bytes_max: Self::BACKLOG_BYTES as u64,
         };
-        Self { shipper: Shipper::new(settings, state.clone()), state, dir: dir.to_owned() }
+        Self { shipper: Shipper::new(settings, tenure, state.clone()), state, dir: dir.to_owned() }
     }
 
     /// With one key, in a base.
@@ -149,7 +158,9 @@ impl Cluster {
 
     /// A new frontend, over a copy of the workers' disks.
     pub(super) fn successor(&self) -> Self {
-        Self::with(&self.dir, self.state.lock().clone())
+        let mut state = self.state.lock().clone();
+        state.tenure.begins_period = false;
+        Self::with(&self.dir, state)
     }
 
     pub(super) fn push(&self, name: &str, item: impl Into<Bytes>) -> (UnixMillis, Keys) {
@@ -176,8 +187,8 @@ pub(super) fn store(dir: &Path) -> Store {
 pub(super) async fn restore(dir: &Path, moment: Option<UnixMillis>) -> anyhow::Result<Keys> {
     let (store, mut keys) = (store(dir), Keys::new());
     let mut catalog = Catalog::read(&store).await?;
-    if moment.is_none() {
-        catalog.keep_run(None);
+    if moment.is_none() && !catalog.overlaps().is_empty() {
+        catalog.keep_runs(&[]);
     }
     let moment = moment.or(catalog.latest()).ok_or(anyhow::anyhow!("no latest moment"))?;
     let mut replay = catalog.replay(moment, &|_| true, &|_, _| ()).await?;

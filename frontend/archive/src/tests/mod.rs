@@ -1,4 +1,5 @@
 mod cluster;
+mod shards;
 
 use std::ffi::OsString;
 use std::fs;
@@ -191,7 +192,7 @@ async fn a_moment_that_came_twice_needs_its_run() {
     assert!(restore(dir.path(), Some(moment)).await.unwrap_err().to_string().contains("--run 1"));
     let store = store(dir.path());
     let mut catalog = Catalog::read(&store).await.unwrap();
-    catalog.keep_run(Some(1));
+    catalog.keep_runs(&["1".parse().unwrap()]);
     let mut replay = catalog.replay(moment, &|_| true, &|_, _| ()).await.unwrap();
     let restored = (0..crate::BUCKETS).find_map(|bucket| replay.bucket(bucket).unwrap().pop()).unwrap();
     assert_eq!(restored.value.unwrap().encode(), keys[&restored.key]);

@@ -1,54 +1,106 @@
 //! Connects the archive's shipper to the transaction log and the keys.
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use tercet_archive::shipper::{self, Answer, Settings, Shipper, Source};
-use tercet_common::{Content, Database, Databases, Key, RowId};
+use tercet_archive::TrackId;
+use tercet_archive::shipper::{self, Answer, Settings, Shipper, Source, Status, Tenure};
+use tercet_common::{Content, Database, Databases, Key, RingConfig, RowId};
 use tercet_core::transactions::record::Position;
 use tercet_core::transactions::tap::Taken;
 
 use super::{Cluster, scan};
 use crate::config::Config;
-use crate::coordinator::api::{Found, Op, OpError, ReadLevel, ReadOp};
+use crate::coordinator::api::{Coordinator, Found, Op, OpError, ReadLevel, ReadOp};
 use crate::coordinator::locking::ask;
+use crate::coordinator::shards::{Shards, remote};
 
 const PAGE_KEYS: usize = 2_000;
 /// How long a frontend that stops waits for the archive. The rest is uploaded after the next start.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) fn shipper(config: &Config, cluster: Weak<Cluster>) -> Option<Shipper> {
-    shipper::export_metrics(None);
-    let settings = Settings {
-        location: config.archive.clone()?,
-        retention: config.archive_retention,
-        backlog_bytes_max: config.archive_backlog_bytes as u64,
-    };
-    tercet_common::value::record_long_edits();
-    Some(Shipper::new(settings, Arc::new(ClusterSource(cluster))))
+pub(super) struct Archive {
+    settings: Settings,
+    /// Set when the tenure begins, whose configuration names the track.
+    shipper: OnceLock<Shipper>,
+}
+
+impl Archive {
+    pub(super) fn new(config: &Config) -> Option<Self> {
+        shipper::export_metrics();
+        let settings = Settings {
+            location: config.archive.clone()?,
+            retention: config.archive_retention,
+            backlog_bytes_max: config.archive_backlog_bytes as u64,
+        };
+        tercet_common::value::record_long_edits();
+        Some(Self { settings, shipper: OnceLock::new() })
+    }
+
+    /// See [`Shipper::hurry`].
+    pub(super) fn hurry(&self) {
+        self.shipper.get().inspect(|shipper| shipper.hurry());
+    }
+
+    pub(super) fn status(&self) -> Status {
+        let idle = || Status { location: self.settings.location.to_string(), ..Status::default() };
+        self.shipper.get().map_or_else(idle, Shipper::status)
+    }
 }
 
 impl Cluster {
-    /// Works for as long as it is polled.
-    pub(crate) async fn run_archive(self: Arc<Self>) {
-        if let Some(shipper) = &self.archive {
-            self.recovered().await;
-            shipper.run().await;
+    fn shipper(&self) -> Option<&Shipper> {
+        self.archive.as_ref()?.shipper.get()
+    }
+
+    /// `ring` is a configuration of this tenure. The future works for as long as it is polled.
+    pub(crate) fn run_archive(
+        self: Arc<Self>,
+        ring: &RingConfig,
+        coordinator: &Coordinator,
+    ) -> impl Future<Output = ()> + use<> {
+        if let Some(Archive { settings, shipper }) = &self.archive {
+            let tenure = ring.resharding.map_or_else(Tenure::default, |resharding| {
+                let nth = ring.shards.partition_point(|shard| shard.partitions < self.partitions);
+                Tenure {
+                    track: TrackId { period: resharding.epoch.0, count: ring.shards.len(), nth },
+                    begins_period: [ring.epoch, ring.shards[nth].since].contains(&resharding.epoch),
+                }
+            });
+            let shards = coordinator.shards().map(Arc::downgrade).unwrap_or_default();
+            let source = Arc::new(ClusterSource { cluster: Arc::downgrade(&self), shards });
+            shipper.get_or_init(|| Shipper::new(settings.clone(), tenure, source));
+        }
+        async move {
+            if let Some(shipper) = self.shipper() {
+                self.recovered().await;
+                shipper.run().await;
+            }
         }
     }
 
     pub(crate) async fn finish_archive(&self) {
-        if let Some(shipper) = self.archive.as_ref().filter(|_| self.is_recovered()) {
+        if let Some(shipper) = self.shipper().filter(|_| self.is_recovered()) {
             let _ = tokio::time::timeout(LAST_UPLOAD_TIMEOUT, shipper.catch_up()).await;
         }
     }
+
+    /// Empties the spool of a closed log, which nobody would read after a resharding.
+    pub(crate) async fn close_archive(&self) -> Result<(), String> {
+        let Some((shipper, formed)) = self.shipper().zip(self.formed()) else { return Ok(()) };
+        let closed = shipper.close(formed.ring().config.epoch.0).await;
+        closed.map_err(|error| format!("the archive cannot be written: {error}"))
+    }
 }
 
-struct ClusterSource(Weak<Cluster>);
+struct ClusterSource {
+    cluster: Weak<Cluster>,
+    shards: Weak<Shards>,
+}
 
 impl ClusterSource {
     fn cluster(&self) -> Result<Arc<Cluster>, OpError> {
-        self.0.upgrade().ok_or(OpError::Loading)
+        self.cluster.upgrade().ok_or(OpError::Loading)
     }
 }
 
@@ -58,16 +110,24 @@ fn content(found: Option<Found>) -> Option<Content> {
 
 impl Source for ClusterSource {
     fn take(&self) -> Option<Taken> {
-        self.0.upgrade()?.take_tapped()
+        self.cluster.upgrade()?.take_tapped()
     }
 
     fn release(&self, upto: Position) {
-        self.0.upgrade().inspect(|cluster| cluster.release_tapped(upto));
+        self.cluster.upgrade().inspect(|cluster| cluster.release_tapped(upto));
     }
 
     fn get(&self, key: Key) -> Answer<'_, Option<Content>> {
         Box::pin(async {
             self.cluster()?.on_core(key, |core, key, done| core.read_page(key, done)).await.map(content)
+        })
+    }
+
+    fn get_anywhere(&self, key: Key) -> Answer<'_, Option<Content>> {
+        Box::pin(async {
+            let (shards, level) = (self.shards.upgrade().ok_or(OpError::Loading)?, ReadLevel::Quorum);
+            let read = |done| remote::submit(shards, Op::Read(ReadOp { key, level, whole: true, done }));
+            ask(OpError::Loading, |done| drop(tokio::spawn(read(done)))).await.map(content)
         })
     }
 

@@ -126,7 +126,7 @@ pub struct Cluster {
     bodies: Bodies,
     pages: pages::Pages,
     transactor: Transactor,
-    archive: Option<tercet_archive::shipper::Shipper>,
+    archive: Option<archive::Archive>,
     /// The features that all members understand: `HeartbeatRequest.features`.
     features: AtomicU32,
     is_epoch_refused: AtomicBool,
@@ -147,7 +147,7 @@ impl Cluster {
         let partitions = numbering.names().partitions;
         let cores = threads.clamp(1, CORES_MAX.min(partitions.count()));
         Arc::new_cyclic(|this| Self {
-            archive: archive::shipper(&config, this.clone()),
+            archive: archive::Archive::new(&config),
             pages: pages::Pages::new(this.clone(), me, page_bytes(&config)),
             config,
             membership,

@@ -15,7 +15,7 @@ use crate::coordinator::{Change, Found, Op, OpError, WriteOp, Written, loaded};
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 /// Carries an operation out wherever its key is, following the key's shard as it moves.
-pub(super) async fn submit(shards: Arc<Shards>, mut op: Op) {
+pub(crate) async fn submit(shards: Arc<Shards>, mut op: Op) {
     let (key, deadline) = (op.key().clone(), Instant::now() + shards.patience);
     while Instant::now() < deadline {
         let neighbour = match shards.find(key.partition()).await {

@@ -1,0 +1,42 @@
+//! The archive's gauges. All shards of a process share them, so they show the worst.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use tercet_common::metrics::{ARCHIVE_BACKLOG, ARCHIVE_FAILING, ARCHIVE_GAPS, ARCHIVE_LAG, ARCHIVE_UPLOADED};
+
+use super::Status;
+
+static SHOWN: Mutex<BTreeMap<u64, Status>> = Mutex::new(BTreeMap::new());
+
+/// Sets the gauges. While no shipper runs they are 0.
+pub fn export_metrics() {
+    let shown = SHOWN.lock();
+    let status = shown.values().cloned().reduce(Status::worst).unwrap_or_default();
+    ARCHIVE_LAG.gauge(&[]).set(status.lag_ms as f64 / 1e3);
+    ARCHIVE_BACKLOG.gauge(&[]).set(status.backlog_bytes as f64);
+    ARCHIVE_FAILING.gauge(&[]).set(u8::from(status.problem.is_some()));
+    ARCHIVE_UPLOADED.counter(&[]).increment(0);
+    ARCHIVE_GAPS.counter(&[]).increment(0);
+}
+
+/// One shipper's part in the gauges, until it is dropped.
+pub(super) struct Gauges(u64);
+
+impl Gauges {
+    pub(super) fn new() -> Self {
+        Self(rand::random())
+    }
+
+    pub(super) fn show(&self, status: Status) {
+        SHOWN.lock().insert(self.0, status);
+        export_metrics();
+    }
+}
+
+impl Drop for Gauges {
+    fn drop(&mut self) {
+        SHOWN.lock().remove(&self.0);
+        export_metrics();
+    }
+}

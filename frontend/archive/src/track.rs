@@ -1,0 +1,248 @@
+//! A track's contents and restorable states, judged from its listing and its documents.
+
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tercet_common::UnixMillis;
+
+use crate::objects::{self, Base, Head, LogObject, RunId, TrackId, head_name};
+use crate::store::Store;
+
+const DOCUMENTS_AT_ONCE: usize = 16;
+/// Changes are dated later than they were made until a clock that was set back has caught up. A
+/// longer step makes a gap.
+pub(crate) const CLOCK_STEP_MAX_MS: i64 = 10_000;
+
+/// Moments that can be restored, both ends included.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Span {
+    pub from: UnixMillis,
+    pub to: UnixMillis,
+}
+
+impl Span {
+    pub fn contains(&self, moment: UnixMillis) -> bool {
+        (self.from..=self.to).contains(&moment)
+    }
+
+    /// The moments of any of them: sorted, and with a gap between any two.
+    pub(crate) fn unite(spans: impl Iterator<Item = Self>) -> Vec<Self> {
+        let mut spans = Vec::from_iter(spans);
+        spans.sort();
+        spans.dedup_by(|next, kept| {
+            let overlaps = next.from <= kept.to;
+            if overlaps {
+                kept.to = kept.to.max(next.to);
+            }
+            overlaps
+        });
+        spans
+    }
+
+    /// The moments of both lists.
+    pub(crate) fn intersect(ones: Vec<Self>, others: Vec<Self>) -> Vec<Self> {
+        let shared = ones.iter().flat_map(|one| {
+            others.iter().map(|other| Self { from: one.from.max(other.from), to: one.to.min(other.to) })
+        });
+        shared.filter(|span| span.from <= span.to).collect()
+    }
+}
+
+/// A time that came twice because a clock was set back, and the runs that had it.
+pub struct Overlap {
+    pub first: RunId,
+    pub second: RunId,
+    pub span: Span,
+}
+
+pub(crate) struct Track {
+    pub(crate) id: TrackId,
+    pub(crate) store: Store,
+    /// Oldest first.
+    pub(crate) runs: Vec<Run>,
+}
+
+/// A stretch of history in which the archive got every write.
+#[derive(Default)]
+pub(crate) struct Run {
+    pub(crate) number: u64,
+    pub(crate) head: Option<Head>,
+    /// When a later run began. This one reaches past that only if a clock was wrong.
+    superseded_at: Option<UnixMillis>,
+    /// A base without parts, which stands for the end of the previous period. Only a catalog sets it.
+    pub(crate) bridge: Option<Base>,
+    /// Oldest first.
+    pub(crate) bases: Vec<Base>,
+    /// With their sizes. They may overlap, because a successor sends again what it does not know to
+    /// have arrived.
+    pub(crate) log: BTreeMap<LogObject, u64>,
+    pub(crate) parts: BTreeMap<String, u64>,
+    /// The documents that do not decode, each with its error.
+    pub(crate) damaged: BTreeMap<String, String>,
+}
+
+/// Frames of a log without a hole.
+#[derive(Clone, Copy)]
+pub(crate) struct Reach {
+    /// The number of the first frame that is not there.
+    pub(crate) end: u64,
+    pub(crate) until: UnixMillis,
+}
+
+impl Run {
+    /// Documents are read before the objects that they name are listed, because they are written
+    /// after them.
+    async fn read(store: &Store, number: u64) -> anyhow::Result<Self> {
+        let (mut run, head) = (Self { number, ..Self::default() }, head_name(number));
+        let names = store.list(&format!("{number:06}/bases")).await?.into_keys().chain([head.clone()]);
+        let get = |name: String| async move { store.get(&name).await.map(|bytes| (name, bytes)) };
+        let documents: Vec<_> =
+            stream::iter(names).map(get).buffered(DOCUMENTS_AT_ONCE).try_collect().await?;
+        for (name, bytes) in documents {
+            let decoded = match bytes {
+                None => continue,
+                Some(bytes) if name == head => {
+                    objects::decode(&name, &bytes).map(|head| run.head = Some(head))
+                }
+                Some(bytes) => objects::decode(&name, &bytes).map(|base| run.bases.push(base)),
+            };
+            run.damaged.extend(decoded.err().map(|error| (name, format!("{error:#}"))));
+        }
+        run.parts = store.list(&format!("{number:06}/parts")).await?;
+        let log = store.list(&format!("{number:06}/log")).await?;
+        run.log = log.into_iter().filter_map(|(name, size)| Some((LogObject::parse(&name)?, size))).collect();
+        Ok(run)
+    }
+
+    /// The objects with the frames from `next` on, up to the first hole.
+    pub(crate) fn log_from(&self, mut next: u64) -> impl Iterator<Item = &LogObject> {
+        self.log.keys().filter(move |object| {
+            let continues = (object.first..=object.last).contains(&next);
+            if continues {
+                next = object.last.saturating_add(1);
+            }
+            continues
+        })
+    }
+
+    pub(crate) fn reach(&self, start: u64) -> Reach {
+        let last = self.log_from(start).last();
+        let (end, until) =
+            last.map_or((start, UnixMillis(0)), |last| (last.last.saturating_add(1), last.until));
+        let head = self.head.filter(|head| head.end.number == end);
+        Reach { end, until: head.map_or(until, |head| head.until.max(until)) }
+    }
+
+    pub(crate) fn has_parts(&self, base: &Base) -> bool {
+        base.part_names(self.number).all(|name| self.parts.contains_key(&name))
+    }
+
+    pub(crate) fn is_bridge(&self, base: &Base) -> bool {
+        self.bridge.as_ref().is_some_and(|bridge| std::ptr::eq(bridge, base))
+    }
+
+    /// The bases that can restore anything, oldest first.
+    pub(crate) fn spans(&self) -> Vec<(&Base, Span)> {
+        let (mut spans, mut known) = (Vec::new(), None::<Reach>);
+        for base in self.bridge.iter().chain(&self.bases).filter(|base| self.has_parts(base)) {
+            let shared = known.filter(|reach| base.start.number <= reach.end);
+            let reach = known.insert(shared.unwrap_or_else(|| self.reach(base.start.number)));
+            let to = self.superseded_at.map_or(reach.until, |at| at.min(reach.until));
+            spans.extend((base.from <= to).then_some((base, Span { from: base.from, to })));
+        }
+        spans
+    }
+
+    /// The latest moment that it is known to have had.
+    pub(crate) fn until(&self) -> UnixMillis {
+        let times = self.log.keys().map(|object| object.until);
+        times.chain(self.head.map(|head| head.until)).max().unwrap_or_default()
+    }
+
+    fn problems(&self) -> Vec<String> {
+        let (mut missing, head) = (Vec::new(), head_name(self.number));
+        if let Some(first) = self.bases.first() {
+            missing.extend((self.head.is_none() && !self.damaged.contains_key(&head)).then_some(head));
+            // A listing may miss objects that were written while it ran. They lie behind the head.
+            let (mut next, end) = (first.start.number, self.head.map(|head| head.end.number));
+            let ranges = self.log.keys().map(|object| (object.first, object.last));
+            for (first, last) in ranges.chain(end.map(|end| (end, end))) {
+                if first > next && end.is_none_or(|end| next < end) {
+                    missing.push(format!("{:06}/log/{next:012}-*", self.number));
+                }
+                next = next.max(last.saturating_add(1));
+            }
+        }
+        let parts = self.bases.iter().flat_map(|base| base.part_names(self.number));
+        missing.extend(parts.filter(|name| !self.parts.contains_key(name)));
+        self.damaged
+            .values()
+            .cloned()
+            .chain(missing.iter().map(|name| format!("{name} is missing")))
+            .collect()
+    }
+}
+
+impl Track {
+    pub(crate) async fn read(archive: &Store, id: TrackId) -> anyhow::Result<Self> {
+        let (store, mut runs, mut superseded_at) = (archive.of(id), Vec::new(), None);
+        for number in store.runs().await?.into_iter().rev() {
+            let run = Run { superseded_at, ..Run::read(&store, number).await? };
+            superseded_at = superseded_at.into_iter().chain(run.head.map(|head| head.began)).min();
+            if run.head.is_some() || run.bases.len() + run.log.len() + run.parts.len() + run.damaged.len() > 0
+            {
+                runs.insert(0, run);
+            }
+        }
+        Ok(Self { store, id, runs })
+    }
+
+    pub(crate) fn spans(&self) -> Vec<Span> {
+        Span::unite(self.runs.iter().flat_map(Run::spans).map(|(_, span)| span))
+    }
+
+    pub(crate) fn id_of(&self, run: &Run) -> RunId {
+        RunId { track: self.id, number: run.number }
+    }
+
+    pub(crate) fn overlaps(&self) -> impl Iterator<Item = Overlap> {
+        self.runs.iter().zip(self.runs.iter().skip(1)).filter_map(|(run, next)| {
+            let from = run.superseded_at.filter(|began| *began < run.until())?;
+            Some(Overlap {
+                first: self.id_of(run),
+                second: self.id_of(next),
+                span: Span { from, to: run.until() },
+            })
+        })
+    }
+
+    /// Forgets all runs but one, by default the last.
+    pub(crate) fn keep_run(&mut self, number: Option<u64>) {
+        let number = number.or(self.runs.last().map(|run| run.number));
+        self.runs.retain(|run| Some(run.number) == number);
+        self.runs.iter_mut().for_each(|run| run.superseded_at = None);
+    }
+
+    /// The span at its end. `None` if the end is unknown or cannot be restored.
+    pub(crate) fn last_span(&self) -> Option<Span> {
+        let run = self.runs.last()?;
+        let span = Span::unite(run.spans().into_iter().map(|(_, span)| span)).pop()?;
+        (run.head?.until <= span.to).then_some(span)
+    }
+
+    /// `is_current`: it is of the last period, so it ought to restore the present.
+    pub(crate) fn problems(&self, is_current: bool) -> Vec<String> {
+        let Some(last) = self.runs.last() else {
+            return vec![self.id.locate("all objects are missing, or none is written yet")];
+        };
+        let is_unfinished = is_current && last.bases.is_empty() && last.spans().is_empty();
+        let unfinished =
+            is_unfinished.then(|| format!("{:06}/bases/* is missing, or not complete yet", last.number));
+        self.runs
+            .iter()
+            .flat_map(Run::problems)
+            .chain(unfinished)
+            .map(|problem| self.id.locate(problem))
+            .collect()
+    }
+}
