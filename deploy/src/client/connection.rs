@@ -25,6 +25,15 @@ pub(crate) struct Refusal {
 }
 
 impl Refusal {
+    /// One that makes [`super::retry`] repeat its work.
+    pub(crate) fn try_again(text: impl ToString) -> Self {
+        Self { code: "TRYAGAIN".to_owned(), text: text.to_string() }
+    }
+
+    pub(crate) fn is_moved(&self) -> bool {
+        self.code == "MOVED"
+    }
+
     /// Whether the same command may succeed a little later.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(&*self.code, "BUSY" | "CLUSTERDOWN" | "LOADING" | "NOREPLICAS" | "TRYAGAIN" | "UNCERTAIN")

@@ -3,6 +3,7 @@
 
 mod connection;
 mod server;
+mod shards;
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -13,6 +14,7 @@ use redis::{Cmd, FromRedisValue, Value, cmd};
 
 pub(crate) use self::connection::{Connection, Refusal, Reply, SILENCE_MAX, Stream, dial};
 pub(crate) use self::server::{ClusterAt, Server};
+pub(crate) use self::shards::{SlotMap, covers_once};
 
 /// How long it keeps trying after a first failure.
 const RETRY_FOR: Duration = Duration::from_secs(60);
@@ -23,12 +25,20 @@ const SCAN_COUNT: usize = 1000;
 pub(crate) struct Client {
     server: Server,
     connection: Option<Connection>,
+    /// As of the last [`Self::find_shards`].
+    slots: SlotMap,
+    /// Clients of the frontends in `slots`, by address.
+    frontends: HashMap<String, Client>,
 }
 
 impl Client {
+    fn new(server: Server) -> Self {
+        Self { server, connection: None, slots: SlotMap::default(), frontends: HashMap::new() }
+    }
+
     /// Fails at once if the server cannot be reached or refuses the login.
     pub(crate) fn connect(server: Server) -> anyhow::Result<Self> {
-        let mut client = Self { server, connection: None };
+        let mut client = Self::new(server);
         let pong = client.connection()?.call::<()>(&cmd("PING"));
         pong.with_context(|| format!("connecting to {}", client.server.address))?;
         Ok(client)
@@ -36,12 +46,12 @@ impl Client {
 
     /// A further client of the same server, which connects when it is first used.
     pub(crate) fn another(&self) -> Self {
-        Self { server: self.server.clone(), connection: None }
+        Self { slots: self.slots.clone(), ..Self::new(self.server.clone()) }
     }
 
     /// Like [`Self::another`], for another server with the same login.
     pub(crate) fn at(&self, address: &str) -> Self {
-        Self { server: Server { address: address.to_owned(), ..self.server.clone() }, connection: None }
+        Self::new(Server { address: address.to_owned(), ..self.server.clone() })
     }
 
     /// `host:port`
@@ -63,7 +73,14 @@ impl Client {
         &mut self,
         mut work: impl FnMut(&mut Connection) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        retry(&self.server.address.clone(), || self.attempt(&mut work))
+        retry(&self.server.address.clone(), || {
+            let result = self.attempt(&mut work);
+            // Another frontend can take the place of one that has failed.
+            if self.connection.is_none() && self.slots.is_sharded() {
+                self.refresh_slots()?;
+            }
+            result
+        })
     }
 
     /// Runs `work` once. After a lost connection the next use makes a new one.
@@ -89,7 +106,7 @@ impl Client {
         })
     }
 
-    /// The keys of a database, page by page. It ends after an error.
+    /// This server's keys of a database, page by page. It ends after an error.
     pub(crate) fn scan_all(&mut self, database: u64) -> impl Iterator<Item = anyhow::Result<Vec<Bytes>>> {
         let mut cursor = Some(0);
         std::iter::from_fn(move || {
@@ -110,12 +127,15 @@ impl Client {
         Ok(info_fields(&self.call::<String>(cmd("INFO").arg(section))?))
     }
 
-    fn is_tercet(&mut self) -> anyhow::Result<bool> {
+    pub(crate) fn is_tercet(&mut self) -> anyhow::Result<bool> {
         Ok(self.info("server")?.contains_key("tercet_version"))
     }
 
     /// The databases that may hold keys.
     pub(crate) fn databases(&mut self) -> anyhow::Result<Vec<u64>> {
+        if self.info("server")?.contains_key(shards::INFO_FIELD) {
+            return Ok(vec![0]);
+        }
         // Tercet's INFO leaves the keyspace out when counting takes too long.
         if self.is_tercet()? {
             return Ok((0..self.setting("databases")?).collect());

@@ -37,6 +37,7 @@ impl ClusterAt {
             // Redis has the same default port, and must not be written to by mistake.
             let is_tercet = client.is_tercet()?;
             ensure!(is_tercet, "{} is not Tercet: name the cluster with --resp", client.server.address);
+            client.find_shards()?;
             Ok(client)
         };
         connect().context(Unreached)

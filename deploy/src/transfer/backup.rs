@@ -113,7 +113,7 @@ impl<'a> Backup<'a> {
     }
 
     fn complete(mut self, client: &mut Client) -> anyhow::Result<Manifest> {
-        let bar = keys_bar(client.key_estimate());
+        let bar = keys_bar(client.total_key_estimate());
         while !self.snapshot.is_done() {
             self.copy_page(client)?;
             bar.set_position(self.snapshot.keys_read);

@@ -10,7 +10,7 @@ use anyhow::bail;
 use serde::Serialize;
 
 use super::rdb_writer::Writer;
-use super::snapshot::{Sink, Snapshot, left_out};
+use super::snapshot::{Sink, Snapshot, left_out, moments};
 use super::{json, keys_bar, write_whole};
 use crate::client::{Client, ClusterAt};
 use crate::output;
@@ -28,6 +28,9 @@ pub(crate) struct ExportArgs {
 pub(super) struct Exported {
     keys: u64,
     moment: String,
+    /// The latest moment of any shard, if they differ. `moment` is the earliest.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_moment: Option<String>,
     /// The keys that were left out.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     damaged: Vec<String>,
@@ -37,7 +40,13 @@ pub(super) struct Exported {
 
 impl fmt::Display for Exported {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "exported {} keys as of {}{}", self.keys, self.moment, left_out(&self.damaged))?;
+        write!(
+            f,
+            "exported {} keys as of {}{}",
+            self.keys,
+            moments(&self.moment, self.last_moment.as_deref()),
+            left_out(&self.damaged)
+        )?;
         self.left_out.iter().try_for_each(|(what, count)| {
             write!(f, "\nNOT EXPORTED: {what}: {count} (an .rdb file holds them)")
         })
@@ -80,7 +89,7 @@ fn json_lines(client: &mut Client, out: impl Write) -> anyhow::Result<Exported> 
 }
 
 fn copy(client: &mut Client, sink: &mut impl Sink) -> anyhow::Result<Exported> {
-    let bar = keys_bar(client.key_estimate());
+    let bar = keys_bar(client.total_key_estimate());
     let mut snapshot = Snapshot::begin(client)?;
     let mut result = Ok(());
     while result.is_ok() && !snapshot.is_done() {
@@ -91,6 +100,7 @@ fn copy(client: &mut Client, sink: &mut impl Sink) -> anyhow::Result<Exported> {
     result.map(|()| Exported {
         keys: snapshot.keys_read,
         moment: snapshot.moment,
+        last_moment: snapshot.last_moment,
         damaged: snapshot.damaged,
         left_out: BTreeMap::new(),
     })

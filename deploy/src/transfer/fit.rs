@@ -12,6 +12,8 @@ use crate::client::Client;
 pub(super) enum FitError {
     #[error("the cluster has only {0} databases: raise `databases`")]
     Database(u64),
+    #[error("a cluster of several shards has only database 0: run `tercet shards 1` first")]
+    Sharded,
     #[error("its name is over 64 KiB")]
     Name,
     #[error("its value is over value-bytes-max, which is {0} bytes")]
@@ -23,6 +25,7 @@ pub(super) enum FitError {
 pub(super) struct Fit {
     pub(super) value_bytes_max: usize,
     databases: u64,
+    is_sharded: bool,
 }
 
 impl Fit {
@@ -31,11 +34,15 @@ impl Fit {
         let limit = cluster.setting("proto-max-bulk-len");
         Self {
             value_bytes_max: limit.unwrap_or_else(|_| Config::new(Vec::new()).value_bytes_max),
+            is_sharded: cluster.slots().is_sharded(),
             databases: cluster.setting("databases").unwrap_or(Database::CLIENTS_MAX.into()),
         }
     }
 
     pub(super) fn check_name(&self, database: u64, key: &[u8]) -> Result<(), FitError> {
+        if database > 0 && self.is_sharded {
+            return Err(FitError::Sharded);
+        }
         if database >= self.databases {
             return Err(FitError::Database(self.databases));
         }

@@ -91,8 +91,9 @@ impl ImportArgs {
         let server = Server::parse(&self.source, tls)?;
         let database = server.database;
         let mut client = Client::connect(server)?;
+        let is_apart = client.find_shards()?.addresses().is_disjoint(&cluster.slots().addresses());
         ensure!(
-            client.info("server")?.get("run_id") != cluster.info("server")?.get("run_id"),
+            is_apart && client.info("server")?.get("run_id") != cluster.info("server")?.get("run_id"),
             "the source is also the target: name the cluster with --resp"
         );
         let source =

@@ -16,7 +16,7 @@ use tercet_formats::Entry;
 
 use super::fit::Fit;
 use super::{KEYS_SHOWN_MAX, Record, commands, key_name};
-use crate::client::{Client, Connection, Refusal};
+use crate::client::{Client, Connection, Refusal, retry};
 use crate::output;
 
 const CONNECTIONS: usize = 4;
@@ -161,19 +161,18 @@ impl Loader {
     /// error the key must be stored again whole.
     pub(super) fn edit<'a>(
         &mut self,
-        database: u64,
+        key: (u64, &[u8]),
         commands: impl Iterator<Item = &'a [u8]>,
     ) -> anyhow::Result<()> {
-        self.clients[0].attempt(|connection| {
-            connection.select(database)?;
-            send_in_order(connection, commands)
-        })
+        self.clients[0].attempt_on(key, |connection| send_in_order(connection, commands))
     }
 
     pub(super) fn flush(&mut self) -> anyhow::Result<()> {
         (self.batch_keys, self.batch_bytes) = (0, 0);
         for (database, commands) in std::mem::take(&mut self.batch) {
-            let commands = Vec::from_iter(commands);
+            let (mut commands, slots) = (Vec::from_iter(commands), self.clients[0].slots());
+            // So most windows go to one frontend, and the connections to different ones.
+            commands.sort_by_cached_key(|(key, _)| slots.address_of(key));
             let shares = commands.chunks(commands.len().div_ceil(CONNECTIONS));
             let refused = std::thread::scope(|scope| {
                 let spawn = |(client, share)| scope.spawn(move || store(client, database, share));
@@ -195,9 +194,8 @@ impl Loader {
     }
 
     fn large(&mut self, record: &Record, now: UnixMillis) -> anyhow::Result<()> {
-        let client = &mut self.clients[0];
-        let stored = client.retry(|connection| {
-            connection.select(record.database)?;
+        let (client, key) = (&mut self.clients[0], (record.database, &record.key[..]));
+        let stored = client.retry_on(key, |connection| {
             send_in_order(
                 connection,
                 commands::in_pieces(record, now).map(|command| command.get_packed_command()),
@@ -207,7 +205,7 @@ impl Loader {
             Ok(()) => self.loaded.keys += 1,
             Err(error) => {
                 // Half a collection must not pass for the whole.
-                client.call_in::<()>(record.database, &commands::delete(&record.key))?;
+                client.retry_on(key, |connection| connection.call::<()>(&commands::delete(&record.key)))?;
                 self.refuse_key(record.database, &record.key, format!("{error:#}"));
             }
         }
@@ -290,24 +288,32 @@ fn store(
     database: u64,
     commands: &[(Bytes, Vec<u8>)],
 ) -> anyhow::Result<Vec<(Bytes, Refusal)>> {
-    let mut refused = Vec::new();
+    let (mut refused, server) = (Vec::new(), client.address().to_owned());
     for window in commands.chunks(WINDOW_COMMANDS) {
         let mut left = Vec::from_iter(window);
-        client.retry(|connection| {
-            connection.select(database)?;
-            let replies = connection.pipeline(left.iter().map(|(_, command)| command))?;
-            let mut result = Ok(());
-            for (sent, reply) in std::mem::take(&mut left).into_iter().zip(replies) {
-                match reply {
-                    Ok(_) => {}
-                    Err(refusal) if refusal.is_transient() => {
-                        left.push(sent);
-                        result = Err(refusal);
+        retry(&server, || {
+            while let Some((first, _)) = left.first().copied() {
+                let slots = client.slots();
+                let (here, mut again): (Vec<&(Bytes, Vec<u8>)>, _) =
+                    left.iter().partition(|(key, _)| slots.address_of(key) == slots.address_of(first));
+                client.attempt_on((database, first), |connection| {
+                    let replies = connection.pipeline(here.iter().map(|(_, command)| command))?;
+                    let mut result = Ok(());
+                    for (sent, reply) in here.into_iter().zip(replies) {
+                        match reply {
+                            Ok(_) => {}
+                            Err(refusal) if refusal.is_transient() || refusal.is_moved() => {
+                                again.push(sent);
+                                result = Err(refusal);
+                            }
+                            Err(refusal) => refused.push((sent.0.clone(), refusal)),
+                        }
                     }
-                    Err(refusal) => refused.push((sent.0.clone(), refusal)),
-                }
+                    left = again;
+                    Ok(result?)
+                })?;
             }
-            Ok(result?)
+            Ok(())
         })?;
     }
     Ok(refused)

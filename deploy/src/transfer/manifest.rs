@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::rdb_writer::for_each_chunk;
-use super::snapshot::{Snapshot, left_out};
+use super::snapshot::{Snapshot, left_out, moments};
 use super::write_whole;
 use crate::text_file::read_text;
 
@@ -33,6 +33,9 @@ const FORMAT: u32 = 1;
 pub(crate) struct Manifest {
     format: u32,
     pub(super) moment: String,
+    /// The latest moment of any shard, if they differ. `moment` is the earliest.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_moment: Option<String>,
     pub(super) keys: u64,
     /// The keys that were left out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -43,8 +46,8 @@ pub(crate) struct Manifest {
 impl Manifest {
     /// Marks the files in `dir` as a complete backup.
     pub(super) fn seal(dir: &Path, snapshot: Snapshot) -> anyhow::Result<Self> {
-        let Snapshot { moment, keys_read: keys, damaged, .. } = snapshot;
-        let manifest = Self { format: FORMAT, moment, keys, damaged, sha256: checksums(dir)? };
+        let Snapshot { moment, last_moment, keys_read: keys, damaged, .. } = snapshot;
+        let manifest = Self { format: FORMAT, moment, last_moment, keys, damaged, sha256: checksums(dir)? };
         write_json(&dir.join(MANIFEST), &manifest)?;
         Ok(manifest)
     }
@@ -70,7 +73,7 @@ impl std::fmt::Display for Manifest {
             f,
             "the backup is complete: {} keys as of {}{}",
             self.keys,
-            self.moment,
+            moments(&self.moment, self.last_moment.as_deref()),
             left_out(&self.damaged)
         )
     }

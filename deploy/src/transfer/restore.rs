@@ -61,12 +61,12 @@ pub(super) fn restore(client: &mut Client, dir: &Path, merge: bool) -> anyhow::R
     let (len, mut input) = (file.metadata()?.len(), Input::new(file));
     let mut reader = Reader::new(&mut input, VALUE_BYTES_MAX)?;
     let progress = progress_key(&manifest);
-    let restored: Option<u64> = client.call(cmd("GET").arg(&progress))?;
+    let restored: Option<u64> = client.call_on(&progress, cmd("GET").arg(&progress))?;
     match restored {
         Some(bytes) => eprintln!("resuming after {bytes} of {len} bytes"),
         None => {
             check_target(client, merge)?;
-            client.call::<()>(cmd("SET").arg(&progress).arg(0))?;
+            client.call_on::<()>(&progress, cmd("SET").arg(&progress).arg(0))?;
         }
     }
     let (mut loader, bar) = (Loader::new(client), bytes_bar(len));
@@ -75,7 +75,7 @@ pub(super) fn restore(client: &mut Client, dir: &Path, merge: bool) -> anyhow::R
         if reader.position() > restored.unwrap_or_default() {
             loader.entry(entry)?;
             if loader.has_stored_all() {
-                client.call::<()>(cmd("SET").arg(&progress).arg(reader.position()))?;
+                client.call_on::<()>(&progress, cmd("SET").arg(&progress).arg(reader.position()))?;
             }
         }
     }
@@ -83,7 +83,7 @@ pub(super) fn restore(client: &mut Client, dir: &Path, merge: bool) -> anyhow::R
     let loaded = Loaded { moment: Some(manifest.moment), ..loader.finish()? };
     // After a refusal the key stays, so that the restore can be resumed once the cause is fixed.
     if loaded.refused == 0 {
-        client.call::<()>(cmd("DEL").arg(&progress))?;
+        client.call_on::<()>(&progress, cmd("DEL").arg(&progress))?;
     }
     Ok(loaded)
 }
@@ -95,7 +95,7 @@ pub(super) fn check_target(client: &mut Client, merge: bool) -> anyhow::Result<(
 
 fn is_empty(client: &mut Client) -> anyhow::Result<bool> {
     for database in client.databases()? {
-        for keys in client.scan_all(database) {
+        for keys in client.scan_shards(database) {
             if !keys?.is_empty() {
                 return Ok(false);
             }

@@ -151,7 +151,7 @@ impl Comparison {
 
     fn find_extra_keys(&mut self, cluster: &mut Client) -> anyhow::Result<()> {
         for database in self.target.database.map_or_else(|| cluster.databases(), |only| Ok(vec![only]))? {
-            for keys in cluster.scan_all(database) {
+            for keys in cluster.scan_shards(database) {
                 for key in keys? {
                     if self.is_new(database, &key) {
                         self.compared.extra += 1;

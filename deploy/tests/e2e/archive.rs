@@ -7,7 +7,7 @@ use crate::support::eventually;
 use crate::support::resp::Reply;
 
 /// The lines that a command prints, if it succeeds.
-async fn json(args: &[&str]) -> Option<Vec<Value>> {
+pub(crate) async fn json(args: &[&str]) -> Option<Vec<Value>> {
     let output = tercet(&[args, &["--json"]].concat()).await;
     eprint!("{}", String::from_utf8_lossy(&output.stderr));
     let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
@@ -15,7 +15,7 @@ async fn json(args: &[&str]) -> Option<Vec<Value>> {
 }
 
 /// Stores a value with a content type over REST. The key must not exist.
-async fn put_typed(cluster: &Cluster, content_type: &str) {
+pub(crate) async fn put_typed(cluster: &Cluster, content_type: &str) {
     let put = cluster.rest().request(reqwest::Method::PUT, "/v1/kv/typed");
     assert_eq!(
         put.header("content-type", content_type).body("a,b").send().await.expect("an answer").status(),

@@ -13,7 +13,7 @@ use prost::Message;
 use tercet_common::key::hash_slot;
 use tercet_common::value::{Damaged, Open};
 use tercet_common::{DataType, Database, Key, PartitionId, UnixMillis, Value, pages};
-use tercet_core::transactions::names::Names;
+use tercet_core::transactions::names::{Names, described_hash};
 
 use crate::catalog::Catalog;
 use crate::frame::{Link, hash};
@@ -25,6 +25,7 @@ use crate::track::{Overlap, Run, Track};
 pub const BUCKETS: usize = 128;
 /// Edits are applied once they are longer than this and than their value.
 const EDITS_BYTES: usize = 64 * 1024;
+const MEDIA_TYPES: u32 = Database::MEDIA_TYPES.get() as u32;
 
 /// A key that was live at the moment. Its database is numbered as clients saw it, or is a hidden one.
 pub struct Restored {
@@ -213,6 +214,8 @@ impl Replay {
                 return Ok(());
             } else if record.is_of(&numbering) {
                 self.numbering = Numbering::parse(&record.data)?;
+            } else if record.database == MEDIA_TYPES {
+                self.append(hash(described_hash(&record.key)) as usize % BUCKETS, &record)?;
             } else if record.is_hidden() || is_wanted(&record.key) {
                 self.append(hash(&record.key) as usize % BUCKETS, &record)?;
             }
@@ -261,6 +264,13 @@ impl Replay {
                         .or_default()
                         .apply(&record, record.time_ms >= exact_from.0),
                 }
+            }
+        }
+        // A content type in its key's partition replaces one from before the first resharding.
+        if let Some(records) = databases.get_mut(&MEDIA_TYPES) {
+            let moved = records.keys().filter(|name| described_hash(name).len() < name.len());
+            for replaced in Vec::from_iter(moved.map(|name| described_hash(name).to_vec())) {
+                records.remove(&replaced);
             }
         }
         let mut restored = Vec::new();

@@ -13,10 +13,10 @@ use utoipa::ToSchema;
 
 use super::body::respond;
 use super::problem::Problem;
+use crate::coordinator::snapshot::media_types::DATA_URL;
 use crate::session::budget::Reserved;
 
 pub(super) const JSON: &str = "application/json";
-const DATA_URL: &str = "data:;base64,";
 
 /// Any bytes. UTF-8 stands as it is; other bytes, and text that begins with `data:;base64,`, are
 /// written as that prefix and their base64.

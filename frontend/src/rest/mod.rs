@@ -59,7 +59,6 @@ use self::problem::Problem;
 use self::routes::router;
 pub use self::server::serve;
 pub(crate) use self::server::serve_with;
-pub use self::v1::media_types::described_key;
 use self::v1::media_types::{self, RecordWrites};
 use crate::coordinator::Coordinator;
 use crate::coordinator::stall::unless_stalled;

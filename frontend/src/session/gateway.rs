@@ -101,7 +101,7 @@ impl Gateway {
         Self {
             users: Arc::new(Users::new(&config, coordinator.clone())),
             scripting: Scripting::new(&coordinator),
-            saving: Saving::new(config.snapshot_dir.as_deref()),
+            saving: Saving::new(config.snapshot_dir.as_deref().filter(|_| coordinator.shards().is_none())),
             clients: Arc::new(Clients::new(coordinator.hub().clone())),
             admission: Admission::new(),
             memory: Budget::new(config.operation_bytes_max),

@@ -75,6 +75,16 @@ fn written_at(dir: &Path) -> i64 {
 }
 
 impl Gateway {
+    /// With several shards, each frontend saves its own into a directory of its name. So in a shared
+    /// `snapshot-dir`, a part of the keys replaces neither another part nor the whole.
+    pub(super) fn save_dir(&self) -> Option<PathBuf> {
+        let mut dir = self.config.snapshot_dir.clone()?;
+        if self.coordinator.shards().is_some() {
+            dir.push(format!("shards-of-{}", self.failover.own_name().replace('/', "_")));
+        }
+        Some(dir)
+    }
+
     /// LASTSAVE. Without a directory it is the present, since every acknowledged write is durable.
     pub(super) fn last_save(&self) -> i64 {
         self.config.snapshot_dir.as_ref().map_or_else(unix_seconds, |_| self.saving.history().saved_at)
@@ -92,7 +102,7 @@ pub(super) struct Save {
 impl Save {
     /// `None` if no directory is configured.
     pub(super) fn claim(gateway: &Arc<Gateway>) -> Result<Option<Self>, CommandError> {
-        let Some(dir) = gateway.config.snapshot_dir.clone() else { return Ok(None) };
+        let Some(dir) = gateway.save_dir() else { return Ok(None) };
         let mut history = gateway.saving.0.lock();
         if history.running_since.is_some() {
             return Err(CommandError::text("ERR Background save already in progress"));

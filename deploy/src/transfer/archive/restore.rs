@@ -15,7 +15,7 @@ use tercet_commands::rdb::restore_functions;
 use tercet_common::value::Damaged;
 use tercet_common::{Database, UnixMillis};
 use tercet_formats::{Entry, Record};
-use tercet_frontend::rest::described_key;
+use tercet_frontend::coordinator::snapshot::media_types::{self, described_key};
 use tercet_frontend::session::acl::stored_lines;
 
 use super::{coverage, moment, open};
@@ -84,7 +84,7 @@ pub(in crate::transfer) fn run(
         return check(runtime.block_on(replay(&catalog, moment, choice))?, moment);
     };
     let progress = choice.progress_key(catalog.id.unwrap_or_default());
-    let saved: Option<String> = client.call(cmd("GET").arg(&progress))?;
+    let saved: Option<String> = client.call_on(&progress, cmd("GET").arg(&progress))?;
     let (moment, first) = match saved.and_then(|saved| serde_json::from_str(&saved).ok()) {
         Some((moment, first)) => {
             eprintln!("resuming after {first} of {BUCKETS} steps; to start over, delete the key {progress}");
@@ -100,11 +100,10 @@ pub(in crate::transfer) fn run(
     let (mut loader, bar) =
         (Loader::new(&mut client), bar(BUCKETS as u64, "{wide_bar} {percent} % loaded, {eta} left"));
     let mut save = |bucket: usize| {
-        client.call::<()>(cmd("SET").arg(&progress).arg((
-            json!([moment, bucket]).to_string(),
-            "EX",
-            PROGRESS_SECONDS,
-        )))
+        client.call_on::<()>(
+            &progress,
+            cmd("SET").arg(&progress).arg((json!([moment, bucket]).to_string(), "EX", PROGRESS_SECONDS)),
+        )
     };
     save(first)?;
     // The next bucket is decoded while this one is sent. The channel has no room, so at most two are in
@@ -134,7 +133,7 @@ pub(in crate::transfer) fn run(
     bar.finish_and_clear();
     // After a refusal the key stays, so that the restore can be resumed once the cause is fixed.
     if loaded.refused == 0 {
-        client.call::<()>(cmd("DEL").arg(&progress))?;
+        client.call_on::<()>(&progress, cmd("DEL").arg(&progress))?;
     }
     Ok(loaded.report())
 }
@@ -188,7 +187,7 @@ fn load(
     let bytes = value.map(|value| value.encode()).unwrap_or_default();
     match key.database() {
         Database::MEDIA_TYPES if described_key(&bytes).is_some_and(|key| choice.wants(key.as_bytes())) => {
-            loader.entry(Entry::MediaType([key.bytes(), bytes].concat().into()))?;
+            loader.entry(Entry::MediaType(media_types::encode(&key, &bytes).into()))?;
         }
         _ if choice.pattern.is_some() => {}
         Database::SCRIPTS => match restore_functions(&bytes, VALUE_BYTES_MAX) {

@@ -116,7 +116,7 @@ impl<'a> Mirror<'a> {
         let databases = self.written.iter().flat_map(BTreeMap::keys).copied();
         for database in Vec::from_iter(databases.filter(|database| only.is_none_or(|only| only == *database)))
         {
-            for keys in self.cluster.another().scan_all(database) {
+            for keys in self.cluster.another().scan_shards(database) {
                 let mut keys = keys?;
                 let written = self.written.as_ref().and_then(|written| written.get(&database));
                 keys.retain(|key| {
@@ -151,7 +151,9 @@ impl<'a> Mirror<'a> {
         let earliest = expiries().chain(version.expires_at).chain(version.field_expires_at).min();
         let is_far = || earliest.is_none_or(|at| at.0 > UnixMillis::now().0 + EXPIRY_MARGIN_MILLIS);
         version.expires_at = expiries().next_back().or(version.expires_at);
-        is_far() && self.loader.edit(name.0, edits.iter().map(|edit| &edit.command[..])).is_ok() && is_far()
+        is_far()
+            && self.loader.edit((name.0, &name.1), edits.iter().map(|edit| &edit.command[..])).is_ok()
+            && is_far()
     }
 
     /// Returns false if the source does not tell the version, for example because MULTI is forbidden.

@@ -87,6 +87,16 @@ impl Import<'_> {
 
     /// Catches up with a failover, and with shards that come or go.
     fn follow_topology(&mut self) -> anyhow::Result<()> {
+        self.follow_primaries()?;
+        while self.mirror.source.have_shards_moved()? {
+            eprintln!("shards of the source have moved; copying all keys again");
+            self.watches.clear();
+            self.follow_primaries()?;
+        }
+        Ok(())
+    }
+
+    fn follow_primaries(&mut self) -> anyhow::Result<()> {
         retry("the source", || self.mirror.source.refresh())?;
         let (primaries, before) = (self.mirror.source.primaries(), self.watches.len());
         self.watches.retain(|node, _| primaries.contains(node));

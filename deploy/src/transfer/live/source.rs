@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use redis::{Cmd, FromRedisValue, Value, cmd};
 use tercet_commands::rdb::file::read_dump;
@@ -13,7 +13,7 @@ use tercet_common::UnixMillis;
 use tercet_formats::Entry;
 
 use super::topology::{Topology, redirection};
-use crate::client::{Client, Refusal, Reply, info_fields, retry};
+use crate::client::{Client, Refusal, Reply, SlotMap, info_fields, retry};
 use crate::transfer::{Record, VALUE_BYTES_MAX, keys_bar};
 
 /// The source holds the replies for this many keys in memory at once.
@@ -29,6 +29,8 @@ pub(crate) struct Source {
     clients: HashMap<String, Client>,
     topology: Topology,
     is_cluster: bool,
+    /// Present if the source is a whole Tercet cluster.
+    shards: Option<SlotMap>,
     /// `None`: all of them.
     pub(crate) database: Option<u64>,
     /// Before Redis 7 an expiry can only be had relative to the present.
@@ -42,13 +44,22 @@ impl Source {
         let is_redirected = |error: anyhow::Error| error.downcast_ref().is_some_and(is_redirection);
         let topology = Topology { primaries: [seed.address().to_owned()].into(), ..Topology::default() };
         let has_expiretime = probe.map_or_else(is_redirected, |_| true);
-        Self { seed, clients: HashMap::new(), topology, is_cluster: false, database, has_expiretime }
+        Self {
+            seed,
+            clients: HashMap::new(),
+            topology,
+            is_cluster: false,
+            shards: None,
+            database,
+            has_expiretime,
+        }
     }
 
     /// The server, or the Redis Cluster to which it belongs.
     pub(crate) fn whole(mut seed: Client, database: Option<u64>) -> anyhow::Result<Self> {
         let is_cluster = seed.info("default")?.get("cluster_enabled").is_some_and(|enabled| enabled == "1");
-        let mut source = Self { is_cluster, ..Self::node(seed, database) };
+        let shards = if seed.is_tercet()? { Some(seed.find_shards()?.clone()) } else { None };
+        let mut source = Self { is_cluster, shards, ..Self::node(seed, database) };
         source
             .refresh()
             .context("the nodes of the Redis Cluster cannot be listed; --one-node imports a single node")?;
@@ -67,6 +78,14 @@ impl Source {
 
     pub(super) fn client(&mut self, node: &str) -> &mut Client {
         self.clients.entry(node.to_owned()).or_insert_with(|| self.seed.at(node))
+    }
+
+    /// Whether a Tercet's shards have moved since the last call. No notification tells of their keys.
+    pub(super) fn have_shards_moved(&mut self) -> anyhow::Result<bool> {
+        let Some(known) = &mut self.shards else { return Ok(false) };
+        let found = self.seed.find_shards()?;
+        self.is_cluster |= found.is_sharded();
+        Ok(std::mem::replace(known, found.clone()) != *found)
     }
 
     /// Asks the first node that answers which primaries there are.
@@ -113,6 +132,7 @@ impl Source {
                 }
             }
         }
+        ensure!(!self.have_shards_moved()?, "shards of the source have moved meanwhile: run it again");
         self.libraries()?.into_iter().try_for_each(|text| take(Entry::Library(text.into())))
     }
 
@@ -250,10 +270,7 @@ impl Source {
                 return Ok(answers);
             }
         }
-        bail!(Refusal {
-            code: "TRYAGAIN".to_owned(),
-            text: "the nodes keep redirecting to each other".to_owned()
-        })
+        bail!(Refusal::try_again("the nodes keep redirecting to each other"))
     }
 
     /// The replies to each group of commands.
@@ -276,7 +293,7 @@ impl Source {
 }
 
 fn is_redirection(refusal: &Refusal) -> bool {
-    refusal.code == "MOVED" || refusal.code == "ASK"
+    refusal.is_moved() || refusal.code == "ASK"
 }
 
 fn on(name: &str, key: &[u8]) -> Cmd {

@@ -143,8 +143,7 @@ impl Shipper {
 
     pub(super) async fn index(&self) -> MutexGuard<'_, Index> {
         let load = || async {
-            // This gives the cluster an id if it has none. It also ends the unsharded run for a release that
-            // knows no periods.
+            // This gives the cluster an id if it has none.
             if self.tenure.track.nth == 0 && self.names != Names::UNSHARDED {
                 let unsharded = self.load_index(Names::UNSHARDED).await;
                 self.put(Names::UNSHARDED.spool(INDEX), Some(objects::encode(&unsharded))).await;

@@ -165,6 +165,11 @@ pub fn tag_of(partition: PartitionId) -> u32 {
     TAGS[partition.index()]
 }
 
+/// The part that both names of a [`media_type`] share.
+pub fn described_hash(name: &[u8]) -> &[u8] {
+    &name[name.len().saturating_sub(size_of::<tercet_common::KeyHash>())..]
+}
+
 pub fn is_probe(key: &Key) -> bool {
     key.as_bytes().ends_with(PROBE_SUFFIX.as_bytes())
 }

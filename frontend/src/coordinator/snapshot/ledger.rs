@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tercet_common::{Database, Key, PartitionId, Row};
+use tercet_common::{Database, Key, PartitionId, Partitions, Row};
 
-use super::SnapshotError;
+use super::{SnapshotError, media_types};
 use crate::coordinator::RowId;
 use crate::coordinator::api::data_of;
 use crate::coordinator::databases::numbering::Numbering;
@@ -38,14 +38,15 @@ pub struct Page {
 }
 
 impl Page {
-    /// The content types as files hold them: the row's name, which is the hash of the key that it
-    /// describes, followed by its value.
+    /// The content types as files hold them.
     pub fn media_type_records(&self) -> impl Iterator<Item = Vec<u8>> {
-        self.media_types.iter().map(|row| [row.key.bytes(), data_of(row)].concat())
+        self.media_types.iter().map(|row| media_types::encode(&row.key, &data_of(row)))
     }
 }
 
 pub(super) struct Ledger {
+    /// A frontend also passes writes on to the shards of others.
+    partitions: Vec<Partitions>,
     /// A swap of databases aborts the snapshot.
     numbering: Numbering,
     is_cut: bool,
@@ -58,10 +59,11 @@ pub(super) struct Ledger {
     saved_bytes: usize,
 }
 
-impl Default for Ledger {
-    fn default() -> Self {
+impl Ledger {
+    pub(super) fn new(partitions: Vec<Partitions>) -> Self {
         let unread = Ok(Some(start_of(Database::ZERO)));
         Self {
+            partitions,
             numbering: Numbering::default(),
             is_cut: false,
             unread,
@@ -70,9 +72,7 @@ impl Default for Ledger {
             saved_bytes: 0,
         }
     }
-}
 
-impl Ledger {
     pub(super) fn cut(&mut self, numbering: Numbering) {
         self.numbering = numbering;
         self.is_cut = true;
@@ -91,7 +91,10 @@ impl Ledger {
         let Ok(Some(unread)) = self.unread else { return false };
         let place = place_of(&self.numbering, key);
         let is_covered = !key.database().is_hidden() || key.database() == Database::MEDIA_TYPES;
-        is_covered && place >= unread && !self.overwritten.contains(&place)
+        is_covered
+            && self.partitions.iter().any(|range| range.has(key.partition()))
+            && place >= unread
+            && !self.overwritten.contains(&place)
     }
 
     pub(super) fn save(&mut self, key: &Key, old: Option<&Row>) {
@@ -110,7 +113,7 @@ impl Ledger {
     }
 
     pub(super) fn abort(&mut self, reason: &'static str) {
-        *self = Self { unread: Err(SnapshotError::Gone(reason)), ..Self::default() };
+        *self = Self { unread: Err(SnapshotError::Gone(reason)), ..Self::new(Vec::new()) };
     }
 
     /// Makes a page of the live `rows` before `next`, which were read since the last page.

@@ -11,9 +11,11 @@
 //! 2. Cut, and wait for older tickets. From here on reads see all that was decided before the cut.
 //!
 //! A snapshot lives in one frontend's memory. Whatever changes keys without showing their old
-//! values, such as a flush, must abort it.
+//! values, such as a flush, must abort it. With several shards it has those of its frontend, and
+//! ends when one of them comes or goes.
 
 mod ledger;
+pub mod media_types;
 mod read;
 #[cfg(test)]
 mod tests;
@@ -23,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use tercet_common::UnixMillis;
+use tercet_common::{Partitions, UnixMillis};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -52,10 +54,31 @@ pub enum SnapshotError {
     Op(#[from] OpError),
 }
 
+/// The keys of a frontend. If it has another scope later, it has missed writes in between.
+#[derive(Clone, PartialEq, Eq)]
+enum Scope {
+    All {
+        incarnation: String,
+    },
+    /// `arrivals` shows a shard that has left and come back.
+    Shards {
+        own: Vec<Partitions>,
+        arrivals: u64,
+    },
+}
+
+impl Scope {
+    fn partitions(&self) -> Vec<Partitions> {
+        match self {
+            Self::All { .. } => vec![Partitions::ALL],
+            Self::Shards { own, .. } => own.clone(),
+        }
+    }
+}
+
 struct Snapshot {
     id: String,
-    /// If the frontend has another one later, it has missed writes in between.
-    incarnation: String,
+    scope: Scope,
     ledger: Mutex<Ledger>,
     /// The page that was read last, kept in case its reply is lost.
     last: tokio::sync::Mutex<Option<(u64, Arc<Page>)>>,
@@ -74,13 +97,13 @@ impl Snapshots {
 
     async fn begin(
         &self,
-        incarnation: String,
+        scope: Scope,
         numbering: impl FnOnce() -> Numbering,
     ) -> Result<(String, UnixMillis), SnapshotError> {
         let snapshot = Arc::new(Snapshot {
             id: format!("{:032x}", rand::random::<u128>()),
-            incarnation,
-            ledger: Mutex::default(),
+            ledger: Mutex::new(Ledger::new(scope.partitions())),
+            scope,
             last: tokio::sync::Mutex::default(),
             activity: Notify::new(),
         });

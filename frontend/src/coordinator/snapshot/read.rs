@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tercet_common::{Database, KeyFilter, Row, UnixMillis};
+use tercet_common::{Database, KeyFilter, Partitions, Row, UnixMillis};
+use tercet_core::transactions::names::Names;
 
 use super::ledger::{Place, place_of, start_of};
-use super::{Page, SnapshotError};
+use super::{Page, Scope, SnapshotError};
+use crate::coordinator::databases::numbering::Numbering;
 use crate::coordinator::{Coordinator, OpError};
 
 const PAGE_KEYS: usize = 5_000;
@@ -16,9 +18,30 @@ const PAGE_BYTES: usize = 32 * 1024 * 1024;
 const READS_AT_ONCE: usize = 128;
 
 impl Coordinator {
-    /// Opens a snapshot. Returns its id and its moment.
-    pub async fn begin_snapshot(&self) -> Result<(String, UnixMillis), SnapshotError> {
-        self.snapshots().begin(self.status().incarnation, || self.numbering()).await
+    /// Opens a snapshot. Returns its id, its moment, and the partitions that it covers.
+    pub async fn begin_snapshot(&self) -> Result<(String, UnixMillis, Vec<Partitions>), SnapshotError> {
+        if let Some(shards) = self.shards() {
+            shards.visit_own().await?;
+        }
+        let scope = self.scope();
+        let (id, moment) = self.snapshots().begin(scope.clone(), || self.listing_numbering()).await?;
+        Ok((id, moment, scope.partitions()))
+    }
+
+    fn scope(&self) -> Scope {
+        match self.shards().map(|shards| shards.map()) {
+            Some(map) => {
+                Scope::Shards { own: map.own().map(|(range, _)| range).collect(), arrivals: map.arrivals }
+            }
+            None => Scope::All { incarnation: self.status().incarnation },
+        }
+    }
+
+    /// Keys are listed in the order of their stored names. All shards have the same numbering.
+    fn listing_numbering(&self) -> Numbering {
+        let of_shard =
+            self.shards().and_then(|shards| Some(shards.map().own().next()?.1.coordinator.numbering()));
+        of_shard.unwrap_or_else(|| self.numbering())
     }
 
     /// The page with this number, counted from 0: either the next one, or the last one again.
@@ -41,7 +64,13 @@ impl Coordinator {
             Some(from) => live_rows(self, from).await?,
             None => (Vec::new(), None),
         };
-        if self.status().incarnation != snapshot.incarnation {
+        // A listing may lack keys that a successor has deleted. A read beside the log proves that there is none.
+        if let (None, Scope::Shards { own, .. }) = (next, &snapshot.scope) {
+            for &partitions in own {
+                self.outline(Names { partitions }.flushed()).await?;
+            }
+        }
+        if self.scope() != snapshot.scope {
             snapshot.ledger.lock().abort("another frontend was active meanwhile");
         }
         let page = Arc::new(snapshot.ledger.lock().page(rows, next)?);
@@ -63,7 +92,7 @@ async fn live_rows(
     while let Some(found) = reads.try_next().await? {
         let Some(found) = found else { continue };
         if bytes >= PAGE_BYTES {
-            return Ok((rows, Some(place_of(&coordinator.numbering(), &found.row.key))));
+            return Ok((rows, Some(place_of(&coordinator.listing_numbering(), &found.row.key))));
         }
         bytes += found.row.content.data_len();
         match found.row.content.body() {
@@ -72,7 +101,7 @@ async fn live_rows(
         }
     }
     let next_database = match database.get() + 1 {
-        next if next < coordinator.databases() => Database::new(next),
+        next if next < coordinator.databases() && coordinator.shards().is_none() => Database::new(next),
         _ => (database != Database::MEDIA_TYPES).then_some(Database::MEDIA_TYPES),
     };
     Ok((rows, listed.next.map(|next| (database, next)).or(next_database.map(start_of))))

@@ -68,13 +68,17 @@ async fn overlapping_snapshots_each_show_their_own_moment() {
     }
 }
 
+fn earlier() -> super::Scope {
+    super::Scope::All { incarnation: "earlier".to_owned() }
+}
+
 #[tokio::test]
 async fn a_snapshot_waits_for_writes_in_flight_before_and_after_its_cut() {
     let snapshots = Snapshots::default();
-    let (other, _) = snapshots.begin(String::new(), Default::default).await.unwrap();
+    let (other, _) = snapshots.begin(earlier(), Default::default).await.unwrap();
     let first = snapshots.ticket();
     snapshots.end(&other);
-    let mut begin = pin!(snapshots.begin(String::new(), Default::default));
+    let mut begin = pin!(snapshots.begin(earlier(), Default::default));
     assert!(poll!(&mut begin).is_pending());
     let second = snapshots.ticket();
     assert!(!second.snapshots()[0].ledger.lock().is_cut());
@@ -89,7 +93,7 @@ async fn a_snapshot_waits_for_writes_in_flight_before_and_after_its_cut() {
 async fn what_cannot_be_served_is_refused() {
     let coordinator = Coordinator::new(MemoryEngine::new());
     let snapshots = coordinator.snapshots();
-    let (id, _) = coordinator.begin_snapshot().await.unwrap();
+    let (id, ..) = coordinator.begin_snapshot().await.unwrap();
     assert_eq!(coordinator.snapshot_page(&id, 1).await.unwrap_err(), SnapshotError::WrongPage { next: 0 });
     coordinator.flush(Databases::CLIENTS).await.unwrap();
     assert!(matches!(coordinator.snapshot_page(&id, 0).await, Err(SnapshotError::Gone(_))));
@@ -113,7 +117,10 @@ async fn a_failed_transaction_before_the_cut_or_a_takeover_aborts_the_snapshot()
     transaction.commit(vec![(key(1), Change::Write(Content::Tombstone))]).await.unwrap_err();
     engine.fail_with(None);
     drop(older_write);
-    for begun in [begin.await, coordinator.snapshots().begin("earlier".to_owned(), Default::default).await] {
+    for begun in [
+        begin.await.map(|(id, moment, _)| (id, moment)),
+        coordinator.snapshots().begin(earlier(), Default::default).await,
+    ] {
         assert!(matches!(coordinator.snapshot_page(&begun.unwrap().0, 0).await, Err(SnapshotError::Gone(_))));
     }
 }

@@ -15,6 +15,7 @@ use tercet_commands::Entry;
 use tercet_common::{Content, Database, Key, PARTITIONS, PartitionId, Row, Value};
 use tokio::time::{Instant, sleep};
 
+use crate::coordinator::snapshot::media_types::described_key;
 use crate::coordinator::{Change, Coordinator, OpError, RowId, ScanFilter};
 use crate::rest::body::OCTET_STREAM;
 use crate::rest::json::{self, Text};
@@ -156,12 +157,6 @@ async fn remove_if_unused(coordinator: &Coordinator, record: Row) -> Result<bool
         _ => (Change::Keep, false),
     };
     Ok(coordinator.update_outline(record.key, remove).await?.1)
-}
-
-/// The key whose type a stored record holds.
-pub fn described_key(record: &[u8]) -> Option<Key> {
-    let record: Record = json::parse(record).ok()?;
-    Key::new(Database::new(record.db)?, record.key.0).ok()
 }
 
 #[cfg(test)]

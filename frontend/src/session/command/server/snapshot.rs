@@ -1,6 +1,9 @@
-//! `SNAPSHOT BEGIN`, `SNAPSHOT READ id page [PARTS]`, `SNAPSHOT PART id page index cursor`,
+//! `SNAPSHOT BEGIN [SLOTS]`, `SNAPSHOT READ id page [PARTS]`, `SNAPSHOT PART id page index cursor`,
 //! `SNAPSHOT END id`, `SNAPSHOT SETTYPES record…`: what `tercet backup` and `tercet export` are
 //! built on.
+//!
+//! With `SLOTS`, the reply also lists the ranges of slots that the snapshot covers. A cluster of several shards
+//! requires it, so that no client takes one frontend's keys for all.
 //!
 //! With `PARTS`, a large value has an empty DUMP. `PART` then returns its stored form piece by piece,
 //! so that it need not fit the frontend's memory. A damaged value has an empty DUMP too, and `PART` fails
@@ -9,10 +12,9 @@
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tercet_commands::{Args, CommandError, Flag, Reply, rdb};
-use tercet_common::{Content, Database, Key, KeyHash};
 
 use super::{HELP, ROW};
-use crate::coordinator::snapshot::{PART_BYTES, Page, SnapshotError};
+use crate::coordinator::snapshot::{PART_BYTES, Page, SnapshotError, media_types};
 use crate::coordinator::{Coordinator, OpError, with_pages};
 use crate::runner::{Failure, Pending, check_key_count, rows};
 use crate::session::command::help::help;
@@ -30,7 +32,7 @@ pub(super) const SNAPSHOT: Spec = Spec {
     subcommands: &[
         Spec {
             name: "begin",
-            arity: 2,
+            arity: -2,
             summary: "Opens a snapshot. Returns its id and its moment in Unix milliseconds.",
             run: Some(Handler::Session(begin)),
             ..OWN
@@ -72,11 +74,22 @@ pub(super) const SNAPSHOT: Spec = Spec {
     ..OWN
 };
 
-fn begin(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let coordinator = context.coordinator.clone();
+fn begin(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    let (coordinator, with_slots) = (context.coordinator.clone(), args.take_keyword("SLOTS"));
+    args.finish()?;
+    if !with_slots && coordinator.shards().is_some() {
+        return Err(CommandError::text(
+            "ERR a snapshot has only this frontend's shards: use a newer `tercet`, or SNAPSHOT BEGIN SLOTS",
+        ));
+    }
     Ok(Pending::later(async move {
-        let (id, moment) = coordinator.begin_snapshot().await.map_err(failure)?;
-        Ok(Reply::Array(vec![Reply::bulk(id), Reply::Integer(moment.0)]))
+        let (id, moment, partitions) = coordinator.begin_snapshot().await.map_err(failure)?;
+        let slots = partitions.iter().map(|range| {
+            let (first, last) = range.slots().into_inner();
+            Reply::array([first, last].map(|slot| Reply::Integer(slot.into())))
+        });
+        let slots = with_slots.then(|| Reply::array(slots));
+        Ok(Reply::array([Reply::bulk(id), Reply::Integer(moment.0)].into_iter().chain(slots)))
     }))
 }
 
@@ -120,18 +133,13 @@ fn part(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Com
 
 fn set_types(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     check_key_count(args.len())?;
-    let records: Option<Vec<_>> = args.rest().into_iter().map(decode_type).collect();
+    let was_resharded = context.gateway.failover.was_resharded();
+    let records: Option<Vec<_>> =
+        args.rest().into_iter().map(|record| media_types::decode(&record, was_resharded)).collect();
     let records = records.ok_or(CommandError::text("ERR not a record of a content type"))?;
     let writes: Vec<_> =
         records.into_iter().map(|(key, content)| context.coordinator.set(key, content)).collect();
     Ok(Pending::later(async move { Ok(try_join_all(writes).await.map(|_| Reply::OK)?) }))
-}
-
-/// The reverse of [`Page::media_type_records`].
-fn decode_type(record: Bytes) -> Option<(Key, Content)> {
-    let (name, value) = record.split_at_checked(size_of::<KeyHash>())?;
-    let key = Key::new(Database::MEDIA_TYPES, name.to_vec()).ok()?;
-    Some((key, Content::string(value.to_vec(), None)))
 }
 
 fn encode(coordinator: &Coordinator, page: &Page, in_parts: bool) -> Result<Reply, Failure> {

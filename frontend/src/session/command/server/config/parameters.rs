@@ -136,9 +136,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     fixed("cluster-enabled", |g| yes_no(g.is_cluster())),
     fixed("databases", |g| g.config.databases.to_string()),
     fixed("dbfilename", |_| saving::FILE_NAME.to_owned()),
-    fixed("dir", |g| {
-        g.config.snapshot_dir.as_ref().map_or_else(String::new, |dir| dir.display().to_string())
-    }),
+    fixed("dir", |g| g.save_dir().map_or_else(String::new, |dir| dir.display().to_string())),
     remembered("dynamic-hz", "yes", YesNo),
     encoding_limit!("hash-max-listpack-entries", hash_entries, COUNT),
     encoding_limit!("hash-max-listpack-value", hash_value, Memory),

@@ -77,6 +77,9 @@ fn server(facts: &Facts<'_>, out: &mut String) {
     let uptime = gateway.started_at.elapsed().as_secs();
     field(out, "redis_version", REDIS_VERSION);
     field(out, "tercet_version", env!("CARGO_PKG_VERSION"));
+    if let Some(shards) = gateway.coordinator.shards() {
+        field(out, "tercet_shards", shards.map().places.len());
+    }
     field(out, "redis_mode", facts.mode);
     field(out, "os", format_args!("{} {}", std::env::consts::OS, std::env::consts::ARCH));
     field(out, "arch_bits", usize::BITS);

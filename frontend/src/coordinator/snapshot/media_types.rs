@@ -1,0 +1,42 @@
+//! The records of `Content-Type`s as files hold them: the hash of the key that one describes, followed by
+//! its stored value. So a file does not depend on where its cluster kept them.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
+use tercet_common::{Content, Database, Key, KeyHash};
+use tercet_core::transactions::names;
+
+/// A JSON string with this prefix stands for the bytes whose base64 follows.
+pub(crate) const DATA_URL: &str = "data:;base64,";
+
+/// The members of a stored record that name its key. The REST gateway writes them.
+#[derive(Deserialize)]
+struct Described {
+    db: u16,
+    key: String,
+}
+
+/// The key whose type a stored record holds.
+pub fn described_key(record: &[u8]) -> Option<Key> {
+    let Described { db, key } = serde_json::from_slice(record).ok()?;
+    let name = match key.strip_prefix(DATA_URL) {
+        Some(encoded) => STANDARD.decode(encoded).ok()?,
+        None => key.into_bytes(),
+    };
+    Key::new(Database::new(db)?, name).ok()
+}
+
+pub fn encode(name: &Key, record: &[u8]) -> Vec<u8> {
+    [names::described_hash(name.as_bytes()), record].concat()
+}
+
+/// The row to store: see [`names::media_type`].
+pub(crate) fn decode(bytes: &[u8], was_resharded: bool) -> Option<(Key, Content)> {
+    let (hash, record) = bytes.split_at_checked(size_of::<KeyHash>())?;
+    let name = match was_resharded {
+        true => names::media_type(&described_key(record)?, true),
+        false => Key::new(Database::MEDIA_TYPES, hash.to_vec()).ok()?,
+    };
+    Some((name, Content::string(record.to_vec(), None)))
+}
