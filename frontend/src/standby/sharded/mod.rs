@@ -49,6 +49,8 @@ use crate::session::neighbours;
 const CLAIM_STAGGER: Duration = Duration::from_millis(100);
 const CLAIM_DELAY_MAX: Duration = Duration::from_millis(400);
 const PROPOSAL_PAUSE: Duration = Duration::from_millis(10);
+/// A stopping frontend redirects its clients for this long, so that busy ones have left when it closes.
+const REDIRECT_TIME: Duration = Duration::from_secs(1);
 
 /// The parts of a frontend's report that come from its shards.
 #[derive(Default)]
@@ -80,6 +82,7 @@ pub(super) struct Sharded<'a> {
     /// It has the values of CONFIG SET that were in force when it joined.
     has_inherited: bool,
     stopping_since: Option<Instant>,
+    redirecting_since: Option<Instant>,
 }
 
 impl<'a> Sharded<'a> {
@@ -117,6 +120,7 @@ impl<'a> Sharded<'a> {
             is_leader: false,
             has_inherited,
             stopping_since: None,
+            redirecting_since: None,
         }
     }
 
@@ -297,7 +301,10 @@ impl<'a> Sharded<'a> {
         let has_successor =
             self.placement.frontends.iter().any(|other| is_ready(other) && other.incarnation != self.me().0);
         let have_moved = self.held.is_empty() && self.shards.map().is_served();
-        if is_late || !has_successor || have_moved {
+        let have_left = have_moved
+            && (self.gateways.resp.clients.is_empty()
+                || self.redirecting_since.get_or_insert_with(Instant::now).elapsed() >= REDIRECT_TIME);
+        if is_late || !has_successor || have_left {
             self.role.close();
             self.gateways.close();
         }
