@@ -26,9 +26,13 @@ impl Confinement {
     }
 
     pub(super) fn check(&mut self, entry: &Entry, words: &[Bytes]) -> Result<(), CommandError> {
-        let crosses =
-            || CommandError::text("ERR Script attempted to access keys that do not hash to the same slot");
-        let Some(slot) = slot_of(entry, words).map_err(|_| crosses())? else { return Ok(()) };
+        let crosses = |_| {
+            CommandError::text(format!(
+                "ERR Command '{}' in script attempted to access keys that don't hash to the same slot",
+                entry.name
+            ))
+        };
+        let Some(slot) = slot_of(entry, words).map_err(crosses)? else { return Ok(()) };
         let partitions = self.coordinator.partitions();
         // No shard has all partitions, but the handle of a whole frontend says so.
         if partitions == Partitions::ALL || !partitions.slots().contains(&slot) {
@@ -36,6 +40,10 @@ impl Confinement {
                 "ERR Script attempted to access a non local key in a cluster node",
             ));
         }
-        if self.may_cross_slots || *self.slot.get_or_insert(slot) == slot { Ok(()) } else { Err(crosses()) }
+        if self.may_cross_slots || *self.slot.get_or_insert(slot) == slot {
+            Ok(())
+        } else {
+            Err(CommandError::text("ERR Script attempted to access keys that do not hash to the same slot"))
+        }
     }
 }

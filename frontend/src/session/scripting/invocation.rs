@@ -236,7 +236,7 @@ async fn find(gateway: &Gateway, source: Source, word: &Bytes) -> Result<Code, F
         Source::Text => Code::Script(scripting.scripts.add(word.clone(), false).await?),
         Source::Sha => {
             let script = match gateway.coordinator.shards() {
-                Some(_) => scripting.scripts.find_fetched(word),
+                Some(shards) => scripting.scripts.find_fetched(word, shards).await?,
                 None => scripting.scripts.find(word).await?,
             };
             Code::Script(script.ok_or(CommandError::text("NOSCRIPT No matching script. Please use EVAL."))?)

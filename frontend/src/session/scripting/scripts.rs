@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use tercet_commands::CommandError;
 use tercet_common::cache::{Cache, Footprint};
@@ -15,6 +16,7 @@ use tokio::sync::{RwLock, Semaphore};
 use super::compile;
 use super::pace::Pace;
 use crate::coordinator::api::data_of;
+use crate::coordinator::shards::Shards;
 use crate::coordinator::{Change, Coordinator, RowId};
 use crate::document::Document;
 use crate::runner::Failure;
@@ -84,9 +86,11 @@ impl Scripts {
         script.text = Bytes::copy_from_slice(&script.text);
         let script = compile(&self.sandboxes, |sandbox| sandbox.compile(&script).map(|()| script)).await?;
         if !is_permanent && self.coordinator.shards().is_some() {
-            let stored = self.remember(script, false);
-            self.store_later(&stored, false);
-            return Ok(stored);
+            let stored = self.remember(script.clone(), false);
+            if self.cached(&script.sha).is_some() {
+                self.store_later(&stored, false);
+                return Ok(stored);
+            }
         }
         let _no_flush = self.flushing.read().await;
         self.store(&script, is_permanent).await?;
@@ -118,13 +122,25 @@ impl Scripts {
         Ok(Some(stored))
     }
 
-    /// As [`Self::find`], but only in memory, and without waiting for another shard.
-    pub(super) fn find_fetched(self: &Arc<Self>, sha: &[u8]) -> Option<Arc<Stored>> {
-        let stored = self.cached_as(sha)?;
+    /// As [`Self::find`], for a command that has entered its shard and must not hold a move up.
+    pub(super) async fn find_fetched(
+        self: &Arc<Self>,
+        sha: &[u8],
+        shards: &Shards,
+    ) -> Result<Option<Arc<Stored>>, Failure> {
+        let Some(stored) = self.cached_as(sha) else {
+            // It does not exist, or is too large for the cache.
+            let mut leaving: FuturesUnordered<_> =
+                shards.map().own().map(|(_, shard)| shard.leaving.clone().cancelled_owned()).collect();
+            return tokio::select! {
+                found = Box::pin(self.find(sha)) => found,
+                Some(()) = leaving.next() => Ok(None),
+            };
+        };
         if !stored.is_permanent() {
             self.store_later(&stored, true);
         }
-        Some(stored)
+        Ok(Some(stored))
     }
 
     /// If this fails, other frontends answer NOSCRIPT, as the nodes of a Redis Cluster do.

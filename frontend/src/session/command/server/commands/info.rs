@@ -3,10 +3,11 @@
 use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
 
 use super::key_specs::{self, status_set};
-use super::{FLAGS, ROW};
+use super::{FLAGS, ROW, tips};
 use crate::runner::Pending;
-use crate::session::command::table::{CommandTable, Entry};
+use crate::session::command::table::Entry;
 use crate::session::command::{Handler, SessionContext, Spec};
+use crate::session::gateway::Gateway;
 
 pub(super) const INFO: Spec = Spec {
     name: "info",
@@ -21,7 +22,7 @@ pub(super) const INFO: Spec = Spec {
 
 pub(super) fn all(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     let table = context.gateway.table;
-    Ok(Pending::Ready(Reply::Array(table.commands().map(|entry| describe(entry, table)).collect())))
+    Ok(Pending::Ready(Reply::Array(table.commands().map(|entry| describe(entry, context.gateway)).collect())))
 }
 
 fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
@@ -32,11 +33,13 @@ fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
     let rows = args
         .rest()
         .into_iter()
-        .map(|name| table.find(&name).map_or(Reply::Null, |entry| describe(entry, table)));
+        .map(|name| table.find(&name).map_or(Reply::Null, |entry| describe(entry, context.gateway)));
     Ok(Pending::Ready(Reply::Array(rows.collect())))
 }
 
-fn describe(entry: &Entry, table: &CommandTable) -> Reply {
+fn describe(entry: &Entry, gateway: &Gateway) -> Reply {
+    // They let clients split commands that are atomic while there has only ever been one shard.
+    let tips = if gateway.failover.was_resharded() { tips::of(entry.name) } else { Vec::new() };
     let spec = entry.spec;
     let Keys { first, last, step } = key_specs::routed_by(entry);
     Reply::Array(vec![
@@ -47,10 +50,9 @@ fn describe(entry: &Entry, table: &CommandTable) -> Reply {
         Reply::Integer(last.into()),
         Reply::Integer(step.into()),
         status_set(categories(entry).into_iter().map(|category| format!("@{category}"))),
-        // Tips: none. They tell clients of a Redis Cluster which shards to ask.
-        Reply::Set(Vec::new()),
+        Reply::Set(tips.into_iter().map(Reply::bulk).collect()),
         key_specs::describe(entry),
-        Reply::Set(entry.subcommands(table).map(|sub| describe(sub, table)).collect()),
+        Reply::Set(entry.subcommands(gateway.table).map(|sub| describe(sub, gateway)).collect()),
     ])
 }
 

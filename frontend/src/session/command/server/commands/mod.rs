@@ -5,6 +5,7 @@ mod get_keys;
 mod info;
 mod key_specs;
 mod list;
+mod tips;
 
 use tercet_commands::{Args, CommandError, Flag, Reply};
 
