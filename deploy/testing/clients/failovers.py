@@ -12,53 +12,24 @@ import os
 import subprocess
 import sys
 import tempfile
-import time
-from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from functools import partial
 from typing import Any
 
 import redis
-from redis.backoff import NoBackoff
 from redis.cluster import LoadBalancingStrategy, RedisCluster
-from redis.retry import Retry
 
-HOST = "127.0.0.1"
+from servers import HOST, ask, process, until
+
 ROUNDS = 10
 CLIENT_TIMEOUT_SECONDS = 15
 SYSTEM, PORTS = sys.argv[1], [int(sys.argv[2]), int(sys.argv[2]) + 1]
 
 
-def until(is_so: Callable[[], object], seconds: int = 180) -> bool:
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
-        try:
-            if is_so():
-                return True
-        except (redis.RedisError, redis.exceptions.RedisClusterException):
-            pass
-        time.sleep(0.1)
-    return False
-
-
-def ask(port: int, *words: object) -> Any:
-    with redis.Redis(HOST, port, retry=Retry(NoBackoff(), 0), driver_info=None) as client:
-        return client.execute_command(*words)
-
-
 def shard(port: int) -> list[int]:
     """The ports of the master and its replicas, as one node sees them."""
     return [node[1] for slots in ask(port, "CLUSTER", "SLOTS") for node in slots[2:]]
-
-
-@contextmanager
-def process(*command: str, **options: Any) -> Iterator["subprocess.Popen[str]"]:
-    with subprocess.Popen(command, text=True, **{"stdout": subprocess.DEVNULL, **options}) as child:
-        try:
-            yield child
-        finally:
-            child.terminate()
 
 
 class Tercet:
