@@ -61,8 +61,14 @@ impl World {
             if self.calm || self.aiming.strikes == STRIKES_MAX || !self.random.percent(aim.percent) {
                 continue;
             }
+            self.strike_aimed(aim.fault);
+        }
+    }
+
+    pub(crate) fn strike_aimed(&mut self, fault: Fault) {
+        if self.aiming.strikes < STRIKES_MAX {
             self.aiming.strikes += 1;
-            match aim.fault {
+            match fault {
                 Fault::Leftover => self.leave_leftover(),
                 fault => self.strike_within(8, fault),
             }
@@ -74,10 +80,20 @@ impl World {
         self.agenda.plan(self.now + delay, Event::Strike(fault));
     }
 
-    /// The frontend with the latest claim.
-    pub(crate) fn active(&self) -> Option<usize> {
+    /// The frontend with the latest claim, or the tenure of any shard.
+    pub(crate) fn active(&mut self) -> Option<usize> {
         let formed = (0..self.frontends.len()).filter(|nth| self.frontends[*nth].core.is_some());
+        if self.plan.has_shards() {
+            let running: Vec<_> = formed.filter(|nth| !self.frontends[*nth].has_ended()).collect();
+            return running.get(self.random.index(running.len())).copied();
+        }
         formed.max_by_key(|nth| self.frontends[*nth].number())
+    }
+
+    /// A frontend's first partition, which has its log, and its last one.
+    fn ends(&self, nth: usize) -> [usize; 2] {
+        let own = self.frontends[nth].partitions();
+        [own.first.index(), own.last.index().min(self.plan.partitions - 1)]
     }
 
     /// The replicas of a partition as a frontend knows them, from a random one on.
@@ -99,8 +115,8 @@ impl World {
     /// Takes two replicas of one partition away, and spares the other partition if it can.
     pub(crate) fn cut_quorum(&mut self, until: Time) {
         let Some(nth) = self.active() else { return };
-        let partition = usize::from(self.random.percent(30));
-        let (mut replicas, spared) = (self.replicas_at(nth, partition), self.replicas_at(nth, 1 - partition));
+        let (ends, cut) = (self.ends(nth), usize::from(self.random.percent(30)));
+        let (mut replicas, spared) = (self.replicas_at(nth, ends[cut]), self.replicas_at(nth, ends[1 - cut]));
         replicas.sort_by_key(|worker| spared.contains(worker));
         replicas.into_iter().take(2).for_each(|worker| self.suspect(nth, worker, until));
         let sequel = *self.random.pick(&self.plan.faults);
@@ -109,7 +125,7 @@ impl World {
 
     pub(crate) fn leave_leftover(&mut self) {
         let Some(nth) = self.active().filter(|_| self.aiming.unheard.is_empty()) else { return };
-        let partition = usize::from(self.random.percent(70));
+        let partition = self.ends(nth)[usize::from(self.random.percent(70))];
         let mut replicas = self.replicas_at(nth, partition);
         replicas.sort_by_key(|worker| !self.frontends[nth].links[*worker].usable);
         let (partition, keeper, other) = (self.partition_id(partition), replicas[0], replicas[1]);

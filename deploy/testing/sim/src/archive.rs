@@ -30,7 +30,7 @@ impl Archive {
         let mut random = Random::new(!seed);
         let fits =
             !plan.faults.contains(&Fault::Exit) && (!plan.flushes || Kind::of(seed) == Kind::Databases);
-        (plan.transactions && fits && random.percent(35)).then(|| Self {
+        (plan.transactions && !plan.has_shards() && fits && random.percent(35)).then(|| Self {
             has_untapped_tenures: random.percent(30),
             random,
             position: Position::default(),

@@ -10,6 +10,7 @@ use tercet_core::rare::Branch;
 use crate::aim::Reached;
 use crate::plan::Kind;
 use crate::schedule::{Report, run};
+use crate::shards::milestones::{Milestone, Passed};
 
 /// Seeds that a thread takes at once.
 const SHARE: u64 = 64;
@@ -36,6 +37,7 @@ pub struct Totals {
     pub answered: u64,
     pub uncertain: u64,
     pub reached: Reached,
+    pub passed: Passed,
     pub violations: Vec<Report>,
     pub took: Duration,
 }
@@ -50,12 +52,19 @@ impl Totals {
         Branch::ALL.iter().copied().filter(|branch| !self.reached.contains_key(branch)).collect()
     }
 
+    /// The milestones of shards that no schedule has passed.
+    pub fn unpassed(&self) -> Vec<Milestone> {
+        let all = <Milestone as clap::ValueEnum>::value_variants();
+        all.iter().copied().filter(|milestone| !self.passed.contains_key(milestone)).collect()
+    }
+
     fn add(&mut self, report: Report) {
         self.schedules += 1;
         self.events += report.events;
         self.answered += report.answered;
         self.uncertain += report.uncertain;
         report.reached.iter().for_each(|(branch, count)| *self.reached.entry(*branch).or_default() += count);
+        report.passed.iter().for_each(|(what, count)| *self.passed.entry(*what).or_default() += count);
         if report.violation.is_some() {
             self.violations.push(report);
         }

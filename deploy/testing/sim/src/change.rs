@@ -40,7 +40,7 @@ impl World {
         let everywhere = self.random.percent(self.plan.rivals);
         let one = self.random.index(self.frontends.len());
         for nth in 0..self.frontends.len() {
-            if !everywhere && nth != one {
+            if !everywhere && nth != one && !self.plan.has_shards() {
                 continue;
             }
             let Some(configuration) = self.frontends[nth].configuration.clone() else { continue };
@@ -73,12 +73,17 @@ impl World {
             return;
         }
         let Some(configuration) = self.frontends[nth].configuration.clone() else { return };
-        if self.is_deciding(nth, &configuration) {
+        if self.frontends[nth].core.is_none()
+            || self.frontends[nth].has_ended()
+            || self.is_deciding(nth, &configuration)
+        {
             return;
         }
         self.forget_copies(nth, &configuration);
         self.start_copies(nth, &configuration);
         let next = match self.plan.planned {
+            // Only the first shard plans.
+            _ if !self.frontends[nth].has(PartitionId::MIN) => None,
             true => self.next_by_plan(nth, &configuration),
             false => self.next_by_hand(nth, &configuration),
         };
@@ -112,7 +117,7 @@ impl World {
         }
         if configuration.ring != deciding.next {
             self.trace.say(now, || format!("f{} has not got #{}", nth + 1, deciding.next.epoch.0));
-            if let Some(ring_manager) = &mut self.frontends[nth].ring_manager {
+            if let Some(ring_manager) = self.ring_manager(nth) {
                 ring_manager.withdraw(&deciding.next);
             }
             for partition in deciding.held {
@@ -126,7 +131,7 @@ impl World {
     fn propose(&mut self, nth: usize, next: RingConfig) {
         let Some(configuration) = self.frontends[nth].configuration.clone() else { return };
         let (next, now) = (Arc::new(next), self.now);
-        let Some(ring_manager) = &mut self.frontends[nth].ring_manager else { return };
+        let Some(ring_manager) = self.ring_manager(nth) else { return };
         if ring_manager.propose(next.clone(), now).is_err() {
             // Something newer is decided, and not in force yet.
             let at = now + self.random.spread(MILLISECOND, 50 * MILLISECOND);
@@ -138,7 +143,7 @@ impl World {
             let id = self.partition_id(partition);
             let changes = next.assignment(id).epoch != configuration.ring.assignment(id).epoch;
             // Holding puts only saves work and is not needed for safety, so sometimes skip it.
-            if changes && self.random.percent(60) {
+            if changes && self.frontends[nth].has(id) && self.random.percent(60) {
                 self.with_core(nth, |core| core.hold(id));
                 held.push(partition);
             }
@@ -146,7 +151,7 @@ impl World {
         let timeout = if self.calm { SECOND } else { self.random.spread(20 * MILLISECOND, SECOND) };
         let until = now + timeout;
         self.frontends[nth].driver.deciding = Some(Deciding { next, held, until });
-        self.plan_attend(nth, now);
+        self.plan_attend(self.frontends[nth].process, now);
         self.plan_drive(nth, until);
     }
 
@@ -161,8 +166,7 @@ impl World {
         let workers = self.sightings(nth);
         // Partitions without keys have nothing to copy, but are sometimes reported late.
         let others = self.calm || self.random.percent(50);
-        let frontend = &mut self.frontends[nth];
-        let copied = &frontend.driver.copied;
+        let (copied, frontend) = (self.copies_known(nth), &mut self.frontends[nth]);
         let groups = &configuration.groups;
         let whole = |partition: usize| {
             let group = &groups[partition];
@@ -188,14 +192,14 @@ impl World {
     /// The workers registered at the frontend, as input for the planner.
     fn sightings(&mut self, nth: usize) -> Vec<Sighting> {
         let now = self.now;
+        let Some(view) = self.ring_manager(nth).map(|manager| manager.view(now)) else { return Vec::new() };
         let frontend = &mut self.frontends[nth];
-        let Some(ring_manager) = &frontend.ring_manager else { return Vec::new() };
         let links = &frontend.links;
         let is_connected = |_: &WorkerView, seen: &Seen| {
             let link = &links[slot_of(&seen.address)?];
             Some(link.up && link.suspected_until <= now)
         };
-        let (view, at) = (ring_manager.view(now), Duration::from_micros(now));
+        let at = Duration::from_micros(now);
         let mut sightings = frontend.driver.sightings.look(&view, is_connected, at);
         for sighting in &mut sightings {
             // Turn off flap damping, whose delay would outlast the schedule.
@@ -206,14 +210,14 @@ impl World {
 
     /// Any table that may come next, at random.
     fn next_by_hand(&mut self, nth: usize, configuration: &Configuration) -> Option<RingConfig> {
-        let partitions = self.plan.partitions;
+        let (partitions, copied) = (self.plan.partitions, self.copies_known(nth));
         let change_request = self.frontends[nth].driver.change_request.take().filter(|_| !self.calm);
         for partition in 0..partitions {
             let group = &configuration.groups[partition];
             let gone = |slot: &WorkerIx| self.workers[usize::from(*slot)].is_gone;
             let driver = &self.frontends[nth].driver;
             let step = if group.is_joint() {
-                let done = |slot: WorkerIx| driver.copied.contains(&(partition, group.epoch, slot));
+                let done = |slot: WorkerIx| copied.contains(&(partition, group.epoch, slot));
                 let hopeless =
                     driver.failed > COPIES_MAX && !self.calm || newcomers(group).any(|slot| gone(&slot));
                 if newcomers(group).all(done) {
@@ -276,6 +280,9 @@ impl World {
     /// Starts a copy for each newcomer not known to have copied. Another frontend may do the same.
     fn start_copies(&mut self, nth: usize, configuration: &Configuration) {
         for (partition, group) in configuration.groups.iter().enumerate() {
+            if !self.frontends[nth].has(self.partition_id(partition)) {
+                continue;
+            }
             for newcomer in newcomers(group) {
                 let name = (partition, group.epoch, newcomer);
                 let driver = &self.frontends[nth].driver;
@@ -309,6 +316,7 @@ impl World {
         }
         if copied {
             driver.copied.insert(name);
+            self.plan_look(nth, self.now);
         } else {
             driver.failed += 1;
         }

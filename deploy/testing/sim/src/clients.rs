@@ -24,7 +24,11 @@ impl World {
         // Most clients are at the first frontend.
         let others = self.plan.clients.saturating_sub(self.plan.frontends);
         let mut frontend = client.saturating_sub(others) % self.plan.frontends;
-        if self.plan.transactions {
+        let routed_key = self.plan.has_shards().then(|| self.draw_key());
+        if let Some(key) = routed_key {
+            // A host itself serves nobody.
+            frontend = self.route(key).unwrap_or(frontend);
+        } else if self.plan.transactions {
             // Pick any frontend that believes it is active.
             let first = self.random.index(self.plan.frontends);
             let mut all = (first..self.plan.frontends).chain(0..first);
@@ -39,8 +43,7 @@ impl World {
         }
         let nth = self.plan.operations - self.to_issue;
         self.to_issue -= 1;
-        let is_hot = self.random.percent(self.plan.hot_key);
-        let key = if is_hot { self.keys.len() - 1 } else { self.random.index(self.keys.len()) };
+        let key = routed_key.unwrap_or_else(|| self.draw_key());
         let drawn = self.draw_command(key, nth as u64);
         // Each uncertain outcome doubles the checker's search space.
         let uncertain =
@@ -61,6 +64,11 @@ impl World {
             _ => ReadLevel::Quorum,
         };
         self.issue(frontend, Purpose::Client(client), key, command, level);
+    }
+
+    fn draw_key(&mut self) -> usize {
+        let is_hot = self.random.percent(self.plan.hot_key);
+        if is_hot { self.keys.len() - 1 } else { self.random.index(self.keys.len()) }
     }
 
     pub(crate) fn draw_command(&mut self, key: usize, nth: u64) -> Command {

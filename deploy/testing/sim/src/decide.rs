@@ -58,6 +58,9 @@ impl World {
     }
 
     fn note_decided(&mut self, ring: &Arc<RingConfig>) {
+        if let Some(old) = self.ledger.newest().filter(|old| old.epoch < ring.epoch).cloned() {
+            self.note_successor(&old, ring);
+        }
         if !self.ledger.note(ring) {
             self.violate(format!("two configurations of number {}", ring.epoch.0));
         }
@@ -66,7 +69,7 @@ impl World {
     /// Schedules the frontend's ring manager to run no later than `at`.
     pub(crate) fn plan_attend(&mut self, nth: usize, at: Time) {
         let frontend = &mut self.frontends[nth];
-        if frontend.is_running() && frontend.attend_at.is_none_or(|planned| at < planned) {
+        if frontend.ring_manager.is_some() && frontend.attend_at.is_none_or(|planned| at < planned) {
             frontend.attend_at = Some(at);
             self.agenda.plan(at, Event::Attend { frontend: nth, life: frontend.life });
         }
@@ -85,6 +88,7 @@ impl World {
             self.adopt(nth, &ring);
         }
         self.look_at_peers(nth);
+        self.tenures_of(nth).into_iter().for_each(|tenure| self.look_at_peers(tenure));
         self.make_calls(nth);
         let wakes_at = self.frontends[nth].ring_manager.as_ref().and_then(RingManager::wakes_at);
         if let Some(at) = wakes_at {
@@ -92,16 +96,25 @@ impl World {
         }
     }
 
-    /// Gives the core a configuration that has come into force, whether the first or a later one.
+    /// Acts on a configuration that has come into force.
     fn adopt(&mut self, nth: usize, ring: &Arc<RingConfig>) {
         if self.frontends[nth].number() >= ring.epoch.0 || !self.may_adopt(nth, ring) {
             return;
         }
         self.trace.say(self.now, || format!("f{} has {} in force", nth + 1, show(ring)));
         let configuration = Arc::new(self.configuration(ring));
+        match self.plan.has_shards() {
+            true => self.follow_configuration(nth, configuration),
+            false => self.configure(nth, configuration),
+        }
+    }
+
+    /// Gives the core a configuration, whether the first or a later one.
+    pub(crate) fn configure(&mut self, nth: usize, configuration: Arc<Configuration>) {
         self.frontends[nth].configuration = Some(configuration.clone());
         let groups = configuration.groups.iter().enumerate();
-        let groups: Vec<_> = groups.map(|(p, group)| (self.partition_id(p), group.clone())).collect();
+        let groups = groups.map(|(p, group)| (self.partition_id(p), group.clone()));
+        let groups: Vec<_> = groups.filter(|(id, _)| self.frontends[nth].has(*id)).collect();
         if self.frontends[nth].core.is_some() {
             for (id, group) in groups {
                 self.with_core(nth, |core: &mut Core| core.reconfigure(id, group));
@@ -122,12 +135,12 @@ impl World {
     pub(crate) fn look_at_peers(&mut self, nth: usize) {
         for worker in 0..self.workers.len() {
             let now = self.now;
-            let frontend = &mut self.frontends[nth];
             // A new connection learns the worker's boot generation.
             let generation = self.workers[worker].generation();
-            let ring_manager = frontend.ring_manager.as_ref();
+            let ring_manager = self.ring_manager(nth);
             let member =
                 ring_manager.is_some_and(|ring_manager| ring_manager.is_member_since(worker, generation));
+            let frontend = &mut self.frontends[nth];
             let link = &mut frontend.links[worker];
             let usable = link.up && link.suspected_until <= now && member && frontend.core.is_some();
             if std::mem::replace(&mut link.usable, usable) != usable {
@@ -273,10 +286,10 @@ impl World {
     }
 
     fn heartbeat(&mut self, nth: usize, worker: usize) -> Option<Beat> {
-        let frontends = self.frontends.len() as u32;
+        let frontends = self.plan.frontends as u32;
         let link = &self.frontends[nth].links[worker];
         let through = link.up && link.cut_from <= self.now && self.workers[worker].paused_until <= self.now;
-        if !through {
+        if !through || nth >= self.plan.frontends {
             return None;
         }
         let beat = self.workers[worker].beat(address(worker), frontends, self.plan.virtual_nodes)?;
@@ -297,14 +310,17 @@ impl World {
         }
         self.plan_attend(nth, self.now);
         let looks = if self.calm { self.now <= self.steady_at } else { self.random.percent(10) };
+        let cores = if self.plan.has_shards() { self.tenures_of(nth) } else { vec![nth] };
         if self.plan.planned && looks {
-            self.plan_drive(nth, self.now);
+            cores.iter().for_each(|nth| self.plan_drive(*nth, self.now));
         }
         self.plan_pulse(nth);
         if self.runtime.is_some() {
             // Its tasks may have timers.
-            self.with_core(nth, |_| ());
+            cores.iter().for_each(|nth| self.with_core(*nth, |_| ()));
         }
+        self.send_report(nth);
+        self.plan_look(nth, self.now);
     }
 
     pub(crate) fn plan_pulse(&mut self, nth: usize) {
@@ -314,7 +330,7 @@ impl World {
 
     /// A worker has opened its data, and tells everyone.
     pub(crate) fn opened(&mut self, worker: usize) {
-        for frontend in 0..self.frontends.len() {
+        for frontend in 0..self.plan.frontends {
             let life = self.frontends[frontend].life;
             let at = self.now + self.random.spread(50, 5 * MILLISECOND);
             self.agenda.plan(at, Event::Beat { frontend, life, worker });

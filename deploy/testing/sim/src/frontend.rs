@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_common::pages::{Pager, Source};
-use tercet_common::{Ballot, Epoch, Incarnation, Key, PartitionId, RingConfig, VectorClock, WorkerId};
+use tercet_common::{
+    Ballot, Epoch, Incarnation, Key, PartitionId, Partitions, RingConfig, VectorClock, WorkerId,
+};
 use tercet_core::{Core, FilterBudget, Group, Missed, Tuning, WorkerIx};
 
 use crate::agenda::Time;
@@ -16,6 +18,8 @@ use crate::driver::Driver;
 use crate::network::Stream;
 use crate::ring::Configuration;
 use crate::ring_manager::RingManager;
+use crate::shards::held::Held;
+use crate::shards::host::Host;
 use crate::tasks::Tasks;
 use crate::tenure::Tenure;
 
@@ -39,6 +43,14 @@ pub(crate) struct Link {
 }
 
 pub(crate) struct Frontend {
+    /// Its own index, or that of its host if it is a shard's tenure: see [`crate::shards`].
+    pub process: usize,
+    pub host: Option<Host>,
+    pub held: Option<Held>,
+    /// The process handles no event until then.
+    pub paused_until: Time,
+    /// The process acts on no new configuration until then.
+    pub unaware_until: Time,
     /// Present while the process runs.
     pub ring_manager: Option<RingManager>,
     /// Present once the frontend knows that the cluster has formed.
@@ -70,8 +82,13 @@ pub(crate) struct Frontend {
 }
 
 impl Frontend {
-    pub(crate) fn new(workers: usize, skew: i64) -> Self {
+    pub(crate) fn new(process: usize, workers: usize, skew: i64) -> Self {
         Self {
+            process,
+            host: None,
+            held: None,
+            paused_until: 0,
+            unaware_until: 0,
             ring_manager: None,
             core: None,
             pager: None,
@@ -132,7 +149,20 @@ impl Frontend {
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        self.ring_manager.is_some()
+        self.ring_manager.is_some() || self.held.is_some()
+    }
+
+    pub(crate) fn partitions(&self) -> Partitions {
+        self.held.as_ref().map_or(Partitions::ALL, |held| held.shard.partitions)
+    }
+
+    pub(crate) fn has(&self, partition: PartitionId) -> bool {
+        self.partitions().has(partition)
+    }
+
+    /// Whether it is a shard's tenure that does no more background work.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.held.as_ref().is_some_and(Held::has_ended)
     }
 
     /// The connection to a worker as it is now.
@@ -141,7 +171,8 @@ impl Frontend {
     }
 
     pub(crate) fn kill(&mut self) {
-        self.ring_manager = None;
+        (self.ring_manager, self.host, self.held) = (None, None, None);
+        (self.paused_until, self.unaware_until) = (0, 0);
         (self.core, self.tenure, self.claimed, self.leftover) = (None, None, None, None);
         self.driver = Driver::default();
         self.missed_keys.clear();
@@ -166,7 +197,7 @@ impl Frontend {
             && self.tasks.is_idle()
             && self.driver.rests
             && self.tenure.as_ref().is_none_or(Tenure::is_idle)
-            && self.ring_manager.as_ref().is_some_and(RingManager::is_at_rest)
+            && self.ring_manager.as_ref().is_none_or(RingManager::is_at_rest)
             && self.core.as_ref().is_some_and(|core| core.in_flight() == (0, 0, 0) && core.waiting() == 0)
     }
 

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use tercet_common::{Database, Key, KeyHash, PartitionId};
 
 /// The most partitions of one schedule.
-pub(crate) const PARTITIONS_MAX: usize = 2;
+const PARTITIONS_MAX: usize = 4;
 
 /// A key with what is derived from it.
 #[derive(Clone, Debug)]
@@ -29,9 +29,9 @@ fn key(tag: &str, nth: usize) -> Key {
 }
 
 /// The keys of a schedule, one partition after the other, and then the same in the next database.
-pub(crate) fn keys(count: usize, partitions: usize, databases: u16) -> Vec<SimKey> {
+pub(crate) fn keys(count: usize, partitions: &[usize], databases: u16) -> Vec<SimKey> {
     let sim_key = |database, nth: usize| {
-        let key = key(&TAGS[nth % partitions], nth).within(database);
+        let key = key(&TAGS[partitions[nth % partitions.len()]], nth).within(database);
         SimKey { partition: key.partition(), hash: key.hash(), key }
     };
     let databases = (0..databases).filter_map(Database::new);
@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn keys_lie_in_the_first_partitions() {
-        let places: Vec<u16> = keys(4, 2, 1).iter().map(|key| key.partition.get()).collect();
+        let places: Vec<u16> = keys(4, &[0, 1], 1).iter().map(|key| key.partition.get()).collect();
         assert_eq!(places, [0, 1, 0, 1]);
     }
 }

@@ -13,7 +13,7 @@ use tercet_sim::{Campaign, Kind, Report, Totals, Trace, run_traced};
 const LINE_EVERY: Duration = Duration::from_secs(10);
 /// Stop after this many violations, which is enough to debug.
 const VIOLATIONS_MAX: usize = 10;
-/// A run of this many schedules of all kinds has to reach every rare branch.
+/// A run of this many schedules of all kinds has to reach every rare branch, and one with shards every milestone.
 const THOROUGH_SCHEDULES: u64 = 20_000;
 
 /// Runs seeded schedules of the real coordinator and replica through a simulated network, and
@@ -27,7 +27,7 @@ struct Arguments {
     /// The first seed
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Only the seeds of this kind
+    /// Only the seeds of this kind. Those of `shards` begin at 10^12, which is added to a lower --from
     #[arg(long)]
     kind: Option<Kind>,
     /// End after this many seconds
@@ -68,8 +68,9 @@ fn main() -> ExitCode {
         return show(seed);
     }
     let threads = arguments.threads.or_else(|| Some(std::thread::available_parallelism().ok()?.get()));
+    let is_relative = arguments.kind == Some(Kind::Shards) && arguments.from < Kind::SHARDS_FROM;
     let campaign = Campaign {
-        from: arguments.from,
+        from: arguments.from + if is_relative { Kind::SHARDS_FROM } else { 0 },
         seeds: arguments.seeds,
         kind: arguments.kind,
         time: arguments.seconds.map(Duration::from_secs),
@@ -144,9 +145,15 @@ fn conclude(campaign: Campaign, totals: &Totals) -> ExitCode {
     totals.reached.iter().for_each(|(branch, count)| println!("{count:>12} {branch:?}"));
     let unreached = totals.unreached();
     unreached.iter().for_each(|branch| println!("{:>12} {branch:?}", "never"));
+    let has_gaps = if Kind::of(campaign.from) == Kind::Shards {
+        totals.passed.iter().for_each(|(milestone, count)| println!("{count:>12} {milestone:?}"));
+        totals.unpassed().iter().for_each(|milestone| println!("{:>12} {milestone:?}", "never"));
+        !totals.unpassed().is_empty()
+    } else {
+        campaign.kind.is_none() && !unreached.is_empty()
+    };
     println!("{}", line(totals));
-    let is_thorough = campaign.kind.is_none() && totals.schedules >= THOROUGH_SCHEDULES;
-    let has_failed = !totals.violations.is_empty() || is_thorough && !unreached.is_empty();
+    let has_failed = !totals.violations.is_empty() || has_gaps && totals.schedules >= THOROUGH_SCHEDULES;
     if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 

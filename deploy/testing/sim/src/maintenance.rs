@@ -23,11 +23,13 @@ impl World {
         }
         let frontend = self.random.index(self.frontends.len());
         let partition = self.random.index(self.plan.partitions);
+        let frontend =
+            if self.plan.has_shards() { self.owner(self.partition_id(partition)) } else { frontend };
         if let Some(group) = self.stable(frontend, partition) {
             let job = match self.random.below(10) {
                 0..3 => Job::Compare(group),
                 3..7 => Job::Collect(group),
-                _ => Job::Delta(self.delta(&group)),
+                _ => Job::Delta(self.delta(frontend, &group)),
             };
             self.start_task(frontend, job);
         }
@@ -37,7 +39,7 @@ impl World {
     /// The partition, if the frontend considers it stable.
     fn stable(&self, frontend: usize, partition: usize) -> Option<Stable> {
         let frontend = &self.frontends[frontend];
-        frontend.core.as_ref()?;
+        frontend.core.as_ref().filter(|_| !frontend.has_ended())?;
         let group = &frontend.configuration.as_ref()?.groups[partition];
         let id = self.partition_id(partition);
         (!group.is_joint()).then(|| Stable {
@@ -47,7 +49,7 @@ impl World {
         })
     }
 
-    fn delta(&mut self, group: &Stable) -> DeltaJob {
+    fn delta(&mut self, frontend: usize, group: &Stable) -> DeltaJob {
         let target = *self.random.pick(&group.replicas);
         // All replicas are targets after a failover.
         let targets = if target == group.replicas[0] { group.replicas.clone() } else { vec![target] };
@@ -56,7 +58,7 @@ impl World {
             Peer { worker: *worker, uuid: of.voter.uuid.clone(), journal_seq: of.disk.journal_seq() }
         };
         DeltaJob {
-            partitions: tercet_common::Partitions::ALL,
+            partitions: self.frontends[frontend].partitions(),
             targets,
             peers: group.replicas.iter().map(peer).collect(),
         }
@@ -67,8 +69,9 @@ impl World {
         for _ in 0..COMPARISONS_MAX {
             self.equal = true;
             for partition in 0..self.plan.partitions {
-                match self.stable(0, partition) {
-                    Some(group) => self.start_task(0, Job::Compare(group)),
+                let owner = self.owner(self.partition_id(partition));
+                match self.stable(owner, partition) {
+                    Some(group) => self.start_task(owner, Job::Compare(group)),
                     None => return self.violate(format!("partition {partition} is still changing hands")),
                 }
             }
@@ -82,8 +85,9 @@ impl World {
 
     pub(crate) fn collect_all(&mut self) {
         for partition in 0..self.plan.partitions {
-            if let Some(group) = self.stable(0, partition) {
-                self.start_task(0, Job::Collect(group));
+            let owner = self.owner(self.partition_id(partition));
+            if let Some(group) = self.stable(owner, partition) {
+                self.start_task(owner, Job::Collect(group));
             }
         }
         self.settle("while collecting");

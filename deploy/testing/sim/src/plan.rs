@@ -15,7 +15,7 @@ use crate::agenda::{MILLISECOND, SECOND, Time};
 use crate::aim::Aim;
 use crate::random::Random;
 
-/// The kinds of schedules. Consecutive seeds take turns.
+/// The kinds of schedules. Consecutive seeds take turns, up to those of [`Kind::Shards`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Kind {
     /// Several frontends write single keys at once
@@ -26,12 +26,17 @@ pub enum Kind {
     Recoveries,
     /// Flushes, swaps and blocked clients, through the real runner
     Databases,
+    /// Several shards that move, fail over and change their number
+    Shards,
 }
 
 impl Kind {
+    /// All seeds from this one on have shards.
+    pub const SHARDS_FROM: u64 = 1_000_000_000_000;
+
     pub fn of(seed: u64) -> Self {
-        let all = <Self as clap::ValueEnum>::value_variants();
-        all[(seed % all.len() as u64) as usize]
+        let turns = [Self::Registers, Self::Transactions, Self::Recoveries, Self::Databases];
+        if seed >= Self::SHARDS_FROM { Self::Shards } else { turns[(seed % turns.len() as u64) as usize] }
     }
 }
 
@@ -72,6 +77,16 @@ pub(crate) enum Fault {
     Exit,
     /// See [`crate::slow`].
     SlowDisks,
+    /// An operator orders another number of shards.
+    Reshard,
+    /// A frontend hands its shards over, and restarts.
+    Stop,
+    /// A frontend loses its shards without learning of it.
+    Estrangement,
+    /// A frontend stands still with all its shards.
+    FrontendPause,
+    /// A frontend's reports are stale for a while.
+    Lag,
 }
 
 impl Fault {
@@ -163,12 +178,29 @@ pub(crate) struct Plan {
     pub grace: Time,
     /// Per worker, on the real hash ring.
     pub virtual_nodes: u32,
+    /// Clients go through a [`crate::gateway`].
+    pub gateways: bool,
+    /// With shards, the partitions of the hash slots that have keys. Otherwise empty.
+    pub slots: Vec<usize>,
+    /// The percentage of shards' tenures that end without waiting for their commands.
+    pub hasty: u64,
+    /// The percentage of steps in moves and reshardings that a fault follows.
+    pub strikes_at_milestones: u64,
 }
 
 impl Plan {
     /// About the longest that a put takes without trouble.
     pub(crate) fn round_trip(&self) -> Time {
         2 * self.delay.0 + self.commit_time
+    }
+
+    pub(crate) fn has_shards(&self) -> bool {
+        !self.slots.is_empty()
+    }
+
+    /// Keys whose indexes differ by a multiple of this may share a transaction.
+    pub(crate) fn stride(&self) -> usize {
+        self.slots.len().max(1)
     }
 
     /// Rings change, disks are lost and tombstones are collected all the time.
@@ -248,6 +280,7 @@ impl Plan {
     /// Values are small lists, because the runner would move work on pages to other threads. Some
     /// schedules are slow enough for a flushed database to be emptied and used again.
     fn use_databases(&mut self, random: &mut Random) {
+        self.gateways = true;
         self.faults.retain(|fault| *fault != Fault::Exit);
         (self.flushes, self.swaps, self.blocks) =
             (random.percent(70), random.percent(50), random.percent(60));
@@ -256,6 +289,45 @@ impl Plan {
         self.tuning.inline_bytes_max = usize::MAX;
         let slowdown = *random.pick(&[1, 2, 10]);
         (self.think_time, self.fault_interval) = (self.think_time * slowdown, self.fault_interval * slowdown);
+    }
+
+    /// Shards move and change their number every few commands. Each slot has two keys.
+    fn shard(&mut self, random: &mut Random) {
+        if random.percent(10) {
+            self.use_databases(random);
+            (self.flushes, self.swaps) = (true, false);
+        }
+        (self.frontends, self.partitions) = (random.between(2, 3) as usize, *random.pick(&[3, 3, 4]));
+        self.slots = (0..self.partitions).collect();
+        while self.slots.len() > 2 {
+            self.slots.remove(random.index(self.slots.len()));
+        }
+        (self.keys, self.transaction_keys) = (2 * self.slots.len(), 2);
+        if self.faults.contains(&Fault::LostDisk) {
+            self.faults.push(Fault::RingChange);
+        } else {
+            self.workers = 3 + usize::from(self.faults.contains(&Fault::RingChange) || random.percent(30));
+        }
+        self.faults.retain(|fault| *fault != Fault::Claim);
+        let own = [Fault::Stop, Fault::Estrangement, Fault::FrontendPause, Fault::Lag, Fault::FrontendCrash];
+        self.faults.extend(own.into_iter().filter(|_| random.percent(45)).flat_map(|fault| [fault; 2]));
+        self.faults.extend(vec![Fault::Reshard; 1 + random.index(self.faults.len())]);
+        if random.percent(75) {
+            (self.late, self.lost, self.failing_commits) = (self.late / 2, 0, 0);
+            (self.delay, self.commit_time) = ((400, 30 * MILLISECOND), MILLISECOND);
+        }
+        self.planned &= random.percent(10);
+        self.maintenance &= random.percent(40);
+        if random.percent(70) {
+            self.padding = self.padding.min(150);
+            self.page_sizes = Sizes::REAL;
+        }
+        (self.clients, self.operations) = (random.between(2, 3) as usize, random.between(20, 36) as usize);
+        self.think_time = random.between(3, 20) * MILLISECOND + self.round_trip();
+        self.fault_interval = self.think_time * random.between(1, 6) + 40 * MILLISECOND;
+        self.fault_duration = random.spread(80 * MILLISECOND, 400 * MILLISECOND);
+        self.lazy_checkpoints = random.percent(60);
+        (self.hasty, self.strikes_at_milestones) = (*random.pick(&[0, 30, 100]), *random.pick(&[0, 10, 25]));
     }
 
     /// Picks a few rare branches, and for each the trouble that strikes there.
@@ -279,6 +351,9 @@ impl Plan {
         }
         if kind == Kind::Databases {
             plan.use_databases(random);
+        }
+        if kind == Kind::Shards {
+            plan.shard(random);
         }
         plan.aim(random);
         plan
@@ -356,6 +431,10 @@ impl Plan {
             pulse: random.between(60, 300) * MILLISECOND,
             grace: random.spread(20 * MILLISECOND, 500 * MILLISECOND),
             virtual_nodes: random.between(1, 6) as u32,
+            gateways: false,
+            slots: Vec::new(),
+            hasty: 0,
+            strikes_at_milestones: 0,
         };
         if plan.operations == 17 {
             // Store every value as a body, outside its row.

@@ -1,7 +1,7 @@
 //! Ring configurations, and how they look from the simulation.
 //!
 //! These are real [`RingConfig`]s, decided by the real register (`decide`). A schedule has keys
-//! only in the first one or two partitions. Unless the real planner is used, tables end after those,
+//! only in the first few partitions. Unless the real planner is used, tables end after those,
 //! because walking 1,024 rows would be a third of the run time.
 //!
 //! A worker is identified by its *slot*, its index in the list of workers. A worker that loses its

@@ -152,6 +152,11 @@ impl RingManager {
         self.rules.remind();
     }
 
+    /// Reads all registers again, because another frontend knows a newer configuration.
+    pub(crate) fn reread(&mut self) {
+        self.rules.reread();
+    }
+
     /// The calls to make now.
     pub(crate) fn due(&mut self, now: Time) -> Vec<WorkerCall> {
         self.rules.due(&self.workers, CALLS_MAX, Duration::from_micros(now))

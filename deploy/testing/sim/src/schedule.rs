@@ -6,6 +6,7 @@ use crate::agenda::SECOND;
 use crate::aim::Reached;
 use crate::history::Purpose;
 use crate::model::Command;
+use crate::shards::milestones::Passed;
 use crate::trace::Trace;
 use crate::worker::Worker;
 use crate::world::World;
@@ -14,6 +15,8 @@ use crate::world::World;
 const RUSH_MAX: u64 = 5 * SECOND;
 /// Faults end after this many events. Longer schedules are mostly frontends that outbid each other.
 const RUSH_EVENTS_MAX: u64 = 5_000;
+/// Enough for several reshardings.
+const SHARDS_RUSH_EVENTS_MAX: u64 = 3_500;
 
 /// The result of a schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,12 +28,21 @@ pub struct Report {
     pub answered: u64,
     pub uncertain: u64,
     pub reached: Reached,
+    pub passed: Passed,
 }
 
 impl Report {
     /// An empty report.
     pub(crate) fn of(seed: u64) -> Self {
-        Self { seed, violation: None, events: 0, answered: 0, uncertain: 0, reached: Reached::new() }
+        Self {
+            seed,
+            violation: None,
+            events: 0,
+            answered: 0,
+            uncertain: 0,
+            reached: Reached::new(),
+            passed: Passed::new(),
+        }
     }
 }
 
@@ -57,14 +69,16 @@ pub fn run_traced(seed: u64, trace: Trace) -> (Report, Trace) {
         answered,
         uncertain,
         reached: world.aiming.reached,
+        passed: world.sharding.chronicle.passed,
     };
     (report, world.trace)
 }
 
 impl World {
     fn live(&mut self) {
+        let events_max = if self.plan.has_shards() { SHARDS_RUSH_EVENTS_MAX } else { RUSH_EVENTS_MAX };
         self.run(RUSH_MAX, |world| {
-            world.to_issue == 0 && world.record.unanswered() == 0 || world.events > RUSH_EVENTS_MAX
+            world.to_issue == 0 && world.record.unanswered() == 0 || world.events > events_max
         });
         self.calm_down();
         if self.plan.transactions {
@@ -109,12 +123,15 @@ impl World {
         if self.violation.is_none() && self.plan.transactions {
             self.check_serializable();
         }
+        self.check_reshardings();
     }
 
-    /// Checks that a command succeeds on every key, through every frontend.
+    /// Checks that a command succeeds on every key, through every frontend that serves it.
     fn use_every_key(&mut self, command: Command, level: ReadLevel) {
-        for frontend in 0..self.lasting_frontends() {
+        for frontend in 0..if self.plan.transactions { 1 } else { self.frontends.len() } {
             for key in 0..self.keys.len() {
+                let frontend =
+                    if self.plan.has_shards() { self.owner(self.keys[key].partition) } else { frontend };
                 match self.runtime {
                     _ if self.violation.is_some() => return,
                     Some(_) => self.call(frontend, Purpose::Final, vec![(key, command)]),

@@ -95,6 +95,9 @@ impl World {
     /// the cluster, and one that has stops.
     pub(crate) fn may_adopt(&mut self, nth: usize, ring: &RingConfig) -> bool {
         let frontend = &mut self.frontends[nth];
+        if self.plan.has_shards() {
+            return self.now >= frontend.unaware_until;
+        }
         if !self.plan.transactions || ring.is_active(frontend.incarnation) {
             return true;
         }
@@ -137,13 +140,14 @@ impl World {
             limits.batch_max = 100_000;
         }
         let (me, inbox) = (self.frontends[nth].incarnation, Arc::new(move |event| sender.send(event)));
-        let mut transactions = Transactions::new(me, Names::UNSHARDED, &self.plan.tuning, limits, inbox);
+        let names = Names { partitions: self.frontends[nth].partitions() };
+        let mut transactions = Transactions::new(me, names, &self.plan.tuning, limits, inbox);
         transactions.store_log();
         let is_tapped = self.archive.as_mut().is_some_and(Archive::taps_next_tenure);
         if is_tapped {
             transactions.open_tap();
         }
-        let gateway = self.runtime.as_ref().map(|_| Gateway::new(nth, mailbox.clone()));
+        let gateway = self.plan.gateways.then(|| self.gateway(nth, mailbox.clone()));
         self.frontends[nth].tenure = Some(Tenure {
             gateway,
             transactions,

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ use crate::plan::{Fault, Kind, Plan};
 use crate::random::Random;
 use crate::ring::first;
 use crate::ring_manager::RingManager;
+use crate::shards::Sharding;
+use crate::shards::reports::Report;
 use crate::trace::Trace;
 use crate::values::Values;
 use crate::worker::{Step, Worker};
@@ -147,6 +150,50 @@ pub(crate) enum Event {
         frontend: usize,
         life: u64,
     },
+    /// A host looks after its shards.
+    Look {
+        frontend: usize,
+        life: u64,
+    },
+    Report {
+        frontend: usize,
+        life: u64,
+        sent_at: Time,
+        report: Rc<Report>,
+    },
+    /// A shard's tenure that has ended stops running.
+    DropTenure {
+        frontend: usize,
+        life: u64,
+    },
+}
+
+impl Event {
+    /// The frontend that has to run for it to happen.
+    fn frontend(&self) -> Option<usize> {
+        match self {
+            Self::Reply { stream, .. } => Some(stream.frontend),
+            Self::Answer(answer) => Some(answer.0.stream.frontend),
+            Self::Tick { frontend, .. }
+            | Self::Repair { frontend, .. }
+            | Self::LinkUp { frontend, .. }
+            | Self::LinkDown { frontend, .. }
+            | Self::Turn { frontend, .. }
+            | Self::Beat { frontend, .. }
+            | Self::Moved { frontend, .. }
+            | Self::Pages { frontend, .. }
+            | Self::Provide { frontend, .. }
+            | Self::Pulse { frontend, .. }
+            | Self::CallTimeout { frontend, .. }
+            | Self::Attend { frontend, .. }
+            | Self::Drive { frontend, .. }
+            | Self::AskTimeout { frontend, .. }
+            | Self::Look { frontend, .. }
+            | Self::Report { frontend, .. }
+            | Self::DropTenure { frontend, .. } => Some(*frontend),
+            _ => None,
+        }
+    }
 }
 
 pub(crate) struct World {
@@ -172,6 +219,7 @@ pub(crate) struct World {
     pub(crate) pages: Pages,
     pub(crate) archive: Option<Archive>,
     pub(crate) aiming: Aiming,
+    pub(crate) sharding: Sharding,
     pub(crate) record: Record,
     /// Operations that clients have not begun yet.
     pub(crate) to_issue: usize,
@@ -193,7 +241,7 @@ impl World {
     pub(crate) fn new(seed: u64, trace: Trace) -> Self {
         let mut random = Random::new(seed);
         let plan = Plan::draw(Kind::of(seed), &mut random).with_slow_disks(seed, &mut random);
-        let runtime = (Kind::of(seed) == Kind::Databases).then(Runtime::new);
+        let runtime = plan.gateways.then(Runtime::new);
         plan.page_sizes.use_on_this_thread();
         tercet_core::rare::take_reached();
         let names: Vec<WorkerId> =
@@ -204,17 +252,19 @@ impl World {
         let first = first(listed, plan.partitions, plan.virtual_nodes, plan.planned, &mut random);
         let workers = voters.into_iter().map(|voter| Worker::new(voter, plan.partitions)).collect();
         let skew = (plan.skew / MILLISECOND).cast_signed();
-        let mut frontend = |_| {
+        let mut frontend = |nth| {
             Frontend::new(
+                nth,
                 plan.workers + plan.spares,
                 random.between(0, 2 * skew.unsigned_abs()).cast_signed() - skew,
             )
         };
         let frontends = (0..plan.frontends).map(&mut frontend).collect();
+        let slots = if plan.has_shards() { plan.slots.clone() } else { (0..plan.partitions).collect() };
         let mut world = Self {
             now: 0,
             agenda: Agenda::default(),
-            keys: keys(plan.keys, plan.partitions, if runtime.is_some() { 2 } else { 1 }),
+            keys: keys(plan.keys, &slots, if Kind::of(seed) == Kind::Databases { 2 } else { 1 }),
             stored_keys: BTreeSet::new(),
             runtime,
             names,
@@ -226,6 +276,7 @@ impl World {
             workers,
             answers: Answers::new(Values::new(plan.types.clone(), plan.padding)),
             aiming: Aiming::default(),
+            sharding: Sharding::default(),
             pages: Pages::default(),
             archive: Archive::draw(seed, &plan),
             record: Record::default(),
@@ -249,7 +300,14 @@ impl World {
             self.start_worker(worker);
         }
         for frontend in 0..self.lasting_frontends() {
-            self.start_frontend(frontend);
+            match frontend > 0 && self.plan.has_shards() {
+                // Other kinds cover the race to form the cluster.
+                true => self.agenda.plan(10 * self.plan.round_trip(), Event::StartFrontend(frontend)),
+                false => self.start_frontend(frontend),
+            }
+        }
+        if self.plan.has_shards() && self.random.percent(70) {
+            self.order_shards();
         }
         if self.plan.maintenance {
             self.plan_maintenance();
@@ -293,6 +351,10 @@ impl World {
     }
 
     fn carry_out(&mut self, event: Event) {
+        let process = event.frontend().map(|nth| &self.frontends[self.frontends[nth].process]);
+        if let Some(paused) = process.filter(|process| process.paused_until > self.now) {
+            return self.agenda.plan(paused.paused_until, event);
+        }
         match event {
             Event::Client(client) => self.client_turn(client),
             Event::Request { stream, worker_life, call, request } => {
@@ -300,9 +362,8 @@ impl World {
             }
             Event::Reply { stream, call, reply } => self.deliver_reply(stream, call, reply),
             Event::Tick { frontend, life } => {
-                if self.frontends[frontend].life == life && self.frontends[frontend].tick_at == Some(self.now)
-                {
-                    self.frontends[frontend].tick_at = None;
+                let ticking = &mut self.frontends[frontend];
+                if ticking.life == life && ticking.tick_at.take_if(|at| *at <= self.now).is_some() {
                     self.with_core(frontend, Core::tick);
                 }
             }
@@ -361,6 +422,14 @@ impl World {
                 self.crash_frontend(frontend, self.now)
             }
             Event::Turn { .. } | Event::Crash { .. } => {}
+            Event::Look { frontend, life } if self.lives(frontend, life) => self.look(frontend),
+            Event::Report { frontend, life, sent_at, report } if self.lives(frontend, life) => {
+                self.hear_report(frontend, sent_at, &report);
+            }
+            Event::DropTenure { frontend, life } if self.lives(frontend, life) => {
+                self.stop_frontend(frontend)
+            }
+            Event::Look { .. } | Event::Report { .. } | Event::DropTenure { .. } => {}
             Event::Maintenance => self.maintenance_job(),
             Event::Fault => self.fault(),
             Event::Strike(fault) => self.strike(fault),
@@ -401,11 +470,14 @@ impl World {
 
     /// How many frontends run before and after all trouble.
     pub(crate) fn lasting_frontends(&self) -> usize {
-        if self.plan.transactions { 1 } else { self.frontends.len() }
+        if self.plan.transactions && !self.plan.has_shards() { 1 } else { self.frontends.len() }
     }
 
     pub(crate) fn start_frontend(&mut self, nth: usize) {
-        if self.frontends[nth].is_running() || self.calm && nth >= self.lasting_frontends() {
+        if self.frontends[nth].is_running()
+            || nth >= self.plan.frontends
+            || self.calm && nth >= self.lasting_frontends()
+        {
             return;
         }
         let grace = Duration::from_micros(self.plan.grace);
@@ -413,11 +485,19 @@ impl World {
         self.frontends[nth].start(nth, self.now, first, grace, self.plan.pulse);
         let life = self.frontends[nth].life;
         self.trace.say(self.now, || format!("f{} starts its life {life}", nth + 1));
+        if self.plan.has_shards() {
+            self.start_host(nth);
+        }
+        self.plan_links(nth);
+        self.plan_pulse(nth);
+    }
+
+    pub(crate) fn plan_links(&mut self, nth: usize) {
+        let life = self.frontends[nth].life;
         for worker in 0..self.workers.len() {
             let at = self.now + self.random.spread(50, 5 * MILLISECOND);
             self.agenda.plan(at, Event::LinkUp { frontend: nth, life, worker });
         }
-        self.plan_pulse(nth);
     }
 
     pub(crate) fn set_link(&mut self, frontend: usize, worker: usize, up: bool) {
@@ -500,6 +580,7 @@ impl World {
         self.maybe_sweep(nth);
         self.poll_tasks(nth);
         self.plan_turn(nth);
+        self.watch_tenure(nth);
     }
 
     fn plan_tick(&mut self, nth: usize, next: Option<Time>) {
@@ -521,6 +602,7 @@ impl World {
         // Duplicates take twice as long, and a paused worker receives them slightly later still.
         self.quiet_at = now + 2 * self.plan.delay.1 + 2 * MILLISECOND;
         self.steady_at = now + PULSES_TO_STEADY * self.plan.pulse;
+        self.calm_hosts();
         for worker in 0..self.workers.len() {
             let paused = &mut self.workers[worker];
             paused.paused_until = paused.paused_until.min(now + MILLISECOND);
@@ -546,15 +628,18 @@ impl World {
 
     pub(crate) fn is_idle(&self) -> bool {
         let newest = self.ledger.newest().map_or(0, |ring| ring.epoch.0);
+        let is_idle = |f: &Frontend| f.is_idle() && f.number() == newest && self.uses_all(f);
         self.record.unanswered() == 0
             && (self.now > self.steady_at || !self.plan.planned)
-            && self.frontends[..self.lasting_frontends()].iter().all(|f| f.is_idle() && f.number() == newest)
+            && match self.plan.has_shards() {
+                true => self.are_shards_at_rest(),
+                false => self.frontends[..self.lasting_frontends()].iter().all(is_idle),
+            }
             && self.workers.iter().all(Worker::is_idle)
-            && self.frontends[..self.lasting_frontends()].iter().all(|frontend| self.uses_all(frontend))
     }
 
     /// The frontend may ask every member for data.
-    fn uses_all(&self, frontend: &Frontend) -> bool {
+    pub(crate) fn uses_all(&self, frontend: &Frontend) -> bool {
         let Some(configuration) = &frontend.configuration else { return false };
         let mut members = (0..self.workers.len()).filter(|slot| {
             let worker = &self.workers[*slot];
@@ -572,6 +657,9 @@ impl World {
             let ring_manager = frontend.ring_manager.as_ref().is_some_and(RingManager::is_at_rest);
             let ring = (frontend.number(), ring_manager, frontend.driver.rests, frontend.tasks.is_idle());
             let _ = write!(left, " f{}: {core:?}, missed {missed:?}, ring {ring:?};", nth + 1);
+            if let Some(held) = &frontend.held {
+                let _ = write!(left, " {held:?};");
+            }
         }
         for (nth, worker) in self.workers.iter().enumerate() {
             let _ = write!(left, " w{}: {};", nth + 1, if worker.is_idle() { "idle" } else { "busy" });
@@ -581,7 +669,7 @@ impl World {
 
     /// Partitions have the lowest numbers; see [`crate::keys`].
     pub(crate) fn partition_id(&self, nth: usize) -> PartitionId {
-        self.keys.iter().map(|key| key.partition).find(|id| id.index() == nth).unwrap_or(PartitionId::MIN)
+        PartitionId::new(nth as u16).filter(|_| nth < self.plan.partitions).unwrap_or(PartitionId::MIN)
     }
 
     /// Longer than any operation may take.

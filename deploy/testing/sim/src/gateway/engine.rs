@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,7 +24,6 @@ use tercet_frontend::coordinator::{
 };
 use tercet_frontend::hub::Hub;
 
-use crate::keys::PARTITIONS_MAX;
 use crate::tenure::{Mail, Mailbox};
 use crate::world::World;
 
@@ -35,8 +34,11 @@ type Asked<T, E = OpError> = BoxFuture<'static, Result<T, E>>;
 
 pub(super) struct SimEngine {
     pub frontend: usize,
+    pub partitions: Vec<PartitionId>,
     pub mailbox: Mailbox,
     pub numbering: CurrentNumbering,
+    /// The next flush by ballots fails. Database 0 then stays under a spare's number, or is emptied later.
+    pub fails_flush: AtomicBool,
     pub next_id: AtomicU64,
     pub under_replicated: AtomicUsize,
 }
@@ -105,9 +107,11 @@ impl Flushes for SimEngine {
     }
 
     fn flush(&self) -> Asked<()> {
-        let flushes = PartitionId::all()
-            .take(PARTITIONS_MAX)
-            .map(|id| ask(OpError::Loading, |done| self.mailbox.flush(id, done)));
+        if self.fails_flush.swap(false, Ordering::Relaxed) {
+            return ready(Err(OpError::Busy)).boxed();
+        }
+        let flushes =
+            self.partitions.iter().map(|id| ask(OpError::Loading, |done| self.mailbox.flush(*id, done)));
         join_all(flushes).map(|outcomes| outcomes.into_iter().collect()).boxed()
     }
 
@@ -179,10 +183,12 @@ impl World {
         level: ReadLevel,
     ) -> Result<ScanPage, OpError> {
         let (frontend, pages) = (&self.frontends[nth], partition.index() + 1);
-        let is_last = pages == LARGE_PAGES || pages == PARTITIONS_MAX && self.random.percent(50);
+        let is_last = pages == LARGE_PAGES || pages == self.plan.partitions && self.random.percent(50);
         let next = PartitionId::all().nth(pages).filter(|_| !is_last).map(RowId::start_of);
         let group = frontend.configuration.as_ref().and_then(|known| known.groups.get(partition.index()));
-        let Some(group) = group else { return Ok(ScanPage { rows: Vec::new(), next }) };
+        let Some(group) = group.filter(|_| frontend.has(partition)) else {
+            return Ok(ScanPage { rows: Vec::new(), next });
+        };
         let answers = |worker| {
             frontend.links[usize::from(worker)].usable && self.workers[usize::from(worker)].is_open()
         };

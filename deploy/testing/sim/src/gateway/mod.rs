@@ -11,6 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tercet_common::Database;
+use tercet_frontend::coordinator::databases::numbering::CurrentNumbering;
 use tercet_frontend::coordinator::engine::Operations;
 use tercet_frontend::coordinator::transaction::Intent;
 use tercet_frontend::coordinator::{Coordinator, Need};
@@ -18,7 +20,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
 use self::engine::SimEngine;
-use crate::tenure::Mailbox;
+use crate::tenure::{Mail, Mailbox};
 use crate::world::World;
 
 /// The runtime of one schedule. It has to be entered while the schedule runs.
@@ -45,9 +47,7 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
-    pub(crate) fn new(frontend: usize, mailbox: Mailbox) -> Self {
-        let (numbering, next_id, under_replicated) = Default::default();
-        let engine = Arc::new(SimEngine { frontend, mailbox, numbering, next_id, under_replicated });
+    fn new(engine: Arc<SimEngine>) -> Self {
         let (coordinator, mut tasks) = (Coordinator::new(engine.clone()), JoinSet::new());
         let (starting, reclaiming) = (engine.clone(), coordinator.clone());
         let start = tasks.spawn(async move {
@@ -70,6 +70,25 @@ impl Gateway {
         self.start.is_finished() && !self.coordinator.shows_retired()
     }
 
+    pub(crate) fn stored(&self, database: Database) -> Database {
+        self.engine.numbering.get().stored(database)
+    }
+
+    /// Runs `work` once no flush is under way, or never if one is left unfinished.
+    pub(crate) fn between_flushes(&mut self, work: impl FnOnce(&mut World) + Send + 'static) {
+        let (coordinator, mailbox) = (self.coordinator.clone(), self.engine.mailbox.clone());
+        self.tasks.spawn(async move {
+            if let Ok(turn) = coordinator.excluding(Vec::new()).await
+                && !coordinator.shows_retired()
+            {
+                mailbox.post(Mail::later(move |world| {
+                    work(world);
+                    drop(turn);
+                }));
+            }
+        });
+    }
+
     /// Whether every flushed database has been emptied.
     pub(crate) fn is_idle(&self) -> bool {
         self.engine.numbering.layout().retired.is_empty()
@@ -77,6 +96,25 @@ impl Gateway {
 }
 
 impl World {
+    pub(crate) fn gateway(&mut self, frontend: usize, mailbox: Mailbox) -> Gateway {
+        let (own, known) = (self.frontends[frontend].partitions(), &self.frontends[frontend].configuration);
+        let resharding =
+            known.as_ref().and_then(|known| known.ring.resharding.filter(|_| known.ring.is_sharded()));
+        let numbering = resharding.map(|last| CurrentNumbering::of_shard(own, last)).unwrap_or_default();
+        let partitions = own.iter().take_while(|id| id.index() < self.plan.partitions).collect();
+        let (next_id, under_replicated) = Default::default();
+        let fails_flush = (self.plan.has_shards() && self.random.percent(40)).into();
+        Gateway::new(Arc::new(SimEngine {
+            frontend,
+            partitions,
+            mailbox,
+            numbering,
+            fails_flush,
+            next_id,
+            under_replicated,
+        }))
+    }
+
     /// Lets the tasks of all frontends go on as far as they can.
     pub(crate) fn run_gateways(&mut self) {
         let Some(runtime) = &self.runtime else { return };

@@ -1,0 +1,178 @@
+//! Counts what happens to shards, so that a run shows what it has covered. Faults are aimed at these moments too.
+
+use std::collections::BTreeMap;
+
+use tercet_common::shards::Shard;
+use tercet_common::shards::plan::Stage;
+use tercet_common::{Database, RingConfig};
+
+use super::held::Phase;
+use crate::world::World;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, clap::ValueEnum)]
+pub enum Milestone {
+    /// From one shard to several, between two numbers above one, and back to one.
+    Split,
+    Resplit,
+    Merge,
+    /// A merge after a resplit.
+    FullCircle,
+    /// A new shard finds the log that a shard of another size has closed.
+    LogReused,
+    /// Database 0 is stored under another number.
+    SplitRenumbered,
+    /// A shard moves after its tenure was released, had not ended, or had closed in vain.
+    PlannedMove,
+    Failover,
+    Reopened,
+    LeaderChanged,
+    SeveralAtOneFrontend,
+    OrderGivenUp,
+    Leaving,
+    ClosingFullLog,
+    ClosingAmidTransactions,
+    ClosingUnrecovered,
+    ClosingGivenUp,
+    Closed,
+    CrashAmidMove,
+    CrashAmidResharding,
+    PauseAmidMove,
+    PauseAmidResharding,
+    /// A report arrives whose sender has a newer configuration.
+    StaleReport,
+    /// A client's command goes to one of several shards, to a deposed tenure, or to a log that is closing.
+    CommandAtShard,
+    CommandAtDeposed,
+    CommandAfterClose,
+    ShardFlushed,
+    /// Replicas have changed while there are several shards.
+    RingChanged,
+    MoveAmidRingChange,
+    ReshardingAmidRingChange,
+    /// A worker whose data is lost is still a member.
+    MoveWithLostDisk,
+    ReshardingWithLostDisk,
+}
+
+/// How often each milestone was passed.
+pub type Passed = BTreeMap<Milestone, u64>;
+
+#[derive(Default)]
+pub(crate) struct Chronicle {
+    pub passed: Passed,
+    /// The tenures that have ended of their own accord.
+    ended: Vec<(Shard, Stage)>,
+    /// A tenure that a resharding has ended before it had closed.
+    unclosed: Option<Shard>,
+}
+
+impl World {
+    pub(crate) fn pass_if(&mut self, condition: bool, milestone: Milestone) {
+        use Milestone::{
+            Closed, ClosingFullLog, Failover, Leaving, Merge, PlannedMove, Reopened, Resplit, Split,
+        };
+        if !condition {
+            return;
+        }
+        self.trace.say(self.now, || format!("{milestone:?}"));
+        *self.sharding.chronicle.passed.entry(milestone).or_default() += 1;
+        let delicate =
+            [Split, Resplit, Merge, PlannedMove, Failover, Reopened, Leaving, ClosingFullLog, Closed];
+        if delicate.contains(&milestone) && self.random.percent(self.plan.strikes_at_milestones) {
+            let fault = *self.random.pick(&self.plan.faults);
+            self.strike_aimed(fault);
+        }
+    }
+
+    /// Compares a configuration that has just been decided with the one before it.
+    pub(crate) fn note_successor(&mut self, old: &RingConfig, new: &RingConfig) {
+        if !old.is_sharded() && !new.is_sharded() {
+            return;
+        }
+        if old.shards == new.shards {
+            let mut rows = old.partitions.iter().zip(&new.partitions);
+            return self.pass_if(rows.any(|(old, new)| old.replicas != new.replicas), Milestone::RingChanged);
+        }
+        let (amid_change, with_loss) = if old.resharding == new.resharding {
+            self.note_moves(old, new);
+            (Milestone::MoveAmidRingChange, Milestone::MoveWithLostDisk)
+        } else {
+            self.note_resharding(old, new);
+            (Milestone::ReshardingAmidRingChange, Milestone::ReshardingWithLostDisk)
+        };
+        self.pass_if(!new.is_stable(), amid_change);
+        let mut lost = self.workers.iter().filter(|worker| worker.is_gone || worker.set_back.is_some());
+        let has_lost = lost.any(|worker| worker.voter.is_member(new));
+        self.pass_if(has_lost, with_loss);
+        let shares = |one: &Shard| new.shards.iter().any(|other| other != one && other.active == one.active);
+        self.pass_if(new.shards.iter().any(shares), Milestone::SeveralAtOneFrontend);
+    }
+
+    fn note_moves(&mut self, old: &RingConfig, new: &RingConfig) {
+        for shard in old.shards.iter().filter(|shard| !new.shards.contains(shard)) {
+            let milestone = match self.sharding.chronicle.ended.iter().find(|(ended, _)| ended == shard) {
+                Some((_, Stage::Closed)) => Milestone::Reopened,
+                Some(_) => Milestone::PlannedMove,
+                None => Milestone::Failover,
+            };
+            self.pass_if(true, milestone);
+        }
+        self.pass_if(old.leader() != new.leader(), Milestone::LeaderChanged);
+    }
+
+    fn note_resharding(&mut self, old: &RingConfig, new: &RingConfig) {
+        let Chronicle { passed, ended, unclosed } = &mut self.sharding.chronicle;
+        let is_open = |shard: &Shard| !ended.contains(&(shard.clone(), Stage::Closed));
+        *unclosed = unclosed.take().or(old.shards.iter().find(|shard| is_open(shard)).cloned());
+        let reuses = |new: &Shard| {
+            let mut earlier = ended.iter().filter(|(old, _)| old.since.0 > 0).map(|(old, _)| old.partitions);
+            earlier.any(|old| old.first == new.partitions.first && old != new.partitions)
+        };
+        let (is_reused, was_resplit) =
+            (new.shards.iter().any(reuses), passed.contains_key(&Milestone::Resplit));
+        let is_renumbered = new.resharding.is_some_and(|last| last.database != Database::ZERO);
+        self.pass_if(!old.is_sharded(), Milestone::Split);
+        self.pass_if(!old.is_sharded() && is_renumbered, Milestone::SplitRenumbered);
+        self.pass_if(old.is_sharded() && new.is_sharded(), Milestone::Resplit);
+        self.pass_if(!new.is_sharded(), Milestone::Merge);
+        self.pass_if(!new.is_sharded() && was_resplit, Milestone::FullCircle);
+        self.pass_if(new.is_sharded() && is_reused, Milestone::LogReused);
+    }
+
+    /// Comes last, so that harm to clients is reported first.
+    pub(crate) fn check_reshardings(&mut self) {
+        if let Some(shard) = self.sharding.chronicle.unclosed.take() {
+            self.violate(format!("the number of shards changed before {shard:?} had closed"));
+        }
+    }
+
+    pub(super) fn note_phase(&mut self, nth: usize, next: Phase) {
+        self.pass_if(matches!(next, Phase::Draining(_)), Milestone::Leaving);
+        let Phase::Ended(stage) = next else { return };
+        let held = self.held(nth);
+        let (shard, was_closing) = (held.shard.clone(), matches!(held.phase, Phase::Closing(_)));
+        self.sharding.chronicle.ended.push((shard, stage));
+        self.pass_if(
+            was_closing,
+            if stage == Stage::Closed { Milestone::Closed } else { Milestone::ClosingGivenUp },
+        );
+    }
+
+    pub(super) fn note_command(&mut self, nth: usize) {
+        let (Some(held), Some(ring)) = (&self.frontends[nth].held, self.ledger.newest()) else { return };
+        let is_deposed = held.phase == Phase::Serving && !ring.shards.contains(&held.shard);
+        let is_closing = matches!(held.phase, Phase::Closing(_) | Phase::Ended(Stage::Closed));
+        self.pass_if(held.shard.since.0 > 0, Milestone::CommandAtShard);
+        self.pass_if(is_deposed, Milestone::CommandAtDeposed);
+        self.pass_if(is_closing, Milestone::CommandAfterClose);
+    }
+
+    pub(super) fn note_trouble(&mut self, amid_move: Milestone, amid_resharding: Milestone) {
+        let hosts = || self.frontends.iter().filter_map(|frontend| frontend.host.as_ref());
+        let is_resharding = hosts().any(|host| host.order.is_some());
+        let is_moving = hosts()
+            .flat_map(|host| host.held.values())
+            .any(|(shard, stage)| shard.since.0 > 0 && *stage != Stage::Serving);
+        self.pass_if(is_resharding || is_moving, if is_resharding { amid_resharding } else { amid_move });
+    }
+}

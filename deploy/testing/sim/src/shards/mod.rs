@@ -1,0 +1,98 @@
+//! Schedules with several shards, after `frontend/src/standby`.
+//!
+//! A process has several places in the list of frontends. Its [`host`] has the ring manager, and no core.
+//! Each tenure that it has [`held`] has a place of its own with a core, a log and links, like the real
+//! `Cluster`. Hosts know each other only from [`reports`].
+//!
+//! Shards divide the few partitions of a schedule among them, because tables of 1,024 rows are slow.
+
+mod faults;
+pub(crate) mod held;
+pub(crate) mod host;
+pub(crate) mod milestones;
+pub(crate) mod reports;
+
+use tercet_common::{Incarnation, PartitionId, Partitions, RingConfig};
+
+use self::milestones::Chronicle;
+use crate::ring_manager::RingManager;
+use crate::world::World;
+
+#[derive(Default)]
+pub(crate) struct Sharding {
+    /// A number of shards that the operator keeps asking for, until a leader takes the order.
+    pub order: Option<usize>,
+    pub chronicle: Chronicle,
+    /// Hosts count their incarnations up, which stands for a fresh poll: it shows which of two is the present one.
+    last_incarnation: u64,
+}
+
+impl Sharding {
+    fn next_incarnation(&mut self) -> Incarnation {
+        self.last_incarnation += 1;
+        Incarnation(self.last_incarnation)
+    }
+}
+
+impl World {
+    /// Moves the bounds of new shards into the schedule's partitions. The last one takes all others too.
+    fn narrowed(&self, mut ring: RingConfig) -> RingConfig {
+        let count = ring.shards.len();
+        let start = |nth| nth * self.plan.partitions / count;
+        for (nth, shard) in ring.shards.iter_mut().enumerate() {
+            let last =
+                if nth + 1 == count { PartitionId::MAX } else { self.partition_id(start(nth + 1) - 1) };
+            shard.partitions = Partitions { first: self.partition_id(start(nth)), last };
+        }
+        ring
+    }
+
+    /// The places of a process's tenures, also of those that have ended but still run.
+    pub(crate) fn tenures_of(&self, process: usize) -> Vec<usize> {
+        let is_own =
+            |nth: &usize| self.frontends[*nth].process == process && self.frontends[*nth].is_running();
+        (self.plan.frontends..self.frontends.len()).filter(is_own).collect()
+    }
+
+    /// The ring manager of a frontend's process.
+    pub(crate) fn ring_manager(&mut self, nth: usize) -> Option<&mut RingManager> {
+        let process = self.frontends[nth].process;
+        self.frontends[process].ring_manager.as_mut()
+    }
+
+    /// The first frontend with a core for this partition. Once shards are at rest, there is no other.
+    pub(crate) fn owner(&self, partition: PartitionId) -> usize {
+        self.frontends
+            .iter()
+            .position(|frontend| frontend.core.is_some() && frontend.has(partition))
+            .unwrap_or(0)
+    }
+
+    /// Any tenure that would take a command for this key, deposed or not.
+    pub(crate) fn route(&mut self, key: usize) -> Option<usize> {
+        let is_late = self.random.percent(30);
+        let takes = |nth: &usize| {
+            let frontend = &self.frontends[*nth];
+            frontend.held.as_ref().is_some_and(|held| held.admits(is_late))
+                && frontend.has(self.keys[key].partition)
+                && frontend.serves()
+                && self.frontends[frontend.process].paused_until <= self.now
+        };
+        let takers: Vec<_> = (0..self.frontends.len()).filter(takes).collect();
+        let nth = *takers.get(self.random.index(takers.len()))?;
+        self.note_command(nth);
+        Some(nth)
+    }
+
+    /// Every shard is served by one idle tenure, the load is even, and nobody wants a change.
+    pub(crate) fn are_shards_at_rest(&self) -> bool {
+        let Some(ring) = self.ledger.newest() else { return false };
+        let tenures =
+            || self.frontends.iter().filter_map(|frontend| Some((frontend, frontend.held.as_ref()?)));
+        let loads = || (0..self.plan.frontends).map(|process| self.tenures_of(process).len());
+        tenures().all(|(frontend, held)| held.is_at_rest() && frontend.is_idle() && self.uses_all(frontend))
+            && tenures().count() == ring.shards.len().max(1)
+            && (0..self.plan.frontends).all(|nth| self.is_host_at_rest(nth, ring) && self.hears_all(nth))
+            && loads().max() <= loads().min().map(|least| least + 1)
+    }
+}
