@@ -1,5 +1,6 @@
 //! Each rule of transactions, in the schedule that needs it. `deploy/testing/sim` has the random ones.
 
+mod closing;
 mod counts;
 mod exits;
 mod slices;
@@ -36,6 +37,8 @@ struct Tenures {
     limits: LogLimits,
     /// Whether the next frontend has an archive.
     taps: bool,
+    /// The next frontend's log. All lie in the first partition.
+    names: Names,
     last_id: u64,
     /// Which puts the network loses.
     loses: fn(&Row, WorkerIx) -> bool,
@@ -80,6 +83,7 @@ impl Tenures {
             limits: LogLimits::default(),
             last_id: 0,
             taps: false,
+            names: Names::UNSHARDED,
             loses: |_, _| false,
         };
         all.claim(&[]);
@@ -107,7 +111,7 @@ impl Tenures {
         });
         let inbox = events.clone();
         let inbox = Arc::new(move |event| inbox.lock().push(event));
-        let mut transactions = Transactions::new(me, Names::UNSHARDED, &TUNING, self.limits, inbox);
+        let mut transactions = Transactions::new(me, self.names, &TUNING, self.limits, inbox);
         transactions.store_log();
         if self.taps {
             transactions.open_tap();
@@ -559,6 +563,10 @@ fn every_broken_rule_is_noticed() {
         (Mutant::WritePastArchive, tap::a_successor_finds_what_was_not_released),
         (Mutant::ArchiveBeforeLog, tap::a_batch_in_flight_holds_the_time_back),
         (Mutant::ArchiveGapUnmarked, tap::a_frontend_without_a_tap_leaves_a_gap),
+        (Mutant::CloseUnrecovered, closing::a_log_is_not_closed_before_it_is_read),
+        (Mutant::CloseUnapplied, closing::steps_that_cannot_be_applied_keep_a_log_open_for_a_successor),
+        (Mutant::CloseUntrimmed, closing::a_log_is_not_closed_before_a_quorum_has_its_trimmed_head),
+        (Mutant::BeginAfterClose, closing::a_closed_log_takes_nothing),
         (Mutant::EditUnsealed, edits_are_not_replayed_onto_a_leftover),
     ];
     for &(mutant, test) in noticed_by {

@@ -278,9 +278,9 @@ impl<T> Answer<T> {
     }
 }
 
-struct Recorded<F> {
-    f: F,
-    answer: Answer<Written>,
+pub(super) struct Recorded<F> {
+    pub(super) f: F,
+    pub(super) answer: Answer<Written>,
 }
 
 impl<F: FnMut(Option<&Row>, UnixMillis) -> Change + Send> Update for Recorded<F> {
