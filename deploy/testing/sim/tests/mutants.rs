@@ -26,10 +26,20 @@ const KILLERS: &[(Mutant, u64)] = &[
     (Mutant::RecoveredAsSealed, 2_682),
     (Mutant::ReplayInParts, 1_866),
     (Mutant::FlushSkipsLogged, 7),
+    (Mutant::MoveWithoutEpochs, Kind::SHARDS_FROM + 718),
+    (Mutant::ReshardWithoutEpochs, Kind::SHARDS_FROM + 481),
+    (Mutant::TenureResumed, Kind::SHARDS_FROM + 331),
+    (Mutant::ReshardPastFailure, Kind::SHARDS_FROM + 7),
+    (Mutant::ClosedByEarlierTenure, Kind::SHARDS_FROM + 40),
+    (Mutant::CloseUnrecovered, Kind::SHARDS_FROM + 57),
+    (Mutant::CloseUnapplied, Kind::SHARDS_FROM + 3),
+    (Mutant::CloseUntrimmed, Kind::SHARDS_FROM + 205),
+    (Mutant::BeginAfterClose, Kind::SHARDS_FROM + 73),
 ];
 
-/// How many seeds of the same kind to try if the listed one no longer catches the mutant.
-const SEEDS_MAX: usize = 300;
+/// How many seeds of the same kind to try if the listed one no longer catches the mutant. Some are caught
+/// by one schedule in 400.
+const SEEDS_MAX: usize = 2_000;
 
 /// Mutants that fewer than one schedule in a thousand catches. `tests::mutants` in each rule's
 /// module covers them.

@@ -1,11 +1,9 @@
 //! Some hundred schedules, as every change must survive them; `tercet-sim` runs the millions.
 
-use tercet_sim::{Campaign, Trace, run_traced};
+use tercet_sim::{Campaign, Kind, Milestone, Totals, Trace, run_traced};
 
-#[test]
-fn schedules_break_no_promise() {
-    let seeds = 500;
-    let campaign = Campaign { from: 0, seeds, kind: None, time: None, threads: 2, violations_max: 1 };
+fn survive(from: u64, seeds: u64) -> Totals {
+    let campaign = Campaign { from, seeds, kind: None, time: None, threads: 2, violations_max: 1 };
     let totals = campaign.run(|| (), |_| ());
     let first = totals
         .violations
@@ -14,11 +12,25 @@ fn schedules_break_no_promise() {
     assert_eq!(first, None, "(seed, what must not be)");
     // The schedules must not be so rough that nothing happens in them.
     assert!(totals.answered > seeds * 20, "{totals:?}");
+    totals
+}
+
+#[test]
+fn schedules_break_no_promise() {
+    survive(0, 500);
+}
+
+#[test]
+fn shards_break_no_promise() {
+    let mut unpassed = survive(Kind::SHARDS_FROM, 100).unpassed();
+    // These need a gateway, which few schedules have.
+    unpassed.retain(|milestone| !matches!(milestone, Milestone::SplitRenumbered | Milestone::ShardFlushed));
+    assert_eq!(unpassed, []);
 }
 
 #[test]
 fn a_seed_replays_exactly() {
-    for seed in 0..24 {
+    for seed in (0..24).chain((Kind::SHARDS_FROM..).take(6)) {
         let traces = [(), ()].map(|()| match run_traced(seed, Trace::Keep(Vec::new())) {
             (_, Trace::Keep(lines)) => lines,
             _ => Vec::new(),
