@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::builder::PossibleValuesParser;
 use clap::{Parser, Subcommand};
 
-use crate::faults::{KINDS, Kind};
+use crate::faults::{Kind, kinds};
 use crate::{archive, pressure};
 
 #[derive(Debug, Parser)]
@@ -23,6 +23,7 @@ use crate::{archive, pressure};
 Examples:
   cargo run --release -p tercet-faults -- --minutes-per-fault 5
   cargo run --release -p tercet-faults -- --only kill-worker,pair --seed 7 --json faults.json
+  cargo run --release -p tercet-faults -- --shards 3 --minutes-per-fault 1
   cargo run --release -p tercet-faults -- --list"
 )]
 pub(crate) struct Args {
@@ -31,7 +32,7 @@ pub(crate) struct Args {
     pub(crate) minutes_per_fault: Duration,
     /// Only these kinds of fault [default: all]
     #[arg(long, value_name = "FAULT,…", value_delimiter = ',', hide_possible_values = true,
-          value_parser = PossibleValuesParser::new(KINDS.iter().map(|kind| kind.name)))]
+          value_parser = PossibleValuesParser::new(kinds(true).map(|kind| kind.name)))]
     pub(crate) only: Vec<String>,
     /// Decides what clients send, and which fault comes when and where [default: a new one each
     /// time]
@@ -44,6 +45,9 @@ pub(crate) struct Args {
     pub(crate) rate: u32,
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(3..=16))]
     pub(crate) workers: u16,
+    /// Shards, each with a frontend. With several, there are more kinds of fault
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=8))]
+    pub(crate) shards: u16,
     /// Also write the results to this file
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
@@ -71,9 +75,15 @@ pub(crate) enum Command {
 
 impl Args {
     /// The kinds that are wanted, in the order of the table.
-    pub(crate) fn kinds(&self) -> Vec<&'static Kind> {
+    pub(crate) fn kinds(&self) -> anyhow::Result<Vec<&'static Kind>> {
+        for name in &self.only {
+            anyhow::ensure!(
+                kinds(self.shards > 1).any(|kind| kind.name == name),
+                "{name} needs several --shards"
+            );
+        }
         let wanted = |kind: &&Kind| self.only.is_empty() || self.only.iter().any(|name| name == kind.name);
-        KINDS.iter().filter(wanted).collect()
+        Ok(kinds(self.shards > 1).filter(wanted).collect())
     }
 }
 
@@ -104,9 +114,11 @@ mod tests {
 
     #[test]
     fn kinds_are_chosen_by_name() {
-        assert_eq!(parse("").unwrap().kinds().len(), KINDS.len());
+        assert_eq!(parse("").unwrap().kinds().unwrap().len(), kinds(false).count());
+        assert!(parse("--only reshard").unwrap().kinds().is_err());
+        assert_eq!(parse("--only reshard,hand-over,wipe --shards 3").unwrap().kinds().unwrap().len(), 3);
         let args = parse("--only pair,kill-worker --minutes-per-fault 0.5 --seed 7").unwrap();
-        let names: Vec<_> = args.kinds().iter().map(|kind| kind.name).collect();
+        let names: Vec<_> = args.kinds().unwrap().iter().map(|kind| kind.name).collect();
         assert_eq!(names, ["kill-worker", "pair"]);
         assert_eq!(args.minutes_per_fault, Duration::from_secs(30));
         assert_eq!(args.seed, Some(7));

@@ -6,7 +6,7 @@
 //!            └─ faults: one kind, round by round ────────▶ heal ────▶ replicas: equal in SQL?
 //! ```
 //!
-//! Each kind of fault ([`faults::KINDS`]) gets a fresh cluster and the same time. A seed decides
+//! Each kind of fault ([`faults::kinds`]) gets a fresh cluster and the same time. A seed decides
 //! what clients send and which fault comes when; the machine decides the rest, so a run cannot be
 //! replayed to the letter.
 //!
@@ -38,7 +38,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::cli::{Args, Command};
 use self::cluster::binary::Binary;
-use self::faults::{KINDS, Kind};
+use self::faults::Kind;
 use self::report::Report;
 use self::run::Settings;
 
@@ -61,14 +61,17 @@ async fn try_all(args: &Args) -> anyhow::Result<ExitCode> {
         };
     }
     if args.list {
-        println!("{}", list());
+        println!("{}", list(args.shards > 1));
         return Ok(ExitCode::SUCCESS);
     }
-    let kinds = args.kinds();
+    let kinds = args.kinds()?;
+    let clients_min = load::clients_min(args.shards.into());
+    anyhow::ensure!(usize::from(args.clients) >= clients_min, "so many shards need --clients {clients_min}");
     let settings = Settings {
         each: args.minutes_per_fault,
         seed: args.seed.unwrap_or_else(|| rand::random::<u32>().into()),
         workers: args.workers,
+        shards: args.shards,
         clients: args.clients.into(),
         rate: args.rate,
         evidence: args.evidence.clone().unwrap_or_else(|| std::env::temp_dir().join("tercet-faults")),
@@ -118,6 +121,10 @@ async fn try_all(args: &Args) -> anyhow::Result<ExitCode> {
 
 fn show(reports: &[Report], seed: u64) {
     println!("{}", report::table(reports));
+    let of_shards = report::table_of_shards(reports);
+    if !of_shards.is_empty() {
+        println!("{of_shards}");
+    }
     println!("seed {seed}");
     for report in reports {
         report::summary(report).iter().for_each(|line| println!("{line}"));
@@ -133,10 +140,10 @@ fn write_json(path: &std::path::Path, seed: u64, reports: &[Report]) -> anyhow::
     Ok(())
 }
 
-fn list() -> Table {
+fn list(is_sharded: bool) -> Table {
     let mut table = Table::new();
     table.load_style(presets::UTF8_FULL_CONDENSED).set_header(["fault", "what it does", "how it is undone"]);
-    for Kind { name, does, undone, .. } in KINDS {
+    for Kind { name, does, undone, .. } in faults::kinds(is_sharded) {
         table.add_row([name, does, undone]);
     }
     table

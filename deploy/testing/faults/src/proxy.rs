@@ -61,26 +61,29 @@ impl Direction {
     }
 }
 
-/// Both ways between a worker and a frontend.
+/// Both ways between a worker and the frontends.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) towards_worker: Direction,
     pub(crate) from_worker: Direction,
-    /// Where the frontend reaches the worker, and the worker the frontend.
+    /// Where the frontends reach the worker, and the worker each frontend.
     pub(crate) calls: SocketAddr,
-    pub(crate) heartbeats: SocketAddr,
+    pub(crate) heartbeats: Vec<SocketAddr>,
     _proxies: Proxies,
 }
 
 impl Link {
-    /// Between a worker and a frontend that listen at these addresses, now or later.
-    pub(crate) async fn new(worker: SocketAddr, frontend: SocketAddr) -> std::io::Result<Self> {
+    /// Between a worker and frontends that listen at these addresses, now or later.
+    pub(crate) async fn new(worker: SocketAddr, frontends: &[SocketAddr]) -> std::io::Result<Self> {
         let (towards_worker, from_worker) = (Direction::new(), Direction::new());
         let mut proxies = Proxies::default();
         let there = [towards_worker.clone(), from_worker.clone()];
-        let back = [from_worker.clone(), towards_worker.clone()];
         let calls = proxies.open(worker, move |_| there.clone()).await?;
-        let heartbeats = proxies.open(frontend, move |_| back.clone()).await?;
+        let mut heartbeats = Vec::new();
+        for frontend in frontends {
+            let back = [from_worker.clone(), towards_worker.clone()];
+            heartbeats.push(proxies.open(*frontend, move |_| back.clone()).await?);
+        }
         Ok(Self { towards_worker, from_worker, calls, heartbeats, _proxies: proxies })
     }
 }
@@ -178,7 +181,7 @@ mod tests {
     /// A worker that echoes, behind a link, and a connection to it.
     async fn echo() -> (Link, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let link = Link::new(listener.local_addr().unwrap(), "127.0.0.1:1".parse().unwrap()).await.unwrap();
+        let link = Link::new(listener.local_addr().unwrap(), &[]).await.unwrap();
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 tokio::spawn(async move {

@@ -27,8 +27,14 @@ pub(crate) struct Report {
     pub(crate) checked: u64,
     /// The longest time in which one client got no answer to anything.
     pub(crate) longest_stall_ms: u64,
-    /// With a standby: the same for clients of the frontend that the fault has spared.
+    /// The same for clients of the frontends and shards that a frontend's fault has spared.
     pub(crate) longest_healthy_stall_ms: Option<u64>,
+    /// The same for those clients of a hit shard that do not wait for a silent frontend.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) longest_hit_stall_ms: Option<u64>,
+    /// How long each `tercet shards` took, the shortest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) reshardings_ms: Vec<u64>,
     pub(crate) longest_command_ms: u64,
     /// The longest time from the end of a fault until the cluster was whole.
     pub(crate) longest_heal_ms: u64,
@@ -94,6 +100,34 @@ pub(crate) fn table(reports: &[Report]) -> Table {
             report.equal_after_ms.map_or_else(|| "never".to_owned(), seconds),
         ]);
     }
+    aligned(table)
+}
+
+/// Has a row for each kind that aims at shards.
+pub(crate) fn table_of_shards(reports: &[Report]) -> Table {
+    let mut table = Table::new();
+    table.load_style(presets::UTF8_FULL_CONDENSED).set_header([
+        "fault",
+        "longest stall of a hit shard",
+        "of the others",
+        "median resharding",
+        "longest resharding",
+    ]);
+    for report in reports.iter().filter(|report| report.longest_hit_stall_ms.is_some()) {
+        let all = &report.reshardings_ms;
+        let times = [
+            report.longest_hit_stall_ms,
+            report.longest_healthy_stall_ms,
+            all.get(all.len() / 2).copied(),
+            all.last().copied(),
+        ];
+        let times = times.map(|ms| ms.map(seconds).unwrap_or_default());
+        table.add_row([report.fault.to_owned()].into_iter().chain(times));
+    }
+    aligned(table)
+}
+
+fn aligned(mut table: Table) -> Table {
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }

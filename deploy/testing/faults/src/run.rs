@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::cluster::binary::Binary;
 use crate::faults::{Kind, Needs};
 use crate::judge::{history_of, judge};
-use crate::load::{Load, Tally};
+use crate::load::{Hit, Load, Tally};
 use crate::replicas::{Comparison, Difference, rows_of, wait_until_equal};
 use crate::report::{Report, millis, write_stories};
 use crate::seed::Seed;
@@ -23,6 +23,8 @@ use crate::violation::{Class, Violation};
 const HEAL_DEADLINE: Duration = Duration::from_secs(150);
 /// Between two faults, milliseconds.
 const CALM: std::ops::Range<u64> = 1_000..4_000;
+/// However short the time, a fault of shards hits the leader and another frontend.
+const SHARD_ROUNDS_MIN: u64 = 2;
 /// The most differing keys to report individually.
 const DIFFERENCES_MAX: usize = 50;
 /// Violations whose rows are added to the evidence.
@@ -37,6 +39,7 @@ pub(crate) struct Settings {
     pub(crate) each: Duration,
     pub(crate) seed: u64,
     pub(crate) workers: u16,
+    pub(crate) shards: u16,
     pub(crate) clients: usize,
     pub(crate) rate: u32,
     /// Where evidence goes.
@@ -76,18 +79,24 @@ async fn attempt(
 ) -> anyhow::Result<()> {
     let seed = Seed::new(settings.seed, kind.name);
     progress.say(&format!("{}: {}; then {}", kind.name, kind.does, kind.undone));
-    let mut cluster = Cluster::start(binary, settings.workers, kind.has_standby()).await?;
+    let mut cluster = Cluster::start(binary, settings.workers, settings.shards, kind.has_standby()).await?;
     match kind.needs {
         Needs::Links => cluster.put_behind_links().await.context("putting workers behind proxies")?,
         Needs::SmallDisks => {
             let mib = SMALL_DISK_MIB + SMALL_DISK_MIB_PER_SECOND * settings.each.as_secs();
             cluster.put_on_small_disks(mib).await.context("putting data on small disks")?;
         }
-        Needs::Standby { has_proxies: true } => cluster.put_in_network().await.context("opening proxies")?,
-        Needs::Nothing | Needs::Standby { .. } | Needs::Command(_) | Needs::Whole(_) => {}
+        Needs::Standby { has_proxies: true } | Needs::Shards { has_proxies: true, .. } => {
+            cluster.put_in_network().await.context("opening proxies")?
+        }
+        Needs::Nothing
+        | Needs::Standby { .. }
+        | Needs::Shards { .. }
+        | Needs::Command(_)
+        | Needs::Whole(_) => {}
     }
     cluster.wait_until_whole(HEAL_DEADLINE).await?;
-    let load = Load::start(cluster.resp().await?, settings.clients, settings.rate, &seed);
+    let load = Load::start(cluster.resp().await?, cluster.shards, settings.clients, settings.rate, &seed);
     let outcome = rounds(kind, settings, &seed, &mut cluster, &load, progress, report).await;
     let judged = finish(kind, &mut cluster, load, progress, report).await;
     if outcome.is_err() || judged.is_err() || !report.violations.is_empty() {
@@ -110,18 +119,25 @@ async fn rounds(
     let mut rng = seed.rng("faults");
     let begun = Instant::now();
     let left = || settings.each.saturating_sub(begun.elapsed());
-    while !left().is_zero() {
+    while !left().is_zero() || kind.aims_at_shards() && report.rounds < SHARD_ROUNDS_MIN {
         let (mut fault, hold) = kind.draw(&mut rng, cluster.workers());
         let calm = Duration::from_millis(rng.random_range(CALM));
         tokio::time::sleep(calm.min(left())).await;
+        if kind.aims_at_shards() {
+            let layout = cluster.even_layout().await?;
+            load.wait_until_served().await?;
+            load.begin_hit(fault.aim(&layout, report.rounds as usize).context("the fault has no target")?);
+        } else if kind.has_standby() {
+            load.begin_hit(Hit {
+                frontend: Some(cluster.active_and_standby().await?[0].address),
+                shards: 0..0,
+            });
+        }
         // The last one is cut short, so that the time is bounded.
         let hold = hold.min(left());
         let what = format!("{}: {} for {} ms", kind.name, fault.says(), hold.as_millis());
         progress.at(begun.elapsed(), format!("{what}, {} acked", load.acked()));
         progress.say(&format!("{what} ({} acked)", load.acked()));
-        if kind.has_standby() {
-            load.begin_hit(cluster.active_and_standby().await?[0].address);
-        }
         fault.inject(cluster).await.with_context(|| fault.says())?;
         tokio::time::sleep(hold).await;
         fault.heal(cluster).await.with_context(|| format!("undoing {}", fault.says()))?;
@@ -179,12 +195,19 @@ async fn finish(
             .violations
             .push(Violation::new(Class::Failed, format!("{failed} transactions failed: {first}")));
     }
+    if let Some(failures) = finished.unexcused().filter(|_| kind.aims_at_shards() && kind.fails_commands) {
+        report.violations.push(Violation::new(Class::Failed, failures));
+    }
     let record = finished.read().await?;
     let Tally { operations, acked, refused, uncertain, longest_stall, longest_command, .. } = record.tally;
     (report.operations, report.acked) = (operations, acked);
     (report.refused, report.uncertain) = (refused, uncertain);
     report.longest_stall_ms = millis(longest_stall);
-    report.longest_healthy_stall_ms = kind.has_standby().then(|| millis(record.tally.longest_healthy_stall));
+    report.longest_healthy_stall_ms =
+        (kind.has_standby() || kind.aims_at_shards()).then(|| millis(record.tally.longest_healthy_stall));
+    report.longest_hit_stall_ms = kind.aims_at_shards().then(|| millis(record.tally.longest_hit_stall));
+    report.reshardings_ms = cluster.reshardings.iter().copied().map(millis).collect();
+    report.reshardings_ms.sort_unstable();
     report.longest_command_ms = millis(longest_command);
     report.keys = record.keys.len() as u64;
     report.checked = record.keys.iter().map(|key| key.history.len() as u64 + 1).sum();

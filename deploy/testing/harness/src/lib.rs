@@ -3,9 +3,11 @@
 //! It drives Tercet through the command line, as a user would, and does not link against it.
 
 pub mod binary;
+pub mod cgroup;
 pub mod exit;
 pub mod guest;
 pub mod http;
+pub mod layout;
 pub mod peer;
 pub mod ports;
 pub mod processes;

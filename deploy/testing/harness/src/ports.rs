@@ -8,6 +8,8 @@ use rand::RngExt;
 /// Below the range that outgoing connections take, so that the port is still free when a part
 /// starts again.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
+/// Likewise, and above those that `tercet up` chooses for its parts.
+const ROWS: std::ops::Range<u16> = 32_001..32_768;
 const ATTEMPTS: usize = 100;
 
 /// A loopback port that is currently free.
@@ -15,4 +17,11 @@ pub fn free_port() -> anyhow::Result<SocketAddr> {
     let mut rng = rand::rng();
     let mut choices = (0..ATTEMPTS).map(|_| SocketAddr::from(([127, 0, 0, 1], rng.random_range(PORTS))));
     choices.find(|address| TcpListener::bind(address).is_ok()).context("no free port")
+}
+
+/// The first of `count` consecutive loopback ports that are currently free.
+pub(crate) fn free_ports_in_a_row(count: u16) -> anyhow::Result<u16> {
+    let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
+    let mut choices = (0..ATTEMPTS).map(|_| rand::random_range(ROWS.start..ROWS.end - count));
+    choices.find(|first| (*first..first + count).all(is_free)).context("no free ports")
 }

@@ -14,6 +14,8 @@ use serde::Deserialize;
 use tokio::sync::mpsc;
 
 use crate::binary::Binary;
+pub use crate::layout::Frontend;
+use crate::ports::free_ports_in_a_row;
 use crate::processes::{self, KillOnDrop};
 
 const START_DEADLINE: Duration = Duration::from_secs(120);
@@ -35,15 +37,6 @@ pub struct Part {
     pub address: String,
     pub state: String,
     pub log: PathBuf,
-}
-
-/// A frontend, as `tercet status --json` shows it.
-#[derive(Clone, Debug, Deserialize)]
-pub struct Frontend {
-    pub name: String,
-    /// Where Redis clients connect.
-    pub address: SocketAddr,
-    ready: bool,
 }
 
 #[derive(Debug)]
@@ -91,6 +84,23 @@ impl Up {
         let mut up = Self::of_command(binary, command).await?;
         up.own_dir = Some(dir);
         up.env = env.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        Ok(up)
+    }
+
+    /// Like [`Self::start`], with so many frontends. They get the ports that
+    /// [`Self::start_again_with`] gives them.
+    pub async fn start_frontends(
+        binary: &Binary,
+        count: u16,
+        flags: &[&str],
+        within: &Path,
+    ) -> anyhow::Result<Self> {
+        let (dir, first) = (directory(within)?, free_ports_in_a_row(2 * count)?);
+        let mut command = command(binary, flags, dir.path());
+        command.arg(format!("--frontends={count}"));
+        command.args([format!("--resp=127.0.0.1:{first}"), format!("--rest=127.0.0.1:{}", first + count)]);
+        let mut up = Self::of_command(binary, command).await?;
+        up.own_dir = Some(dir);
         Ok(up)
     }
 

@@ -3,6 +3,7 @@
 
 pub(crate) mod database;
 mod network;
+mod shards;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +36,10 @@ pub(crate) const FRONTEND: &str = "frontend";
 pub(crate) struct Cluster {
     binary: Binary,
     up: Up,
+    /// How many shards it has when it is whole.
+    pub(crate) shards: usize,
+    /// How long each [`Self::reshard`] took.
+    pub(crate) reshardings: Vec<Duration>,
     frontends: Vec<String>,
     workers: Vec<String>,
     databases: BTreeMap<String, Database>,
@@ -48,13 +53,28 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) async fn start(binary: &Binary, workers: u16, has_standby: bool) -> anyhow::Result<Self> {
+    pub(crate) async fn start(
+        binary: &Binary,
+        workers: u16,
+        shards: u16,
+        has_standby: bool,
+    ) -> anyhow::Result<Self> {
         let workers = format!("--workers={workers}");
-        let flags: &[&str] = if has_standby { &[&workers, "--frontends=2"] } else { &[&workers] };
-        let up = Up::start(binary, flags, &std::env::temp_dir()).await?;
+        let within = std::env::temp_dir();
+        let up = match (shards, has_standby) {
+            (1, false) => Up::start(binary, &[&workers], &within).await?,
+            (1, true) => Up::start(binary, &[&workers, "--frontends=2"], &within).await?,
+            _ => {
+                let frontends = shards + u16::from(has_standby);
+                Up::start_frontends(binary, frontends, &[&workers, &format!("--shards={shards}")], &within)
+                    .await?
+            }
+        };
         let mut cluster = Self {
             binary: binary.clone(),
             up,
+            shards: shards.into(),
+            reshardings: Vec::new(),
             frontends: Vec::new(),
             workers: Vec::new(),
             databases: BTreeMap::new(),
@@ -116,6 +136,7 @@ impl Cluster {
     pub(crate) async fn resp(&self) -> anyhow::Result<Vec<SocketAddr>> {
         match self.frontends.len() {
             1 => Ok(vec![self.up.resp()]),
+            _ if self.shards > 1 => Ok(self.even_layout().await?.0.iter().map(|it| it.address).collect()),
             _ => Ok(self.active_and_standby().await?.map(|frontend| frontend.address).into()),
         }
     }
@@ -162,7 +183,10 @@ impl Cluster {
 
     /// See [`Up::start_again`].
     pub(crate) async fn start_again(&mut self) -> anyhow::Result<()> {
-        self.up.start_again().await
+        match self.frontends.len() {
+            1 => self.up.start_again().await,
+            count => self.up.start_again_with(&[&format!("--frontends={count}")]).await,
+        }
     }
 
     /// Sends SIGKILL to a part, including a PostgreSQL's backends. Does nothing if it is not
@@ -236,15 +260,18 @@ impl Cluster {
         Ok(())
     }
 
-    /// Why the cluster is unhealthy; `None` if every worker is alive and gets requests, and every
-    /// key has all its replicas.
+    /// Why the cluster is unhealthy; `None` if every worker is alive and gets requests, every
+    /// key has all its replicas, and every frontend its share of the shards.
     async fn flaw(&self) -> Option<String> {
         let dir = self.up.dir().display().to_string();
         // Its exit status tells whether the cluster is ready; the answer tells more.
         let output = self.binary.output(&["status", "--json", "--data-dir", &dir]).await;
         let status = output.ok().and_then(|output| serde_json::from_slice::<Status>(&output.stdout).ok());
         let unanswered = || Some("the frontend does not answer".to_owned());
-        status.map_or_else(unanswered, |status| status.flaw(&self.retired))
+        status.map_or_else(unanswered, |status| {
+            let is_uneven = self.shards > 1 && !self.is_even(&status.frontends);
+            status.flaw(&self.retired).or_else(|| is_uneven.then(|| status.frontends.to_string()))
+        })
     }
 
     /// Waits until the cluster is healthy, and returns how long that took. Restarts parts that have

@@ -1,38 +1,53 @@
-//! Proxies on every connection between the parts, so that one of two frontends can be cut off.
+//! Proxies on every connection between the parts, so that one frontend can be cut off.
 //!
-//! A worker tells all frontends the same address. So the proxy in front of it looks up which
+//! A part tells all frontends the same address. So the proxy in front of it looks up which
 //! process is calling.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use tercet_harness::guest::{Guest, replaced, value};
 use tercet_harness::ports::free_port;
 use tokio::net::TcpStream;
 
 use super::{Cluster, processes};
-use crate::proxy::{Direction, Link, Proxies};
+use crate::proxy::{Condition, Direction, Link, Proxies};
 
 /// Each switch here acts both ways.
 pub(crate) struct Network {
-    pub(crate) between_frontends: Direction,
+    /// By the names of the caller and the called.
+    between_frontends: BTreeMap<[String; 2], Direction>,
     /// By the frontend's name.
-    pub(crate) to_workers: BTreeMap<String, Direction>,
+    to_workers: BTreeMap<String, Direction>,
     _proxies: Proxies,
 }
 
 impl Network {
+    pub(crate) fn cut(&self, frontend: &str, from_workers: bool, from_frontends: bool) {
+        if from_workers {
+            self.to_workers[frontend].set(Condition::Cut);
+        }
+        for (ends, switch) in &self.between_frontends {
+            if from_frontends && ends.iter().any(|end| end == frontend) {
+                switch.set(Condition::Cut);
+            }
+        }
+    }
+
     pub(crate) fn heal(&self, reset: bool) {
-        self.to_workers.values().chain([&self.between_frontends]).for_each(|switch| switch.heal(reset));
+        self.to_workers.values().chain(self.between_frontends.values()).for_each(|switch| switch.heal(reset));
     }
 }
 
 impl Cluster {
     /// Starts all frontends and workers again, with the addresses of proxies.
     pub(crate) async fn put_in_network(&mut self) -> anyhow::Result<()> {
-        let (mut proxies, between_frontends) = (Proxies::default(), Direction::new());
-        let (mut to_workers, mut by_pid, mut heartbeats) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        let (mut proxies, callers) = (Proxies::default(), Callers::default());
+        let (mut between_frontends, mut to_workers, mut heartbeats) =
+            (BTreeMap::new(), BTreeMap::new(), Vec::new());
         let always = |switch: Direction| move |_: &TcpStream| [switch.clone(), switch.clone()];
         let mut stopped = BTreeMap::new();
         for part in [self.frontends.clone(), self.workers.clone()].concat() {
@@ -43,18 +58,20 @@ impl Cluster {
             let (args, switch) = (&stopped[&frontend], Direction::new());
             let listen: SocketAddr =
                 value(args, "--listen").context("a frontend without --listen")?.parse()?;
-            let advertise = proxies.open(listen, always(between_frontends.clone())).await?;
+            let by_caller =
+                BTreeMap::from_iter(self.frontends.iter().map(|it| (it.clone(), Direction::new())));
+            for (caller, switch) in &by_caller {
+                between_frontends.insert([caller.clone(), frontend.clone()], switch.clone());
+            }
+            let advertise = proxies.open(listen, ways_by_caller(callers.clone(), by_caller)).await?;
             heartbeats.push(proxies.open(listen, always(switch.clone())).await?.to_string());
             self.start_guest(&frontend, replaced(args, &[("--advertise", advertise.to_string())]))?;
-            by_pid.insert(self.pid(&frontend).await?, switch.clone());
+            let pid = self.pid(&frontend).await?;
+            callers.lock().insert(pid, frontend.clone());
             to_workers.insert(frontend, switch);
         }
         for worker in self.workers.clone() {
-            let (listen, by_pid) = (free_port()?, by_pid.clone());
-            let ways = move |call: &TcpStream| {
-                let switch = switch_of(call, &by_pid).unwrap_or_else(Direction::new);
-                [switch.clone(), switch]
-            };
+            let (listen, ways) = (free_port()?, ways_by_caller(callers.clone(), to_workers.clone()));
             let flags = [
                 ("--listen", listen.to_string()),
                 ("--advertise", proxies.open(listen, ways).await?.to_string()),
@@ -70,15 +87,21 @@ impl Cluster {
         self.network.as_ref().context("the frontends are not behind proxies")
     }
 
-    /// Puts every worker behind a [`Link`] to the only frontend.
+    /// Puts every worker behind a [`Link`] to the frontends.
     pub(crate) async fn put_behind_links(&mut self) -> anyhow::Result<()> {
         for worker in self.workers.clone() {
             let (args, listen) = (processes::arguments(self.pid(&worker).await?).split_off(1), free_port()?);
-            let frontend = value(&args, "--frontends").context("a worker without --frontends")?.parse()?;
-            let link = Link::new(listen, frontend).await.context("opening a proxy")?;
-            let flags = [("--listen", listen), ("--advertise", link.calls), ("--frontends", link.heartbeats)];
+            let frontends = value(&args, "--frontends").context("a worker without --frontends")?;
+            let frontends: Vec<_> = frontends.split(',').map(str::parse).collect::<Result<_, _>>()?;
+            let link = Link::new(listen, &frontends).await.context("opening a proxy")?;
+            let heartbeats: Vec<_> = link.heartbeats.iter().map(SocketAddr::to_string).collect();
+            let flags = [
+                ("--listen", listen.to_string()),
+                ("--advertise", link.calls.to_string()),
+                ("--frontends", heartbeats.join(",")),
+            ];
             self.stop(&worker).await?;
-            self.start_guest(&worker, replaced(&args, &flags.map(|(flag, at)| (flag, at.to_string()))))?;
+            self.start_guest(&worker, replaced(&args, &flags))?;
             self.links.insert(worker, link);
         }
         Ok(())
@@ -94,8 +117,22 @@ impl Cluster {
     }
 }
 
-fn switch_of(call: &TcpStream, by_pid: &BTreeMap<i32, Direction>) -> Option<Direction> {
-    let pids: Vec<_> = by_pid.keys().copied().collect();
+/// The frontends' names, by process.
+type Callers = Arc<Mutex<BTreeMap<i32, String>>>;
+
+/// Gives a connection the switch of the frontend that has opened it. Other callers are never cut off.
+fn ways_by_caller(
+    callers: Callers,
+    switches: BTreeMap<String, Direction>,
+) -> impl Fn(&TcpStream) -> [Direction; 2] {
+    move |call| {
+        let switch = caller_of(call, &callers).map_or_else(Direction::new, |name| switches[&name].clone());
+        [switch.clone(), switch]
+    }
+}
+
+fn caller_of(call: &TcpStream, callers: &Callers) -> Option<String> {
+    let pids: Vec<_> = callers.lock().keys().copied().collect();
     let pid = processes::caller(&pids, call.peer_addr().ok()?.port(), call.local_addr().ok()?.port())?;
-    by_pid.get(&pid).cloned()
+    callers.lock().get(&pid).cloned()
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use serde::Deserialize;
+use tercet_harness::layout::Layout;
 
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Status {
@@ -12,6 +13,8 @@ pub(super) struct Status {
     partitions: Partitions,
     #[serde(default)]
     ring: Ring,
+    #[serde(default)]
+    pub(super) frontends: Layout,
 }
 
 #[derive(Clone, Debug, Deserialize)]

@@ -10,19 +10,65 @@ use tercet_harness::up::Frontend;
 
 use super::{Act, Fault};
 use crate::cluster::{Cluster, processes};
-use crate::proxy::Condition;
 
 /// Far above the goal, which the benchmark measures.
 const TAKE_OVER_DEADLINE: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy)]
-enum Way {
+pub(super) enum Way {
     Kill,
     Stop,
     Hang,
     HandOver,
-    Cut { from_workers: bool, from_standby: bool, reset: bool },
+    Cut { from_workers: bool, from_frontends: bool, reset: bool },
+}
+
+impl Way {
+    pub(super) fn any_cut(rng: &mut StdRng) -> Self {
+        let (from_workers, from_frontends) =
+            [(true, true), (true, false), (false, true)][rng.random_range(0..3)];
+        Self::Cut { from_workers, from_frontends, reset: rng.random() }
+    }
+
+    pub(super) fn any_end(rng: &mut StdRng) -> Self {
+        if rng.random_ratio(1, 4) { Self::Stop } else { Self::Kill }
+    }
+
+    pub(super) fn says(self, victim: &str, others: &str) -> String {
+        match self {
+            Self::Kill => format!("kill -9 to {victim}"),
+            Self::Stop => format!("SIGTERM to {victim}"),
+            Self::Hang => format!("SIGSTOP to {victim}"),
+            Self::HandOver => "tercet failover".to_owned(),
+            Self::Cut { from_frontends: false, .. } => format!("{victim} is cut off from the workers"),
+            Self::Cut { from_workers: false, .. } => format!("{victim} is cut off from {others}"),
+            Self::Cut { .. } => format!("{victim} is cut off from all parts"),
+        }
+    }
+
+    pub(super) async fn inject(self, victim: &str, cluster: &mut Cluster) -> anyhow::Result<()> {
+        match self {
+            Self::Kill => cluster.kill(victim).await?,
+            Self::Stop => cluster.stop(victim).await?,
+            Self::Hang => processes::signal(&cluster.pids(victim).await?, Signal::SIGSTOP),
+            Self::HandOver => drop(cluster.tercet(&["failover"]).await?),
+            Self::Cut { from_workers, from_frontends, .. } => {
+                cluster.network()?.cut(victim, from_workers, from_frontends)
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn heal(self, victim: &str, cluster: &mut Cluster) -> anyhow::Result<()> {
+        match self {
+            Self::Kill | Self::Stop => cluster.revive(victim).await?,
+            Self::Hang => processes::signal(&cluster.pids(victim).await?, Signal::SIGCONT),
+            Self::HandOver => {}
+            Self::Cut { reset, .. } => cluster.network()?.heal(reset),
+        }
+        Ok(())
+    }
 }
 
 struct Depose {
@@ -36,7 +82,7 @@ fn depose(way: Way) -> Box<dyn Fault> {
 }
 
 pub(super) fn kill(rng: &mut StdRng, _: &[String]) -> Box<dyn Fault> {
-    depose(if rng.random_ratio(1, 4) { Way::Stop } else { Way::Kill })
+    depose(Way::any_end(rng))
 }
 
 pub(super) fn hang(_: &mut StdRng, _: &[String]) -> Box<dyn Fault> {
@@ -48,43 +94,19 @@ pub(super) fn hand_over(_: &mut StdRng, _: &[String]) -> Box<dyn Fault> {
 }
 
 pub(super) fn cut(rng: &mut StdRng, _: &[String]) -> Box<dyn Fault> {
-    let (from_workers, from_standby) = [(true, true), (true, false), (false, true)][rng.random_range(0..3)];
-    depose(Way::Cut { from_workers, from_standby, reset: rng.random() })
+    depose(Way::any_cut(rng))
 }
 
 impl Fault for Depose {
     fn says(&self) -> String {
-        match self.way {
-            Way::Kill => "kill -9 to the active frontend",
-            Way::Stop => "SIGTERM to the active frontend",
-            Way::Hang => "SIGSTOP to the active frontend",
-            Way::HandOver => "tercet failover",
-            Way::Cut { from_standby: false, .. } => "the active frontend is cut off from the workers",
-            Way::Cut { from_workers: false, .. } => "the active frontend is cut off from the standby",
-            Way::Cut { .. } => "the active frontend is cut off from all parts",
-        }
-        .to_owned()
+        self.way.says("the active frontend", "the standby")
     }
 
     fn inject<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
         Box::pin(async move {
             let [active, standby] = cluster.active_and_standby().await?;
             self.victim = active.name;
-            match self.way {
-                Way::Kill => cluster.kill(&self.victim).await?,
-                Way::Stop => cluster.stop(&self.victim).await?,
-                Way::Hang => processes::signal(&cluster.pids(&self.victim).await?, Signal::SIGSTOP),
-                Way::HandOver => drop(cluster.tercet(&["failover"]).await?),
-                Way::Cut { from_workers, from_standby, .. } => {
-                    let network = cluster.network()?;
-                    if from_workers {
-                        network.to_workers[&self.victim].set(Condition::Cut);
-                    }
-                    if from_standby {
-                        network.between_frontends.set(Condition::Cut);
-                    }
-                }
-            }
+            self.way.inject(&self.victim, cluster).await?;
             let taken_over = async {
                 while !is_active(&standby).await.unwrap_or(false) {
                     tokio::time::sleep(POLL).await;
@@ -98,12 +120,7 @@ impl Fault for Depose {
 
     fn heal<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
         Box::pin(async move {
-            match self.way {
-                Way::Kill | Way::Stop => cluster.revive(&self.victim).await?,
-                Way::Hang => processes::signal(&cluster.pids(&self.victim).await?, Signal::SIGCONT),
-                Way::HandOver => {}
-                Way::Cut { reset, .. } => cluster.network()?.heal(reset),
-            }
+            self.way.heal(&self.victim, cluster).await?;
             let [_, standby] = cluster.active_and_standby().await?;
             anyhow::ensure!(standby.name == self.victim, "{} has taken the cluster back", self.victim);
             Ok(())

@@ -11,7 +11,9 @@ mod kill;
 mod pair;
 mod partition;
 mod power;
+mod reshard;
 mod ring;
+mod shard;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -20,9 +22,11 @@ use futures_util::future::BoxFuture;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
+use tercet_harness::layout::Layout;
 
 use crate::cluster::binary::Binary;
 use crate::cluster::{Cluster, database};
+use crate::load::Hit;
 
 pub(crate) type Act<'a> = BoxFuture<'a, anyhow::Result<()>>;
 
@@ -30,6 +34,10 @@ pub(crate) type Act<'a> = BoxFuture<'a, anyhow::Result<()>>;
 pub(crate) trait Fault: Send {
     /// Describes the fault and its target, for the log.
     fn says(&self) -> String;
+    /// With [`Needs::Shards`]: chooses the target of this round, and returns who may notice.
+    fn aim(&mut self, _layout: &Layout, _round: usize) -> Option<Hit> {
+        None
+    }
     fn inject<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a>;
     /// Undoes it; only after [`Self::inject`].
     fn heal<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a>;
@@ -43,6 +51,11 @@ pub(crate) enum Needs {
     Links,
     /// A second frontend, and perhaps proxies between all parts.
     Standby {
+        has_proxies: bool,
+    },
+    /// Several shards with a frontend each. Only clients of those that are hit may see an error.
+    Shards {
+        has_standby: bool,
         has_proxies: bool,
     },
     /// Every worker's data on a small file system of its own, which takes the right to mount.
@@ -85,7 +98,7 @@ const PLAIN: Kind = Kind {
 const HANG: Range<u64> = 1_000..40_000;
 const CUT: Range<u64> = 1_000..20_000;
 
-pub(crate) static KINDS: &[Kind] = &[
+static KINDS: &[Kind] = &[
     Kind { name: "kill-worker", does: "kill -9 to a worker", undone: "it is started", ..PLAIN },
     Kind {
         name: "kill-postgres",
@@ -324,9 +337,114 @@ pub(crate) static KINDS: &[Kind] = &[
     },
 ];
 
+const OF_SHARD: Kind = Kind {
+    needs: Needs::Shards { has_standby: false, has_proxies: false },
+    hold: 0..3_000,
+    fails_commands: true,
+    ..PLAIN
+};
+
+/// With several shards, these replace the kinds of the same names.
+static KINDS_OF_SHARDS: &[Kind] = &[
+    Kind {
+        name: "kill-frontend",
+        does: "kill -9 to a shard's frontend, without a standby",
+        undone: "it is started, and gets a shard again",
+        draw: shard::kill,
+        ..OF_SHARD
+    },
+    Kind {
+        name: "stop-frontend",
+        does: "SIGTERM to a shard's frontend, which hands over without a standby",
+        undone: "it is started, and gets a shard again",
+        draw: shard::stop,
+        ..OF_SHARD
+    },
+    Kind {
+        name: "hang-frontend",
+        does: "SIGSTOP to a shard's frontend, without a standby",
+        undone: "SIGCONT, and it gets a shard again",
+        hold: 0..8_000,
+        draw: shard::hang,
+        ..OF_SHARD
+    },
+    Kind {
+        name: "cut-off-frontend",
+        does: "a shard's frontend is cut off from the workers, the frontends, or both; no standby",
+        undone: "what was held arrives late, or connections die",
+        needs: Needs::Shards { has_standby: false, has_proxies: true },
+        hold: 0..12_000,
+        draw: shard::cut,
+        ..OF_SHARD
+    },
+    Kind {
+        name: "kill-active",
+        does: "kill -9 or SIGTERM to a shard's frontend, with a standby",
+        undone: "it is started, and stands by",
+        needs: Needs::Shards { has_standby: true, has_proxies: false },
+        draw: shard::kill_or_stop,
+        ..OF_SHARD
+    },
+    Kind {
+        name: "hang-active",
+        does: "SIGSTOP to a shard's frontend, with a standby",
+        undone: "SIGCONT, and it stands by",
+        needs: Needs::Shards { has_standby: true, has_proxies: false },
+        hold: 0..8_000,
+        draw: shard::hang,
+        ..OF_SHARD
+    },
+    Kind {
+        name: "cut-off-active",
+        does: "a shard's frontend is cut off from the workers, the frontends, or both; with a standby",
+        undone: "what was held arrives late, or connections die",
+        needs: Needs::Shards { has_standby: true, has_proxies: true },
+        hold: 0..12_000,
+        draw: shard::cut,
+        ..OF_SHARD
+    },
+    Kind {
+        name: "hand-over",
+        does: "tercet failover: the standby becomes the leader",
+        undone: "it stays so",
+        needs: Needs::Shards { has_standby: true, has_proxies: false },
+        hold: 0..500,
+        fails_commands: false,
+        draw: shard::hand_over,
+        ..OF_SHARD
+    },
+    Kind {
+        name: "reshard",
+        does: "tercet shards: one shard and two other numbers, in any order",
+        undone: "the first number again",
+        hold: 0..500,
+        fails_commands: false,
+        draw: reshard::planned,
+        ..OF_SHARD
+    },
+    Kind {
+        name: "kill-resharding",
+        does: "kill -9 to a frontend while the number of shards changes",
+        undone: "it is started; the first number again",
+        hold: 0..1_000,
+        draw: reshard::interrupted,
+        ..OF_SHARD
+    },
+];
+
+/// The kinds for a cluster of one shard, or of several.
+pub(crate) fn kinds(is_sharded: bool) -> impl Iterator<Item = &'static Kind> {
+    let own = if is_sharded { KINDS_OF_SHARDS } else { &[] };
+    own.iter().chain(KINDS.iter().filter(move |kind| own.iter().all(|other| other.name != kind.name)))
+}
+
 impl Kind {
+    pub(crate) fn aims_at_shards(&self) -> bool {
+        matches!(self.needs, Needs::Shards { .. })
+    }
+
     pub(crate) fn has_standby(&self) -> bool {
-        matches!(self.needs, Needs::Standby { .. })
+        matches!(self.needs, Needs::Standby { .. } | Needs::Shards { has_standby: true, .. })
     }
 
     /// Picks the next round's fault and its duration.
@@ -338,7 +456,7 @@ impl Kind {
     /// Why it cannot be tried here; `None` if it can.
     pub(crate) async fn obstacle(&self, binary: &Binary) -> Option<String> {
         match self.needs {
-            Needs::Nothing | Needs::Links => None,
+            Needs::Nothing | Needs::Links | Needs::Shards { .. } => None,
             Needs::Standby { .. } => {
                 (!binary.knows(&["failover"]).await).then(|| "this tercet has no standbys".to_owned())
             }
@@ -368,9 +486,9 @@ mod tests {
 
     #[test]
     fn every_kind_has_a_name_of_its_own_and_says_what_it_does() {
-        let names: HashSet<_> = KINDS.iter().map(|kind| kind.name).collect();
-        assert_eq!(names.len(), KINDS.len());
-        for kind in KINDS {
+        let names: HashSet<_> = kinds(true).map(|kind| kind.name).collect();
+        assert_eq!(names.len(), kinds(true).count());
+        for kind in KINDS.iter().chain(KINDS_OF_SHARDS) {
             assert!(!kind.does.is_empty() && !kind.undone.is_empty(), "{}", kind.name);
         }
     }
@@ -379,7 +497,7 @@ mod tests {
     fn a_seed_decides_the_faults() {
         let workers: Vec<String> = (1..=4).map(|n| format!("w{n}")).collect();
         let rounds = |seed| {
-            let all = KINDS.iter().flat_map(|kind| {
+            let all = KINDS.iter().chain(KINDS_OF_SHARDS).flat_map(|kind| {
                 let mut rng = Seed::new(seed, kind.name).rng("faults");
                 let rounds = (0..5).map(|_| kind.draw(&mut rng, &workers)).collect::<Vec<_>>();
                 rounds.into_iter().map(|(fault, hold)| format!("{} {hold:?}", fault.says()))

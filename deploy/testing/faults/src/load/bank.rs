@@ -6,6 +6,8 @@
 //! - Each transfer also extends a list and a string, which grow to many pages and must agree with
 //!   the count.
 //! - Every job that was pushed is popped, moved or still queued, exactly once.
+//!
+//! Each shard has a bank, whose keys share a hash tag.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -13,7 +15,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
-use futures_util::future::join_all;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use redis::aio::{ConnectionLike, MultiplexedConnection};
@@ -21,23 +22,26 @@ use redis::{Pipeline, RedisResult, cmd};
 use tokio::time::Instant;
 
 use super::client::Shared;
+use super::keys::within;
+use super::line::Line;
 use super::wire::{Ended, judge_error};
 use super::{BACKOFF, READ_DEADLINE};
 use crate::violation::{Class, Violation};
 
+/// For each bank.
 pub(super) const TELLERS: usize = 4;
 const ACCOUNTS: usize = 6;
 /// Half of the accounts carry this much, so that their changes are logged as edits.
 const PADDING_BYTES: usize = 80_000;
-const TRANSFERS: &str = "bank:transfers";
-const LEDGER: &str = "bank:ledger";
-const TAPE: &str = "bank:tape";
+const TRANSFERS: &str = "transfers";
+const LEDGER: &str = "ledger";
+const TAPE: &str = "tape";
 /// The bytes that a transfer adds to [`LEDGER`] and to [`TAPE`].
 const RECEIPT: &[u8] = &[b'r'; 200];
 /// The most tasks that a teller sends without waiting for a reply.
 const PIPELINE_MAX: usize = 4;
-const QUEUED: &str = "bank:queued";
-const MOVED: &str = "bank:moved";
+const QUEUED: &str = "queued";
+const MOVED: &str = "moved";
 const POP_WAIT_SECONDS: f64 = 0.1;
 
 /// Finds its second account only while it runs.
@@ -47,8 +51,21 @@ redis.call('RPUSH', KEYS[3], ARGV[3])
 redis.call('APPEND', KEYS[4], ARGV[3])
 return redis.call('INCR', KEYS[2])";
 
-fn account(nth: usize) -> String {
-    format!("bank:account:{nth}")
+pub(super) struct Bank {
+    prefix: String,
+    books: parking_lot::Mutex<Books>,
+}
+
+impl Bank {
+    /// The bank of the `nth` of so many shards. With one shard, its keys are in any slots.
+    pub(super) fn new(nth: usize, shards: usize) -> Self {
+        let tagged = within(nth, shards, (0..).map(|n| format!("{{bank{n}}}"))).next();
+        Self { prefix: tagged.filter(|_| shards > 1).unwrap_or("bank".to_owned()), books: Default::default() }
+    }
+
+    fn key(&self, name: &str) -> String {
+        format!("{}:{name}", self.prefix)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -83,26 +100,37 @@ struct Closing {
     jobs: Vec<u64>,
 }
 
-pub(super) async fn run_teller(shared: Arc<Shared>, mut rng: StdRng, interval: Duration) {
-    let mut connection = None;
+/// Half of the tellers work for all banks, so that their pipelines mix the shards.
+pub(super) async fn run_teller(shared: Arc<Shared>, id: usize, mut rng: StdRng, interval: Duration) {
+    let roams = shared.is_sharded() && id.is_multiple_of(2);
+    let (mut line, shards) = (Line::new(&shared, !roams), &shared.shards);
     while !shared.stop.load(Ordering::Relaxed) {
         tokio::time::sleep(interval).await;
         let _turn = shared.gate.read().await;
-        let Some(open) = &connection else {
-            connection = shared.connect().await;
+        if !line.open().await {
             continue;
-        };
-        let tasks = Vec::from_iter((0..rng.random_range(1..=PIPELINE_MAX)).map(|_| draw(&mut rng)));
-        // Clones share the socket, so the tasks form a pipeline.
-        let sent = tasks.iter().map(|task| async { send(&mut open.clone(), *task).await });
-        for (task, result) in tasks.iter().zip(join_all(sent).await) {
-            let ended = result.map_err(|error| judge_error(&error, true));
-            if ended == Err(Ended::Lost) {
-                connection = None;
+        }
+        let tasks =
+            Vec::from_iter((0..rng.random_range(1..=PIPELINE_MAX)).map(|_| {
+                (if roams { rng.random_range(0..shards.len()) } else { id / TELLERS }, draw(&mut rng))
+            }));
+        let replies = line.send(&tasks, |open, (shard, task)| send(open, &shards[shard].bank, task)).await;
+        if replies.iter().all(|reply| matches!(reply, Ok(Ok(_)))) {
+            line.note_served();
+        }
+        for ((shard, task), reply) in tasks.into_iter().zip(replies) {
+            let ended = judge(reply);
+            if let Err(failure) = &ended {
+                line.note_failure(shard, failure);
+                line.close_after(failure);
             }
-            shared.books.lock().await.note(*task, ended);
+            shards[shard].bank.books.lock().note(task, ended);
         }
     }
+}
+
+fn judge<T>(reply: Result<RedisResult<T>, Ended>) -> Result<T, Ended> {
+    reply?.map_err(|error| judge_error(&error, true))
 }
 
 fn draw(rng: &mut StdRng) -> Task {
@@ -118,18 +146,33 @@ fn draw(rng: &mut StdRng) -> Task {
 }
 
 /// Returns how far an audit is off, or the job that was popped.
-async fn send(connection: &mut MultiplexedConnection, task: Task) -> RedisResult<Option<i64>> {
+async fn send(mut open: MultiplexedConnection, bank: &Bank, task: Task) -> RedisResult<Option<i64>> {
+    let (connection, key) = (&mut open, |name| bank.key(name));
+    let account = |nth: usize| bank.key(&format!("account:{nth}"));
     let mut multi = redis::pipe();
     multi.cmd("MULTI");
     match task {
         Task::Transfer { from, to, amount, by_script: true } => {
-            let arguments =
-                (TRANSFER_SCRIPT, 4, account(from), TRANSFERS, LEDGER, TAPE, account(to), amount, RECEIPT);
+            let arguments = (
+                TRANSFER_SCRIPT,
+                4,
+                account(from),
+                key(TRANSFERS),
+                key(LEDGER),
+                key(TAPE),
+                account(to),
+                amount,
+                RECEIPT,
+            );
             cmd("EVAL").arg(arguments).exec_async(connection).await?;
         }
         Task::Transfer { from, to, amount, .. } => {
             multi.hincr(account(from), "balance", -i64::from(amount)).hincr(account(to), "balance", amount);
-            exec(connection, multi.rpush(LEDGER, RECEIPT).append(TAPE, RECEIPT).incr(TRANSFERS, 1)).await?;
+            exec(
+                connection,
+                multi.rpush(key(LEDGER), RECEIPT).append(key(TAPE), RECEIPT).incr(key(TRANSFERS), 1),
+            )
+            .await?;
         }
         Task::Pad(nth) => {
             cmd("HSET")
@@ -139,22 +182,25 @@ async fn send(connection: &mut MultiplexedConnection, task: Task) -> RedisResult
         }
         Task::Audit => {
             (0..ACCOUNTS).for_each(|nth| _ = multi.hget(account(nth), "balance"));
-            let replies = exec(connection, multi.get(TRANSFERS).llen(LEDGER).strlen(TAPE)).await?;
+            let replies =
+                exec(connection, multi.get(key(TRANSFERS)).llen(key(LEDGER)).strlen(key(TAPE))).await?;
             let numbers = Vec::from_iter(replies.into_iter().map(Option::unwrap_or_default));
             let [balances @ .., transfers, ledger, tape] = &numbers[..] else { return Ok(Some(i64::MAX)) };
             let errors = [balances.iter().sum(), ledger - transfers, tape - transfers * RECEIPT.len() as i64];
             return Ok(Some(errors.into_iter().map(i64::abs).sum()));
         }
-        Task::Push(job) => cmd("RPUSH").arg((QUEUED, job)).exec_async(connection).await?,
+        Task::Push(job) => cmd("RPUSH").arg((key(QUEUED), job)).exec_async(connection).await?,
         Task::Move => {
             cmd("BLMOVE")
-                .arg((QUEUED, MOVED, "LEFT", "RIGHT", POP_WAIT_SECONDS))
+                .arg((key(QUEUED), key(MOVED), "LEFT", "RIGHT", POP_WAIT_SECONDS))
                 .exec_async(connection)
                 .await?;
         }
         Task::Pop => {
-            let popped: Option<(String, i64)> =
-                cmd("BLPOP").arg((QUEUED, "bank:empty", POP_WAIT_SECONDS)).query_async(connection).await?;
+            let popped: Option<(String, i64)> = cmd("BLPOP")
+                .arg((key(QUEUED), key("empty"), POP_WAIT_SECONDS))
+                .query_async(connection)
+                .await?;
             return Ok(popped.map(|(_, job)| job));
         }
     }
@@ -173,18 +219,39 @@ async fn exec(connection: &mut MultiplexedConnection, multi: &mut Pipeline) -> R
 }
 
 /// Reads all keys once the tellers have stopped, and checks the books against them.
+/// Returns the counts and violations of all banks.
 pub(super) async fn close(shared: &Shared) -> anyhow::Result<Books> {
-    let read = async || {
-        let connection = &mut shared.connect().await.context("no connection")?;
-        let sum = send(connection, Task::Audit).await?;
-        let (transfers, queued, moved): (Option<u64>, Vec<u64>, Vec<u64>) = redis::pipe()
-            .get(TRANSFERS)
-            .lrange(QUEUED, 0, -1)
-            .lrange(MOVED, 0, -1)
-            .query_async(connection)
+    let mut all = Books::default();
+    for shard in &shared.shards {
+        let books = close_bank(shared, &shard.bank).await?;
+        all.acked += books.acked;
+        all.failures.extend(books.failures);
+        all.violations.extend(books.violations);
+    }
+    Ok(all)
+}
+
+async fn close_bank(shared: &Shared, bank: &Bank) -> anyhow::Result<Books> {
+    let fetch = |mut open: MultiplexedConnection, ()| async move {
+        let sum = send(open.clone(), bank, Task::Audit).await?;
+        let [transfers, queued, moved, ledger, tape] =
+            [TRANSFERS, QUEUED, MOVED, LEDGER, TAPE].map(|name| bank.key(name));
+        let counted: (Option<u64>, Vec<u64>, Vec<u64>) = redis::pipe()
+            .get(transfers)
+            .lrange(queued, 0, -1)
+            .lrange(moved, 0, -1)
+            .query_async(&mut open)
             .await?;
-        let (ledger, tape): (Vec<Vec<u8>>, Vec<u8>) =
-            redis::pipe().lrange(LEDGER, 0, -1).get(TAPE).query_async(connection).await?;
+        let receipts: (Vec<Vec<u8>>, Vec<u8>) =
+            redis::pipe().lrange(ledger, 0, -1).get(tape).query_async(&mut open).await?;
+        Ok((sum, counted, receipts))
+    };
+    let read = async || {
+        let mut line = Line::new(shared, false);
+        line.open().await;
+        let fetched = judge(line.send(&[()], fetch).await.remove(0));
+        let (sum, (transfers, queued, moved), (ledger, tape)) =
+            fetched.map_err(|ended| anyhow::anyhow!("{ended:?}"))?;
         let receipts = RECEIPT.repeat(transfers.unwrap_or(0) as usize);
         anyhow::ensure!(ledger.concat() == receipts && tape == receipts, "the receipts are damaged");
         anyhow::Ok((sum, Closing { transfers: transfers.unwrap_or(0), jobs: [queued, moved].concat() }))
@@ -196,7 +263,7 @@ pub(super) async fn close(shared: &Shared) -> anyhow::Result<Books> {
             read => break read.context("reading the accounts")?,
         }
     };
-    let mut books = std::mem::take(&mut *shared.books.lock().await);
+    let mut books = std::mem::take(&mut *bank.books.lock());
     books.note(Task::Audit, Ok(sum));
     books.check(closing);
     Ok(books)

@@ -8,6 +8,8 @@
 //! - **cold** keys: each client's own, touched now and then for the whole run. Those of the first
 //!   client hold large values.
 //! - **collections**: one of each type for the clients of each hot key, and replaced like hot keys.
+//!
+//! All keys of a client are in one shard, so that a fault of another shard must not hold it up.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,9 +18,12 @@ use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tercet_check::{Answer, Command, Operation};
+use tercet_common::shards::Partitions;
+use tercet_harness::layout::slot_of;
 
 use super::collections::Type;
 
+/// In each shard.
 pub(crate) const COUNTERS: usize = 3;
 /// How many clients share a hot key. This bounds the concurrency in a history.
 const CLIENTS_PER_HOT_KEY: usize = 5;
@@ -34,6 +39,26 @@ const LARGE: &str = "large:";
 /// Whether a key's values are padded beyond what fits in a row.
 pub(super) fn is_large(key: &str) -> bool {
     key.starts_with(LARGE)
+}
+
+/// So many clients give each shard a patient and an impatient one.
+pub(crate) fn clients_min(shards: usize) -> usize {
+    if shards == 1 { 1 } else { shards * CLIENTS_PER_HOT_KEY }
+}
+
+/// Those of the names that belong to the `nth` of so many shards.
+pub(super) fn within(
+    nth: usize,
+    shards: usize,
+    names: impl Iterator<Item = String>,
+) -> impl Iterator<Item = String> {
+    let slots = Partitions::split(shards).nth(nth).expect("one of the shards").slots();
+    names.filter(move |name| slots.contains(&slot_of(name.as_bytes())))
+}
+
+/// Clients that share a hot key work in the same shard.
+pub(super) fn shard_of(client: usize, shards: usize) -> usize {
+    client / CLIENTS_PER_HOT_KEY % shards
 }
 
 pub(crate) type Event = Operation<Command, Answer>;
@@ -60,6 +85,7 @@ impl Key {
 #[derive(Debug)]
 struct Slot {
     prefix: String,
+    shard: usize,
     operations_max: usize,
     current: Mutex<Arc<Key>>,
 }
@@ -67,6 +93,7 @@ struct Slot {
 /// All keys of a run.
 #[derive(Debug)]
 pub(crate) struct Keys {
+    shards: usize,
     counters: Vec<String>,
     hot: Vec<Slot>,
     cold: Vec<Slot>,
@@ -83,24 +110,29 @@ pub(crate) enum Step {
 }
 
 impl Keys {
-    pub(crate) fn new(clients: usize) -> Self {
-        let slot = |prefix: String, operations_max| {
+    pub(crate) fn new(shards: usize, clients: usize) -> Self {
+        let slot = |prefix: String, shard, operations_max| {
             let nothing = Arc::new(Key { name: String::new(), history: Mutex::default() });
-            Slot { prefix, operations_max, current: Mutex::new(nothing) }
+            Slot { prefix, shard, operations_max, current: Mutex::new(nothing) }
         };
         let keys = Self {
-            counters: (0..COUNTERS).map(|n| format!("counter:{n}")).collect(),
+            shards,
+            counters: (0..shards)
+                .flat_map(|nth| within(nth, shards, (0..).map(|n| format!("counter:{n}"))).take(COUNTERS))
+                .collect(),
             hot: (0..clients.div_ceil(CLIENTS_PER_HOT_KEY))
-                .map(|n| slot(format!("hot:{n}"), HOT_OPERATIONS))
+                .map(|n| slot(format!("hot:{n}"), n % shards, HOT_OPERATIONS))
                 .collect(),
             cold: (0..clients * COLD_KEYS_PER_CLIENT)
                 .map(|n| {
                     let kind = if n < COLD_KEYS_PER_CLIENT { LARGE } else { "cold:" };
-                    slot(format!("{kind}{n}"), COLD_OPERATIONS)
+                    slot(format!("{kind}{n}"), shard_of(n / COLD_KEYS_PER_CLIENT, shards), COLD_OPERATIONS)
                 })
                 .collect(),
             collections: (0..clients.div_ceil(CLIENTS_PER_HOT_KEY))
-                .flat_map(|n| Type::ALL.map(|kind| slot(format!("{}{n}", kind.prefix()), HOT_OPERATIONS)))
+                .flat_map(|n| {
+                    Type::ALL.map(|kind| slot(format!("{}{n}", kind.prefix()), n % shards, HOT_OPERATIONS))
+                })
                 .collect(),
             all: Mutex::default(),
             named: AtomicU64::new(0),
@@ -112,8 +144,11 @@ impl Keys {
     }
 
     fn fresh(&self, slot: &Slot) -> Arc<Key> {
-        let n = self.named.fetch_add(1, Ordering::Relaxed);
-        let key = Arc::new(Key { name: format!("{}:{n}", slot.prefix), history: Mutex::default() });
+        let names = std::iter::repeat_with(|| {
+            format!("{}:{}", slot.prefix, self.named.fetch_add(1, Ordering::Relaxed))
+        });
+        let name = within(slot.shard, self.shards, names).next().expect("the names have no end");
+        let key = Arc::new(Key { name, history: Mutex::default() });
         self.all.lock().push(key.clone());
         key
     }
@@ -138,7 +173,9 @@ impl Keys {
     /// The `n`-th operation of `client`.
     pub(crate) fn step(&self, client: usize, n: u64, rng: &mut StdRng) -> Step {
         let slot = match rng.random_range(0..100) {
-            0..20 => return Step::Count(rng.random_range(0..COUNTERS)),
+            0..20 => {
+                return Step::Count(shard_of(client, self.shards) * COUNTERS + rng.random_range(0..COUNTERS));
+            }
             20..45 => {
                 let nth = rng.random_range(0..Type::ALL.len());
                 let slot = &self.collections[client / CLIENTS_PER_HOT_KEY * Type::ALL.len() + nth];
@@ -184,7 +221,7 @@ mod tests {
     use super::*;
 
     fn steps(seed: u64) -> String {
-        let keys = Keys::new(7);
+        let keys = Keys::new(1, 7);
         let mut rng = StdRng::seed_from_u64(seed);
         let steps: Vec<Step> = (0..500).map(|n| keys.step(6, n, &mut rng)).collect();
         format!("{steps:?}")
@@ -194,6 +231,20 @@ mod tests {
     fn a_seed_decides_what_a_client_does() {
         assert_eq!(steps(1), steps(1));
         assert_ne!(steps(1), steps(2));
+    }
+
+    #[test]
+    fn a_client_stays_in_its_shard() {
+        let (keys, mut rng) = (Keys::new(3, clients_min(3)), StdRng::seed_from_u64(1));
+        for (client, slots) in [(4, 0..5_456), (5, 5_456..10_912), (14, 10_912..16_384)] {
+            for n in 0..200 {
+                let name = match keys.step(client, n, &mut rng) {
+                    Step::Count(nth) => keys.counter(nth).to_owned(),
+                    Step::On(key, _) => key.name.clone(),
+                };
+                assert!(slots.contains(&slot_of(name.as_bytes())), "{name} of client {client}");
+            }
+        }
     }
 
     #[test]
@@ -209,7 +260,7 @@ mod tests {
 
     #[test]
     fn a_hot_key_makes_room_for_another_and_is_not_forgotten() {
-        let keys = Keys::new(1);
+        let keys = Keys::new(1, 1);
         let before = keys.all().len();
         let first = keys.current(&keys.hot[0]);
         for at in 0..HOT_OPERATIONS as u64 {

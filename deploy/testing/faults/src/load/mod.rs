@@ -1,32 +1,36 @@
 //! The clients that run during faults. They record each command's call time, return time and
 //! outcome.
 //!
-//! A normal reply means that the command took effect. NOREPLICAS, BUSY and LOADING (and CLUSTERDOWN
-//! for a command that may only read) mean that it did not and never will. After UNCERTAIN or a lost
+//! A normal reply means that the command took effect. NOREPLICAS, BUSY, LOADING and TRYAGAIN (and CLUSTERDOWN
+//! for an unserved slot or a command that may only read) mean that it did not and never will. After UNCERTAIN or a lost
 //! connection it may have taken effect, or may do so later.
 
 mod bank;
 mod client;
 mod collections;
 mod keys;
+mod line;
 mod padding;
 mod tally;
 mod wire;
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use tercet_check::{Answer, Command, Counter, Operation};
 use tokio::sync::{RwLock, RwLockWriteGuard};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use self::client::{Client, Frontend, Memory, Shared, outcome};
-pub(crate) use self::keys::Event;
+use self::bank::Bank;
+use self::client::{Client, Frontend, HitUntil, Memory, Shard, Shared, outcome};
 use self::keys::{COUNTERS, Keys};
+pub(crate) use self::keys::{Event, clients_min};
+use self::line::Line;
 pub(crate) use self::tally::Tally;
 use self::wire::Ended;
 use crate::seed::Seed;
@@ -41,6 +45,12 @@ pub(crate) struct Load {
     shared: Arc<Shared>,
     clients: JoinSet<Memory>,
     tellers: JoinSet<()>,
+}
+
+/// Whose clients may notice a fault.
+pub(crate) struct Hit {
+    pub(crate) frontend: Option<SocketAddr>,
+    pub(crate) shards: Range<usize>,
 }
 
 /// Clients wait until this is dropped.
@@ -72,16 +82,27 @@ pub(crate) struct KeyRecord {
 
 impl Load {
     /// Starts `clients` clients, which together send at most `rate` commands per second.
-    pub(crate) fn start(resp: Vec<SocketAddr>, clients: usize, rate: u32, seed: &Seed) -> Self {
+    pub(crate) fn start(
+        resp: Vec<SocketAddr>,
+        shards: usize,
+        clients: usize,
+        rate: u32,
+        seed: &Seed,
+    ) -> Self {
+        padding::prepare();
         let shared = Arc::new(Shared {
-            frontends: resp.into_iter().map(|resp| Frontend { resp, hit_until: 0.into() }).collect(),
+            frontends: resp.into_iter().map(|resp| Frontend { resp, hit: HitUntil::default() }).collect(),
+            shards: (0..shards)
+                .map(|nth| Shard { bank: Bank::new(nth, shards), hit: HitUntil::default() })
+                .collect(),
             connects: Default::default(),
-            keys: Keys::new(clients),
+            keys: Keys::new(shards, clients),
             begun: Instant::now(),
             gate: RwLock::new(()),
             stop: AtomicBool::new(false),
             acked: AtomicU64::new(0),
-            books: Default::default(),
+            served: (0..clients).map(|_| AtomicU64::new(0)).collect(),
+            unexcused: Default::default(),
         });
         let interval = Duration::from_secs(1) * u32::try_from(clients).unwrap_or(u32::MAX) / rate.max(1);
         let mut tasks = JoinSet::new();
@@ -89,8 +110,9 @@ impl Load {
             let rng = seed.rng(&format!("client {id}"));
             tasks.spawn(Client { id, shared: shared.clone(), rng, interval }.run());
         }
-        let teller = |id| bank::run_teller(shared.clone(), seed.rng(&format!("teller {id}")), interval / 2);
-        let tellers = (0..bank::TELLERS).map(teller).collect();
+        let pause = interval / 2 * shards as u32;
+        let teller = |id| bank::run_teller(shared.clone(), id, seed.rng(&format!("teller {id}")), pause);
+        let tellers = (0..bank::TELLERS * shards).map(teller).collect();
         Self { shared, clients: tasks, tellers }
     }
 
@@ -99,17 +121,25 @@ impl Load {
         self.shared.acked.load(Ordering::Relaxed)
     }
 
-    /// Until [`Self::end_hit`], stalls of this frontend's clients are not those of a healthy one.
-    pub(crate) fn begin_hit(&self, resp: SocketAddr) {
-        for frontend in self.shared.frontends.iter().filter(|frontend| frontend.resp == resp) {
-            frontend.hit_until.store(u64::MAX, Ordering::Relaxed);
+    /// Waits until every client has had another command answered, so that it knows where its shard is.
+    pub(crate) async fn wait_until_served(&self) -> anyhow::Result<()> {
+        let (begun, now) = (Instant::now(), self.shared.time());
+        while self.shared.served.iter().any(|at| at.load(Ordering::Relaxed) < now) {
+            ensure!(begun.elapsed() < READ_DEADLINE, "the cluster is whole, but a client is not served");
+            tokio::time::sleep(BACKOFF).await;
         }
+        Ok(())
+    }
+
+    /// Until [`Self::end_hit`], the stalls and errors of these clients are put down to the fault.
+    pub(crate) fn begin_hit(&self, hit: Hit) {
+        self.shared.frontends.iter().filter(|it| Some(it.resp) == hit.frontend).for_each(|it| it.hit.begin());
+        self.shared.shards[hit.shards].iter().for_each(|it| it.hit.begin());
     }
 
     pub(crate) fn end_hit(&self) {
-        for frontend in &self.shared.frontends {
-            frontend.hit_until.fetch_min(self.shared.time(), Ordering::Relaxed);
-        }
+        self.shared.frontends.iter().for_each(|it| it.hit.end(self.shared.time()));
+        self.shared.shards.iter().for_each(|it| it.hit.end(self.shared.time()));
     }
 
     /// Lets every client finish its command, and none begin another.
@@ -122,7 +152,7 @@ impl Load {
         self.shared.stop.store(true, Ordering::Relaxed);
         self.tellers.join_all().await;
         let mut tally = Tally::default();
-        let mut counters = vec![Counter::default(); COUNTERS];
+        let mut counters = vec![Counter::default(); COUNTERS * self.shared.shards.len()];
         while let Some(ended) = self.clients.join_next().await {
             let memory = ended.context("a client failed")?;
             tally.merge(memory.tally);
@@ -147,12 +177,20 @@ impl Finished {
         bank::close(&self.shared).await
     }
 
+    /// Describes the failures of commands that no [`Hit`] explains, if there were any.
+    pub(crate) fn unexcused(&self) -> Option<String> {
+        let (count, first) = self.shared.unexcused.lock().clone()?;
+        Some(format!("{count} commands failed that no fault had hit; the first: {first}"))
+    }
+
     /// Reads every key once more.
     pub(crate) async fn read(self) -> anyhow::Result<Record> {
         let mut counters = Vec::new();
         for (n, counter) in self.counters.into_iter().enumerate() {
             let name = self.shared.keys.counter(n).to_owned();
-            let value = read(&self.shared, &mut None, &name).await.and_then(|event| as_count(&event));
+            let value = read(&self.shared, &mut Line::new(&self.shared, false), &name)
+                .await
+                .and_then(|event| as_count(&event));
             counters.push(CounterRecord { name, counter, value });
         }
         let all = self.shared.keys.all();
@@ -161,11 +199,11 @@ impl Finished {
             let (some, shared) = (some.to_vec(), self.shared.clone());
             readers.spawn(async move {
                 let mut records = Vec::with_capacity(some.len());
-                let mut connection = None;
+                let mut line = Line::new(&shared, false);
                 for key in some {
                     let history = key.history();
                     // One that nobody ever touched is read too: it must be absent.
-                    let last = read(&shared, &mut connection, &key.name).await;
+                    let last = read(&shared, &mut line, &key.name).await;
                     records.push(KeyRecord { name: key.name.clone(), history, last });
                 }
                 records
@@ -181,18 +219,12 @@ impl Finished {
 }
 
 /// Reads a key, with retries.
-async fn read(
-    shared: &Shared,
-    connection: &mut Option<redis::aio::MultiplexedConnection>,
-    key: &str,
-) -> Result<Event, String> {
+async fn read(shared: &Shared, line: &mut Line<'_>, key: &str) -> Result<Event, String> {
     let begun = Instant::now();
     loop {
-        if connection.is_none() {
-            *connection = shared.connect().await;
-        }
+        line.open().await;
         let called = shared.time();
-        let ended = shared.ask(connection, key, &Command::Get).await;
+        let ended = line.ask(key, &Command::Get).await;
         if matches!(ended, Ended::Answered(_)) {
             return Ok(Operation { command: Command::Get, called, outcome: outcome(ended, shared.time()) });
         }

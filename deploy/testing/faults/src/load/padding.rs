@@ -19,6 +19,11 @@ static PADDING: LazyLock<Vec<u8>> = LazyLock::new(|| {
     words.collect::<Vec<_>>().into_flattened()
 });
 
+/// Makes the padding ahead of its first use, where the time would count as a stall.
+pub(super) fn prepare() {
+    LazyLock::force(&PADDING);
+}
+
 /// A key's padding. It is the same for all its values, so it can be subtracted from lengths too.
 fn padding(key: &str) -> &'static [u8] {
     if !is_large(key) {

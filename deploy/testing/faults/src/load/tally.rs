@@ -20,8 +20,10 @@ pub(crate) struct Tally {
     pub(crate) absurd: Vec<String>,
     /// The longest time in which one client got no answer to anything.
     pub(crate) longest_stall: Duration,
-    /// The same while it used only frontends that no fault had hit.
+    /// The same while it used only frontends and shards that no fault had hit.
     pub(crate) longest_healthy_stall: Duration,
+    /// The same for impatient clients that a fault had hit.
+    pub(crate) longest_hit_stall: Duration,
     pub(crate) longest_command: Duration,
 }
 
@@ -47,10 +49,12 @@ impl Tally {
         }
     }
 
-    pub(crate) fn add_stall(&mut self, stall: Duration, was_hit: bool) {
+    pub(crate) fn add_stall(&mut self, stall: Duration, was_hit: bool, is_impatient: bool) {
         self.longest_stall = self.longest_stall.max(stall);
         if !was_hit {
             self.longest_healthy_stall = self.longest_healthy_stall.max(stall);
+        } else if is_impatient {
+            self.longest_hit_stall = self.longest_hit_stall.max(stall);
         }
     }
 
@@ -64,6 +68,7 @@ impl Tally {
         self.absurd.truncate(ABSURD_MAX);
         self.longest_stall = self.longest_stall.max(other.longest_stall);
         self.longest_healthy_stall = self.longest_healthy_stall.max(other.longest_healthy_stall);
+        self.longest_hit_stall = self.longest_hit_stall.max(other.longest_hit_stall);
         self.longest_command = self.longest_command.max(other.longest_command);
     }
 }
@@ -109,8 +114,9 @@ mod tests {
         one.add(&Ended::Answered(Answer::Done), Duration::from_millis(3));
         one.add(&Ended::Refused("BUSY".to_owned()), Duration::from_secs(9));
         let mut other = Tally::default();
-        other.add_stall(Duration::from_secs(1), true);
-        other.add_stall(Duration::from_millis(5), false);
+        other.add_stall(Duration::from_secs(1), true, false);
+        other.add_stall(Duration::from_millis(700), true, true);
+        other.add_stall(Duration::from_millis(5), false, true);
         other.add(&Ended::Lost, Duration::from_secs(9));
         other.add(&Ended::Absurd("x".to_owned()), Duration::from_secs(9));
         one.merge(other);
@@ -118,6 +124,7 @@ mod tests {
         assert_eq!(one.longest_command, Duration::from_millis(3));
         assert_eq!(one.longest_stall, Duration::from_secs(1));
         assert_eq!(one.longest_healthy_stall, Duration::from_millis(5));
+        assert_eq!(one.longest_hit_stall, Duration::from_millis(700));
         assert_eq!(one.absurd, ["x"]);
         assert_eq!(one.refusal.as_deref(), Some("BUSY"));
     }

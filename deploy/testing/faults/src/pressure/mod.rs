@@ -21,7 +21,6 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::outcome::Outcome;
 use self::rows::{Row, Trial};
-use self::slow_disk::SlowDisk;
 use crate::cluster::Cluster;
 use crate::cluster::binary::Binary;
 use crate::{NOT_TRIED, VIOLATED};
@@ -63,7 +62,7 @@ pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode
     for &row in if args.only.is_empty() { Row::value_variants() } else { &args.only } {
         let name = row.name();
         if row == Row::SlowDisk
-            && let Err(error) = SlowDisk::create()
+            && let Err(error) = slow_disk::create()
         {
             println!("{name:<12} skipped: no cgroup can limit the disk here (it takes root): {error:#}");
             continue;
@@ -85,7 +84,7 @@ pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode
 }
 
 async fn try_row(row: Row, args: &Args, binary: &Binary, outcome: &mut Outcome) -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(binary, WORKERS, true).await?;
+    let mut cluster = Cluster::start(binary, WORKERS, 1, true).await?;
     let result = async {
         cluster.wait_until_whole(TIMEOUT).await?;
         let before = History::of(&cluster).await?;

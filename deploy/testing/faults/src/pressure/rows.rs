@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::burst::{Burst, Pipeline, STAMP, Until};
 use super::counting::Counter;
 use super::outcome::{Outcome, Tally};
-use super::slow_disk::SlowDisk;
+use super::slow_disk;
 use super::{Args, bystander};
 use crate::cluster::{Cluster, processes};
 
@@ -97,7 +97,7 @@ impl Trial<'_> {
                 self.measure(active, Burst::new(500, writes("HSET", "new", 100, KB), until)).await
             }
             Row::SlowDisk => {
-                let disk = SlowDisk::create()?;
+                let disk = slow_disk::create()?;
                 (0..SWEEPS).try_for_each(|_| disk.admit(&database_pids(self.cluster)))?;
                 self.measure(active, sets(500, 100, KB)).await
             }
