@@ -7,7 +7,7 @@ use clap::Parser;
 use clap::builder::PossibleValuesParser;
 
 use crate::load::work::KEYS;
-use crate::rows::{ROWS, Row, Settings};
+use crate::rows::{ROWS, Row, Settings, Size};
 use crate::sample::Span;
 
 #[derive(Debug, Parser)]
@@ -65,13 +65,27 @@ pub(crate) struct Args {
     /// Commands per second that the open loop offers in each round [default: half of the peak]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rate: Option<u32>,
+    /// The share of a core for each limited part in scale-shards and scale-workers
+    #[arg(long, value_name = "PERCENT", default_value_t = 10, value_parser = clap::value_parser!(u16).range(3..=100))]
+    pub(crate) quota: u16,
+    /// The clusters of scale-idle, the smallest first. They run at the same time
+    #[arg(
+        long,
+        value_name = "SHARDSxWORKERS,…",
+        value_delimiter = ',',
+        default_value = "2x8,4x16,8x32,16x64"
+    )]
+    pub(crate) sizes: Vec<Size>,
+    /// How long the scale rows wait at most for a new cluster to compare its partitions
+    #[arg(long, value_name = "SECONDS", default_value_t = 400)]
+    pub(crate) settle: u64,
     /// Also write the results to this file
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
     /// Draw throughput and latency against load there; needs the row half-peak
     #[arg(long, value_name = "FILE")]
     pub(crate) svg: Option<PathBuf>,
-    /// Where servers keep their data, which must be a disk [default: the temporary directory]
+    /// Where servers keep their data, which must be a disk except for scale-idle [default: the temporary directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
     /// The program under test [default: the one of this workspace, built first if cargo runs this]
@@ -141,7 +155,16 @@ mod tests {
 
     #[test]
     fn nonsense_is_refused() {
-        for line in ["--only flood", "--seconds 0", "--rounds 0", "--keys 0", "--rate 0", "--rate x"] {
+        for line in [
+            "--only flood",
+            "--seconds 0",
+            "--rounds 0",
+            "--keys 0",
+            "--rate 0",
+            "--rate x",
+            "--sizes 4",
+            "--sizes 17x4",
+        ] {
             assert!(parse(line).is_err(), "{line}");
         }
     }

@@ -61,6 +61,15 @@ impl Machine {
     }
 }
 
+/// The time of all cores since the machine started, in ticks: idle or waiting for a disk, and in all.
+pub(crate) fn idle_and_all_ticks() -> anyhow::Result<[f64; 2]> {
+    let text = std::fs::read_to_string("/proc/stat")?;
+    // Later fields count the time of guests again.
+    let ticks: Vec<f64> =
+        text.split_whitespace().skip(1).take(8).map(str::parse).collect::<Result<_, _>>()?;
+    Ok([ticks.iter().skip(3).take(2).sum(), ticks.iter().sum()])
+}
+
 /// Rejects an in-memory file system, where a sync makes nothing durable.
 pub(crate) fn check_is_disk(dir: &Path) -> anyhow::Result<()> {
     let stat = statfs(dir).with_context(|| dir.display().to_string())?;

@@ -35,7 +35,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::cli::Args;
 use self::machine::Machine;
-use self::rows::{Bench, ROWS, Report};
+use self::rows::{Bench, Does, ROWS, Report};
 use self::systems::{Kind, Place};
 
 const NOT_MEASURED: u8 = 1;
@@ -60,7 +60,10 @@ async fn measure(args: &Args) -> anyhow::Result<ExitCode> {
         has_long_deadlines: args.patient,
         tercet: Binary::locate(args.tercet.clone()).await?,
     };
-    machine::check_is_disk(&place.dir)?;
+    // Nothing is written to an idle cluster, and its many databases start much sooner in memory.
+    if !rows.iter().all(|row| matches!(row.does, Does::Upkeep(_))) {
+        machine::check_is_disk(&place.dir)?;
+    }
     let programs =
         [place.tercet.path(), &place.postgres.join("postgres"), Path::new("redis-server"), Path::new("etcd")];
     let machine = Machine::look(&place.dir, &programs)?;

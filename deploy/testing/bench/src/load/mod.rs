@@ -118,6 +118,11 @@ impl Load {
         Self::spawn(at, work.clients, work.pipeline, Source::endless(work))
     }
 
+    /// The same, on the keys with these numbers.
+    pub(crate) fn start_among(at: SocketAddr, work: Work, numbers: Vec<u64>) -> anyhow::Result<Self> {
+        Self::spawn(at, work.clients, work.pipeline, Source::among(work, numbers))
+    }
+
     fn spawn(at: SocketAddr, clients: usize, pipeline: usize, source: Source) -> anyhow::Result<Self> {
         let (section, done) = (AtomicUsize::new(WARM_UP), AtomicU64::new(0));
         let shared = Arc::new(Shared { at, pipeline, source, section, done });

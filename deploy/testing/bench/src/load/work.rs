@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
 use serde::Serialize;
 
@@ -100,6 +101,8 @@ pub(crate) struct Source {
     prefix: Vec<u8>,
     text: Vec<u8>,
     fill: Option<AtomicU64>,
+    /// The key numbers to draw from. Empty: all below the work's number of keys.
+    chosen: Vec<u64>,
 }
 
 impl Source {
@@ -107,7 +110,18 @@ impl Source {
     pub(crate) fn endless(work: Work) -> Self {
         let mut rng: SmallRng = rand::make_rng();
         let text = random_text(&mut rng, work.value_bytes + SLACK_BYTES);
-        Self { work, prefix: Work::prefix(work.value_bytes).into_bytes(), text, fill: None }
+        Self {
+            work,
+            prefix: Work::prefix(work.value_bytes).into_bytes(),
+            text,
+            fill: None,
+            chosen: Vec::new(),
+        }
+    }
+
+    /// Commands without end, on the keys with these numbers.
+    pub(super) fn among(work: Work, chosen: Vec<u64>) -> Self {
+        Self { chosen, ..Self::endless(work) }
     }
 
     /// A SET of every key, once.
@@ -126,7 +140,7 @@ impl Source {
     /// The key number of the next operation, or `None` when filling is complete.
     pub(super) fn number(&self, rng: &mut SmallRng) -> Option<u64> {
         match &self.fill {
-            None => Some(rng.random_range(0..self.work.keys)),
+            None => self.chosen.choose(rng).copied().or_else(|| Some(rng.random_range(0..self.work.keys))),
             Some(next) => {
                 Some(next.fetch_add(1, Ordering::Relaxed)).filter(|number| *number < self.work.keys)
             }

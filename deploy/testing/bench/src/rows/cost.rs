@@ -37,7 +37,7 @@ pub(crate) enum Workload {
 
 use Workload::{Bulk, Timed};
 
-const LIMITER: &str = r#"EVALSHA "redis.call('ZREMRANGEBYSCORE', KEYS[1], 0, ARGV[1]) redis.call('ZADD', KEYS[1], ARGV[2], ARGV[3]) redis.call('EXPIRE', KEYS[1], 3600) return redis.call('ZCARD', KEYS[1])" 1 rate:{k} {ago} {now} {u}"#;
+pub(super) const LIMITER: &str = r#"EVALSHA "redis.call('ZREMRANGEBYSCORE', KEYS[1], 0, ARGV[1]) redis.call('ZADD', KEYS[1], ARGV[2], ARGV[3]) redis.call('EXPIRE', KEYS[1], 3600) return redis.call('ZCARD', KEYS[1])" 1 rate:{k} {ago} {now} {u}"#;
 
 pub(super) const COMMANDS: &[(&str, Workload)] = &[
     ("set-1", Timed(Work::new(Set, 1, 1, BYTES))),
@@ -56,6 +56,7 @@ pub(super) const LOOPS: &[(&str, Workload)] = &[
     ("incr-scan", Timed(Work::template("INCR counter | SCAN 0", 1).alone())),
     ("incr-info", Timed(Work::template("INCR counter | INFO", 1).alone())),
     ("flush-keys", Timed(Work::template("FLUSHDB | SET a {v} | HSET b f {v} | RPUSH c {v} | KEYS *", 1).alone())),
+    ("create-dbsize", Timed(Work::template("HSET new:{u} f {v} | DBSIZE", 1).alone())),
 ];
 
 impl Bench<'_> {

@@ -15,8 +15,10 @@ mod memory;
 mod moving;
 mod overload;
 mod rest;
+mod scaling;
 mod standby;
 mod transfer;
+mod upkeep;
 mod volume;
 
 use std::collections::BTreeMap;
@@ -33,7 +35,9 @@ use self::cost::Workload;
 use self::growth::Axis;
 use self::listing::Listing;
 use self::moving::Change;
+use self::scaling::Limited;
 use self::standby::{Failover, Standby};
+pub(crate) use self::upkeep::Size;
 use self::volume::Volume;
 use crate::cli::Args;
 use crate::figure::{Figure, Ratio, Target};
@@ -63,6 +67,10 @@ pub(crate) enum Does {
     Cost(&'static [(&'static str, Workload)], Target),
     /// Processor use without clients, with the goal in percent of a core.
     Idle(f64),
+    /// Throughput against the number of parts, each with a processor quota.
+    Scaling(Limited, Target),
+    /// The cost of idle parts against the number of their peers.
+    Upkeep(Target),
     /// Commands on prepared data, each beside a bystander.
     Cases(&'static [Case]),
     /// Data that outgrows memory.
@@ -171,6 +179,9 @@ pub(crate) const ROWS: &[Row] = &[
     growth("growth-keys", "SET and GET, 50 clients, pipeline 16, with more and more keys", Axis::Keys),
     growth("growth-values", "SET and GET, 50 clients, with larger and larger values", Axis::Values),
     growth("growth-clients", "SET and GET, with more and more clients", Axis::Clients),
+    Row { name: "scale-shards", says: "scripts, each frontend with a processor quota", does: Does::Scaling(Limited::Frontends, AtLeast(3.4)) },
+    Row { name: "scale-workers", says: "SET, each worker with a processor quota", does: Does::Scaling(Limited::Workers, AtLeast(1.7)) },
+    Row { name: "scale-idle", says: "each part of idle clusters", does: Does::Upkeep(AtMost(1.0)) },
     compare("get-16", "GET, 50 clients, pipeline 16", Work::new(Get, CLIENTS, 16, VALUE_BYTES), PerSecond, &[rival(Kind::Postgres, AtLeast(8.0)), REDIS]),
     compare("get", "GET, 50 clients", Work::new(Get, CLIENTS, 1, VALUE_BYTES), PerSecond, &[rival(Kind::Postgres, AtLeast(1.3)), rival(Kind::Etcd, AtLeast(10.0)), REDIS]),
     compare("set", "SET, 50 clients", Work::new(Set, CLIENTS, 1, VALUE_BYTES), PerSecond, &[rival(Kind::Trio, AtLeast(2.0)), rival(Kind::Etcd, AtLeast(5.0)), REDIS]),
@@ -249,6 +260,10 @@ impl Row {
             Does::Compare { .. } => (1, self.systems().len() * settings.rounds),
             Does::Standby(Standby::Rate(_)) => (1, 6 * settings.rounds),
             Does::Cost(all, _) => ((3 + all.len()) * settings.rounds, 2 * all.len() * settings.rounds),
+            Does::Scaling(limited, _) => {
+                (20 * limited.counts().len(), limited.counts().len() * settings.rounds)
+            }
+            Does::Upkeep(_) => (20, 4 * settings.rounds),
             Does::Idle(_) => (3, settings.rounds),
             Does::Standby(Standby::Pause(..)) => (1, settings.rounds),
             Does::OneDead(_) | Does::BesideLarge(_) => (settings.rounds, 2 * settings.rounds),
@@ -401,6 +416,8 @@ impl Bench<'_> {
             }
             Does::Applications(systems, targets) => self.applications(systems, *targets, &mut report).await,
             Does::Cost(workloads, mean) => self.cost(workloads, *mean, &mut report).await,
+            Does::Scaling(limited, target) => self.scaling(*limited, *target, &mut report).await,
+            Does::Upkeep(target) => self.upkeep(*target, &mut report).await,
             Does::Idle(goal) => self.idle(*goal, &mut report).await,
             Does::Cases(cases) => self.cases(cases, &mut report).await,
             Does::Volume(row) => self.volume(*row, &mut report).await,

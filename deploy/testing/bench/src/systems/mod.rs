@@ -15,6 +15,7 @@ mod postgres;
 pub(crate) mod redis;
 pub(crate) mod status;
 pub(crate) mod tercet;
+pub(crate) mod traffic;
 pub(crate) mod usage;
 
 use std::net::SocketAddr;

@@ -1,10 +1,15 @@
 //! The fields read from a frontend's `/admin/status` and `/metrics`.
 
 use serde::Deserialize;
+use tercet_harness::layout::Layout;
 
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Status {
     pub(crate) ready: bool,
+    /// Every failover and every change of the ring raises it.
+    pub(crate) epoch: u64,
+    #[serde(default)]
+    pub(crate) frontends: Layout,
     pub(crate) workers: Vec<Worker>,
     partitions: Partitions,
     ring: Ring,
@@ -42,7 +47,7 @@ impl Status {
 
     /// Summarises the status for an error message.
     pub(crate) fn says(&self) -> String {
-        let Self { ready, workers, partitions: Partitions { under_replicated, moving }, ring } = self;
+        let Self { ready, workers, partitions: Partitions { under_replicated, moving }, ring, .. } = self;
         let held: Vec<String> = workers.iter().map(|it| format!("{} {}", it.id, it.partitions)).collect();
         let waiting = ring.waiting.as_deref().map(|why| format!("; waiting: {why}")).unwrap_or_default();
         format!(
@@ -82,6 +87,11 @@ impl Metrics {
     pub(crate) fn waiting(&self) -> f64 {
         let of = |kind| self.sum(&format!("tercet_healing_backlog{{kind=\"{kind}\"}}"));
         of("touched") + of("delta")
+    }
+
+    /// Partitions that this frontend has not compared since it got them.
+    pub(crate) fn uncompared(&self) -> f64 {
+        self.sum("tercet_healing_backlog{kind=\"scrub\"}")
     }
 
     /// Whether no healing caused by a fault or a start is running or queued.

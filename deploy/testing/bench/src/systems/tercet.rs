@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use tercet_harness::guest::{Guest, replaced};
 use tercet_harness::ports::free_port;
-use tercet_harness::up::Up;
+use tercet_harness::up::{Part, Up};
 use tercet_harness::{http, processes};
 use tokio::time::Instant;
 
@@ -51,6 +51,17 @@ pub(crate) struct Tercet {
 impl Tercet {
     pub(crate) async fn start(place: &Place, workers: u16) -> anyhow::Result<Self> {
         Self::start_with(place, workers, &[], &[]).await
+    }
+
+    /// With a frontend for each shard. A part has the same threads whatever the cluster's size.
+    pub(crate) async fn sharded(place: &Place, shards: u16, workers: u16) -> anyhow::Result<Self> {
+        let flags = [format!("--frontends={shards}"), format!("--shards={shards}")];
+        let flags: &[&str] = if shards > 1 { &[&flags[0], &flags[1]] } else { &[] };
+        let env = [("TERCET_THREADS", "1"), ("TERCET_WRITERS", "1")];
+        let tercet = Self::start_with(place, workers, flags, &env).await?;
+        let is_even = |status: &Status| status.frontends.is_even(shards.into(), shards.into());
+        tercet.wait(WHOLE_DEADLINE, "each frontend has a shard", is_even).await?;
+        Ok(tercet)
     }
 
     pub(crate) async fn archiving(place: &Place, workers: u16) -> anyhow::Result<Self> {
@@ -172,6 +183,16 @@ impl Tercet {
 
     pub(crate) async fn metrics(&self) -> anyhow::Result<Metrics> {
         Ok(Metrics(self.get("/metrics").await?))
+    }
+
+    /// The sum of a figure over the frontends among these parts.
+    pub(crate) async fn sum_of(&self, parts: &[Part], figure: fn(&Metrics) -> f64) -> anyhow::Result<f64> {
+        let mut sum = 0.0;
+        for part in parts.iter().filter(|part| part.kind == "frontend") {
+            let answer = self.http.get(format!("{}/metrics", part.address)).send().await?;
+            sum += figure(&Metrics(answer.error_for_status()?.text().await?));
+        }
+        Ok(sum)
     }
 
     async fn get(&self, path: &str) -> anyhow::Result<String> {

@@ -19,7 +19,7 @@ pub(crate) struct Pids {
 }
 
 impl Pids {
-    pub(super) fn of(parts: &[Part]) -> Self {
+    pub(crate) fn of(parts: &[Part]) -> Self {
         let kind = |kind: &str| {
             let parts = parts.iter().filter(|part| part.kind == kind);
             parts.filter_map(|part| part.pid).collect::<Vec<_>>()
