@@ -7,6 +7,8 @@ use serde::Deserialize;
 use tercet_common::{Content, Database, Key, KeyHash};
 use tercet_core::transactions::names;
 
+use crate::coordinator::{Coordinator, OpError};
+
 /// A JSON string with this prefix stands for the bytes whose base64 follows.
 pub(crate) const DATA_URL: &str = "data:;base64,";
 
@@ -39,4 +41,23 @@ pub(crate) fn decode(bytes: &[u8], was_resharded: bool) -> Option<(Key, Content)
         false => Key::new(Database::MEDIA_TYPES, hash.to_vec()).ok()?,
     };
     Some((name, Content::string(record.to_vec(), None)))
+}
+
+/// Also deletes the key's record from before the first resharding, because a file could not tell the two apart.
+pub(crate) fn store(
+    coordinator: Coordinator,
+    name: Key,
+    record: Content,
+) -> impl Future<Output = Result<(), OpError>> {
+    let earlier = Key::new(Database::MEDIA_TYPES, names::described_hash(name.as_bytes()).to_vec()).ok();
+    let (earlier, stored) = (earlier.filter(|earlier| *earlier != name), coordinator.set(name, record));
+    async move {
+        stored.await?;
+        if let Some(earlier) = earlier
+            && coordinator.outline(earlier.clone()).await?.is_some()
+        {
+            coordinator.set(earlier, Content::Tombstone).await?;
+        }
+        Ok(())
+    }
 }

@@ -137,8 +137,10 @@ fn set_types(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending
     let records: Option<Vec<_>> =
         args.rest().into_iter().map(|record| media_types::decode(&record, was_resharded)).collect();
     let records = records.ok_or(CommandError::text("ERR not a record of a content type"))?;
-    let writes: Vec<_> =
-        records.into_iter().map(|(key, content)| context.coordinator.set(key, content)).collect();
+    let writes: Vec<_> = records
+        .into_iter()
+        .map(|(name, record)| media_types::store(context.coordinator.clone(), name, record))
+        .collect();
     Ok(Pending::later(async move { Ok(try_join_all(writes).await.map(|_| Reply::OK)?) }))
 }
 
