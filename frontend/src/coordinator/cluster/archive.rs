@@ -18,6 +18,8 @@ use crate::coordinator::shards::{Shards, remote};
 const PAGE_KEYS: usize = 2_000;
 /// How long a frontend that stops waits for the archive. The rest is uploaded after the next start.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for a shard that moves, whose clients wait meanwhile.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) struct Archive {
     settings: Settings,
@@ -83,6 +85,11 @@ impl Cluster {
         if let Some(shipper) = self.shipper().filter(|_| self.is_recovered()) {
             let _ = tokio::time::timeout(LAST_UPLOAD_TIMEOUT, shipper.catch_up()).await;
         }
+    }
+
+    /// The successor uploads what is left, but it may be stopping too.
+    pub(crate) async fn hand_archive_over(&self) {
+        let _ = tokio::time::timeout(HAND_OVER_TIMEOUT, self.finish_archive()).await;
     }
 
     /// Empties the spool of a closed log, which nobody would read after a resharding.

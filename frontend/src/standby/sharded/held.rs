@@ -114,6 +114,7 @@ impl Life {
                 Err(reason) => tracing::warn!(%slots, reason, "the log of a shard cannot be closed"),
             }
         }
+        self.runtime.cluster.hand_archive_over().await;
         self.enter(Stage::Released);
     }
 
