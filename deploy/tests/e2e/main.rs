@@ -33,6 +33,7 @@ mod rest;
 mod scripts;
 mod shards_archive;
 mod shards_resp;
+mod shards_rest;
 mod starting;
 mod streams;
 mod support;

@@ -41,7 +41,7 @@ impl Receipt {
 
 /// Writes each node as a kind, a number, and its text or its children. Unlike RESP, that keeps all
 /// that either version of the protocol needs. `None` if it would exceed `bytes_max`.
-pub(super) fn encode(reply: &Reply, bytes_max: usize) -> Option<Bytes> {
+pub(crate) fn encode(reply: &Reply, bytes_max: usize) -> Option<Bytes> {
     let (mut out, mut rest) = (Vec::new(), smallvec::SmallVec::<[_; 8]>::from_elem(reply, 1));
     while let Some(reply) = rest.pop() {
         let (mut number, mut text, mut items, mut pairs) = (0, &[][..], &[][..], &[][..]);
@@ -77,7 +77,7 @@ pub(super) fn encode(reply: &Reply, bytes_max: usize) -> Option<Bytes> {
     Some(out.into())
 }
 
-fn decode(mut bytes: Bytes) -> Option<Reply> {
+pub(crate) fn decode(mut bytes: Bytes) -> Option<Reply> {
     // The unfinished aggregates: the kind, the number of children, and those read so far.
     let mut open: Vec<(u8, u64, Vec<Reply>)> = Vec::new();
     while open.len() <= DEPTH_MAX {

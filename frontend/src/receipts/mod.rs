@@ -13,14 +13,13 @@ use bytes::Bytes;
 use tercet_commands::{Call, CommandError, Entry, Lookup, Reply, View};
 use tercet_common::value::Value;
 use tercet_common::{Key, UnixMillis};
-use tercet_core::transactions::names;
 
 pub(crate) use self::connection::{CommandOutcome, Origin, ReceiptLog};
-pub(crate) use self::format::NOT_KEPT;
 use self::format::Receipt;
+pub(crate) use self::format::{NOT_KEPT, decode as decode_reply, encode as encode_reply};
 
 /// How long a list is kept after its last receipt.
-const LIFETIME_MS: i64 = 24 * 60 * 60 * 1_000;
+pub(crate) const LIFETIME_MS: i64 = 24 * 60 * 60 * 1_000;
 /// A larger reply is not kept. The receipt then only says that the command was applied.
 const REPLY_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) const KEY_REUSED: &str = "ERR this Idempotency-Key was used for another request";
@@ -30,13 +29,13 @@ pub(crate) const KEY_REUSED: &str = "ERR this Idempotency-Key was used for anoth
 pub enum CommandId {
     /// The command that ends at this position in the input of a relayed connection.
     Relayed { log: Arc<ReceiptLog>, position: u64, may_write: bool },
-    /// An HTTP request with an `Idempotency-Key`.
-    Request { key: Key, fingerprint: Bytes },
+    /// An HTTP request with an `Idempotency-Key`. `earlier` is a reply that was found under another name.
+    Request { key: Key, fingerprint: Bytes, earlier: Option<Arc<Reply>> },
 }
 
 impl CommandId {
-    pub(crate) fn request(id: u128, fingerprint: Bytes) -> Self {
-        Self::Request { key: names::receipts(id), fingerprint }
+    pub(crate) fn request(key: Key, fingerprint: Bytes) -> Self {
+        Self::Request { key, fingerprint, earlier: None }
     }
 
     /// The list that the command's transaction has to lock. A read has none.
@@ -49,6 +48,9 @@ impl CommandId {
 
     /// The reply of an earlier attempt, given the list. Fails if the command must not run.
     pub(crate) fn find_receipt(&self, stored: Option<&Entry>) -> Result<Option<Reply>, CommandError> {
+        if let Self::Request { earlier: Some(reply), .. } = self {
+            return Ok(Some(Reply::clone(reply)));
+        }
         let Some(last) = last_receipt(stored)? else { return Ok(None) };
         match self {
             Self::Relayed { log, .. } => log.check_generation(&last).map(|()| None),
@@ -67,7 +69,7 @@ impl CommandId {
                 log.remember(*position, reply);
                 None
             }
-            Self::Request { key, fingerprint } => {
+            Self::Request { key, fingerprint, .. } => {
                 let reply = format::encode(reply, REPLY_BYTES_MAX).unwrap_or_default();
                 let receipt = Receipt { fingerprint: fingerprint.clone(), reply, ..Receipt::default() };
                 Some(change_list(key, move |view| append(view, &receipt).map(|()| Reply::OK)))

@@ -11,7 +11,10 @@ use tercet_commands::Flag;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
+use super::errand::{Arrival, MISDIRECTED};
+use super::observe::Outcome;
 use super::problem::{Kind, Problem};
+use super::routes::commands_router;
 use super::{App, help, router, upstash};
 use crate::session::command::table::{Entry, TABLE};
 use crate::session::gateway::Gateway;
@@ -25,6 +28,7 @@ pub(crate) struct Forwarded {
 pub(crate) struct Api {
     app: Arc<App>,
     router: Router,
+    commands: Router,
 }
 
 impl Api {
@@ -36,12 +40,28 @@ impl Api {
     ) -> Self {
         let listener = gateway.config.rest_listen.ip();
         let app = App::start(gateway, Some(listener), prometheus, shutdown);
-        Self { router: router(app.clone()), app }
+        Self { router: router(app.clone()), commands: commands_router(app.clone()), app }
     }
 
     pub(crate) async fn call(&self, request: Request) -> Response {
         let Ok(response) = self.router.clone().oneshot(request).await;
         response
+    }
+
+    /// An errand that was refused because its shard is leaving counts as misdirected.
+    pub(crate) async fn run_errand(&self, mut request: Request, arrival: Arrival) -> Response {
+        let router = if arrival.errand.has_commands { &self.commands } else { &self.router };
+        let leaving = arrival.visit.as_ref().map(|visit| visit.shard.leaving.clone());
+        request.extensions_mut().insert(Arc::new(arrival));
+        let Ok(response) = router.clone().oneshot(request).await;
+        let is_leaving =
+            leaving.map_or_else(|| self.app.gateway.is_merged(), |leaving| leaving.is_cancelled());
+        match response.extensions().get::<Outcome>() {
+            Some(Outcome::Loading | Outcome::NoQuorum | Outcome::Unavailable) if is_leaving => {
+                MISDIRECTED.into_response()
+            }
+            _ => response,
+        }
     }
 
     /// `/metrics`, for a client that has been admitted already.
@@ -51,7 +71,7 @@ impl Api {
 }
 
 /// The command that the path names, in Upstash's protocol.
-fn path_command(request: &Parts) -> Option<&'static Entry> {
+pub(super) fn path_command(request: &Parts) -> Option<&'static Entry> {
     TABLE.find(request.uri.path().split('/').nth(1)?.as_bytes())
 }
 

@@ -34,6 +34,16 @@ pub(super) struct Received {
     _intake: Intake,
 }
 
+impl Received {
+    /// A body whose memory is reserved elsewhere.
+    pub(super) fn lent(value: Bytes, max: usize) -> Result<Self, Problem> {
+        match value.len() {
+            len if len > max => Err(OpError::ValueTooLarge { len, max }.into()),
+            _ => Ok(Self { value, reserved: Reserved::default(), _intake: Intake::default() }),
+        }
+    }
+}
+
 /// Reads a body of at most `bytes_max`. A declared length above that is refused before the first
 /// byte is read (and before `100 Continue` is sent); memory is reserved as bytes arrive, not as
 /// they are promised.

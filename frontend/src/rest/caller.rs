@@ -6,16 +6,21 @@
 
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::extract::FromRequestParts;
 use bytes::Bytes;
 use http::request::Parts;
 use smallvec::SmallVec;
 use tercet_common::{DataType, Database, Key, Row};
+use tokio::sync::Semaphore;
 
 use super::App;
-use super::idempotency::Idempotency;
+use super::body::{self, Received};
+use super::errand::Arrival;
+use super::idempotency::{Idempotency, digest};
 use super::problem::{Kind, Problem};
-use crate::coordinator::OpError;
+use crate::coordinator::shards::Visit;
+use crate::coordinator::{Coordinator, OpError};
 use crate::receipts::CommandId;
 use crate::session::acl::{Account, Denial, log};
 use crate::session::clients::Peer;
@@ -39,6 +44,8 @@ pub(super) struct Caller {
     pub(super) app: Arc<App>,
     pub(super) identity: Identity,
     pub(super) idempotency: Option<Idempotency>,
+    /// Present if the request is an errand. Its shard cannot move while a clone of this lives.
+    pub(super) arrival: Option<Arc<Arrival>>,
 }
 
 impl FromRequestParts<Arc<App>> for Caller {
@@ -49,7 +56,7 @@ impl FromRequestParts<Arc<App>> for Caller {
         let identity =
             identity.ok_or_else(|| Problem::new(Kind::Unauthorized, "the request was not admitted"))?;
         let idempotency = Idempotency::of(parts, &identity.account.name)?;
-        let caller = Self { app: app.clone(), identity, idempotency };
+        let caller = Self { app: app.clone(), identity, idempotency, arrival: parts.extensions.remove() };
         // A malformed `db` is refused by the route that reads it.
         if !caller.identity.account.is_unrestricted()
             && let Some(database) =
@@ -64,15 +71,76 @@ impl FromRequestParts<Arc<App>> for Caller {
 }
 
 impl Caller {
-    /// The id of a request that is one transaction, if it has an `Idempotency-Key`.
-    pub(super) fn command_id(&self, content: &[Bytes]) -> Option<CommandId> {
-        Some(self.idempotency?.with(content).id(0))
+    pub(super) fn visit(&self) -> Option<&Visit> {
+        self.arrival.as_ref()?.visit.as_ref()
+    }
+
+    /// That of the request's shard.
+    pub(super) fn coordinator(&self) -> &Coordinator {
+        self.visit().map_or(&self.app.coordinator, Visit::coordinator)
+    }
+
+    pub(super) fn is_shard_leaving(&self) -> bool {
+        self.visit().is_some_and(|visit| visit.shard.leaving.is_cancelled())
+    }
+
+    /// Lets the shard move, for an answer without end. The future is ready when it does.
+    pub(super) fn end_visit(&mut self) -> impl Future<Output = ()> + use<> {
+        let leaving = self.visit().map(|visit| visit.shard.leaving.clone()).unwrap_or_default();
+        self.arrival = None;
+        leaving.cancelled_owned()
+    }
+
+    /// Waits for work in another shard, which may be closed until this request's shard has left too.
+    /// The request must have done nothing that it cannot repeat.
+    pub(super) async fn elsewhere<T>(
+        &self,
+        work: impl Future<Output = Result<T, OpError>>,
+    ) -> Result<T, OpError> {
+        let Some(visit) = self.visit() else { return work.await };
+        visit.shard.leaving.run_until_cancelled(work).await.unwrap_or(Err(OpError::Loading))
+    }
+
+    /// A body that is one value.
+    pub(super) async fn receive(&self, body: Body) -> Result<Received, Problem> {
+        self.receive_up_to(body, self.app.coordinator.value_bytes_max()).await
+    }
+
+    /// A JSON body, which may be as long as a Redis command. Memory is reserved for its parsed
+    /// form too: many short strings take far more room than their text.
+    pub(super) async fn receive_json(&self, body: Body) -> Result<Received, Problem> {
+        const ELEMENT_BYTES: usize = 96;
+        let mut received = self.receive_up_to(body, self.app.gateway.command_bytes_max()).await?;
+        let elements = memchr::memchr_iter(b',', &received.value).count();
+        received.reserved.add(&self.app.gateway.memory, received.value.len() + elements * ELEMENT_BYTES)?;
+        Ok(received)
+    }
+
+    pub(super) async fn receive_up_to(&self, body: Body, bytes_max: usize) -> Result<Received, Problem> {
+        let passes = match self.arrival.as_ref().map(|arrival| &arrival.body) {
+            None => &self.app.passes,
+            Some(Some(lent)) => return Received::lent(lent.clone(), bytes_max),
+            // Its sender holds a pass. If it needed another, two frontends could wait for each other.
+            Some(None) => &Arc::new(Semaphore::new(1)),
+        };
+        body::receive(body, bytes_max, self.app.body_time, &self.app.gateway.memory, passes).await
+    }
+
+    /// The id of a request that is one transaction on `key`, if it has an `Idempotency-Key`.
+    pub(super) async fn command_id(
+        &self,
+        key: &Key,
+        content: &[Bytes],
+    ) -> Result<Option<CommandId>, Problem> {
+        let Some(request) = self.idempotency else { return Ok(None) };
+        Box::pin(request.with(digest(content)).id(self, 0, key)).await.map(Some)
     }
 
     pub(super) fn exchange(&self, database: Database) -> Exchange {
         let peer =
             Peer { remote: "rest:0".to_owned(), local: "rest:0".to_owned(), fd: -1, ..Peer::default() };
         Exchange::new(&self.app.gateway, peer, self.identity.account.clone(), database)
+            .within(self.visit().cloned())
     }
 
     /// Waits until the dispatcher would start `command` with a value of this size.

@@ -32,7 +32,7 @@ pub(super) async fn write(caller: Caller, request: Request) -> Result<Response, 
     let ttl = WriteQuery::ttl_of(request.uri())?;
     let conditions = Conditions::of(request.headers())?;
     refuse_encoded(request.headers())?;
-    let mut body = app.receive(request.into_body()).await?;
+    let mut body = caller.receive(request.into_body()).await?;
     let value = std::mem::take(&mut body.value);
 
     let blind = conditions.is_empty();
@@ -63,7 +63,7 @@ pub(super) async fn read(caller: Caller, target: Uri, headers: HeaderMap) -> Res
     let _permit = caller.admit("get", Some(&key), 0).await?;
     app.coordinator.hub().accessed(&key);
     let conditions = Conditions::of(&headers)?;
-    let found = app.coordinator.read_stored(key, true);
+    let found = caller.coordinator().read_stored(key, true);
     let Some(found) = app.in_time(found, OpError::ReadUnavailable).await? else {
         return Err(Problem::key_not_found());
     };
@@ -101,7 +101,7 @@ pub(super) async fn delete(caller: Caller, target: Uri, headers: HeaderMap) -> R
     let key = app.key(KV, &target)?;
     let _permit = caller.admit("del", Some(&key), 0).await?;
     let conditions = Conditions::of(&headers)?;
-    let written = app.coordinator.update_outline(key, move |current, _| {
+    let written = caller.coordinator().update_outline(key, move |current, _| {
         match (conditions.judge(current.map(|row| row.ballot)), current) {
             (Verdict::Proceed, Some(_)) => (Change::Write(Content::Tombstone), Ok(())),
             (_, None) => (Change::Keep, Err(Problem::key_not_found())),

@@ -16,6 +16,7 @@ mod caller;
 mod channel;
 mod collection;
 mod condition;
+pub(crate) mod errand;
 mod frontends;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -27,6 +28,7 @@ mod json;
 mod kv;
 mod listing;
 mod observe;
+mod old_records;
 mod openapi;
 mod page;
 mod path;
@@ -34,6 +36,7 @@ mod problem;
 mod routes;
 mod server;
 mod socket;
+mod spread;
 mod sse;
 mod traced;
 mod upstash;
@@ -44,7 +47,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
 use http::Uri;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tercet_common::{Database, Key};
@@ -52,8 +54,8 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use self::access::Access;
-use self::body::Received;
 use self::observe::RequestMetrics;
+use self::old_records::OldRecords;
 use self::page::rates::{self, Rates};
 use self::problem::Problem;
 use self::routes::router;
@@ -88,6 +90,7 @@ struct App {
     /// memory that bodies hold.
     passes: Arc<Semaphore>,
     record_writes: RecordWrites,
+    old_records: OldRecords,
     rates: Rates,
     shutdown: CancellationToken,
     /// The time allowed for a body, on top of the time for its size.
@@ -117,6 +120,7 @@ impl App {
             feeds: Arc::new(Semaphore::new(v1::changes::FEEDS_MAX)),
             passes: Arc::new(Semaphore::new(crate::session::intake::PASSES)),
             record_writes: RecordWrites::default(),
+            old_records: OldRecords::default(),
             rates: Rates::default(),
             shutdown,
             body_time: config.request_timeout * BODY_TIMEOUT_FACTOR,
@@ -134,37 +138,26 @@ impl App {
         let app = Arc::new(Self::new(gateway, listener, prometheus, shutdown.clone()));
         let shared = app.clone();
         tokio::spawn(shutdown.run_until_cancelled_owned(async move {
-            tokio::join!(rates::keep_sampling(&shared), media_types::keep_sweeping(&shared.coordinator))
+            tokio::join!(
+                rates::keep_sampling(&shared),
+                media_types::keep_sweeping(&shared.coordinator),
+                shared.old_records.list(&shared.coordinator)
+            )
         }));
         app
     }
 
     fn database(&self, target: &Uri) -> Result<Database, Problem> {
-        path::database_of(target, self.coordinator.databases())
+        match path::database_of(target, self.coordinator.databases())? {
+            database if database == Database::ZERO || self.coordinator.shards().is_none() => Ok(database),
+            _ => Err(Problem::bad_request("a cluster of several shards has only `db` 0")),
+        }
     }
 
     /// The key that a target names after `prefix`, in the database that it names.
     fn key(&self, prefix: &str, target: &Uri) -> Result<Key, Problem> {
         let database = self.database(target)?;
         path::key_of(database, prefix, target)
-    }
-
-    /// A body that is one value.
-    async fn receive(&self, body: Body) -> Result<Received, Problem> {
-        let bytes_max = self.coordinator.value_bytes_max();
-        body::receive(body, bytes_max, self.body_time, &self.gateway.memory, &self.passes).await
-    }
-
-    /// A JSON body, which may be as long as a Redis command. Memory is reserved for its parsed
-    /// form too: many short strings take far more room than their text.
-    async fn receive_json(&self, body: Body) -> Result<Received, Problem> {
-        const ELEMENT_BYTES: usize = 96;
-        let bytes_max = self.gateway.command_bytes_max();
-        let mut received =
-            body::receive(body, bytes_max, self.body_time, &self.gateway.memory, &self.passes).await?;
-        let elements = memchr::memchr_iter(b',', &received.value).count();
-        received.reserved.add(&self.gateway.memory, received.value.len() + elements * ELEMENT_BYTES)?;
-        Ok(received)
     }
 
     /// Waits for the coordinator, which has its own deadline. Only large values may take longer.

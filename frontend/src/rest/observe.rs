@@ -130,7 +130,13 @@ impl RequestMetrics {
 
     /// Starts the clock of one request.
     pub(super) fn start(&self, endpoint: Endpoint) -> Observation<'_> {
-        Observation { all: self, endpoint, started: Instant::now(), outcome: Outcome::Cancelled }
+        Observation {
+            all: self,
+            endpoint,
+            started: Instant::now(),
+            outcome: Outcome::Cancelled,
+            is_counted: true,
+        }
     }
 }
 
@@ -140,6 +146,7 @@ pub(super) struct Observation<'a> {
     endpoint: Endpoint,
     started: Instant,
     outcome: Outcome,
+    pub(super) is_counted: bool,
 }
 
 impl Observation<'_> {
@@ -151,6 +158,9 @@ impl Observation<'_> {
 impl Drop for Observation<'_> {
     fn drop(&mut self) {
         use Outcome as O;
+        if !self.is_counted {
+            return;
+        }
         let metrics = &self.all.endpoints[self.endpoint as usize];
         metrics.outcomes[self.outcome as usize].increment(1);
         metrics.seconds.record(self.started.elapsed());

@@ -30,6 +30,11 @@ pub(super) fn key(database: Database, name: Bytes) -> Result<Key, Problem> {
     Key::new(database, name).map_err(|e| Problem::new(Kind::KeyTooLong, e.to_string()))
 }
 
+/// The bytes after the `nth` slash of a path, up to the next one.
+pub(super) fn segment(target: &Uri, nth: usize) -> Result<Bytes, Problem> {
+    decode(target.path().split('/').nth(nth).unwrap_or_default())
+}
+
 /// The bytes of a part of a path. A malformed escape is refused rather than taken literally.
 pub(super) fn decode(raw: &str) -> Result<Bytes, Problem> {
     let malformed = raw.match_indices('%').find(|(at, _)| {

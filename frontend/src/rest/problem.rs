@@ -367,6 +367,16 @@ impl Problem {
         )
     }
 
+    /// Reads a [`ProblemDocument`] of another frontend.
+    pub(super) fn of_document(json: &[u8]) -> Option<Self> {
+        let document: serde_json::Value = serde_json::from_slice(json).ok()?;
+        let name = document["type"].as_str()?.strip_prefix("/problems/")?;
+        Some(Self::new(
+            Kind::ALL.into_iter().find(|kind| kind.facts().name == name)?,
+            document["detail"].as_str()?,
+        ))
+    }
+
     /// The problem that a command's error reply stands for.
     pub(super) fn of_error_line(line: &str) -> Self {
         let kind = match line.split_once(' ').unwrap_or_default() {
@@ -375,7 +385,7 @@ impl Problem {
             ("NOPERM", _) => Kind::Forbidden,
             ("NOREPLICAS", _) => Kind::NoQuorum,
             ("CLUSTERDOWN", _) => Kind::ReadUnavailable,
-            ("LOADING", _) => Kind::Loading,
+            ("LOADING" | "TRYAGAIN", _) => Kind::Loading,
             ("BUSY", _) => Kind::Busy,
             ("UNCERTAIN", _) => Kind::Uncertain,
             ("OOM" | "EXECABORT", reason) if reason.contains("'maxmemory'") => Kind::Full,

@@ -10,11 +10,12 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, delete, get, post, put};
 use http::{HeaderValue, header};
 
+use super::errand::Courier;
 use super::observe::{Endpoint, Outcome};
 use super::problem::{Kind, Problem};
 use super::v1::elements::{documents, hashes, lists, sets, streams, zsets};
 use super::v1::{batch, changes, keys, list};
-use super::{App, frontends, help, kv, listing, openapi, page, upstash, workers};
+use super::{App, frontends, help, kv, listing, openapi, page, spread, upstash, workers};
 
 #[rustfmt::skip] // A table.
 fn routes() -> Vec<(&'static str, Endpoint, MethodRouter<Arc<App>>)> {
@@ -95,18 +96,32 @@ pub(super) fn router(app: Arc<App>) -> Router {
         .with_state(app)
 }
 
+/// For errands that hold Redis commands.
+pub(super) fn commands_router(app: Arc<App>) -> Router {
+    let gated = from_fn_with_state((app.clone(), Endpoint::Upstash), gate);
+    Router::new().fallback(upstash::errand::run.layer(gated)).with_state(app)
+}
+
 /// The one place that every request goes through: it is measured, and admitted or not.
 async fn gate(
     State((app, endpoint)): State<(Arc<App>, Endpoint)>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let observation = app.requests.start(endpoint);
+    let mut observation = app.requests.start(endpoint);
     app.access.prepare(endpoint).await;
     let mut response = match app.access.admit(endpoint, &request) {
         Ok(identity) => {
             request.extensions_mut().insert(identity);
-            super::traced::run(app.gateway.config.trace_sample, endpoint, request, next).await
+            match request.extensions_mut().remove::<Arc<dyn Courier>>() {
+                Some(courier) if spread::takes(endpoint, &request) => {
+                    let served = Box::pin(spread::serve(&app, courier, endpoint, request, next)).await;
+                    // Errands are counted where they run.
+                    observation.is_counted = served.is_err();
+                    served.unwrap_or_else(|problem| refuse(endpoint, problem))
+                }
+                _ => super::traced::run(app.gateway.config.trace_sample, endpoint, request, next).await,
+            }
         }
         Err(problem) => refuse(endpoint, problem),
     };

@@ -146,7 +146,7 @@ pub(crate) struct Dispatcher {
     pub(crate) started_at: Instant,
     memory_queue: BudgetQueue,
     turns: Turns,
-    routing: Routing,
+    pub(super) routing: Routing,
     memory: Reserved,
     operations: Reserved,
     /// The gateway has reserved the memory of the commands while it received them.

@@ -15,12 +15,14 @@ use tokio::time::Sleep;
 
 use super::Session;
 use super::acl::Account;
+use super::blocked::Interrupted;
 use super::budget::reply_bytes;
 use super::clients::{Peer, Registration, Unblock};
 use super::command::table::Entry;
 use super::dispatch::{Command, Dispatcher, Permit};
 use super::gateway::Gateway;
 use crate::coordinator::OpError;
+use crate::coordinator::shards::Visit;
 use crate::hub::inbox::Push;
 use crate::receipts::CommandId;
 use crate::runner::Failure;
@@ -32,6 +34,10 @@ pub(crate) struct Exchange {
     unstarted: VecDeque<Command>,
     /// Set if its only command needs a receipt.
     pub(crate) id: Option<CommandId>,
+    /// Set once a blocked command has ended because its keys move.
+    pub(crate) interrupted: Option<Interrupted>,
+    /// This many of the last commands were answered LOADING without starting, because their shard is leaving.
+    pub(crate) withheld: usize,
     timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -46,7 +52,26 @@ impl Exchange {
         session.select(database);
         let mut dispatcher = Dispatcher::new(gateway.clone(), session);
         dispatcher.is_memory_reserved = true;
-        Self { dispatcher, registration, unstarted: VecDeque::new(), id: None, timer: None }
+        Self {
+            dispatcher,
+            registration,
+            unstarted: VecDeque::new(),
+            id: None,
+            interrupted: None,
+            withheld: 0,
+            timer: None,
+        }
+    }
+
+    /// Runs all commands in the shard of this visit, so that none is redirected.
+    pub(crate) fn within(mut self, visit: Option<Visit>) -> Self {
+        self.dispatcher.routing.within = visit;
+        self
+    }
+
+    /// Lets the next command go on with a wait that began elsewhere.
+    pub(crate) fn resume(&mut self, interrupted: Option<Interrupted>) {
+        self.dispatcher.session.interrupted = interrupted;
     }
 
     /// Waits until a command could start, for a request that does its work in another way.
@@ -59,7 +84,7 @@ impl Exchange {
         let mut command = Command::new(words);
         command.value_bytes = value_bytes;
         poll_fn(|cx| {
-            if self.is_cut_off(cx) {
+            if self.is_cut_off(cx) || self.is_shard_leaving() {
                 return Poll::Ready(Err(OpError::Loading.into()));
             }
             let permit = self.dispatcher.poll_permit(entry, &mut command, cx);
@@ -97,7 +122,13 @@ impl Exchange {
         if self.is_cut_off(cx) {
             return Poll::Ready(None);
         }
-        while !self.dispatcher.session.close
+        let is_leaving = self.is_shard_leaving();
+        if is_leaving && self.dispatcher.pipeline.is_empty() && self.unstarted.pop_front().is_some() {
+            self.withheld += 1;
+            return Poll::Ready(Some(Reply::Error(Failure::from(OpError::Loading).line())));
+        }
+        while !is_leaving
+            && !self.dispatcher.session.close
             && let Some(mut command) = self.unstarted.pop_front()
         {
             command.behind = self.unstarted.len();
@@ -125,6 +156,12 @@ impl Exchange {
                 Poll::Pending
             };
         };
+        if matches!(answer, Err(Failure::Op(OpError::Loading)))
+            && (self.dispatcher.gateway.failover.is_leaving() || self.is_shard_leaving())
+        {
+            self.interrupted =
+                self.dispatcher.session.blocked.take().map(|blocked| blocked.interrupt(Instant::now()));
+        }
         self.dispatcher.finish(&call, &answer);
         self.dispatcher.replied(answer.as_ref().map_or(0, reply_bytes));
         Poll::Ready(Some(match answer {
@@ -132,6 +169,11 @@ impl Exchange {
             Ok(_) if call.muted => Reply::Null,
             answer => answer.unwrap_or_else(|failure| Reply::Error(failure.line())),
         }))
+    }
+
+    /// The move waits for this session, so no command may wait to start.
+    fn is_shard_leaving(&self) -> bool {
+        self.dispatcher.routing.within.as_ref().is_some_and(|visit| visit.shard.leaving.is_cancelled())
     }
 
     /// Also has the task woken when that changes, or when a push arrives.

@@ -8,9 +8,10 @@ use futures_util::stream::BoxStream;
 use tercet_proto::MESSAGE_BYTES_MAX;
 use tercet_proto::frontends::frontend_server::{Frontend, FrontendServer};
 use tercet_proto::frontends::{
-    Done, HttpPart, InputBatch, OutputBatch, PollRequest, PublishRequest, ReadReply, ReadRequest,
-    RefreshRequest, ReplaceReply, ReplaceRequest, Report, StatusReply, StatusRequest,
+    Done, HttpPart, InputBatch, NameKeysReply, NameKeysRequest, OutputBatch, PollRequest, PublishRequest,
+    ReadReply, ReadRequest, RefreshRequest, ReplaceReply, ReplaceRequest, Report, StatusReply, StatusRequest,
 };
+use tercet_proto::v1::{ScanReply, ScanRequest};
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status, Streaming};
@@ -93,6 +94,14 @@ impl Frontend for Service {
 
     async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadReply>, Status> {
         self.run(remote::serve_read(self.0.shards(), request.into_inner())).await.map(Response::new)
+    }
+
+    async fn list_keys(&self, request: Request<ScanRequest>) -> Result<Response<ScanReply>, Status> {
+        self.run(remote::lookups::serve_keys(self.0.shards(), request.into_inner())).await.map(Response::new)
+    }
+
+    async fn name_keys(&self, request: Request<NameKeysRequest>) -> Result<Response<NameKeysReply>, Status> {
+        self.run(remote::lookups::serve_names(self.0.shards(), request.into_inner())).await.map(Response::new)
     }
 
     async fn replace(&self, request: Request<ReplaceRequest>) -> Result<Response<ReplaceReply>, Status> {

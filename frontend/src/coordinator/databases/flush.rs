@@ -167,11 +167,14 @@ impl Coordinator {
     /// Deletes all keys of one client database or of all, at one moment. After an error other than
     /// [`OpError::Uncertain`], no key was deleted. The future must be polled to its end.
     ///
-    /// With several shards it flushes those of this frontend, each at its own moment.
+    /// With several shards it flushes those of this handle, each at its own moment.
     pub async fn flush(&self, databases: Databases) -> Result<(), OpError> {
         let Some(shards) = self.shards() else { return self.flush_shard(databases).await };
         if !databases.has(Database::ZERO) {
             return Err(OpError::OtherShard);
+        }
+        if self.is_of_shard() {
+            return self.flush_shard(Database::ZERO.into()).await;
         }
         for (nth, visit) in shards.visit_for_flush().await?.iter().enumerate() {
             let flushed = visit.coordinator().flush_shard(Database::ZERO.into()).await;

@@ -11,6 +11,9 @@
 //!   follow each other closely become one event.
 //! - **If the journals cannot tell** what has changed, the feed reports [`Event::Reset`] and then
 //!   every key there is.
+//!
+//! Journals know nothing of shards. A feed reads them over the links of any one shard, and asks the others
+//! for their keys.
 
 mod cursor;
 #[cfg(test)]
@@ -23,7 +26,9 @@ use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tercet_common::quorum::majority;
 use tercet_common::sync::Changes;
-use tercet_common::{Ballot, Database, Key, KeyFilter, KeyHash, Member, PartitionId, RingConfig, Row};
+use tercet_common::{
+    Ballot, Database, Key, KeyFilter, KeyHash, Member, PartitionId, Partitions, RingConfig, Row,
+};
 use tercet_core::transactions::names::{self, Names};
 
 pub use self::cursor::Cursor;
@@ -103,7 +108,7 @@ impl Feed {
             return self.read_keys().await;
         }
         if let Some(from) = self.snapshot {
-            let page = self.coordinator.keys(from, SNAPSHOT_PAGE_KEYS, self.filter.clone()).await?;
+            let page = self.coordinator.keys_anywhere(from, SNAPSHOT_PAGE_KEYS, &self.filter).await?;
             self.unread = page.keys.into_iter().map(|listed| listed.key).collect();
             self.snapshot = page.next;
             return Ok(Vec::new());
@@ -126,15 +131,8 @@ impl Feed {
         let first = self.unread.len().saturating_sub(READS_MAX);
         // A read takes effect after the writes of its key that are under way, so it cannot miss
         // the one that a journal has named.
-        let reads = self.unread[first..].iter().map(|key| async {
-            let mut found = self.coordinator.read_stored(key.clone(), false).await?;
-            if let Some(found) =
-                found.as_mut().filter(|found| found.row.content.data_len() <= VALUE_BYTES_MAX)
-            {
-                found.row = super::api::loaded_if_intact(found.row.clone()).await?;
-            }
-            Ok::<_, OpError>(found)
-        });
+        let reads =
+            self.unread[first..].iter().map(|key| self.coordinator.read_anywhere(key, VALUE_BYTES_MAX));
         let found = try_join_all(reads).await?;
         if self.reported.len() > REPORTED_MAX {
             self.reported.clear();
@@ -189,7 +187,8 @@ impl Feed {
 
     async fn page(&self, worker: &Member) -> Option<Changes> {
         let since = self.cursor.position(worker).unwrap_or(0);
-        match self.workers.journal_end(worker)? > since {
+        // The writes of other shards only move the known end with the next heartbeat.
+        match self.workers.journal_end(worker)? > since || self.coordinator.is_of_shard() {
             true => self.workers.journal(worker, since).await,
             false => Some(Changes { upto: since, ..Changes::default() }),
         }
@@ -221,13 +220,20 @@ impl Feed {
                 }
             }
         }
+        if !unknown.is_empty() && !self.coordinator.partitions().has(partition) {
+            let hashes: Vec<_> = unknown.iter().copied().collect();
+            let kept = self.coordinator.names_anywhere(partition, &hashes).await?;
+            keys.extend(kept.iter().filter(|key| unknown.remove(&key.hash())).map(|key| names.keep(key)));
+        }
         if !unknown.is_empty() && silent >= majority(ring.replicas) {
             return Err(OpError::ReadUnavailable);
         }
         let numbering = self.coordinator.numbering();
         let is_zero = numbering.stored(self.filter.database) == Database::ZERO;
+        // A shard of any earlier division may have begun at this partition.
+        let shard = Names { partitions: Partitions { first: partition, last: partition } };
         if keys.contains(&Names::UNSHARDED.numbering())
-            || is_zero && keys.contains(&Names::UNSHARDED.flushed())
+            || is_zero && [Names::UNSHARDED, shard].iter().any(|names| keys.contains(&names.flushed()))
         {
             // Databases were swapped or flushed.
             return Ok(None);

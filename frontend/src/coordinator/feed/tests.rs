@@ -205,6 +205,17 @@ async fn a_feed_is_reset_if_all_replicas_may_have_left_since_it_caught_up() {
 }
 
 #[tokio::test]
+async fn a_flush_of_any_shard_resets_the_feed() {
+    let (workers, mut mirror) = (Workers::new(), Mirror::default());
+    let mut feed = workers.feed(None).await;
+    for (earlier, partitions) in (1..=3).flat_map(Partitions::split).enumerate() {
+        workers.write(Names { partitions }.flushed(), Some(0)).await;
+        mirror.catch_up(&mut feed).await;
+        assert_eq!(mirror.resets, earlier + 1);
+    }
+}
+
+#[tokio::test]
 async fn a_mirror_ends_up_equal_whatever_breaks() {
     for seed in 0..50 {
         let (workers, mut mirror, mut random) = (Workers::new(), Mirror::default(), Random::new(seed));

@@ -195,8 +195,8 @@ impl Admin for Router {
         limit: usize,
         database: Database,
     ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>> {
-        match self.own().first() {
-            Some(engine) => engine.worker_page(worker, from, limit, database),
+        match self.shards.map().own().find(|(range, _)| range.has(from.partition)) {
+            Some((_, shard)) => shard.coordinator.engine.worker_page(worker, from, limit, database),
             None => self.idle.admin.worker_page(worker, from, limit, database),
         }
     }

@@ -16,6 +16,7 @@
 //! socket is reset, which is all that a client of HTTP/1.0 has to go by.
 
 mod encode;
+pub(super) mod sharded;
 
 use axum::BoxError;
 use axum::body::Body;
@@ -32,8 +33,8 @@ use utoipa::IntoParams;
 
 use self::encode::Format;
 use super::caller::Caller;
-use super::path;
 use super::problem::{Kind, Problem};
+use super::{App, path};
 use crate::coordinator::{RowId, ScanPage, WorkerReadError};
 
 /// Listings that may run at once. Each holds a page of at most the size that a worker sends.
@@ -92,9 +93,8 @@ pub(super) async fn list(
     };
     let format = Format::choose(format.as_deref(), &headers)
         .ok_or_else(|| Problem::bad_request("`format` is `json` or `ndjson`"))?;
-    let permit = app.listings.clone().try_acquire_owned().map_err(|_| {
-        Problem::new(Kind::TooManyListings, format!("{LISTINGS_MAX} listings are running already"))
-    })?;
+    // The sender of an errand holds the permit.
+    let permit = caller.arrival.is_none().then(|| begin(app)).transpose()?;
 
     let source = Source { caller: caller.clone(), id, database };
     let first = source.page(from, limit.unwrap_or(PAGE_ROWS)).await?;
@@ -104,6 +104,12 @@ pub(super) async fn list(
     };
     response.headers_mut().insert(header::CONTENT_TYPE, format.content_type());
     Ok(response)
+}
+
+fn begin(app: &App) -> Result<OwnedSemaphorePermit, Problem> {
+    app.listings.clone().try_acquire_owned().map_err(|_| {
+        Problem::new(Kind::TooManyListings, format!("{LISTINGS_MAX} listings are running already"))
+    })
 }
 
 fn one_page(page: ScanPage, limit: usize, source: &Source, format: Format) -> Result<Response, Problem> {
@@ -145,6 +151,12 @@ pub(super) fn parse_cursor(text: &str) -> Option<RowId> {
     Some(RowId { partition, hash: KeyHash(hash.to_be_bytes()) })
 }
 
+/// Where a listing begins. A malformed cursor is refused by the route that reads it.
+pub(super) fn partition_of_cursor(target: &Uri) -> PartitionId {
+    let text = path::parameter(target, "cursor").ok().flatten().unwrap_or_default();
+    parse_cursor(&String::from_utf8_lossy(&text)).map_or(FIRST_PARTITION, |at| at.partition)
+}
+
 /// Where pages come from.
 struct Source {
     caller: Caller,
@@ -154,10 +166,11 @@ struct Source {
 
 impl Source {
     async fn page(&self, from: RowId, limit: usize) -> Result<ScanPage, WorkerReadError> {
-        let page = self.caller.app.coordinator.worker_page(&self.id, from, limit, self.database);
+        let page = self.caller.coordinator().worker_page(&self.id, from, limit, self.database);
         let late = WorkerReadError::Failed(self.id.clone(), "no page came in time".to_owned());
         let mut page = self.caller.app.in_time(page, late).await?;
         page.rows.retain(|row| self.caller.may_see(row));
+        page.next = page.next.or(self.caller.coordinator().next_shard());
         Ok(page)
     }
 }
@@ -172,11 +185,11 @@ struct Listing {
     written: u64,
     opened: bool,
     closed: bool,
-    _permit: OwnedSemaphorePermit,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Listing {
-    fn start(source: Source, first: ScanPage, format: Format, permit: OwnedSemaphorePermit) -> Self {
+    fn start(source: Source, first: ScanPage, format: Format, permit: Option<OwnedSemaphorePermit>) -> Self {
         let (rows, next) = (first.rows.into_iter(), first.next);
         Self { source, format, rows, next, written: 0, opened: false, closed: false, _permit: permit }
     }

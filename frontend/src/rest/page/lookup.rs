@@ -34,8 +34,10 @@ pub(super) async fn render(out: &mut Html, caller: &Caller, wanted: &Result<Opti
     if let Err(problem) = wanted {
         html!(out, "<p>{}</p>", problem.detail);
     }
-    if let (Some(key), Some(workers)) = (key, caller.app.coordinator.engine().inspect()) {
-        let copies = copies(&*workers, &caller.app.coordinator.numbering().stored_key(key.clone())).await;
+    if key.is_some() && caller.app.coordinator.shards().is_some() && caller.visit().is_none() {
+        html!(out, "<p>Keys cannot be looked up until the first shard is served again.</p>");
+    } else if let (Some(key), Some(workers)) = (key, caller.coordinator().engine().inspect()) {
+        let copies = copies(&*workers, &caller.coordinator().numbering().stored_key(key.clone())).await;
         let ballot = |held: &Held| if let Held::Row(row) = held { Some(row.ballot) } else { None };
         let newest = copies.iter().filter_map(|(_, held)| ballot(held)).max();
         let name = preview(key.as_bytes(), PREVIEW_BYTES);

@@ -1,6 +1,8 @@
 //! Upstash's REST protocol: any Redis command as a JSON array or as a path.
 
 mod answer;
+pub(super) mod errand;
+pub(super) mod sharded;
 
 use axum::body::Body;
 use axum::response::Response;
@@ -49,7 +51,7 @@ const NEED_A_CONNECTION: [&str; 13] = [
     request_body(content = ref("#/components/schemas/Command"), content_type = "application/json", example = json!(["SET", "greeting", "hello", "EX", 100])),
     responses((status = 200, description = "The command's reply", body = Answer)))]
 pub(super) async fn command(caller: Caller, headers: HeaderMap, body: Body) -> Result<Response, Failure> {
-    let body = caller.app.receive_json(body).await?;
+    let body = caller.receive_json(body).await?;
     run_one(&caller, &headers, words(json::parse(&body.value)?)?).await
 }
 
@@ -61,7 +63,7 @@ pub(super) async fn command(caller: Caller, headers: HeaderMap, body: Body) -> R
     responses((status = 200, description = "A reply for each command", body = Vec<Answer>)))]
 pub(super) async fn pipeline(caller: Caller, headers: HeaderMap, body: Body) -> Result<Response, Failure> {
     let format = Format::of(&headers)?;
-    let body = caller.app.receive_json(body).await?;
+    let body = caller.receive_json(body).await?;
     let (mut accepted, mut refusals) = (Vec::new(), Vec::new());
     for command in commands(&body.value)? {
         refusals.push(check(&caller.app, &command).map(|()| accepted.push(command)).err());
@@ -78,13 +80,13 @@ pub(super) async fn pipeline(caller: Caller, headers: HeaderMap, body: Body) -> 
 
 /// Run commands as one transaction
 ///
-/// As between `MULTI` and `EXEC`, over any keys.
+/// As between `MULTI` and `EXEC`, over any keys. With several shards, they need one hash slot.
 #[utoipa::path(post, path = "/multi-exec", tag = "Upstash", params(Format),
     request_body(content = ref("#/components/schemas/Commands"), content_type = "application/json", example = json!([["DECRBY", "ada", 5], ["INCRBY", "grace", 5]])),
     responses((status = 200, description = "A reply for each command", body = Vec<Answer>)))]
 pub(super) async fn multi_exec(caller: Caller, headers: HeaderMap, body: Body) -> Result<Response, Failure> {
     let format = Format::of(&headers)?;
-    let body = caller.app.receive_json(body).await?;
+    let body = caller.receive_json(body).await?;
     let commands = commands(&body.value)?;
     commands.iter().try_for_each(|command| check(&caller.app, command))?;
     let mut channel = Channel::open(&caller, Database::ZERO);
@@ -108,26 +110,37 @@ pub(super) fn is_path_command(app: &App, method: &Method, target: &Uri) -> bool 
         && app.gateway.table.find(name.as_bytes()).is_some()
 }
 
-/// The words are the path's segments, then the body, then the query's names and values.
 pub(super) async fn path_command(
     caller: Caller,
     target: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Failure> {
+    let body = caller.receive(body).await?;
+    match path_words(&target, &body.value)? {
+        words if is_streaming(&words) => subscribe(caller, words).await,
+        words => run_one(&caller, &headers, words).await,
+    }
+}
+
+/// The words are the path's segments, then the body, then the query's names and values.
+fn path_words(target: &Uri, body: &Bytes) -> Result<Words, Problem> {
     let mut words = target.path().split('/').skip(1).map(path::decode).collect::<Result<Words, _>>()?;
-    let body = caller.app.receive(body).await?;
-    if STREAMING.iter().any(|name| words[0].eq_ignore_ascii_case(name.as_bytes())) {
-        return subscribe(&caller, words).await;
+    if is_streaming(&words) {
+        return Ok(words);
     }
-    if !body.value.is_empty() {
-        words.push(body.value.clone());
+    if !body.is_empty() {
+        words.push(body.clone());
     }
-    for (name, value) in path::parameters(&target).filter(|(name, _)| name != TOKEN_PARAMETER) {
+    for (name, value) in path::parameters(target).filter(|(name, _)| name != TOKEN_PARAMETER) {
         words.push(name);
         words.extend(value);
     }
-    run_one(&caller, &headers, words).await
+    Ok(words)
+}
+
+fn is_streaming(command: &Words) -> bool {
+    STREAMING.iter().any(|name| command[0].eq_ignore_ascii_case(name.as_bytes()))
 }
 
 async fn run_one(caller: &Caller, headers: &HeaderMap, command: Words) -> Result<Response, Failure> {
@@ -146,14 +159,14 @@ async fn respond(
     Ok(convert(held.amount(), || encode(held)).await?)
 }
 
-async fn subscribe(caller: &Caller, command: Words) -> Result<Response, Failure> {
-    let mut channel = Channel::open(caller, Database::ZERO);
+async fn subscribe(mut caller: Caller, command: Words) -> Result<Response, Failure> {
+    let mut channel = Channel::open(&caller, Database::ZERO);
     let first = Some(channel.call(command).await?).filter(|reply| *reply != Reply::Null);
-    let later = stream::unfold(channel.exchange, |mut exchange| async move {
+    let later = stream::unfold(channel.exchange.within(None), |mut exchange| async move {
         Some((answer::push_line(&*exchange.push().await?), exchange))
     });
     let lines = stream::iter([first.as_ref().map(answer::line)]).chain(later).flat_map(stream::iter);
-    let events = lines.map(|line| Event::default().data(line));
+    let events = lines.map(|line| Event::default().data(line)).take_until(caller.end_visit());
     Ok(sse::answer(&caller.app, events))
 }
 

@@ -1,5 +1,7 @@
 //! `/v1/batch`: several operations in one request.
 
+pub(in crate::rest) mod sharded;
+
 use std::collections::HashSet;
 
 use axum::body::Body;
@@ -16,11 +18,14 @@ use super::item::{Document, quoted};
 use super::keys::status;
 use super::store::{self, Operation};
 use super::value::{AnyValue, NewValue, Type};
+use crate::coordinator::OpError;
 use crate::rest::caller::Caller;
 use crate::rest::condition::Conditions;
+use crate::rest::errand::MISDIRECTED;
+use crate::rest::idempotency::{Idempotency, digest};
 use crate::rest::json::{self, Text};
 use crate::rest::path::{self, Selection};
-use crate::rest::problem::{Problem, ProblemDocument};
+use crate::rest::problem::{Kind, Problem, ProblemDocument};
 use crate::session::budget::Reserved;
 
 const OPERATIONS_MAX: usize = 10_000;
@@ -94,7 +99,8 @@ struct BatchResult {
 ///
 /// Each operation succeeds or fails on its own, and those on one key run in order. An atomic batch
 /// is a transaction over any keys: all conditions are judged first, and if one fails, nothing is
-/// done. A batch with a malformed operation is refused as a whole.
+/// done. A batch with a malformed operation is refused as a whole. With several shards, the keys of
+/// an atomic batch need one hash slot.
 #[utoipa::path(post, path = "/v1/batch", tag = "Keys", params(Selection),
     request_body(content = Batch, example = json!({"atomic": true, "operations": [
         {"op": "put", "key": "user:7", "value": "Ada", "if_none_match": "*"},
@@ -102,45 +108,90 @@ struct BatchResult {
     responses((status = 200, description = "The results", body = BatchResults), (status = 412)))]
 pub(in crate::rest) async fn run_batch(caller: Caller, target: Uri, body: Body) -> Result<Response, Problem> {
     let database = caller.app.database(&target)?;
-    let body = caller.app.receive_json(body).await?;
-    let batch: Batch = json::parse_object(&body.value)?;
-    if batch.operations.len() > OPERATIONS_MAX {
-        return Err(Problem::bad_request(format!("a batch has at most {OPERATIONS_MAX} operations")));
-    }
-    let parse = |(index, operation): (usize, BatchOperation)| {
-        let numbered =
-            |problem: Problem| Problem::new(problem.kind, format!("operation {index}: {}", problem.detail));
-        operation.parse(&caller, database).map_err(numbered)
-    };
-    let operations: Vec<_> = batch.operations.into_iter().enumerate().map(parse).collect::<Result<_, _>>()?;
+    let body = caller.receive_json(body).await?;
+    let (atomic, operations) = parse(&caller, database, &body.value)?;
 
-    let idempotency = caller.idempotency.map(|request| request.with(std::slice::from_ref(&body.value)));
-    let id = |nth| idempotency.map(|request| request.id(nth));
-    if let Some(id) = id(0).filter(|_| !batch.atomic && !operations.is_empty()) {
+    // A part of a batch uses the receipts of the whole one.
+    let errand = caller.arrival.as_ref().map(|arrival| &arrival.errand);
+    let place = |nth: usize| errand.and_then(|errand| errand.places.get(nth)).map_or(nth, |at| *at as usize);
+    let whole = errand.and_then(|errand| errand.digest[..].try_into().ok()).map(u128::from_be_bytes);
+    let idempotency = caller
+        .idempotency
+        .map(|request| request.with(whole.unwrap_or_else(|| digest(std::slice::from_ref(&body.value)))));
+    let first = operations.first().map(Operation::key);
+    let mut id = match idempotency.zip(first) {
+        Some((request, key)) => Some(request.id(&caller, 0, key).await?),
+        None => None,
+    };
+    if let Some(id) = id.take_if(|_| !atomic) {
         store::bind(&caller.app, id).await?;
     }
     let (mut answer, mut held) = (BatchResults::default(), Reserved::default());
     let mut operations = operations.into_iter().peekable();
     while operations.peek().is_some() {
         let mut seen = HashSet::new();
-        let mut fits = |next: &Operation| {
-            batch.atomic || (seen.len() < CONCURRENT_MAX && seen.insert(next.key().clone()))
-        };
+        let mut fits =
+            |next: &Operation| atomic || (seen.len() < CONCURRENT_MAX && seen.insert(next.key().clone()));
         let group: Vec<_> = std::iter::from_fn(|| operations.next_if(&mut fits)).collect();
         let keys: Vec<_> = group.iter().map(|operation| operation.key().clone()).collect();
-        let outcomes: Vec<_> = match batch.atomic {
-            true => store::all(&caller, group, id(0)).await?.into_iter().map(Ok).collect(),
+        let outcomes: Vec<_> = match atomic {
+            true => store::all(&caller, group, id.take()).await?.into_iter().map(Ok).collect(),
             false => {
-                let numbered = group.into_iter().zip(answer.results.len() + 1..);
-                join_all(numbered.map(|(operation, nth)| store::one(&caller, operation, id(nth)))).await
+                let numbered = group.into_iter().zip(answer.results.len()..);
+                join_all(
+                    numbered.map(|(operation, nth)| run_one(&caller, operation, idempotency, place(nth))),
+                )
+                .await
             }
         };
         for (key, outcome) in keys.iter().zip(outcomes) {
             let result = outcome.and_then(|done| BatchResult::of(&caller, key, &done, &mut held));
-            answer.results.push(result.unwrap_or_else(BatchResult::from));
+            answer.results.push(result.unwrap_or_else(|problem| match problem.kind {
+                Kind::Loading if is_elsewhere(&caller, key) => {
+                    BatchResult { status: MISDIRECTED.as_u16(), ..BatchResult::default() }
+                }
+                _ => problem.into(),
+            }));
         }
     }
     Ok(json::answer(&answer, held))
+}
+
+/// Returns whether the batch is atomic, and its operations.
+fn parse(caller: &Caller, database: Database, body: &[u8]) -> Result<(bool, Vec<Operation>), Problem> {
+    let batch: Batch = json::parse_object(body)?;
+    if batch.operations.len() > OPERATIONS_MAX {
+        return Err(Problem::bad_request(format!("a batch has at most {OPERATIONS_MAX} operations")));
+    }
+    let parse = |(index, operation): (usize, BatchOperation)| {
+        let numbered =
+            |problem: Problem| Problem::new(problem.kind, format!("operation {index}: {}", problem.detail));
+        operation.parse(caller, database).map_err(numbered)
+    };
+    Ok((batch.atomic, batch.operations.into_iter().enumerate().map(parse).collect::<Result<_, _>>()?))
+}
+
+/// Once this holds for a key it stays so, which keeps that key's operations in order.
+fn is_elsewhere(caller: &Caller, key: &Key) -> bool {
+    caller.is_shard_leaving() || !caller.coordinator().partitions().has(key.partition())
+}
+
+/// Runs the operation at this place of a batch that is not atomic.
+async fn run_one(
+    caller: &Caller,
+    operation: Operation,
+    idempotency: Option<Idempotency>,
+    place: usize,
+) -> Result<Done, Problem> {
+    let key = operation.key();
+    if is_elsewhere(caller, key) {
+        return Err(OpError::Loading.into());
+    }
+    let id = match idempotency {
+        Some(request) => Some(Box::pin(request.id(caller, place + 1, key)).await?),
+        None => None,
+    };
+    store::one(caller, operation, id).await
 }
 
 impl BatchOperation {

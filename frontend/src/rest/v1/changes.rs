@@ -48,7 +48,7 @@ struct ChangesQuery {
     responses((status = 200, description = "Server-sent events, without end", content_type = "text/event-stream"),
         (status = 429)))]
 pub(in crate::rest) async fn follow_changes(
-    caller: Caller,
+    mut caller: Caller,
     target: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -61,20 +61,21 @@ pub(in crate::rest) async fn follow_changes(
     let from =
         from.map(|id| Cursor::parse(&id).ok_or_else(|| Problem::bad_request("this is no id of an event")));
     let from = from.transpose()?;
-    let workers = app.coordinator.engine().inspect();
+    let workers = caller.coordinator().engine().inspect();
     let workers = workers.ok_or_else(|| Problem::new(Kind::UnknownPath, "this store has no journals"))?;
     let permit = app.feeds.clone().try_acquire_owned();
     let _permit = permit
         .map_err(|_| Problem::new(Kind::TooManyFeeds, format!("{FEEDS_MAX} feeds are open already")))?;
-    let feed = Feed::open(app.coordinator.clone(), workers, filter, from).await?;
+    let feed = Feed::open(caller.coordinator().clone(), workers, filter, from).await?;
 
+    let leaving = caller.end_visit();
     let follower = Follower { caller, feed, quiet_since: None, _permit };
     let events = stream::unfold(follower, |mut follower| async move {
         // The feed ends when its user is deleted or loses the permission.
         follower.caller.may("scan", None).then_some(())?;
         Some((follower.next().await, follower))
     });
-    Ok(sse::answer(&app, events.flat_map(stream::iter)))
+    Ok(sse::answer(&app, events.flat_map(stream::iter).take_until(leaving)))
 }
 
 struct Follower {

@@ -19,7 +19,7 @@ use crate::rest::json::{self, JSON};
 use crate::rest::path::{Selection, WriteQuery};
 use crate::rest::problem::Problem;
 
-const PREFIX: &str = "/v1/kv/";
+pub(in crate::rest) const PREFIX: &str = "/v1/kv/";
 /// The body is a [`TypedValue`], and not the value's own bytes.
 const TYPED: &str = "application/vnd.tercet+json";
 
@@ -108,17 +108,17 @@ pub(in crate::rest) async fn put_value(caller: Caller, request: Request) -> Resu
     let conditions = Conditions::of(&request.headers)?;
     refuse_encoded(&request.headers)?;
     let media_type = request.headers.get(header::CONTENT_TYPE);
-    let (value, body) =
-        if media_type.is_some_and(|sent| is_media_type(sent.to_str().unwrap_or_default(), TYPED)) {
-            let body = caller.app.receive_json(body).await?;
-            let typed: TypedValue = json::parse_object(&body.value)?;
-            (NewValue::parse(typed.r#type, &typed.value, typed.content_type.as_deref())?, body)
-        } else {
-            let body = caller.app.receive(body).await?;
-            (NewValue::string(body.value.clone(), media_type.map(HeaderValue::as_bytes))?, body)
-        };
-    let id = caller.command_id(std::slice::from_ref(&body.value));
-    acknowledge(store::one(&caller, Operation::put(&caller, key, conditions, value, ttl)?, id).await?)
+    let (value, body) = if is_typed(&request.headers) {
+        let body = caller.receive_json(body).await?;
+        let typed: TypedValue = json::parse_object(&body.value)?;
+        (NewValue::parse(typed.r#type, &typed.value, typed.content_type.as_deref())?, body)
+    } else {
+        let body = caller.receive(body).await?;
+        (NewValue::string(body.value.clone(), media_type.map(HeaderValue::as_bytes))?, body)
+    };
+    let put = Operation::put(&caller, key, conditions, value, ttl)?;
+    let id = caller.command_id(put.key(), std::slice::from_ref(&body.value)).await?;
+    acknowledge(store::one(&caller, put, id).await?)
 }
 
 /// Delete a key
@@ -127,14 +127,15 @@ pub(in crate::rest) async fn put_value(caller: Caller, request: Request) -> Resu
 pub(in crate::rest) async fn delete_value(caller: Caller, request: Request) -> Result<Response, Problem> {
     let (request, _) = request.into_parts();
     let key = caller.app.key(PREFIX, &request.uri)?;
-    acknowledge(
-        store::one(
-            &caller,
-            Operation::delete(&caller, key, Conditions::of(&request.headers)?)?,
-            caller.command_id(&[]),
-        )
-        .await?,
-    )
+    let delete = Operation::delete(&caller, key, Conditions::of(&request.headers)?)?;
+    let id = caller.command_id(delete.key(), &[]).await?;
+    acknowledge(store::one(&caller, delete, id).await?)
+}
+
+pub(in crate::rest) fn is_typed(headers: &HeaderMap) -> bool {
+    headers
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|sent| is_media_type(sent.to_str().unwrap_or_default(), TYPED))
 }
 
 pub(super) fn status(done: &Done) -> Result<StatusCode, Problem> {

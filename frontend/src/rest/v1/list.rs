@@ -6,6 +6,7 @@ use axum::response::Response;
 use http::Uri;
 use serde::{Deserialize, Serialize};
 use tercet_common::{KeyFilter, ListedKey, PartitionId};
+use tokio::time::timeout;
 use utoipa::{IntoParams, ToSchema};
 
 use super::item::Document;
@@ -59,7 +60,15 @@ pub(in crate::rest) async fn list_keys(caller: Caller, target: Uri) -> Result<Re
 
     let (mut keys, mut bytes, started) = (Vec::new(), 0, Instant::now());
     while let Some(from) = next {
-        let page = caller.app.coordinator.keys(from, limit - keys.len(), filter.clone()).await?;
+        let (shard, wanted) = (caller.coordinator(), limit - keys.len());
+        let page = if shard.partitions().has(from.partition) {
+            shard.keys_onward(from, wanted, filter.clone()).await?
+        } else {
+            // If that shard does not answer, the client's next request waits for it.
+            let page = timeout(PAGE_TIME, caller.elsewhere(shard.keys_anywhere(from, wanted, &filter)));
+            let Ok(Ok(page)) = page.await else { break };
+            page
+        };
         bytes += page.keys.iter().map(ListedKey::weight).sum::<usize>();
         keys.extend(page.keys);
         next = page.next;

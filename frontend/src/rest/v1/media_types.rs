@@ -4,7 +4,11 @@
 //! database, written in one transaction with the value. The record holds a hash of the value, so
 //! it stops applying when a Redis client writes other bytes, and Redis commands need not know of
 //! it. A sweep removes the records of keys that are gone.
+//!
+//! Once the cluster has had shards, records lie in their keys' partitions. An older one stays where it is
+//! until a transaction needs it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -13,11 +17,13 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tercet_commands::Entry;
 use tercet_common::{Content, Database, Key, PARTITIONS, PartitionId, Row, Value};
+use tercet_core::transactions::names;
 use tokio::time::{Instant, sleep};
 
 use crate::coordinator::snapshot::media_types::described_key;
-use crate::coordinator::{Change, Coordinator, OpError, RowId, ScanFilter};
+use crate::coordinator::{Change, CommitError, Coordinator, OpError, RowId, ScanFilter};
 use crate::rest::body::OCTET_STREAM;
+use crate::rest::caller::Caller;
 use crate::rest::json::{self, Text};
 use crate::rest::problem::Problem;
 
@@ -49,8 +55,28 @@ pub(super) fn parse(sent: &[u8]) -> Result<Option<String>, Problem> {
     Ok((!is_default).then(|| String::from_utf8_lossy(sent).into_owned()))
 }
 
-pub(super) fn record_key(key: &Key) -> Key {
-    Key::new(Database::MEDIA_TYPES, key.hash().0.to_vec()).expect("a hash is short")
+/// The key's record under its old name, if the cluster has had shards. It counts if there is no other.
+pub(super) async fn old_record(caller: &Caller, key: &Key) -> Result<Option<Arc<Row>>, OpError> {
+    match caller.app.gateway.failover.was_resharded() {
+        true => Box::pin(caller.old_record(&names::media_type(key, false))).await,
+        false => Ok(None),
+    }
+}
+
+/// Moves the key's old record into the key's partition. Every transaction on the record comes after this, so
+/// it cannot uncover the old one by deleting the new one.
+pub(super) async fn adopt(caller: &Caller, key: &Key) -> Result<(), OpError> {
+    let Some(old) = old_record(caller, key).await? else { return Ok(()) };
+    let (name, _writing) = (&names::media_type(key, true), caller.app.record_writes.begin(key));
+    let copy = || async move {
+        let transaction = caller.coordinator().begin(vec![name.clone()]).await?;
+        // Read again under the lock: another request may have moved the record, and then deleted it.
+        let old = old_record(caller, key).await?.filter(|_| transaction.get(name).is_none());
+        let change = old.map(|old| (name.clone(), Change::Write(old.content.clone())));
+        transaction.commit(Vec::from_iter(change)).await.map_err(CommitError::refusal)
+    };
+    Box::pin(caller.prepare(copy)).await?;
+    caller.prepare(|| caller.app.coordinator.set(old.key.clone(), Content::Tombstone)).await.map(drop)
 }
 
 pub(super) fn record(key: &Key, value: &[u8], media_type: &str) -> Bytes {
@@ -186,6 +212,7 @@ mod tests {
     #[tokio::test]
     async fn a_sweep_removes_only_the_records_of_absent_keys() {
         let coordinator = Coordinator::new(MemoryEngine::new());
+        let record_key = |key: &Key| names::media_type(key, false);
         let gone = Key::new(Database::ZERO, "k").unwrap();
         let kept = gone.clone().within(Database::new(3).unwrap());
         coordinator.set(kept.clone(), Content::string("v", None)).await.unwrap();

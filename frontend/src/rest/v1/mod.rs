@@ -10,5 +10,6 @@ mod item;
 pub(super) mod keys;
 pub(super) mod list;
 pub(super) mod media_types;
+pub(super) mod resume;
 mod store;
 mod value;

@@ -7,10 +7,11 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use tercet_commands::{Args, Call, CommandError, Entry, Part, Reply};
 use tercet_common::{Key, Row};
+use tercet_core::transactions::names;
 
 use super::done::Done;
 use super::item::{Item, JSON_TAG_SUFFIX};
-use super::media_types::{self, record_key};
+use super::media_types;
 use super::value::NewValue;
 use crate::coordinator::{OpError, check_loadable, with_pages};
 use crate::receipts::CommandId;
@@ -18,6 +19,7 @@ use crate::rest::App;
 use crate::rest::caller::Caller;
 use crate::rest::channel::Words;
 use crate::rest::condition::{Conditions, Verdict};
+use crate::rest::idempotency::reply_in;
 use crate::rest::problem::{Kind, Problem};
 use crate::runner::atomic::{self, Keys};
 use crate::runner::draft::Draft;
@@ -53,7 +55,7 @@ impl Operation {
             caller.permit("get", Some(&key))?;
         }
         Ok(Self {
-            record: record_key(&key),
+            record: names::media_type(&key, caller.app.gateway.failover.was_resharded()),
             key,
             conditions,
             action,
@@ -181,10 +183,13 @@ fn call(app: &App, command: &'static str, key: &Key, mut arguments: Words) -> Re
 
 /// Starts reading a record, unless the frontend remembers that there is none. That needs no proof:
 /// a record is written along with its value, and the caller goes on to read or write the value.
-fn read_record(app: &App, record: &Key) -> impl Future<Output = Result<Option<Arc<Row>>, OpError>> + use<> {
-    match app.coordinator.engine().remembers_absence(record) {
+fn read_record(
+    caller: &Caller,
+    record: &Key,
+) -> impl Future<Output = Result<Option<Arc<Row>>, OpError>> + use<> {
+    match caller.coordinator().engine().remembers_absence(record) {
         true => std::future::ready(Ok(None)).left_future(),
-        false => app.coordinator.get(record.clone()).right_future(),
+        false => caller.coordinator().get(record.clone()).right_future(),
     }
 }
 
@@ -202,9 +207,11 @@ pub(super) async fn one(
             let _permit = caller.admit("get", Some(&operation.key), 0).await?;
             app.coordinator.hub().accessed(&operation.key);
             let overlapped = app.record_writes.watch(&operation.key);
-            let value = app.coordinator.get(operation.key.clone());
-            let record = read_record(app, &operation.record);
-            let (value, record) = (value.await?, record.await?);
+            let value = caller.coordinator().get(operation.key.clone());
+            // The old record goes first: it is only deleted once the new one is there.
+            let old_record = media_types::old_record(caller, &operation.key).await?;
+            let record = read_record(caller, &operation.record);
+            let (value, record) = (value.await?, record.await?.or(old_record));
             if !overlapped() {
                 if value.is_some() {
                     caller.permit_value(
@@ -222,10 +229,11 @@ pub(super) async fn one(
             }
         }
         Action::Put { .. } | Action::Delete => {
+            media_types::adopt(caller, &operation.key).await?;
             let permit = admit(caller, std::slice::from_ref(&operation)).await?;
             // A record that appears after this look is for other bytes, or for an equal value that
             // may as well have been written last.
-            if read_record(app, &operation.record).await?.is_none() {
+            if read_record(caller, &operation.record).await?.is_none() {
                 operation.record_call = None;
                 return Ok(transact(caller.clone(), permit, vec![operation], id).await?.remove(0));
             }
@@ -240,6 +248,15 @@ pub(super) async fn all(
     operations: Vec<Operation>,
     id: Option<CommandId>,
 ) -> Result<Vec<Done>, Problem> {
+    if caller.app.coordinator.shards().is_some()
+        && operations.iter().any(|it| it.key.slot() != operations[0].key.slot())
+    {
+        return Box::pin(across_slots(caller, id, operations.len())).await;
+    }
+    let keys: Vec<_> = operations.iter().map(|operation| operation.key.clone()).collect();
+    for key in keys {
+        media_types::adopt(caller, &key).await?;
+    }
     let permit = admit(caller, &operations).await?;
     let (app, caller) = (caller.app.clone(), caller.clone());
     // A task of its own, because the commit goes on when the client leaves.
@@ -249,6 +266,19 @@ pub(super) async fn all(
         transact(caller, permit, operations, id).await
     })));
     task.await.map_err(|_| OpError::Uncertain)?
+}
+
+/// Refuses a transaction, unless it repeats one that was applied while the cluster had one shard.
+async fn across_slots(caller: &Caller, id: Option<CommandId>, count: usize) -> Result<Vec<Done>, Problem> {
+    if let Some(id) = id
+        && let Some(key) = id.key()
+        && let Some(receipt) = reply_in(&id, caller.coordinator().get(key.clone()).await?).await?
+    {
+        return from_receipt(receipt, count);
+    }
+    Err(Problem::bad_request(
+        "with several shards, the keys of an atomic batch need one hash slot: give them the same {tag}",
+    ))
 }
 
 /// Admits one or more operations together: as a put if there is one, or else as a write if any writes.
@@ -323,6 +353,10 @@ fn from_receipt(receipt: Reply, count: usize) -> Result<Vec<Done>, Problem> {
 
 /// Binds an `Idempotency-Key` to a request of several transactions, before any of them runs.
 pub(super) async fn bind(app: &App, id: CommandId) -> Result<(), Problem> {
+    if app.gateway.failover.was_resharded() {
+        // Making the id has done it.
+        return Ok(());
+    }
     let bind = move |draft: &mut Draft| {
         draft.find_receipt(&id)?.map_or_else(|| draft.record(&id, &Reply::OK), |_| Ok(()))
     };

@@ -31,7 +31,7 @@ const UNSERVED: &str = "CLUSTERDOWN Hash slot not served";
 /// The shard in which a command runs.
 pub(super) struct Stay {
     pub(super) visit: Visit,
-    /// `None` for a script without keys.
+    /// `None` if the command does not follow its shard: a script without keys, or one of an HTTP request.
     slot: Option<u16>,
 }
 
@@ -102,6 +102,8 @@ impl Spread {
 #[derive(Default)]
 pub(super) struct Routing {
     pub(super) spread: Spread,
+    /// All commands run here, even while the shard is leaving: it waits for this very visit.
+    pub(super) within: Option<Visit>,
     /// A command has waited in vain under this map, so the rest of its pipeline does not wait.
     given_up: Weak<ShardMap>,
     /// The shard subscriptions agree with this map.
@@ -133,6 +135,9 @@ impl Routing {
             None => slot_of(entry, words)?,
         };
         search.slot = Some(named);
+        if let Some(visit) = self.within.clone() {
+            return Ok(Route::Shard(Stay { visit, slot: None }));
+        }
         let watched = queue.map(|_| session.watching.slots()).unwrap_or_default();
         let (slot, map) = (named.or(watched.first().copied()), shards.map());
         let found = match slot.map(|slot| (slot, map.find(PartitionId::of_slot(slot)))) {

@@ -158,6 +158,14 @@ impl ScriptHost {
                 self.database = database;
                 Ok(Reply::OK)
             }),
+            // An HTTP client cannot know that it would see only one frontend's keys.
+            (name, _)
+                if Keyspace::serves(name)
+                    && gateway.coordinator.shards().is_some()
+                    && self.session.client.peer.ip().is_none() =>
+            {
+                Ok(Reply::Error("ERR a script cannot list, count or flush the keys of several shards".into()))
+            }
             (name, _) if Keyspace::serves(name) => keyspace.call(name, args.rest()),
             (_, Some(Handler::Data(run))) if entry.has(Flag::PubSub) => {
                 scope.wait(runner::batch::finish(run(coordinator, args)))

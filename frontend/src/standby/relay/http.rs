@@ -1,5 +1,5 @@
 //! Routes HTTP requests. A standby forwards each as a gRPC call of its own, with both bodies
-//! streamed.
+//! streamed. With several shards, the gateway makes errands of them for [`super::courier`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,16 +10,21 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use hyper::body::{Body as _, Frame, SizeHint};
+use prost::Message;
 use tercet_proto::frontends::{HttpHead, HttpHeader, HttpPart};
 use tonic::{Status, Streaming};
 
+use super::courier;
 use super::uplink::Uplink;
+use crate::peer::Peer;
 use crate::rest::api::{self, Forwarded};
+use crate::rest::errand::{Courier, Errand};
 use crate::session::failover::HOLD;
 use crate::standby::{Route, Shared};
 
@@ -54,7 +59,7 @@ pub(in crate::standby) async fn serve(shared: Arc<Shared>, request: Request) -> 
 /// Answers a request that a standby has received. If this frontend has left service meanwhile, it
 /// passes the request on in turn.
 pub(in crate::standby) async fn serve_forwarded(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     mut parts: Streaming<HttpPart>,
 ) -> Result<impl Stream<Item = HttpPart> + Send + use<>, Status> {
     let request = parts.message().await?.and_then(|first| {
@@ -64,14 +69,18 @@ pub(in crate::standby) async fn serve_forwarded(
         *request.uri_mut() = head.target.parse().ok()?;
         *request.headers_mut() = headers_from_wire(head.headers)?;
         request.extensions_mut().insert(Forwarded { is_listener_loopback: head.is_listener_loopback });
-        Some(request)
+        Some((request, head.errand.map(Errand::decode).transpose().ok()?))
     });
-    let request = request.ok_or_else(|| Status::invalid_argument("malformed HTTP request"))?;
-    let (head, body) = route(shared, request).await.into_parts();
+    let (request, errand) = request.ok_or_else(|| Status::invalid_argument("malformed HTTP request"))?;
+    let response = match errand {
+        Some(errand) => courier::accept(shared, errand, request).await,
+        None => route(shared, request).await,
+    };
+    let (head, body) = response.into_parts();
     Ok(to_parts(HttpHead { status: head.status.as_u16().into(), ..HttpHead::default() }, &head.headers, body))
 }
 
-async fn route(shared: &Shared, request: Request) -> Response {
+async fn route(shared: &Arc<Shared>, request: Request) -> Response {
     let (head, mut body) = request.into_parts();
     let mut routes = shared.route.subscribe();
     loop {
@@ -80,6 +89,12 @@ async fn route(shared: &Shared, request: Request) -> Response {
             Route::Local(gateways) if gateways.resp.failover.holds(Instant::now()) => {
                 tokio::time::sleep(HOLD).await;
                 continue;
+            }
+            // Only its errands count as requests, so it can outlast these gateways.
+            Route::Local(gateways) if gateways.resp.coordinator.shards().is_some() => {
+                let mut request = Request::from_parts(head, body);
+                request.extensions_mut().insert::<Arc<dyn Courier>>(shared.clone());
+                return gateways.rest.call(request).await;
             }
             Route::Local(gateways) | Route::Loading(gateways) => {
                 let _under_way = gateways.requests.token();
@@ -109,21 +124,47 @@ async fn route(shared: &Shared, request: Request) -> Response {
 
 /// `None` if the active frontend was lost before it answered.
 async fn forward(shared: &Shared, uplink: Arc<Uplink>, request: &Parts, body: Body) -> Option<Response> {
+    let answered = call(&uplink.peer, request_parts(shared, request, None, body));
+    let (head, parts) = uplink.lost.run_until_cancelled(answered).await?.ok()?;
+    response(shared, head, parts.take_until(async move { uplink.lost().await }).boxed())
+}
+
+pub(super) fn request_parts(
+    shared: &Shared,
+    request: &Parts,
+    errand: Option<&Errand>,
+    body: Body,
+) -> BoxStream<'static, HttpPart> {
     let is_listener_loopback = match request.extensions.get::<Forwarded>() {
         Some(forwarded) => forwarded.is_listener_loopback,
         None => shared.config.rest_listen.ip().to_canonical().is_loopback(),
     };
     let (method, target) = (request.method.to_string(), request.uri.to_string());
-    let head = HttpHead { method, target, is_listener_loopback, ..HttpHead::default() };
-    let call = uplink.peer.request(to_parts(head, &request.headers, body));
-    let mut client = uplink.peer.client();
-    let answered = async move {
-        let mut parts = client.forward(call).await.ok()?.into_inner();
-        Some((parts.message().await.ok()??.head?, parts))
-    };
-    let (head, parts) = uplink.lost.run_until_cancelled(answered).await??;
+    let errand = errand.map(|errand| errand.encode_to_vec().into());
+    let head = HttpHead { method, target, is_listener_loopback, errand, ..HttpHead::default() };
+    to_parts(head, &request.headers, body).boxed()
+}
+
+/// Returns the head of the answer, and its other parts.
+pub(super) fn call(
+    peer: &Peer,
+    request: impl Stream<Item = HttpPart> + Send + 'static,
+) -> BoxFuture<'static, Result<(HttpHead, Streaming<HttpPart>), Status>> {
+    let (mut client, request) = (peer.client(), peer.request(request));
+    Box::pin(async move {
+        let mut parts = client.forward(request).await?.into_inner();
+        let head = parts.message().await?.and_then(|first| first.head);
+        Ok((head.ok_or_else(|| Status::aborted("the answer has no head"))?, parts))
+    })
+}
+
+/// `None` if the head is malformed.
+pub(super) fn response(
+    shared: &Shared,
+    head: HttpHead,
+    mut parts: BoxStream<'static, Result<HttpPart, Status>>,
+) -> Option<Response> {
     let headers = headers_from_wire(head.headers)?;
-    let mut parts = parts.take_until(async move { uplink.lost().await }).boxed();
     if headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream") {
         // It never ends by itself, and would hold up a shutdown.
         parts = parts.take_until(shared.closing.clone().cancelled_owned()).boxed();

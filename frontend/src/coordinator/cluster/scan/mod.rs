@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tercet_common::{Database, PARTITIONS, PartitionId, Partitions, Row, UnixMillis};
+use tercet_common::{Database, PARTITIONS, PartitionId, Row, UnixMillis};
 use tercet_core::WorkerIx;
 use tercet_core::op::ReadLevel;
 use tercet_proto::v1;
@@ -244,7 +244,7 @@ pub(super) async fn worker_page(
         with_data: true,
         first_database: database.get().into(),
         last_database: database.get().into(),
-        ..pages::request(from, Partitions::ALL, limit.min(PAGE_ROWS_MAX))
+        ..pages::request(from, cluster.partitions, limit.min(PAGE_ROWS_MAX))
     };
     let mut page =
         page(link.clone(), request).await.map_err(|error| WorkerReadError::Failed(worker, error))?;

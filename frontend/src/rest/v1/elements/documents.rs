@@ -34,7 +34,7 @@ impl Collection {
     }
 
     async fn write(mut self, command: &'static str, body: Body) -> Result<StatusCode, Problem> {
-        let (path, body) = (self.path()?, self.caller.app.receive(body).await?);
+        let (path, body) = (self.path()?, self.caller.receive(body).await?);
         found(self.run(command, vec![path, body.value]).await?).map(|_| StatusCode::NO_CONTENT)
     }
 }

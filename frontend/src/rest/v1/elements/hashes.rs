@@ -46,7 +46,7 @@ pub(in crate::rest) async fn get_field(mut hash: Collection) -> Result<Response,
     request_body(content_type = "application/octet-stream"),
     responses((status = 201, description = "Added"), (status = 204, description = "Replaced"), (status = 409)))]
 pub(in crate::rest) async fn put_field(mut hash: Collection, body: Body) -> Result<StatusCode, Problem> {
-    let body = hash.caller.app.receive(body).await?;
+    let body = hash.caller.receive(body).await?;
     hash.run("hset", vec![hash.element.clone(), body.value]).await.map(stored)
 }
 

@@ -50,7 +50,7 @@ pub(in crate::rest) async fn push_items(mut list: Collection, body: Body) -> Res
         Some(End::Front) => "lpush",
         Some(End::Back) | None => "rpush",
     };
-    let body = list.caller.app.receive_json(body).await?;
+    let body = list.caller.receive_json(body).await?;
     let items = json::parse::<Vec<Text>>(&body.value)?.into_iter().map(|item| item.0).collect();
     let length = if let Reply::Integer(length) = list.run(command, items).await? { length } else { 0 };
     Ok(list.json(&Length { length }))
@@ -83,6 +83,6 @@ pub(in crate::rest) async fn get_item(mut list: Collection) -> Result<Response, 
     request_body(content_type = "application/octet-stream"),
     responses((status = 204, description = "Replaced"), (status = 404), (status = 409)))]
 pub(in crate::rest) async fn put_item(mut list: Collection, body: Body) -> Result<StatusCode, Problem> {
-    let body = list.caller.app.receive(body).await?;
+    let body = list.caller.receive(body).await?;
     list.run("lset", vec![list.element.clone(), body.value]).await.map(|_| StatusCode::NO_CONTENT)
 }

@@ -49,8 +49,7 @@ impl FromRequestParts<Arc<App>> for Collection {
             return Err(Problem::bad_request("elements have no ETags; conditions are for /v1/kv/{key}"));
         }
         let caller = Caller::from_request_parts(parts, app).await?;
-        let segment = |index| path::decode(parts.uri.path().split('/').nth(index).unwrap_or_default());
-        let (key, element) = (segment(3)?, segment(5)?);
+        let (key, element) = (path::segment(&parts.uri, 3)?, path::segment(&parts.uri, 5)?);
         Ok(Self { caller, target: parts.uri.clone(), key, element, held: Reserved::default() })
     }
 }
@@ -58,8 +57,9 @@ impl FromRequestParts<Arc<App>> for Collection {
 impl Collection {
     /// Runs `command key arguments…`.
     async fn run(&mut self, command: &'static str, arguments: Words) -> Result<Reply, Problem> {
-        let mut channel = Channel::open(&self.caller, self.caller.app.database(&self.target)?);
-        channel.exchange.id = self.caller.command_id(&arguments);
+        let key = path::key(self.caller.app.database(&self.target)?, self.key.clone())?;
+        let mut channel = Channel::open(&self.caller, key.database());
+        channel.exchange.id = self.caller.command_id(&key, &arguments).await?;
         let reply =
             channel.call([command.into(), self.key.clone()].into_iter().chain(arguments).collect()).await;
         self.held = channel.close();

@@ -45,7 +45,7 @@ pub(in crate::rest) async fn list_entries(mut stream: Collection) -> Result<Resp
     request_body(content = StreamEntry, example = json!({"fields": [["celsius", "21.5"]]})),
     responses((status = 201, description = "Added", body = EntryId), (status = 409)))]
 pub(in crate::rest) async fn add_entry(mut stream: Collection, body: Body) -> Result<Response, Problem> {
-    let body = stream.caller.app.receive_json(body).await?;
+    let body = stream.caller.receive_json(body).await?;
     let id = string(stream.run("xadd", json::parse_object::<StreamEntry>(&body.value)?.words()?).await?);
     Ok((StatusCode::CREATED, stream.json(&EntryId { id })).into_response())
 }

@@ -54,7 +54,7 @@ pub(in crate::rest) async fn get_score(mut set: Collection) -> Result<Response, 
     request_body(content = Score, example = json!(1.5)),
     responses((status = 201, description = "Added"), (status = 204, description = "Replaced"), (status = 409)))]
 pub(in crate::rest) async fn put_score(mut set: Collection, body: Body) -> Result<StatusCode, Problem> {
-    let score: Score = json::parse(&set.caller.app.receive_json(body).await?.value)?;
+    let score: Score = json::parse(&set.caller.receive_json(body).await?.value)?;
     set.run("zadd", vec![score.word(), set.element.clone()]).await.map(stored)
 }
 

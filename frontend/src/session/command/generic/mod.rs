@@ -2,7 +2,7 @@
 
 pub(crate) mod flush;
 pub(super) mod keys;
-mod scan;
+pub(crate) mod scan;
 pub(crate) mod swapdb;
 
 use super::Spec;

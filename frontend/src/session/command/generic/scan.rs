@@ -106,6 +106,16 @@ impl Cursor {
     }
 }
 
+/// Where a scan goes on. `None` for a cursor that was never given out.
+pub(crate) fn partition_of(cursor: &[u8]) -> Option<PartitionId> {
+    Some(Cursor::parse(cursor).ok()?.place.position()?.partition)
+}
+
+/// The cursor before the first key of a partition.
+pub(crate) fn cursor_at(id: PartitionId) -> u64 {
+    Cursor { place: Place::before(RowId::start_of(id)), number: 0 }.as_number()
+}
+
 struct Options {
     pattern: Option<Bytes>,
     count: usize,
@@ -163,7 +173,8 @@ fn run(coordinator: &Coordinator, mut args: Args) -> Result<Pending, CommandErro
         return Ok(Pending::Ready(reply(Cursor::ZERO, Vec::new())));
     };
     let now = Instant::now();
-    let is_here = |at| Place::before(at) == cursor.place;
+    // A scan of one shard ends elsewhere than one of the whole frontend, so they share no pages.
+    let is_here = |at| Place::before(at) == cursor.place && !coordinator.is_of_shard();
     let ahead = coordinator.ahead().take(cursor.number, &filter, is_here, now);
     let mut scan = Scan { cursor, began: now, options, filter, ahead, last: cursor.place, found: Vec::new() };
     if let Some(next) = scan.take(now) {
@@ -238,6 +249,7 @@ impl Scan {
     /// Keeps what is left for the next call.
     fn end(self, coordinator: &Coordinator, next: Place) -> Reply {
         let cursor = match self.ahead {
+            _ if coordinator.is_of_shard() => Cursor { place: next, number: 0 },
             Some(page) if next != Place::START => {
                 let number = match self.cursor {
                     Cursor::ZERO => coordinator.ahead().begin(self.began),

@@ -1,0 +1,140 @@
+//! Takes the errands of HTTP requests to their shards.
+//!
+//! An errand makes one hop. A frontend that does not serve its shard answers 421 and has done nothing, and
+//! the sender looks again. So errands cannot circle, whatever the frontends believe.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use futures_util::future::{BoxFuture, ready};
+use futures_util::{StreamExt, TryStreamExt};
+use tercet_common::PartitionId;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::http::{call, request_parts, response};
+use super::uplink::Uplink;
+use crate::coordinator::OpError;
+use crate::coordinator::shards::{Destination, Neighbour, Shards, Visit};
+use crate::rest::errand::{Arrival, Courier, Errand, MISDIRECTED, Parcel};
+use crate::standby::instance::Gateways;
+use crate::standby::{Route, Shared};
+
+const RETRY_MIN: Duration = Duration::from_millis(5);
+const RETRY_MAX: Duration = Duration::from_millis(50);
+
+enum Target {
+    Here(Arc<Gateways>, TaskTrackerToken, Option<Visit>),
+    There(Remote),
+}
+
+enum Remote {
+    Neighbour(Arc<Shards>, PartitionId, Arc<Neighbour>),
+    /// The shards have been merged since the request came.
+    Active(Arc<Uplink>),
+}
+
+/// `None` while the errand's shard is on its way.
+fn target(shared: &Shared, errand: &Errand) -> Option<Target> {
+    let gateways = match shared.route.borrow().clone() {
+        Route::Local(gateways) if !gateways.resp.failover.holds(Instant::now()) => gateways,
+        Route::Relay(uplink) if !uplink.is_lost() => return Some(Target::There(Remote::Active(uplink))),
+        _ => return None,
+    };
+    let visit = match gateways.resp.coordinator.shards().zip(errand.destination()) {
+        None => None,
+        Some((shards, id)) => match shards.map().find(id)? {
+            Destination::Here(visit) => Some(visit),
+            Destination::There(other) => {
+                return Some(Target::There(Remote::Neighbour(shards.clone(), id, other)));
+            }
+        },
+    };
+    let under_way = gateways.requests.token();
+    (!gateways.requests.is_closed()).then_some(Target::Here(gateways, under_way, visit))
+}
+
+/// Answers the errand of another frontend.
+pub(super) async fn accept(shared: &Shared, errand: Errand, request: Request) -> Response {
+    if let Some(Target::Here(gateways, _under_way, visit)) = target(shared, &errand) {
+        return gateways.rest.run_errand(request, Arrival { errand, visit, body: None }).await;
+    }
+    // An unread body resets its stream, and many resets close the connection.
+    let _ = request.into_body().into_data_stream().try_for_each(|_| ready(Ok(()))).await;
+    MISDIRECTED.into_response()
+}
+
+impl Courier for Shared {
+    fn deliver<'a>(&'a self, parcel: &'a Parcel) -> BoxFuture<'a, Result<Response, OpError>> {
+        Box::pin(async move {
+            let (mut waiting_since, mut pause, mut error) = (None, RETRY_MIN, OpError::Loading);
+            loop {
+                match attempt(self, parcel).await {
+                    Ok(Some(response)) if response.status() != MISDIRECTED => {
+                        // That status would tell the client that nothing was done.
+                        let is_refused = response.status() == http::StatusCode::SERVICE_UNAVAILABLE;
+                        return if is_refused && error == OpError::Uncertain {
+                            Err(error)
+                        } else {
+                            Ok(response)
+                        };
+                    }
+                    Ok(_) => {}
+                    Err(Lost) if parcel.only_reads => error = OpError::ReadUnavailable,
+                    Err(Lost) if parcel.has_receipt => error = OpError::Uncertain,
+                    Err(Lost) => return Err(OpError::Uncertain),
+                }
+                if waiting_since.get_or_insert_with(Instant::now).elapsed() >= parcel.patience {
+                    return Err(error);
+                }
+                tokio::time::sleep(pause).await;
+                pause = RETRY_MAX.min(2 * pause);
+            }
+        })
+    }
+
+    fn closing(&self) -> CancellationToken {
+        self.closing.clone()
+    }
+}
+
+/// The errand may have run.
+struct Lost;
+
+/// `None` if the errand has not reached any frontend.
+async fn attempt(shared: &Shared, parcel: &Parcel) -> Result<Option<Response>, Lost> {
+    match target(shared, &parcel.errand) {
+        None => Ok(None),
+        Some(Target::There(remote)) => Box::pin(send(shared, remote, parcel)).await,
+        Some(Target::Here(gateways, _under_way, visit)) => {
+            let arrival = Arrival { errand: parcel.errand.clone(), visit, body: Some(parcel.body.clone()) };
+            Ok(Some(
+                gateways.rest.run_errand(Request::from_parts(parcel.head.clone(), ().into()), arrival).await,
+            ))
+        }
+    }
+}
+
+async fn send(shared: &Shared, remote: Remote, parcel: &Parcel) -> Result<Option<Response>, Lost> {
+    // Set by whichever comes first: the connection takes the head, or the call fails and withdraws it.
+    let is_taken = Arc::new(AtomicBool::new(false));
+    let take = move || !is_taken.swap(true, Ordering::SeqCst);
+    let withdraw = take.clone();
+    let parts = request_parts(shared, &parcel.head, Some(&parcel.errand), parcel.body.clone().into())
+        .take_while(move |part| ready(part.head.is_none() || take()));
+    let answer = match remote {
+        Remote::Neighbour(shards, id, other) => {
+            shards.unless_moved(id, &other, call(&other.peer, parts)).await.ok()
+        }
+        Remote::Active(uplink) => {
+            uplink.lost.run_until_cancelled(call(&uplink.peer, parts)).await.and_then(Result::ok)
+        }
+    };
+    match answer.and_then(|(head, parts)| response(shared, head, parts.boxed())) {
+        None if !withdraw() => Err(Lost),
+        response => Ok(response),
+    }
+}
