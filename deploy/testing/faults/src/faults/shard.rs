@@ -71,8 +71,8 @@ impl Fault for Depose {
     }
 
     fn aim(&mut self, layout: &Layout, round: usize) -> Option<Hit> {
-        let (shards, is_planned) = (layout.shards()?, matches!(self.way, Way::HandOver));
-        let nth = if is_planned { 0 } else { turn(round, shards.len()) };
+        let (shards, is_planned) = (layout.shards()?, matches!(self.way, Way::HandOver | Way::Stop));
+        let nth = if matches!(self.way, Way::HandOver) { 0 } else { turn(round, shards.len()) };
         let frontend = shards[nth].1;
         self.victim = Some((nth, frontend.clone()));
         Some(match self.is_contest() {
