@@ -114,16 +114,19 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// A new cluster compares all its partitions. Waits for that as long as `--settle` allows, and returns
-    /// how many are left.
-    pub(super) async fn wait_until_compared(&self, tercet: &Tercet) -> anyhow::Result<f64> {
+    /// A new cluster checks the journals and compares all partitions. Waits for that as long as `--settle`
+    /// allows, and returns how many checks and partitions are left.
+    pub(super) async fn wait_until_compared(&self, tercet: &Tercet) -> anyhow::Result<[f64; 2]> {
         let (parts, begun) = (tercet.up.parts().await?, Instant::now());
         loop {
             let left = tercet.sum_of(&parts, Metrics::uncompared).await?;
-            if left == 0.0 || begun.elapsed().as_secs() >= self.args.settle {
-                self.progress
-                    .say(&format!("{left} partitions are left to compare after {:.0?}", begun.elapsed()));
-                return Ok(left);
+            let checks = tercet.sum_of(&parts, Metrics::unchecked).await?;
+            if checks + left == 0.0 || begun.elapsed().as_secs() >= self.args.settle {
+                self.progress.say(&format!(
+                    "{checks} checks and {left} partitions are left after {:.0?}",
+                    begun.elapsed()
+                ));
+                return Ok([checks, left]);
             }
             tokio::time::sleep(POLL).await;
         }
@@ -131,7 +134,7 @@ impl Bench<'_> {
 
     /// Measures all rounds as one, because /proc counts processor time in steps of 10 ms.
     async fn watch_idle(&self, size: Size, tercet: &Tercet, report: &mut Report) -> anyhow::Result<()> {
-        let uncompared = self.wait_until_compared(tercet).await?;
+        let [unchecked, uncompared] = self.wait_until_compared(tercet).await?;
         let (parts, status) = (tercet.up.parts().await?, tercet.status().await?);
         let leader = &status.frontends.shards().context("a shard is not served")?[0].1.name;
         let groups = Role::ALL
@@ -162,6 +165,7 @@ impl Bench<'_> {
                 report.add(&name, "connections", traffic.connections as f64 / count);
             }
         }
+        report.add(&Role::Leader.label(size), "checks left", unchecked);
         report.add(&Role::Leader.label(size), "partitions left to compare", uncompared);
         ensure!(tercet.status().await?.epoch == status.epoch, "a part was taken for dead");
         Ok(())

@@ -94,6 +94,11 @@ impl Metrics {
         self.sum("tercet_healing_backlog{kind=\"scrub\"}")
     }
 
+    /// Checks of the workers' journals that this frontend has yet to finish, the one after its start included.
+    pub(crate) fn unchecked(&self) -> f64 {
+        self.waiting().max(f64::from(self.delta_syncs() == 0.0))
+    }
+
     /// Whether no healing caused by a fault or a start is running or queued.
     pub(crate) fn is_at_rest(&self) -> bool {
         self.waiting() == 0.0 && self.sum("tercet_healing_tasks_under_way ") == 0.0

@@ -54,11 +54,12 @@ impl Tercet {
     }
 
     /// With a frontend for each shard. A part has the same threads whatever the cluster's size.
+    /// Returns while the frontends are still checking the replicas.
     pub(crate) async fn sharded(place: &Place, shards: u16, workers: u16) -> anyhow::Result<Self> {
         let flags = [format!("--frontends={shards}"), format!("--shards={shards}")];
         let flags: &[&str] = if shards > 1 { &[&flags[0], &flags[1]] } else { &[] };
         let env = [("TERCET_THREADS", "1"), ("TERCET_WRITERS", "1")];
-        let tercet = Self::start_with(place, workers, flags, &env).await?;
+        let tercet = Self::launch(place, workers, flags, &env).await?;
         let is_even = |status: &Status| status.frontends.is_even(shards.into(), shards.into());
         tercet.wait(WHOLE_DEADLINE, "each frontend has a shard", is_even).await?;
         Ok(tercet)
@@ -97,6 +98,20 @@ impl Tercet {
         flags: &[&str],
         env: &[(&str, &str)],
     ) -> anyhow::Result<Self> {
+        let tercet = Self::launch(place, workers, flags, env).await?;
+        // A new frontend does not know what the workers have missed, so it checks all their data.
+        // It would check concurrent writes too, and that cost would be charged to the clients.
+        let rests = |metrics: &Metrics| metrics.delta_syncs() >= 1.0 && metrics.is_at_rest();
+        tercet.wait_for_metrics(WHOLE_DEADLINE, "it has looked at all replicas", rests).await?;
+        Ok(tercet)
+    }
+
+    async fn launch(
+        place: &Place,
+        workers: u16,
+        flags: &[&str],
+        env: &[(&str, &str)],
+    ) -> anyhow::Result<Self> {
         let count = format!("--workers={workers}");
         let env = [env, if place.has_long_deadlines { LONG_DEADLINES } else { &[] }].concat();
         let up = Up::start_with_env(&place.tercet, &[flags, &[&count]].concat(), &env, &place.dir).await?;
@@ -104,10 +119,6 @@ impl Tercet {
         let rest_deadline = if place.has_long_deadlines { LONG_REST_DEADLINE } else { REST_DEADLINE };
         let tercet = Self { up, http, rest_deadline, guests: Vec::new(), archive: None, filled: Vec::new() };
         tercet.wait(WHOLE_DEADLINE, "it is whole", Status::is_whole).await?;
-        // A new frontend does not know what the workers have missed, so it checks all their data.
-        // It would check concurrent writes too, and that cost would be charged to the clients.
-        let rests = |metrics: &Metrics| metrics.delta_syncs() >= 1.0 && metrics.is_at_rest();
-        tercet.wait_for_metrics(WHOLE_DEADLINE, "it has looked at all replicas", rests).await?;
         Ok(tercet)
     }
 
