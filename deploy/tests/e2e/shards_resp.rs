@@ -1,7 +1,12 @@
 //! Redis clients of a cluster whose number of shards changes under them.
 
+use std::sync::mpsc::{Receiver, TryRecvError};
+
+use redis::TypedCommands;
+use redis::cluster::{ClusterClient, ClusterConnection};
+
 use crate::support::resp::{Client, Reply};
-use crate::support::{Cluster, tercet, turn};
+use crate::support::{Cluster, DEADLINE, tercet, turn};
 
 async fn reshard(cluster: &Cluster, count: &str) {
     let output = tercet(&["shards", count, "--data-dir", &cluster.data_dir().display().to_string()]).await;
@@ -45,6 +50,7 @@ async fn clients_see_a_redis_cluster() {
          EXEC => [2]
          CLUSTER COUNTKEYSINSLOT 3300 => 2
          SELECT 1 => (ERR SELECT is not allowed
+         COPY b {b}3 DB 1 => (ERR Copying to another database
          SORT {b}list BY {b}* GET # => []
          SORT {b}list BY {b*} => (ERR BY option
          EVAL return(redis.call('GET','c')) 1 b => nil
@@ -66,6 +72,12 @@ async fn clients_see_a_redis_cluster() {
         );
     }
 
+    let library = ClusterClient::builder([format!("redis://{}", cluster.resp())])
+        .connection_timeout(DEADLINE)
+        .response_timeout(DEADLINE);
+    let (library, (running, stop)) =
+        (library.build().unwrap().get_connection().unwrap(), std::sync::mpsc::channel());
+    let counter = tokio::task::spawn_blocking(move || count(library, &stop));
     high.send(b"BLMOVE a {a}done LEFT LEFT 0\r\n").await;
     reshard(&cluster, "1").await;
     check(&mut low, "RPUSH a job => 1\nSELECT 1 => OK").await;
@@ -77,6 +89,18 @@ async fn clients_see_a_redis_cluster() {
     assert!(ended.contains("sunsubscribe") && ended.ends_with(", 1]"), "{ended}");
     check(&mut low, "DBSIZE => (ERR database 1 is selected\nSELECT 0 => OK").await;
     assert_eq!(low.routed("GET b").await, Reply::bulk("3"));
+    reshard(&cluster, "5").await;
+    drop(running);
+    counter.await.unwrap();
+}
+
+/// The cluster client of the `redis` crate gets no error, and each increment counts once.
+fn count(mut connection: ClusterConnection, stop: &Receiver<()>) {
+    for round in (1..).take_while(|_| stop.try_recv() == Err(TryRecvError::Empty)) {
+        for key in ["{a}n", "{b}n", "{c}n", "{d}n"] {
+            assert_eq!(connection.incr(key, 1), Ok(round));
+        }
+    }
 }
 
 async fn users_and_code_are_shared(cluster: &Cluster, low: &mut Client, high: &mut Client) {
