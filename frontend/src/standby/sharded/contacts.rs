@@ -75,6 +75,11 @@ impl Contacts {
         }
     }
 
+    /// Whether any of them answers.
+    pub(super) fn has_company(&self) -> bool {
+        self.all.values().any(|contact| contact.failure.is_none() && contact.report.is_some())
+    }
+
     /// The outcome of the next poll. Cancel-safe.
     pub(super) async fn next(&mut self) -> Option<(Incarnation, Result<Report, Status>)> {
         self.polls.next().await

@@ -212,7 +212,13 @@ impl<'a> Sharded<'a> {
 
     fn follow_leader(&mut self, ring: &RingConfig) {
         let leader = &ring.shards[0].active;
-        self.watch(vec![leader.clone()], self.role.deposed_at, self.role.workers());
+        let (me, workers) = (self.me(), self.role.workers());
+        let mut others = Vec::new();
+        if self.contacts.all.get(&leader.incarnation).is_some_and(|contact| contact.failure.is_some()) {
+            others.extend(self.placement.frontends.iter().filter_map(wire::active));
+            others.retain(|other| ![me, leader.incarnation].contains(&other.incarnation));
+        }
+        self.watch(others.iter().chain([leader]).cloned().collect(), self.role.deposed_at, workers);
         let Some(contact) = self.contacts.all.get(&leader.incarnation) else { return };
         if let Some(placement) = contact.report.as_ref().and_then(|report| report.placement.as_ref()) {
             self.placement.clone_from(placement);
@@ -231,7 +237,9 @@ impl<'a> Sharded<'a> {
         });
         let is_due =
             self.role.origin.elapsed() >= since + CLAIM_DELAY_MAX.min(CLAIM_STAGGER * ahead.count() as u32);
-        if is_due && !self.role.is_stopping && self.proposal.is_none() {
+        // If none of the others answers either, the fault is probably here. As the leader it would take all their shards.
+        let is_alone = !others.is_empty() && !self.contacts.has_company() && workers.hear_active;
+        if is_due && !is_alone && !self.role.is_stopping && self.proposal.is_none() {
             self.proposal = Some(self.role.begin_claim(reason));
         }
     }
@@ -283,8 +291,7 @@ impl<'a> Sharded<'a> {
         let gateway = &self.gateways.resp;
         self.role.check_clusters(gateway, self.running().map(|held| &*held.cluster));
         self.vigil.keep(self.role, gateway, !self.neighbours.is_empty());
-        let has_company =
-            self.contacts.all.values().any(|contact| contact.failure.is_none() && contact.report.is_some());
+        let has_company = self.contacts.has_company();
         if has_company {
             self.role.isolation.meet_another();
         }
