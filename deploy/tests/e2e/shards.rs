@@ -1,0 +1,128 @@
+//! Shards that move and change in number, and the work that spans all of them.
+
+use std::net::SocketAddr;
+
+use tercet_frontend::coordinator::status::ClusterStatus;
+
+use crate::support::cluster::directory;
+use crate::support::resp::{Client, Reply};
+use crate::support::{Cluster, eventually, tercet, turn};
+
+/// One in each of three shards.
+const KEYS: [&str; 3] = ["b", "c", "a"];
+
+async fn reshard(cluster: &Cluster, count: &str) -> Result<(), String> {
+    let output = tercet(&["shards", count, "--data-dir", &cluster.data_dir().display().to_string()]).await;
+    output.status.success().then_some(()).ok_or_else(|| String::from_utf8_lossy(&output.stderr).into_owned())
+}
+
+/// Follows MOVED.
+async fn ask(mut address: SocketAddr, line: &str) -> Reply {
+    eventually(line, async || match Client::connect(address).await.command(line).await {
+        Reply::Error(error) if error.starts_with("MOVED") => {
+            address = error.rsplit(' ').next()?.parse().ok()?;
+            None
+        }
+        reply => Some(reply),
+    })
+    .await
+}
+
+async fn count_on(address: SocketAddr, count: &mut i64) {
+    *count += 1;
+    for key in KEYS {
+        assert_eq!(ask(address, &format!("INCR {key}")).await, Reply::Integer(*count), "{key}");
+    }
+}
+
+async fn wait_for_shares(cluster: &Cluster, shares: &[usize]) -> Vec<SocketAddr> {
+    let has_shares = |status: &ClusterStatus| {
+        status.ready && status.frontends.iter().map(|it| it.shards.len()).eq(shares.iter().copied())
+    };
+    let status =
+        eventually("the shards are placed", async || cluster.status().await.filter(has_shares)).await;
+    status.frontends.iter().map(|frontend| frontend.address.parse().unwrap()).collect()
+}
+
+#[tokio::test]
+async fn counters_survive_resharding_and_a_failover_in_a_swapped_database() {
+    let _turn = turn().await;
+    let cluster = Cluster::start(&["--workers=3", "--frontends=2"]).await;
+    let (first, mut count) = (cluster.resp(), 0);
+    let mut client = cluster.client().await;
+    for line in ["SELECT 5", "SET kept 1"] {
+        assert_eq!(client.command(line).await, Reply::ok());
+    }
+    assert!(reshard(&cluster, "2").await.unwrap_err().contains("database 5 has keys"));
+    assert_eq!(client.command("SWAPDB 0 5").await, Reply::ok());
+    for shards in ["3", "1", "4", "2"] {
+        count_on(first, &mut count).await;
+        let (resharded, ()) = tokio::join!(reshard(&cluster, shards), async {
+            for _ in 0..5 {
+                count_on(first, &mut count).await;
+            }
+        });
+        resharded.unwrap();
+    }
+    assert!(matches!(client.command("FLUSHDB").await, Reply::Error(_)), "database 5 is still selected");
+
+    wait_for_shares(&cluster, &[1, 1]).await;
+    count_on(first, &mut count).await;
+    cluster.node("kill", "frontend2").await;
+    wait_for_shares(&cluster, &[2]).await;
+    count_on(first, &mut count).await;
+    assert_eq!(ask(first, "DBSIZE").await, Reply::Integer(4));
+    cluster.node("start", "frontend2").await;
+    wait_for_shares(&cluster, &[1, 1]).await;
+    count_on(first, &mut count).await;
+    assert_eq!(ask(first, "GET kept").await, Reply::bulk("1"));
+}
+
+/// Writes this many keys of about 1 kB into the slot of `tag`.
+async fn fill(address: SocketAddr, tag: &str, keys: usize) -> Reply {
+    let pairs: String = (0..keys).map(|n| format!(" {{{tag}}}{n} {n:0900}")).collect();
+    ask(address, &format!("MSET{pairs}")).await
+}
+
+#[tokio::test]
+#[ignore = "slow: waits for a ring change and a restart"]
+async fn ring_changes_flushes_and_maxmemory_span_the_shards_of_the_setting() {
+    let _turn = turn().await;
+    let dir = directory();
+    let args = ["--frontends=3", "--data-dir", &dir.path().join("data").display().to_string()];
+    let mut up = crate::support::cluster::command(
+        &[&["up", "--resp=127.0.0.1:0", "--rest=127.0.0.1:0"], &args[..]].concat(),
+    );
+    up.env("TERCET_SHARDS", "3");
+    let cluster = Cluster::of_command(up).await.unwrap();
+    let frontends = wait_for_shares(&cluster, &[1, 1, 1]).await;
+    for key in KEYS {
+        assert_eq!(fill(cluster.resp(), key, 1_100).await, Reply::ok());
+    }
+
+    cluster.node("kill", "w2").await;
+    let is_replaced =
+        |status: &ClusterStatus| status.partitions.moving == 0 && status.workers[1].partitions == 0;
+    cluster.wait_for_status("every shard has copied its part of w2", is_replaced).await;
+
+    // Each shard alone is below the limit.
+    for frontend in &frontends {
+        assert_eq!(ask(*frontend, "CONFIG SET maxmemory 3000000").await, Reply::ok());
+    }
+    assert!(ask(frontends[0], "SET b 1").await.to_string().contains("OOM"));
+    assert_eq!(ask(frontends[1], "FLUSHALL").await, Reply::ok());
+    eventually("there is room", async || (ask(frontends[0], "SET b 1").await == Reply::ok()).then_some(()))
+        .await;
+    assert_eq!(ask(frontends[0], "CONFIG SET maxmemory-policy allkeys-lru").await, Reply::ok());
+    assert_eq!(
+        ask(frontends[0], "DBSIZE").await,
+        Reply::Integer(1_101),
+        "above its share, but there is room"
+    );
+    cluster.stop().await;
+
+    let cluster = Cluster::start_in(&dir.path().join("data"), &["--frontends=3"]).await;
+    for (frontend, keys) in wait_for_shares(&cluster, &[1, 1, 1]).await.into_iter().zip([1_101, 0, 1_100]) {
+        assert_eq!(ask(frontend, "DBSIZE").await, Reply::Integer(keys));
+    }
+}
