@@ -1,4 +1,4 @@
-//! Opens a cluster that release 0.1.0 left after a crash. `deploy/testing/upgrade/crashed/make` made
+//! Opens the clusters that releases left after a crash. `deploy/testing/upgrade/crashed/make` made
 //! the dumps, and shows what was written.
 
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ use crate::support::cluster::{command, sql};
 use crate::support::resp::{Client, Reply};
 use crate::support::{eventually, tercet};
 
-const DUMPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testing/upgrade/crashed/format_4");
+const DUMPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testing/upgrade/crashed");
 /// One word of each write that only the log holds.
 const LOGGED: [&str; 7] = [
     "logged-field",
@@ -44,16 +44,18 @@ async fn databases_with(client: &tokio_postgres::Client, word: &str) -> BTreeSet
         .collect()
 }
 
-#[tokio::test]
-async fn a_crashed_cluster_of_format_4_opens_with_every_write_in_its_log() {
-    let postgres = TestPostgres::start(&[]);
+/// Starts a cluster over the dumps. Also returns the databases that had each word before the frontend started.
+async fn open(
+    postgres: &TestPostgres,
+    format: &str,
+    words: &[&str],
+) -> (Vec<Child>, Client, Vec<BTreeSet<Database>>) {
     let [resp, grpc] = [(); 2].map(|()| free_port().unwrap());
     let (mut parts, mut cluster_id) = (Vec::new(), String::new());
-    let items: Vec<String> = (1..=1000).map(|n| format!("{n:040}")).collect();
-    let mut logged = LOGGED.map(|_| BTreeSet::new());
+    let mut found = vec![BTreeSet::new(); words.len()];
     for id in ["w1", "w2", "w3"] {
         let (database, metrics) = (postgres.create_database(), free_port().unwrap());
-        let dump = GzDecoder::new(File::open(format!("{DUMPS}/{id}.sql.gz")).unwrap());
+        let dump = GzDecoder::new(File::open(format!("{DUMPS}/{format}/{id}.sql.gz")).unwrap());
         let client = sql(&database).await;
         client.batch_execute(&std::io::read_to_string(dump).unwrap()).await.unwrap();
         cluster_id = client.query_one("SELECT cluster_id FROM tercet.identity", &[]).await.unwrap().get(0);
@@ -66,11 +68,42 @@ async fn a_crashed_cluster_of_format_4_opens_with_every_write_in_its_log() {
         let url = format!("http://{metrics}/readyz");
         eventually(id, async || tercet(&["healthcheck", &url]).await.status.success().then_some(())).await;
         let client = sql(&database).await;
-        for (word, databases) in LOGGED.iter().zip(&mut logged) {
+        for (word, databases) in words.iter().zip(&mut found) {
             databases.extend(databases_with(&client, word).await);
         }
-        assert_eq!(databases_with(&client, &items[499]).await, [Database::PAGES].into());
     }
+    parts.push(start(
+        &format!("frontend --workers=w1,w2,w3 --resp={resp} --rest=127.0.0.1:0 --listen={grpc}"),
+        &[("TERCET_CLUSTER_ID", &cluster_id)],
+    ));
+    eventually("the frontend listens", async || TcpStream::connect(resp).await.ok()).await;
+    let client = eventually("the frontend serves", async || {
+        let mut client = Client::connect(resp).await;
+        (!matches!(client.command("GET absent").await, Reply::Error(_))).then_some(client)
+    })
+    .await;
+
+    (parts, client, found)
+}
+
+#[tokio::test]
+async fn a_crashed_cluster_of_format_6_opens_with_the_log_of_every_shard() {
+    let postgres = TestPostgres::start(&[]);
+    let (_parts, mut client, found) = open(&postgres, "format_6", &["logged-item"]).await;
+    assert_eq!(found, [[Database::TRANSACTIONS].into()]);
+    for key in ["a", "b", "c"] {
+        let items = ["stored", "logged-item"].map(Reply::bulk);
+        assert_eq!(client.command(&format!("LRANGE {key} 0 -1")).await, Reply::Array(items.into()));
+    }
+}
+
+#[tokio::test]
+async fn a_crashed_cluster_of_format_4_opens_with_every_write_in_its_log() {
+    let postgres = TestPostgres::start(&[]);
+    let items: Vec<String> = (1..=1000).map(|n| format!("{n:040}")).collect();
+    let (_parts, mut client, mut logged) =
+        open(&postgres, "format_4", &[&LOGGED[..], &[&items[499]]].concat()).await;
+    assert_eq!(logged.pop(), Some([Database::PAGES].into()));
     for (word, databases) in LOGGED.into_iter().zip(logged) {
         // A script's text is stored, and so is the name of the key that a page belongs to.
         let other = match word {
@@ -80,17 +113,6 @@ async fn a_crashed_cluster_of_format_4_opens_with_every_write_in_its_log() {
         };
         assert_eq!(databases, other.into_iter().chain([Database::TRANSACTIONS]).collect(), "{word}");
     }
-
-    parts.push(start(
-        &format!("frontend --workers=w1,w2,w3 --resp={resp} --rest=127.0.0.1:0 --listen={grpc}"),
-        &[("TERCET_CLUSTER_ID", &cluster_id)],
-    ));
-    eventually("the frontend listens", async || TcpStream::connect(resp).await.ok()).await;
-    let mut client = eventually("the frontend serves", async || {
-        let mut client = Client::connect(resp).await;
-        (!matches!(client.command("GET absent").await, Reply::Error(_))).then_some(client)
-    })
-    .await;
 
     let list = |items: &[String]| Reply::Array(items.iter().map(Reply::bulk).collect());
     let and = |items: &[String], last: &str| [items, &[last.to_owned()]].concat();
