@@ -23,7 +23,7 @@ use tercet_common::{Content, Row};
 use tokio::time::{Instant, sleep};
 
 use self::candidates::{Candidate, Candidates};
-use self::elsewhere::Elsewhere;
+use self::elsewhere::{Elsewhere, own_share};
 use self::pace::Pace;
 use super::announced::ValueDetail;
 use super::api::{Change, Coordinator, KeyCounts, OpError};
@@ -129,7 +129,7 @@ async fn evict_to_limit(
 ) -> Result<(), OpError> {
     let (limit, began) = (coordinator.hub().size_limit(), Instant::now());
     let (keys, bytes) = totals(counts);
-    let mut excess = size - settings.bytes_max + settings.bytes_max / MARGIN_SHARE;
+    let mut excess = size - settings.bytes_max + own_share(coordinator, settings) / MARGIN_SHARE;
     while excess > 0 {
         if pace.is_count_due(began.elapsed(), limit.size() > Some(settings.bytes_max))
             || limit.settings() != settings

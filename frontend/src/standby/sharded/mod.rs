@@ -48,6 +48,8 @@ use crate::session::neighbours;
 /// seldom outbid each other.
 const CLAIM_STAGGER: Duration = Duration::from_millis(100);
 const CLAIM_DELAY_MAX: Duration = Duration::from_millis(400);
+/// If no frontend has offered its parameters by then, all have just started.
+const INHERITANCE_TIMEOUT: Duration = Duration::from_secs(3);
 const PROPOSAL_PAUSE: Duration = Duration::from_millis(10);
 /// A stopping frontend redirects its clients for this long, so that busy ones have left when it closes.
 const REDIRECT_TIME: Duration = Duration::from_secs(1);
@@ -79,8 +81,9 @@ pub(super) struct Sharded<'a> {
     wishes: Wishes,
     vigil: Vigil,
     is_leader: bool,
-    /// It has the values of CONFIG SET that were in force when it joined.
-    has_inherited: bool,
+    /// Present once it has the values of CONFIG SET, which may have raised `maxmemory`.
+    chores: Option<AbortOnDropHandle<((), ())>>,
+    began: Instant,
     stopping_since: Option<Instant>,
     redirecting_since: Option<Instant>,
 }
@@ -98,8 +101,7 @@ impl<'a> Sharded<'a> {
         let idle = Arc::new(ClusterEngine(role.instance.cluster.clone())).into();
         let coordinator = Coordinator::sharded(Router { shards: shards.clone(), hub: Hub::default(), idle });
         let gateways = Gateways::over(&role.shared.config, coordinator, role.prometheus.clone());
-        let has_inherited =
-            role.inheritance.take().inspect(|inheritance| gateways.inherit(inheritance)).is_some();
+        role.inheritance.iter().for_each(|inheritance| gateways.inherit(inheritance));
         gateways.resp.failover.await_listeners(0);
         gateways.resp.failover.set_resharded();
         role.shared.own.send_replace(Some(gateways.clone()));
@@ -118,7 +120,8 @@ impl<'a> Sharded<'a> {
             wishes: Wishes::default(),
             vigil: Vigil::new(),
             is_leader: false,
-            has_inherited,
+            chores: None,
+            began: Instant::now(),
             stopping_since: None,
             redirecting_since: None,
         }
@@ -127,9 +130,6 @@ impl<'a> Sharded<'a> {
     /// Runs until the cluster has one shard again.
     pub(super) async fn run(mut self) {
         let gateway = self.gateways.resp.clone();
-        let chores =
-            join(reaper::run(gateway.coordinator.clone()), eviction::run(gateway.coordinator.clone()));
-        let _chores = AbortOnDropHandle::new(tokio::spawn(chores));
         let _neighbours = AbortOnDropHandle::new(tokio::spawn(neighbours::run(gateway.clone())));
         let mut users = pin!(timeout(WAIT_MAX, self.gateways.load_users()).fuse());
         while let Some((ring, resharding)) = self.configuration() {
@@ -165,6 +165,7 @@ impl<'a> Sharded<'a> {
     }
 
     fn step(&mut self, ring: &Arc<RingConfig>, resharding: Resharding) {
+        self.start_chores();
         self.follow_configuration(ring, resharding);
         self.report();
         match self.is_leader {
@@ -182,6 +183,22 @@ impl<'a> Sharded<'a> {
         self.report();
         self.check_health();
         self.close_if_due();
+    }
+
+    /// A frontend that has just started takes the parameters of the first other one that it hears.
+    fn start_chores(&mut self) {
+        if self.chores.is_some() {
+            return;
+        }
+        let offered =
+            self.contacts.all.values().find_map(|contact| contact.report.as_ref()?.inheritance.as_ref());
+        offered.inspect(|inheritance| self.gateways.inherit(inheritance));
+        if self.role.inheritance.is_some() || offered.is_some() || self.began.elapsed() >= INHERITANCE_TIMEOUT
+        {
+            let coordinator = &self.gateways.resp.coordinator;
+            let chores = join(reaper::run(coordinator.clone()), eviction::run(coordinator.clone()));
+            self.chores = Some(AbortOnDropHandle::new(tokio::spawn(chores)));
+        }
     }
 
     fn follow_configuration(&mut self, ring: &Arc<RingConfig>, resharding: Resharding) {
@@ -222,11 +239,6 @@ impl<'a> Sharded<'a> {
         let Some(contact) = self.contacts.all.get(&leader.incarnation) else { return };
         if let Some(placement) = contact.report.as_ref().and_then(|report| report.placement.as_ref()) {
             self.placement.clone_from(placement);
-        }
-        if let Some(inheritance) = contact.report.as_ref().and_then(|report| report.inheritance.as_ref())
-            && !std::mem::replace(&mut self.has_inherited, true)
-        {
-            self.gateways.inherit(inheritance);
         }
         let Some((reason, since)) = contact.failure else { return self.proposal = None };
         let rank = |id| (ring.shards.iter().filter(|shard| shard.active.incarnation.0 == id).count(), id);
@@ -279,8 +291,7 @@ impl<'a> Sharded<'a> {
             placement: self.is_leader.then(|| self.placement.clone()),
             has_workers: linked.map(|held| held.cluster.hears_majority()).max(),
         };
-        self.has_inherited |= self.is_leader;
-        self.role.inheritance = self.is_leader.then(|| Inheritance {
+        self.role.inheritance = self.chores.as_ref().map(|_| Inheritance {
             parameters: changed_parameters(&self.gateways.resp).collect(),
             ..Inheritance::default()
         });
