@@ -1,6 +1,7 @@
 //! The REST gateway without a listener, for a frontend that decides where each request is served.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use axum::Router;
 use axum::extract::Request;
@@ -52,12 +53,15 @@ impl Api {
     pub(crate) async fn run_errand(&self, mut request: Request, arrival: Arrival) -> Response {
         let router = if arrival.errand.has_commands { &self.commands } else { &self.router };
         let leaving = arrival.visit.as_ref().map(|visit| visit.shard.leaving.clone());
-        request.extensions_mut().insert(Arc::new(arrival));
+        let arrival = Arc::new(arrival);
+        request.extensions_mut().insert(arrival.clone());
         let Ok(response) = router.clone().oneshot(request).await;
         let is_leaving =
             leaving.map_or_else(|| self.app.gateway.is_merged(), |leaving| leaving.is_cancelled());
         match response.extensions().get::<Outcome>() {
-            Some(Outcome::Loading | Outcome::NoQuorum | Outcome::Unavailable) if is_leaving => {
+            Some(Outcome::Loading | Outcome::NoQuorum | Outcome::Unavailable)
+                if is_leaving && !arrival.has_run.load(Ordering::Relaxed) =>
+            {
                 MISDIRECTED.into_response()
             }
             _ => response,

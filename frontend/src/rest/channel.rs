@@ -1,10 +1,14 @@
 //! Runs Redis commands for an HTTP request, and gives their replies the shapes of RESP2.
 
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+
 use bytes::Bytes;
 use tercet_commands::{Reply, double};
 use tercet_common::Database;
 
 use super::caller::Caller;
+use super::errand::Arrival;
 use super::problem::{Kind, Problem};
 use crate::runner;
 use crate::session::budget::{Budget, Reserved, reply_bytes};
@@ -18,6 +22,7 @@ pub(super) type Words = Vec<Bytes>;
 
 pub(super) struct Channel {
     pub(super) exchange: Exchange,
+    arrival: Weak<Arrival>,
     budget: Budget,
     held: Reserved,
 }
@@ -25,13 +30,19 @@ pub(super) struct Channel {
 impl Channel {
     pub(super) fn open(caller: &Caller, database: Database) -> Self {
         let budget = caller.app.gateway.memory.clone();
-        Self { exchange: caller.exchange(database), budget, held: Reserved::default() }
+        let arrival = caller.arrival.as_ref().map(Arc::downgrade).unwrap_or_default();
+        Self { exchange: caller.exchange(database), arrival, budget, held: Reserved::default() }
     }
 
     /// Runs one command. An error reply becomes a problem.
     pub(super) async fn call(&mut self, command: Words) -> Result<Reply, Problem> {
         match self.pipeline(vec![command]).await?.remove(0) {
-            Reply::Error(line) => Err(Problem::of_error_line(&line)),
+            Reply::Error(line) => {
+                if let Some(arrival) = self.arrival.upgrade() {
+                    arrival.has_run.store(self.exchange.has_run, Ordering::Relaxed);
+                }
+                Err(Problem::of_error_line(&line))
+            }
             reply => Ok(reply),
         }
     }

@@ -1,6 +1,8 @@
 //! An *errand* is the part of a request that one shard does. [`super::spread`] makes errands, and the
 //! ordinary handlers run them.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::response::Response;
@@ -50,6 +52,15 @@ pub(crate) struct Parcel {
     pub(crate) has_receipt: bool,
     /// How long it waits for its shard.
     pub(crate) patience: Duration,
+    /// Set once a write of the same request has lost its answer.
+    pub(crate) may_have_written: Arc<AtomicBool>,
+}
+
+impl Parcel {
+    /// Whether this status would tell the client that nothing was done, although that is not known.
+    pub(crate) fn would_mislead(&self, status: u16) -> bool {
+        matches!(status, 401 | 403 | 429 | 503 | 507) && self.may_have_written.load(Ordering::Relaxed)
+    }
 }
 
 /// Comes with a client's request while there are several shards. It still works once they are merged.
@@ -66,4 +77,6 @@ pub(crate) struct Arrival {
     pub(crate) visit: Option<Visit>,
     /// Present if this frontend has sent the errand itself, and so has reserved its memory.
     pub(crate) body: Option<Bytes>,
+    /// A command has run and given an error of its own. It may have written, whatever the error says.
+    pub(crate) has_run: AtomicBool,
 }

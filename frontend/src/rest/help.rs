@@ -228,6 +228,7 @@ mod tests {
     fn readiness_says_why_not() {
         let mut status = ClusterStatus {
             cluster_id: "t".to_owned(),
+            loads: Vec::new(),
             ready: true,
             epoch: 1,
             incarnation: "1".to_owned(),

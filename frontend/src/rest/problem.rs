@@ -385,7 +385,7 @@ impl Problem {
             ("NOPERM", _) => Kind::Forbidden,
             ("NOREPLICAS", _) => Kind::NoQuorum,
             ("CLUSTERDOWN", _) => Kind::ReadUnavailable,
-            ("LOADING" | "TRYAGAIN", _) => Kind::Loading,
+            ("LOADING", _) => Kind::Loading,
             ("BUSY", _) => Kind::Busy,
             ("UNCERTAIN", _) => Kind::Uncertain,
             ("OOM" | "EXECABORT", reason) if reason.contains("'maxmemory'") => Kind::Full,

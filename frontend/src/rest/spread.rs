@@ -101,6 +101,7 @@ impl Spread {
             errand: Errand::default(),
             body: Bytes::new(),
             only_reads: api::only_reads(&head),
+            may_have_written: Arc::default(),
             has_receipt: caller.idempotency.is_some(),
             patience: app.coordinator.shards().map(|shards| shards.patience).unwrap_or_default(),
             head,

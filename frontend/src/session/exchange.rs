@@ -21,6 +21,7 @@ use super::clients::{Peer, Registration, Unblock};
 use super::command::table::Entry;
 use super::dispatch::{Command, Dispatcher, Permit};
 use super::gateway::Gateway;
+use super::pipeline::Disposition;
 use crate::coordinator::OpError;
 use crate::coordinator::shards::Visit;
 use crate::hub::inbox::Push;
@@ -34,6 +35,8 @@ pub(crate) struct Exchange {
     unstarted: VecDeque<Command>,
     /// Set if its only command needs a receipt.
     pub(crate) id: Option<CommandId>,
+    /// The last reply is the command's own, and not a refusal. A script's can look like one.
+    pub(crate) has_run: bool,
     /// Set once a blocked command has ended because its keys move.
     pub(crate) interrupted: Option<Interrupted>,
     /// This many of the last commands were answered LOADING without starting, because their shard is leaving.
@@ -57,6 +60,7 @@ impl Exchange {
             registration,
             unstarted: VecDeque::new(),
             id: None,
+            has_run: false,
             interrupted: None,
             withheld: 0,
             timer: None,
@@ -101,6 +105,7 @@ impl Exchange {
 
     /// The reply to the oldest command; `None` if the session has ended without it.
     pub(crate) async fn reply(&mut self) -> Option<Reply> {
+        self.has_run = false;
         tokio::task::consume_budget().await;
         poll_fn(|cx| self.poll_reply(cx)).await
     }
@@ -162,6 +167,7 @@ impl Exchange {
             self.interrupted =
                 self.dispatcher.session.blocked.take().map(|blocked| blocked.interrupt(Instant::now()));
         }
+        self.has_run = call.disposition == Disposition::Ran && !matches!(answer, Err(Failure::Op(_)));
         self.dispatcher.finish(&call, &answer);
         self.dispatcher.replied(answer.as_ref().map_or(0, reply_bytes));
         Poll::Ready(Some(match answer {

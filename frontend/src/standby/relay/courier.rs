@@ -60,7 +60,10 @@ fn target(shared: &Shared, errand: &Errand) -> Option<Target> {
 /// Answers the errand of another frontend.
 pub(super) async fn accept(shared: &Shared, errand: Errand, request: Request) -> Response {
     if let Some(Target::Here(gateways, _under_way, visit)) = target(shared, &errand) {
-        return gateways.rest.run_errand(request, Arrival { errand, visit, body: None }).await;
+        return gateways
+            .rest
+            .run_errand(request, Arrival { errand, visit, body: None, has_run: false.into() })
+            .await;
     }
     // An unread body resets its stream, and many resets close the connection.
     let _ = request.into_body().into_data_stream().try_for_each(|_| ready(Ok(()))).await;
@@ -74,21 +77,20 @@ impl Courier for Shared {
             loop {
                 match attempt(self, parcel).await {
                     Ok(Some(response)) if response.status() != MISDIRECTED => {
-                        // That status would tell the client that nothing was done.
-                        let is_refused = response.status() == http::StatusCode::SERVICE_UNAVAILABLE;
-                        return if is_refused && error == OpError::Uncertain {
-                            Err(error)
-                        } else {
-                            Ok(response)
-                        };
+                        let would_mislead = parcel.would_mislead(response.status().as_u16());
+                        return if would_mislead { Err(OpError::Uncertain) } else { Ok(response) };
                     }
                     Ok(_) => {}
                     Err(Lost) if parcel.only_reads => error = OpError::ReadUnavailable,
-                    Err(Lost) if parcel.has_receipt => error = OpError::Uncertain,
+                    Err(Lost) if parcel.has_receipt => parcel.may_have_written.store(true, Ordering::Relaxed),
                     Err(Lost) => return Err(OpError::Uncertain),
                 }
                 if waiting_since.get_or_insert_with(Instant::now).elapsed() >= parcel.patience {
-                    return Err(error);
+                    return Err(if parcel.may_have_written.load(Ordering::Relaxed) {
+                        OpError::Uncertain
+                    } else {
+                        error
+                    });
                 }
                 tokio::time::sleep(pause).await;
                 pause = RETRY_MAX.min(2 * pause);
@@ -110,7 +112,12 @@ async fn attempt(shared: &Shared, parcel: &Parcel) -> Result<Option<Response>, L
         None => Ok(None),
         Some(Target::There(remote)) => Box::pin(send(shared, remote, parcel)).await,
         Some(Target::Here(gateways, _under_way, visit)) => {
-            let arrival = Arrival { errand: parcel.errand.clone(), visit, body: Some(parcel.body.clone()) };
+            let arrival = Arrival {
+                errand: parcel.errand.clone(),
+                visit,
+                body: Some(parcel.body.clone()),
+                has_run: false.into(),
+            };
             Ok(Some(
                 gateways.rest.run_errand(Request::from_parts(parcel.head.clone(), ().into()), arrival).await,
             ))

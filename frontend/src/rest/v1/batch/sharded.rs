@@ -65,6 +65,7 @@ async fn run(
     digest: u128,
 ) -> Result<(Vec<(u32, Box<RawValue>)>, Reserved), Problem> {
     let (mut answered, mut held) = (Vec::new(), Reserved::default());
+    let failure = |problem: Problem| to_raw_value(&BatchResult::from(problem)).unwrap_or_default();
     while let Some(first) = left.first() {
         let mut parcel = spread.parcel(Some(first.partition));
         parcel.errand.digest = digest.to_be_bytes().to_vec();
@@ -79,11 +80,14 @@ async fn run(
             Ok(results) => results,
             // Every shard says so.
             Err(problem) if problem.kind == Kind::IdempotencyKeyReused => return Err(problem),
-            Err(problem) => vec![to_raw_value(&BatchResult::from(problem)).unwrap_or_default(); left.len()],
+            Err(problem) => vec![failure(problem); left.len()],
         };
         for (operation, result) in std::mem::take(&mut left).into_iter().zip(results) {
             match json::parse(result.get().as_bytes()) {
                 Ok(Outcome { status }) if status == MISDIRECTED => left.push(operation),
+                Ok(Outcome { status }) if parcel.would_mislead(status) => {
+                    answered.push((operation.place, failure(lost(&parcel))))
+                }
                 _ => answered.push((operation.place, result)),
             }
         }
