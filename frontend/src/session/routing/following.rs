@@ -16,8 +16,6 @@ use crate::session::blocked::Blocked;
 use crate::session::clients::Client;
 use crate::session::command::table::Entry;
 
-const TRY_AGAIN: &str = "TRYAGAIN the shard has moved; nothing was done";
-
 /// Enough to start a blocking command again.
 pub(in crate::session) struct Restart {
     pub(in crate::session) parse: Box<dyn Fn() -> Result<Call, CommandError> + Send>,
@@ -28,8 +26,8 @@ pub(in crate::session) struct Restart {
 }
 
 impl Stay {
-    /// Stays until the answer. A command that the shard's loss has left without effect is redirected,
-    /// unless it is an EXEC with watched keys, which fails as if they had changed.
+    /// Stays until the answer. A command that the shard's loss has left without effect is redirected if the
+    /// successor serves. An EXEC with watched keys fails as if they had changed.
     pub(in crate::session) fn until_answered(
         self,
         session: &Session,
@@ -50,8 +48,12 @@ impl Stay {
             if is_conditional {
                 return Ok(Reply::NullArray);
             }
-            Box::pin(self.follow()).await?;
-            Err(CommandError::text(TRY_AGAIN).into())
+            // Waiting for the successor would hold up the commands behind it, for which a move waits in turn.
+            let shards = self.visit.coordinator().shards();
+            match self.slot.and_then(|slot| Some((slot, shards?.map().find(PartitionId::of_slot(slot))?))) {
+                Some((slot, Destination::There(other))) => Err(moved(slot, &other.resp_address).into()),
+                _ => answer,
+            }
         })
     }
 
@@ -80,7 +82,7 @@ impl Stay {
                     visit = self.follow() => Self { visit: visit?.ok_or(OpError::Loading)?, slot },
                 };
                 let (mut call, now) = (parse()?, Instant::now());
-                let mut wait = call.wait.take().ok_or(CommandError::text(TRY_AGAIN))?;
+                let mut wait = call.wait.take().ok_or(OpError::Loading)?;
                 blocked = Blocked::begin(&mut wait, Some(blocked.interrupt(now)), now);
                 let coordinator = Coordinator::clone(self.visit.coordinator()).for_caller(caller);
                 pending = runner::blocking::start(

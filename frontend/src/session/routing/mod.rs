@@ -143,7 +143,9 @@ impl Routing {
         let found = match slot.map(|slot| (slot, map.find(PartitionId::of_slot(slot)))) {
             Some((_, Some(Destination::Here(visit)))) => Some(Some(visit)),
             // A client that followed MOVED would repeat the transaction without its WATCH.
-            Some((_, Some(Destination::There(_)))) if !watched.is_empty() => {
+            Some((_, Some(Destination::There(_))))
+                if session.multi.is_some() && session.watching.is_active() =>
+            {
                 session.watching.assume_changed();
                 Some(None)
             }
