@@ -3,9 +3,11 @@
 //! The frontend that makes a change tells the others before it answers. Those that it cannot reach notice
 //! the document's new version later.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
+use tercet_commands::CommandError;
 use tercet_common::Database;
 use tercet_core::transactions::names;
 use tercet_proto::frontends::{RefreshRequest, Stale};
@@ -15,7 +17,7 @@ use tonic::Status;
 use crate::coordinator::OpError;
 use crate::coordinator::shards::{Neighbour, Place, ShardMap, Shards};
 use crate::document::Document;
-use crate::peer::in_time;
+use crate::peer;
 use crate::runner::Failure;
 use crate::session::access::disconnect_revoked;
 use crate::session::gateway::Gateway;
@@ -65,10 +67,35 @@ pub(crate) async fn serve(gateway: &Gateway, request: RefreshRequest) -> Result<
     refresh(gateway, stale, true).await.map_err(|failure| Status::unavailable(failure.line()))
 }
 
-/// Puts a stored change into force at the other frontends, as far as they answer in time.
-pub(crate) async fn announce(gateway: &Gateway, stale: Stale) {
-    let neighbours = gateway.coordinator.shards().map(|shards| shards.map().neighbours.clone());
-    join_all(neighbours.iter().flatten().map(|neighbour| in_time(ask(neighbour, stale)))).await;
+/// Puts a stored change into force at the other frontends. Returns the addresses of those that have neither
+/// confirmed it in time nor failed.
+pub(crate) async fn announce(gateway: &Gateway, stale: Stale) -> Vec<String> {
+    let Some(shards) = gateway.coordinator.shards() else { return Vec::new() };
+    let tell = |neighbour: Arc<Neighbour>| async move {
+        let confirmed = async {
+            while ask(&neighbour, stale).await.is_err() {
+                sleep(RETRY_AFTER).await;
+            }
+        };
+        let is_gone = |map: &ShardMap| !map.neighbours.iter().any(|other| Arc::ptr_eq(other, &neighbour));
+        tokio::select! {
+            () = confirmed => None,
+            _ = shards.wait_for(|map| is_gone(map).then_some(())) => None,
+            () = sleep(peer::TIMEOUT) => Some(neighbour.resp_address.clone()),
+        }
+    };
+    join_all(shards.map().neighbours.iter().cloned().map(tell)).await.into_iter().flatten().collect()
+}
+
+/// Like [`announce`], but an operator must not take access for revoked while a frontend still grants it.
+pub(crate) async fn announce_users(gateway: &Gateway) -> Result<(), CommandError> {
+    match &announce(gateway, Stale::Users).await[..] {
+        [] => Ok(()),
+        silent => Err(CommandError::text(format!(
+            "UNCERTAIN the change is stored, but may not be in force at {}",
+            silent.join(", ")
+        ))),
+    }
 }
 
 /// SCRIPT FLUSH.

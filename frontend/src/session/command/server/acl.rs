@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use tercet_commands::{Args, CommandError, Flag, Reply, quoted, wrong_subcommand_arity};
-use tercet_proto::frontends::Stale;
 
 use super::commands::{CATEGORIES, categories};
 use super::{HELP, ROW};
@@ -11,7 +10,7 @@ use crate::session::access::disconnect_revoked;
 use crate::session::acl::{DEFAULT_USER, Directory, is_word};
 use crate::session::command::help::help;
 use crate::session::command::{Handler, SessionContext, Spec};
-use crate::session::neighbours::documents::announce;
+use crate::session::neighbours::documents::announce_users;
 
 const NOT_ADMIN: &[Flag] = &[Flag::NoScript, Flag::Loading, Flag::Stale];
 const PASSWORD_BITS_DEFAULT: i64 = 256;
@@ -254,7 +253,7 @@ fn change(
     Ok(atomic::start(async move {
         let reply = gateway.users.change(edit).await?;
         disconnect_revoked(&gateway, spared_id);
-        announce(&gateway, Stale::Users).await;
+        announce_users(&gateway).await?;
         Ok(reply)
     }))
 }

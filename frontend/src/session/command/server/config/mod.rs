@@ -9,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tercet_commands::glob::glob_match;
 use tercet_commands::{Args, CommandError, Flag, Reply, quoted};
-use tercet_proto::frontends::Stale;
 use tokio::time::timeout;
 
 use self::parameters::{PARAMETERS, Parameter, Set};
@@ -18,7 +17,7 @@ use crate::runner::{Pending, atomic};
 use crate::session::command::help::help;
 use crate::session::command::{Handler, SessionContext, Spec};
 use crate::session::gateway::Gateway;
-use crate::session::neighbours::documents::announce;
+use crate::session::neighbours::documents::announce_users;
 
 const FLAGS: &[Flag] = &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale];
 
@@ -149,7 +148,7 @@ fn set(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
         // This goes first, because it alone can fail.
         if let Some(password) = password {
             gateway.users.set_default_password(password).await?;
-            announce(&gateway, Stale::Users).await;
+            announce_users(&gateway).await?;
         }
         let limit = gateway.hub().size_limit();
         let before = limit.settings();
