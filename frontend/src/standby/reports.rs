@@ -1,6 +1,6 @@
 //! Conclusions from a frontend's report.
 
-use tercet_proto::frontends::Report;
+use tercet_proto::frontends::{Phase, Report};
 
 use crate::coordinator::status::FrontendStatus;
 
@@ -10,7 +10,9 @@ pub(super) fn is_ready(frontend: &Report) -> bool {
 
 /// A frontend that has only just started knows a majority of the workers, but not a quorum of every partition.
 pub(super) fn can_take_shards(frontend: &Report, leader: &Report) -> bool {
-    is_ready(frontend) && frontend.workers >= leader.workers
+    // An incarnation that was the only active one must never be named again.
+    let is_unused = matches!(frontend.phase(), Phase::Standby | Phase::Sharded);
+    is_unused && is_ready(frontend) && frontend.workers >= leader.workers
 }
 
 pub(super) fn status_of(report: &Report, active: bool) -> FrontendStatus {
