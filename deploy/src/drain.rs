@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::bail;
 use tercet_frontend::coordinator::status::ClusterStatus;
 
+use crate::datadir::DataDir;
 use crate::frontend::{Frontend, FrontendAt};
 use crate::progress::Progress;
 use crate::up::control::{Request, ask};
-use crate::up::datadir::DataDir;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct DrainArgs {

@@ -9,8 +9,8 @@ use tercet_tls::Tls;
 
 use crate::args::{PasswordArgs, PlaceArgs};
 use crate::certs::ClientTlsArgs;
+use crate::datadir::DataDir;
 use crate::http;
-use crate::up::datadir::DataDir;
 
 /// Selects the frontend to talk to.
 #[derive(clap::Args, Debug)]

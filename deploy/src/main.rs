@@ -43,6 +43,7 @@ mod args;
 mod certs;
 mod cli;
 mod client;
+mod datadir;
 mod doctor;
 mod drain;
 mod exit;

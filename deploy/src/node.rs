@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use comfy_table::{Table, presets};
 
 use crate::args::PlaceArgs;
+use crate::datadir::DataDir;
 use crate::up::control::{Answer, Request, ask};
-use crate::up::datadir::DataDir;
 use crate::up::part::{Action, PartStatus};
 use crate::{failover, output};
 

@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::Args;
-use tercet_common::shards::SHARDS_MAX;
 use tercet_frontend::coordinator::status::{ClusterStatus, FrontendStatus, ShardStatus};
 
 use crate::exit::Unreached;
@@ -20,15 +19,10 @@ const DEADLINE: Duration = Duration::from_secs(20);
 pub(crate) struct ShardsArgs {
     /// The number of shards. With more than one, Redis clients must be cluster clients [default: only
     /// show the shards]
-    #[arg(value_name = "N", value_parser = count)]
+    #[arg(value_name = "N", value_parser = crate::settings::shard_count)]
     count: Option<u16>,
     #[command(flatten)]
     frontend: FrontendAt,
-}
-
-pub(crate) fn count(text: &str) -> Result<u16, String> {
-    let count = text.parse().ok().filter(|count| (1..=SHARDS_MAX).contains(&usize::from(*count)));
-    count.ok_or_else(|| format!("a number from 1 to {SHARDS_MAX}"))
 }
 
 pub(crate) fn run(args: &ShardsArgs) -> anyhow::Result<()> {

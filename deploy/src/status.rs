@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use comfy_table::{CellAlignment, Table, presets};
 use tercet_frontend::coordinator::status::{Breaker, ClusterStatus, Health, Role};
 
+use crate::datadir::DataDir;
 use crate::frontend::{Frontend, FrontendAt};
 use crate::units::age;
 use crate::up::control::{self, Answer, Request};
-use crate::up::datadir::DataDir;
 use crate::up::part::{Kind, PartStatus};
 
 #[derive(clap::Args, Debug)]

@@ -10,8 +10,8 @@ use super::Client;
 use crate::address;
 use crate::args::{PasswordArgs, PlaceArgs};
 use crate::certs::ClientTlsArgs;
+use crate::datadir::DataDir;
 use crate::exit::Unreached;
-use crate::up::datadir::DataDir;
 
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "The cluster")]

@@ -4,9 +4,9 @@ use tercet_common::UnixMillis;
 use tercet_frontend::coordinator::status::{Breaker, ClusterStatus, Health, Role, WorkerStatus};
 
 use super::postgres;
+use crate::datadir::DataDir;
 use crate::findings::{Report, machine};
 use crate::frontend::{Frontend, FrontendAt};
-use crate::up::datadir::DataDir;
 use crate::up::preflight;
 
 const SLOW_COMMIT_MICROS: u64 = 100_000;

@@ -237,7 +237,7 @@ pub(crate) fn read(
     r.apply("archive-retention", &mut c.archive_retention, retention);
     r.apply("archive-backlog-bytes", &mut c.archive_backlog_bytes, size);
     r.apply("cluster-enabled", &mut c.cluster_enabled, yes_no);
-    c.shards = r.get("shards", crate::shards::count);
+    c.shards = r.get("shards", super::shard_count);
     let process = Process::read(&mut r);
     c.trace_sample = r.get("trace-sample", share).or(process.otlp_endpoint.as_ref().map(|_| TRACE_SAMPLE));
     relations(&mut r, &c);

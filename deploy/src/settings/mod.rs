@@ -20,6 +20,8 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 
+use tercet_common::shards::SHARDS_MAX;
+
 use crate::text_file::read_text;
 
 const FILE_SUFFIX: &str = "-file";
@@ -399,6 +401,11 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
 /// A whole number of at least 1.
 pub(crate) fn count(text: &str) -> Result<usize, String> {
     text.parse().ok().filter(|n| *n >= 1).ok_or_else(|| "a whole number of at least 1".to_owned())
+}
+
+pub(crate) fn shard_count(text: &str) -> Result<u16, String> {
+    let count = text.parse().ok().filter(|count| (1..=SHARDS_MAX).contains(&usize::from(*count)));
+    count.ok_or_else(|| format!("a number from 1 to {SHARDS_MAX}"))
 }
 
 /// A duration that is not zero and not above a day.

@@ -3,12 +3,14 @@
 //! PostgreSQL refuses to run as root, so under root it runs as the owner of an existing database,
 //! else as `postgres`, else as `nobody`. Other users run it as themselves.
 
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use nix::unistd::{Gid, Uid, User, chown};
 use tokio::process::Command;
+
+use crate::datadir::create_dir;
 
 /// The account that runs PostgreSQL, and the users that may connect to it.
 #[derive(Clone, Debug)]
@@ -128,13 +130,6 @@ fn blocked_at(path: &Path, uid: Uid, gid: Gid) -> anyhow::Result<Option<(PathBuf
         }
     }
     Ok(None)
-}
-
-/// Creates `dir` and those above it; `dir` gets `mode` whatever the umask.
-pub(super) fn create_dir(dir: &Path, mode: u32) -> anyhow::Result<()> {
-    std::fs::create_dir_all(dir)
-        .and_then(|()| std::fs::set_permissions(dir, std::fs::Permissions::from_mode(mode)))
-        .with_context(|| format!("creating {}", dir.display()))
 }
 
 fn name_of(uid: Uid) -> String {

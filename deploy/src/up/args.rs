@@ -17,7 +17,7 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16))]
     pub(crate) frontends: u16,
     /// Divide the hash slots among the frontends, for cluster clients. A data directory keeps its number
-    #[arg(long, value_name = "N", value_parser = crate::shards::count)]
+    #[arg(long, value_name = "N", value_parser = crate::settings::shard_count)]
     pub(crate) shards: Option<u16>,
     #[command(flatten)]
     pub(crate) place: PlaceArgs,

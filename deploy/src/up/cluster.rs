@@ -20,7 +20,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::account::Account;
 use super::control::{LocalBoxFuture, Supervised};
-use super::datadir::{DataDir, Manifest};
 use super::part::{Action, Handle, Kind, PartEvent, Probe, Spec};
 use super::ports::Ports;
 use super::postgres::create;
@@ -29,6 +28,7 @@ use super::postgres::server::Server;
 use super::tls::LocalTls;
 use super::welcome::Call;
 use super::{death, welcome};
+use crate::datadir::{DataDir, Manifest};
 use crate::http;
 use crate::progress::Progress;
 use crate::settings::{Environment, ProcessEnvironment};

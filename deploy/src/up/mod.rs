@@ -17,7 +17,6 @@ mod account;
 pub(crate) mod args;
 mod cluster;
 pub(crate) mod control;
-pub(crate) mod datadir;
 mod death;
 mod logs;
 pub(crate) mod part;
@@ -44,7 +43,6 @@ use tokio_util::sync::CancellationToken;
 
 use self::account::Account;
 use self::cluster::{Cluster, ControlHandler, Plan, node_of};
-use self::datadir::{DataDir, Manifest, Running};
 use self::part::{Failure, Kind, PartEvent};
 use self::ports::Ports;
 use self::postgres::find::{self, Installation, NotFound};
@@ -52,6 +50,7 @@ use self::postgres::server::Server;
 use self::postgres::{create, fetch, upgrade};
 use self::tls::LocalTls;
 use self::welcome::Call;
+use crate::datadir::{DataDir, Manifest, Running};
 use crate::frontend::Frontend;
 use crate::progress::Progress;
 use crate::shards;
@@ -426,7 +425,7 @@ impl RunDir {
                 (short.path().to_owned(), Some(short))
             }
         };
-        account::create_dir(&path, account.passage_mode())?;
+        crate::datadir::create_dir(&path, account.passage_mode())?;
         Ok(Self { path, _short: short })
     }
 }

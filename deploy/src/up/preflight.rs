@@ -7,10 +7,10 @@ use tercet_common::WorkerId;
 use tercet_worker::Config;
 
 use super::account::Account;
-use super::datadir::DataDir;
 use super::ports::Ports;
 use super::postgres::server::Server;
 use super::postgres::{find, upgrade};
+use crate::datadir::DataDir;
 use crate::findings::{Report, machine};
 use crate::up::args::UpArgs;
 

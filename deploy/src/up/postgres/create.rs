@@ -15,8 +15,8 @@ use tokio::task::JoinSet;
 
 use super::find::Installation;
 use super::server::SUPERUSER;
+use crate::datadir::DataDir;
 use crate::up::account::Account;
-use crate::up::datadir::DataDir;
 use crate::up::death;
 
 const SUFFIX: &str = ".incomplete";

@@ -17,8 +17,8 @@ use tokio::process::Command;
 use super::create::scrub;
 use super::find::Installation;
 use super::postmaster::Place;
+use crate::datadir::DataDir;
 use crate::up::account::Account;
-use crate::up::datadir::DataDir;
 use crate::up::{death, welcome};
 
 /// The database's superuser, as whom the worker connects.

@@ -12,10 +12,10 @@ use super::create::{self, major_of, program, run};
 use super::find::{self, Installation};
 use super::postmaster::{Place, make_way};
 use super::server::SUPERUSER;
+use crate::datadir::{DataDir, Manifest};
 use crate::progress::Progress;
 use crate::up::account::Account;
 use crate::up::args::UpArgs;
-use crate::up::datadir::{DataDir, Manifest};
 
 /// Holds what was set with ALTER SYSTEM, which `pg_upgrade` leaves behind.
 const OWN_SETTINGS: &str = "postgresql.auto.conf";

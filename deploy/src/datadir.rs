@@ -21,7 +21,7 @@
 use std::fs::File;
 use std::io::Write;
 use std::net::SocketAddr;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
@@ -30,7 +30,6 @@ use rand::distr::{Alphanumeric, SampleString};
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
-use super::account::create_dir;
 use crate::text_file::read_text;
 
 /// Raised when an older `tercet` could not read the directory any more.
@@ -71,32 +70,32 @@ pub(crate) struct Manifest {
     pub(crate) workers: Vec<String>,
     /// Workers that have handed over their partitions. Their databases may still be here.
     pub(crate) drained: Vec<String>,
-    pub(super) postgres_major: u32,
+    pub(crate) postgres_major: u32,
     pub(crate) cluster_id: String,
 }
 
 impl Manifest {
     /// The manifest of a new cluster.
-    pub(super) fn new(workers: Vec<String>, postgres_major: u32) -> Self {
+    pub(crate) fn new(workers: Vec<String>, postgres_major: u32) -> Self {
         let random = Alphanumeric.sample_string(&mut rand::rng(), 12);
         let cluster_id = format!("local-{random}");
         Self { format: FORMAT, workers, drained: Vec::new(), postgres_major, cluster_id }
     }
 
     /// A name that no worker has had.
-    pub(super) fn next_worker(&self) -> String {
+    pub(crate) fn next_worker(&self) -> String {
         let number = |id: &String| id.strip_prefix('w')?.parse::<u32>().ok();
         let last = self.workers.iter().chain(&self.drained).filter_map(number).max();
         format!("w{}", last.unwrap_or_default().saturating_add(1))
     }
 
     /// Marks a worker as drained. Returns whether the manifest changed.
-    pub(super) fn drained(&mut self, id: &str) -> bool {
+    pub(crate) fn drained(&mut self, id: &str) -> bool {
         Self::moved(&mut self.workers, &mut self.drained, id)
     }
 
     /// Marks a drained worker as in use again. Returns whether the manifest changed.
-    pub(super) fn stays(&mut self, id: &str) -> bool {
+    pub(crate) fn stays(&mut self, id: &str) -> bool {
         Self::moved(&mut self.drained, &mut self.workers, id)
     }
 
@@ -141,7 +140,7 @@ pub(crate) struct Running {
 
 /// An exclusive lock on the directory, released on drop or when the process exits.
 #[derive(Debug)]
-pub(super) struct Lock {
+pub(crate) struct Lock {
     _file: Flock<File>,
 }
 
@@ -164,7 +163,7 @@ impl DataDir {
         }
     }
 
-    pub(super) fn default_root() -> anyhow::Result<PathBuf> {
+    pub(crate) fn default_root() -> anyhow::Result<PathBuf> {
         let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         default_root(nix::unistd::Uid::effective().is_root(), variable("XDG_DATA_HOME"), variable("HOME"))
             .context("neither HOME nor XDG_DATA_HOME is set: say where the data goes with --data-dir")
@@ -174,35 +173,35 @@ impl DataDir {
         &self.root
     }
 
-    pub(super) fn logs(&self) -> PathBuf {
+    pub(crate) fn logs(&self) -> PathBuf {
         self.root.join("logs")
     }
 
-    pub(super) fn tls(&self) -> PathBuf {
+    pub(crate) fn tls(&self) -> PathBuf {
         self.root().join("tls")
     }
 
-    pub(super) fn config(&self) -> PathBuf {
+    pub(crate) fn config(&self) -> PathBuf {
         self.root.join("config")
     }
 
-    pub(super) fn databases(&self) -> PathBuf {
+    pub(crate) fn databases(&self) -> PathBuf {
         self.root.join("databases")
     }
 
-    pub(super) fn programs(&self) -> PathBuf {
+    pub(crate) fn programs(&self) -> PathBuf {
         self.root.join("postgresql")
     }
 
-    pub(super) fn run_dir(&self) -> PathBuf {
+    pub(crate) fn run_dir(&self) -> PathBuf {
         self.root.join("run")
     }
 
-    pub(super) fn cluster_secret_file(&self) -> PathBuf {
+    pub(crate) fn cluster_secret_file(&self) -> PathBuf {
         self.root.join("secrets").join("cluster-secret")
     }
 
-    pub(super) fn password_file(&self) -> PathBuf {
+    pub(crate) fn password_file(&self) -> PathBuf {
         self.root.join("secrets").join("password")
     }
 
@@ -226,20 +225,20 @@ impl DataDir {
     }
 
     /// The record of the latest run, whether or not it is still alive.
-    pub(super) fn last_run(&self) -> Option<Running> {
+    pub(crate) fn last_run(&self) -> Option<Running> {
         serde_json::from_str(&read_text(&self.root.join("running.json")).ok()?).ok()
     }
 
-    pub(super) fn set_running(&self, running: &Running) -> anyhow::Result<()> {
+    pub(crate) fn set_running(&self, running: &Running) -> anyhow::Result<()> {
         self.write("running.json", &serde_json::to_vec_pretty(running)?, 0o600)
     }
 
-    pub(super) fn clear_running(&self) {
+    pub(crate) fn clear_running(&self) {
         let _ = std::fs::remove_file(self.root.join("running.json"));
     }
 
     /// Refuses a directory that is used for something else.
-    pub(super) fn check_that_it_is_ours(&self) -> anyhow::Result<()> {
+    pub(crate) fn check_that_it_is_ours(&self) -> anyhow::Result<()> {
         // The lock file is the last thing that a first run creates while setting up.
         let was_in_use = self.root.join("lock").is_file() && self.databases().is_dir();
         if was_in_use || !self.root.exists() {
@@ -260,7 +259,7 @@ impl DataDir {
     }
 
     /// Creates the directory if needed and locks it. Fails if it is not ours or is in use.
-    pub(super) fn take(&self, mode: u32) -> anyhow::Result<Lock> {
+    pub(crate) fn take(&self, mode: u32) -> anyhow::Result<Lock> {
         self.check_that_it_is_ours()?;
         create_dir(&self.root, mode)?;
         create_dir(&self.logs(), 0o700)?;
@@ -310,7 +309,7 @@ impl DataDir {
     }
 
     /// Reads the manifest; `None` if the directory is not initialised yet.
-    pub(super) fn manifest(&self) -> anyhow::Result<Option<Manifest>> {
+    pub(crate) fn manifest(&self) -> anyhow::Result<Option<Manifest>> {
         let path = self.root.join("tercet.json");
         let text = match read_text(&path) {
             Ok(text) => text,
@@ -349,13 +348,13 @@ impl DataDir {
 
     /// Writes the manifest durably. Until the first call the directory counts as uninitialised, and
     /// its databases may be incomplete.
-    pub(super) fn set_manifest(&self, manifest: &Manifest) -> anyhow::Result<()> {
+    pub(crate) fn set_manifest(&self, manifest: &Manifest) -> anyhow::Result<()> {
         self.write("tercet.json", &serde_json::to_vec_pretty(manifest)?, 0o644)
     }
 
     /// The workers to start. An existing directory keeps its own, which only `tercet node add` and
     /// `tercet drain` change.
-    pub(super) fn agree_on_workers(
+    pub(crate) fn agree_on_workers(
         &self,
         manifest: Option<&Manifest>,
         wanted: Option<u16>,
@@ -375,7 +374,7 @@ impl DataDir {
     }
 
     /// Keeps the clients' password where only the owner reads it; `None` removes it.
-    pub(super) fn set_password(&self, password: Option<&str>) -> anyhow::Result<()> {
+    pub(crate) fn set_password(&self, password: Option<&str>) -> anyhow::Result<()> {
         match password {
             Some(password) => self.write("secrets/password", password.as_bytes(), 0o600),
             None => match std::fs::remove_file(self.password_file()) {
@@ -388,7 +387,7 @@ impl DataDir {
     }
 
     /// Generates the cluster secret unless it exists.
-    pub(super) fn ensure_cluster_secret(&self) -> anyhow::Result<()> {
+    pub(crate) fn ensure_cluster_secret(&self) -> anyhow::Result<()> {
         if read_text(&self.cluster_secret_file()).is_ok_and(|secret| !secret.trim().is_empty()) {
             return Ok(());
         }
@@ -398,7 +397,7 @@ impl DataDir {
 
     /// Replaces a file atomically and durably. The caller must hold the lock, because every write
     /// of a file reuses the same temporary name.
-    pub(super) fn write(&self, name: &str, content: &[u8], mode: u32) -> anyhow::Result<()> {
+    pub(crate) fn write(&self, name: &str, content: &[u8], mode: u32) -> anyhow::Result<()> {
         let path = self.root.join(name);
         let unfinished = self.root.join(format!("{name}{UNFINISHED}"));
         let inner = || -> std::io::Result<()> {
@@ -417,7 +416,7 @@ impl DataDir {
 
     /// Renames a worker's database to a timestamped name. Returns the new path, or `None` if there
     /// was no database.
-    pub(super) fn set_aside(&self, worker: &str) -> anyhow::Result<Option<PathBuf>> {
+    pub(crate) fn set_aside(&self, worker: &str) -> anyhow::Result<Option<PathBuf>> {
         let database = self.databases().join(worker);
         if !database.exists() {
             return Ok(None);
@@ -457,6 +456,13 @@ fn default_root(root: bool, xdg: Option<PathBuf>, home: Option<PathBuf>) -> Opti
     // The XDG specification says that relative paths are to be ignored.
     let base = xdg.filter(|path| path.is_absolute()).or_else(|| Some(home?.join(".local/share")))?;
     Some(base.join("tercet"))
+}
+
+/// Creates `dir` and those above it; `dir` gets `mode` whatever the umask.
+pub(crate) fn create_dir(dir: &Path, mode: u32) -> anyhow::Result<()> {
+    std::fs::create_dir_all(dir)
+        .and_then(|()| std::fs::set_permissions(dir, std::fs::Permissions::from_mode(mode)))
+        .with_context(|| format!("creating {}", dir.display()))
 }
 
 #[cfg(test)]
