@@ -1,4 +1,4 @@
-//! Sets `TERCET_VERSION` to the release and, if it is known, the commit: `0.2.0+1a2b3c4`.
+//! Sets `TERCET_VERSION` to the release and, if it is known, the commit: `0.3.0+1a2b3c4`.
 //!
 //! Only the binary has this script, so a new commit recompiles no library.
 
