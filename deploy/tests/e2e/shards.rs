@@ -41,7 +41,7 @@ async fn wait_for_shares(cluster: &Cluster, shares: &[usize]) -> Vec<SocketAddr>
     };
     let status =
         eventually("the shards are placed", async || cluster.status().await.filter(has_shares)).await;
-    status.frontends.iter().map(|frontend| frontend.address.parse().unwrap()).collect()
+    status.frontends.iter().map(|frontend| frontend.address.parse().expect("an address")).collect()
 }
 
 #[tokio::test]

@@ -50,15 +50,22 @@ async fn open(
     format: &str,
     words: &[&str],
 ) -> (Vec<Child>, Client, Vec<BTreeSet<Database>>) {
-    let [resp, grpc] = [(); 2].map(|()| free_port().unwrap());
+    let [resp, grpc] = [(); 2].map(|()| free_port().expect("a free port"));
     let (mut parts, mut cluster_id) = (Vec::new(), String::new());
     let mut found = vec![BTreeSet::new(); words.len()];
     for id in ["w1", "w2", "w3"] {
-        let (database, metrics) = (postgres.create_database(), free_port().unwrap());
-        let dump = GzDecoder::new(File::open(format!("{DUMPS}/{format}/{id}.sql.gz")).unwrap());
+        let (database, metrics) = (postgres.create_database(), free_port().expect("a free port"));
+        let dump = GzDecoder::new(File::open(format!("{DUMPS}/{format}/{id}.sql.gz")).expect("a sound dump"));
         let client = sql(&database).await;
-        client.batch_execute(&std::io::read_to_string(dump).unwrap()).await.unwrap();
-        cluster_id = client.query_one("SELECT cluster_id FROM tercet.identity", &[]).await.unwrap().get(0);
+        client
+            .batch_execute(&std::io::read_to_string(dump).expect("a sound dump"))
+            .await
+            .expect("a sound dump");
+        cluster_id = client
+            .query_one("SELECT cluster_id FROM tercet.identity", &[])
+            .await
+            .expect("a sound dump")
+            .get(0);
         parts.push(start(
             &format!("worker --id={id} --listen=127.0.0.1:0 --frontends={grpc} --metrics-listen={metrics}"),
             &[("TERCET_CLUSTER_ID", &cluster_id), ("TERCET_POSTGRES", &database)],
