@@ -63,6 +63,7 @@ async fn listings_are_whole(rest: &Rest) {
         cursor = page[0].clone();
     }
     assert!((0..KEYS).all(|n| scanned.contains(&format!("\"k{n}\""))));
+    assert!(scanned.contains(&command(rest, json!(["RANDOMKEY"])).await.to_string()));
     assert_eq!(command(rest, json!(["DBSIZE"])).await, scanned.len());
     assert_eq!(command(rest, json!(["KEYS", "*"])).await.as_array().expect("an array").len(), scanned.len());
     eventually("the worker lists all keys", async || {

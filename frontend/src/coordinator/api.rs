@@ -346,6 +346,10 @@ impl Coordinator {
     }
 
     pub async fn keys(&self, from: RowId, limit: usize, mut filter: KeyFilter) -> Result<KeyPage, OpError> {
+        // A client's cursor may lie behind the shard that runs its command.
+        if from.partition > self.partitions().last {
+            return Ok(KeyPage::default());
+        }
         // Workers cannot filter by a type that they do not know.
         let unknown = filter.data_type.take_if(|wanted| !self.engine.stores(*wanted));
         let mut page = self.engine.keys(from, limit, filter).await?;

@@ -2,7 +2,7 @@
 
 use tercet_commands::glob::glob_match;
 use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
-use tercet_common::{Database, KeyFilter, KeyHash, PARTITIONS, PartitionId};
+use tercet_common::{Database, KeyFilter, KeyHash, PartitionId};
 
 use super::scan::literal_prefix;
 use crate::coordinator::{Coordinator, OpError, RowId};
@@ -104,7 +104,8 @@ fn randomkey(coordinator: &Coordinator, args: Args) -> Result<Pending, CommandEr
     args.finish()?;
     let (coordinator, database) = (coordinator.clone(), args.database());
     Ok(Pending::later(async move {
-        let partition = PartitionId::new(rand::random_range(0..PARTITIONS));
+        let own = coordinator.partitions();
+        let partition = PartitionId::new(rand::random_range(own.first.get()..=own.last.get()));
         let hash = KeyHash(rand::random());
         let from = partition.map(|partition| RowId { partition, hash });
         Ok(first_key(&coordinator, database, from).await?.map_or(Reply::Null, Reply::Bulk))
@@ -194,8 +195,8 @@ mod tests {
     fn a_random_place_behind_all_keys_wraps_round() {
         let mut gateway = Gateway::new();
         gateway.script("set k v => +OK");
-        let last =
-            PartitionId::new(PARTITIONS - 1).map(|partition| RowId { partition, hash: KeyHash([0xff; 16]) });
+        let last = PartitionId::new(tercet_common::PARTITIONS - 1)
+            .map(|partition| RowId { partition, hash: KeyHash([0xff; 16]) });
         let found =
             futures_util::FutureExt::now_or_never(first_key(&gateway.coordinator, Database::ZERO, last));
         assert_eq!(found.unwrap().unwrap(), Some(bytes::Bytes::from_static(b"k")));
