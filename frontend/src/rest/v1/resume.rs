@@ -66,6 +66,8 @@ impl Relay {
     }
 
     async fn reopen(&mut self) -> Option<()> {
+        // The old feed counts against the limit until it is dropped.
+        self.source = Body::empty().into_data_stream();
         let head = &self.spread.whole.head;
         // Without an id it would begin at a later moment, and skip the changes in between.
         if head.headers.get(LAST_ID).is_none_or(HeaderValue::is_empty) {

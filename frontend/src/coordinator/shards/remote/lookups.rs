@@ -44,7 +44,12 @@ impl Coordinator {
         let deadline = Instant::now() + shards.patience;
         while Instant::now() < deadline {
             let neighbour = match shards.find(id).await? {
-                Destination::Here(visit) => return here(visit.coordinator().clone()).await,
+                Destination::Here(visit) => {
+                    // A move must not wait for this read: a feed only polls it while its client takes events.
+                    let shard = visit.coordinator().clone();
+                    drop(visit);
+                    return here(shard).await;
+                }
                 Destination::There(neighbour) => neighbour,
             };
             match Box::pin(shards.unless_moved(id, &neighbour, there(neighbour.clone()))).await {
