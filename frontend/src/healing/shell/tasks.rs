@@ -89,14 +89,19 @@ impl Tasks {
         let delay =
             if cluster.partitions == Partitions::ALL { Duration::ZERO } else { config.heartbeat_timeout };
         let positions = Positions::new(put_life + delay, config.heartbeat_timeout);
-        // All shards together scrub at the rate of one.
-        let scrub_every = TUNING.scrub_every * u32::from(PARTITIONS) / cluster.partitions.count() as u32;
+        // All shards together load a worker as one does.
+        let shards = (f64::from(PARTITIONS) / cluster.partitions.count() as f64).round() as usize;
+        let tuning = Tuning {
+            at_once_per_worker: TUNING.at_once_per_worker.div_ceil(shards),
+            scrub_every: TUNING.scrub_every * shards as u32,
+            ..TUNING
+        };
         let any_partition = || rand::random_range(..usize::from(PARTITIONS));
         Self {
             pace: CollectionPace::new(cluster.partitions, any_partition()),
             cluster,
             instruments: Arc::default(),
-            schedule: Schedule::new(Tuning { scrub_every, ..TUNING }, any_partition()),
+            schedule: Schedule::new(tuning, any_partition()),
             positions,
             owned_all: false,
             running: JoinSet::new(),

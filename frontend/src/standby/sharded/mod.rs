@@ -29,7 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::contacts::Contacts;
 use self::held::{Ending, Held};
 use self::leader::Wishes;
-use super::election::{Election, SILENCE, Workers};
+use super::election::{Election, Workers};
 use super::instance::Gateways;
 use super::reports::is_ready;
 use super::role::WAIT_MAX;
@@ -50,6 +50,8 @@ const CLAIM_STAGGER: Duration = Duration::from_millis(100);
 const CLAIM_DELAY_MAX: Duration = Duration::from_millis(400);
 /// If no frontend has offered its parameters by then, all have just started.
 const INHERITANCE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The links of a shard that has just arrived say nothing for this long. On busy workers it would move for ever.
+const LINKING: Duration = Duration::from_secs(2);
 const PROPOSAL_PAUSE: Duration = Duration::from_millis(10);
 /// A stopping frontend redirects its clients for this long, so that busy ones have left when it closes.
 const REDIRECT_TIME: Duration = Duration::from_secs(1);
@@ -283,9 +285,7 @@ impl<'a> Sharded<'a> {
         let tenures = self.held.iter().map(|(tenure, held)| {
             wire::tenure_report(*tenure, held.stage(), held.cluster.healing.own.lock().as_ref())
         });
-        // The links of a shard that has just arrived are not up yet.
-        let linked =
-            self.running().filter(|held| held.stage() > Stage::Recovering || held.began.elapsed() > SILENCE);
+        let linked = self.running().filter(|held| held.began.elapsed() > LINKING);
         self.role.shard_news = ShardNews {
             tenures: tenures.collect(),
             placement: self.is_leader.then(|| self.placement.clone()),
