@@ -68,9 +68,14 @@ pub(crate) async fn spread(
         if status.served_shards().is_some_and(is_even) || begun.elapsed() > DEADLINE {
             return Ok(Some(lines(&status).join("\n")));
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(pause(begun)).await;
     }
     Ok(None)
+}
+
+/// A status costs every frontend some work, so a slow cluster is asked less often.
+fn pause(begun: Instant) -> Duration {
+    POLL.max(begun.elapsed() / 8)
 }
 
 async fn reshard(frontend: &Frontend, count: usize) -> anyhow::Result<ClusterStatus> {
@@ -86,7 +91,7 @@ async fn reshard(frontend: &Frontend, count: usize) -> anyhow::Result<ClusterSta
         {
             return Ok(status);
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(pause(begun)).await;
     }
     bail!(
         "the cluster does not serve {count} shards after {} s; the frontends' logs say why",

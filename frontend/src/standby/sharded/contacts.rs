@@ -19,6 +19,9 @@ use crate::standby::{Shared, watcher};
 /// failure in a row, up to [`DOUBLINGS_MAX`] times.
 const PAUSE: Duration = Duration::from_secs(2);
 const DOUBLINGS_MAX: u32 = 5;
+/// If several frontends are late at once, the cause is probably shared, and moving their shards would add load.
+/// They count as failed only after this long.
+const SHARED_CAUSE_GRACE: Duration = Duration::from_secs(4);
 
 pub(super) struct Contact {
     pub(super) active: Active,
@@ -27,11 +30,19 @@ pub(super) struct Contact {
     pub(super) report: Option<Report>,
     /// Why it counts as failed, and since when.
     pub(super) failure: Option<(&'static str, Duration)>,
+    /// The same before it counts.
+    suspicion: Option<(&'static str, Duration)>,
+    /// Its last poll has failed or met another incarnation, so it is not merely late.
+    is_gone: bool,
     failures: u32,
     pub(super) trusted_from: Duration,
 }
 
 impl Contact {
+    fn has_shards(&self) -> bool {
+        self.report.as_ref().is_some_and(|report| !report.tenures.is_empty())
+    }
+
     fn has_failed_lately(&self, now: Duration) -> bool {
         self.failures > 0 && now < self.trusted_from + PAUSE * (1 << DOUBLINGS_MAX)
     }
@@ -68,6 +79,8 @@ impl Contacts {
                     election,
                     report: None,
                     failure: None,
+                    suspicion: None,
+                    is_gone: false,
                     failures: 0,
                     trusted_from: Duration::ZERO,
                 }
@@ -77,7 +90,7 @@ impl Contacts {
 
     /// Whether any of them answers.
     pub(super) fn has_company(&self) -> bool {
-        self.all.values().any(|contact| contact.failure.is_none() && contact.report.is_some())
+        self.all.values().any(|contact| contact.suspicion.is_none() && contact.report.is_some())
     }
 
     /// The outcome of the next poll. Cancel-safe.
@@ -95,6 +108,7 @@ impl Contacts {
             Some(_) => PeerStatus::Alive,
         };
         contact.election.hear(status, now);
+        contact.is_gone = matches!(status, PeerStatus::Unreachable | PeerStatus::Replaced);
         let Some(report) = polled.filter(|report| report.incarnation == id.0) else { return true };
         // A repeated report comes without its placement.
         let is_news = contact.report.as_ref().is_none_or(|last| last.version != report.version);
@@ -107,13 +121,21 @@ impl Contacts {
     /// Decides who has failed. Call it several times a second.
     pub(super) fn judge(&mut self, workers: Workers, now: Duration) {
         for contact in self.all.values_mut() {
-            let Some(reason) = contact.election.look(workers, now) else {
+            let since = contact.suspicion.map_or(now, |(_, since)| since);
+            contact.suspicion = contact.election.look(workers, now).map(|reason| (reason, since));
+        }
+        let late =
+            self.all.values().filter(|it| it.suspicion.is_some() && !it.is_gone && it.has_shards()).count();
+        for contact in self.all.values_mut() {
+            let counts = |(_, since): &(_, Duration)| {
+                contact.is_gone || late < 2 || now >= *since + SHARED_CAUSE_GRACE
+            };
+            let Some((reason, _)) = contact.suspicion.filter(counts) else {
                 contact.failure = None;
                 continue;
             };
             // A frontend that is starting has not found its workers yet, which is no reason for a pause.
-            let has_shards = contact.report.as_ref().is_some_and(|report| !report.tenures.is_empty());
-            if contact.failure.is_none() && has_shards {
+            if contact.failure.is_none() && contact.has_shards() {
                 contact.failures =
                     if contact.has_failed_lately(now) { contact.failures.min(DOUBLINGS_MAX) } else { 0 };
                 contact.trusted_from = now + PAUSE * (1 << contact.failures);
@@ -122,5 +144,42 @@ impl Contacts {
             }
             contact.failure.get_or_insert((reason, now));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_proto::frontends::TenureReport;
+
+    use super::*;
+    use crate::Config;
+
+    /// When the first of three frontends counts as failed, if `silent` of them stop answering.
+    fn first_failure(silent: u64) -> Duration {
+        let (shared, _) = Shared::new(Arc::new(Config::new(Vec::new())));
+        let all = [0, 1, 2].map(|id| Active { incarnation: Incarnation(id), address: String::new() });
+        let mut contacts = Contacts::default();
+        contacts.keep(&all, &shared, Duration::ZERO, || Election::new(None, Duration::ZERO));
+        let mut times = (0..100).map(|tick| tick * Duration::from_millis(100));
+        let has_failure = |now: &Duration| {
+            for incarnation in (0..3).filter(|id| now.is_zero() || *id >= silent) {
+                let report = Report {
+                    incarnation,
+                    has_workers: true,
+                    tenures: vec![TenureReport::default()],
+                    ..Report::default()
+                };
+                contacts.hear(Incarnation(incarnation), Some(report), *now);
+            }
+            contacts.judge(Workers::default(), *now);
+            contacts.all.values().any(|contact| contact.failure.is_some())
+        };
+        times.find(has_failure).unwrap()
+    }
+
+    #[tokio::test]
+    async fn several_silent_frontends_get_more_time_than_one() {
+        assert_eq!(first_failure(1), Duration::from_millis(800));
+        assert_eq!(first_failure(2), first_failure(1) + SHARED_CAUSE_GRACE);
     }
 }
