@@ -43,6 +43,13 @@ impl Contact {
         self.report.as_ref().is_some_and(|report| !report.tenures.is_empty())
     }
 
+    /// One that is starting and has not found its workers says nothing about the others.
+    fn is_late(&self) -> bool {
+        let is_starting =
+            !self.has_shards() && self.report.as_ref().is_some_and(|report| !report.has_workers);
+        self.suspicion.is_some() && !self.is_gone && !is_starting
+    }
+
     fn has_failed_lately(&self, now: Duration) -> bool {
         self.failures > 0 && now < self.trusted_from + PAUSE * (1 << DOUBLINGS_MAX)
     }
@@ -124,8 +131,7 @@ impl Contacts {
             let since = contact.suspicion.map_or(now, |(_, since)| since);
             contact.suspicion = contact.election.look(workers, now).map(|reason| (reason, since));
         }
-        let late =
-            self.all.values().filter(|it| it.suspicion.is_some() && !it.is_gone && it.has_shards()).count();
+        let late = self.all.values().filter(|it| it.is_late()).count();
         for contact in self.all.values_mut() {
             let counts = |(_, since): &(_, Duration)| {
                 contact.is_gone || late < 2 || now >= *since + SHARED_CAUSE_GRACE

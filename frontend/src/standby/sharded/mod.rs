@@ -306,7 +306,10 @@ impl<'a> Sharded<'a> {
         if has_company {
             self.role.isolation.meet_another();
         }
-        let is_alone = !has_company && !self.running().any(|held| held.cluster.reaches_a_worker());
+        let may_reach_workers =
+            |held: &Held| held.began.elapsed() < LINKING || held.cluster.reaches_a_worker();
+        let is_alone =
+            !has_company && self.began.elapsed() >= LINKING && !self.running().any(may_reach_workers);
         self.role.note_isolation(is_alone);
     }
 
