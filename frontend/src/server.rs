@@ -2,21 +2,20 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use metrics_exporter_prometheus::PrometheusHandle;
-use tokio::net::TcpListener;
-use tokio::runtime::Handle;
+use tercet_os::net::TcpListener;
+use tercet_os::thread::RuntimeThread;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
 use crate::membership;
 use crate::session::clients::Port;
-use crate::standby::{self, LivenessThread, Role, Shared, listeners};
+use crate::standby::{self, Role, Shared, listeners};
 
 /// How often histograms are drained.
 const UPKEEP: Duration = Duration::from_secs(1);
@@ -80,8 +79,8 @@ impl Frontend {
         let config = Arc::new(config);
         let (shared, reports) = Shared::new(config.clone());
         let routes = standby::routes(shared.clone());
-        let (liveness_thread, liveness) = LivenessThread::start().map_err(StartError::Liveness)?;
-        let rest_in_stalls = duplicate(&rest, &liveness).map_err(StartError::Liveness)?;
+        let (liveness_thread, liveness) = RuntimeThread::start("liveness").map_err(StartError::Liveness)?;
+        let rest_in_stalls = rest.duplicate(&liveness).map_err(StartError::Liveness)?;
         let membership = liveness.spawn({
             let config = config.clone();
             async move { membership::start(&config, standby::draw_incarnation(), routes).await }
@@ -141,12 +140,6 @@ async fn listen(
     let listener = TcpListener::bind(*address).await.map_err(failed)?;
     *address = listener.local_addr().map_err(failed)?;
     Ok(listener)
-}
-
-/// The same socket, for another runtime.
-fn duplicate(listener: &TcpListener, runtime: &Handle) -> io::Result<TcpListener> {
-    let _entered = runtime.enter();
-    TcpListener::from_std(listener.as_fd().try_clone_to_owned()?.into())
 }
 
 async fn upkeep(prometheus: PrometheusHandle) {

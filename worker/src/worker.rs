@@ -8,10 +8,10 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tercet_common::metrics::BUILD_INFO;
+use tercet_os::net::{TcpListener, TcpSocket};
 use tercet_proto::MESSAGE_BYTES_MAX;
 use tercet_proto::v1::replica_server::ReplicaServer;
 use tercet_tls::grpc;
-use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -240,14 +240,7 @@ struct Port {
 
 impl Port {
     fn take(what: &'static str, address: SocketAddr) -> Result<Self, RunError> {
-        let bound = || {
-            let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-            // Do not wait for the previous process's connections to time out.
-            socket.set_reuseaddr(true)?;
-            socket.bind(address)?;
-            Ok(socket)
-        };
-        let socket = bound().map_err(|source| RunError::Listen { what, address, source })?;
+        let socket = TcpSocket::bind(address).map_err(|source| RunError::Listen { what, address, source })?;
         Ok(Self { what, address, socket })
     }
 

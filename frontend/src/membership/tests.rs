@@ -12,6 +12,7 @@ use tercet_common::ring_register::{Ask, RegisterState};
 use tercet_proto::v1;
 use tercet_proto::v1::controller_client::ControllerClient;
 use tercet_proto::v1::replica_server::{Replica, ReplicaServer};
+use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tokio_util::sync::{CancellationToken, DropGuard};

@@ -2,15 +2,13 @@
 
 use std::io;
 use std::net::IpAddr;
-use std::os::fd::AsRawFd;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use socket2::{SockRef, TcpKeepalive};
 use tercet_common::metrics;
+use tercet_os::net::TcpListener;
 use tercet_tls::{Listener, Stream};
-use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -36,12 +34,12 @@ static DENIED: LazyLock<String> = LazyLock::new(|| format!("-{PROTECTED}\r\n"));
 ///
 /// Dropping the future leaves the connections running; cancel `shutdown` instead.
 pub async fn serve(
-    listener: TcpListener,
+    listener: impl Into<TcpListener>,
     config: Arc<Config>,
     coordinator: Coordinator,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
-    serve_table(listener, config, coordinator, shutdown, &TABLE).await
+    serve_table(listener.into(), config, coordinator, shutdown, &TABLE).await
 }
 
 pub(super) async fn serve_table(
@@ -106,9 +104,9 @@ pub(crate) async fn accept(listener: TcpListener, config: &Config, mut serve: im
             Ok((stream, remote)) => {
                 failing = false;
                 accepted.increment(1);
-                match prepare(stream.tcp()).and_then(|()| stream.tcp().local_addr()) {
+                match stream.tcp().set_keepalive(KEEPALIVE).and_then(|()| stream.tcp().local_addr()) {
                     Ok(local) => {
-                        let fd = stream.tcp().as_raw_fd();
+                        let fd = stream.tcp().descriptor();
                         serve(
                             stream,
                             Peer {
@@ -150,11 +148,6 @@ fn refusal(gateway: &Gateway, remote: IpAddr) -> Option<(&'static [u8], &'static
     }
     // Until the users have been read, the connection decides this at its first command.
     (gateway.users.is_loaded() && gateway.is_protected_from(remote)).then(|| (DENIED.as_bytes(), "protected"))
-}
-
-fn prepare(stream: &TcpStream) -> io::Result<()> {
-    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(3);
-    SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
 pub(crate) fn report(end: End, remote: &str, gateway: &Gateway) {

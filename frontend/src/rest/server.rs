@@ -16,8 +16,8 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use metrics::Gauge;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tercet_common::metrics::{CLIENTS, CLIENTS_ACCEPTED, CLIENTS_REFUSED};
+use tercet_os::net::TcpListener;
 use tercet_tls::{Listener, Stream};
-use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -56,11 +56,12 @@ connection: close\r\ncontent-length: 102\r\n\r\n\
 ///
 /// Dropping the future stops accepting; connections that are open go on until `shutdown`.
 pub async fn serve(
-    listener: TcpListener,
+    listener: impl Into<TcpListener>,
     gateway: Arc<Gateway>,
     prometheus: Option<PrometheusHandle>,
     shutdown: CancellationToken,
 ) {
+    let listener = listener.into();
     let address = listener.local_addr();
     let config = gateway.config.clone();
     let app = App::start(gateway, address.ok().map(|a| a.ip()), prometheus, shutdown.clone());

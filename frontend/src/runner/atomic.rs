@@ -14,6 +14,7 @@ use futures_util::future::BoxFuture;
 use tercet_commands::{Access, Call, CommandError, Part, Reply};
 use tercet_common::pages::Interrupt;
 use tercet_common::{Databases, Key};
+use tercet_os::thread;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -311,7 +312,7 @@ impl<T: Send + 'static> Execution<T> {
             let permit = if permit.is_some() { permit } else { THREADS.acquire().await.ok() };
             let runtime = Handle::current();
             let work = trace::carry_blocking(move || self.run_blocking(held, &runtime, permit));
-            tokio::task::spawn_blocking(work)
+            thread::spawn_blocking(work)
                 .await
                 .map_err(|_| CommandError::text("ERR the command was given up"))?
         })
@@ -323,15 +324,15 @@ impl<T: Send + 'static> Execution<T> {
         runtime: &Handle,
         _permit: Option<SemaphorePermit<'static>>,
     ) -> Result<Executed<T>, Failure> {
-        let mut transaction = held.map_or_else(|| runtime.block_on(self.lock()), Ok)?;
+        let mut transaction = held.map_or_else(|| thread::block_on(runtime, self.lock()), Ok)?;
         loop {
             transaction = match self.run(transaction, Some(runtime.clone()))? {
                 Ran::Executed(executed) => return Ok(executed),
-                Ran::Missed(draft) => runtime.block_on(self.supply(draft))?,
-                Ran::NeedsDatabases(databases) => runtime.block_on(self.exclude(databases))?,
+                Ran::Missed(draft) => thread::block_on(runtime, self.supply(draft))?,
+                Ran::NeedsDatabases(databases) => thread::block_on(runtime, self.exclude(databases))?,
                 ran => {
                     drop(ran);
-                    runtime.block_on(self.restart()?)?
+                    thread::block_on(runtime, self.restart()?)?
                 }
             };
         }

@@ -381,7 +381,7 @@ impl Draft {
 
 fn block_on<T>(runtime: &Handle, waited: &mut Duration, future: impl Future<Output = T>) -> T {
     let since = Instant::now();
-    let output = runtime.block_on(future);
+    let output = tercet_os::thread::block_on(runtime, future);
     *waited += since.elapsed();
     output
 }

@@ -37,7 +37,7 @@ async fn limited<T: Send + 'static>(
         let _permit = permit;
         work()
     };
-    Ok(tokio::task::spawn_blocking(run).await.map_err(|_| given_up())?)
+    Ok(tercet_os::thread::spawn_blocking(run).await.map_err(|_| given_up())?)
 }
 
 /// A call that waits for its only key. Hundreds are under way at once, so this is kept much smaller

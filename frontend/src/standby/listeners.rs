@@ -9,8 +9,9 @@ use axum::response::{IntoResponse, Response};
 use futures_util::future::join;
 use parking_lot::Mutex;
 use tercet_common::metrics;
+use tercet_os::net::TcpListener;
+use tercet_os::thread;
 use tercet_tls::Listener;
-use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use super::relay::{client, http};
@@ -83,8 +84,9 @@ async fn answer_in_stall(shared: Arc<Shared>, request: Request) -> Response {
         ("/healthz", _) => Some(Box::pin(http::serve(shared.clone(), request)).await),
         // This takes the cores' locks, which the liveness thread must not wait for.
         ("/readyz", Route::Local(gateways)) => {
-            let answer = move || tokio::runtime::Handle::current().block_on(gateways.rest.call(request));
-            tokio::task::spawn_blocking(answer).await.ok()
+            let answer =
+                move || thread::block_on(&tokio::runtime::Handle::current(), gateways.rest.call(request));
+            thread::spawn_blocking(answer).await.ok()
         }
         _ => commands.run(Box::pin(http::serve(shared.clone(), request))).await,
     };

@@ -2,7 +2,6 @@
 //! that occupies the command threads does not look like a dead frontend. It also watches those
 //! threads, so that one which is stuck does.
 
-use std::io;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,7 +9,7 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
@@ -25,26 +24,6 @@ const IDLE_CHECKS_MAX: u32 = 20;
 const STALLED_CHECKS_MAX: u32 = 300;
 /// A process that uses less processor time than this between two checks is idle.
 const COMPUTING_MIN: Duration = Duration::from_millis(5);
-
-/// The thread ends when this is dropped.
-pub(crate) struct LivenessThread(Option<Runtime>);
-
-impl LivenessThread {
-    pub(crate) fn start() -> io::Result<(Self, Handle)> {
-        let runtime =
-            Builder::new_multi_thread().worker_threads(1).thread_name("liveness").enable_all().build()?;
-        let handle = runtime.handle().clone();
-        Ok((Self(Some(runtime)), handle))
-    }
-}
-
-impl Drop for LivenessThread {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
 
 /// The checks since the last pulse.
 #[derive(Default)]

@@ -38,7 +38,6 @@ use tokio_util::sync::CancellationToken;
 use self::instance::Gateways;
 pub(crate) use self::instance::draw_incarnation;
 use self::liveness::CommandThreads;
-pub(crate) use self::liveness::LivenessThread;
 use self::relay::uplink::Uplink;
 pub(crate) use self::role::Role;
 pub(crate) use self::service::routes;

@@ -6,7 +6,7 @@ use std::io;
 
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpListener;
+use tercet_os::net::TcpListener;
 use tonic::transport::Uri;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 use tower::Service;
@@ -19,8 +19,11 @@ const HTTP2: &[u8] = b"h2";
 type Io = TokioIo<Stream>;
 
 /// Connections for `Server::serve_with_incoming`.
-pub fn incoming(tcp: TcpListener, tls: Option<Tls>) -> impl futures_util::Stream<Item = io::Result<Stream>> {
-    futures_util::stream::unfold(Listener::new(tcp, tls).with_alpn(HTTP2), |mut listener| async {
+pub fn incoming(
+    tcp: impl Into<TcpListener>,
+    tls: Option<Tls>,
+) -> impl futures_util::Stream<Item = io::Result<Stream>> {
+    futures_util::stream::unfold(Listener::new(tcp.into(), tls).with_alpn(HTTP2), |mut listener| async {
         let accepted = listener.accept().await.map(|(stream, _)| stream);
         Some((accepted, listener))
     })
@@ -43,6 +46,6 @@ impl Connected for Stream {
     type ConnectInfo = TcpConnectInfo;
 
     fn connect_info(&self) -> TcpConnectInfo {
-        self.tcp().connect_info()
+        TcpConnectInfo { local_addr: self.tcp().local_addr().ok(), remote_addr: self.tcp().peer_addr().ok() }
     }
 }

@@ -295,7 +295,7 @@ impl Shipper {
 
     async fn store(&self) -> anyhow::Result<&Store> {
         let location = self.settings.location.clone();
-        let create = || async { tokio::task::spawn_blocking(move || Store::create(&location)).await? };
+        let create = || async { tercet_os::thread::spawn_blocking(move || Store::create(&location)).await? };
         self.store.get_or_try_init(create).await
     }
 }

@@ -62,7 +62,7 @@ impl Pieces {
         if let (true, Some((open, from))) = (next.data.is_empty(), self.unread.clone()) {
             let read = move || pages::blocking(|| open.value().encode_part(from, PART_BYTES));
             let rest;
-            match tokio::task::spawn_blocking(read).await {
+            match tercet_os::thread::spawn_blocking(read).await {
                 Ok(Ok(part)) => (next.data, rest) = part,
                 Ok(Err(Interrupt::Damaged(_))) => (next.kind, rest) = (Kind::Damaged.into(), None),
                 Ok(Err(_)) | Err(_) => return Err(OpError::ReadUnavailable),

@@ -496,7 +496,7 @@ impl Cluster {
 
 /// Runs slow work on a blocking thread. `None` if it panicked or was cancelled.
 async fn aside<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-    tokio::task::spawn_blocking(run).await.ok()
+    tercet_os::thread::spawn_blocking(run).await.ok()
 }
 
 /// The row with its value's bytes in it.

@@ -105,7 +105,7 @@ async fn round(
     let (pace, began) = (Pace { count_took: began.elapsed() }, Instant::now());
 
     if settings.policy.order().is_some() && !hub.usage_table().suits(keys) {
-        _ = tokio::task::spawn_blocking(move || hub.usage_table().grow_for(keys)).await;
+        _ = tercet_os::thread::spawn_blocking(move || hub.usage_table().grow_for(keys)).await;
     }
     match size > settings.bytes_max {
         true => evict_to_limit(coordinator, settings, size, &counts, candidates, pace).await?,

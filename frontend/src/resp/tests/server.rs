@@ -27,7 +27,8 @@ pub(super) async fn start(change: impl FnOnce(&mut Config)) -> Running {
     let mut config = Config::new(Vec::new());
     change(&mut config);
     let shutdown = CancellationToken::new();
-    let task = tokio::spawn(serve_table(listener, Arc::new(config), coordinator, shutdown.clone(), &TABLE));
+    let task =
+        tokio::spawn(serve_table(listener.into(), Arc::new(config), coordinator, shutdown.clone(), &TABLE));
     Running { address, engine, shutdown, task }
 }
 

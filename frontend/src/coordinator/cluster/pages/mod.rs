@@ -168,7 +168,7 @@ impl Cluster {
 pub(crate) async fn with_pages<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, OpError> {
-    match tokio::task::spawn_blocking(|| pages::blocking(work)).await {
+    match tercet_os::thread::spawn_blocking(|| pages::blocking(work)).await {
         Ok(Ok(output)) => Ok(output),
         Ok(Err(Interrupt::Damaged(_))) => Err(OpError::Damaged),
         Ok(Err(_)) | Err(_) => Err(OpError::ReadUnavailable),

@@ -1,0 +1,9 @@
+//! Sockets and threads for frontends and workers, which take neither from tokio directly.
+//!
+//! These are tokio's own, unless the program has installed a simulator. That is possible only with
+//! the feature `simulation`; without it the wrappers compile to nothing.
+
+pub mod net;
+#[cfg(feature = "simulation")]
+pub mod simulation;
+pub mod thread;

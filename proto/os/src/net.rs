@@ -1,0 +1,196 @@
+//! TCP. Methods without a comment are as in [`tokio::net`].
+
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, AsRawFd, RawFd};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::runtime::Handle;
+
+#[cfg(feature = "simulation")]
+use crate::simulation;
+
+/// Evaluates the first expression for a real socket, and the last one for a simulated one.
+macro_rules! either {
+    ($value:expr, $real:pat => $if_real:expr, $simulated:pat => $if_simulated:expr) => {
+        match $value {
+            Self::Real($real) => $if_real,
+            #[cfg(feature = "simulation")]
+            Self::Simulated($simulated) => $if_simulated,
+        }
+    };
+    ($value:expr, $socket:pat => $both:expr) => {
+        either!($value, $socket => $both, $socket => $both)
+    };
+}
+
+/// A socket that is bound but does not listen yet.
+pub enum TcpSocket {
+    Real(tokio::net::TcpSocket),
+    #[cfg(feature = "simulation")]
+    Simulated((&'static dyn simulation::Simulator, SocketAddr)),
+}
+
+impl TcpSocket {
+    pub fn bind(address: SocketAddr) -> io::Result<Self> {
+        #[cfg(feature = "simulation")]
+        if let Some(simulator) = simulation::installed() {
+            return Ok(Self::Simulated((simulator, address)));
+        }
+        let socket = match address {
+            SocketAddr::V4(_) => tokio::net::TcpSocket::new_v4()?,
+            SocketAddr::V6(_) => tokio::net::TcpSocket::new_v6()?,
+        };
+        // Do not wait for the previous process's connections to time out.
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        Ok(Self::Real(socket))
+    }
+
+    pub fn listen(self, backlog: u32) -> io::Result<TcpListener> {
+        either!(self,
+            socket => socket.listen(backlog).map(TcpListener::Real),
+            (simulator, address) => simulator.listen(address).map(TcpListener::Simulated))
+    }
+}
+
+pub enum TcpListener {
+    Real(tokio::net::TcpListener),
+    #[cfg(feature = "simulation")]
+    Simulated(std::sync::Arc<dyn simulation::Listener>),
+}
+
+impl From<tokio::net::TcpListener> for TcpListener {
+    fn from(listener: tokio::net::TcpListener) -> Self {
+        Self::Real(listener)
+    }
+}
+
+impl TcpListener {
+    pub async fn bind(address: SocketAddr) -> io::Result<Self> {
+        #[cfg(feature = "simulation")]
+        if let Some(simulator) = simulation::installed() {
+            return simulator.listen(address).map(Self::Simulated);
+        }
+        tokio::net::TcpListener::bind(address).await.map(Self::Real)
+    }
+
+    pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        either!(self,
+            listener => listener.accept().await.map(|(stream, remote)| (TcpStream::Real(stream), remote)),
+            listener => {
+                let (stream, remote) = poll_fn(|cx| listener.poll_accept(cx)).await?;
+                Ok((TcpStream::Simulated(stream), remote))
+            }
+        )
+    }
+
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        either!(self, listener => listener.local_addr())
+    }
+
+    /// The same socket, for another runtime.
+    pub fn duplicate(&self, runtime: &Handle) -> io::Result<Self> {
+        let _entered = runtime.enter();
+        either!(self,
+            listener => {
+                let socket = listener.as_fd().try_clone_to_owned()?;
+                tokio::net::TcpListener::from_std(socket.into()).map(Self::Real)
+            },
+            listener => Ok(Self::Simulated(listener.clone())))
+    }
+}
+
+/// A simulated connection has no options, so setting them does nothing.
+pub enum TcpStream {
+    Real(tokio::net::TcpStream),
+    #[cfg(feature = "simulation")]
+    Simulated(Box<dyn simulation::Stream>),
+}
+
+impl TcpStream {
+    pub async fn connect(address: &str) -> io::Result<Self> {
+        #[cfg(feature = "simulation")]
+        if let Some(simulator) = simulation::installed() {
+            return simulator.connect(address).await.map(Self::Simulated);
+        }
+        tokio::net::TcpStream::connect(address).await.map(Self::Real)
+    }
+
+    pub async fn peek(&self, buf: &mut [u8]) -> io::Result<usize> {
+        let mut buf = ReadBuf::new(buf);
+        poll_fn(|cx| either!(self, stream => stream.poll_peek(cx, &mut buf))).await
+    }
+
+    pub fn try_write(&self, buf: &[u8]) -> io::Result<usize> {
+        either!(self, stream => stream.try_write(buf))
+    }
+
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        either!(self, stream => stream.local_addr())
+    }
+
+    pub fn peer_addr(&self) -> io::Result<SocketAddr> {
+        either!(self, stream => stream.peer_addr())
+    }
+
+    /// The file descriptor, or -1 if there is none.
+    pub fn descriptor(&self) -> RawFd {
+        either!(self, stream => stream.as_raw_fd(), _ => -1)
+    }
+
+    pub fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
+        either!(self, stream => stream.set_nodelay(nodelay), _ => Ok(()))
+    }
+
+    pub fn set_zero_linger(&self) -> io::Result<()> {
+        either!(self, stream => stream.set_zero_linger(), _ => Ok(()))
+    }
+
+    /// Probes a peer that has been silent for `idle`, and gives it up after as long again.
+    pub fn set_keepalive(&self, idle: Duration) -> io::Result<()> {
+        let keepalive = TcpKeepalive::new().with_time(idle).with_interval(idle / 3).with_retries(3);
+        either!(self, stream => SockRef::from(stream).set_tcp_keepalive(&keepalive), _ => Ok(()))
+    }
+}
+
+impl AsyncRead for TcpStream {
+    #[inline]
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        either!(self.get_mut(), stream => Pin::new(stream).poll_read(cx, buf))
+    }
+}
+
+impl AsyncWrite for TcpStream {
+    #[inline]
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        either!(self.get_mut(), stream => Pin::new(stream).poll_write(cx, buf))
+    }
+
+    #[inline]
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        either!(self.get_mut(), stream => Pin::new(stream).poll_write_vectored(cx, bufs))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        either!(self, stream => stream.is_write_vectored())
+    }
+
+    #[inline]
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        either!(self.get_mut(), stream => Pin::new(stream).poll_flush(cx))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        either!(self.get_mut(), stream => Pin::new(stream).poll_shutdown(cx))
+    }
+}

@@ -1,0 +1,55 @@
+//! Work that must not occupy the threads of the runtime.
+
+use std::io;
+
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::JoinHandle;
+
+/// As [`tokio::task::spawn_blocking`]. The work waits for futures with [`block_on`].
+pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    #[cfg(feature = "simulation")]
+    if let Some(simulator) = crate::simulation::installed() {
+        let (tell, told) = tokio::sync::oneshot::channel();
+        let running = simulator.run_blocking(Box::new(move || drop(tell.send(work()))));
+        return tokio::spawn(async {
+            running.await;
+            told.await.expect("the work has not panicked")
+        });
+    }
+    tokio::task::spawn_blocking(work)
+}
+
+/// As [`Handle::block_on`], for work that [`spawn_blocking`] has started.
+pub fn block_on<T>(runtime: &Handle, future: impl Future<Output = T>) -> T {
+    #[cfg(feature = "simulation")]
+    if let Some(simulator) = crate::simulation::installed() {
+        let mut output = None;
+        simulator.block_on(std::pin::pin!(async { output = Some(future.await) }));
+        return output.expect("the future has ended");
+    }
+    runtime.block_on(future)
+}
+
+/// A runtime with one thread of its own, which ends when this is dropped. A simulator has no
+/// threads to give, so there it stands for the current runtime.
+pub struct RuntimeThread(Option<Runtime>);
+
+impl RuntimeThread {
+    pub fn start(name: &str) -> io::Result<(Self, Handle)> {
+        #[cfg(feature = "simulation")]
+        if crate::simulation::installed().is_some() {
+            return Ok((Self(None), Handle::current()));
+        }
+        let runtime = Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build()?;
+        let handle = runtime.handle().clone();
+        Ok((Self(Some(runtime)), handle))
+    }
+}
+
+impl Drop for RuntimeThread {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
