@@ -1,0 +1,211 @@
+//! A RESP connection that repeats nothing, and notes which commands wait for a reply.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use redis_protocol::resp2::decode::decode_bytes_mut;
+use redis_protocol::resp2::types::BytesFrame as Frame;
+use tercet_frontend::Config;
+use tercet_os::simulation::Stream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+
+use crate::model::Numbers;
+use crate::os::{clock, network};
+use crate::run::{Run, Violation};
+use crate::scenario::frontend_name;
+use crate::trace::note;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The errors which promise that nothing was applied.
+const REFUSALS: [&str; 7] =
+    ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "BUSY", "NOREPLICAS", "EXECABORT"];
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Reply {
+    Nil,
+    /// A string of any kind, or a number.
+    Text(String),
+    Array(Vec<Reply>),
+    /// One of [`REFUSALS`].
+    Refused(String),
+    /// `-UNCERTAIN`, or the connection has closed.
+    Uncertain,
+    /// Any other error.
+    Error(String),
+}
+
+impl Reply {
+    fn new(frame: Frame) -> Self {
+        match frame {
+            Frame::Null => Self::Nil,
+            Frame::SimpleString(text) | Frame::BulkString(text) => {
+                Self::Text(String::from_utf8_lossy(&text).into())
+            }
+            Frame::Integer(number) => Self::Text(number.to_string()),
+            Frame::Array(items) => Self::Array(items.into_iter().map(Self::new).collect()),
+            Frame::Error(text) => match text.split(' ').next().unwrap_or_default() {
+                "UNCERTAIN" => Self::Uncertain,
+                word if REFUSALS.contains(&word) => Self::Refused(text.to_string()),
+                _ => Self::Error(text.to_string()),
+            },
+        }
+    }
+
+    pub(super) fn is(&self, wanted: &str) -> bool {
+        matches!(self, Self::Text(text) if text == wanted)
+    }
+
+    /// Whether it is an error about the cluster, which any command may get.
+    pub(super) fn is_trouble(&self) -> bool {
+        matches!(self, Self::Refused(_) | Self::Uncertain)
+    }
+
+    pub(super) fn is_error(&self, start: &str) -> bool {
+        matches!(self, Self::Error(text) if text.starts_with(start))
+    }
+
+    /// The frontend that `-MOVED` names.
+    pub(super) fn moved_to(&self) -> Option<usize> {
+        let Self::Refused(text) = self else { return None };
+        let address: SocketAddr = text.strip_prefix("MOVED ")?.split(' ').nth(1)?.parse().ok()?;
+        Some(network::machine(address.ip()))
+    }
+
+    /// The numbers in it, without words such as OK and the names of keys. `None` if there is an error.
+    pub(super) fn numbers(&self) -> Option<Numbers> {
+        match self {
+            Self::Nil => Some(Vec::new()),
+            Self::Text(text) => Some(text.parse().into_iter().collect()),
+            Self::Array(items) => Some(items.iter().map(Self::numbers).collect::<Option<Vec<_>>>()?.concat()),
+            Self::Refused(_) | Self::Uncertain | Self::Error(_) => None,
+        }
+    }
+}
+
+pub(super) struct Connection {
+    run: Arc<Run>,
+    id: u64,
+    pub(super) frontend: usize,
+    /// `None` once it has closed.
+    stream: Option<Box<dyn Stream>>,
+    input: BytesMut,
+    /// The commands without a reply, and when they were sent.
+    open: VecDeque<(String, Duration)>,
+    last_answered: String,
+}
+
+impl Connection {
+    pub(super) async fn open(run: &Arc<Run>, frontend: usize) -> Option<Self> {
+        let address = SocketAddr::new(network::ip(frontend), Config::RESP_PORT).to_string();
+        let stream = Some(timeout(CONNECT_TIMEOUT, network::connect(address)).await.ok()?.ok()?);
+        let (input, open, last_answered) = Default::default();
+        Some(Self { run: run.clone(), id: run.unique(), frontend, stream, input, open, last_answered })
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.stream.is_none()
+    }
+
+    /// Sends the commands together. Tabs separate the words of one that has any, and else spaces do.
+    pub(super) async fn send(&mut self, commands: &[impl AsRef<str>]) {
+        let mut bytes = String::new();
+        for command in commands.iter().map(AsRef::as_ref) {
+            let words: Vec<_> = command.split(if command.contains('\t') { '\t' } else { ' ' }).collect();
+            bytes += &format!("*{}\r\n", words.len());
+            bytes.extend(words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())));
+            let shown = command[..command.len().min(200)].replace(['\t', '\n'], " ");
+            note!("{self} < {shown}");
+            self.open.push_back((shown, clock::now()));
+        }
+        self.publish_open();
+        if let Some(stream) = &mut self.stream {
+            // Reading shows that the connection has failed, after the replies that came before.
+            _ = stream.write_all(bytes.as_bytes()).await;
+        }
+    }
+
+    /// The reply to the oldest open command, or a message if there is none. Cancel-safe.
+    pub(super) async fn reply(&mut self) -> Reply {
+        let frame = self.read().await;
+        let command = self.open.pop_front().map(|(command, _)| command).unwrap_or_default();
+        self.publish_open();
+        self.last_answered = command;
+        let Some(frame) = frame else { return Reply::Uncertain };
+        if let Frame::Error(text) = &frame {
+            note!("{self} > -{} (to {})", &**text, self.last_answered);
+            return Reply::new(frame);
+        }
+        let reply = Reply::new(frame);
+        note!("{self} > {reply:?} (to {})", self.last_answered);
+        reply
+    }
+
+    pub(super) async fn call(&mut self, command: &str) -> Reply {
+        self.send(&[command]).await;
+        self.reply().await
+    }
+
+    /// Reports that the last reply is not one that its command can have.
+    pub(super) fn reject(&self, reply: &Reply) {
+        let text = format!("{self} answered `{}` with {reply:?} at {:.4?}", self.last_answered, clock::now());
+        self.run.report(Violation::WrongReply, text);
+    }
+
+    async fn read(&mut self) -> Option<Frame> {
+        loop {
+            match decode_bytes_mut(&mut self.input) {
+                Ok(Some((frame, ..))) => return Some(frame),
+                Ok(None)
+                    if self.stream.as_mut()?.read_buf(&mut self.input).await.is_ok_and(|len| len > 0) =>
+                {
+                    continue;
+                }
+                Ok(None) => note!("{self} has closed"),
+                Err(error) => self.run.report(Violation::WrongReply, format!("{self} sent no RESP: {error}")),
+            }
+            self.stream = None;
+            self.input.clear();
+        }
+    }
+
+    fn publish_open(&self) {
+        let mut open = self.run.open.lock();
+        match self.open.front().filter(|_| !self.is_closed()) {
+            Some((command, sent)) => open.insert(self.id, format!("`{command}` to {self} at {sent:.4?}")),
+            None => open.remove(&self.id),
+        };
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.run.open.lock().remove(&self.id);
+    }
+}
+
+impl std::fmt::Display for Connection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}#{}", frontend_name(self.frontend), self.id)
+    }
+}
+
+/// Runs `work` as a task of its own, and waits for it for a while. A client that loses patience goes
+/// on with another connection, but the old one still has to get its replies.
+pub(super) async fn with_patience<T: Send + 'static>(
+    patience: Duration,
+    work: impl Future<Output = T> + Send + 'static,
+) -> Option<T> {
+    timeout(patience, tokio::spawn(work)).await.ok()?.ok()
+}
+
+/// Sends one command on a new connection.
+pub(super) async fn call_once(run: Arc<Run>, frontend: usize, command: String) -> Reply {
+    match Connection::open(&run, frontend).await {
+        Some(mut connection) => connection.call(&command).await,
+        None => Reply::Refused("no connection".to_owned()),
+    }
+}

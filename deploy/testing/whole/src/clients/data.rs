@@ -1,0 +1,224 @@
+//! Clients that read and write strings and lists: alone, in pipelines, in transactions and in scripts.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::connection::{Connection, Reply, with_patience};
+use crate::history::{Entry, FIRST_QUEUE, TAGS};
+use crate::model::{Command, Step};
+use crate::os::clock;
+use crate::os::random::{chance, millis, pick, within};
+use crate::run::Run;
+
+/// Runs each argument as a command, whose words are separated by spaces.
+const SCRIPT: &str = "local r = {} for i, line in ipairs(ARGV) do local words = {} \
+    for word in line:gmatch('%S+') do words[#words + 1] = word end r[i] = redis.call(unpack(words)) end return r";
+/// Values of SET are this far apart, so that INCR does not get from one to the next.
+const VALUE_SPACING: i64 = 1_000;
+
+/// How steps are sent.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Form {
+    /// One step, as its command.
+    Plain,
+    /// One step that takes a job, as the command that waits for one.
+    Blocking,
+    Multi,
+    Script,
+}
+
+pub(super) struct Request {
+    pub(super) group: usize,
+    pub(super) form: Form,
+    pub(super) steps: Vec<Step>,
+}
+
+impl Request {
+    fn draw(run: &Run, group: usize) -> Self {
+        let step = || {
+            let (key, value) = (within(0..2), run.unique() as i64 * VALUE_SPACING);
+            match (group < FIRST_QUEUE, within(0..10)) {
+                (true, 0..3) => Step::Get(key),
+                (true, 3..6) => Step::Set(key, value),
+                (true, 6..9) => Step::Incr(key),
+                (true, _) => Step::Del(key),
+                (false, 0..4) => Step::Push(key, value),
+                (false, 4..8) => Step::Pop(key),
+                (false, 8) => Step::Move(key),
+                (false, _) => Step::Range(key),
+            }
+        };
+        let (form, steps) = match within(0..20) {
+            0..3 => (Form::Multi, (0..within(1..=3)).map(|_| step()).collect()),
+            3 => (Form::Script, (0..within(1..=3)).map(|_| step()).collect()),
+            _ => match step() {
+                step @ (Step::Pop(_) | Step::Move(_)) if chance(0.7) => (Form::Blocking, vec![step]),
+                step => (Form::Plain, vec![step]),
+            },
+        };
+        Self { group, form, steps }
+    }
+
+    fn key(&self, key: usize) -> String {
+        format!("{{{}}}{key}", TAGS[self.group])
+    }
+
+    fn command(&self, step: &Step) -> String {
+        match *step {
+            Step::Get(key) => format!("GET {}", self.key(key)),
+            Step::Set(key, value) => format!("SET {} {value}", self.key(key)),
+            Step::Incr(key) => format!("INCR {}", self.key(key)),
+            Step::Del(key) => format!("DEL {}", self.key(key)),
+            Step::Range(key) => format!("LRANGE {} 0 -1", self.key(key)),
+            Step::Push(key, job) => format!("RPUSH {} {job}", self.key(key)),
+            Step::Pop(key) => format!("LPOP {}", self.key(key)),
+            Step::Move(key) => format!("LMOVE {} {} LEFT RIGHT", self.key(key), self.key(1 - key)),
+        }
+    }
+
+    fn commands(&self) -> Vec<String> {
+        let commands: Vec<_> = self.steps.iter().map(|step| self.command(step)).collect();
+        match self.form {
+            Form::Plain => commands,
+            Form::Blocking => vec![format!("B{} {:.3}", commands[0], millis(100.0, 5_000.0).as_secs_f64())],
+            Form::Multi => [vec!["MULTI".to_owned()], commands, vec!["EXEC".to_owned()]].concat(),
+            // Only one key is declared, so the script may have to wait for the other one.
+            Form::Script => vec![format!("EVAL\t{SCRIPT}\t1\t{}\t{}", self.key(0), commands.join("\t"))],
+        }
+    }
+}
+
+/// A connection, and the database that it has selected.
+pub(super) struct Session {
+    pub(super) connection: Connection,
+    database: usize,
+}
+
+impl Session {
+    pub(super) async fn open(run: &Arc<Run>, frontend: usize, database: usize) -> Option<Self> {
+        let mut connection = Connection::open(run, frontend).await?;
+        let is_selected = database == 0 || connection.call(&format!("SELECT {database}")).await.is("OK");
+        is_selected.then_some(Self { connection, database })
+    }
+
+    /// Sends the requests as one pipeline, records them, and returns the last reply to each.
+    pub(super) async fn exchange(&mut self, run: &Run, requests: &[Request]) -> Vec<Reply> {
+        let call = |request: &Request| run.histories.call(request.group, self.record(&request.steps));
+        let entries: Vec<_> = requests.iter().map(call).collect();
+        let mut commands: Vec<_> = requests.iter().flat_map(Request::commands).collect();
+        // Its reply comes in another place if a command has got two replies, or none.
+        let echo = chance(0.2).then(|| format!("end{}", run.unique()));
+        commands.extend(echo.iter().map(|echo| format!("ECHO {echo}")));
+        self.connection.send(&commands).await;
+        let mut replies = Vec::new();
+        for (request, entry) in requests.iter().zip(entries) {
+            replies.push(self.receive(run, request, entry).await);
+        }
+        if let Some(echo) = echo {
+            let reply = self.connection.reply().await;
+            if !reply.is(&echo) && !reply.is_trouble() {
+                self.connection.reject(&reply);
+            }
+        }
+        replies
+    }
+
+    fn record(&self, steps: &[Step]) -> Command {
+        Command::Steps { database: self.database, steps: steps.to_vec() }
+    }
+
+    async fn receive(&mut self, run: &Run, request: &Request, entry: Entry) -> Reply {
+        let mut reply = self.connection.reply().await;
+        if request.form == Form::Multi {
+            if matches!(reply, Reply::Refused(_)) {
+                return self.receive_without_multi(run, request, entry).await;
+            }
+            for expected in std::iter::once("OK").chain(request.steps.iter().map(|_| "QUEUED")) {
+                if !reply.is(expected) && !reply.is_trouble() {
+                    self.connection.reject(&reply);
+                }
+                reply = self.connection.reply().await;
+            }
+        }
+        self.settle(run, entry, request.form, &reply);
+        reply
+    }
+
+    /// MULTI was refused, so the commands behind it ran one by one.
+    async fn receive_without_multi(&mut self, run: &Run, request: &Request, entry: Entry) -> Reply {
+        run.histories.refuse(entry);
+        let call = |step: &Step| run.histories.call_with(entry, self.record(&[*step]));
+        for entry in request.steps.iter().map(call).collect::<Vec<_>>() {
+            let reply = self.connection.reply().await;
+            self.settle(run, entry, Form::Plain, &reply);
+        }
+        self.connection.reply().await
+    }
+
+    fn settle(&self, run: &Run, entry: Entry, form: Form, reply: &Reply) {
+        let answer = match (form, reply) {
+            (_, Reply::Uncertain) => return,
+            // A wait can time out before its key has been read.
+            (_, Reply::Refused(_)) | (Form::Blocking, Reply::Nil) => return run.histories.refuse(entry),
+            (Form::Plain | Form::Blocking, reply) => reply.numbers().map(|numbers| vec![numbers]),
+            (Form::Multi | Form::Script, Reply::Array(replies)) => {
+                replies.iter().map(Reply::numbers).collect()
+            }
+            (Form::Multi | Form::Script, _) => None,
+        };
+        match answer {
+            Some(answer) => run.histories.answer(entry, answer),
+            None => self.connection.reject(reply),
+        }
+    }
+}
+
+/// One client. It stays with a frontend, whether active or standby, until that fails or answers MOVED.
+pub(super) async fn work(run: Arc<Run>, groups: Range<usize>) {
+    let any_frontend = || within(0..run.scenario.frontends);
+    let mut routes = [any_frontend(); TAGS.len()];
+    let mut sessions = BTreeMap::new();
+    let (began, pause_millis_max) = (clock::now(), pick(&[100.0, 400.0]));
+    while !run.calm.is_cancelled() {
+        // Long faults would otherwise pile up more uncertain writes than the search can handle.
+        let overtime = (clock::now() - began).saturating_sub(run.scenario.length);
+        match chance(0.3) {
+            true => run.dawdle(Duration::from_millis(300)).await,
+            false => sleep(millis(2.0, pause_millis_max)).await,
+        }
+        run.calm.run_until_cancelled(sleep(overtime / 4)).await;
+        let group = within(groups.clone());
+        let place @ (frontend, database) =
+            (routes[group], usize::from(run.scenario.clients.swap && chance(0.4)));
+        let draw = |_| Request::draw(&run, if chance(0.8) { group } else { within(groups.clone()) });
+        let requests: Vec<_> = (0..pick(&[1, 1, 1, 2, 4])).map(draw).collect();
+        let patience = if requests.iter().any(|request| request.form == Form::Blocking) {
+            millis(20.0, 1_000.0)
+        } else {
+            millis(500.0, 5_000.0)
+        };
+        let (session, shared) = (sessions.remove(&place), run.clone());
+        let exchange = async move {
+            let mut session = match session {
+                Some(session) => session,
+                None => Session::open(&shared, frontend, database).await?,
+            };
+            let replies = session.exchange(&shared, &requests).await;
+            let moves =
+                requests.iter().zip(&replies).filter_map(|(it, reply)| Some((it.group, reply.moved_to()?)));
+            Some((session, moves.collect::<Vec<_>>()))
+        };
+        match with_patience(patience, exchange).await.flatten() {
+            Some((session, moves)) if !session.connection.is_closed() => {
+                moves.into_iter().for_each(|(group, frontend)| routes[group] = frontend);
+                sessions.insert(place, session);
+            }
+            _ if chance(0.5) => routes[group] = any_frontend(),
+            _ => {}
+        }
+    }
+}

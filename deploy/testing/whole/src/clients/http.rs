@@ -1,0 +1,27 @@
+//! Requests to a frontend's REST port.
+
+use std::net::SocketAddr;
+
+use tercet_frontend::Config;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::os::network;
+use crate::scenario::frontend_name;
+use crate::trace::note;
+
+/// The status and the body, unless the connection fails.
+pub(crate) async fn request(frontend: usize, method: &str, path: &str) -> Option<(u16, String)> {
+    let address = SocketAddr::new(network::ip(frontend), Config::REST_PORT);
+    let mut stream = network::connect(address.to_string()).await.ok()?;
+    let request = format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    if method != "GET" {
+        note!("{} < {method} {path}", frontend_name(frontend));
+    }
+    stream.write_all(request.as_bytes()).await.ok()?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
+    let (status, body) = (head.split(' ').nth(1)?.parse().ok()?, body.trim().replace('\n', "; "));
+    note!("{} > {status} to {method} {path}: {body}", frontend_name(frontend));
+    Some((status, body))
+}

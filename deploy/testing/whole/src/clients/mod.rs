@@ -1,0 +1,40 @@
+//! The clients. They know the cluster only through its sockets.
+
+mod connection;
+mod data;
+mod databases;
+mod functions;
+pub(crate) mod http;
+mod messages;
+pub(crate) mod recovery;
+mod users;
+
+use std::sync::Arc;
+
+use self::messages::Subscribers;
+use crate::history::{FIRST_QUEUE, TAGS};
+use crate::run::Run;
+
+/// Starts those that the scenario has. They begin nothing new once the faults have ended.
+pub(crate) fn start(run: &Arc<Run>) -> Arc<Subscribers> {
+    let clients = &run.scenario.clients;
+    for _ in 0..clients.of_strings {
+        tokio::spawn(data::work(run.clone(), 0..FIRST_QUEUE));
+    }
+    for _ in 0..clients.of_queues {
+        tokio::spawn(data::work(run.clone(), FIRST_QUEUE..TAGS.len()));
+    }
+    if clients.flush {
+        tokio::spawn(databases::keep_flushing(run.clone()));
+    }
+    if clients.swap {
+        tokio::spawn(databases::keep_swapping(run.clone()));
+    }
+    if clients.change_users {
+        users::start(run);
+    }
+    if clients.change_functions {
+        functions::start(run);
+    }
+    messages::start(run)
+}

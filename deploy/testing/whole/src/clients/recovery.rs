@@ -1,0 +1,137 @@
+//! Whether the cluster works: when it has started, and again when the faults have ended.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::connection::{Connection, Reply};
+use super::data::{Form, Request, Session};
+use super::messages::Subscribers;
+use super::{databases, http};
+use crate::history::{FIRST_QUEUE, TAGS};
+use crate::model::Step;
+use crate::os::random::within;
+use crate::run::{Run, Violation};
+use crate::scenario::frontend_name;
+
+/// How long the cluster may take, beyond `slow-timeout`. A flush waits for 30 s at most.
+const RECOVERY_TIME: Duration = Duration::from_secs(45);
+/// How long `/readyz` may say that all is well while commands fail, beyond `slow-timeout`.
+const READINESS_LAG: Duration = Duration::from_secs(5);
+
+pub(crate) async fn await_start(run: &Arc<Run>) -> bool {
+    let started = retry(Instant::now() + RECOVERY_TIME, || all_are_ready(run)).await;
+    started
+        .map_err(|why| run.report(Violation::NoRecovery, format!("the cluster did not start: {why}")))
+        .is_ok()
+}
+
+/// Reads every key for the histories, and then tries every kind of command at every frontend.
+pub(crate) async fn check(run: &Arc<Run>, subscribers: &Subscribers) {
+    let deadline = Instant::now() + run.scenario.slow_timeout + RECOVERY_TIME;
+    let mut ready_since = None;
+    let watch_readiness = async {
+        loop {
+            sleep(Duration::from_secs(1)).await;
+            let is_ready = all_are_ready(run).await.is_ok();
+            ready_since = is_ready.then(|| ready_since.unwrap_or_else(Instant::now));
+        }
+    };
+    let worked = tokio::select! {
+        worked = try_everything(run, subscribers, deadline) => worked,
+        never = watch_readiness => never,
+    };
+    if let Err(why) = worked {
+        if ready_since.is_some_and(|since| since.elapsed() > run.scenario.slow_timeout + READINESS_LAG) {
+            run.report(Violation::Readiness, format!("every frontend was ready, but {why}"));
+        }
+        run.report(Violation::NoRecovery, why);
+    } else if let Err(why) = retry(deadline, || all_are_ready(run)).await {
+        run.report(Violation::Readiness, format!("everything worked, but {why}"));
+    }
+    let all_answered = || std::future::ready(run.open.lock().values().next().cloned().map_or(Ok(()), Err));
+    if let Err(command) = retry(deadline, all_answered).await {
+        run.report(Violation::Unanswered, command);
+    }
+}
+
+async fn try_everything(run: &Arc<Run>, subscribers: &Subscribers, deadline: Instant) -> Result<(), String> {
+    let frontends = 0..run.scenario.frontends;
+    for database in 0..=usize::from(run.scenario.clients.swap) {
+        for group in 0..TAGS.len() {
+            let read = if group < FIRST_QUEUE { Step::Get } else { Step::Range };
+            let request = Request { group, form: Form::Multi, steps: vec![read(0), read(1)] };
+            retry(deadline, || send(run, within(frontends.clone()), database, &request)).await?;
+        }
+    }
+    for frontend in frontends {
+        for group in 0..FIRST_QUEUE {
+            let request = Request { group, form: Form::Plain, steps: vec![Step::Incr(0)] };
+            retry(deadline, || send(run, frontend, 0, &request)).await?;
+        }
+        retry(deadline, || flush(run, frontend)).await?;
+        retry(deadline, || subscribers.are_reached(run, frontend)).await?;
+    }
+    Ok(())
+}
+
+/// Tries at growing intervals, and gives the last error at the deadline.
+async fn retry<F: Future<Output = Result<(), String>>>(
+    deadline: Instant,
+    mut attempt: impl FnMut() -> F,
+) -> Result<(), String> {
+    let mut pause = Duration::from_millis(20);
+    loop {
+        match timeout_at(deadline, attempt()).await {
+            Ok(Err(_)) if Instant::now() + 2 * pause < deadline => sleep(pause).await,
+            Ok(outcome) => return outcome,
+            Err(_) => return Err("a request got no reply; see the end of the trace".to_owned()),
+        }
+        pause = (pause * 5 / 4).min(Duration::from_secs(1));
+    }
+}
+
+async fn all_are_ready(run: &Run) -> Result<(), String> {
+    for frontend in 0..run.scenario.frontends {
+        match http::request(frontend, "GET", "/readyz").await {
+            Some((200, _)) => {}
+            other => return Err(format!("/readyz of {} gave {other:?}", frontend_name(frontend))),
+        }
+    }
+    Ok(())
+}
+
+fn unreachable(frontend: usize) -> String {
+    format!("{} takes no client", frontend_name(frontend))
+}
+
+/// Follows one MOVED.
+async fn send(run: &Arc<Run>, mut frontend: usize, database: usize, request: &Request) -> Result<(), String> {
+    let mut reply = Reply::Nil;
+    for _ in 0..2 {
+        let mut session =
+            Session::open(run, frontend, database).await.ok_or_else(|| unreachable(frontend))?;
+        // In a transaction, it is not EXEC that gets MOVED.
+        let locate = Request { group: request.group, form: Form::Plain, steps: vec![request.steps[0]] };
+        let replies = match request.form {
+            Form::Plain => session.exchange(run, &[locate]).await,
+            _ => session.exchange(run, &[locate, Request { steps: request.steps.clone(), ..*request }]).await,
+        };
+        reply = replies[replies.len() - 1].clone();
+        match replies[0].moved_to() {
+            Some(owner) => frontend = owner,
+            None => break,
+        }
+    }
+    let failure = || format!("{} gave {reply:?} for {{{}}}", frontend_name(frontend), TAGS[request.group]);
+    reply.numbers().map(drop).ok_or_else(failure)
+}
+
+async fn flush(run: &Arc<Run>, frontend: usize) -> Result<(), String> {
+    let mut connection = Connection::open(run, frontend).await.ok_or_else(|| unreachable(frontend))?;
+    match databases::flush(run, &mut connection, "FLUSHALL", None).await {
+        reply if reply.is("OK") => Ok(()),
+        reply => Err(format!("{connection} gave {reply:?} to FLUSHALL")),
+    }
+}

@@ -1,0 +1,109 @@
+//! What clients have asked of each group of keys, and whether the replies can be explained.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use tercet_check::{Operation, Outcome, Verdict, check};
+
+use crate::model::{Command, Group, Numbers, Step};
+use crate::os::clock;
+use crate::run::Violation;
+use crate::trace::note;
+
+/// The hash tag of each group. There are strings and lists in every quarter of the slots.
+pub(crate) const TAGS: [&str; 8] = ["b", "c", "d", "a", "f", "g", "h", "e"];
+/// The groups before this one hold strings, and the others lists.
+pub(crate) const FIRST_QUEUE: usize = 4;
+
+const BUDGET: usize = 300_000;
+
+type History = Vec<Operation<Command, Vec<Numbers>>>;
+
+#[derive(Default)]
+pub(crate) struct Histories {
+    groups: Mutex<[History; TAGS.len()]>,
+    last_time: AtomicU64,
+}
+
+/// An operation's place in the histories.
+#[derive(Clone, Copy)]
+pub(crate) struct Entry {
+    group: usize,
+    index: usize,
+}
+
+impl Histories {
+    /// Nanoseconds, but never the same twice.
+    fn time(&self) -> u64 {
+        self.last_time.fetch_max(clock::now().as_nanos() as u64, Ordering::Relaxed);
+        self.last_time.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// The operation is uncertain until something else is known.
+    pub(crate) fn call(&self, group: usize, command: Command) -> Entry {
+        let history = &mut self.groups.lock()[group];
+        history.push(Operation::uncertain(command, self.time()));
+        Entry { group, index: history.len() - 1 }
+    }
+
+    pub(crate) fn answer(&self, entry: Entry, answer: Vec<Numbers>) {
+        self.groups.lock()[entry.group][entry.index].outcome = Outcome::Answered { answer, at: self.time() };
+    }
+
+    pub(crate) fn refuse(&self, entry: Entry) {
+        self.groups.lock()[entry.group][entry.index].outcome = Outcome::NotApplied;
+    }
+
+    /// Replaces what an operation asked for, when the replies have shown more about that.
+    pub(crate) fn amend(&self, entry: Entry, command: Command) {
+        self.groups.lock()[entry.group][entry.index].command = command;
+    }
+
+    /// Records a command that was called together with `entry`.
+    pub(crate) fn call_with(&self, entry: Entry, command: Command) -> Entry {
+        let history = &mut self.groups.lock()[entry.group];
+        history.push(Operation::uncertain(command, history[entry.index].called));
+        Entry { index: history.len() - 1, ..entry }
+    }
+
+    pub(crate) fn answered(&self) -> usize {
+        self.groups.lock().iter().flatten().filter(|operation| operation.answer().is_some()).count()
+    }
+
+    pub(crate) fn judge(&self, report: impl Fn(Violation, String)) {
+        for (group, history) in self.groups.lock().iter_mut().enumerate() {
+            history.retain(|operation| match &operation.command {
+                Command::Steps { steps, .. } if steps.iter().all(Step::only_reads) => {
+                    operation.answer().is_some()
+                }
+                _ => true,
+            });
+            let tag = TAGS[group];
+            match check(&Group { excuses_flushes: false }, history, BUDGET) {
+                Verdict::Linearizable { .. } => {}
+                Verdict::Undecided { .. } => report(Violation::Undecided, format!("the keys of {{{tag}}}")),
+                Verdict::Violation { order, next } => {
+                    for &index in &order[order.len().saturating_sub(12)..] {
+                        note!("explained: {}", describe(&history[index]));
+                    }
+                    let violation = match check(&Group { excuses_flushes: true }, history, BUDGET) {
+                        Verdict::Linearizable { .. } => Violation::Flush,
+                        _ if group < FIRST_QUEUE => Violation::Strings,
+                        _ => Violation::Jobs,
+                    };
+                    let next: Vec<_> = next.iter().map(|&index| describe(&history[index])).collect();
+                    report(violation, format!("nothing explains, on {{{tag}}}, {}", next.join(" or ")));
+                }
+            }
+        }
+    }
+}
+
+fn describe(operation: &Operation<Command, Vec<Numbers>>) -> String {
+    let seconds = |nanos: u64| nanos as f64 / 1e9;
+    let call = format!("{:?} at {:.4}", operation.command, seconds(operation.called));
+    match &operation.outcome {
+        Outcome::Answered { answer, at } => format!("{call}, answered {answer:?} at {:.4}", seconds(*at)),
+        outcome => format!("{call}, {outcome:?}"),
+    }
+}

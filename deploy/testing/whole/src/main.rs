@@ -1,0 +1,146 @@
+//! Runs whole frontends and workers in one process, on simulated time and network, with faults and
+//! clients that a seed decides. See docs/testing.md.
+//!
+//! Each seed gets a process of its own, because the product has statics, and aborts when a core panics.
+
+mod clients;
+mod disk;
+mod faults;
+mod history;
+mod model;
+mod os;
+mod run;
+mod scenario;
+mod trace;
+mod world;
+
+use std::collections::BTreeMap;
+use std::process::{Command, ExitCode};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use clap::Parser;
+use nix::sys::resource::{Resource, setrlimit};
+use parking_lot::Mutex;
+
+/// A seed that takes more seconds of processor time is in a loop.
+const PROCESSOR_SECONDS_MAX: u64 = 120;
+const STACK_BYTES: usize = 16 << 20;
+/// Begins the lines with which a seed's process reports violations.
+const VIOLATION: &str = "violation ";
+
+/// Runs whole frontends and workers under seeded faults, and judges what their clients saw.
+#[derive(Parser)]
+#[command(name = "tercet-whole-sim", version)]
+struct Arguments {
+    /// How many seeds
+    #[arg(long, default_value_t = 300)]
+    seeds: u64,
+    /// The first seed
+    #[arg(long, default_value_t = 0)]
+    from: u64,
+    /// Begin no seed after this many seconds
+    #[arg(long)]
+    seconds: Option<u64>,
+    /// Seeds at a time; as many as there are cores unless told
+    #[arg(long)]
+    jobs: Option<usize>,
+    /// Leave the faults and the operators' orders out
+    #[arg(long)]
+    without_faults: bool,
+    /// Show the logs, the faults and the clients' traffic of this seed
+    #[arg(long, value_name = "SEED")]
+    trace: Option<u64>,
+    /// Which logs the trace has, as in RUST_LOG
+    #[arg(long, default_value = "info", value_name = "FILTER")]
+    log: String,
+    /// Run only this seed, in this process
+    #[arg(long, conflicts_with = "trace")]
+    seed: Option<u64>,
+}
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    if let Err(error) = os::fix_addresses() {
+        eprintln!("seeds may not repeat exactly, because addresses stay random: {error}");
+    }
+    if arguments.trace.is_some() {
+        trace::switch_on(&arguments.log);
+    }
+    let has_passed = match arguments.trace.or(arguments.seed) {
+        Some(seed) => run_here(seed, arguments.without_faults),
+        None => run_many(&arguments),
+    };
+    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn run_here(seed: u64, without_faults: bool) -> bool {
+    // A lower limit that is in force already serves as well.
+    _ = setrlimit(Resource::RLIMIT_CPU, PROCESSOR_SECONDS_MAX, PROCESSOR_SECONDS_MAX);
+    // tokio would catch the panic of a task, and go on.
+    let show_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        show_panic(panic);
+        println!("{VIOLATION}Panic: at {:.4?}, {}", os::clock::now(), panic.to_string().replace('\n', " "));
+        std::process::exit(1);
+    }));
+    // A new thread has drawn no keys for hash maps yet, and its stack does not depend on the arguments.
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+    let thread = thread.spawn(move || run::simulate(seed, without_faults)).expect("a thread");
+    let outcome = thread.join().expect("a panic ends the process");
+    for (violation, text) in &outcome.violations {
+        println!("{VIOLATION}{violation:?}: {text}");
+    }
+    println!("{} operations in {:.1?}, digest {:016x}", outcome.operations, os::clock::now(), outcome.digest);
+    outcome.violations.is_empty()
+}
+
+/// The seed's violations, each as its kind, a colon and a text.
+fn run_in_child(seed: u64, without_faults: bool) -> Vec<String> {
+    // Unlike the program's path, this stays valid when it is built again meanwhile.
+    let mut child = Command::new("/proc/self/exe");
+    child.args(["--seed", &seed.to_string()]).args(without_faults.then_some("--without-faults"));
+    let output = child.output().expect("this program can be started");
+    let report = String::from_utf8_lossy(&output.stdout);
+    let mut violations: Vec<_> =
+        report.lines().filter_map(|line| line.strip_prefix(VIOLATION)).map(String::from).collect();
+    if violations.is_empty() && !output.status.success() {
+        violations.push(format!(
+            "Abort: {} {}",
+            output.status,
+            String::from_utf8_lossy(&output.stderr).trim()
+        ));
+    }
+    violations
+}
+
+fn run_many(arguments: &Arguments) -> bool {
+    let (began, time_max) = (Instant::now(), arguments.seconds.map_or(Duration::MAX, Duration::from_secs));
+    let (taken, counts) = (AtomicU64::new(0), Mutex::new(BTreeMap::<String, u64>::new()));
+    let work = || {
+        while began.elapsed() < time_max
+            && let number = taken.fetch_add(1, Ordering::Relaxed)
+            && number < arguments.seeds
+        {
+            let seed = arguments.from + number;
+            for violation in run_in_child(seed, arguments.without_faults) {
+                println!("seed {seed}: {violation}");
+                *counts
+                    .lock()
+                    .entry(violation.split(':').next().unwrap_or_default().to_owned())
+                    .or_default() += 1;
+            }
+        }
+    };
+    let jobs = arguments.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+    std::thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(work))));
+    let (seeds, counts) = (taken.into_inner().min(arguments.seeds), counts.into_inner());
+    match counts.is_empty() {
+        true => println!("{seeds} seeds in {:.0?}: no violation", began.elapsed()),
+        false => println!("{seeds} seeds in {:.0?}: {counts:?}; `--trace SEED` shows one", began.elapsed()),
+    }
+    counts.is_empty()
+}

@@ -1,0 +1,119 @@
+//! What a server that runs one command at a time does with a group: two keys of one hash slot, in
+//! each of two databases. A transaction is one command, so a history that is linearizable here is
+//! strictly serializable.
+
+use tercet_check::{Model, Span};
+
+/// What a key holds, or a reply: nothing, a number, or the numbers of a list.
+pub(crate) type Numbers = Vec<i64>;
+
+/// One command of Redis. Its first field is the key, 0 or 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    Get(usize),
+    Set(usize, i64),
+    Incr(usize),
+    Del(usize),
+    /// LRANGE of everything.
+    Range(usize),
+    Push(usize, i64),
+    Pop(usize),
+    /// From the head of this list to the tail of the other one.
+    Move(usize),
+}
+
+impl Step {
+    pub(crate) fn only_reads(&self) -> bool {
+        matches!(self, Self::Get(_) | Self::Range(_))
+    }
+
+    fn apply(self, keys: &mut [Numbers; 2]) -> Numbers {
+        let pop = |list: &mut Numbers| list.drain(..list.len().min(1)).collect::<Numbers>();
+        match self {
+            Self::Get(key) | Self::Range(key) => keys[key].clone(),
+            Self::Set(key, value) => {
+                keys[key] = vec![value];
+                Vec::new()
+            }
+            Self::Incr(key) => {
+                keys[key] = vec![keys[key].first().unwrap_or(&0) + 1];
+                keys[key].clone()
+            }
+            Self::Del(key) => vec![i64::from(!std::mem::take(&mut keys[key]).is_empty())],
+            Self::Push(key, job) => {
+                keys[key].push(job);
+                vec![keys[key].len() as i64]
+            }
+            Self::Pop(key) => pop(&mut keys[key]),
+            Self::Move(key) => {
+                let job = pop(&mut keys[key]);
+                keys[1 - key].extend(&job);
+                job
+            }
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Command {
+    Steps {
+        database: usize,
+        steps: Vec<Step>,
+    },
+    /// Of one database or of all. It may spare a group whose slot its frontend may not have had.
+    Flush {
+        database: Option<usize>,
+        may_spare: bool,
+    },
+    Swap,
+}
+
+pub(crate) struct Group {
+    /// Lets every flush spare the group, to tell whether a flush is to blame.
+    pub(crate) excuses_flushes: bool,
+}
+
+impl Model for Group {
+    type Command = Command;
+    /// One for each step.
+    type Answer = Vec<Numbers>;
+    /// By database and key.
+    type State = [[Numbers; 2]; 2];
+
+    fn initial(&self) -> Self::State {
+        Self::State::default()
+    }
+
+    fn interchangeable(&self, one: &Command, other: &Command) -> bool {
+        one == other
+    }
+
+    fn step(
+        &self,
+        state: &Self::State,
+        command: &Command,
+        answer: Option<&Self::Answer>,
+        _: Span,
+    ) -> Vec<Self::State> {
+        let mut next = state.clone();
+        match command {
+            Command::Steps { database, steps } => {
+                let replies: Vec<_> = steps.iter().map(|step| step.apply(&mut next[*database])).collect();
+                if answer.is_some_and(|answer| *answer != replies) {
+                    return Vec::new();
+                }
+            }
+            Command::Flush { database, may_spare } => {
+                match database {
+                    Some(database) => next[*database] = Default::default(),
+                    None => next = self.initial(),
+                }
+                if *may_spare || self.excuses_flushes {
+                    return vec![next, state.clone()];
+                }
+            }
+            Command::Swap => next.swap(0, 1),
+        }
+        vec![next]
+    }
+}

@@ -1,0 +1,81 @@
+//! Replaces the functions of the C library through which time and chance reach a program.
+//!
+//! The linker prefers a program's own definitions to those of a shared library. So std, tokio and
+//! every other crate get the simulated clock and seeded randomness without knowing it.
+
+#![allow(unsafe_code)]
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::libc::{self, c_int, c_uint, c_void};
+
+use super::{clock, process, random};
+
+/// What the wall clock shows when a simulation begins: a day in January 2027.
+const WALL_CLOCK_START: Duration = Duration::from_secs(1_800_000_000);
+/// Likewise for the other clocks, far enough from zero for code that looks back.
+const UPTIME_START: Duration = Duration::from_secs(1_000_000);
+
+/// False in the process that starts the simulations.
+static IS_REPLACED: AtomicBool = AtomicBool::new(false);
+
+pub(super) fn replace() {
+    IS_REPLACED.store(true, Ordering::Relaxed);
+}
+
+/// Applies to programs that this process starts. False if it was so already.
+pub(super) fn stop_randomizing_addresses() -> io::Result<bool> {
+    const QUERY: c_int = -1;
+    // SAFETY: the call takes and returns numbers.
+    let set = |persona: c_int| Errno::result(unsafe { libc::personality(persona as c_uint as _) });
+    let before = set(set(QUERY)? | libc::ADDR_NO_RANDOMIZE)?;
+    Ok(before & libc::ADDR_NO_RANDOMIZE == 0)
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn clock_gettime(id: libc::clockid_t, time: *mut libc::timespec) -> c_int {
+    if !IS_REPLACED.load(Ordering::Relaxed) {
+        // SAFETY: the system call has the contract of this function.
+        return unsafe { libc::syscall(libc::SYS_clock_gettime, id, time) } as c_int;
+    }
+    let is_wall_clock = matches!(id, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE);
+    let now = clock::now() + if is_wall_clock { WALL_CLOCK_START } else { UPTIME_START };
+    // SAFETY: the caller passes room for a `timespec`.
+    unsafe { time.write(libc::timespec { tv_sec: now.as_secs() as _, tv_nsec: now.subsec_nanos() as _ }) };
+    0
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn getrandom(buffer: *mut c_void, len: usize, flags: c_uint) -> isize {
+    if !IS_REPLACED.load(Ordering::Relaxed) {
+        // SAFETY: the system call has the contract of this function.
+        return unsafe { libc::syscall(libc::SYS_getrandom, buffer, len, flags) } as isize;
+    }
+    if len > 0 {
+        // SAFETY: the caller passes room for `len` bytes, which are initialized before they are borrowed.
+        random::fill(unsafe {
+            buffer.write_bytes(0, len);
+            std::slice::from_raw_parts_mut(buffer.cast(), len)
+        });
+    }
+    len as isize
+}
+
+/// Simulated work takes no processor time.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn getrusage(_who: c_int, usage: *mut libc::rusage) -> c_int {
+    // SAFETY: the caller passes room for a `rusage`, which consists of numbers.
+    unsafe { usage.write_bytes(0, 1) };
+    0
+}
+
+/// A runtime calls this when it has nothing to do before its next timer. Only simulated processes
+/// have runtimes, and they have no real sockets, so there is never an event.
+#[unsafe(no_mangle)]
+extern "C" fn epoll_wait(_epoll: c_int, _events: *mut c_void, _events_max: c_int, millis: c_int) -> c_int {
+    process::wait(u64::try_from(millis).ok().map(Duration::from_millis));
+    0
+}

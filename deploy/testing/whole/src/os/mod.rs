@@ -1,0 +1,53 @@
+//! The operating system, as the simulated processes see it.
+
+pub(crate) mod clock;
+mod libc;
+pub(crate) mod network;
+pub(crate) mod process;
+pub(crate) mod random;
+mod threads;
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
+use std::pin::Pin;
+use std::process::Command;
+use std::sync::Arc;
+
+use tercet_os::simulation::{self, BoxFuture, Listener, Simulator, Stream};
+
+/// Starts this program again without address space randomization, since hashbrown seeds its maps
+/// with addresses. Children inherit that.
+pub(crate) fn fix_addresses() -> io::Result<()> {
+    if !libc::stop_randomizing_addresses()? {
+        return Ok(());
+    }
+    Err(Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec())
+}
+
+/// From here on this process has no real clock, randomness or network.
+pub(crate) fn simulate(seed: u64) {
+    random::seed(seed);
+    libc::replace();
+    simulation::install(&Os);
+}
+
+struct Os;
+
+impl Simulator for Os {
+    fn listen(&self, address: SocketAddr) -> io::Result<Arc<dyn Listener>> {
+        network::listen(address)
+    }
+
+    fn connect(&self, address: &str) -> BoxFuture<io::Result<Box<dyn Stream>>> {
+        Box::pin(network::connect(address.to_owned()))
+    }
+
+    fn run_blocking(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<()> {
+        Box::pin(threads::run(work))
+    }
+
+    fn block_on(&self, future: Pin<&mut dyn Future<Output = ()>>) {
+        threads::block_on(future);
+    }
+}

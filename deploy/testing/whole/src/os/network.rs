@@ -1,0 +1,250 @@
+//! turmoil's TCP, and the wires between the machines.
+//!
+//! No packet is lost. A wire that is cut keeps its packets until it is mended, which is what
+//! programs see of retransmission.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use tercet_os::simulation::{Listener, Stream};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use turmoil_net::shim::tokio::net::{TcpListener, TcpStream};
+use turmoil_net::{EnterGuard, HostId, KernelConfig, Net, Packet, TcpFlags, TcpSegment, Transport};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::{clock, random};
+
+/// Latencies are multiples of this, so that packets arrive together and take fewer steps.
+pub(crate) const LATENCY_UNIT: Duration = Duration::from_micros(250);
+
+/// A socket may have something to send. Looking at all of them is slow.
+static HAS_OUTPUT: AtomicBool = AtomicBool::new(false);
+
+fn note_output() {
+    HAS_OUTPUT.store(true, Ordering::Relaxed);
+}
+
+/// The address of the machine with this number.
+pub(crate) fn ip(machine: usize) -> IpAddr {
+    IpAddr::from([10, 0, 0, machine as u8 + 1])
+}
+
+pub(crate) fn machine(ip: IpAddr) -> usize {
+    let IpAddr::V4(ip) = ip else { unreachable!("machines have IPv4 addresses") };
+    usize::from(ip.octets()[3]) - 1
+}
+
+/// One direction between two machines. Packets keep their order on it.
+#[derive(Default)]
+struct Wire {
+    /// How many faults cut it.
+    cuts: usize,
+    packets: VecDeque<Packet>,
+    last_arrival: Duration,
+}
+
+pub(crate) struct Network {
+    stacks: EnterGuard,
+    hosts: Vec<HostId>,
+    /// By sender and receiver.
+    wires: Vec<Vec<Wire>>,
+    /// For each time, the wires on which a packet arrives then.
+    arrivals: BTreeMap<Duration, Vec<(usize, usize)>>,
+    latency_units_max: u32,
+    traffic: Xxh3,
+}
+
+impl Network {
+    pub(crate) fn new(machines: usize, latency_units_max: u32) -> Self {
+        // turmoil does not probe a window that has closed, so receivers have room for everything.
+        let config = KernelConfig::default().mtu(65_535).recv_buf_cap(1 << 30).retx_threshold(u32::MAX);
+        let mut net = Net::with_config(config);
+        let hosts = (0..machines).map(|machine| net.add_host(ip(machine))).collect();
+        let wires = (0..machines).map(|_| (0..machines).map(|_| Wire::default()).collect()).collect();
+        let (arrivals, traffic) = (BTreeMap::new(), Xxh3::new());
+        Self { stacks: net.enter(), hosts, wires, arrivals, latency_units_max, traffic }
+    }
+
+    /// Sockets belong to this machine until the next call.
+    pub(crate) fn enter(&self, machine: usize) {
+        self.stacks.set_current(self.hosts[machine]);
+    }
+
+    /// A hash of all bytes that were sent, and when.
+    pub(crate) fn digest(&self) -> u64 {
+        self.traffic.digest()
+    }
+
+    pub(crate) fn next_arrival(&self) -> Option<Duration> {
+        self.arrivals.keys().next().copied()
+    }
+
+    /// Puts what the sockets have to send on the wires.
+    pub(crate) fn send(&mut self) {
+        if !HAS_OUTPUT.swap(false, Ordering::Relaxed) {
+            return;
+        }
+        let mut packets = Vec::new();
+        self.stacks.egress_all(&mut packets);
+        for packet in packets {
+            let (from, to) = (machine(packet.src), machine(packet.dst));
+            self.traffic.update(&clock::now().as_nanos().to_le_bytes());
+            self.traffic.update(&segment(&packet).payload);
+            // turmoil never frees the port of a connection that is reset in mid-handshake.
+            if let TcpSegment {
+                flags: TcpFlags { syn: true, ack: true, .. }, src_port, dst_port, seq, ..
+            } = *segment(&packet)
+            {
+                let ends = (SocketAddr::new(packet.dst, dst_port), SocketAddr::new(packet.src, src_port));
+                self.forge(ends, TcpFlags { ack: true, ..TcpFlags::default() }, seq.wrapping_add(1));
+            }
+            self.wires[from][to].packets.push_back(packet);
+            if self.wires[from][to].cuts == 0 {
+                self.schedule(from, to);
+            }
+        }
+    }
+
+    fn schedule(&mut self, from: usize, to: usize) {
+        let units = (clock::now().as_nanos() / LATENCY_UNIT.as_nanos()) as u32;
+        let arrival = LATENCY_UNIT * (units + random::within(1..=self.latency_units_max));
+        let wire = &mut self.wires[from][to];
+        wire.last_arrival = wire.last_arrival.max(arrival);
+        self.arrivals.entry(wire.last_arrival).or_default().push((from, to));
+    }
+
+    /// Delivers the packets that are due, and names the machines that got one.
+    pub(crate) fn deliver(&mut self, mut notify: impl FnMut(usize)) {
+        while let Some(due) = self.arrivals.first_entry().filter(|due| *due.key() <= clock::now()) {
+            for (from, to) in due.remove() {
+                let wire = &mut self.wires[from][to];
+                let Some(packet) = wire.packets.pop_front_if(|_| wire.cuts == 0) else { continue };
+                self.stacks.deliver(packet);
+                note_output();
+                notify(to);
+            }
+        }
+    }
+
+    pub(crate) fn cut(&mut self, from: usize, to: usize) {
+        self.wires[from][to].cuts += 1;
+    }
+
+    pub(crate) fn mend(&mut self, from: usize, to: usize) {
+        self.wires[from][to].cuts -= 1;
+        for _ in 0..self.wires[from][to].packets.len() {
+            self.schedule(from, to);
+        }
+    }
+
+    /// Says goodbye on the sockets of a process that has ended, and forgets them, since turmoil
+    /// would not let the next process have their ports.
+    pub(crate) fn forget_sockets(&mut self, machine: usize) {
+        self.send();
+        for socket in turmoil_net::netstat(ip(machine)).entries {
+            let Some(peer) = socket.peer else { continue };
+            self.forge((peer, socket.local), TcpFlags { rst: true, ..TcpFlags::default() }, 0);
+        }
+        note_output();
+        self.send();
+    }
+
+    /// Delivers an empty segment that nobody has sent.
+    fn forge(&self, (from, to): (SocketAddr, SocketAddr), flags: TcpFlags, ack: u32) {
+        let (src_port, dst_port, payload) = (from.port(), to.port(), Bytes::new());
+        let segment = TcpSegment { src_port, dst_port, seq: 0, ack, flags, window: u16::MAX, payload };
+        self.stacks.deliver(Packet {
+            src: from.ip(),
+            dst: to.ip(),
+            ttl: 1,
+            payload: Transport::Tcp(segment),
+        });
+    }
+}
+
+fn segment(packet: &Packet) -> &TcpSegment {
+    let Transport::Tcp(segment) = &packet.payload else { unreachable!("nobody uses UDP") };
+    segment
+}
+
+pub(super) fn listen(address: SocketAddr) -> io::Result<Arc<dyn Listener>> {
+    let listener = TcpListener::bind(address).now_or_never().expect("binding does not wait")?;
+    Ok(Arc::new(Socket(listener)))
+}
+
+pub(crate) async fn connect(address: String) -> io::Result<Box<dyn Stream>> {
+    note_output();
+    Ok(Box::new(Socket(TcpStream::connect(address).await?)))
+}
+
+/// One of turmoil's sockets, which notes when it may have output.
+struct Socket<T>(T);
+
+impl<T> Drop for Socket<T> {
+    fn drop(&mut self) {
+        note_output();
+    }
+}
+
+impl Listener for Socket<TcpListener> {
+    fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<(Box<dyn Stream>, SocketAddr)>> {
+        self.0.poll_accept(cx).map_ok(|(stream, remote)| (Box::new(Socket(stream)) as _, remote))
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
+}
+
+impl Stream for Socket<TcpStream> {
+    fn poll_peek(&self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<usize>> {
+        self.0.poll_peek(cx, buf)
+    }
+
+    fn try_write(&self, buf: &[u8]) -> io::Result<usize> {
+        note_output();
+        self.0.try_write(buf)
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
+
+    fn peer_addr(&self) -> io::Result<SocketAddr> {
+        self.0.peer_addr()
+    }
+}
+
+impl AsyncRead for Socket<TcpStream> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Socket<TcpStream> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        note_output();
+        Pin::new(&mut self.0).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        note_output();
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,71 @@
+//! Blocking work, on threads that take turns with the task that started them.
+//!
+//! The thread runs only while that task is being polled, and the task waits for it meanwhile. So one
+//! thread runs at any time, and the order depends on nothing but the seed.
+
+use std::cell::OnceCell;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::task::{Context, Poll, Waker};
+use std::thread;
+
+use tokio::runtime::Handle;
+
+/// A thread's side of taking turns.
+struct Turns {
+    /// Each turn comes with the waker that asks for another one.
+    given: Receiver<Waker>,
+    ended: Sender<Poll<()>>,
+    waker: std::cell::RefCell<Waker>,
+}
+
+thread_local! {
+    static TURNS: OnceCell<Turns> = const { OnceCell::new() };
+}
+
+impl Turns {
+    fn await_next(&self) {
+        match self.given.recv() {
+            Ok(waker) => drop(self.waker.replace(waker)),
+            // The process has crashed.
+            Err(_) => loop {
+                thread::park();
+            },
+        }
+    }
+
+    fn end(&self, progress: Poll<()>) {
+        self.ended.send(progress).expect("the task waits during a turn");
+    }
+}
+
+pub(super) async fn run(work: Box<dyn FnOnce() + Send>) {
+    let ((give, given), (ended, ends), runtime) = (channel(), channel(), Handle::current());
+    let thread = thread::spawn(move || {
+        TURNS.with(|turns| {
+            let turns = turns.get_or_init(|| Turns { given, ended, waker: Waker::noop().clone().into() });
+            turns.await_next();
+            let _entered = runtime.enter();
+            work();
+            turns.end(Poll::Ready(()));
+        });
+    });
+    poll_fn(move |cx| {
+        give.send(cx.waker().clone()).expect("the thread waits for its turn");
+        ends.recv().expect("the thread ends its turn")
+    })
+    .await;
+    // The next thread gets the same stack every time.
+    thread.join().expect("a panic ends the process");
+}
+
+pub(super) fn block_on(mut future: Pin<&mut dyn Future<Output = ()>>) {
+    TURNS.with(|turns| {
+        let turns = turns.get().expect("only blocking work blocks");
+        while future.as_mut().poll(&mut Context::from_waker(&turns.waker.borrow())).is_pending() {
+            turns.end(Poll::Pending);
+            turns.await_next();
+        }
+    });
+}

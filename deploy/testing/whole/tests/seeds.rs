@@ -1,0 +1,27 @@
+//! A few seeds in a test build. `.ci/run` runs hundreds in an optimized one.
+
+use std::process::Command;
+
+/// What the simulation prints, and whether it found no violation.
+fn simulate(arguments: &[&str]) -> (String, bool) {
+    let program = env!("CARGO_BIN_EXE_tercet-whole-sim");
+    let output = Command::new(program).args(arguments).output().expect("the simulation starts");
+    (String::from_utf8_lossy(&output.stdout).into(), output.status.success())
+}
+
+#[test]
+fn seeds_without_faults_show_no_violation() {
+    let (report, has_passed) = simulate(&["--seeds", "2", "--without-faults"]);
+    assert!(has_passed, "{report}");
+}
+
+#[test]
+fn a_seed_repeats_exactly_with_and_without_a_trace() {
+    for seed in ["1", "2"] {
+        let [(first, _), (second, _), (report, _)] =
+            ["--trace", "--trace", "--seed"].map(|flag| simulate(&[flag, seed]));
+        assert!(first.contains("the faults have ended"), "{first}");
+        assert_eq!(first.lines().zip(second.lines()).find(|(one, other)| one != other), None);
+        assert!(report.contains("digest") && first.ends_with(&report), "{report}");
+    }
+}
