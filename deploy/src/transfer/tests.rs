@@ -13,7 +13,7 @@ use redis::{Value, cmd};
 use tempfile::tempdir;
 use tercet_formats::Input;
 use tercet_formats::rdb::Reader;
-use tercet_frontend::coordinator::OpError;
+use tercet_frontend::coordinator::{Busy, OpError};
 
 use self::support::{Node, testdata};
 use super::backup::{Backup, backup, claim};
@@ -137,7 +137,7 @@ fn a_restore_resumes_and_outlasts_a_busy_cluster() {
     (0..3).for_each(|_| drop(reader.entry().unwrap()));
     target.run(&format!("SET {} {}", progress_key(&manifest), reader.position()));
     let (engine, mut client) = (target.engine.clone().unwrap(), target.client.another());
-    engine.fail_with(Some(OpError::Busy));
+    engine.fail_with(Some(OpError::Busy(Busy::Operations)));
     let restoring = std::thread::spawn(move || restore(&mut client, &dir, false).unwrap());
     while !restoring.is_finished() && target.client.info("errorstats").unwrap().is_empty() {}
     engine.fail_with(None);

@@ -20,14 +20,14 @@ pub enum OpError {
     #[error("the write may or may not have been applied: not enough replicas answered in time")]
     Uncertain,
     /// Shed before any effect.
-    #[error("too many operations are in flight; nothing was done")]
-    Busy,
+    #[error("{0}; nothing was done")]
+    Busy(Busy),
     /// A read reached no quorum.
     #[error("not enough replicas answered the read")]
     ReadUnavailable,
-    /// The cluster has not formed yet.
-    #[error("the cluster is still starting: waiting for workers to register")]
-    Loading,
+    /// This frontend does not serve the key at the moment.
+    #[error(transparent)]
+    Loading(Loading),
     /// The value is larger than the configured limit.
     #[error("value of {len} bytes is larger than the limit of {max} bytes")]
     ValueTooLarge { len: usize, max: usize },
@@ -44,6 +44,49 @@ pub enum OpError {
     /// A key belongs to another shard than the transaction, or to another frontend.
     #[error("a key belongs to another shard; nothing was done")]
     OtherShard,
+}
+
+/// The cause of [`OpError::Busy`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Busy {
+    #[error("too many operations are in flight")]
+    Operations,
+    #[error("the commands in flight take too much memory")]
+    Memory,
+    #[error("other commands have held a key for too long")]
+    Key,
+    #[error("a flush or a swap holds the database")]
+    Database,
+    #[error("earlier commands have not ended in time")]
+    EarlierCommands,
+    #[error("the transaction log is waiting for a checkpoint")]
+    Checkpoint,
+    #[error("eviction has not freed enough memory in time")]
+    Eviction,
+    #[error("the workers have too much to do")]
+    Workers,
+}
+
+/// The cause of [`OpError::Loading`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Loading {
+    #[error("the cluster is still starting: waiting for workers to register, or for an active frontend")]
+    Starting,
+    #[error("this frontend is recovering the transaction log; nothing was done")]
+    Recovering,
+    #[error("a failover or a resharding is moving the keys to another frontend; nothing was done")]
+    Moving,
+    #[error("a flushed database is still being emptied; nothing was done")]
+    Flushing,
+    #[error("the users cannot be read from the workers yet")]
+    Users,
+    #[error("the functions cannot be read from the workers yet")]
+    Functions,
+}
+
+impl OpError {
+    pub const STARTING: Self = Self::Loading(Loading::Starting);
+    pub const MOVING: Self = Self::Loading(Loading::Moving);
 }
 
 impl From<Damaged> for OpError {
@@ -190,7 +233,7 @@ impl CommitError {
     /// The error for a caller that does not begin again.
     pub fn refusal(self) -> OpError {
         match self {
-            Self::Again => OpError::Busy,
+            Self::Again => OpError::Busy(Busy::Key),
             Self::Failed(error) => error,
         }
     }

@@ -12,7 +12,7 @@ use tercet_common::{Ballot, Content, Key, Row, VectorClock};
 
 use super::Core;
 use super::key_queue::{Item, Queued};
-use crate::op::{OpError, WriteOp};
+use crate::op::{Busy, OpError, WriteOp};
 
 impl Core {
     pub(super) fn pin(&mut self, key: Key) {
@@ -49,7 +49,7 @@ impl Core {
     pub(super) fn expire_parked(&mut self, key: &Key, due: Duration) {
         while let Some(op) = self.pins.get_mut(key).and_then(|ops| ops.pop_front_if(|op| due >= op.deadline))
         {
-            self.finish_op(op, Err(OpError::Busy));
+            self.finish_op(op, Err(OpError::Busy(Busy::Key)));
         }
     }
 

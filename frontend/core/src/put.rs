@@ -14,7 +14,7 @@ use super::key_queue::{Batch, Item, LastPut, Origin, Phase, Queued};
 use super::opened::is_collection;
 use super::partition::Partition;
 use super::{Answer, COMBINE_BYTES_MAX, Core, Replicas, Target, WorkerIx};
-use crate::op::{Change, OpError, Written};
+use crate::op::{Busy, Change, OpError, Written};
 
 pub(super) struct Put {
     pub(super) batch: Batch,
@@ -121,7 +121,7 @@ impl Core {
             let is_sealed = self.is_sealed(&key, origin);
             if !is_sealed && self.pins.contains_key(&key) {
                 for seal in batch.ops.extract_if(.., |op| op.is_seal()) {
-                    self.finish_op(seal, Err(OpError::Busy));
+                    self.finish_op(seal, Err(OpError::Busy(Busy::Key)));
                 }
                 return if batch.ops.is_empty() {
                     self.advance(id)
@@ -398,7 +398,7 @@ impl Core {
         if untouched && self.is_late(partition, began + grace) && (busy || hopeless) {
             // No replica has the put or is likely to take it, so it certainly failed. Refusals
             // other than `Busy` are retried, since they may be brief, as during a ring change.
-            let error = if hopeless { self.no_quorum(partition) } else { OpError::Busy };
+            let error = if hopeless { self.no_quorum(partition) } else { OpError::Busy(Busy::Workers) };
             return self.fail_put(id, error);
         }
         if self.is_late(partition, deadline) {

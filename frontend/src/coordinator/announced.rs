@@ -1,11 +1,11 @@
 //! Writes of one key, which the hub hears of before the writer does.
 
 use tercet_common::{Key, Row, UnixMillis};
-use tokio::sync::oneshot;
 
-use super::api::{Answer, Change, Coordinator, Op, OpError, Update, WriteOp, Written};
+use super::api::{Change, Coordinator, Op, OpError, Update, WriteOp, Written};
 use super::databases::locks::Shares;
 use super::memory_budget::Reservation;
+use super::responder::{Answer, Responder};
 use crate::coordinator::snapshot::Ticket;
 use crate::hub::Announcement;
 
@@ -52,7 +52,7 @@ impl Coordinator {
         } else {
             value_detail
         };
-        let (tx, rx) = oneshot::channel();
+        let (responder, answer) = Answer::channel(self.engine.progress.begin(&[key.database()]));
         let ticket = self.snapshots().ticket();
         let saving = ticket.needs(&key).then(|| ticket.clone());
         let mut update = Box::new(Announced {
@@ -62,7 +62,7 @@ impl Coordinator {
             unchanged: Some(key.clone()),
             announcement: Announcement::new(self.hub().clone()),
             out: None,
-            tx,
+            responder,
             _held: (self.reservation(), ticket),
             shares: Shares::new(),
         });
@@ -78,7 +78,7 @@ impl Coordinator {
             }
             engine.submit(Op::Write(op));
         });
-        Answer { rx, lost: OpError::Uncertain }
+        answer
     }
 }
 
@@ -90,7 +90,7 @@ struct Announced<F, T> {
     unchanged: Option<Key>,
     announcement: Announcement,
     out: Option<T>,
-    tx: oneshot::Sender<Result<(Written, T), OpError>>,
+    responder: Responder<(Written, T)>,
     _held: (Option<Reservation>, Ticket),
     shares: Shares,
 }
@@ -104,6 +104,7 @@ where
         self.announcement.begin_run();
         let (change, out) = (self.decide)(current, now, &mut self.announcement);
         if let Change::Write(content) = &change {
+            self.responder.may_take_effect();
             self.announcement.changed.extend(self.unchanged.take());
             self.announcement.resizes_last(current, content);
             self.announcement.tell_watchers();
@@ -121,10 +122,9 @@ where
     }
 
     fn finish(self: Box<Self>, outcome: Result<Written, OpError>) {
-        let Self { announcement, out, tx, .. } = *self;
+        let Self { announcement, out, responder, .. } = *self;
         let answer = outcome.and_then(|written| Ok((written, out.ok_or(OpError::Uncertain)?)));
         announcement.end(answer.is_ok());
-        // The caller may be gone.
-        let _ = tx.send(answer);
+        responder.respond(answer);
     }
 }

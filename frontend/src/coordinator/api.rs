@@ -6,22 +6,22 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 pub use tercet_common::RowId;
 use tercet_common::{Content, DataType, Database, Databases, Key, KeyFilter, ListedKey, Row, UnixMillis};
 use tercet_core::op::is_provisional;
-pub use tercet_core::op::{Change, Found, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written};
-use tokio::sync::oneshot;
+pub use tercet_core::op::{
+    Busy, Change, Found, Loading, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written,
+};
 
 use super::ahead::ReadAhead;
 use super::announced::ValueDetail;
 use super::engine::Engine;
 use super::memory_budget::{MemoryBudget, Reservation};
+use super::responder::Answer;
 use super::shards::{Router, Shards};
 use super::status::ClusterStatus;
 use crate::coordinator::databases::locks::Exclusive;
@@ -205,17 +205,18 @@ impl Coordinator {
         let is_for_client = !databases.is_empty();
         let exclusive = self.engine.locks.exclude(databases).await?;
         if is_for_client && self.shows_retired() {
-            return Err(OpError::Loading);
+            return Err(OpError::Loading(Loading::Flushing));
         }
         Ok(self.with_exclusive(Some(exclusive)))
     }
 
     pub(crate) fn with_exclusive(&self, exclusive: Option<Exclusive>) -> Self {
-        let Renumbered { stored, numbering, locks, .. } = &*self.engine;
+        let Renumbered { stored, numbering, locks, progress, .. } = &*self.engine;
         let engine = Renumbered {
             stored: stored.clone(),
             numbering: numbering.clone(),
             locks: locks.clone(),
+            progress: progress.clone(),
             exclusive,
         };
         Self { engine: Arc::new(engine), ..self.clone() }
@@ -259,17 +260,19 @@ impl Coordinator {
     }
 
     fn submit_read(&self, key: Key, level: ReadLevel, whole: bool) -> Answer<Option<Found>> {
-        let (tx, rx) = oneshot::channel();
+        let (responder, answer) = Answer::channel(self.engine.progress.begin(&[key.database()]));
         crate::trace::uses(&key);
-        // The caller may have stopped waiting.
         self.engine.share(&[key.database()], move |engine, shares| match shares {
             Ok(shares) => {
-                let done = Box::new(move |result| drop((shares, tx.send(result))));
+                let done = Box::new(move |result| {
+                    responder.respond(result);
+                    drop(shares);
+                });
                 engine.submit(Op::Read(ReadOp { key, level, whole, done }));
             }
-            Err(error) => drop(tx.send(Err(error))),
+            Err(error) => responder.respond(Err(error)),
         });
-        Answer { rx, lost: OpError::ReadUnavailable }
+        answer
     }
 
     /// The live version of a key; a large value may come without its bytes ([`Content::Large`]),
@@ -392,22 +395,6 @@ impl Coordinator {
 
     pub fn status(&self) -> ClusterStatus {
         self.engine.stored.admin.status()
-    }
-}
-
-/// The future result of an operation. The operation continues if this is dropped.
-pub struct Answer<T> {
-    pub(super) rx: oneshot::Receiver<Result<T, OpError>>,
-    /// The answer if the engine ends without one.
-    pub(super) lost: OpError,
-}
-
-impl<T> Future for Answer<T> {
-    type Output = Result<T, OpError>;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let polled = Pin::new(&mut self.rx).poll(cx);
-        polled.map(|answer| answer.unwrap_or_else(|_| Err(self.lost.clone())))
     }
 }
 

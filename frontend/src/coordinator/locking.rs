@@ -28,7 +28,7 @@ pub fn begin(
     send: impl Fn(Event) + Send + 'static,
 ) -> BoxFuture<'static, Result<Locked, OpError>> {
     let event = if intent == Intent::Read { Event::BeginRead } else { Event::Begin };
-    let granted = ask(OpError::Loading.into(), |granted| send(event(Lock { id, keys, need, granted })));
+    let granted = ask(OpError::MOVING.into(), |granted| send(event(Lock { id, keys, need, granted })));
     let locks = Box::new(Held { id, send, is_committed: false });
     Box::pin(async move { Ok(Locked { versions: granted.await.map_err(CommitError::refusal)?, locks }) })
 }
@@ -42,7 +42,7 @@ struct Held<F: Fn(Event)> {
 impl<F: Fn(Event) + Send> Locks for Held<F> {
     fn extend(&mut self, keys: Vec<Key>) -> BoxFuture<'static, Result<Versions, CommitError>> {
         let (id, need) = (self.id, Need::Whole);
-        ask(OpError::Loading.into(), |granted| (self.send)(Event::Extend(Lock { id, keys, need, granted })))
+        ask(OpError::MOVING.into(), |granted| (self.send)(Event::Extend(Lock { id, keys, need, granted })))
     }
 
     fn commit(mut self: Box<Self>, changes: Vec<KeyChange>, keeps_order: bool, done: Committed) {

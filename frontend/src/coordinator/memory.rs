@@ -232,7 +232,7 @@ impl Operations for MemoryEngine {
 
     fn begin(&self, keys: Vec<Key>, need: Need, _: Intent) -> BoxFuture<'static, Result<Locked, OpError>> {
         let this = self.this.upgrade();
-        Box::pin(async move { this.ok_or(OpError::Loading)?.lock(keys, need).await })
+        Box::pin(async move { this.ok_or(OpError::MOVING)?.lock(keys, need).await })
     }
 
     fn pieces_moved(&self) -> u64 {

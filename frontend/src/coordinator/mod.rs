@@ -14,6 +14,8 @@ pub mod locking;
 #[cfg(feature = "testing")]
 pub mod memory;
 pub mod memory_budget;
+pub(crate) mod progress;
+mod responder;
 pub(crate) mod shards;
 pub mod snapshot;
 pub mod stall;
@@ -22,9 +24,11 @@ pub mod sweeper;
 pub mod transaction;
 
 pub use api::{
-    Answer, Change, Coordinator, DrainError, Found, KeyCount, KeyCounts, KeyPage, Op, OpError, ReadLevel,
-    ReadOp, RowId, ScanFilter, ScanPage, Update, WorkerReadError, WriteOp, Written, check_loadable, loaded,
+    Busy, Change, Coordinator, DrainError, Found, KeyCount, KeyCounts, KeyPage, Loading, Op, OpError,
+    ReadLevel, ReadOp, RowId, ScanFilter, ScanPage, Update, WorkerReadError, WriteOp, Written,
+    check_loadable, loaded,
 };
+pub use responder::Answer;
 pub use transaction::{CommitError, Need, Transaction};
 
 pub(crate) use self::cluster::with_pages;

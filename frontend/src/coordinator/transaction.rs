@@ -19,11 +19,13 @@ pub use tercet_core::op::{CommitError, Need, Versions};
 pub use tercet_core::transactions::{Committed, KeyChange};
 use tokio::sync::oneshot;
 
-use super::api::{Change, Coordinator, OpError};
+use super::api::{Busy, Change, Coordinator, OpError};
 use super::databases::locks::{DatabaseSet, Shares, databases_of};
 use super::databases::renaming::Renaming;
 use super::databases::renumbered::Renumbered;
 use super::memory_budget::Reservation;
+use super::progress::Waiting;
+use super::responder::Responder;
 use super::snapshot::Ticket;
 use crate::hub::{Announcement, Hub, Unblocked};
 use crate::trace;
@@ -104,6 +106,7 @@ pub struct Transaction {
     /// The databases of `shares`.
     databases: DatabaseSet,
     shares: Shares,
+    waiting: Waiting,
     /// Set if it holds databases exclusively.
     pub(crate) renaming: Option<Box<Renaming>>,
 }
@@ -179,7 +182,7 @@ impl Transaction {
     }
 
     pub(super) fn renaming(&mut self) -> Result<&mut Renaming, OpError> {
-        self.renaming.as_deref_mut().ok_or(OpError::Busy)
+        self.renaming.as_deref_mut().ok_or(OpError::Busy(Busy::Database))
     }
 
     /// The keys keep their places.
@@ -211,7 +214,8 @@ impl Transaction {
         self.commit_then(changes, |_| ())
     }
 
-    /// As [`Self::commit`]. `then` is told the outcome whether or not anybody waits for it.
+    /// As [`Self::commit`]. `then` is told the outcome whether or not anybody waits for it, and even if the
+    /// engine drops the commit.
     pub fn commit_then(
         mut self,
         mut changes: Vec<(Key, Change)>,
@@ -237,7 +241,7 @@ impl Transaction {
         let inclusion = self
             .ticket
             .save(written.iter().map(|change| (&change.key, self.get(&change.key).map(Arc::as_ref))));
-        let Self { locks, announcement, reservation, ticket, shares, renaming, .. } = self;
+        let Self { locks, announcement, reservation, ticket, shares, renaming, waiting, .. } = self;
         if let Some(renaming) = &renaming {
             written.iter_mut().for_each(|change| change.key = renaming.names.stored_key(change.key.clone()));
         }
@@ -259,7 +263,11 @@ impl Transaction {
             let _ = tell.send(outcome);
         };
         let bytes = written.iter().map(KeyChange::bytes).sum();
-        locks.commit(written, keeps_order, Box::new(done));
+        let mut responder = Responder::new(waiting, done);
+        if !written.is_empty() {
+            responder.may_take_effect();
+        }
+        locks.commit(written, keeps_order, Box::new(|outcome| responder.respond(outcome)));
         Commit { told, early: None, bytes }
     }
 }
@@ -327,6 +335,7 @@ impl Coordinator {
             need
         };
         let (engine, databases) = (self.engine.clone(), databases_of(&names));
+        let waiting = engine.progress.begin(&databases);
         let begun = match engine.try_share(&databases) {
             Some(shares) => Either::Left(ready(Ok(Ok((shares, engine.begin(names, need, intent)))))),
             None => {
@@ -341,7 +350,7 @@ impl Coordinator {
         let renaming = self.exclusive().map(|_| Renaming::new(self.clone()));
         let (reservation, announcement) = (self.reservation(), Announcement::new(self.hub().clone()));
         async move {
-            let (shares, locked) = begun.await.unwrap_or(Err(OpError::Loading))?;
+            let (shares, locked) = begun.await.unwrap_or(Err(OpError::MOVING))?;
             let Locked { versions: Versions { now, rows }, locks } = locked.await?;
             Ok(Transaction {
                 now,
@@ -356,6 +365,7 @@ impl Coordinator {
                 engine,
                 databases,
                 shares,
+                waiting,
                 renaming,
             })
         }

@@ -22,7 +22,7 @@ use super::observe::Endpoint;
 use super::path;
 use super::problem::{Kind, Problem};
 use crate::Config;
-use crate::coordinator::OpError;
+use crate::coordinator::{Loading, OpError};
 use crate::session::acl::{Account, DEFAULT_USER, Users};
 
 /// Upstash's protocol takes the password in the query, too.
@@ -62,7 +62,7 @@ impl Access {
         }
         let is_provisional = !self.users.is_loaded();
         if is_provisional && !is_diagnostic(endpoint) {
-            return Err(OpError::Loading.into());
+            return Err(OpError::Loading(Loading::Users).into());
         }
         if self.protected_mode
             && !self.is_loopback(request)

@@ -20,7 +20,7 @@ use super::errand::Arrival;
 use super::idempotency::{Idempotency, digest};
 use super::problem::{Kind, Problem};
 use crate::coordinator::shards::Visit;
-use crate::coordinator::{Coordinator, OpError};
+use crate::coordinator::{Coordinator, Loading, OpError};
 use crate::receipts::CommandId;
 use crate::session::acl::{Account, Denial, log};
 use crate::session::clients::Peer;
@@ -98,7 +98,7 @@ impl Caller {
         work: impl Future<Output = Result<T, OpError>>,
     ) -> Result<T, OpError> {
         let Some(visit) = self.visit() else { return work.await };
-        visit.shard.leaving.run_until_cancelled(work).await.unwrap_or(Err(OpError::Loading))
+        visit.shard.leaving.run_until_cancelled(work).await.unwrap_or(Err(OpError::MOVING))
     }
 
     /// A body that is one value.
@@ -192,7 +192,7 @@ impl Caller {
 
     fn refuse(&self, denial: &Denial) -> Problem {
         if self.identity.is_provisional {
-            return OpError::Loading.into();
+            return OpError::Loading(Loading::Users).into();
         }
         let user = &self.identity.account.name;
         self.app.gateway.users.log.denied(denial, log::Context::TopLevel, user, CLIENT_INFO.to_owned());

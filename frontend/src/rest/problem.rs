@@ -426,10 +426,10 @@ impl From<OpError> for Problem {
         let kind = match error {
             OpError::NoQuorum { .. } | OpError::NotTaken => Kind::NoQuorum,
             OpError::Uncertain => Kind::Uncertain,
-            OpError::Busy | OpError::OldWorkers | OpError::OtherShard => Kind::Busy,
+            OpError::Busy(_) | OpError::OldWorkers | OpError::OtherShard => Kind::Busy,
             OpError::ReadUnavailable => Kind::ReadUnavailable,
             OpError::Damaged => Kind::Damaged,
-            OpError::Loading => Kind::Loading,
+            OpError::Loading(_) => Kind::Loading,
             OpError::ValueTooLarge { .. } | OpError::TooManyElements { .. } => Kind::ValueTooLarge,
         };
         Self::new(kind, error.to_string())
@@ -497,7 +497,12 @@ mod tests {
 
     #[test]
     fn a_failed_read_is_never_not_found() {
-        for error in [OpError::ReadUnavailable, OpError::Loading, OpError::Busy, OpError::Uncertain] {
+        for error in [
+            OpError::ReadUnavailable,
+            OpError::STARTING,
+            OpError::Busy(crate::coordinator::Busy::Operations),
+            OpError::Uncertain,
+        ] {
             assert!(Problem::from(error).kind.facts().status.is_server_error());
         }
     }

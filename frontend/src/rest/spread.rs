@@ -121,7 +121,7 @@ impl Spread {
 
     pub(super) async fn send(&self, parcel: &Parcel) -> Result<Response, Problem> {
         self.courier.deliver(parcel).await.map_err(|error| match error {
-            OpError::Loading => {
+            OpError::Loading(_) => {
                 Problem::new(Kind::Loading, "no frontend serves the shard at the moment; nothing was done")
             }
             _ => lost(parcel),

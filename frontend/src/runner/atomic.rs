@@ -24,7 +24,7 @@ use super::program::{Halt, Program, Scope};
 use super::{Failure, Pending, blocking, check_key_count, limits, old_workers};
 use crate::activity::ACTIVITY;
 use crate::coordinator::transaction::{Commit, Intent};
-use crate::coordinator::{CommitError, Coordinator, Need, OpError, Transaction};
+use crate::coordinator::{Busy, CommitError, Coordinator, Need, OpError, Transaction};
 use crate::trace;
 
 /// How often a transaction begins again because somebody was in its way.
@@ -301,7 +301,7 @@ impl<T: Send + 'static> Execution<T> {
     fn restart(&mut self) -> Result<impl Future<Output = Result<Transaction, Failure>> + use<T>, OpError> {
         self.restarts += 1;
         ACTIVITY.restarted.increment(1);
-        if self.restarts > RESTARTS_MAX { Err(OpError::Busy) } else { Ok(self.lock()) }
+        if self.restarts > RESTARTS_MAX { Err(OpError::Busy(Busy::Key)) } else { Ok(self.lock()) }
     }
 
     fn on_thread(self, held: Option<Transaction>) -> BoxFuture<'static, Result<Executed<T>, Failure>> {

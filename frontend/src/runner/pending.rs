@@ -65,7 +65,7 @@ impl Failure {
     /// Whether the command had no effect, and another frontend might serve it.
     pub(crate) fn is_unserved(&self) -> bool {
         use OpError::{Loading, NoQuorum, NotTaken, ReadUnavailable};
-        matches!(self, Self::Op(Loading | NoQuorum { .. } | NotTaken | ReadUnavailable))
+        matches!(self, Self::Op(Loading(_) | NoQuorum { .. } | NotTaken | ReadUnavailable))
     }
 
     /// The error line of RESP without its leading `-`.
@@ -74,9 +74,9 @@ impl Failure {
             Self::Command(error) => return error.line(),
             Self::Op(error @ (OpError::NoQuorum { .. } | OpError::NotTaken)) => ("NOREPLICAS", error),
             Self::Op(error @ OpError::Uncertain) => ("UNCERTAIN", error),
-            Self::Op(error @ OpError::Busy) => ("BUSY", error),
+            Self::Op(error @ OpError::Busy(_)) => ("BUSY", error),
             Self::Op(error @ OpError::ReadUnavailable) => ("CLUSTERDOWN", error),
-            Self::Op(error @ OpError::Loading) => ("LOADING", error),
+            Self::Op(error @ OpError::Loading(_)) => ("LOADING", error),
             Self::Op(
                 error @ (OpError::ValueTooLarge { .. }
                 | OpError::TooManyElements { .. }

@@ -141,7 +141,7 @@ impl Sequence {
                 let _ = before.await;
                 // Trying again would add up the timeouts of a whole pipeline. But a busy key may have been
                 // held by the earlier command.
-                if fetched != Err(OpError::Busy.into()) {
+                if !matches!(fetched, Err(Failure::Op(OpError::Busy(_)))) {
                     fetched?;
                 }
             }

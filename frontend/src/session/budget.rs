@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tercet_commands::Reply;
 
-use crate::coordinator::OpError;
+use crate::coordinator::{Busy, OpError};
 
 /// Longer arrays are weighed by a sample of about this many elements.
 const SAMPLE_LEN: usize = 4096;
@@ -62,7 +62,7 @@ impl Reserved {
     pub(crate) fn add(&mut self, budget: &Budget, amount: usize) -> Result<(), OpError> {
         self.grow_to(budget, self.amount.saturating_add(amount), budget.max)
             .then_some(())
-            .ok_or(OpError::Busy)
+            .ok_or(OpError::Busy(Busy::Memory))
     }
 
     /// Holds at least `amount`, unless all shares together would then exceed `limit`.

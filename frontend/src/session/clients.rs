@@ -226,7 +226,7 @@ impl Client {
             Ok(Unblock::Failed) => {
                 Err(CommandError::text("UNBLOCKED client unblocked via CLIENT UNBLOCK").into())
             }
-            Ok(Unblock::Moving) => Err(OpError::Loading.into()),
+            Ok(Unblock::Moving) => Err(OpError::MOVING.into()),
             Ok(Unblock::TimedOut) | Err(_) => Ok(Reply::NullArray),
         }
     }

@@ -26,7 +26,7 @@ use super::slowlog::Words;
 use super::stats::Outcome;
 use super::{Session, monitor};
 use crate::coordinator::memory_budget::{BudgetQueue, Reservation};
-use crate::coordinator::{Coordinator, OpError};
+use crate::coordinator::{Busy, Coordinator, OpError};
 use crate::hub::Caller;
 use crate::receipts::CommandId;
 use crate::runner::{self, Failure, Pending};
@@ -288,7 +288,7 @@ impl Dispatcher {
             Some(Route::Shard(stay)) => Some(stay),
             Some(Route::Wait { .. }) if gateway.is_merged() && !hooks.is_movable() => {
                 session.end_multi(entry);
-                return Err(OpError::Loading.into());
+                return Err(OpError::MOVING.into());
             }
             Some(Route::Wait { until }) => {
                 // The clients of other shards need the turns.
@@ -311,7 +311,7 @@ impl Dispatcher {
         }
         if session.waits_for_eviction(gateway, entry, words)? {
             let deadline = deadline.unwrap_or(now + gateway.config.slow_timeout);
-            return self.wait_until(deadline, Some(BUDGET_RETRY), entry, command, now);
+            return self.wait_until((deadline, Busy::Eviction), Some(BUDGET_RETRY), entry, command, now);
         }
         if session.queues(entry) {
             return match entry.has(Flag::NoMulti) {
@@ -340,7 +340,7 @@ impl Dispatcher {
             let config = &self.gateway.config;
             if config.slow_timeout <= config.request_timeout {
                 let deadline = deadline.unwrap_or(now + config.request_timeout);
-                decision = self.wait_until(deadline, None, entry, command, now);
+                decision = self.wait_until((deadline, Busy::Operations), None, entry, command, now);
                 if decision.is_err() {
                     self.turns = Turns::default();
                 }
@@ -368,7 +368,9 @@ impl Dispatcher {
                 false => deadline.unwrap_or(now + self.gateway.config.slow_timeout),
             };
             command.waiting_bytes = weight;
-            decision = self.wait_until(deadline, retry, entry, command, now);
+            let operations = &self.gateway.operations;
+            let cause = if operations.used() >= operations.max { Busy::Operations } else { Busy::Memory };
+            decision = self.wait_until((deadline, cause), retry, entry, command, now);
         }
         command.footprint = Some(footprint);
         decision
@@ -378,7 +380,7 @@ impl Dispatcher {
     /// end wakes nobody.
     fn wait_until(
         &mut self,
-        deadline: Instant,
+        (deadline, cause): (Instant, Busy),
         retry: Option<Duration>,
         entry: &'static Entry,
         command: &mut Command,
@@ -386,7 +388,7 @@ impl Dispatcher {
     ) -> Result<Decision, Failure> {
         if deadline <= now {
             self.session.end_multi(entry);
-            return Err(OpError::Busy.into());
+            return Err(OpError::Busy(cause).into());
         }
         command.retry_at = Some(retry.map_or(deadline, |retry| now + retry));
         command.deadline = Some(deadline);

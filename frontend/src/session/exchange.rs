@@ -89,7 +89,7 @@ impl Exchange {
         command.value_bytes = value_bytes;
         poll_fn(|cx| {
             if self.is_cut_off(cx) || self.is_shard_leaving() {
-                return Poll::Ready(Err(OpError::Loading.into()));
+                return Poll::Ready(Err(OpError::MOVING.into()));
             }
             let permit = self.dispatcher.poll_permit(entry, &mut command, cx);
             self.wake_at(command.retry_at, cx);
@@ -130,7 +130,7 @@ impl Exchange {
         let is_leaving = self.is_shard_leaving();
         if is_leaving && self.dispatcher.pipeline.is_empty() && self.unstarted.pop_front().is_some() {
             self.withheld += 1;
-            return Poll::Ready(Some(Reply::Error(Failure::from(OpError::Loading).line())));
+            return Poll::Ready(Some(Reply::Error(Failure::from(OpError::MOVING).line())));
         }
         while !is_leaving
             && !self.dispatcher.session.close
@@ -161,7 +161,7 @@ impl Exchange {
                 Poll::Pending
             };
         };
-        if matches!(answer, Err(Failure::Op(OpError::Loading)))
+        if matches!(answer, Err(Failure::Op(OpError::MOVING)))
             && (self.dispatcher.gateway.failover.is_leaving() || self.is_shard_leaving())
         {
             self.interrupted =

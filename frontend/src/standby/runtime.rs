@@ -124,6 +124,8 @@ impl ShardRuntime {
             self.stopped.cancel();
             self.tasks.close();
             self.tasks.wait().await;
+            self.cluster.stop_serving();
+            self.cluster.end();
         }
     }
 }

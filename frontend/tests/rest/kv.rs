@@ -6,7 +6,7 @@ use http::Request;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use tercet_common::UnixMillis;
-use tercet_frontend::coordinator::OpError;
+use tercet_frontend::coordinator::{Busy, OpError};
 
 use crate::harness::start;
 
@@ -112,8 +112,8 @@ async fn every_failure_has_its_status() {
     for (error, status, name) in [
         (OpError::NoQuorum { needed: 2, available: 1 }, 503, "no-quorum"),
         (OpError::ReadUnavailable, 503, "read-unavailable"),
-        (OpError::Loading, 503, "loading"),
-        (OpError::Busy, 503, "busy"),
+        (OpError::STARTING, 503, "loading"),
+        (OpError::Busy(Busy::Operations), 503, "busy"),
         (OpError::Uncertain, 504, "uncertain"),
         (OpError::ValueTooLarge { len: 2, max: 1 }, 413, "value-too-large"),
     ] {

@@ -73,6 +73,6 @@ impl World {
     /// deadlocks, or given up by their clients.
     pub(crate) fn is_caused_by_slowness(&self, error: &OpError) -> bool {
         self.plan.is_only_slow
-            && !(self.plan.transactions && matches!(error, OpError::Busy | OpError::NotTaken))
+            && !(self.plan.transactions && matches!(error, OpError::Busy(_) | OpError::NotTaken))
     }
 }

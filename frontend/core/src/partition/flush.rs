@@ -51,7 +51,7 @@ impl Core {
         let since = self.now;
         let deadline = since + self.tuning.request_timeout;
         let Some(partition) = self.partition_mut(id) else {
-            let (result, since) = (Err(OpError::Loading), since);
+            let (result, since) = (Err(OpError::STARTING), since);
             return self.out.completions.push(Completion::Flush { done, result, since });
         };
         match &mut partition.flush {

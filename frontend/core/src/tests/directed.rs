@@ -7,7 +7,7 @@ use tercet_common::{Content, PartitionId, Refusal, ReplicaRequest, UnixMillis};
 use super::super::Missed;
 use super::world::{Packet, TUNING, World, key, text, to};
 use crate::CallOutcome;
-use crate::op::{Change, OpError, ReadLevel};
+use crate::op::{Busy, Change, OpError, ReadLevel};
 
 #[test]
 fn a_blind_set_is_acknowledged_by_two_and_reaches_the_third() {
@@ -192,7 +192,7 @@ fn busy_replicas_make_a_write_busy_and_not_applied() {
     world.replicas.iter_mut().for_each(|r| r.refusing = Some(Refusal::Busy));
     let set = world.set(0, "k", "new");
     world.pass(Duration::from_secs(1), |_| false);
-    assert_eq!(set.take().unwrap(), Err(OpError::Busy));
+    assert_eq!(set.take().unwrap(), Err(OpError::Busy(Busy::Workers)));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use tercet_common::{Body, BodyId, Content, DataType, Incarnation, ReplicaRequest
 
 use super::world::{Answer, Packet, World, key, text, to};
 use crate::Moved;
-use crate::op::{Change, OpError};
+use crate::op::{Busy, Change, OpError};
 
 fn large() -> Content {
     Content::Open {
@@ -66,7 +66,7 @@ fn a_seal_puts_neither_a_pinned_key_nor_a_version_of_the_present_term() {
     let before = world.replicas[1].rows.clone();
     assert!(seal(&mut world, 0).is_ok());
     world.with(1, |core| core.pin(key("k")));
-    assert_eq!(seal(&mut world, 1), Err(OpError::Busy));
+    assert_eq!(seal(&mut world, 1), Err(OpError::Busy(Busy::Key)));
     assert_eq!(world.replicas[1].rows, before);
 }
 

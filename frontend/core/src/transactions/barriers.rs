@@ -8,7 +8,7 @@ use tercet_common::mutants::{self, Mutant};
 
 use super::{Cores, Lock, Transactions};
 use crate::FlushDone;
-use crate::op::OpError;
+use crate::op::{Busy, OpError};
 
 /// New transactions wait while the open segment is this many times overdue for its checkpoint.
 const BACKLOG_SEGMENTS_MAX: usize = 3;
@@ -124,7 +124,7 @@ impl Transactions {
             if is_resumed {
                 self.begin(cores, lock, deadline)
             } else {
-                (lock.granted)(Err(OpError::Busy.into()))
+                (lock.granted)(Err(OpError::Busy(Busy::Database).into()))
             }
         }
         while let Some((deadline, lock)) =
@@ -133,7 +133,7 @@ impl Transactions {
             if is_open {
                 self.begin(cores, lock, deadline)
             } else {
-                (lock.granted)(Err(OpError::Busy.into()))
+                (lock.granted)(Err(OpError::Busy(Busy::Checkpoint).into()))
             }
         }
     }
@@ -145,7 +145,7 @@ impl Transactions {
         while let Some((_, done)) =
             self.barriers.awaiting_pause.pop_front_if(|(deadline, _)| is_quiet || is_late(deadline))
         {
-            done(if is_quiet { Ok(()) } else { Err(OpError::Busy) });
+            done(if is_quiet { Ok(()) } else { Err(OpError::Busy(Busy::EarlierCommands)) });
         }
         while let Some((.., done)) =
             self.barriers.awaiting_applied.pop_front_if(|(deadline, ..)| is_late(deadline))

@@ -28,10 +28,10 @@ impl Transactions {
         let is_closing = self.is_closing && !mutants::on(Mutant::BeginAfterClose);
         match event {
             Event::Begin(lock) | Event::BeginRead(lock) if is_closing => {
-                (lock.granted)(Err(OpError::Loading.into()))
+                (lock.granted)(Err(OpError::MOVING.into()))
             }
             Event::Write(op) if is_closing => cores.with(op.key.partition(), |core| {
-                core.finish_op(Queued::write(op, self.now, self.now), Err(OpError::Loading))
+                core.finish_op(Queued::write(op, self.now, self.now), Err(OpError::MOVING))
             }),
             Event::Begin(lock) | Event::BeginRead(lock) | Event::Extend(lock)
                 if !lock.keys.iter().all(|key| self.names.partitions.has(key.partition())) =>

@@ -14,7 +14,7 @@ use super::operations::{Purpose, Write};
 use super::working_set::{Entry, EntryId, LoadFailure, Logged, Rank, Version};
 use super::{Caller, Cores, KeyChange, Lock, Phase, Transaction, TransactionId, Transactions};
 use crate::key_queue::{Item, Queued};
-use crate::op::{Change, CommitError, Need, OpError, Versions};
+use crate::op::{Busy, Change, CommitError, Need, OpError, Versions};
 use crate::rare::Branch;
 
 /// A read of this many keys overlaps the CPU cache misses of their lookups.
@@ -202,7 +202,8 @@ impl Transactions {
             Item::Write { .. } | Item::Confirm { .. } => Need::Outline,
             // Healing tries again later.
             Item::Rewrite(_) => {
-                return cores.with(op.key.partition(), |core| core.finish_op(op, Err(OpError::Busy)));
+                return cores
+                    .with(op.key.partition(), |core| core.finish_op(op, Err(OpError::Busy(Busy::Key))));
             }
         };
         let (id, deadline, caller) = (self.next_own_id(), op.deadline, Caller::Single(Box::new(op)));
@@ -387,7 +388,7 @@ impl Transactions {
                         Some(&Entry { load_failure: Some(_), partition, .. }) => {
                             cores.with(partition, |core| core.no_quorum(partition))
                         }
-                        Some(_) => OpError::Busy,
+                        Some(_) => OpError::Busy(Busy::Key),
                         None => continue,
                     }
                 }

@@ -53,7 +53,7 @@ use self::tap::Tap;
 pub use self::unapplied::{Unapplied, UnappliedDone};
 use self::working_set::{EntryId, Rank, WorkingSet};
 use crate::key_queue::Queued;
-use crate::op::{CommitError, Need, OpError, Versions, WriteOp};
+use crate::op::{Busy, CommitError, Need, OpError, Versions, WriteOp};
 use crate::{Core, FlushDone, Tuning};
 
 /// How often deadlines are checked and failed puts repeated, while anything is under way.
@@ -313,7 +313,7 @@ impl Transactions {
             Event::Abort(id) => {
                 self.barriers.held_back.retain(|(_, lock)| lock.id != id);
                 self.barriers.paused.retain(|(_, lock)| lock.id != id);
-                self.finish(cores, id, Err(OpError::Busy.into()));
+                self.finish(cores, id, Err(OpError::Busy(Busy::Key).into()));
             }
             Event::Write(op) => self.write_through_log(cores, op),
             Event::Parked(keys) => self.admit_parked(cores, keys),

@@ -198,7 +198,8 @@ impl Transactions {
         let slots_used = slots.iter().map(|slot| slot.index + 1).fold(head.slots_used, u64::max);
         let tenure = epoch.max(head.tenure + 1);
         let complete_after = match self.tap {
-            Some(_) => head.complete_after.or(Some(Position { tenure, batch: 0 })),
+            // No tenure in between has stored a head, so none has served.
+            Some(_) => head.complete_after.or(Some(Position { tenure: head.tenure + 1, batch: 0 })),
             None => head.complete_after.filter(|_| mutants::on(Mutant::ArchiveGapUnmarked)),
         };
         self.log.head = Head { tenure, own_from: gap, slots_used, complete_after, ..head };

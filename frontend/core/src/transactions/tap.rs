@@ -12,7 +12,7 @@ use super::record::{Position, Redo};
 use super::working_set::Entry;
 use super::{Cores, Transactions, names};
 use crate::key_queue::Queued;
-use crate::op::{OpError, WriteOp};
+use crate::op::{Busy, OpError, WriteOp};
 
 /// Whether the archive has this key. If there is one, the shell must send the key's single writes as
 /// [`super::Event::Write`].
@@ -114,7 +114,7 @@ impl Transactions {
         let (partition, op) = (op.key.partition(), Queued::write(op, self.now, self.deadline()));
         // Flush ballots empty only a retired database, which no client can write to.
         if self.is_paused([&op.key]) {
-            return cores.with(partition, |core| core.finish_op(op, Err(OpError::Busy)));
+            return cores.with(partition, |core| core.finish_op(op, Err(OpError::Busy(Busy::Database))));
         }
         let at =
             self.entries.find(&op.key).unwrap_or_else(|| self.entries.pin(cores, op.key.clone(), self.now));

@@ -107,7 +107,7 @@ struct ClusterSource {
 
 impl ClusterSource {
     fn cluster(&self) -> Result<Arc<Cluster>, OpError> {
-        self.cluster.upgrade().ok_or(OpError::Loading)
+        self.cluster.upgrade().ok_or(OpError::MOVING)
     }
 }
 
@@ -132,9 +132,9 @@ impl Source for ClusterSource {
 
     fn get_anywhere(&self, key: Key) -> Answer<'_, Option<Content>> {
         Box::pin(async {
-            let (shards, level) = (self.shards.upgrade().ok_or(OpError::Loading)?, ReadLevel::Quorum);
+            let (shards, level) = (self.shards.upgrade().ok_or(OpError::MOVING)?, ReadLevel::Quorum);
             let read = |done| remote::submit(shards, Op::Read(ReadOp { key, level, whole: true, done }));
-            ask(OpError::Loading, |done| drop(tokio::spawn(read(done)))).await.map(content)
+            ask(OpError::MOVING, |done| drop(tokio::spawn(read(done)))).await.map(content)
         })
     }
 
@@ -159,13 +159,13 @@ impl Source for ClusterSource {
     fn read(&self, key: Key, level: ReadLevel, whole: bool) -> Answer<'_, Option<Content>> {
         Box::pin(async move {
             let cluster = self.cluster()?;
-            let replicas = cluster.group(key.partition()).ok_or(OpError::Loading)?.everyone();
+            let replicas = cluster.group(key.partition()).ok_or(OpError::MOVING)?.everyone();
             let level = if replicas.iter().all(|worker| cluster.is_available(*worker)) {
                 level
             } else {
                 ReadLevel::Quorum
             };
-            ask(OpError::Loading, |done| cluster.start(Op::Read(ReadOp { key, level, whole, done })))
+            ask(OpError::MOVING, |done| cluster.start(Op::Read(ReadOp { key, level, whole, done })))
                 .await
                 .map(content)
         })

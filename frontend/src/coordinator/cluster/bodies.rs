@@ -25,7 +25,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::coordinator::api::{Found, OpError, ReadLevel, RowId, ScanPage, loaded_if_intact};
+use crate::coordinator::api::{Busy, Found, OpError, ReadLevel, RowId, ScanPage, loaded_if_intact};
 use crate::coordinator::cluster::Cluster;
 use crate::coordinator::cluster::pace::Pace;
 use crate::coordinator::hedge::first_success;
@@ -390,7 +390,7 @@ impl Cluster {
                     other => return done(other),
                 },
                 Err(Missing::Stalled) => return done(Err(OpError::ReadUnavailable)),
-                Err(Missing::Full) => return done(Err(OpError::Busy)),
+                Err(Missing::Full) => return done(Err(OpError::Busy(Busy::Memory))),
             }
         }
         done(Err(OpError::ReadUnavailable));
@@ -468,7 +468,7 @@ impl Cluster {
                     // Replaced meanwhile.
                     Err(Missing::Gone) => {}
                     Err(Missing::Stalled) => return Err(OpError::ReadUnavailable),
-                    Err(Missing::Full) => return Err(OpError::Busy),
+                    Err(Missing::Full) => return Err(OpError::Busy(Busy::Memory)),
                 }
             } else {
                 filled.push(Arc::unwrap_or_clone(loaded_if_intact(Arc::new(row)).await?));
@@ -489,7 +489,7 @@ impl Cluster {
             Ok(bytes) => Ok(Some(bytes)),
             Err(Missing::Gone) => Ok(None),
             Err(Missing::Stalled) => Err(OpError::ReadUnavailable),
-            Err(Missing::Full) => Err(OpError::Busy),
+            Err(Missing::Full) => Err(OpError::Busy(Busy::Memory)),
         }
     }
 }

@@ -111,7 +111,7 @@ impl Cluster {
             core.keep_filters(filters.clone());
         }
         CoreCell {
-            core: Mutex::new(core),
+            core: Mutex::new(Some(core)),
             next_timer: AtomicU64::new(u64::MAX),
             proof_due: AtomicBool::new(false),
             replies: Mutex::default(),

@@ -20,9 +20,9 @@ impl Cluster {
         self.partitions.iter().filter(move |id| self.cell_of(*id) == cell)
     }
 
-    /// Runs `event` on a partition's core; `None` before the cluster has formed.
+    /// Runs `event` on a partition's core; `None` before the cluster has formed, and after its end.
     pub(crate) fn with_partition<T>(&self, id: PartitionId, event: impl FnOnce(&mut Core) -> T) -> Option<T> {
-        Some(self.with_core(self.formed()?, self.cell_of(id), event))
+        self.with_core(self.formed()?, self.cell_of(id), event)
     }
 
     /// Runs `event` for each of these partitions, locking each core once.
@@ -53,11 +53,25 @@ impl Cluster {
         }
     }
 
-    /// Feeds one core and carries out what it decides.
-    pub(super) fn with_core<T>(&self, formed: &Formed, cell: usize, event: impl FnOnce(&mut Core) -> T) -> T {
+    /// Drops every operation that is still open. Each then answers by itself, and frees what it holds.
+    pub(crate) fn end(&self) {
+        self.transactor.end();
+        for cell in self.formed().iter().flat_map(|formed| &formed.cells) {
+            let core = cell.core.lock().take();
+            drop(core);
+        }
+    }
+
+    /// Feeds one core and carries out what it decides. After [`Self::end`] it drops the event.
+    pub(super) fn with_core<T>(
+        &self,
+        formed: &Formed,
+        cell: usize,
+        event: impl FnOnce(&mut Core) -> T,
+    ) -> Option<T> {
         let result;
         let (completions, ended, counts, missed, side_effects) = {
-            let mut core = formed.cells[cell].core.lock();
+            let mut core = formed.cells[cell].lock()?;
             core.at(self.origin.elapsed(), UnixMillis::now());
             result = or_abort(|| event(&mut core));
             if core.out.internal_operations > 0 {
@@ -108,7 +122,7 @@ impl Cluster {
         for completion in completions {
             self.bodies.deliver(completion);
         }
-        result
+        Some(result)
     }
 
     fn announce(&self, SideEffects { expired, doubtful, had_rival }: SideEffects) {

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use super::scan;
 use super::{Cluster, TICK};
 use crate::coordinator::api::{
-    DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
+    Busy, DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
 };
 use crate::coordinator::databases::numbering::CurrentNumbering;
 use crate::coordinator::engine::{Admin, Flushes, Listings, Operations, Properties, Values};
@@ -41,7 +41,7 @@ impl Operations for ClusterEngine {
     ) -> BoxFuture<'static, Result<Locked, OpError>> {
         self.0.traffic.count();
         let refusal = match self.0.serving(&keys) {
-            Ok(_) if self.0.load() >= self.0.config.operations_max => OpError::Busy,
+            Ok(_) if self.0.load() >= self.0.config.operations_max => OpError::Busy(Busy::Operations),
             Ok(_) => return self.0.begin(keys, need, intent),
             Err(error) => error,
         };
@@ -65,7 +65,9 @@ impl Values for ClusterEngine {
 
     fn remembers_absence(&self, key: &Key) -> bool {
         let cell = self.0.cell_of(key.partition());
-        self.0.serving([key]).is_ok_and(|formed| formed.cells[cell].core.lock().remembers_absence(key))
+        self.0
+            .serving([key])
+            .is_ok_and(|formed| formed.cells[cell].lock().is_some_and(|core| core.remembers_absence(key)))
     }
 
     fn reclaim_pages(&self, key: Key) {
@@ -237,7 +239,7 @@ impl Cluster {
     /// One flush per partition, all at once. An error means that some partitions may still hold
     /// their keys.
     async fn flush_all(&self) -> Result<(), OpError> {
-        let Some(formed) = self.formed() else { return Err(OpError::Loading) };
+        let Some(formed) = self.formed() else { return Err(OpError::STARTING) };
         let paused = Arc::new(self.transactor.pause().await?);
         let mut answers = Vec::with_capacity(usize::from(PARTITIONS));
         for cell in 0..formed.cells.len() {
@@ -250,7 +252,8 @@ impl Cluster {
                     let paused = paused.clone();
                     core.flush(id, Box::new(move |result| drop((tx.send(result), paused))));
                 }
-            });
+            })
+            .ok_or(OpError::Uncertain)?;
         }
         let mut outcome = Ok(());
         for answer in answers {

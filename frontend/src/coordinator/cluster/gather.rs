@@ -44,7 +44,7 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
     let (ring_status, healing) = cluster.healing.status();
     ClusterStatus {
         cluster_id: cluster.config.cluster_id.clone(),
-        ready: cluster.transactor.is_ready() && survey.partitions.unavailable == 0,
+        ready: cluster.is_recovered() && survey.partitions.unavailable == 0,
         epoch: config.map_or(0, |config| config.epoch.0),
         incarnation: format!("{:016x}", cluster.me.0),
         uptime_seconds: cluster.origin.elapsed().as_secs(),

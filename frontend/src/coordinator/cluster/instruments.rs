@@ -41,10 +41,10 @@ fn outcome(error: Option<&OpError>) -> usize {
         None => 0,
         Some(OpError::NoQuorum { .. } | OpError::NotTaken) => 1,
         Some(OpError::Uncertain) => 2,
-        Some(OpError::Busy) => 3,
+        Some(OpError::Busy(_)) => 3,
         Some(
             OpError::ReadUnavailable
-            | OpError::Loading
+            | OpError::Loading(_)
             | OpError::OldWorkers
             | OpError::Damaged
             | OpError::OtherShard,

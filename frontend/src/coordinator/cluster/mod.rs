@@ -37,7 +37,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering}
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLock};
 use tercet_common::{Incarnation, Key, Partitions, ReplicaReply};
 use tercet_core::transactions::names::Names;
 use tercet_core::{CallId, Core};
@@ -73,13 +73,20 @@ fn page_bytes(config: &Config) -> usize {
 }
 
 struct CoreCell {
-    core: Mutex<Core>,
+    /// `None` once the tenure has ended, so that no operation can wait in a core without timers.
+    core: Mutex<Option<Core>>,
     /// Microseconds since the origin; `u64::MAX`: no timer.
     next_timer: AtomicU64,
     /// Reads wait for a proof.
     proof_due: AtomicBool,
     /// Replies that wait for the core's task.
     replies: Mutex<Vec<(CallId, ReplicaReply)>>,
+}
+
+impl CoreCell {
+    fn lock(&self) -> Option<MappedMutexGuard<'_, Core>> {
+        MutexGuard::try_map(self.core.lock(), Option::as_mut).ok()
+    }
 }
 
 /// The state that exists once the cluster has a ring.
@@ -91,6 +98,11 @@ struct Formed {
 }
 
 impl Formed {
+    /// Locks one after the other.
+    fn cores(&self) -> impl Iterator<Item = MappedMutexGuard<'_, Core>> {
+        self.cells.iter().filter_map(CoreCell::lock)
+    }
+
     fn ring(&self) -> Arc<RingState> {
         self.ring.read().clone()
     }
@@ -201,7 +213,7 @@ impl Cluster {
 
     /// See [`Self::recovered`].
     pub(crate) fn is_recovered(&self) -> bool {
-        self.transactor.is_ready()
+        self.transactor.check_ready().is_ok()
     }
 
     pub fn status(&self) -> ClusterStatus {

@@ -11,7 +11,7 @@ use tercet_core::{Group, WorkerIx};
 use super::gather::Survey;
 use super::repair::{RepairQueue, Standing};
 use super::roster::{Peer, RingState};
-use super::{Cluster, CoreCell, Formed, TICK};
+use super::{Cluster, Formed, TICK};
 use crate::links::link::Link;
 
 impl Formed {
@@ -33,7 +33,7 @@ impl Formed {
 
     /// The (partition, worker) pairs with unanswered writes.
     pub(super) fn being_written(&self) -> HashSet<(PartitionId, WorkerIx)> {
-        self.cells.iter().flat_map(|cell| cell.core.lock().being_written().collect::<Vec<_>>()).collect()
+        self.cores().flat_map(|core| core.being_written().collect::<Vec<_>>()).collect()
     }
 
     /// The (partition, worker) pairs with unanswered or missed writes.
@@ -46,7 +46,7 @@ impl Formed {
 
     /// Partitions owned now.
     pub(super) fn owned(&self) -> usize {
-        self.cells.iter().map(|cell| cell.core.lock().owned()).sum()
+        self.cores().map(|core| core.owned()).sum()
     }
 }
 
@@ -86,7 +86,7 @@ impl Cluster {
         let Some(formed) = self.formed() else { return Standing::default() };
         // In this order: a key leaves the queue once its repair is under way.
         let mut standing = formed.repairs.standing(usize::from(worker));
-        standing.is_done &= !formed.cells.iter().any(|cell| cell.core.lock().is_repairing(worker));
+        standing.is_done &= !formed.cores().any(|core| core.is_repairing(worker));
         standing
     }
 
@@ -134,9 +134,9 @@ impl Cluster {
 
     /// Returns once every replica has answered every write, or after `timeout`. Cancel-safe.
     pub async fn writes_answered(&self, timeout: Duration) {
-        let unanswered = |cell: &CoreCell| cell.core.lock().being_written().next().is_some();
+        let unanswered = |formed: &Formed| formed.cores().any(|core| core.being_written().next().is_some());
         let answered = async {
-            while self.formed().is_some_and(|formed| formed.cells.iter().any(unanswered)) {
+            while self.formed().is_some_and(unanswered) {
                 tokio::time::sleep(TICK).await;
             }
         };

@@ -14,7 +14,7 @@ use tonic::transport::Channel;
 
 use super::asks::Asks;
 use super::{Cluster, Formed};
-use crate::coordinator::api::{Op, OpError};
+use crate::coordinator::api::{Busy, Op, OpError};
 use crate::links::link::Link;
 
 impl Cluster {
@@ -52,7 +52,8 @@ impl Cluster {
 
     /// Checks that operations on these keys may start.
     pub(super) fn serving<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) -> Result<&Formed, OpError> {
-        let formed = self.formed().filter(|_| self.transactor.is_ready()).ok_or(OpError::Loading)?;
+        let formed = self.formed().ok_or(OpError::STARTING)?;
+        self.transactor.check_ready()?;
         let has_databases = self.features() >= KNOWS_DATABASES;
         for key in keys {
             if !self.partitions.has(key.partition()) {
@@ -75,11 +76,11 @@ impl Cluster {
         let cell = self.cell_of(key.partition());
         if self.in_flight.fetch_add(1, Ordering::Relaxed) >= self.config.operations_max {
             self.in_flight.fetch_sub(1, Ordering::Relaxed);
-            return op.refuse(OpError::Busy);
+            return op.refuse(OpError::Busy(Busy::Operations));
         }
         match op {
             Op::Write(op) if self.archive.is_some() && tap::covers(&op.key) => self.handle(Event::Write(op)),
-            op => self.with_core(formed, cell, |core| core.submit(op)),
+            op => _ = self.with_core(formed, cell, |core| core.submit(op)),
         }
     }
 

@@ -7,9 +7,9 @@ use super::Formed;
 impl Formed {
     /// Resizes one cache of every core, according to the bytes that each uses.
     pub(super) fn share(&self, budget: usize, used: fn(&Core) -> usize, resize: fn(&mut Core, usize)) {
-        let used: Vec<_> = self.cells.iter().map(|cell| used(&cell.core.lock())).collect();
-        for (cell, limit) in self.cells.iter().zip(divide(budget, &used)) {
-            resize(&mut cell.core.lock(), limit);
+        let used: Vec<_> = self.cells.iter().map(|cell| cell.lock().map_or(0, |core| used(&core))).collect();
+        for (mut core, limit) in self.cores().zip(divide(budget, &used)) {
+            resize(&mut core, limit);
         }
     }
 }

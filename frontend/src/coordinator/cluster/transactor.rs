@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{MappedMutexGuard, Mutex};
 use smallvec::SmallVec;
 use tercet_common::message::KNOWS_DATABASES;
 use tercet_common::{Content, Database, Databases, Key, KeyFilter, PartitionId, Row, UnixMillis};
@@ -20,7 +20,7 @@ use tokio::sync::{Notify, mpsc};
 
 use super::fail_stop::or_abort;
 use super::{CORES_MAX, Cluster, Formed};
-use crate::coordinator::api::{Coordinator, OpError, RowId};
+use crate::coordinator::api::{Coordinator, Loading, OpError, RowId};
 use crate::coordinator::locking::{self, ask};
 use crate::coordinator::transaction::{Intent, Locked, Need};
 
@@ -44,7 +44,7 @@ impl Events {
 }
 
 pub(super) struct Transactor {
-    /// Present while the task runs.
+    /// Present from the start of the task until the tenure ends.
     transactions: Mutex<Option<Transactions>>,
     turn_due: Notify,
     in_flight: AtomicUsize,
@@ -54,6 +54,8 @@ pub(super) struct Transactor {
     next_id: AtomicU64,
     is_ready: AtomicBool,
     became_ready: Notify,
+    /// Once it is set, no operation starts.
+    is_stopped: AtomicBool,
 }
 
 /// No transaction runs in database 0 while this exists.
@@ -77,12 +79,24 @@ impl Transactor {
             next_id: AtomicU64::new(0),
             is_ready: AtomicBool::new(false),
             became_ready: Notify::new(),
+            is_stopped: AtomicBool::new(false),
         }
     }
 
-    /// See [`Transactions::is_ready`].
-    pub(super) fn is_ready(&self) -> bool {
-        self.is_ready.load(Ordering::Acquire)
+    /// Operations may start from [`Transactions::is_ready`] until [`Cluster::stop_serving`].
+    pub(super) fn check_ready(&self) -> Result<(), OpError> {
+        match (self.is_stopped.load(Ordering::Acquire), self.is_ready.load(Ordering::Acquire)) {
+            (true, _) => Err(OpError::MOVING),
+            (false, false) => Err(OpError::Loading(Loading::Recovering)),
+            (false, true) => Ok(()),
+        }
+    }
+
+    /// Drops all transactions.
+    pub(super) fn end(&self) {
+        let transactions = self.transactions.lock().take();
+        drop(transactions);
+        self.in_flight.store(0, Ordering::Relaxed);
     }
 
     /// Whether the log is still held in memory, where it pins the pages of its roots.
@@ -101,23 +115,19 @@ impl Transactor {
     }
 
     async fn barrier(&self, event: fn(FlushDone) -> Event) -> Result<(), OpError> {
-        ask(OpError::Loading, |done| self.events.send(event(done))).await
+        ask(OpError::MOVING, |done| self.events.send(event(done))).await
     }
 
     /// Waits until the workers' own listings show all acknowledged transactions.
     pub(super) async fn applied(&self) -> Result<(), OpError> {
-        if !self.is_ready() {
-            return Err(OpError::Loading);
-        }
+        self.check_ready()?;
         self.barrier(Event::AwaitApplied).await
     }
 
     /// See [`Event::Unapplied`].
     pub(super) async fn unapplied(&self, databases: Databases) -> Result<Unapplied, OpError> {
-        if !self.is_ready() {
-            return Err(OpError::Loading);
-        }
-        ask(OpError::Loading, |done| self.events.send(Event::Unapplied(databases, done))).await
+        self.check_ready()?;
+        ask(OpError::MOVING, |done| self.events.send(Event::Unapplied(databases, done))).await
     }
 
     /// See [`Event::ProveActive`].
@@ -132,9 +142,7 @@ impl Transactor {
 
     /// See [`Event::Pause`].
     pub(super) async fn pause(&self) -> Result<Paused, OpError> {
-        if !self.is_ready() {
-            return Err(OpError::Loading);
-        }
+        self.check_ready()?;
         let paused = Paused(self.events.clone());
         self.barrier(Event::Pause).await.map(|()| paused)
     }
@@ -147,7 +155,7 @@ struct LockedCores<'a> {
     cluster: &'a Cluster,
     formed: &'a Formed,
     time: (Duration, UnixMillis),
-    locked: SmallVec<[(usize, MutexGuard<'a, Core>); 4]>,
+    locked: SmallVec<[(usize, MappedMutexGuard<'a, Core>); 4]>,
     keeps_locks: bool,
     /// The cores that have decided something.
     due: SmallVec<[usize; 4]>,
@@ -172,7 +180,7 @@ impl Cores for LockedCores<'_> {
             if !self.keeps_locks {
                 self.unlock();
             }
-            let mut core = self.formed.cells[cell].core.lock();
+            let mut core = self.formed.cells[cell].lock().expect("the cores outlive the transactions");
             core.at(self.time.0, self.time.1);
             self.locked.push((cell, core));
             self.locked.len() - 1
@@ -202,17 +210,6 @@ impl Cores for LockedCores<'_> {
     }
 }
 
-/// Ends all transactions when their task ends.
-struct Running<'a>(&'a Transactor);
-
-impl Drop for Running<'_> {
-    fn drop(&mut self) {
-        let transactions = self.0.transactions.lock().take();
-        drop(transactions);
-        self.0.in_flight.store(0, Ordering::Relaxed);
-    }
-}
-
 impl Cluster {
     /// `None` unless the task runs.
     fn with_transactions<T>(
@@ -234,7 +231,7 @@ impl Cluster {
         self.transactor.in_flight.store(transactions.in_flight(), Ordering::Relaxed);
         cells.unlock();
         drop(guard);
-        cells.due.iter().for_each(|cell| self.with_core(formed, *cell, |_| ()));
+        cells.due.iter().for_each(|cell| _ = self.with_core(formed, *cell, |_| ()));
         Some(output)
     }
 
@@ -261,7 +258,7 @@ impl Cluster {
 
     /// Refuses all further operations.
     pub(crate) fn stop_serving(&self) {
-        self.transactor.is_ready.store(false, Ordering::Release);
+        self.transactor.is_stopped.store(true, Ordering::Release);
     }
 
     pub(super) fn take_tapped(&self) -> Option<Taken> {
@@ -274,7 +271,13 @@ impl Cluster {
     }
 
     pub(super) fn handle(&self, event: Event) {
-        self.with_transactions(|transactions, cores| transactions.handle(cores, event));
+        let mut event = Some(event);
+        self.with_transactions(|transactions, cores| {
+            event.take().map(|event| transactions.handle(cores, event))
+        });
+        if let Some(Event::Commit { done, .. }) = event {
+            done(Err(OpError::MOVING.into()));
+        }
         self.transactor.turn_due.notify_one();
     }
 
@@ -323,7 +326,6 @@ impl Cluster {
             transactions.open_tap();
         }
         *self.transactor.transactions.lock() = Some(transactions);
-        let _running = Running(&self.transactor);
         let mut events = Vec::new();
         let mut timer = std::pin::pin!(tokio::time::sleep_until(self.origin.into()));
         self.refresh();
@@ -376,7 +378,7 @@ impl Cluster {
     /// Waits until the previous frontend's transactions are taken over and clients can be served.
     pub(crate) async fn recovered(&self) {
         let became_ready = self.transactor.became_ready.notified();
-        if !self.transactor.is_ready() {
+        if !self.is_recovered() {
             became_ready.await;
         }
     }

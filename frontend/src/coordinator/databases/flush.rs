@@ -184,6 +184,7 @@ impl Coordinator {
     }
 
     async fn flush_shard(&self, databases: Databases) -> Result<(), OpError> {
+        let waiting = self.engine.progress.begin(&[databases.first]);
         // Its listing may need a checkpoint, and other clients need not wait for the bulk of that.
         self.engine.stored.flushes.unapplied(self.numbering().stored_range(databases)).await?;
         let this = self.excluding(vec![databases]).await?;
@@ -200,7 +201,7 @@ impl Coordinator {
         if matches!(outcome, Ok(()) | Err(OpError::Uncertain)) {
             this.databases_changed();
         }
-        outcome
+        outcome.inspect(|()| waiting.succeeded())
     }
 
     async fn flush_stored(&self, stored: Databases) -> Result<(), OpError> {

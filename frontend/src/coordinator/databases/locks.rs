@@ -15,7 +15,7 @@ use tercet_common::{Database, Databases, Key};
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::time::timeout;
 
-use crate::coordinator::api::OpError;
+use crate::coordinator::api::{Busy, OpError};
 
 /// How long an exclusive lock waits for those before it, and then for the commands under way.
 const TURN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -99,7 +99,7 @@ impl DatabaseLocks {
         let mut state = self.state.write();
         let shares = match state.is_open(databases) {
             true => Ok(state.share(databases)),
-            false if state.is_refusing => Err(OpError::Busy),
+            false if state.is_refusing => Err(OpError::Busy(Busy::Database)),
             false => return state.waiting.get_mut().push((databases.into(), start)),
         };
         drop(state);
@@ -110,9 +110,9 @@ impl DatabaseLocks {
     pub(crate) async fn exclude(self: &Arc<Self>, databases: Vec<Databases>) -> Result<Exclusive, OpError> {
         let turn = match self.turn.clone().try_lock_owned() {
             Ok(turn) => turn,
-            Err(_) => {
-                timeout(TURN_TIMEOUT, self.turn.clone().lock_owned()).await.map_err(|_| OpError::Busy)?
-            }
+            Err(_) => timeout(TURN_TIMEOUT, self.turn.clone().lock_owned())
+                .await
+                .map_err(|_| OpError::Busy(Busy::Database))?,
         };
         let exclusive = Exclusive { locks: self.clone(), turn: Some(turn) };
         let holders: Vec<_> = {
@@ -129,7 +129,7 @@ impl DatabaseLocks {
                     let _closed = holders.changed().await;
                 }
             };
-            timeout(DRAIN_TIMEOUT, drained).await.map_err(|_| OpError::Busy)?;
+            timeout(DRAIN_TIMEOUT, drained).await.map_err(|_| OpError::Busy(Busy::EarlierCommands))?;
         }
         Ok(exclusive)
     }
@@ -168,7 +168,7 @@ impl Exclusive {
         state.is_refusing = true;
         let waiting = std::mem::take(state.waiting.get_mut());
         drop(state);
-        waiting.into_iter().for_each(|(_, start)| start(Err(OpError::Busy)));
+        waiting.into_iter().for_each(|(_, start)| start(Err(OpError::Busy(Busy::Database))));
     }
 }
 

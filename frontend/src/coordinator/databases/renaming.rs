@@ -82,7 +82,8 @@ impl Renaming {
             Err(CommitError::Failed(OpError::Uncertain))
                 if is_new && !mutants::on(Mutant::LayoutUnresolved) =>
             {
-                tokio::spawn(self.resolve());
+                // Without a runtime, the commit was dropped because the process ends.
+                drop(tokio::runtime::Handle::try_current().map(|runtime| runtime.spawn(self.resolve())));
             }
             Err(_) => {}
         }
@@ -109,7 +110,7 @@ impl Renaming {
             match resolved.await {
                 Ok(()) => return coordinator.databases_changed(),
                 // This frontend is no longer the active one.
-                Err(OpError::Loading) => return,
+                Err(OpError::MOVING) => return,
                 Err(_) => tokio::time::sleep(RETRY_AFTER).await,
             }
         }

@@ -9,12 +9,14 @@ use futures_util::future::BoxFuture;
 use tercet_common::{DataType, Database, Key, KeyFilter, Row};
 
 use crate::coordinator::api::{
-    Found, KeyCounts, KeyPage, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage, WorkerReadError, WriteOp,
+    Found, KeyCounts, KeyPage, Loading, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage, WorkerReadError,
+    WriteOp,
 };
 use crate::coordinator::databases::locks::{DatabaseLocks, Exclusive, Shares};
 use crate::coordinator::databases::numbering::{CurrentNumbering, Layout, Numbering};
 use crate::coordinator::engine::Engine;
 use crate::coordinator::inspect::Inspect;
+use crate::coordinator::progress::Progress;
 use crate::coordinator::transaction::{
     CommitError, Committed, Intent, KeyChange, Locked, Locks, Need, Versions,
 };
@@ -24,13 +26,14 @@ pub(crate) struct Renumbered {
     pub(in crate::coordinator) stored: Engine,
     pub(crate) numbering: CurrentNumbering,
     pub(crate) locks: Arc<DatabaseLocks>,
+    pub(crate) progress: Arc<Progress>,
     /// Set in the handle of a flush or a swap, whose commands need no shares.
     pub(crate) exclusive: Option<Exclusive>,
 }
 
 impl Renumbered {
     pub(crate) fn new(numbering: CurrentNumbering, stored: Engine) -> Self {
-        Self { stored, numbering, locks: Arc::default(), exclusive: None }
+        Self { stored, numbering, locks: Arc::default(), progress: Arc::default(), exclusive: None }
     }
 
     pub(crate) fn try_share(&self, databases: &[Database]) -> Option<Shares> {
@@ -55,7 +58,7 @@ impl Renumbered {
         let start = move |shares: Result<Shares, OpError>| {
             // A new frontend may find a flushed database that it has yet to empty.
             let is_retired = shares.is_ok() && this.numbering.is_any_retired(&wanted);
-            start(&this, if is_retired { Err(OpError::Loading) } else { shares });
+            start(&this, if is_retired { Err(OpError::Loading(Loading::Flushing)) } else { shares });
         };
         self.locks.share(databases, Box::new(start));
     }

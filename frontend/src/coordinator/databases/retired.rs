@@ -80,6 +80,8 @@ impl Coordinator {
             let keys =
                 page.rows.into_iter().map(|row| row.key).filter(|key| retired.contains(&key.database()));
             self.delete_stored(keys.collect()).await?;
+            // Clients may be waiting for this database, but the shard is not stuck.
+            self.engine.progress.begin(&[first]).succeeded();
             from = page.next;
             if from.is_some() && pause_factor > 0 {
                 tokio::time::sleep(began.elapsed() * pause_factor).await;

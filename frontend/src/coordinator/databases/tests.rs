@@ -11,7 +11,7 @@ use tercet_common::{Content, Database, Databases, Key};
 
 use super::flush::SMALL_KEYS_MAX;
 use super::numbering::Layout;
-use crate::coordinator::api::{Change, Coordinator, OpError};
+use crate::coordinator::api::{Busy, Change, Coordinator, Loading, OpError};
 use crate::coordinator::memory::MemoryEngine;
 
 const ONE: Database = Database::new(1).unwrap();
@@ -117,7 +117,7 @@ async fn a_write_that_waits_for_a_flushing_transaction_is_kept() {
 async fn a_flush_waits_for_a_transaction_that_has_read_the_database() {
     let (_, coordinator) = filled().await;
     let copy = coordinator.begin(vec![key("0"), key("copy")]).await.unwrap();
-    assert_eq!(coordinator.flush(ONE.into()).await, Err(OpError::Busy));
+    assert_eq!(coordinator.flush(ONE.into()).await, Err(OpError::Busy(Busy::EarlierCommands)));
     let mut flush = coordinator.flush(ONE.into()).boxed();
     assert_eq!(flush.as_mut().now_or_never(), None);
     copy.commit(vec![(key("copy"), Change::Write(value()))]).await.unwrap();
@@ -165,7 +165,7 @@ async fn a_flush_deletes_all_keys_or_none_wherever_it_fails() {
             let read = next.get(key("1")).await.map(|row| row.is_some());
             assert_eq!(
                 read,
-                if next.shows_retired() { Err(OpError::Loading) } else { Ok(left > 0) },
+                if next.shows_retired() { Err(OpError::Loading(Loading::Flushing)) } else { Ok(left > 0) },
                 "{case}"
             );
             if writes == usize::MAX {

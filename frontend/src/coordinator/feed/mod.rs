@@ -80,7 +80,7 @@ impl Feed {
         filter: KeyFilter,
         from: Option<Cursor>,
     ) -> Result<Self, OpError> {
-        let ring = workers.ring().ok_or(OpError::Loading)?;
+        let ring = workers.ring().ok_or(OpError::STARTING)?;
         Ok(Self {
             checkpoint_due: from.is_none(),
             cursor: match from {
@@ -116,7 +116,7 @@ impl Feed {
         if std::mem::take(&mut self.checkpoint_due) {
             return Ok(vec![Event::Checkpoint(self.cursor.clone())]);
         }
-        let ring = self.workers.ring().ok_or(OpError::Loading)?;
+        let ring = self.workers.ring().ok_or(OpError::STARTING)?;
         if self.cursor.is_covered_by(&ring) && self.read_journals(&ring).await? {
             return Ok(Vec::new());
         }

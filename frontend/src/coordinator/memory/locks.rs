@@ -8,7 +8,7 @@ use tercet_common::{Content, Key};
 use tokio::sync::oneshot;
 
 use super::{MemoryEngine, State};
-use crate::coordinator::api::{OpError, WriteOp};
+use crate::coordinator::api::{Busy, OpError, WriteOp};
 use crate::coordinator::transaction::{CommitError, Committed, KeyChange, Locked, Locks, Need, Versions};
 
 /// An operation waiting for a locked key.
@@ -97,7 +97,7 @@ impl MemoryEngine {
         };
         match freed {
             None => Ok(KeyLock { engine: self, key }),
-            Some(freed) => freed.await.map_err(|_| OpError::Busy),
+            Some(freed) => freed.await.map_err(|_| OpError::Busy(Busy::Key)),
         }
     }
 

@@ -193,7 +193,7 @@ impl Shards {
             found.is_some() || map.places.is_empty()
         });
         let _ = tokio::time::timeout(self.patience, wait).await;
-        found.ok_or(OpError::Loading)
+        found.ok_or(OpError::MOVING)
     }
 }
 

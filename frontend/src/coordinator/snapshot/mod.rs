@@ -32,8 +32,8 @@ use tokio::time::timeout;
 use self::ledger::Ledger;
 pub use self::ledger::{PART_BYTES, Page};
 pub use self::ticket::Ticket;
-use crate::coordinator::OpError;
 use crate::coordinator::databases::numbering::Numbering;
+use crate::coordinator::{Busy, OpError};
 
 const SNAPSHOTS_MAX: usize = 8;
 /// A snapshot that nobody reads for this long is closed.
@@ -127,7 +127,7 @@ impl Snapshots {
             Ok(moment) => Ok((snapshot.id.clone(), moment)),
             Err(_) => {
                 self.end(&snapshot.id);
-                Err(OpError::Busy.into())
+                Err(OpError::Busy(Busy::EarlierCommands).into())
             }
         }
     }

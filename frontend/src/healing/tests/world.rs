@@ -387,7 +387,7 @@ impl State {
     }
 
     fn rewrite(&mut self, key: Key) -> Result<(), OpError> {
-        let Some(group) = self.groups.get(&key.partition()).cloned() else { return Err(OpError::Loading) };
+        let Some(group) = self.groups.get(&key.partition()).cloned() else { return Err(OpError::MOVING) };
         let up: Vec<_> = group
             .replicas
             .iter()

@@ -82,7 +82,7 @@ async fn fence(receipts: &Arc<ReceiptLog>, gateway: &Gateway) -> Option<Reply> {
     let deadline = Instant::now() + gateway.config.slow_timeout;
     loop {
         match runner::start(&gateway.coordinator, receipts.fence()).ok()?.await {
-            Err(Failure::Op(OpError::Busy | OpError::NotTaken | OpError::Uncertain))
+            Err(Failure::Op(OpError::Busy(_) | OpError::NotTaken | OpError::Uncertain))
                 if Instant::now() < deadline && !gateway.failover.is_leaving() =>
             {
                 tokio::time::sleep(RETRY_AFTER).await

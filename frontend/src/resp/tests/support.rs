@@ -96,7 +96,7 @@ impl Operations for GatedEngine {
     ) -> BoxFuture<'static, Result<Locked, OpError>> {
         let (tell, told) = tokio::sync::oneshot::channel();
         self.pass(Box::new(move |engine| drop(tell.send(engine.begin(keys, need, intent)))));
-        Box::pin(async { tokio::task::unconstrained(told).await.map_err(|_| OpError::Loading)?.await })
+        Box::pin(async { tokio::task::unconstrained(told).await.map_err(|_| OpError::MOVING)?.await })
     }
 
     fn pieces_moved(&self) -> u64 {

@@ -75,7 +75,7 @@ pub(in crate::rest) async fn run(caller: Caller, body: Body) -> Result<Response,
         && !channel.exchange.has_run
         && matches!(&replies[..], [Reply::Error(line)] if line.starts_with("LOADING "));
     if replies.is_empty() || is_left_behind {
-        return Err(OpError::Loading.into());
+        return Err(OpError::MOVING.into());
     }
     answer.interrupted = channel.exchange.interrupted.take();
     let held = channel.close();

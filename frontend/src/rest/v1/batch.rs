@@ -185,7 +185,7 @@ async fn run_one(
 ) -> Result<Done, Problem> {
     let key = operation.key();
     if is_elsewhere(caller, key) {
-        return Err(OpError::Loading.into());
+        return Err(OpError::MOVING.into());
     }
     let id = match idempotency {
         Some(request) => Some(Box::pin(request.id(caller, place + 1, key)).await?),

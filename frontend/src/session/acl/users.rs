@@ -16,7 +16,7 @@ use super::log::Log;
 use super::user::hash;
 use super::{DEFAULT_USER, Denial, Request, User};
 use crate::Config;
-use crate::coordinator::{Coordinator, OpError};
+use crate::coordinator::{Coordinator, Loading, OpError};
 use crate::document::Document;
 use crate::runner::{self, Failure};
 use crate::session::command::table::Entry;
@@ -105,7 +105,9 @@ impl Users {
     /// As [`Self::load`]. A diagnostic request is served anyway, so it does not wait long.
     pub(crate) async fn load_for(&self, is_diagnostic: bool) -> Result<(), Failure> {
         match is_diagnostic {
-            true => tokio::time::timeout(DIAGNOSTIC_WAIT, self.load()).await.map_err(|_| OpError::Loading)?,
+            true => tokio::time::timeout(DIAGNOSTIC_WAIT, self.load())
+                .await
+                .map_err(|_| OpError::Loading(Loading::Users))?,
             false => self.load().await,
         }
     }

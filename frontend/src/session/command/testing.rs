@@ -13,7 +13,7 @@ use tercet_common::{Database, UnixMillis};
 use super::Handler;
 use super::table::TABLE;
 use crate::coordinator::memory::MemoryEngine;
-use crate::coordinator::{Coordinator, OpError};
+use crate::coordinator::{Busy, Coordinator, OpError};
 use crate::runner::{self, Failure, Pending};
 
 /// Runs data commands on an engine of its own.
@@ -65,7 +65,7 @@ impl Gateway {
             }
             ("select", number) => self.database = Database::new(number.parse().unwrap()).unwrap(),
             ("fail", "none") => self.engine.fail_with(None),
-            ("fail", "busy") => self.engine.fail_with(Some(OpError::Busy)),
+            ("fail", "busy") => self.engine.fail_with(Some(OpError::Busy(Busy::Operations))),
             ("fail", "uncertain") => self.engine.fail_with(Some(OpError::Uncertain)),
             other => panic!("unknown directive {other:?}"),
         }

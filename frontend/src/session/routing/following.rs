@@ -63,7 +63,7 @@ impl Stay {
         client: Arc<Client>,
     ) -> impl Future<Output = Result<Reply, Failure>> + use<> {
         let ended = self.visit.shard.leaving.clone().run_until_cancelled_owned(client.unblocked());
-        async { ended.await.unwrap_or(Err(OpError::Loading.into())) }
+        async { ended.await.unwrap_or(Err(OpError::MOVING.into())) }
     }
 
     /// Lets a blocked command wait on for as long as its slot stays at this frontend.
@@ -79,10 +79,10 @@ impl Stay {
                 self = tokio::select! {
                     biased;
                     ended = client.clone().unblocked() => return ended,
-                    visit = self.follow() => Self { visit: visit?.ok_or(OpError::Loading)?, slot },
+                    visit = self.follow() => Self { visit: visit?.ok_or(OpError::MOVING)?, slot },
                 };
                 let (mut call, now) = (parse()?, Instant::now());
-                let mut wait = call.wait.take().ok_or(OpError::Loading)?;
+                let mut wait = call.wait.take().ok_or(OpError::MOVING)?;
                 blocked = Blocked::begin(&mut wait, Some(blocked.interrupt(now)), now);
                 let coordinator = Coordinator::clone(self.visit.coordinator()).for_caller(caller);
                 pending = runner::blocking::start(

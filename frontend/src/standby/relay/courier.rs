@@ -73,7 +73,7 @@ pub(super) async fn accept(shared: &Shared, errand: Errand, request: Request) ->
 impl Courier for Shared {
     fn deliver<'a>(&'a self, parcel: &'a Parcel) -> BoxFuture<'a, Result<Response, OpError>> {
         Box::pin(async move {
-            let (mut waiting_since, mut pause, mut error) = (None, RETRY_MIN, OpError::Loading);
+            let (mut waiting_since, mut pause, mut error) = (None, RETRY_MIN, OpError::MOVING);
             loop {
                 match attempt(self, parcel).await {
                     Ok(Some(response)) if response.status() != MISDIRECTED => {

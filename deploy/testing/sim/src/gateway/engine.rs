@@ -20,7 +20,7 @@ use tercet_frontend::coordinator::locking::{self, ask};
 use tercet_frontend::coordinator::status::{ClusterStatus, PartitionStatus};
 use tercet_frontend::coordinator::transaction::{Intent, Locked};
 use tercet_frontend::coordinator::{
-    DrainError, KeyCounts, KeyPage, Need, Op, OpError, ScanFilter, ScanPage, WorkerReadError,
+    Busy, DrainError, KeyCounts, KeyPage, Need, Op, OpError, ScanFilter, ScanPage, WorkerReadError,
 };
 use tercet_frontend::hub::Hub;
 
@@ -103,15 +103,15 @@ impl Listings for SimEngine {
 
 impl Flushes for SimEngine {
     fn unapplied(&self, databases: Databases) -> Asked<Unapplied> {
-        ask(OpError::Loading, |done| self.mailbox.send(Event::Unapplied(databases, done)))
+        ask(OpError::MOVING, |done| self.mailbox.send(Event::Unapplied(databases, done)))
     }
 
     fn flush(&self) -> Asked<()> {
         if self.fails_flush.swap(false, Ordering::Relaxed) {
-            return ready(Err(OpError::Busy)).boxed();
+            return ready(Err(OpError::Busy(Busy::Database))).boxed();
         }
         let flushes =
-            self.partitions.iter().map(|id| ask(OpError::Loading, |done| self.mailbox.flush(*id, done)));
+            self.partitions.iter().map(|id| ask(OpError::MOVING, |done| self.mailbox.flush(*id, done)));
         join_all(flushes).map(|outcomes| outcomes.into_iter().collect()).boxed()
     }
 
@@ -119,7 +119,7 @@ impl Flushes for SimEngine {
 
     fn copies(&self, from: RowId, _: usize, databases: Databases, level: ReadLevel) -> Asked<ScanPage> {
         let nth = self.frontend;
-        ask(OpError::Loading, |done| {
+        ask(OpError::MOVING, |done| {
             self.mailbox
                 .post(Mail::later(move |world| done(world.copies(nth, from.partition, databases, level))))
         })

@@ -117,12 +117,12 @@ pub(super) fn a_closed_log_takes_nothing() {
     assert!(!all.frontends[0].0.is_closed(), "an empty log is still open");
     assert!(all.close(0));
     for event in [Event::Begin, Event::BeginRead] {
-        assert_eq!(all.ask(0, event, &["a", "b"]), Err(OpError::Loading));
+        assert_eq!(all.ask(0, event, &["a", "b"]), Err(OpError::MOVING));
     }
     let (f, answer) = (|_: Option<&Row>, _: UnixMillis| Change::Write(Content::Tombstone), Answer::default());
     let update = Box::new(Recorded { f, answer: answer.clone() });
     all.send(0, Event::Write(WriteOp { key: key("a"), blind: true, update }));
-    assert_eq!(answer.take().unwrap().err(), Some(OpError::Loading));
+    assert_eq!(answer.take().unwrap().err(), Some(OpError::MOVING));
     assert!(all.frontends[0].0.is_closed());
 }
 

@@ -144,6 +144,6 @@ impl Cluster {
         self.with_partition(key.partition(), |core| {
             start(core, key, Box::new(|result| drop(tell.send(result))))
         });
-        told.await.unwrap_or(Err(OpError::Loading))
+        told.await.unwrap_or(Err(OpError::MOVING))
     }
 }

@@ -47,7 +47,7 @@ pub(crate) async fn list(
 ) -> Result<KeyPage, OpError> {
     // Never an error: nobody closes it.
     let place = PLACES.acquire().await;
-    let view = View::of(cluster.formed().ok_or(OpError::Loading)?);
+    let view = View::of(cluster.formed().ok_or(OpError::STARTING)?);
     let now = UnixMillis::now();
     let (from, partitions) = pages::rest_of(cluster.partitions, from);
     let request = with_filter(pages::request(from, partitions, limit.min(PAGE_KEYS_MAX)), filter);

@@ -31,7 +31,7 @@ const PAGE_ROWS_MAX: usize = 10_000;
 
 pub(super) async fn scan(cluster: &Cluster, from: RowId, filter: ScanFilter) -> Result<ScanPage, OpError> {
     // A tombstone must be seen to outvote a stale value. Expired rows are judged by a read of each.
-    let view = View::of(cluster.formed().ok_or(OpError::Loading)?);
+    let view = View::of(cluster.formed().ok_or(OpError::STARTING)?);
     let pages = pages_of_all(cluster, &view, from, filter, filter.expired_by.is_none()).await?;
     Ok(merge(pages.into_iter().map(|(_, page)| page).collect(), filter, UnixMillis::now()))
 }
@@ -45,7 +45,7 @@ pub(super) async fn copies(
     level: ReadLevel,
 ) -> Result<ScanPage, OpError> {
     let filter = ScanFilter { limit, with_data: false, expired_by: None, databases };
-    let view = View::of(cluster.formed().ok_or(OpError::Loading)?);
+    let view = View::of(cluster.formed().ok_or(OpError::STARTING)?);
     // Tombstones are many, and matter only if a replica does not answer.
     let mut pages = Vec::new();
     if !view.up().contains(&false) {
@@ -139,7 +139,7 @@ pub(super) async fn count(
     is_exact: bool,
     logged: &[Arc<Row>],
 ) -> Result<KeyCounts, OpError> {
-    let formed = cluster.formed().ok_or(OpError::Loading)?;
+    let formed = cluster.formed().ok_or(OpError::STARTING)?;
     let view = View::of(formed);
     let (being_written, behind) = (formed.being_written(), formed.behind());
     let now_ms = UnixMillis::now().0;

@@ -72,7 +72,7 @@ impl Topology {
                 let _ = tokio::time::timeout(WAIT_MAX, shards.wait_for(|map| map.is_served().then_some(())))
                     .await;
             }
-            Ok(reply(Self::of_shards(&gateway, &shards.map()).ok_or(OpError::Loading)?)?)
+            Ok(reply(Self::of_shards(&gateway, &shards.map()).ok_or(OpError::MOVING)?)?)
         }))
     }
 
