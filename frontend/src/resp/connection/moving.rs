@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{Connection, End, Input};
 use crate::coordinator::OpError;
-use crate::receipts::{CommandId, CommandOutcome, Origin, ReceiptLog};
+use crate::receipts::{CommandId, CommandOutcome, ReceiptLog};
 use crate::resp::handover::{self, Arrival, Handover, Ledger, Relayed, ResumePoint, SavedSession, Verdict};
 use crate::resp::output::Output;
 use crate::resp::scanner::write_command;
@@ -33,13 +33,22 @@ pub(super) struct Moving<S> {
     verdict: Option<(Verdict, Option<CommandOutcome>)>,
     /// A command that was started here and had no effect. It runs again at the next gateway.
     taken_back: Option<Vec<Bytes>>,
+    /// What a local connection came with, for as long as its commands have verdicts.
+    arrived_with: Option<Box<Handover>>,
     /// Set if the client is connected to a standby.
     pub(super) relay: Option<Box<Relay<S>>>,
 }
 
 impl<S> Default for Moving<S> {
     fn default() -> Self {
-        Self { is_movable: false, verdicts: VecDeque::new(), verdict: None, taken_back: None, relay: None }
+        Self {
+            is_movable: false,
+            verdicts: VecDeque::new(),
+            verdict: None,
+            taken_back: None,
+            arrived_with: None,
+            relay: None,
+        }
     }
 }
 
@@ -138,6 +147,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         handover: &mut Handover,
         output: &mut Output,
     ) -> impl Future<Output = End> {
+        self.moving.arrived_with = (!self.moving.verdicts.is_empty()).then(|| Box::new(handover.clone()));
         self.input = std::mem::take(handover).input;
         std::mem::swap(&mut self.output, output);
         // An async function would hold two copies of the connection.
@@ -174,25 +184,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         for queued in self.dispatcher.session.multi.iter().flat_map(|queue| &queue.commands) {
             write_command(&queued.words, &mut input);
         }
-        let queued = input.len();
-        for words in self.moving.taken_back.iter().chain(self.held.as_ref().map(|held| &held.words)) {
-            write_command(words, &mut input);
-        }
-        self.scanner.write_unfinished(&mut input);
-        input.extend_from_slice(&self.input);
-        // The lengths may have changed, so any doubt that is left covers the whole input.
-        let has_doubt =
-            !self.moving.verdicts.is_empty() || self.held.is_some() && self.moving.verdict.is_some();
-        let doubtful = if has_doubt { input.len() } else { 0 };
-        Handover {
+        let mut next = Handover {
             session: Some(SavedSession::of(&self.dispatcher.session, &self.dispatcher.gateway).to_bytes()),
             subscriptions: handover::subscriptions(&self.dispatcher.session),
-            queued,
-            doubtful,
-            waived: doubtful,
-            origin: Origin::default(),
+            queued: input.len(),
             input,
+            ..Handover::default()
+        };
+        let Moving { taken_back, verdicts, verdict, arrived_with, .. } = &self.moving;
+        let scanned = taken_back.iter().chain(self.held.as_ref().map(|held| &held.words));
+        let has_doubt = !verdicts.is_empty() || self.held.is_some() && verdict.is_some();
+        match arrived_with.as_ref().filter(|_| has_doubt) {
+            Some(earlier) => next.keep_doubts(earlier, scanned.count(), verdicts.len()),
+            None => scanned.for_each(|words| write_command(words, &mut next.input)),
         }
+        self.scanner.write_unfinished(&mut next.input);
+        next.input.extend_from_slice(&self.input);
+        next
     }
 
     pub(super) fn is_leaving(&self) -> bool {
@@ -266,6 +274,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             relay.ledger.scanned(self.input.len());
         }
         self.moving.verdict = self.moving.verdicts.pop_front();
+        self.moving.arrived_with.take_if(|_| self.moving.verdict.is_none());
         if !matches!(self.moving.verdict, Some((Verdict::Queued, _))) {
             return Some(words);
         }

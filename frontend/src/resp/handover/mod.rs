@@ -25,7 +25,7 @@ use crate::session::command::table::TABLE;
 pub(crate) type Subscriptions = BTreeMap<Bytes, u32>;
 
 /// A connection between two gateways. The default is that of a new client.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Handover {
     /// An encoded [`SavedSession`].
     pub(crate) session: Option<Bytes>,
@@ -106,17 +106,33 @@ impl Handover {
         self.origin.generation += u64::from(self.doubtful > 0);
     }
 
+    /// The input that another frontend has seen.
+    fn seen(&self) -> &[u8] {
+        &self.input[..self.doubtful.max(self.queued)]
+    }
+
+    /// For a connection that moves on before it has answered all that `earlier` had seen: the last `unscanned`
+    /// commands of that are still in its buffer, which the caller appends, and `scanned` more come before them.
+    /// They keep their positions, so that the next gateway finds their receipts.
+    pub(in crate::resp) fn keep_doubts(&mut self, earlier: &Self, scanned: usize, unscanned: usize) {
+        let ends: Vec<_> = verdict::commands(earlier.seen()).map(|(_, end)| end).collect();
+        let start_of_last = |count| ends.iter().rev().nth(count).copied().unwrap_or(0);
+        let (start, base) = (start_of_last(unscanned + scanned), self.input.len());
+        self.input.extend_from_slice(&earlier.input[start..start_of_last(unscanned)]);
+        [self.queued, self.doubtful, self.waived] =
+            [earlier.queued, earlier.doubtful, earlier.waived].map(|end| base + end.saturating_sub(start));
+        match (earlier.origin.confirmed + start as u64).checked_sub(base as u64) {
+            Some(confirmed) => self.origin = Origin { confirmed, ..earlier.origin },
+            None => self.waived = self.doubtful,
+        }
+    }
+
     pub(crate) fn has_unanswered_input(&self) -> bool {
         self.input.len() > self.queued
     }
 
     pub(crate) fn arrival(&self) -> Arrival {
-        let (verdicts, ends) = verdict::judge(
-            &TABLE,
-            &self.input[..self.doubtful.max(self.queued)],
-            self.queued,
-            self.waived.max(self.queued),
-        );
+        let (verdicts, ends) = verdict::judge(&TABLE, self.seen(), self.queued, self.waived.max(self.queued));
         Arrival {
             session: self.session.clone(),
             subscriptions: self.subscriptions.clone(),

@@ -106,6 +106,13 @@ fn has_effect(entry: &Entry) -> bool {
     entry.may_write() || OTHERS.contains(&entry.name)
 }
 
+/// The whole commands in `input`, and where each ends.
+pub(super) fn commands(input: &[u8]) -> impl Iterator<Item = (Vec<Bytes>, usize)> {
+    let limits = Limits { authenticated: true, bulk_bytes_max: input.len(), command_bytes_max: usize::MAX };
+    let (mut scanner, mut rest) = (Scanner::default(), BytesMut::from(input));
+    std::iter::from_fn(move || Some((scanner.next(&mut rest, &limits).ok()??, input.len() - rest.len())))
+}
+
 /// A verdict for each whole command in `input`, of which the first `queued` bytes wait for EXEC.
 ///
 /// Also returns where the last commands end whose fates the receipts can tell. They follow the first
@@ -116,13 +123,11 @@ pub(super) fn judge(
     queued: usize,
     waived: usize,
 ) -> (Vec<Verdict>, Vec<usize>) {
-    let limits = Limits { authenticated: true, bulk_bytes_max: input.len(), command_bytes_max: usize::MAX };
-    let (mut scanner, mut rest) = (Scanner::default(), BytesMut::from(input));
     let (mut verdicts, mut doubtful) = (Vec::new(), Vec::new());
     // The input may begin inside a MULTI. `is_mixed`: the commands since then are not one transaction.
     let (mut ends, mut in_multi, mut is_mixed) = (Vec::new(), false, false);
-    while let Ok(Some(words)) = scanner.next(&mut rest, &limits) {
-        let (end, mut lacks_receipt) = (input.len() - rest.len(), false);
+    for (words, end) in commands(input) {
+        let mut lacks_receipt = false;
         match table.resolve(&words).map(|entry| (entry.name, entry)) {
             Ok(("multi", _)) => (in_multi, is_mixed) = (true, is_mixed && in_multi),
             Ok(("exec", _)) => (in_multi, lacks_receipt) = (false, is_mixed),
