@@ -99,6 +99,8 @@ pub struct Connection<S> {
     input: BytesMut,
     input_state: Input,
     held: Option<Command>,
+    /// Every command has started, and the socket had no more.
+    has_caught_up: bool,
     output: Output,
     /// A reply that is partly encoded. Nothing else is read, started or answered meanwhile.
     long_reply: Option<Box<(Slices, Reserved)>>,
@@ -124,6 +126,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             input: BytesMut::new(),
             input_state: Input::Open,
             held: None,
+            has_caught_up: false,
             output: Output::new(SLOW_READER_DEADLINE),
             long_reply: None,
             output_peak: 0,
@@ -436,13 +439,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return Ok(false);
         }
         match read_into(&mut self.stream, &mut self.input, cx) {
-            Poll::Pending => Ok(false),
+            Poll::Pending => {
+                self.has_caught_up = self.held.is_none() && self.input.is_empty();
+                Ok(false)
+            }
             Poll::Ready(Err(e)) => Err(e),
             Poll::Ready(Ok(0)) => {
                 self.close_input(Input::Closed);
                 Ok(true)
             }
             Poll::Ready(Ok(n)) => {
+                if std::mem::take(&mut self.has_caught_up) {
+                    self.dispatcher.routing.sent_since = Some(Instant::now());
+                }
                 self.intake.read(n);
                 self.dispatcher.gateway.stats.count_read(n);
                 if let Some(relay) = &mut self.moving.relay {

@@ -146,7 +146,7 @@ pub(crate) struct Dispatcher {
     pub(crate) started_at: Instant,
     memory_queue: BudgetQueue,
     turns: Turns,
-    pub(super) routing: Routing,
+    pub(crate) routing: Routing,
     memory: Reserved,
     operations: Reserved,
     /// The gateway has reserved the memory of the commands while it received them.
@@ -171,7 +171,7 @@ impl Dispatcher {
             pipeline,
             started_at: Instant::now(),
             turns: Turns::default(),
-            routing: Routing::default(),
+            routing: Routing::new(),
             memory: Reserved::default(),
             operations: Reserved::default(),
             is_memory_reserved: false,

@@ -7,7 +7,7 @@ pub(crate) mod remote;
 mod router;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tercet_common::shards::Resharding;
 use tercet_common::{PartitionId, Partitions};
@@ -104,6 +104,10 @@ pub(crate) struct ShardMap {
     pub(crate) neighbours: Vec<Arc<Neighbour>>,
     /// How many tenures this frontend has begun to serve.
     pub(crate) arrivals: u64,
+    /// When clients could first learn where the slots are that this frontend has lost last.
+    pub(crate) shrank_at: Option<Instant>,
+    /// It has lost slots, and the map has not been served since.
+    pub(crate) is_shrinking: bool,
 }
 
 impl ShardMap {
@@ -134,6 +138,22 @@ impl ShardMap {
         })
     }
 
+    /// Whether `earlier` gives this frontend a partition that this map does not.
+    fn has_lost_since(&self, earlier: &Self) -> bool {
+        let is_own = |map: &Self, id| {
+            map.places
+                .iter()
+                .any(|(range, at)| range.has(id) && matches!(at, Place::Here(_) | Place::Pending))
+        };
+        let mut starts = self.places.iter().chain(&earlier.places).map(|(range, _)| range.first);
+        starts.any(|id| is_own(earlier, id) && !is_own(self, id))
+    }
+
+    /// Whether a flush may start: see [`Shards::visit_for_flush`].
+    pub(crate) fn visit_for_flush(&self) -> Option<Vec<Visit>> {
+        self.visit_own().filter(|_| self.is_served())
+    }
+
     /// Visits all shards of this frontend. `None` while one is arriving or leaving.
     pub(crate) fn visit_own(&self) -> Option<Vec<Visit>> {
         let is_settled = !self.places.is_empty() && self.places.iter().all(|(_, at)| *at != Place::Pending);
@@ -157,7 +177,11 @@ impl Shards {
         self.map.borrow().clone()
     }
 
-    pub(crate) fn set(&self, map: ShardMap) {
+    pub(crate) fn set(&self, mut map: ShardMap) {
+        let old = self.map();
+        let has_shrunk = old.is_shrinking || map.has_lost_since(&old);
+        map.is_shrinking = has_shrunk && !map.is_served();
+        map.shrank_at = has_shrunk.then(Instant::now).or(old.shrank_at);
         self.map.send_replace(Arc::new(map));
     }
 
@@ -174,16 +198,9 @@ impl Shards {
     /// Like [`Self::visit_own`]. Clients flush one frontend after the other, and would miss a shard that is on its
     /// way. So this waits for any such shard, and fails if one of this frontend's has left meanwhile.
     pub(super) async fn visit_for_flush(&self) -> Result<Vec<Visit>, OpError> {
-        let asked_of = self.map();
-        let visits = self.wait_for(|map| map.visit_own().filter(|_| map.is_served())).await?;
-        let had =
-            asked_of.places.iter().filter(|(_, place)| matches!(place, Place::Here(_) | Place::Pending));
-        let is_visited = |id| visits.iter().any(|visit| visit.coordinator().partitions().has(id));
-        if had.flat_map(|(range, _)| range.iter()).all(is_visited) {
-            Ok(visits)
-        } else {
-            Err(OpError::OtherShard)
-        }
+        let asked_at = Some(Instant::now());
+        let (visits, shrank_at) = self.wait_for(|map| Some((map.visit_for_flush()?, map.shrank_at))).await?;
+        if shrank_at > asked_at { Err(OpError::MOVING) } else { Ok(visits) }
     }
 
     pub(crate) async fn wait_for<T>(&self, look: impl Fn(&ShardMap) -> Option<T>) -> Result<T, OpError> {

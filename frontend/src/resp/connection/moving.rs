@@ -148,6 +148,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         output: &mut Output,
     ) -> impl Future<Output = End> {
         self.moving.arrived_with = (!self.moving.verdicts.is_empty()).then(|| Box::new(handover.clone()));
+        self.dispatcher.routing.sent_since.take_if(|_| handover.has_unanswered_input());
         self.input = std::mem::take(handover).input;
         std::mem::swap(&mut self.output, output);
         // An async function would hold two copies of the connection.

@@ -27,6 +27,8 @@ use crate::hub::channels::Kind;
 use crate::runner::{Failure, Pending};
 
 const UNSERVED: &str = "CLUSTERDOWN Hash slot not served";
+const OUTDATED_FLUSH: &str =
+    "CLUSTERDOWN slots have left this frontend since the flush was sent; nothing was flushed";
 
 /// The shard in which a command runs.
 pub(super) struct Stay {
@@ -100,10 +102,12 @@ impl Spread {
 
 /// One client's state.
 #[derive(Default)]
-pub(super) struct Routing {
+pub(crate) struct Routing {
     pub(super) spread: Spread,
     /// All commands run here, even while the shard is leaving: it waits for this very visit.
     pub(super) within: Option<Visit>,
+    /// None of the client's unstarted commands came earlier. `None` if they have waited elsewhere.
+    pub(crate) sent_since: Option<Instant>,
     /// A command has waited in vain under this map, so the rest of its pipeline does not wait.
     given_up: Weak<ShardMap>,
     /// The shard subscriptions agree with this map.
@@ -111,6 +115,10 @@ pub(super) struct Routing {
 }
 
 impl Routing {
+    pub(super) fn new() -> Self {
+        Self { sent_since: Some(Instant::now()), ..Self::default() }
+    }
+
     pub(super) fn route(
         &mut self,
         shards: &Shards,
@@ -119,7 +127,8 @@ impl Routing {
         search: &mut Search,
         now: Instant,
     ) -> Result<Route, CommandError> {
-        if session.multi.is_some() && matches!(entry.name, "flushall" | "flushdb") {
+        let is_flush = matches!(entry.name, "flushall" | "flushdb");
+        if session.multi.is_some() && is_flush {
             return Err(CommandError::text(NO_FLUSH));
         }
         let queue = session.queue_of(entry);
@@ -151,6 +160,11 @@ impl Routing {
             }
             Some((slot, Some(Destination::There(other)))) => return Err(moved(slot, &other.resp_address)),
             Some((_, None)) => None,
+            // Its client takes an OK for all the slots that were here when it asked.
+            None if is_flush => match map.visit_for_flush() {
+                Some(_) if self.sent_since < map.shrank_at => return Err(CommandError::text(OUTDATED_FLUSH)),
+                visits => visits.map(|_| None),
+            },
             // It may use keys that it has not declared.
             None if commands().any(|(entry, _)| Form::of(entry.name).is_some()) => {
                 map.visit_own().map(|visits| visits.into_iter().next())
