@@ -23,7 +23,7 @@ use hashbrown::DefaultHashBuilder;
 pub const SLOTS: u16 = 16_384;
 /// Number of partitions. A partition is the unit of placement, promise and ring change; the number
 /// is part of the stored format.
-pub const PARTITIONS: u16 = 1_024;
+pub const PARTITIONS: u16 = if cfg!(feature = "few-partitions") { 16 } else { 1_024 };
 /// The longest key, in bytes.
 pub const KEY_BYTES_MAX: usize = 64 * 1024;
 

@@ -142,6 +142,7 @@ metrics! {
     // Frontend: shards.
     SHARD_OPERATIONS = Counter "tercet_shard_operations_total" ["slots"]
         "Transactions and operations on single keys, by the hash slots of their shard.";
+    SHARD_STALLED = Gauge "tercet_shard_stalled" ["slots"] "1 while commands have waited for `slow-timeout`, and none has succeeded.";
     SHARD_KEYS = Gauge "tercet_shard_keys" ["slots"] "Keys at the last count; 0 once the shard has left this frontend.";
 
     // Frontend: healing.

@@ -62,15 +62,20 @@ pub struct Shard {
     pub partitions: Partitions,
     pub active: Active,
     /// The configuration that gave it to this frontend. 0 for the only shard, which an incarnation gets
-    /// at most once.
+    /// at most once between two reshardings.
     pub since: Epoch,
 }
 
-/// Names the time for which one frontend has one of several shards.
+/// Names the time for which one frontend has a shard.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Tenure {
     pub first: PartitionId,
     pub since: Epoch,
+}
+
+impl Tenure {
+    /// Any tenure of the only shard.
+    pub const ONLY: Self = Self { first: PartitionId::MIN, since: Epoch(0) };
 }
 
 impl Shard {

@@ -78,6 +78,9 @@ use crate::cli::{Cli, Command};
 use crate::exit::{FAILED, UNUSABLE, Unreached, done};
 use crate::settings::{Problems, ProcessEnvironment};
 
+const _: () =
+    assert!(tercet_common::PARTITIONS == 1_024, "the feature few-partitions changes the stored format");
+
 fn main() -> ExitCode {
     allocator::configure();
     let cli = cli::parse();

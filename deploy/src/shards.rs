@@ -84,7 +84,7 @@ async fn reshard(frontend: &Frontend, count: usize) -> anyhow::Result<ClusterSta
     if status != 202 {
         return Err(frontend.refusal(&path, status, &body));
     }
-    let begun = Instant::now();
+    let (begun, mut repeats) = (Instant::now(), [1, 3].map(Duration::from_secs).into_iter().peekable());
     while begun.elapsed() < DEADLINE {
         if let Ok(Ok((status, _))) = frontend.cluster_status().await
             && status.served_shards() == Some(count)
@@ -92,6 +92,10 @@ async fn reshard(frontend: &Frontend, count: usize) -> anyhow::Result<ClusterSta
             return Ok(status);
         }
         tokio::time::sleep(pause(begun)).await;
+        // A leader may die before it has told the others of the order. While that is open, this changes nothing.
+        if repeats.next_if(|after| begun.elapsed() >= *after).is_some() {
+            let _ = frontend.send(reqwest::Method::POST, &path).await;
+        }
     }
     bail!(
         "the cluster does not serve {count} shards after {} s; the frontends' logs say why",

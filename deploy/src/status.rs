@@ -101,6 +101,7 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
     let archive = status.archive.as_ref().map(|archive| ("archive", archive.to_string()));
     let damage = (status.damaged.count > 0).then(|| ("damage", status.damaged.to_string()));
     let obstacles = status.start_obstacles.iter().map(|obstacle| ("start", obstacle.clone()));
+    let obstacles = obstacles.chain(status.stalls.iter().map(|stall| ("stalled", stall.clone())));
     for (name, value) in head.into_iter().chain(shards(status)).chain(archive).chain(damage).chain(obstacles)
     {
         let _ = writeln!(out, "{name:<9} {value}");

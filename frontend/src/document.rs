@@ -1,10 +1,12 @@
 //! A value that Tercet keeps for itself in a hidden database, and replaces as a whole.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use tercet_common::{Ballot, Content, Database, Key};
+use tercet_common::{Ballot, Content, Database, Key, Row};
 
 use crate::coordinator::api::data_of;
-use crate::coordinator::{Change, Coordinator, OpError};
+use crate::coordinator::{Answer, Change, Coordinator, Found, OpError, ReadLevel};
 
 /// One version of such a value.
 pub(crate) struct Document {
@@ -21,11 +23,7 @@ impl Document {
         name: &'static str,
     ) -> Result<Self, OpError> {
         let key = key(database, name);
-        let row = match coordinator.get(key.clone()).await {
-            // Such a cluster has no hidden databases yet.
-            Err(OpError::OldWorkers) => None,
-            row => row?,
-        };
+        let row = look_up(coordinator, || coordinator.read(key.clone(), ReadLevel::Quorum)).await?;
         Ok(Self { key, version: row.as_ref().map(|row| row.ballot), bytes: row.as_deref().map(data_of) })
     }
 
@@ -35,11 +33,11 @@ impl Document {
         database: Database,
         name: &'static str,
     ) -> Result<Option<Ballot>, OpError> {
-        Ok(coordinator.outline(key(database, name)).await?.map(|found| found.row.ballot))
+        Ok(look_up(coordinator, || coordinator.outline(key(database, name))).await?.map(|row| row.ballot))
     }
 
-    /// Stores the next version. Returns `false` if somebody else has done so since this one was
-    /// read.
+    /// Stores the next version. Returns `false` if it has to be read again, because somebody else was
+    /// first or its shard has moved.
     pub(crate) async fn replace(self, coordinator: &Coordinator, bytes: Bytes) -> Result<bool, OpError> {
         let Self { key, version, .. } = self;
         let replaced =
@@ -47,7 +45,28 @@ impl Document {
                 true => (Change::Write(Content::string(bytes.clone(), None)), true),
                 false => (Change::Keep, false),
             });
-        Ok(replaced.await?.1)
+        match replaced.await {
+            // The next read waits for the shard.
+            Err(OpError::MOVING) if coordinator.shards().is_some() => Ok(false),
+            replaced => Ok(replaced?.1),
+        }
+    }
+}
+
+/// Reads a document's row, and follows its shard if that leaves meanwhile.
+async fn look_up(
+    coordinator: &Coordinator,
+    read: impl Fn() -> Answer<Option<Found>>,
+) -> Result<Option<Arc<Row>>, OpError> {
+    let map = || coordinator.shards().map(|shards| shards.map().places.clone());
+    let (before, mut found) = (map(), read().await);
+    if found.is_err() && map() != before {
+        found = read().await;
+    }
+    match found {
+        // Such a cluster has no hidden databases yet.
+        Err(OpError::OldWorkers) => Ok(None),
+        found => Ok(found?.map(|found| found.row)),
     }
 }
 

@@ -14,6 +14,7 @@ mod document;
 pub mod encode;
 pub mod healing;
 pub mod hub;
+pub mod lifecycle;
 pub mod links;
 pub mod membership;
 mod peer;
@@ -24,7 +25,6 @@ pub mod rest;
 pub mod runner;
 pub mod server;
 pub mod session;
-mod standby;
 mod trace;
 pub mod waiters;
 

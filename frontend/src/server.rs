@@ -1,4 +1,4 @@
-//! Starts and stops a frontend: its listeners, membership, and its role among the other frontends.
+//! Starts and stops a frontend: its listeners, membership, and its life cycle.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,9 +13,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
+use crate::lifecycle::{self, Driver, Shared, listeners};
 use crate::membership;
 use crate::session::clients::Port;
-use crate::standby::{self, Role, Shared, listeners};
 
 /// How often histograms are drained.
 const UPKEEP: Duration = Duration::from_secs(1);
@@ -78,15 +78,15 @@ impl Frontend {
         };
         let config = Arc::new(config);
         let (shared, reports) = Shared::new(config.clone());
-        let routes = standby::routes(shared.clone());
+        let routes = lifecycle::routes(shared.clone());
         let (liveness_thread, liveness) = RuntimeThread::start("liveness").map_err(StartError::Liveness)?;
         let rest_in_stalls = rest.duplicate(&liveness).map_err(StartError::Liveness)?;
         let membership = liveness.spawn({
             let config = config.clone();
-            async move { membership::start(&config, standby::draw_incarnation(), routes).await }
+            async move { membership::start(&config, lifecycle::draw_incarnation(), routes).await }
         });
         let membership = Arc::new(membership.await.map_err(|error| StartError::Liveness(error.into()))??);
-        liveness.spawn({
+        let watch = liveness.spawn({
             let (shared, membership) = (shared.clone(), membership.clone());
             async move { shared.commands.watch(|is_stuck| membership.set_stuck(is_stuck)).await }
         });
@@ -98,8 +98,7 @@ impl Frontend {
         };
         tracing::info!(resp = %addresses.resp, rest = %addresses.rest, grpc = %addresses.grpc, "frontend starting");
 
-        let role =
-            Role::new(shared.clone(), reports, membership.clone(), prometheus.clone(), shutdown.clone());
+        let mut driver = Driver::new(shared.clone(), membership.clone(), prometheus.clone());
         let tasks = TaskTracker::new();
         let port = if sentinel.is_some() { Port::Data } else { Port::Combined };
         if let Some(sentinel) = sentinel {
@@ -108,8 +107,12 @@ impl Frontend {
         let resp = tasks.spawn(listeners::serve_resp(resp, port, shared.clone()));
         let rest_in_stalls = liveness.spawn(listeners::serve_rest_in_stalls(rest_in_stalls, shared.clone()));
         let rest = tasks.spawn(listeners::serve_rest(rest, shared));
+        let stopping = shutdown.clone();
         tasks.spawn(async move {
-            role.run(async { tokio::join!(resp, rest, rest_in_stalls) }).await;
+            driver.run(reports, stopping, async { tokio::join!(resp, rest, rest_in_stalls) }).await;
+            // The driver gives no more pulses.
+            watch.abort();
+            driver.stop().await;
             membership.shutdown().await;
             drop(liveness_thread);
         });

@@ -58,6 +58,13 @@ fn judge(report: &mut Report, status: &ClusterStatus) {
     for obstacle in &status.start_obstacles {
         report.problem("cluster", obstacle, "bring missing workers back, and restart no frontend meanwhile");
     }
+    for stall in &status.stalls {
+        report.problem(
+            "cluster",
+            stall,
+            "look at the workers' disks, and see the runbook under ShardStalled",
+        );
+    }
     if status.damaged.count > 0 {
         report.problem(
             "data",

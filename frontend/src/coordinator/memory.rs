@@ -371,6 +371,7 @@ impl Admin for MemoryEngine {
             damaged: DamagedKeys::default(),
             archive: None,
             start_obstacles: Vec::new(),
+            stalls: Vec::new(),
         }
     }
 

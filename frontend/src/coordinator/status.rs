@@ -11,7 +11,7 @@ pub use crate::membership::Health;
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct ClusterStatus {
     pub cluster_id: String,
-    /// Every partition has a quorum of reachable replicas.
+    /// Every partition has a quorum of reachable replicas, and no shard is stalled.
     pub ready: bool,
     /// The ring's configuration number; 0 before the cluster has formed.
     pub epoch: u64,
@@ -43,6 +43,9 @@ pub struct ClusterStatus {
     /// Why a frontend that starts or takes over answers LOADING, one sentence each.
     #[serde(default)]
     pub start_obstacles: Vec<String>,
+    /// The shards on which commands have waited for `slow-timeout` while none has succeeded, one sentence each.
+    #[serde(default)]
+    pub stalls: Vec<String>,
     /// The gateway fills it in.
     #[serde(default)]
     pub pressure: Vec<Pressure>,

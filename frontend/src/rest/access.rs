@@ -158,7 +158,7 @@ impl Access {
 }
 
 /// Whether it is served while the stored users cannot be read.
-fn is_diagnostic(endpoint: Endpoint) -> bool {
+pub(super) fn is_diagnostic(endpoint: Endpoint) -> bool {
     matches!(
         endpoint,
         Endpoint::Metrics | Endpoint::AdminStatus | Endpoint::Workers | Endpoint::Help | Endpoint::Unknown

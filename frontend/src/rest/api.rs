@@ -57,7 +57,7 @@ impl Api {
         request.extensions_mut().insert(arrival.clone());
         let Ok(response) = router.clone().oneshot(request).await;
         let is_leaving =
-            leaving.map_or_else(|| self.app.gateway.is_merged(), |leaving| leaving.is_cancelled());
+            leaving.map_or_else(|| self.app.gateway.failover.is_leaving(), |leaving| leaving.is_cancelled());
         match response.extensions().get::<Outcome>() {
             Some(Outcome::Loading | Outcome::NoQuorum | Outcome::Unavailable)
                 if is_leaving && !arrival.has_run.load(Ordering::Relaxed) =>

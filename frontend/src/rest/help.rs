@@ -118,11 +118,17 @@ pub(super) async fn readyz(State(app): State<Arc<App>>, target: Uri) -> Response
     let is_about_frontend =
         path::query(&target).is_ok_and(|query: ReadyQuery| query.scope.as_deref() == Some("frontend"));
     // A probe of this frontend must not wait for another one.
-    let cluster =
-        if is_about_frontend { app.coordinator.status() } else { app.coordinator.cluster_status().await };
+    let cluster = if is_about_frontend {
+        app.coordinator.frontend_status()
+    } else {
+        app.coordinator.cluster_status().await
+    };
     let mut readiness = Readiness::of(&cluster);
     if is_about_frontend {
-        let reaches_keys = cluster.epoch > 0 && cluster.partitions.unavailable < cluster.partitions.total;
+        // Where some keys have no quorum, clients may just not have asked for the others.
+        let is_stalled = !cluster.stalls.is_empty() && cluster.partitions.unavailable == 0;
+        let reaches_keys =
+            cluster.epoch > 0 && cluster.partitions.unavailable < cluster.partitions.total && !is_stalled;
         let redirects = app.gateway.failover.is_standby()
             && app.coordinator.shards().is_some_and(|shards| shards.map().leads_elsewhere());
         readiness.ready |= (reaches_keys || redirects) && app.gateway.users.is_loaded();
@@ -150,7 +156,7 @@ impl Readiness {
                     partitions.unavailable, partitions.total
                 ));
             }
-            reasons.extend(status.start_obstacles.iter().cloned());
+            reasons.extend(status.start_obstacles.iter().chain(&status.stalls).cloned());
             if reasons.is_empty() {
                 reasons.push("not every partition has a reachable quorum".to_owned());
             }
@@ -245,6 +251,7 @@ mod tests {
             damaged: DamagedKeys::default(),
             archive: None,
             start_obstacles: Vec::new(),
+            stalls: Vec::new(),
         };
         assert!(Readiness::of(&status).ready && Readiness::of(&status).reasons.is_empty());
         status.ready = false;

@@ -1,6 +1,7 @@
 //! Which handler serves which path, and the gate in front of them all.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use axum::Router;
 use axum::extract::{Request, State};
@@ -10,12 +11,18 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, delete, get, post, put};
 use http::{HeaderValue, header};
 
-use super::errand::Courier;
+use super::access::is_diagnostic;
+use super::errand::{Arrival, Courier};
 use super::observe::{Endpoint, Outcome};
 use super::problem::{Kind, Problem};
 use super::v1::elements::{documents, hashes, lists, sets, streams, zsets};
 use super::v1::{batch, changes, keys, list};
 use super::{App, frontends, help, kv, listing, openapi, page, spread, upstash, workers};
+use crate::coordinator::shards::Visit;
+use crate::coordinator::{Loading, OpError};
+use crate::session::acl::DIAGNOSTIC_WAIT;
+use crate::session::freshness::{Cached, LEASE};
+use crate::session::gateway::Gateway;
 
 #[rustfmt::skip] // A table.
 fn routes() -> Vec<(&'static str, Endpoint, MethodRouter<Arc<App>>)> {
@@ -110,7 +117,14 @@ async fn gate(
 ) -> Response {
     let mut observation = app.requests.start(endpoint);
     app.access.prepare(endpoint).await;
-    let mut response = match app.access.admit(endpoint, &request) {
+    let visit = request.extensions().get::<Arc<Arrival>>().and_then(|arrival| arrival.visit.clone());
+    let is_passed_on = request.extensions().get::<Arc<dyn Courier>>().is_some();
+    let confirmed = match confirm_users(&app.gateway, endpoint, visit).await {
+        // The shards have been merged, and their successor admits the request's errands.
+        Err(_) if is_passed_on && app.gateway.failover.is_leaving() => Ok(()),
+        confirmed => confirmed.map_err(Problem::from),
+    };
+    let mut response = match confirmed.and_then(|()| app.access.admit(endpoint, &request)) {
         Ok(identity) => {
             request.extensions_mut().insert(identity);
             match request.extensions_mut().remove::<Arc<dyn Courier>>() {
@@ -129,6 +143,36 @@ async fn gate(
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     observation.finish(response.extensions().get::<Outcome>().copied().unwrap_or(Outcome::Ok));
     response
+}
+
+/// Each request logs in, so it needs current users: see [`crate::session::freshness`].
+async fn confirm_users(
+    gateway: &Arc<Gateway>,
+    endpoint: Endpoint,
+    visit: Option<Visit>,
+) -> Result<(), OpError> {
+    use Endpoint as E;
+    if !gateway.freshness.is_shared() || !gateway.users.is_loaded() || endpoint.is_open() {
+        return Ok(());
+    }
+    let confirm = |since| gateway.confirm(Cached::Users, since);
+    let confirmed = match (endpoint, visit) {
+        _ if is_diagnostic(endpoint) => {
+            let _ = tokio::time::timeout(DIAGNOSTIC_WAIT, confirm(Instant::now() - LEASE)).await;
+            return Ok(());
+        }
+        (_, Some(visit)) => visit
+            .shard
+            .leaving
+            .run_until_cancelled(confirm(visit.shard.serving_since))
+            .await
+            .ok_or(OpError::MOVING)?,
+        (E::Get | E::Put | E::Delete | E::Elements | E::KvGet | E::KvPut | E::KvDelete, None) => {
+            return Ok(());
+        }
+        (_, None) => confirm(Instant::now() - LEASE).await,
+    };
+    confirmed.map(drop).map_err(|_| OpError::Loading(Loading::Users))
 }
 
 fn refuse(endpoint: Endpoint, problem: Problem) -> Response {

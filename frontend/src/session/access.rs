@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -11,7 +12,10 @@ use super::Session;
 use super::clients::Client;
 use super::command::connection::describe_client;
 use super::command::table::Entry;
+use super::freshness::{Cached, Confirmation, Demand, uses_functions};
 use super::gateway::Gateway;
+use super::routing::commands_of;
+use crate::coordinator::{Loading, OpError};
 use crate::hub::channels::Kind;
 use crate::runner::Failure;
 use crate::session::acl::{Account, Denial, log};
@@ -22,7 +26,7 @@ pub(crate) const PROTECTED: &str = "DENIED Redis is running in protected mode be
     frontend's setting `password` or with 'ACL SETUSER default >PASSWORD' from the loopback interface. \
     2) Turn the setting `protected-mode` off, but make sure that untrusted networks cannot reach the port.";
 
-const LOADING: &str = "LOADING the users cannot be read from the workers yet";
+const LOADING: Failure = Failure::Op(OpError::Loading(Loading::Users));
 
 /// The state of a connection that was opened before the stored users were read.
 #[derive(Default)]
@@ -42,7 +46,7 @@ impl Session {
     ) -> Result<(), CommandError> {
         let Some(account) = gateway.users.authenticate(name, Some(&password)) else {
             if !gateway.users.is_loaded() {
-                return Err(CommandError::text(LOADING));
+                return Err(CommandError::text(LOADING.line()));
             }
             gateway.users.log.login_failed(name, client_info(gateway, &self.client));
             return Err(CommandError::text("WRONGPASS invalid username-password pair or user is disabled."));
@@ -58,32 +62,70 @@ impl Session {
     pub(super) fn log_out(&mut self, gateway: &Gateway) {
         self.provisional = (!gateway.users.is_loaded()).then(Box::default);
         self.act_as(gateway.users.default.clone(), !gateway.demands_password());
+        self.unconfirmed_since = (self.authenticated && gateway.freshness.is_shared()).then(Instant::now);
     }
 
     pub(crate) fn act_as(&mut self, account: Arc<Account>, authenticated: bool) {
         self.client.labels.lock().user = account.name.clone();
-        (self.account, self.authenticated) = (account, authenticated);
+        (self.account, self.authenticated, self.unconfirmed_since) = (account, authenticated, None);
     }
 
     /// Whether the connection may start or queue a command. Pending only while users are read.
     pub(super) fn poll_admit(
         &mut self,
         cx: &mut Context<'_>,
-        gateway: &Gateway,
-        entry: &Entry,
-        words: &[Bytes],
-    ) -> Poll<Result<(), CommandError>> {
+        gateway: &Arc<Gateway>,
+        (entry, words): (&Entry, &[Bytes]),
+        confirmation: &mut Confirmation,
+    ) -> Poll<Result<(), Failure>> {
+        ready!(confirmation.poll(cx))?;
         if self.provisional.is_some() {
             ready!(self.poll_users(cx, gateway, entry))?;
         }
-        if !self.authenticated && !entry.has(Flag::NoAuth) {
-            return Poll::Ready(Err(CommandError::text("NOAUTH Authentication required.")));
+        self.unconfirmed_since.take_if(|since| gateway.freshness.was_open(*since));
+        if self.unconfirmed_since.take_if(|_| gateway.demands_password()).is_some() {
+            self.authenticated = false;
+        }
+        let needs_login = !self.authenticated && !entry.has(Flag::NoAuth);
+        let is_allowed = !needs_login && self.account.check(entry, words).is_ok();
+        if gateway.freshness.is_shared() && gateway.users.is_loaded() {
+            match is_allowed {
+                true => ready!(self.poll_demands(cx, gateway, (entry, words), confirmation)),
+                false => ready!(confirmation.demand(cx, gateway, Cached::Users, Demand::IfPossible)),
+            }
+        }
+        if is_allowed {
+            return Poll::Ready(Ok(()));
+        }
+        if needs_login {
+            return Poll::Ready(Err(CommandError::text("NOAUTH Authentication required.").into()));
         }
         let context = if self.multi.is_some() { log::Context::Multi } else { log::Context::TopLevel };
         Poll::Ready(self.permit(gateway, entry, words, context).map_err(|denial| {
             let error = denial.error(&self.account.name);
-            self.refuse(&words[0], error)
+            self.refuse(&words[0], error).into()
         }))
+    }
+
+    /// Ready if the users and functions are current enough for the command.
+    fn poll_demands(
+        &self,
+        cx: &Context<'_>,
+        gateway: &Arc<Gateway>,
+        (entry, words): (&Entry, &[Bytes]),
+        confirmation: &mut Confirmation,
+    ) -> Poll<()> {
+        for (entry, words) in commands_of(self, entry, words).filter(|_| !self.queues(entry)) {
+            let demand = Demand::of(entry, words);
+            ready!(confirmation.demand(cx, gateway, Cached::Users, demand));
+            // The call of an unknown function never reaches its keys.
+            if uses_functions(entry)
+                && (demand > Demand::Nothing || gateway.scripting.functions.cached(&words[1]).is_none())
+            {
+                ready!(confirmation.demand(cx, gateway, Cached::Functions, Demand::Lease));
+            }
+        }
+        Poll::Ready(())
     }
 
     /// Tries to read the users. If that fails, only commands that show nothing stored may run.
@@ -92,7 +134,7 @@ impl Session {
         cx: &mut Context<'_>,
         gateway: &Gateway,
         entry: &Entry,
-    ) -> Poll<Result<(), CommandError>> {
+    ) -> Poll<Result<(), Failure>> {
         let Some(provisional) = &mut self.provisional else { return Poll::Ready(Ok(())) };
         let (users, is_probe) = (gateway.users.clone(), matches!(entry.name, "ping" | "info"));
         let loading = provisional
@@ -102,7 +144,7 @@ impl Session {
         provisional.loading = None;
         if self.client.peer.ip().is_some_and(|remote| gateway.is_protected_from(remote)) {
             self.close = true;
-            return Poll::Ready(Err(CommandError::text(PROTECTED)));
+            return Poll::Ready(Err(CommandError::text(PROTECTED).into()));
         }
         let is_diagnostic = entry.spec.group == "connection" && !entry.has(Flag::Admin)
             || entry.name.starts_with("command")
@@ -116,8 +158,8 @@ impl Session {
             }
             // Were MULTI refused, the commands behind it might run one by one.
             Err(_) if is_diagnostic || matches!(entry.name, "multi" | "exec" | "discard") => Ok(()),
-            Err(Failure::Op(_)) => Err(CommandError::text(LOADING)),
-            Err(Failure::Command(error)) => Err(error),
+            Err(Failure::Op(_)) => Err(LOADING),
+            Err(failure) => Err(failure),
         })
     }
 
@@ -147,8 +189,8 @@ pub(super) fn guard(account: Arc<Account>, entry: &'static Entry, words: Vec<Byt
 }
 
 /// Disconnects the clients of deleted users, and those subscribed to a channel they have lost.
-pub(super) fn disconnect_revoked(gateway: &Gateway, spared_id: Option<u64>) {
-    for client in gateway.clients.all().iter().filter(|client| Some(client.id) != spared_id) {
+pub(super) fn disconnect_revoked(gateway: &Gateway) {
+    for client in gateway.clients.all() {
         let name = client.labels.lock().user.clone();
         let may_stay = gateway.users.get(&name).is_some_and(|account| {
             Kind::ALL.into_iter().all(|kind| {

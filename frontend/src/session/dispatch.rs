@@ -18,10 +18,11 @@ use super::budget::Reserved;
 use super::command::table::{Entry, unknown_command};
 use super::command::{Handler, SessionContext};
 use super::failover::HOLD;
+use super::freshness::{Cached, Confirmation, uses_functions};
 use super::gateway::{Gateway, PARTIAL_BYTES_MAX, unix_seconds};
 use super::pipeline::{Call, Disposition, Footprint, Pipeline, Slot};
 use super::routing::following::Restart;
-use super::routing::{Route, Routing, Search, Spread, Stay};
+use super::routing::{Route, Routing, Search, Spread, Stay, commands_of};
 use super::slowlog::Words;
 use super::stats::Outcome;
 use super::{Session, monitor};
@@ -59,6 +60,7 @@ pub(crate) struct Command {
     /// Kept while it waits for memory.
     turn: Option<Arc<Turn>>,
     search: Search,
+    confirmation: Confirmation,
 }
 
 impl Command {
@@ -73,6 +75,7 @@ impl Command {
             behind: 0,
             turn: None,
             search: Search::default(),
+            confirmation: Confirmation::default(),
         }
     }
 
@@ -276,7 +279,11 @@ impl Dispatcher {
         if hooks.is_passed() && session.queues(entry) && !entry.has(Flag::NoMulti) {
             return Ok(Decision::Queue);
         }
-        if session.poll_admit(cx, gateway, entry, words)?.is_pending() {
+        let admitted = session.poll_admit(cx, gateway, (entry, words), &mut command.confirmation);
+        if let Poll::Ready(Err(Failure::Op(_))) = admitted {
+            session.end_multi(entry);
+        }
+        if admitted?.is_pending() {
             return Ok(Decision::Wait);
         }
         let route = gateway
@@ -286,7 +293,7 @@ impl Dispatcher {
         let stay = match route.transpose().inspect_err(|_| session.end_multi(entry))? {
             None | Some(Route::Frontend) => None,
             Some(Route::Shard(stay)) => Some(stay),
-            Some(Route::Wait { .. }) if gateway.is_merged() && !hooks.is_movable() => {
+            Some(Route::Wait { .. }) if gateway.failover.is_leaving() && !hooks.is_movable() => {
                 session.end_multi(entry);
                 return Err(OpError::MOVING.into());
             }
@@ -296,6 +303,13 @@ impl Dispatcher {
                 return Ok(Decision::Wait);
             }
         };
+        if let Some(since) = stay.as_ref().map(|stay| stay.visit.shard.serving_since) {
+            let functions = commands_of(session, entry, words).any(|(entry, _)| uses_functions(entry));
+            let mut needed = [Cached::Users].into_iter().chain(functions.then_some(Cached::Functions));
+            if needed.any(|cached| command.confirmation.since(cx, gateway, cached, since).is_pending()) {
+                return Ok(Decision::Wait);
+            }
+        }
         if let Some(busy) =
             gateway.scripting.running.busy(|locked| session.meets_script(locked, entry, words))
         {
@@ -476,7 +490,7 @@ impl Dispatcher {
         monitor::show(&self.gateway, &self.session, entry, &words);
 
         let kept = if let Some(redacted) = monitor::redacted(entry, &words) {
-            Words::of_redacted(&redacted)
+            Words::of_redacted(&redacted, &words)
         } else if let Some(queue) = self.session.queue_of(entry) {
             Words::of_transaction(queue)
         } else if entry.has(Flag::Blocking) {

@@ -15,11 +15,10 @@ pub(crate) const HOLD: Duration = Duration::from_millis(2);
 const MASTER_NAMES_MAX: usize = 64;
 const MASTER_NAME_BYTES_MAX: usize = 256;
 
-/// `standby` writes this; connections and commands read it.
+/// `lifecycle` writes this; connections and commands read it.
 pub struct Failover {
     is_standby: AtomicBool,
     was_resharded: AtomicBool,
-    /// Set while there are several shards.
     own_name: Mutex<String>,
     is_leaving: AtomicBool,
     has_left: AtomicBool,
@@ -79,7 +78,7 @@ impl Failover {
         self.was_resharded.store(true, Ordering::Relaxed);
     }
 
-    /// This frontend's name among [`Self::frontends`], if there are several shards.
+    /// This frontend's name among [`Self::frontends`].
     pub fn own_name(&self) -> String {
         self.own_name.lock().clone()
     }

@@ -14,6 +14,7 @@ use super::budget::Budget;
 use super::clients::Clients;
 use super::command::table::CommandTable;
 use super::failover::Failover;
+use super::freshness::Freshness;
 use super::latency::Monitor;
 use super::neighbours::messages::Senders;
 use super::pause::Pause;
@@ -50,6 +51,7 @@ pub struct Gateway {
     pub table: &'static CommandTable,
     pub clients: Arc<Clients>,
     pub users: Arc<Users>,
+    pub(crate) freshness: Freshness,
     pub stats: Stats,
     pub slowlog: Slowlog,
     pub latency: Monitor,
@@ -112,6 +114,7 @@ impl Gateway {
             config,
             coordinator,
             table,
+            freshness: Freshness::new(),
             stats: Stats::new(table),
             slowlog: Slowlog::default(),
             latency: Monitor::default(),

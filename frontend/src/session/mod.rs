@@ -17,6 +17,7 @@ pub mod command;
 pub(crate) mod dispatch;
 pub(crate) mod exchange;
 pub mod failover;
+pub(crate) mod freshness;
 pub mod gateway;
 mod growth;
 pub(crate) mod intake;

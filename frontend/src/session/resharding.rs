@@ -1,4 +1,4 @@
-//! Orders to change the number of shards, on their way from a gateway to `standby`.
+//! Orders to change the number of shards, on their way from a gateway to `lifecycle`.
 
 use std::time::{Duration, Instant};
 

@@ -27,7 +27,8 @@ pub struct Words {
     kept: SmallVec<[Bytes; 3]>,
     /// Words that were not kept.
     more: u32,
-    is_redacted: bool,
+    /// Present if `kept` hides a secret.
+    unredacted: Option<Box<[Bytes]>>,
     /// For EXEC, the last commands of its transaction.
     pub(super) queued: Box<[Words]>,
 }
@@ -41,8 +42,8 @@ impl Words {
         Self { kept, more: (words.len() - (ARGS_MAX - 1)) as u32, ..Self::default() }
     }
 
-    pub(super) fn of_redacted(words: &[Bytes]) -> Self {
-        Self { is_redacted: true, ..Self::of(words) }
+    pub(super) fn of_redacted(redacted: &[Bytes], words: &[Bytes]) -> Self {
+        Self { unredacted: Some(words.into()), ..Self::of(redacted) }
     }
 
     /// Keeps all of them, however many.
@@ -50,9 +51,9 @@ impl Words {
         Self { kept: words.into(), ..Self::default() }
     }
 
-    /// The words, unless some were hidden, or dropped for their number.
+    /// The words, unless some were dropped for their number.
     pub fn whole(&self) -> Option<&[Bytes]> {
-        (self.more == 0 && !self.is_redacted).then_some(&self.kept)
+        self.unredacted.as_deref().or((self.more == 0).then_some(&self.kept))
     }
 
     pub(super) fn of_transaction(queue: &Queue) -> Self {

@@ -81,6 +81,8 @@ pub struct Session {
     pub account: Arc<Account>,
     pub authenticated: bool,
     pub(crate) provisional: Option<Box<Provisional>>,
+    /// When it was let in without a password, until the stored users have confirmed that none was needed.
+    pub(crate) unconfirmed_since: Option<std::time::Instant>,
     pub reply_mode: ReplyMode,
     /// The connection ends once what has been answered is sent.
     pub close: bool,
@@ -119,6 +121,7 @@ impl Session {
             account,
             authenticated,
             provisional: None,
+            unconfirmed_since: None,
             reply_mode: ReplyMode::On,
             close: false,
             multi: None,

@@ -10,8 +10,8 @@ fn simulate(arguments: &[&str]) -> (String, bool) {
 }
 
 #[test]
-fn seeds_without_faults_show_no_violation() {
-    let (report, has_passed) = simulate(&["--seeds", "2", "--without-faults"]);
+fn a_few_seeds_show_no_violation() {
+    let (report, has_passed) = simulate(&["--seeds", "2", "--from", "3"]);
     assert!(has_passed, "{report}");
 }
 

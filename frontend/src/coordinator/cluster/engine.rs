@@ -67,7 +67,7 @@ impl Values for ClusterEngine {
         let cell = self.0.cell_of(key.partition());
         self.0
             .serving([key])
-            .is_ok_and(|formed| formed.cells[cell].lock().is_some_and(|core| core.remembers_absence(key)))
+            .is_ok_and(|formed| formed.cells[cell].lock().is_some_and(|mut core| core.remembers_absence(key)))
     }
 
     fn reclaim_pages(&self, key: Key) {

@@ -42,9 +42,16 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
     }
     let config = ring.as_ref().map(|ring| &ring.config);
     let (ring_status, healing) = cluster.healing.status();
+    let stall = cluster.is_stalled().then(|| {
+        format!(
+            "commands on slots {} wait, and none has succeeded for {:?}",
+            cluster.partitions, cluster.config.slow_timeout
+        )
+    });
     ClusterStatus {
         cluster_id: cluster.config.cluster_id.clone(),
-        ready: cluster.is_recovered() && survey.partitions.unavailable == 0,
+        ready: cluster.is_recovered() && survey.partitions.unavailable == 0 && stall.is_none(),
+        stalls: stall.into_iter().collect(),
         epoch: config.map_or(0, |config| config.epoch.0),
         incarnation: format!("{:016x}", cluster.me.0),
         uptime_seconds: cluster.origin.elapsed().as_secs(),

@@ -1,6 +1,6 @@
 //! The chores of every second: applying heartbeats, and measuring the shard's load.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use tercet_common::metrics as m;
@@ -17,6 +17,7 @@ pub(super) struct Traffic {
     /// Since the last upkeep.
     begun: AtomicU64,
     per_second: AtomicU64,
+    is_stalled: AtomicBool,
 }
 
 impl Traffic {
@@ -31,7 +32,9 @@ impl Cluster {
         let slots = self.partitions.to_string();
         let (operations, keys) = (m::SHARD_OPERATIONS.counter(&[&slots]), m::SHARD_KEYS.share(&[&slots]));
         let (owned, page_bytes) = (m::PARTITIONS_OWNED.share(&[]), m::PAGE_CACHE_BYTES.share(&[]));
+        let stalled = m::SHARD_STALLED.share(&[&slots]);
         loop {
+            stalled.set(self.is_stalled().into());
             self.refresh();
             keys.set(self.shard_load().keys);
             page_bytes.set(self.pages.pager.cached_bytes() as u64);
@@ -49,6 +52,17 @@ impl Cluster {
             operations.increment(begun);
             let per_second = begun as f64 / since.elapsed().as_secs_f64();
             self.traffic.per_second.store(per_second.round() as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// See [`crate::coordinator::status::ClusterStatus::stalls`].
+    pub(super) fn is_stalled(&self) -> bool {
+        self.traffic.is_stalled.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_stalled(&self, is_stalled: bool) {
+        if !self.traffic.is_stalled.swap(is_stalled, Ordering::Relaxed) && is_stalled {
+            tracing::warn!(slots = %self.partitions, "commands wait, and none succeeds");
         }
     }
 

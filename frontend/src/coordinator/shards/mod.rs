@@ -1,4 +1,4 @@
-//! Where each shard is, as one frontend of a sharded cluster sees it. `standby` keeps the map current.
+//! Where each shard is, as one frontend of a sharded cluster sees it. `lifecycle` keeps the map current.
 //!
 //! The map only routes. If it is outdated, the workers refuse the shard's previous frontend.
 
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tercet_common::shards::Resharding;
-use tercet_common::{PartitionId, Partitions};
+use tercet_common::{Incarnation, PartitionId, Partitions};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -23,6 +23,8 @@ use crate::peer::Peer;
 /// A shard that this frontend serves, for one tenure.
 pub(crate) struct OwnShard {
     pub(crate) coordinator: Coordinator,
+    /// Its log was recovered by then.
+    pub(crate) serving_since: Instant,
     visits: TaskTracker,
     /// Cancelled when the tenure begins to end. Visits that could last for ever must watch it.
     pub(crate) leaving: CancellationToken,
@@ -43,7 +45,12 @@ impl Visit {
 
 impl OwnShard {
     pub(crate) fn new(coordinator: Coordinator) -> Arc<Self> {
-        Arc::new(Self { coordinator, visits: TaskTracker::new(), leaving: CancellationToken::new() })
+        Arc::new(Self {
+            coordinator,
+            serving_since: Instant::now(),
+            visits: TaskTracker::new(),
+            leaving: CancellationToken::new(),
+        })
     }
 
     /// `None` once it is leaving.
@@ -62,6 +69,7 @@ impl OwnShard {
 
 /// Another frontend.
 pub(crate) struct Neighbour {
+    pub(crate) incarnation: Incarnation,
     /// Where Redis clients reach it.
     pub(crate) resp_address: String,
     pub(crate) peer: Peer,

@@ -15,6 +15,11 @@ use crate::coordinator::status::ClusterStatus;
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Coordinator {
+    /// Like [`Self::status`], for all shards of this frontend.
+    pub(crate) fn frontend_status(&self) -> ClusterStatus {
+        self.shards().and_then(|shards| shards.own_status()).unwrap_or_else(|| self.status())
+    }
+
     /// Like [`Self::status`], for the shards of all frontends.
     pub(crate) async fn cluster_status(&self) -> ClusterStatus {
         let Some(shards) = self.shards() else { return self.status() };
@@ -78,6 +83,7 @@ fn merge(mut all: ClusterStatus, more: ClusterStatus) -> ClusterStatus {
     all.damaged.count += more.damaged.count;
     all.damaged.names.extend(more.damaged.names);
     all.archive = all.archive.into_iter().chain(more.archive).reduce(tercet_archive::shipper::Status::worst);
+    all.stalls.extend(more.stalls);
     all.start_obstacles.extend(more.start_obstacles);
     all.start_obstacles.sort();
     all.start_obstacles.dedup();

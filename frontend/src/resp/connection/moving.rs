@@ -18,7 +18,6 @@ use crate::resp::output::Output;
 use crate::resp::scanner::write_command;
 use crate::runner::{self, Failure};
 use crate::session::clients::{Peer, Unblock};
-use crate::session::command::Handler;
 use crate::session::command::table::Entry;
 use crate::session::dispatch::Hooks;
 use crate::session::gateway::Gateway;
@@ -246,15 +245,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if !answer.as_ref().is_err_and(Failure::is_unserved) {
             return false;
         }
-        // A merge also ends the commands that wait for all shards, or for a stored document.
-        let is_merged = self.moving.is_movable && self.dispatcher.gateway.is_merged();
-        let is_whole = call.entry.is_some_and(|entry| {
-            matches!(entry.spec.run, Some(Handler::Call(_))) || is_merged && entry.name != "exec"
-        });
+        // EXEC has used up its queue.
+        let is_whole = call.entry.is_some_and(|entry| entry.name != "exec");
         let is_repeatable =
             call.disposition == Disposition::Waited || call.disposition == Disposition::Ran && is_whole;
         if !(is_repeatable
-            && (self.is_leaving() || is_merged)
+            && self.is_leaving()
             && self.dispatcher.pipeline.is_empty()
             && self.input_state == Input::Open)
         {

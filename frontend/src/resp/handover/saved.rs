@@ -89,7 +89,8 @@ impl SavedSession {
         Self {
             id: client.id,
             user: session.authenticated.then_some(labels.user),
-            is_provisional: session.provisional.is_some(),
+            is_provisional: session.provisional.is_some()
+                || session.unconfirmed_since.is_some_and(|since| !gateway.freshness.was_open(since)),
             provisional_password: session.provisional.as_ref().and_then(|login| login.password.clone()),
             database: session.database().get().into(),
             is_resp3: session.version() == Version::Resp3,

@@ -109,7 +109,7 @@ fn summary(out: &mut Html, status: &ClusterStatus, pressure: &[Pressure]) -> &'s
     if let Some(archive) = &status.archive {
         html!(out, "<p>Archive: {}.</p>", archive);
     }
-    for obstacle in &status.start_obstacles {
+    for obstacle in status.start_obstacles.iter().chain(&status.stalls) {
         html!(out, "<p>At present {}.</p>", obstacle);
     }
     if let Some(change) = &status.ring.change {

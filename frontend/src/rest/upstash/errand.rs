@@ -71,7 +71,7 @@ pub(in crate::rest) async fn run(caller: Caller, body: Body) -> Result<Response,
     replies.truncate(replies.len() - channel.exchange.withheld);
     // A command without keys holds no shard, so the shards may be merged while it waits.
     let is_left_behind = caller.visit().is_none()
-        && caller.app.gateway.is_merged()
+        && caller.app.gateway.failover.is_leaving()
         && !channel.exchange.has_run
         && matches!(&replies[..], [Reply::Error(line)] if line.starts_with("LOADING "));
     if replies.is_empty() || is_left_behind {

@@ -20,6 +20,7 @@ pub(crate) use self::format::Directory;
 pub use self::format::stored_lines;
 pub(crate) use self::request::{Denial, Request, Rights};
 pub(crate) use self::user::User;
+pub(crate) use self::users::DIAGNOSTIC_WAIT;
 pub use self::users::{Account, Users};
 
 /// The user of clients that name none.

@@ -21,7 +21,8 @@ use crate::document::Document;
 use crate::runner::{self, Failure};
 use crate::session::command::table::Entry;
 
-const DIAGNOSTIC_WAIT: Duration = Duration::from_millis(500);
+/// How long a diagnostic request waits for the stored users.
+pub(crate) const DIAGNOSTIC_WAIT: Duration = Duration::from_millis(500);
 
 /// A user as its clients hold it. It always has the latest rules.
 pub struct Account {

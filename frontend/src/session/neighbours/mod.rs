@@ -7,8 +7,12 @@ use std::sync::Arc;
 
 use super::gateway::Gateway;
 
-/// Runs for as long as the cluster has several shards.
+/// Works for as long as it is polled.
 pub(crate) async fn run(gateway: Arc<Gateway>) {
-    let Some(shards) = gateway.coordinator.shards() else { return };
-    tokio::join!(messages::forward(gateway.hub(), shards), documents::keep_current(&gateway));
+    let with_shards = async {
+        if let Some(shards) = gateway.coordinator.shards() {
+            tokio::join!(messages::forward(gateway.hub(), shards), documents::keep_scripts_current(&gateway));
+        }
+    };
+    tokio::join!(documents::keep_users_current(&gateway), with_shards);
 }

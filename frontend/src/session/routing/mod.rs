@@ -75,7 +75,7 @@ impl Search {
 }
 
 /// The command, after those that it runs if it is an EXEC.
-fn commands_of<'a>(
+pub(super) fn commands_of<'a>(
     session: &'a Session,
     entry: &'a Entry,
     words: &'a [Bytes],
@@ -221,11 +221,6 @@ impl Gateway {
     pub(crate) fn has_leaving_shard(&self) -> bool {
         let shards = self.coordinator.shards();
         shards.is_some_and(|shards| shards.map().own().any(|(_, shard)| shard.leaving.is_cancelled()))
-    }
-
-    /// Whether the shards have become one, so that this gateway is about to leave service.
-    pub(crate) fn is_merged(&self) -> bool {
-        self.coordinator.shards().is_some_and(|shards| shards.map().places.is_empty())
     }
 }
 

@@ -73,7 +73,7 @@ impl Functions {
         Self { coordinator, sandboxes, catalog: None.into(), changing: ().into() }
     }
 
-    pub(super) fn cached(&self, name: &[u8]) -> Option<Arc<Function>> {
+    pub(crate) fn cached(&self, name: &[u8]) -> Option<Arc<Function>> {
         self.known()?.find(name)
     }
 

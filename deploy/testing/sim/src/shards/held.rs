@@ -1,8 +1,9 @@
-//! One tenure of a shard: it recovers, serves, and ends. The real one is `standby/sharded/held.rs`.
+//! Takes the core and the log of one tenure to the end that the reconciler asks for, often too early.
 
 use tercet_common::shards::Shard;
 use tercet_common::shards::plan::Stage;
 use tercet_common::{Database, Incarnation};
+use tercet_frontend::lifecycle::reconciler::Ending;
 
 use super::milestones::Milestone;
 use crate::agenda::{SECOND, Time};
@@ -10,12 +11,6 @@ use crate::frontend::Frontend;
 use crate::tasks::Tasks;
 use crate::tenure::Mail;
 use crate::world::{Event, World};
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Ending {
-    Release,
-    Close,
-}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {

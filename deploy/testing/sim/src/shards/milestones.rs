@@ -169,7 +169,7 @@ impl World {
 
     pub(super) fn note_trouble(&mut self, amid_move: Milestone, amid_resharding: Milestone) {
         let hosts = || self.frontends.iter().filter_map(|frontend| frontend.host.as_ref());
-        let is_resharding = hosts().any(|host| host.order.is_some());
+        let is_resharding = hosts().any(|host| host.reconciler.ordered_count().is_some());
         let is_moving = hosts()
             .flat_map(|host| host.held.values())
             .any(|(shard, stage)| shard.since.0 > 0 && *stage != Stage::Serving);

@@ -1,4 +1,4 @@
-//! Schedules with several shards, after `frontend/src/standby`.
+//! Schedules with several shards, which the real reconciler of `frontend/src/lifecycle` places.
 //!
 //! A process has several places in the list of frontends. Its [`host`] has the ring manager, and no core.
 //! Each tenure that it has [`held`] has a place of its own with a core, a log and links, like the real

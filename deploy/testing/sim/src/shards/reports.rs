@@ -1,14 +1,15 @@
 //! What hosts tell each other, on every change and with every pulse. Reports may be late, lost or stale.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::time::Duration;
 
+use tercet_common::RingConfig;
 use tercet_common::ring_config::Active;
-use tercet_common::shards::Tenure;
-use tercet_common::shards::plan::{self, Offer, Stage};
-use tercet_common::{Partitions, RingConfig};
+use tercet_common::shards::plan::Stage;
+use tercet_frontend::lifecycle::reconciler::{self, Peer};
 
-use super::host::{Host, Placement};
+use super::host::Host;
 use super::milestones::Milestone;
 use crate::agenda::Time;
 use crate::driver::CopyName;
@@ -18,13 +19,8 @@ use crate::world::{Event, World};
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Report {
     active: Active,
-    /// Of its configuration.
-    number: u64,
-    offer: Offer,
-    stages: BTreeMap<Tenure, Stage>,
+    said: reconciler::Report,
     copied: BTreeSet<CopyName>,
-    is_splitting: bool,
-    pub(super) placement: Placement,
 }
 
 /// What a host knows of another process.
@@ -48,17 +44,16 @@ pub(super) fn process_of(active: &Active) -> usize {
 
 impl Host {
     /// The last report of this very incarnation.
-    pub(super) fn report_of(&self, active: &Active) -> Option<&Report> {
+    fn report_of(&self, active: &Active) -> Option<&Report> {
         self.contacts[process_of(active)].report.as_deref().filter(|report| report.active == *active)
     }
 
-    pub(super) fn sees_failed(&self, other: &Active, now: Time) -> bool {
+    fn sees_failed(&self, other: &Active, now: Time) -> bool {
         if other.address == self.active.address {
             return *other != self.active;
         }
         let contact = &self.contacts[process_of(other)];
-        let replaces =
-            |report: &Report| report.active.incarnation > other.incarnation && !report.is_splitting;
+        let replaces = |report: &Report| report.active.incarnation > other.incarnation;
         now >= contact.fails_at || contact.report.as_deref().is_some_and(replaces)
     }
 
@@ -66,14 +61,36 @@ impl Host {
         self.contacts.iter().filter_map(|contact| contact.report.as_deref())
     }
 
-    fn as_planned(&self) -> plan::Host {
-        let offer = match self.stops_at {
-            Some(_) => Offer::Leaves,
-            None if self.held.values().any(|(shard, _)| shard.partitions == Partitions::ALL) => Offer::Keeps,
-            None => Offer::Takes,
-        };
-        let stages = self.held.iter().map(|(tenure, (_, stage))| (*tenure, *stage)).collect();
-        plan::Host { active: self.active.clone(), offer, stages }
+    pub(super) fn says(&self, epoch: u64) -> reconciler::Report {
+        let leads = self.held.keys().any(|tenure| tenure.first.get() == 0 && tenure.since.0 > 0);
+        reconciler::Report {
+            name: self.active.address.clone(),
+            epoch,
+            has_workers: true,
+            workers: 0,
+            is_stopping: self.stops_at.is_some(),
+            stages: self.held.iter().map(|(tenure, (_, stage))| (*tenure, *stage)).collect(),
+            endings: Some(self.reconciler.endings()).filter(|_| leads).cloned().unwrap_or_default(),
+            ordered_count: self.reconciler.ordered_count(),
+        }
+    }
+
+    /// The other hosts that it has heard, or that the configuration names.
+    pub(super) fn peers(&self, ring: &RingConfig, now: Time) -> Vec<Peer> {
+        let mut peers = Vec::<Peer>::new();
+        for active in
+            self.reports().map(|report| &report.active).chain(ring.shards.iter().map(|shard| &shard.active))
+        {
+            if *active != self.active && peers.iter().all(|known| known.active != *active) {
+                peers.push(Peer {
+                    active: active.clone(),
+                    report: self.report_of(active).map(|report| report.said.clone()),
+                    failure: self.sees_failed(active, now).then_some(("it is silent", Duration::ZERO)),
+                    is_trusted: true,
+                });
+            }
+        }
+        peers
     }
 }
 
@@ -81,26 +98,6 @@ impl World {
     /// A host that is silent for this long counts as failed.
     pub(super) fn silence(&self) -> Time {
         3 * self.plan.pulse
-    }
-
-    /// The input of the plan: this host, and then the others that it takes for alive.
-    pub(super) fn hosts(&mut self, nth: usize, ring: &RingConfig) -> Vec<plan::Host> {
-        let (now, host) = (self.now, &*self.host(nth));
-        let mut hosts = vec![host.as_planned()];
-        // A real leader begins its polls after the split, so it has no offer from before that.
-        let fresh_from = ring.resharding.filter(|_| ring.is_sharded()).map_or(1, |last| last.epoch.0);
-        let named = ring.shards.iter().map(|shard| &shard.active);
-        for active in host.reports().map(|report| &report.active).chain(named) {
-            if !host.sees_failed(active, now) && hosts.iter().all(|known| known.active != *active) {
-                let report = host.report_of(active);
-                hosts.push(plan::Host {
-                    active: active.clone(),
-                    offer: report.filter(|it| it.number >= fresh_from).map_or(Offer::Keeps, |it| it.offer),
-                    stages: report.map(|report| report.stages.clone()).unwrap_or_default(),
-                });
-            }
-        }
-        hosts
     }
 
     /// The finished copies that a frontend has made or heard of.
@@ -116,14 +113,10 @@ impl World {
         let tenures = self.tenures_of(nth).into_iter();
         let copied = tenures.flat_map(|tenure| &self.frontends[tenure].driver.copied).copied().collect();
         let (now, number, host) = (self.now, self.frontends[nth].number(), self.host(nth));
-        let plan::Host { active, offer, stages } = host.as_planned();
-        let is_splitting = host.closed_by.is_some();
-        let leads =
-            host.held.values().any(|(shard, _)| shard.partitions.first.get() == 0 && shard.since.0 > 0);
-        let placement = if leads { host.placement.clone() } else { Placement::new() };
-        let report = Report { active, number, offer, stages, copied, is_splitting, placement };
+        let leads = host.held.keys().any(|tenure| tenure.first.get() == 0);
+        let report = Report { active: host.active.clone(), said: host.says(number), copied };
         if now >= host.lags_until && host.report.as_deref() != Some(&report) {
-            let has_closed = report.stages.values().min() == Some(&Stage::Closed);
+            let has_closed = report.said.stages.values().min() == Some(&Stage::Closed);
             host.report = Some(Rc::new(report));
             if has_closed && !leads {
                 self.maybe_lag_as_closed(nth);
@@ -154,8 +147,8 @@ impl World {
         let is_stranger = contact.report.as_ref().is_none_or(|last| last.active != report.active);
         let is_news = now >= contact.fails_at || contact.report.as_ref() != Some(report);
         *contact = Contact { report: Some(report.clone()), hears_from: sent_at, fails_at: now + silence };
-        self.pass_if(report.number < self.frontends[from].number(), Milestone::StaleReport);
-        if report.number > self.frontends[nth].number() {
+        self.pass_if(report.said.epoch < self.frontends[from].number(), Milestone::StaleReport);
+        if report.said.epoch > self.frontends[nth].number() {
             self.ring_manager(nth).into_iter().for_each(|ring_manager| ring_manager.reread());
             self.plan_attend(nth, now);
         }
@@ -173,7 +166,7 @@ impl World {
         let contacts = self.frontends[nth].host.iter().flat_map(|host| &host.contacts);
         contacts.zip(&self.frontends).filter(|(_, other)| other.process != nth).all(|(contact, other)| {
             contact.fails_at > self.now + self.silence() / 2
-                && contact.report.as_ref().is_some_and(|report| report.offer != Offer::Leaves)
+                && contact.report.as_ref().is_some_and(|report| !report.said.is_stopping)
                 && other.host.as_ref().is_some_and(|host| host.report == contact.report)
         })
     }

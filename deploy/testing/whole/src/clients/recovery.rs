@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::connection::{Connection, Reply};
+use super::connection::{Connection, Reply, call_once};
 use super::data::{Form, Request, Session};
 use super::messages::Subscribers;
 use super::{databases, http};
@@ -71,6 +71,7 @@ async fn try_everything(run: &Arc<Run>, subscribers: &Subscribers, deadline: Ins
             retry(deadline, || send(run, frontend, 0, &request)).await?;
         }
         retry(deadline, || flush(run, frontend)).await?;
+        retry(deadline, || change_users(run, frontend)).await?;
         retry(deadline, || subscribers.are_reached(run, frontend)).await?;
     }
     Ok(())
@@ -133,5 +134,12 @@ async fn flush(run: &Arc<Run>, frontend: usize) -> Result<(), String> {
     match databases::flush(run, &mut connection, "FLUSHALL", None).await {
         reply if reply.is("OK") => Ok(()),
         reply => Err(format!("{connection} gave {reply:?} to FLUSHALL")),
+    }
+}
+
+async fn change_users(run: &Arc<Run>, frontend: usize) -> Result<(), String> {
+    match call_once(run.clone(), frontend, "ACL SETUSER last".to_owned()).await {
+        reply if reply.is("OK") => Ok(()),
+        reply => Err(format!("{} gave {reply:?} to ACL SETUSER", frontend_name(frontend))),
     }
 }

@@ -2,15 +2,15 @@
 
 use tercet_commands::rdb::restore_functions;
 use tercet_commands::{Args, CommandError, Flag, Reply, quoted, wrong_subcommand_arity};
-use tercet_proto::frontends::Stale;
 use tercet_scripts::{Libraries, Library, RestorePolicy};
 
 use super::{ROW, is_flush_mode, kill, start};
 use crate::runner::{Failure, Pending};
 use crate::session::command::help::help;
 use crate::session::command::{Handler, SessionContext, Spec};
+use crate::session::freshness::Cached;
 use crate::session::gateway::Gateway;
-use crate::session::neighbours::documents::announce;
+use crate::session::neighbours::documents::enforce;
 use crate::session::scripting::running::Kind;
 
 pub(super) const FUNCTION: Spec = Spec {
@@ -105,8 +105,7 @@ async fn change(
     edit: impl Fn(&mut Libraries) -> Result<(), String>,
 ) -> Result<(), Failure> {
     gateway.scripting.functions.change(edit).await?;
-    announce(gateway, Stale::Functions).await;
-    Ok(())
+    Ok(enforce(gateway, Cached::Functions).await?)
 }
 
 /// Cluster clients send each change to every master, so with several shards a repetition is no error.

@@ -10,7 +10,8 @@ use crate::session::access::disconnect_revoked;
 use crate::session::acl::{DEFAULT_USER, Directory, is_word};
 use crate::session::command::help::help;
 use crate::session::command::{Handler, SessionContext, Spec};
-use crate::session::neighbours::documents::announce_users;
+use crate::session::freshness::Cached;
+use crate::session::neighbours::documents::enforce;
 
 const NOT_ADMIN: &[Flag] = &[Flag::NoScript, Flag::Loading, Flag::Stale];
 const PASSWORD_BITS_DEFAULT: i64 = 256;
@@ -158,7 +159,11 @@ fn deluser(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, 
     if names.iter().any(|name| name == DEFAULT_USER) {
         return Err(CommandError::text("ERR The 'default' user cannot be removed"));
     }
-    context.session.close = names.contains(&context.session.account.name);
+    if names.contains(&context.session.account.name) {
+        // A client that deletes its own user gets the reply, and is disconnected then.
+        context.session.client.labels.lock().user = DEFAULT_USER.into();
+        context.session.close = true;
+    }
     change(context, move |users| {
         Ok(Reply::length(names.iter().filter_map(|name| users.remove(name)).count()))
     })
@@ -247,13 +252,16 @@ fn change(
     context: &SessionContext<'_>,
     edit: impl FnOnce(&mut Directory) -> Result<Reply, CommandError> + Clone + Send + 'static,
 ) -> Result<Pending, CommandError> {
-    // A client that deletes its own user still gets the reply.
-    let spared_id = context.session.close.then_some(context.session.client.id);
-    let gateway = context.gateway.clone();
+    let (gateway, author) = (context.gateway.clone(), context.session.account.name.clone());
+    // Another frontend may have deleted the author since the command was admitted.
+    let edit = move |users: &mut Directory| match users.contains_key(&author) {
+        true => edit(users),
+        false => Err(CommandError::text("NOPERM the user of this connection has been deleted")),
+    };
     Ok(atomic::start(async move {
         let reply = gateway.users.change(edit).await?;
-        disconnect_revoked(&gateway, spared_id);
-        announce_users(&gateway).await?;
+        disconnect_revoked(&gateway);
+        enforce(&gateway, Cached::Users).await?;
         Ok(reply)
     }))
 }

@@ -16,8 +16,9 @@ use super::{HELP, ROW};
 use crate::runner::{Pending, atomic};
 use crate::session::command::help::help;
 use crate::session::command::{Handler, SessionContext, Spec};
+use crate::session::freshness::Cached;
 use crate::session::gateway::Gateway;
-use crate::session::neighbours::documents::announce_users;
+use crate::session::neighbours::documents::enforce;
 
 const FLAGS: &[Flag] = &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale];
 
@@ -148,7 +149,7 @@ fn set(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
         // This goes first, because it alone can fail.
         if let Some(password) = password {
             gateway.users.set_default_password(password).await?;
-            announce_users(&gateway).await?;
+            enforce(&gateway, Cached::Users).await?;
         }
         let limit = gateway.hub().size_limit();
         let before = limit.settings();

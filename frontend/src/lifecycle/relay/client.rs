@@ -19,13 +19,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::uplink::{Tunnel, Uplink};
 use super::{Credit, WINDOW_BYTES, wire};
+use crate::lifecycle::{Route, Shared};
 use crate::resp::connection::{self, Connection, End};
 use crate::resp::handover::Handover;
 use crate::resp::output::{Output, SLOW_READER_DEADLINE};
 use crate::resp::server;
 use crate::session::clients::Peer;
 use crate::session::gateway::{Gateway, PARTIAL_BYTES_MAX};
-use crate::standby::{Route, Shared};
 
 /// Above all that the active frontend lets a client have unanswered.
 const INPUT_BYTES_MAX: usize = 2 * PARTIAL_BYTES_MAX;
@@ -39,7 +39,7 @@ const UNCERTAIN: &[u8] = b"-UNCERTAIN the active frontend was lost, and no other
 /// `Continue`: go on with the next route. `Break`: send what is left, and close.
 type Step = io::Result<ControlFlow<()>>;
 
-pub(in crate::standby) async fn serve<S>(stream: S, peer: Peer, shared: Arc<Shared>)
+pub(in crate::lifecycle) async fn serve<S>(stream: S, peer: Peer, shared: Arc<Shared>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {

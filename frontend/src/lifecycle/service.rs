@@ -2,6 +2,7 @@
 //! the work of clients to the command threads.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
@@ -21,6 +22,7 @@ use super::relay::{http, port};
 use super::{Route, Shared};
 use crate::coordinator::shards::{overview, remote};
 use crate::membership::check_secret;
+use crate::session::freshness::{Cached, LEASE};
 use crate::session::gateway::Gateway;
 use crate::session::neighbours::documents;
 
@@ -80,6 +82,9 @@ impl Frontend for Service {
     async fn publish(&self, request: Request<PublishRequest>) -> Result<Response<Done>, Status> {
         let gateway = self.sharded_gateway()?;
         self.run(async move {
+            // A subscriber whose user was deleted must not get these.
+            let confirmed = gateway.confirm(Cached::Users, Instant::now() - LEASE).await;
+            confirmed.map_err(|failure| Status::unavailable(failure.line()))?;
             gateway.senders.receive(gateway.hub(), request.into_inner());
             Ok(Response::new(Done {}))
         })

@@ -19,9 +19,9 @@ use super::http::{call, request_parts, response};
 use super::uplink::Uplink;
 use crate::coordinator::OpError;
 use crate::coordinator::shards::{Destination, Neighbour, Shards, Visit};
+use crate::lifecycle::gateways::Gateways;
+use crate::lifecycle::{Route, Shared};
 use crate::rest::errand::{Arrival, Courier, Errand, MISDIRECTED, Parcel};
-use crate::standby::instance::Gateways;
-use crate::standby::{Route, Shared};
 
 const RETRY_MIN: Duration = Duration::from_millis(5);
 const RETRY_MAX: Duration = Duration::from_millis(50);

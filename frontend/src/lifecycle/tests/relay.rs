@@ -12,16 +12,16 @@ use tokio::net::TcpListener;
 
 use crate::Config;
 use crate::config::Secret;
+use crate::lifecycle::gateways::Gateways;
+use crate::lifecycle::relay::uplink::Uplink;
+use crate::lifecycle::relay::{self, client};
+use crate::lifecycle::{Route, Shared, routes};
 use crate::peer::Peer;
 use crate::resp::tests::support::{GatedEngine, TestClient, engine, frame};
 use crate::session::clients;
 use crate::session::command::server::announce_switch;
 use crate::session::command::table::TABLE;
 use crate::session::gateway::Gateway;
-use crate::standby::instance::Gateways;
-use crate::standby::relay::uplink::Uplink;
-use crate::standby::relay::{self, client};
-use crate::standby::{Route, Shared, routes};
 
 /// Where the active frontend is, seen from the one that the clients are connected to.
 #[derive(Clone, Copy, Debug)]

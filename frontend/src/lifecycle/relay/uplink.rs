@@ -17,7 +17,7 @@ use crate::peer::{Peer, in_time};
 type Receivers = Mutex<Option<HashMap<u64, mpsc::UnboundedSender<Output>>>>;
 
 /// The stream ends when this is dropped.
-pub(in crate::standby) struct Uplink {
+pub(in crate::lifecycle) struct Uplink {
     pub(super) peer: Peer,
     frames: mpsc::UnboundedSender<Input>,
     receivers: Arc<Receivers>,
@@ -27,7 +27,7 @@ pub(in crate::standby) struct Uplink {
 }
 
 impl Uplink {
-    pub(in crate::standby) async fn connect(peer: Peer, keeps_receipts: bool) -> Result<Arc<Self>, Status> {
+    pub(in crate::lifecycle) async fn connect(peer: Peer, keeps_receipts: bool) -> Result<Arc<Self>, Status> {
         let (frames, queue) = mpsc::unbounded_channel();
         let lost = CancellationToken::new();
         let batches = super::batches(queue).map(|frames| InputBatch { frames });
@@ -47,20 +47,20 @@ impl Uplink {
 
     /// Passes on what the active frontend reports. Without the log it can still write single keys, but
     /// not their receipts.
-    pub(in crate::standby) fn set_keeps_receipts(&self, keeps_receipts: bool) {
+    pub(in crate::lifecycle) fn set_keeps_receipts(&self, keeps_receipts: bool) {
         self.keeps_receipts.store(keeps_receipts, Ordering::Relaxed);
     }
 
     /// Stops waiting for replies.
-    pub(in crate::standby) fn give_up(&self) {
+    pub(in crate::lifecycle) fn give_up(&self) {
         self.lost.cancel();
     }
 
-    pub(in crate::standby) fn is_lost(&self) -> bool {
+    pub(in crate::lifecycle) fn is_lost(&self) -> bool {
         self.lost.is_cancelled()
     }
 
-    pub(in crate::standby) async fn lost(&self) {
+    pub(in crate::lifecycle) async fn lost(&self) {
         self.lost.cancelled().await;
     }
 

@@ -1,20 +1,16 @@
-//! The frontends that this one polls: the leader polls all, and the others poll the leader.
+//! Which of the frontends that this one polls have failed. Pure: answers and the time go in.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::BoxStream;
 use tercet_common::Incarnation;
 use tercet_common::ring_config::Active;
 use tercet_proto::frontends::Report;
-use tokio_stream::StreamMap;
-use tonic::Status;
 
-use crate::standby::election::{Election, PeerStatus, Workers};
-use crate::standby::{Shared, watcher};
+use super::election::{Election, PeerStatus, Workers};
 
+/// The successor of a hand-over whose chosen standby is stopping too. No incarnation is 0.
+pub(super) const ANYBODY: u64 = 0;
 /// A frontend that has failed without a restart gets no shard for this long. The pause doubles with each
 /// failure in a row, up to [`DOUBLINGS_MAX`] times.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -55,42 +51,39 @@ impl Contact {
     }
 }
 
+/// What an answer from its address says about the incarnation `id`.
+pub(super) fn status_of(id: Incarnation, polled: Option<&Report>, me: Incarnation) -> PeerStatus {
+    let Some(report) = polled else { return PeerStatus::Unreachable };
+    match report.release {
+        _ if report.incarnation == id.0 && report.has_workers => PeerStatus::Alive,
+        _ if report.incarnation == id.0 => PeerStatus::CutOff,
+        Some(release) if release.incarnation == id.0 => {
+            PeerStatus::Released { to_us: [me.0, ANYBODY].contains(&release.successor) }
+        }
+        _ => PeerStatus::Replaced,
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Contacts {
-    /// Has the same keys as `polls`.
     pub(super) all: BTreeMap<Incarnation, Contact>,
-    polls: StreamMap<Incarnation, BoxStream<'static, Result<Report, Status>>>,
 }
 
 impl Contacts {
-    /// Polls these frontends, and those whose failures still count.
-    pub(super) fn keep(
-        &mut self,
-        wanted: &[Active],
-        shared: &Arc<Shared>,
-        now: Duration,
-        election: impl Fn() -> Election,
-    ) {
+    /// Keeps these frontends, and those whose failures still count. `deposed_at` is for [`Election::new`].
+    pub(super) fn keep(&mut self, wanted: &[Active], deposed_at: Option<Duration>, now: Duration) {
         let is_wanted = |id: &Incarnation| wanted.iter().any(|active| active.incarnation == *id);
-        for (id, _) in
-            self.all.extract_if(.., |id, contact| !is_wanted(id) && !contact.has_failed_lately(now))
-        {
-            self.polls.remove(&id);
-        }
+        self.all.retain(|id, contact| is_wanted(id) || contact.has_failed_lately(now));
         for active in wanted {
-            self.all.entry(active.incarnation).or_insert_with(|| {
-                self.polls.insert(active.incarnation, watcher::polls(shared.clone(), active.address.clone()));
-                let (active, election) = (active.clone(), election());
-                Contact {
-                    active,
-                    election,
-                    report: None,
-                    failure: None,
-                    suspicion: None,
-                    is_gone: false,
-                    failures: 0,
-                    trusted_from: Duration::ZERO,
-                }
+            self.all.entry(active.incarnation).or_insert_with(|| Contact {
+                active: active.clone(),
+                election: Election::new(deposed_at, now),
+                report: None,
+                failure: None,
+                suspicion: None,
+                is_gone: false,
+                failures: 0,
+                trusted_from: Duration::ZERO,
             });
         }
     }
@@ -100,22 +93,17 @@ impl Contacts {
         self.all.values().any(|contact| contact.suspicion.is_none() && contact.report.is_some())
     }
 
-    /// The outcome of the next poll. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Option<(Incarnation, Result<Report, Status>)> {
-        self.polls.next().await
-    }
-
     /// Returns whether the poll has brought news.
-    pub(super) fn hear(&mut self, id: Incarnation, polled: Option<Report>, now: Duration) -> bool {
+    pub(super) fn hear(
+        &mut self,
+        id: Incarnation,
+        status: PeerStatus,
+        polled: Option<Report>,
+        now: Duration,
+    ) -> bool {
         let Some(contact) = self.all.get_mut(&id) else { return false };
-        let status = match &polled {
-            None => PeerStatus::Unreachable,
-            Some(report) if report.incarnation != id.0 => PeerStatus::Replaced,
-            Some(report) if !report.has_workers => PeerStatus::CutOff,
-            Some(_) => PeerStatus::Alive,
-        };
         contact.election.hear(status, now);
-        contact.is_gone = matches!(status, PeerStatus::Unreachable | PeerStatus::Replaced);
+        contact.is_gone = !matches!(status, PeerStatus::Alive | PeerStatus::CutOff);
         let Some(report) = polled.filter(|report| report.incarnation == id.0) else { return true };
         // A repeated report comes without its placement.
         let is_news = contact.report.as_ref().is_none_or(|last| last.version != report.version);
@@ -158,14 +146,12 @@ mod tests {
     use tercet_proto::frontends::TenureReport;
 
     use super::*;
-    use crate::Config;
 
     /// When the first of three frontends counts as failed, if `silent` of them stop answering.
     fn first_failure(silent: u64) -> Duration {
-        let (shared, _) = Shared::new(Arc::new(Config::new(Vec::new())));
         let all = [0, 1, 2].map(|id| Active { incarnation: Incarnation(id), address: String::new() });
         let mut contacts = Contacts::default();
-        contacts.keep(&all, &shared, Duration::ZERO, || Election::new(None, Duration::ZERO));
+        contacts.keep(&all, None, Duration::ZERO);
         let mut times = (0..100).map(|tick| tick * Duration::from_millis(100));
         let has_failure = |now: &Duration| {
             for incarnation in (0..3).filter(|id| now.is_zero() || *id >= silent) {
@@ -175,7 +161,7 @@ mod tests {
                     tenures: vec![TenureReport::default()],
                     ..Report::default()
                 };
-                contacts.hear(Incarnation(incarnation), Some(report), *now);
+                contacts.hear(Incarnation(incarnation), PeerStatus::Alive, Some(report), *now);
             }
             contacts.judge(Workers::default(), *now);
             contacts.all.values().any(|contact| contact.failure.is_some())
@@ -183,8 +169,8 @@ mod tests {
         times.find(has_failure).unwrap()
     }
 
-    #[tokio::test]
-    async fn several_silent_frontends_get_more_time_than_one() {
+    #[test]
+    fn several_silent_frontends_get_more_time_than_one() {
         assert_eq!(first_failure(1), Duration::from_millis(800));
         assert_eq!(first_failure(2), first_failure(1) + SHARED_CAUSE_GRACE);
     }

@@ -31,7 +31,7 @@ use crate::session::gateway::Gateway;
 const FRAME_BYTES_MAX: usize = 2 * OUTPUT_BYTES_MAX;
 
 /// Serves the clients of one standby until its stream ends.
-pub(in crate::standby) fn serve(
+pub(in crate::lifecycle) fn serve(
     gateway: Arc<Gateway>,
     mut batches: Streaming<InputBatch>,
 ) -> impl Stream<Item = OutputBatch> {

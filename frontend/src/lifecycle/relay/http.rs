@@ -22,18 +22,18 @@ use tonic::{Status, Streaming};
 
 use super::courier;
 use super::uplink::Uplink;
+use crate::lifecycle::{Route, Shared};
 use crate::peer::Peer;
 use crate::rest::api::{self, Forwarded};
 use crate::rest::errand::{Courier, Errand};
 use crate::session::failover::HOLD;
-use crate::standby::{Route, Shared};
 
 const PART_BYTES_MAX: usize = 64 * 1024;
 /// How long to wait for a step that normally takes one round trip.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers a request that this frontend has received.
-pub(in crate::standby) async fn serve(shared: Arc<Shared>, request: Request) -> Response {
+pub(in crate::lifecycle) async fn serve(shared: Arc<Shared>, request: Request) -> Response {
     let is_metrics = request.uri().path() == "/metrics";
     let is_about_process = is_metrics || request.uri().path() == "/healthz";
     let Some(own) = is_about_process.then(|| shared.own.borrow().clone()).flatten() else {
@@ -58,7 +58,7 @@ pub(in crate::standby) async fn serve(shared: Arc<Shared>, request: Request) -> 
 
 /// Answers a request that a standby has received. If this frontend has left service meanwhile, it
 /// passes the request on in turn.
-pub(in crate::standby) async fn serve_forwarded(
+pub(in crate::lifecycle) async fn serve_forwarded(
     shared: &Arc<Shared>,
     mut parts: Streaming<HttpPart>,
 ) -> Result<impl Stream<Item = HttpPart> + Send + use<>, Status> {

@@ -1,4 +1,4 @@
-//! When a standby claims the cluster. Pure: news and the time go in, a reason comes out.
+//! When another frontend counts as failed. Pure: news and the time go in, a reason comes out.
 //!
 //! A needless claim is safe, but costs clients a pause and some UNCERTAIN answers.
 
@@ -49,6 +49,8 @@ pub(super) struct Workers {
     pub(super) hear_active: bool,
     /// A majority knows no other frontend than this one.
     pub(super) know_only_us: bool,
+    /// Some worker knew another one when it was last heard.
+    pub(super) know_another: bool,
 }
 
 /// One standby's view of one active incarnation.
@@ -120,8 +122,14 @@ impl Election {
 mod tests {
     use super::*;
 
-    const USUAL: Workers =
-        Workers { count: 3, are_alive: true, are_slow: false, hear_active: true, know_only_us: false };
+    const USUAL: Workers = Workers {
+        count: 3,
+        are_alive: true,
+        are_slow: false,
+        hear_active: true,
+        know_only_us: false,
+        know_another: true,
+    };
 
     const DEPOSED: Option<Duration> = Some(ms(0));
 

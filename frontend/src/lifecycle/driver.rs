@@ -1,0 +1,488 @@
+//! The one task of the life cycle: it gathers what has happened, asks the pure parts, and does as they say.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::{FutureExt, StreamExt};
+use metrics_exporter_prometheus::PrometheusHandle;
+use tercet_common::ring_config::Active;
+use tercet_common::shards::Tenure;
+use tercet_common::shards::plan::Stage;
+use tercet_common::{Database, Epoch, Incarnation, RingConfig, metrics};
+use tercet_proto::frontends::{Claim, Inheritance, Placement, Release, Report};
+use tokio::sync::mpsc;
+use tokio::time::{MissedTickBehavior, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::clients::{Clients, Facts, Way};
+use super::contacts::{self, ANYBODY};
+use super::election::{PeerStatus, SILENCE, Workers};
+use super::gateways::Instance;
+use super::peers::{Peers, Upstream, polls};
+use super::reconciler::{self, Action, Peer, Reconciler, Situation, period};
+use super::tenure::Held;
+use super::{REPORTS_MAX, RETRY, Route, Shared, TICK, draw_incarnation, or_never, wire};
+use crate::membership::MembershipHandle;
+
+/// A frontend that has not polled for this long is forgotten.
+const CALLER_TIMEOUT: Duration = Duration::from_secs(1);
+/// If no frontend of several shards has offered its parameters by then, all have just started.
+const INHERITANCE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the previous leader is sent the news that it has been replaced.
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(crate) struct Driver {
+    pub(super) shared: Arc<Shared>,
+    pub(super) membership: Arc<MembershipHandle>,
+    prometheus: Option<PrometheusHandle>,
+    pub(super) origin: Instant,
+    pub(super) me: Incarnation,
+    pub(super) is_stopping: bool,
+    pub(super) ring: Option<Arc<RingConfig>>,
+    /// The newest leader that the workers or another frontend have told of.
+    pub(super) claim: Option<Claim>,
+    pub(super) workers: Workers,
+    pub(super) peers: Peers,
+    upstream: Option<Upstream>,
+    pub(super) reconciler: Reconciler,
+    clients: Clients,
+    pub(super) instance: Instance,
+    /// All run under `instance`.
+    pub(super) held: BTreeMap<Tenure, Held>,
+    proposal: Option<(Box<RingConfig>, BoxFuture<'static, ()>)>,
+    /// This frontend's own while it leads. Otherwise the last one of any leader of several shards.
+    pub(super) placement: Placement,
+    /// The last hand-over, and the name of the standby that was chosen for it.
+    pub(super) release: Option<(Release, String)>,
+    /// For the next instance that opens.
+    pub(super) inheritance: Option<Inheritance>,
+    pub(super) setting_tried_at: Option<Instant>,
+}
+
+impl Driver {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        membership: Arc<MembershipHandle>,
+        prometheus: Option<PrometheusHandle>,
+    ) -> Self {
+        let me = draw_incarnation();
+        let instance = Instance::new(false, me, &shared, &membership, prometheus.clone());
+        shared.route.send_replace(Route::Loading(instance.gateways.clone()));
+        metrics::FRONTEND_TAKEOVERS.counter(&[]).increment(0);
+        Self {
+            shared,
+            membership,
+            prometheus,
+            origin: Instant::now(),
+            me,
+            is_stopping: false,
+            ring: None,
+            claim: None,
+            workers: Workers::default(),
+            peers: Peers::default(),
+            upstream: None,
+            reconciler: Reconciler::default(),
+            clients: Clients::default(),
+            instance,
+            held: BTreeMap::new(),
+            proposal: None,
+            placement: Placement::default(),
+            release: None,
+            inheritance: None,
+            setting_tried_at: None,
+        }
+    }
+
+    /// Runs until `listeners` has ended, which it does some time after `shutdown`.
+    pub(crate) async fn run(
+        &mut self,
+        mut calls: mpsc::Receiver<Report>,
+        shutdown: CancellationToken,
+        listeners: impl Future,
+    ) {
+        let (mut listeners, mut ring) = (pin!(listeners), self.membership.ring());
+        let mut tick = tokio::time::interval(TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let gateway = self.instance.gateways.resp.clone();
+            tokio::select! {
+                _ = &mut listeners => return,
+                () = shutdown.cancelled(), if !self.is_stopping => self.is_stopping = true,
+                _ = tick.tick() => self.tick(),
+                Ok(()) = ring.changed() => {}
+                () = self.shared.changed.notified() => {}
+                () = or_never(self.proposal.as_mut().map(|(_, decided)| decided)) => self.proposal = None,
+                () = or_never(self.upstream.as_mut().map(Upstream::changed)) => {}
+                order = gateway.reshardings.next() => self.take_order(order),
+                name = gateway.failover.ordered() => self.reconciler.order_successor(name),
+                Some(report) = calls.recv() => if !self.hear_call(report) { continue },
+                Some((id, polled)) = self.peers.polls.next() => if !self.hear_answer(id, polled.ok()) { continue },
+            }
+            self.ring = ring.borrow_and_update().clone();
+            self.step();
+        }
+    }
+
+    /// Ends the tenures, and waits for their last operations.
+    pub(crate) async fn stop(self) {
+        if let Some(leader) =
+            self.claim.as_ref().filter(|_| !self.is_named()).map(|claim| claim.address.clone())
+        {
+            // One last report, so that the leader does not count on this frontend.
+            let _ = timeout(TICK, polls(self.shared.clone(), leader).next()).await;
+        }
+        let Self { shared, held, instance, .. } = self;
+        join_all(held.values().map(|held| held.cluster.finish_archive())).await;
+        drop(held);
+        instance.retire(shared.clone()).await;
+        shared.ending.close();
+        shared.ending.wait().await;
+    }
+
+    pub(super) fn is_named(&self) -> bool {
+        self.claim.as_ref().is_some_and(|claim| claim.incarnation == self.me.0)
+    }
+
+    pub(super) fn leader(&self) -> Option<Active> {
+        self.claim.as_ref().map(|claim| Active {
+            incarnation: Incarnation(claim.incarnation),
+            address: claim.address.clone(),
+        })
+    }
+
+    pub(super) fn is_sharded(&self) -> bool {
+        self.instance.shards().is_some()
+    }
+
+    pub(super) fn running(&self) -> impl Iterator<Item = &Held> {
+        self.held.values().filter(|held| held.stage() != Stage::Released)
+    }
+
+    fn tick(&mut self) {
+        let gateway = &self.instance.gateways.resp;
+        self.held.values_mut().for_each(|held| held.check(gateway, self.workers));
+        gateway
+            .admission
+            .set_debt(self.running().map(|held| held.cluster.checkpoint_debt()).fold(0.0, f64::max));
+        if self.running().any(|held| held.cluster.take_epoch_refusal()) {
+            self.membership.membership().reread();
+        }
+        self.shared.commands.pulse();
+    }
+
+    /// Takes the report of a frontend that polls this one. Returns whether it is news.
+    fn hear_call(&mut self, report: Report) -> bool {
+        let mut is_news = self.learn(report.claim.clone());
+        if let Some((release, _)) = self.release.as_mut().filter(|(_, name)| *name == report.name) {
+            // A standby may have been chosen under its previous incarnation.
+            release.successor = if report.is_stopping { ANYBODY } else { report.incarnation };
+        }
+        let callers = &self.peers.callers;
+        if self.is_named()
+            && report.incarnation != self.me.0
+            && (callers.len() < REPORTS_MAX || callers.contains_key(&report.name))
+        {
+            is_news |= callers.get(&report.name).is_none_or(|(_, last)| last.version != report.version);
+            self.peers.callers.insert(report.name.clone(), (self.origin.elapsed(), report));
+        }
+        is_news
+    }
+
+    /// Takes the outcome of a poll. Returns whether it is news.
+    fn hear_answer(&mut self, id: Incarnation, polled: Option<Report>) -> bool {
+        let status = contacts::status_of(id, polled.as_ref(), self.me);
+        if let Some(report) = polled.as_ref().filter(|_| status != PeerStatus::Replaced) {
+            if let Some(upstream) = self.upstream.as_mut().filter(|it| it.tenure.0.incarnation == id) {
+                upstream.hear(report, &self.shared.config);
+            }
+            let is_leader = self.claim.as_ref().is_some_and(|claim| claim.incarnation == id.0);
+            if report.inheritance.is_some() && (is_leader || self.inheritance.is_none()) {
+                self.inheritance.clone_from(&report.inheritance);
+            }
+        }
+        self.learn(polled.as_ref().and_then(|report| report.claim.clone()))
+            | self.peers.contacts.hear(id, status, polled, self.origin.elapsed())
+    }
+
+    /// Returns whether the claim is news.
+    fn learn(&mut self, claim: Option<Claim>) -> bool {
+        let Some(claim) =
+            claim.filter(|claim| self.claim.as_ref().is_none_or(|known| known.epoch < claim.epoch))
+        else {
+            return false;
+        };
+        let incarnation = claim.incarnation;
+        let Some(previous) = self.claim.replace(claim).filter(|known| known.incarnation != incarnation)
+        else {
+            return true;
+        };
+        self.clients.wait_longer();
+        if previous.incarnation == self.me.0 {
+            tracing::info!("another frontend has taken over");
+            self.peers = Peers { deposed_at: Some(self.origin.elapsed()), ..Peers::default() };
+        } else if self.is_named() && !self.workers.know_only_us {
+            self.peers.deposed_at = None;
+            // A frontend that has lost the workers can learn of its successor in no other way.
+            let told =
+                polls(self.shared.clone(), previous.address).any(|polled| std::future::ready(polled.is_ok()));
+            tokio::spawn(
+                self.shared.closing.clone().run_until_cancelled_owned(timeout(NOTIFY_TIMEOUT, told)),
+            );
+        }
+        true
+    }
+
+    fn step(&mut self) {
+        let now = self.origin.elapsed();
+        self.held.values_mut().for_each(Held::refresh);
+        self.workers = self.survey_workers();
+        if let Some(ring) = self.ring.clone() {
+            let claim = |leader: &Active| Claim {
+                epoch: ring.epoch.0,
+                incarnation: leader.incarnation.0,
+                address: leader.address.clone(),
+            };
+            self.learn(ring.leader().map(claim));
+            // Only the leader moves shards, so it need not fear taking turns with another frontend.
+            let hear_active = self.workers.hear_active && !self.is_named();
+            self.peers.contacts.judge(Workers { hear_active, ..self.workers }, now);
+            while self.reconcile(&ring, now) {}
+            self.place(&ring);
+        }
+        self.serve_clients(now);
+        self.publish();
+        self.follow_setting();
+    }
+
+    fn situation<'a>(&self, ring: &'a RingConfig, now: Duration) -> Situation<'a> {
+        let decode = |report: &Report| wire::decode(report, ring.epoch);
+        let active = |report: &Report| Active {
+            incarnation: Incarnation(report.incarnation),
+            address: report.address.clone(),
+        };
+        let contacts = self.peers.contacts.all.values().map(|contact| Peer {
+            active: contact.active.clone(),
+            report: contact.report.as_ref().map(decode),
+            failure: contact.failure,
+            is_trusted: now >= contact.trusted_from,
+        });
+        let callers = self.peers.unwatched().map(|report| Peer {
+            active: active(report),
+            report: Some(decode(report)),
+            failure: None,
+            is_trusted: !ring.is_sharded(),
+        });
+        let held = self.held.values().map(|held| reconciler::Held {
+            shard: held.shard.clone(),
+            is_stuck: held.watchdog.is_stuck(),
+            database: held.coordinator.numbering().stored(Database::ZERO),
+        });
+        let own = self.report();
+        Situation {
+            now,
+            ring,
+            leader: self.leader(),
+            me: active(&own),
+            own: decode(&own),
+            held: held.collect(),
+            peers: contacts.chain(callers).collect(),
+            listed: self.successors().filter_map(wire::active).collect(),
+            workers_hear_leader: self.workers.hear_active,
+            setting: self.shared.config.shards,
+        }
+    }
+
+    /// The other frontends that are ready.
+    fn successors(&self) -> impl Iterator<Item = &Report> {
+        self.others().filter(|other| wire::is_ready(other))
+    }
+
+    /// Carries one round of actions out. Returns whether another one is due.
+    fn reconcile(&mut self, ring: &Arc<RingConfig>, now: Duration) -> bool {
+        if self.held.is_empty() && ring.is_sharded() != self.is_sharded() {
+            self.replace_instance();
+        }
+        let actions = self.reconciler.next(&self.situation(ring, now));
+        let (goes_on, mut open) = (actions.iter().any(Action::changes_situation), self.proposal.take());
+        for action in actions {
+            match action {
+                Action::Begin(shard) => {
+                    let held = Held::begin(
+                        shard,
+                        ring.clone(),
+                        &self.instance,
+                        self.membership.clone(),
+                        self.shared.clone(),
+                    );
+                    self.held.insert(held.shard.tenure(), held);
+                }
+                Action::End(tenure, ending) => {
+                    _ = self.held.get(&tenure).map(|held| held.ending.send_replace(Some(ending)))
+                }
+                Action::Drop(tenure) => drop(self.held.remove(&tenure)),
+                Action::Renew { successor } => self.renew(successor),
+                Action::Watch(mut wanted) => {
+                    // A frontend gets one of several shards only once the leader can reach it.
+                    let callers = self.peers.callers.values().filter(|_| ring.is_sharded());
+                    wanted.extend(callers.filter_map(|(_, report)| wire::active(report)));
+                    self.peers.watch(&wanted, &self.shared, now);
+                }
+                // An open proposal may take as long as the disks need.
+                Action::Propose(next, reason) => {
+                    self.proposal = open
+                        .take_if(|(open, _)| *open == next)
+                        .or_else(|| Some((next.clone(), self.propose(*next, reason))))
+                }
+                Action::Reread => self.membership.membership().reread(),
+                Action::GiveUp => tracing::warn!(
+                    "the number of shards stays as it is, because not all logs were closed in time"
+                ),
+            }
+        }
+        goes_on
+    }
+
+    /// The ring shows the outcome.
+    fn propose(&self, next: RingConfig, reason: &'static str) -> BoxFuture<'static, ()> {
+        if let Err(error) = Active::new(self.me, self.address()) {
+            tracing::error!(%error, "the setting `advertise` cannot be used");
+            return std::future::pending().boxed();
+        }
+        tracing::info!(reason, number = next.epoch.0, shards = next.shards.len(), "placing the shards");
+        let register = self.membership.membership();
+        Box::pin(async move {
+            if register.compare_and_swap(Epoch(next.epoch.0 - 1), next).await.is_err() {
+                sleep(RETRY).await;
+            }
+        })
+    }
+
+    fn renew(&mut self, successor: Option<Incarnation>) {
+        let old = std::mem::replace(&mut self.me, draw_incarnation());
+        self.release = successor.map(|successor| {
+            let own = self.report();
+            let chosen = self.peers.alive().find(|other| other.incarnation == successor.0).unwrap_or(&own);
+            tracing::info!(successor = chosen.name, "handing over");
+            (Release { incarnation: old.0, successor: chosen.incarnation }, chosen.name.clone())
+        });
+        self.peers.callers.clear();
+        self.placement = Placement::default();
+        self.replace_instance();
+    }
+
+    /// Sends the clients on from the present gateways, which must have no tenure.
+    fn replace_instance(&mut self) {
+        assert!(self.held.is_empty());
+        if self.instance.is_open {
+            let listeners = self.instance.gateways.listeners() as u64;
+            self.inheritance =
+                Some(Inheritance { listeners, ..self.instance.inheritance(self.resp_address()) });
+        }
+        let resharded = self.ring.as_ref().filter(|ring| ring.resharding.is_some());
+        // This incarnation may have had the only shard before the split.
+        let writer = resharded.map_or(self.me, |_| draw_incarnation());
+        let fresh = Instance::new(
+            resharded.is_some_and(|ring| ring.is_sharded()),
+            writer,
+            &self.shared,
+            &self.membership,
+            self.prometheus.clone(),
+        );
+        let old = std::mem::replace(&mut self.instance, fresh);
+        self.clients.way = Way::Wait;
+        self.shared.route.send_replace(Route::Wait);
+        old.gateways.leave();
+        self.shared.ending.spawn(old.retire(self.shared.clone()));
+    }
+
+    fn serve_clients(&mut self, now: Duration) {
+        let relayed = self
+            .leader()
+            .zip(self.ring.as_deref().map(period))
+            .filter(|_| !self.is_named() && !self.is_sharded());
+        if self.upstream.as_ref().map(|upstream| &upstream.tenure) != relayed.as_ref() {
+            self.upstream = relayed.map(Upstream::new);
+        }
+        let uplink = self.upstream.as_ref().and_then(Upstream::uplink).cloned();
+        if uplink.is_some() && self.clients.way == Way::Loading {
+            self.replace_instance();
+        }
+        self.ring.iter().for_each(|ring| self.update_map(ring));
+        let facts = self.facts(uplink.is_some());
+        let can_inherit = self.inheritance.is_some() || self.instance.began.elapsed() >= INHERITANCE_TIMEOUT;
+        if !self.instance.is_open && if facts.is_sharded { can_inherit } else { facts.is_open } {
+            self.instance.open(self.inheritance.take(), self.resp_address());
+        }
+        let (verdict, gateways) = (self.clients.next(facts, now), self.instance.gateways.clone());
+        let is_shared = facts.is_sharded || self.clients.knows_another || self.workers.know_another;
+        gateways.resp.freshness.is_shared.store(is_shared, Ordering::Relaxed);
+        if verdict.is_catching_up {
+            self.membership.membership().reread();
+        } else {
+            self.peers.callers.retain(|_, (heard_at, _)| now < *heard_at + CALLER_TIMEOUT);
+            gateways
+                .resp
+                .failover
+                .trust_until(self.clients.knows_another.then(|| self.origin + now + SILENCE));
+        }
+        self.route(match verdict.way {
+            Way::Local => Route::Local(gateways.clone()),
+            Way::Loading => Route::Loading(gateways.clone()),
+            Way::Relay | Way::Wait => uplink.map_or(Route::Wait, Route::Relay),
+        });
+        if self.shared.is_cut_off.send_if_modified(|was| std::mem::replace(was, verdict.is_cut_off) != *was) {
+            match verdict.is_cut_off {
+                true => tracing::warn!("this frontend is cut off, and sends its clients away"),
+                false => tracing::info!("this frontend takes clients again"),
+            }
+        }
+        if verdict.closes {
+            self.shared.closing.cancel();
+            gateways.close();
+        }
+    }
+
+    fn facts(&self, has_uplink: bool) -> Facts {
+        let (gateway, is_sharded) = (&self.instance.gateways.resp, self.is_sharded());
+        let only = self.held.get(&Tenure::ONLY).map(Held::stage);
+        let leader = self.leader().and_then(|leader| self.peers.contacts.all.get(&leader.incarnation));
+        let follows = !is_sharded && leader.is_some_and(|leader| leader.failure.is_none());
+        Facts {
+            is_sharded,
+            is_leader: self.is_named(),
+            is_open: only == Some(Stage::Serving) || is_sharded && gateway.users.is_loaded(),
+            has_uplink,
+            is_held_up: only > Some(Stage::Serving) || self.workers.are_slow,
+            has_company: self.peers.contacts.has_company() || self.peers.unwatched().next().is_some(),
+            reaches_workers: self.running().any(|held| held.is_linking() || held.cluster.reaches_a_worker()),
+            is_stopping: self.is_stopping,
+            has_successor: !self.shared.closing.is_cancelled()
+                && (follows || self.successors().next().is_some()),
+            has_handed_over: self.held.is_empty()
+                && self.instance.shards().is_none_or(|shards| shards.map().is_served()),
+            has_clients: !gateway.clients.is_empty(),
+        }
+    }
+
+    /// The route changes to [`Route::Wait`] with every new instance, so equal kinds have equal gateways.
+    fn route(&self, route: Route) {
+        match (&*self.shared.route.borrow(), &route) {
+            (Route::Relay(old), Route::Relay(new)) if Arc::ptr_eq(old, new) => return,
+            (_, Route::Relay(_)) => tracing::info!("this frontend is a standby"),
+            (old, new) if std::mem::discriminant(old) == std::mem::discriminant(new) => return,
+            (_, Route::Loading(_)) if !self.is_stopping => {
+                tracing::warn!("no active frontend can be reached")
+            }
+            (_, Route::Local(_)) if !self.is_sharded() => {
+                metrics::FRONTEND_TAKEOVERS.counter(&[]).increment(1);
+                tracing::info!(incarnation = format!("{:016x}", self.me.0), "this frontend is active");
+            }
+            _ => {}
+        }
+        self.shared.route.send_replace(route);
+    }
+}

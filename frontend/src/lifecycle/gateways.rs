@@ -1,0 +1,241 @@
+//! The gateways of a frontend. Those of the only shard last for one tenure, so that nothing which they have
+//! cached outlives a time in which another frontend was active. Those of several shards last until a merge.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt;
+use metrics_exporter_prometheus::PrometheusHandle;
+use tercet_common::shards::Shard;
+use tercet_common::{Incarnation, RingConfig};
+use tercet_proto::frontends::Inheritance;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+
+use super::clients::WAIT_MAX;
+use super::{RETRY, Shared, draw_incarnation};
+use crate::coordinator::cluster::{Cluster, ClusterEngine};
+use crate::coordinator::databases::numbering::CurrentNumbering;
+use crate::coordinator::shards::{Router, ShardMap, Shards};
+use crate::coordinator::{Coordinator, eviction};
+use crate::hub::Hub;
+use crate::membership::MembershipHandle;
+use crate::resp;
+use crate::rest::api::Api;
+use crate::runner::{Failure, reaper};
+use crate::session::command::server::{announce_switch, changed_parameters, restore_parameter};
+use crate::session::command::table::TABLE;
+use crate::session::gateway::Gateway;
+use crate::session::neighbours;
+
+const SETTLE_POLL: Duration = Duration::from_millis(1);
+/// How long commands wait for the subscribers of the previous frontend.
+const LISTENERS_TIMEOUT: Duration = Duration::from_millis(200);
+/// More client ids than the previous frontend can have given out since its last report.
+const CLIENT_ID_GAP: u64 = 1_000_000;
+
+/// The two gateways over one coordinator.
+pub(super) struct Gateways {
+    pub(super) resp: Arc<Gateway>,
+    pub(super) rest: Api,
+    /// HTTP requests without an answer. Once it is closed, no more may begin.
+    pub(super) requests: TaskTracker,
+    /// Ends event streams and background work.
+    ended: CancellationToken,
+}
+
+impl Gateways {
+    pub(super) fn new(resp: Arc<Gateway>, prometheus: Option<PrometheusHandle>) -> Arc<Self> {
+        let ended = CancellationToken::new();
+        tokio::spawn(ended.clone().run_until_cancelled_owned(resp::server::sample(resp.clone())));
+        let rest = Api::start(resp.clone(), prometheus, ended.clone());
+        Arc::new(Self { resp, rest, requests: TaskTracker::new(), ended })
+    }
+
+    /// Runs background work until the gateways leave or close.
+    fn spawn(&self, work: impl Future<Output: Send> + Send + 'static) {
+        tokio::spawn(self.ended.clone().run_until_cancelled_owned(Box::pin(work)));
+    }
+
+    /// Arriving sessions name their users. If those are damaged, clients are told so.
+    pub(super) fn load_users(&self) -> impl Future<Output = ()> + use<> {
+        let users = self.resp.users.clone();
+        async move {
+            while let Err(Failure::Op(_)) = users.load().await {
+                sleep(RETRY).await;
+            }
+        }
+    }
+
+    /// Starts nothing new, and waits a bounded time for what has been started. Returns whether that has ended.
+    pub(super) async fn settle(&self) -> bool {
+        let (clients, limit) = (&self.resp.clients, resp::server::drain_timeout(&self.resp.config));
+        // HTTP goes first, so that Redis clients do not wait for a slow upload.
+        self.requests.close();
+        let _ = timeout(limit, self.requests.wait()).await;
+        self.resp.failover.begin_leaving();
+        clients.wake_all();
+        let settled = async {
+            while !clients.all().iter().all(|client| client.is_settled.load(Ordering::Acquire)) {
+                sleep(SETTLE_POLL).await;
+            }
+        };
+        timeout(limit, settled).await.is_ok()
+    }
+
+    /// Sends the connections on to the next route.
+    pub(super) fn leave(&self) {
+        self.requests.close();
+        self.resp.failover.trust_until(None);
+        self.resp.failover.leave();
+        self.resp.clients.wake_all();
+        self.ended.cancel();
+    }
+
+    /// Closes each connection once its commands are answered.
+    pub(super) fn close(&self) {
+        self.resp.drain();
+        self.ended.cancel();
+    }
+
+    /// How many subscribers and monitors would follow to the next frontend.
+    pub(super) fn listeners(&self) -> usize {
+        let clients = self.resp.clients.all();
+        let movable = clients.iter().filter(|client| client.peer.ip().is_some());
+        movable
+            .filter(|client| client.is_subscribed() || self.resp.hub().monitors().contains(client.id))
+            .count()
+    }
+
+    pub(super) fn inheritance(&self, resp_address: String) -> Inheritance {
+        Inheritance {
+            last_client_id: self.resp.clients.last_id(),
+            parameters: changed_parameters(&self.resp).collect(),
+            resp_address,
+            master_names: self.resp.failover.master_names(),
+            ..Inheritance::default()
+        }
+    }
+
+    pub(super) fn inherit(&self, inheritance: &Inheritance) {
+        self.resp.clients.skip_ids(inheritance.last_client_id.saturating_add(CLIENT_ID_GAP));
+        self.resp.failover.await_listeners(inheritance.listeners as usize);
+        self.resp.failover.set_last_peer(&inheritance.resp_address);
+        inheritance.master_names.iter().for_each(|name| self.resp.failover.remember_master_name(name));
+        for (name, value) in &inheritance.parameters {
+            restore_parameter(&self.resp, name, value);
+        }
+    }
+}
+
+/// A pair of gateways, and what they run over.
+pub(super) struct Instance {
+    pub(super) gateways: Arc<Gateways>,
+    /// That of the only shard, which answers LOADING until its tenure. With several shards it stays idle.
+    cluster: Arc<Cluster>,
+    /// Whether [`Self::open`] has been called.
+    pub(super) is_open: bool,
+    pub(super) began: Instant,
+    /// Outlasts the gateways' other work, because their last commands may still publish.
+    _neighbours: AbortOnDropHandle<()>,
+}
+
+impl Instance {
+    /// No other instance may have written as `me`.
+    pub(super) fn new(
+        is_sharded: bool,
+        me: Incarnation,
+        shared: &Arc<Shared>,
+        membership: &Arc<MembershipHandle>,
+        prometheus: Option<PrometheusHandle>,
+    ) -> Self {
+        let config = &shared.config;
+        let cluster =
+            Cluster::new(config.clone(), membership.clone(), me, CurrentNumbering::default(), Hub::default());
+        let engine = Arc::new(ClusterEngine(cluster.clone()));
+        let coordinator = match is_sharded {
+            true => {
+                let shards = Shards::new(config.slow_timeout.clamp(WAIT_MAX, 2 * WAIT_MAX));
+                Coordinator::sharded(Router { shards, hub: Hub::default(), idle: engine.into() })
+            }
+            false => Coordinator::new(engine),
+        };
+        let gateway = Arc::new(Gateway::new(config.clone(), coordinator, &TABLE, config.resp_listen.port()));
+        let _neighbours = AbortOnDropHandle::new(tokio::spawn(neighbours::run(gateway.clone())));
+        let gateways = Gateways::new(gateway, prometheus);
+        shared.own.send_replace(Some(gateways.clone()));
+        if is_sharded {
+            let shared = shared.clone();
+            gateways.spawn(gateways.load_users().map(move |()| shared.changed.notify_one()));
+        }
+        Self { gateways, cluster, is_open: false, began: Instant::now(), _neighbours }
+    }
+
+    /// `None` unless it is for several shards.
+    pub(super) fn shards(&self) -> Option<&Arc<Shards>> {
+        self.gateways.resp.coordinator.shards()
+    }
+
+    /// What a new tenure runs on.
+    pub(super) fn engine_for(
+        &self,
+        shard: &Shard,
+        ring: &RingConfig,
+        membership: &Arc<MembershipHandle>,
+    ) -> (Arc<Cluster>, Coordinator) {
+        let Gateway { config, coordinator, .. } = &*self.gateways.resp;
+        let Some(resharding) = ring.resharding.filter(|_| ring.is_sharded()) else {
+            if ring.resharding.is_some_and(|merge| merge.epoch == ring.epoch) {
+                coordinator.hub().channels().expect_arrivals();
+            }
+            return (self.cluster.clone(), coordinator.clone());
+        };
+        let numbering = CurrentNumbering::of_shard(shard.partitions, resharding);
+        let cluster = Cluster::new(
+            config.clone(),
+            membership.clone(),
+            draw_incarnation(),
+            numbering,
+            coordinator.hub().clone(),
+        );
+        (cluster.clone(), coordinator.for_shard(Arc::new(ClusterEngine(cluster))))
+    }
+
+    /// Takes over what the previous gateways have left, and only then starts eviction: CONFIG SET may have
+    /// raised or lifted `maxmemory`.
+    pub(super) fn open(&mut self, inheritance: Option<Inheritance>, resp_address: String) {
+        let gateway = self.gateways.resp.clone();
+        self.is_open = true;
+        inheritance.iter().for_each(|inheritance| self.gateways.inherit(inheritance));
+        self.gateways.spawn(eviction::run(gateway.coordinator.clone()));
+        self.gateways.spawn(reaper::run(gateway.coordinator.clone()));
+        let Some(inheritance) = inheritance.filter(|_| self.shards().is_none()) else {
+            return gateway.failover.await_listeners(0);
+        };
+        self.cluster.inherit_count(&inheritance.key_counts);
+        tokio::spawn(async move {
+            sleep(LISTENERS_TIMEOUT).await;
+            gateway.failover.await_listeners(0);
+            announce_switch(&gateway, &inheritance.resp_address, &resp_address);
+        });
+    }
+
+    pub(super) fn inheritance(&self, resp_address: String) -> Inheritance {
+        Inheritance { key_counts: self.cluster.count_to_inherit(), ..self.gateways.inheritance(resp_address) }
+    }
+
+    /// Waits until the clients have moved on or closed, and cuts off those that take too long.
+    pub(super) fn retire(self, shared: Arc<Shared>) -> impl Future<Output = ()> {
+        // The map and the coordinators of its shards hold each other.
+        self.shards().inspect(|shards| shards.set(ShardMap::default()));
+        async move {
+            let Gateways { resp, requests, .. } = &*self.gateways;
+            // Their tenure has answered all their operations by then.
+            let limit = resp.config.slow_timeout + resp::server::drain_timeout(&resp.config);
+            shared.linger(limit, || !(resp.clients.is_empty() && requests.is_empty())).await;
+            resp.clients.kill_all();
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Tells this frontend's gateways where the shards and the other frontends are.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tercet_common::shards::Shard;
+use tercet_common::shards::plan::Stage;
+use tercet_common::{Incarnation, RingConfig, metrics};
+use tercet_proto::frontends::Report;
+
+use super::{Driver, wire};
+use crate::coordinator::shards::{Neighbour, Place, ShardMap, Shards};
+use crate::coordinator::status::{FrontendStatus, ShardStatus};
+use crate::peer::Peer;
+
+impl Driver {
+    pub(super) fn update_map(&self, ring: &RingConfig) {
+        let gateway = &self.instance.gateways.resp;
+        self.held.values().for_each(|held| held.cluster.set_shards_here(self.held.len()));
+        gateway.freshness.has_fenced.store(self.held.values().all(|held| held.has_fenced), Ordering::Release);
+        gateway.failover.set_standby(self.claim.is_some() && self.held.is_empty());
+        if ring.resharding.is_some() {
+            gateway.failover.set_resharded();
+        }
+        match self.instance.shards() {
+            Some(shards) => self.route_shards(ring, shards),
+            None if self.held.values().any(|held| held.stage() > Stage::Recovering) => {
+                self.list_frontends(ring, &ShardMap::default())
+            }
+            None => {}
+        }
+    }
+
+    fn route_shards(&self, ring: &RingConfig, shards: &Shards) {
+        let (old, gateway) = (shards.map(), &self.instance.gateways.resp);
+        let meet = |report: &Report| {
+            let (incarnation, resp_address) = (Incarnation(report.incarnation), report.resp_address.clone());
+            let known = old
+                .neighbours
+                .iter()
+                .find(|known| known.incarnation == incarnation && known.resp_address == resp_address);
+            known.cloned().or_else(|| {
+                let peer = Peer::new(&self.shared.config, &wire::active(report)?.address).ok()?;
+                Some(Arc::new(Neighbour { incarnation, resp_address, peer }))
+            })
+        };
+        let neighbours: Vec<_> = self.others().filter_map(meet).collect();
+        let places: Vec<_> =
+            ring.shards.iter().map(|shard| (shard.partitions, self.place_of(shard, &neighbours))).collect();
+        let is_same = neighbours.iter().map(Arc::as_ptr).eq(old.neighbours.iter().map(Arc::as_ptr))
+            && places == old.places
+            && ring.resharding == old.resharding;
+        let arrived =
+            places.iter().filter(|at| matches!(at.1, Place::Here(_)) && !old.places.contains(at)).count()
+                as u64;
+        let new = ShardMap {
+            places,
+            resharding: ring.resharding,
+            neighbours,
+            arrivals: old.arrivals + arrived,
+            ..ShardMap::default()
+        };
+        self.list_frontends(ring, &new);
+        if is_same {
+            return;
+        }
+        let has_other_shards = arrived > 0 || new.own().count() != old.own().count();
+        shards.set(new);
+        if has_other_shards {
+            gateway.coordinator.shards_changed();
+        }
+        metrics::FRONTEND_TAKEOVERS.counter(&[]).increment(arrived);
+        gateway.clients.wake_all();
+    }
+
+    /// The other frontends in the placement.
+    pub(super) fn others(&self) -> impl Iterator<Item = &Report> {
+        self.placement.frontends.iter().filter(|report| report.incarnation != self.me.0)
+    }
+
+    fn place_of(&self, shard: &Shard, neighbours: &[Arc<Neighbour>]) -> Place {
+        if let Some(state) = self.held.get(&shard.tenure()).map(|held| &held.state) {
+            return state
+                .own
+                .clone()
+                .filter(|_| state.stage < Stage::Released)
+                .map_or(Place::Pending, Place::Here);
+        }
+        let id = shard.active.incarnation;
+        let is_served = self.placement.serving.contains(&wire::tenure(shard.tenure()))
+            && self.peers.contacts.all.get(&id).is_none_or(|contact| contact.failure.is_none());
+        neighbours
+            .iter()
+            .find(|other| is_served && other.incarnation == id)
+            .cloned()
+            .map_or(Place::Moving, Place::There)
+    }
+
+    /// In the order of their first shards, and the standbys last.
+    fn list_frontends(&self, ring: &RingConfig, map: &ShardMap) {
+        let status = |report: &Report| {
+            let is_its = |shard: &Shard| shard.active.incarnation.0 == report.incarnation;
+            let shards = ring.shards.iter().zip(&map.places).filter(|(shard, _)| is_its(shard)).map(
+                |(_, (range, place))| {
+                    let (first_slot, last_slot) = range.slots().into_inner();
+                    ShardStatus {
+                        first_slot,
+                        last_slot,
+                        served: matches!(place, Place::Here(_) | Place::There(_)),
+                    }
+                },
+            );
+            FrontendStatus {
+                name: report.name.clone(),
+                address: report.resp_address.clone(),
+                sentinel_port: report.sentinel_port.try_into().ok().filter(|port| *port != 0),
+                incarnation: format!("{:016x}", report.incarnation),
+                active: ring.shards.iter().any(is_its),
+                ready: wire::is_ready(report),
+                version: Some(report.program_version.clone()).filter(|version| !version.is_empty()),
+                shards: shards.collect(),
+            }
+        };
+        let (own, failover) = (self.report(), &self.instance.gateways.resp.failover);
+        let mut frontends: Vec<_> = self.others().chain([&own]).map(status).collect();
+        frontends.sort_by_cached_key(|it| {
+            (!it.active, it.shards.first().map(|shard| shard.first_slot), it.name.clone())
+        });
+        metrics::STANDBYS.gauge(&[]).set(frontends.iter().filter(|it| it.ready && !it.active).count() as f64);
+        failover.set_own_name(own.name);
+        failover.set_frontends(frontends);
+    }
+}

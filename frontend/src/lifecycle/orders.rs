@@ -1,0 +1,71 @@
+//! Orders for a number of shards: from an operator, or from the setting `shards`.
+
+use std::time::{Duration, Instant};
+
+use tercet_common::message::KNOWS_SHARDS;
+
+use super::reconciler::CLOSE_TIMEOUT;
+use super::{Driver, wire};
+use crate::session::resharding::Order;
+
+/// The pause between two attempts to follow the setting. One that fails may have held clients up.
+const SETTING_RETRY: Duration = Duration::from_secs(300);
+
+impl Driver {
+    /// Orders the number of shards that the setting asks for, if that has changed.
+    pub(super) fn follow_setting(&mut self) {
+        let gateway = &self.instance.gateways.resp;
+        let (Some(count), Some(ring)) = (self.shared.config.shards, &self.ring) else {
+            return;
+        };
+        let is_met = ring.shards.len() == usize::from(count)
+            || ring.resharding.is_some_and(|last| last.setting == count);
+        if is_met
+            || !self.is_named()
+            || !self.instance.is_open
+            || self.setting_tried_at.is_some_and(|at| at.elapsed() < SETTING_RETRY)
+            || !gateway.coordinator.status().ready
+        {
+            return;
+        }
+        self.setting_tried_at = Some(Instant::now());
+        let gateway = gateway.clone();
+        tokio::spawn(async move {
+            if let Err(reason) = gateway.reshard(count.into()).await {
+                tracing::error!(reason, "the setting `shards` cannot be followed; will try again");
+            }
+        });
+    }
+
+    /// Refuses while a part of the cluster is of a release without shards.
+    fn check_releases(&self) -> Result<(), String> {
+        let workers = self.membership.members_now().workers.into_iter();
+        let workers = workers
+            .filter(|worker| worker.seen.as_ref().is_some_and(|seen| seen.report.features < KNOWS_SHARDS));
+        let frontends = self.peers.callers.values().filter(|(_, report)| wire::active(report).is_none());
+        let old: Vec<_> = workers
+            .map(|worker| worker.id.to_string())
+            .chain(frontends.map(|(_, report)| report.name.clone()))
+            .collect();
+        if old.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("shards need a newer release on {}", old.join(", ")))
+        }
+    }
+
+    pub(super) fn take_order(&mut self, Order { count, taken }: Order) {
+        // Its sender may have stopped waiting.
+        let _ = taken.send(self.order_shards(count));
+    }
+
+    fn order_shards(&mut self, count: usize) -> Result<(), String> {
+        let ring =
+            self.ring.as_ref().filter(|_| self.is_named()).ok_or("the leader has just changed; try again")?;
+        if count > 1 && !ring.is_sharded() {
+            self.check_releases()?;
+        }
+        let ordered = self.reconciler.order_shards(count, ring, self.origin.elapsed() + CLOSE_TIMEOUT);
+        if ordered == count { Ok(()) } else { Err(format!("the cluster is changing to {ordered} shards")) }
+    }
+}

@@ -1,0 +1,133 @@
+//! The connections to other frontends: polls in both directions, and a standby's uplink.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt, StreamExt};
+use tercet_common::ring_config::Active;
+use tercet_common::{Epoch, Incarnation};
+use tercet_proto::frontends::{Phase, PollRequest, Report};
+use tokio_stream::StreamMap;
+use tonic::Status;
+
+use super::contacts::Contacts;
+use super::relay::uplink::Uplink;
+use super::{Shared, or_never};
+use crate::Config;
+use crate::peer::{Peer, in_time};
+
+/// The pause after a failed poll, times the failures in a row.
+const RETRY: Duration = Duration::from_millis(10);
+const RETRY_MAX: Duration = Duration::from_millis(200);
+
+#[derive(Default)]
+pub(super) struct Peers {
+    pub(super) contacts: Contacts,
+    /// One for each of the contacts.
+    pub(super) polls: StreamMap<Incarnation, BoxStream<'static, Result<Report, Status>>>,
+    /// Those that poll this frontend while it leads, by name: when each did so last, and what it said.
+    pub(super) callers: BTreeMap<String, (Duration, Report)>,
+    /// When this frontend last ceased to lead.
+    pub(super) deposed_at: Option<Duration>,
+}
+
+impl Peers {
+    pub(super) fn watch(&mut self, wanted: &[Active], shared: &Arc<Shared>, now: Duration) {
+        self.contacts.keep(wanted, self.deposed_at, now);
+        let unwanted = self.polls.keys().filter(|id| !self.contacts.all.contains_key(id));
+        for id in unwanted.copied().collect::<Vec<_>>() {
+            self.polls.remove(&id);
+        }
+        for Active { incarnation, address } in wanted {
+            if !self.polls.contains_key(incarnation) {
+                self.polls.insert(*incarnation, polls(shared.clone(), address.clone()));
+            }
+        }
+    }
+
+    /// The reports of the callers that are not polled in turn.
+    pub(super) fn unwatched(&self) -> impl Iterator<Item = &Report> {
+        let reports = self.callers.values().map(|(_, report)| report);
+        reports.filter(|report| !self.contacts.all.contains_key(&Incarnation(report.incarnation)))
+    }
+
+    /// The reports of all that have not failed.
+    pub(super) fn alive(&self) -> impl Iterator<Item = &Report> {
+        let alive = self.contacts.all.values().filter(|contact| contact.failure.is_none());
+        alive.filter_map(|contact| contact.report.as_ref()).chain(self.unwatched())
+    }
+}
+
+/// A standby's way to one tenure of the only shard.
+pub(super) struct Upstream {
+    /// Its frontend, and the last resharding before it.
+    pub(super) tenure: (Active, Epoch),
+    connecting: Option<BoxFuture<'static, Result<Arc<Uplink>, Status>>>,
+    uplink: Option<Arc<Uplink>>,
+    is_handing_over: bool,
+}
+
+impl Upstream {
+    pub(super) fn new(tenure: (Active, Epoch)) -> Self {
+        Self { tenure, connecting: None, uplink: None, is_handing_over: false }
+    }
+
+    /// The uplink, while it takes clients.
+    pub(super) fn uplink(&self) -> Option<&Arc<Uplink>> {
+        self.uplink.as_ref().filter(|uplink| !self.is_handing_over && !uplink.is_lost())
+    }
+
+    /// Returns when the uplink has come or gone. Cancel-safe.
+    pub(super) async fn changed(&mut self) {
+        tokio::select! {
+            connected = or_never(self.connecting.as_mut()) => (self.connecting, self.uplink) = (None, connected.ok()),
+            () = or_never(self.uplink.as_deref().map(Uplink::lost)) => self.uplink = None,
+        }
+    }
+
+    /// Takes a report of its frontend, which may have a new incarnation after a hand-over.
+    pub(super) fn hear(&mut self, report: &Report, config: &Config) {
+        let (Active { incarnation, address }, keeps_receipts) = (&self.tenure.0, report.keeps_receipts);
+        self.is_handing_over = report.incarnation != incarnation.0 || report.phase() != Phase::Active;
+        self.uplink.iter().for_each(|uplink| uplink.set_keeps_receipts(keeps_receipts));
+        if !self.is_handing_over && self.uplink.is_none() && self.connecting.is_none() {
+            let peer = Peer::new(config, address);
+            self.connecting = Some(async move { Uplink::connect(peer?, keeps_receipts).await }.boxed());
+        }
+    }
+}
+
+/// The tenure has ended. If its frontend has handed over, its last replies may still be on
+/// their way, so the uplink lives until it has released all clients.
+impl Drop for Upstream {
+    fn drop(&mut self) {
+        if let Some(uplink) = self.uplink.as_ref().filter(|_| !self.is_handing_over) {
+            uplink.give_up();
+        }
+    }
+}
+
+/// Exchanges reports with the frontend at `address`, over a connection that carries nothing else.
+pub(super) fn polls(shared: Arc<Shared>, address: String) -> BoxStream<'static, Result<Report, Status>> {
+    let peer = Peer::new(&shared.config, &address);
+    stream::unfold((0, 0u32), move |(known_version, failures)| {
+        let (shared, peer) = (shared.clone(), peer.clone());
+        async move {
+            if failures > 0 {
+                tokio::time::sleep(RETRY.saturating_mul(failures).min(RETRY_MAX)).await;
+            }
+            let request = PollRequest { report: Some(shared.report.borrow().clone()), known_version };
+            let polled = in_time(async {
+                let peer = peer?;
+                Ok(peer.client().poll(peer.request(request)).await?.into_inner())
+            });
+            let polled = polled.await;
+            let next = polled.as_ref().map_or((0, failures.saturating_add(1)), |report| (report.version, 0));
+            Some((polled, next))
+        }
+    })
+    .boxed()
+}

@@ -1,0 +1,194 @@
+//! What a frontend tells the others.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tercet_common::shards::plan::Stage;
+use tercet_common::shards::{Shard, Tenure};
+use tercet_common::{RingConfig, metrics};
+use tercet_proto::frontends::{Inheritance, Phase, Placement, Release, Report};
+
+use super::election::Workers;
+use super::reconciler::Ending;
+use super::tenure::Held;
+use super::{Driver, wire};
+use crate::coordinator::cluster::healing::ShardHealing;
+use crate::membership::beat::Report as Beat;
+use crate::membership::{Health, Standing};
+
+/// While most workers have been at one commit for this long, no frontend can claim or recover.
+const SLOW_COMMIT: Duration = Duration::from_millis(500);
+
+impl Driver {
+    /// Without the parts that only other frontends need.
+    pub(super) fn report(&self) -> Report {
+        let config = &self.shared.config;
+        let phase = match self.held.get(&Tenure::ONLY).map(Held::stage) {
+            None if self.is_sharded() => Phase::Sharded,
+            None => Phase::Standby,
+            Some(Stage::Serving) => Phase::Active,
+            Some(Stage::Recovering) => Phase::Recovering,
+            Some(_) => Phase::Leaving,
+        };
+        let tenures = self.held.iter().map(|(tenure, held)| {
+            let (state, healing) = (&held.state, held.cluster.healing.own.lock());
+            wire::tenure_report(
+                *tenure,
+                state.stage,
+                state.closed_in,
+                healing.as_ref().filter(|_| self.is_sharded()),
+            )
+        });
+        // Workers that answer, but are slow or refuse, would do the same to a successor.
+        let hears = self.running().filter_map(|held| {
+            Some(held.cluster.hears_majority()).filter(|hears| *hears || !held.is_linking())
+        });
+        Report {
+            name: config.name.clone().unwrap_or_else(|| self.address()),
+            address: self.address(),
+            resp_address: self.resp_address(),
+            sentinel_port: config.sentinel_listen.map_or(0, |address| address.port().into()),
+            program_version: config.version.to_owned(),
+            incarnation: self.me.0,
+            phase: phase.into(),
+            workers: self.workers.count,
+            has_workers: hears.max().unwrap_or(self.workers.are_alive),
+            is_stopping: self.is_stopping,
+            claim: self.claim.clone(),
+            tenures: tenures.collect(),
+            ..Report::default()
+        }
+    }
+
+    pub(super) fn publish(&self) {
+        self.membership.set_active(self.is_named());
+        metrics::FRONTEND_ACTIVE.gauge(&[]).set(f64::from(!self.held.is_empty()));
+        let placement = (self.is_named() && self.is_sharded()).then_some(&self.placement);
+        let has_new_placement = self.shared.placement.lock().as_ref() != placement;
+        if has_new_placement {
+            *self.shared.placement.lock() = placement.cloned();
+        }
+        let inheritance = match self.instance.is_open.then(|| self.instance.inheritance(self.resp_address()))
+        {
+            // The rest changes often, and every new report would bring the placement with it.
+            Some(Inheritance { parameters, .. }) if self.is_sharded() => {
+                Some(Inheritance { parameters, ..Inheritance::default() })
+            }
+            own => own.or_else(|| self.inheritance.clone()),
+        };
+        // This tells a standby of 0.3.0 that the only shard has ended, though its incarnation has not.
+        let split = placement.map(|_| Release { incarnation: self.me.0, successor: self.me.0 });
+        let mut report = Report {
+            cluster_id: self.shared.config.cluster_id.clone(),
+            keeps_receipts: self.held.get(&Tenure::ONLY).is_some_and(|held| held.cluster.is_log_up()),
+            release: split.or(self.release.as_ref().map(|(release, _)| *release)),
+            ordered_shards: self.reconciler.ordered_count().unwrap_or(0) as u32,
+            inheritance,
+            ..self.report()
+        };
+        self.shared.report.send_if_modified(|published| {
+            report.version = published.version;
+            let has_changed = has_new_placement || *published != report;
+            *published = Report { version: report.version + u64::from(has_changed), ..report };
+            has_changed
+        });
+    }
+
+    /// Makes the placement if this frontend leads, and otherwise takes the leader's.
+    pub(super) fn place(&mut self, ring: &RingConfig) {
+        let first = ring.shards.first().and_then(|shard| self.held.get(&shard.tenure()));
+        let Some(first) = first.filter(|_| self.is_named()) else {
+            let leader = self.leader().and_then(|leader| self.peers.contacts.all.get(&leader.incarnation));
+            match leader.and_then(|leader| leader.report.as_ref()?.placement.as_ref()) {
+                _ if !ring.is_sharded() => self.placement = Placement::default(),
+                Some(placement) => self.placement.clone_from(placement),
+                None => {}
+            }
+            return;
+        };
+        let own = self.report();
+        let reports: Vec<_> = [&own].into_iter().chain(self.peers.alive()).collect();
+        *first.cluster.healing.others.lock() = healing_of_others(ring, &reports);
+        let stages: Vec<_> = reports.iter().flat_map(|report| wire::stages(report, ring.epoch)).collect();
+        let serving = ring
+            .shards
+            .iter()
+            .map(Shard::tenure)
+            .filter(|tenure| stages.contains(&(*tenure, Stage::Serving)));
+        let with = |wanted| {
+            self.reconciler
+                .endings()
+                .iter()
+                .filter(|(_, ending)| **ending == wanted)
+                .map(|(tenure, _)| wire::tenure(*tenure))
+                .collect()
+        };
+        self.placement = Placement {
+            frontends: reports.iter().map(|report| wire::summary(report, ring.is_sharded())).collect(),
+            serving: serving.map(wire::tenure).collect(),
+            release: with(Ending::Release),
+            close: with(Ending::Close),
+        };
+    }
+
+    pub(super) fn survey_workers(&self) -> Workers {
+        let Some(ring) = &self.ring else { return Workers::default() };
+        let view = self.membership.subscribe().borrow().clone();
+        let alive = view.workers.iter().filter(|worker| {
+            worker.standing == Standing::Member && matches!(worker.health, Health::Alive | Health::Suspect)
+        });
+        let beats: Vec<Beat> = alive.filter_map(|worker| Some(worker.seen.as_ref()?.report)).collect();
+        let staying = ring.members.iter().filter(|member| !member.leaving).count();
+        let majority = |says: fn(&&Beat) -> bool| 2 * beats.iter().filter(says).count() > staying;
+        let slow = SLOW_COMMIT..self.shared.config.slow_timeout;
+        let commits = beats.iter().filter_map(|beat| beat.commit_running);
+        Workers {
+            count: beats.len() as u32,
+            are_slow: 2 * commits.filter(|time| slow.contains(time)).count() > staying,
+            are_alive: majority(|beat| beat.database_commits),
+            // Without a majority's word to the contrary, assume that they do.
+            hear_active: !majority(|beat| !beat.hears_active) && beats.iter().any(|beat| beat.hears_active),
+            know_another: view
+                .workers
+                .iter()
+                .flat_map(|worker| &worker.seen)
+                .any(|seen| !seen.report.has_one_frontend),
+            know_only_us: majority(|beat| beat.has_one_frontend),
+        }
+    }
+
+    /// Where other frontends reach this one. By default, that is where the workers do.
+    pub(super) fn address(&self) -> String {
+        self.shared.config.advertise.clone().unwrap_or_else(|| self.membership.reached_at().to_string())
+    }
+
+    /// Where Redis clients reach this frontend.
+    pub(super) fn resp_address(&self) -> String {
+        let config = &self.shared.config;
+        let host = config.advertise.as_deref().and_then(|address| address.rsplit_once(':'));
+        match (&config.resp_advertise, config.resp_listen, host) {
+            (Some(address), ..) => address.clone(),
+            (None, listen, _) if !listen.ip().is_unspecified() => listen.to_string(),
+            (None, listen, Some((host, _))) => format!("{host}:{}", listen.port()),
+            (None, listen, None) => {
+                SocketAddr::new(self.membership.reached_at().ip(), listen.port()).to_string()
+            }
+        }
+    }
+}
+
+/// A shard that has not reported may have missed a write of any worker.
+fn healing_of_others(ring: &RingConfig, reports: &[&Report]) -> ShardHealing {
+    let mut all = ShardHealing::default();
+    for shard in &ring.shards[1..] {
+        let report = reports.iter().find(|report| report.incarnation == shard.active.incarnation.0);
+        match report.and_then(|report| wire::healing(report, shard.tenure())) {
+            Some(ShardHealing { copied, behind }) => {
+                all.copied.extend(copied);
+                all.behind.extend(behind);
+            }
+            None => all.behind.extend(ring.members.iter().map(|member| member.id.clone())),
+        }
+    }
+    all
+}

@@ -1,0 +1,279 @@
+//! One tenure of one shard at this frontend: it recovers, serves, and ends.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tercet_common::shards::Shard;
+use tercet_common::shards::plan::Stage;
+use tercet_common::{Databases, Partitions, RingConfig};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::election::Workers;
+use super::gateways::{Gateways, Instance};
+use super::reconciler::{CLOSE_TIMEOUT, Ending};
+use super::watchdog::Watchdog;
+use super::{RETRY, Shared};
+use crate::coordinator::cluster::{Cluster, repair};
+use crate::coordinator::shards::OwnShard;
+use crate::coordinator::{Coordinator, sweeper};
+use crate::healing::shell::{HEAD_START, changes};
+use crate::membership::MembershipHandle;
+use crate::resp::server::drain_timeout;
+use crate::session::gateway::Gateway;
+use crate::session::resharding::check_databases;
+
+const CLEANUP_RETRY: Duration = Duration::from_secs(1);
+/// How long the third copies of the last writes may take. A comparison finds those that don't make
+/// it.
+const LAST_COPIES_TIMEOUT: Duration = Duration::from_secs(1);
+/// The links of a shard that has just arrived say nothing for this long. On busy workers it would move for ever.
+const LINKING: Duration = Duration::from_secs(2);
+
+#[derive(Clone)]
+pub(super) struct State {
+    pub(super) stage: Stage,
+    /// Present from [`Stage::Serving`] on.
+    pub(super) own: Option<Arc<OwnShard>>,
+    /// The configuration that the archive names as the last one of a closed log, or 0.
+    pub(super) closed_in: u64,
+}
+
+/// Dropping it ends the tenure.
+pub(super) struct Held {
+    pub(super) shard: Shard,
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) coordinator: Coordinator,
+    /// As of [`Self::refresh`], so that all decisions of one step see the same.
+    pub(super) state: State,
+    states: watch::Receiver<State>,
+    pub(super) ending: watch::Sender<Option<Ending>>,
+    /// It has owned all its partitions, so the workers refuse its predecessors in each.
+    pub(super) has_fenced: bool,
+    pub(super) watchdog: Watchdog,
+    pieces_moved: u64,
+    began: Instant,
+}
+
+impl Held {
+    pub(super) fn begin(
+        shard: Shard,
+        ring: Arc<RingConfig>,
+        instance: &Instance,
+        membership: Arc<MembershipHandle>,
+        shared: Arc<Shared>,
+    ) -> Self {
+        let (cluster, coordinator) = instance.engine_for(&shard, &ring, &membership);
+        let state = State { stage: Stage::Recovering, own: None, closed_in: 0 };
+        let (sender, states) = watch::channel(state.clone());
+        let (ending, endings) = watch::channel(None);
+        let task = Task {
+            cluster: cluster.clone(),
+            coordinator: coordinator.clone(),
+            gateways: instance.gateways.clone(),
+            membership,
+            shared: shared.clone(),
+            states: sender,
+        };
+        shared.ending.spawn(task.run(ring, endings));
+        let (watchdog, began) = (Watchdog::default(), Instant::now());
+        Self {
+            shard,
+            cluster,
+            coordinator,
+            state,
+            states,
+            ending,
+            has_fenced: false,
+            watchdog,
+            pieces_moved: 0,
+            began,
+        }
+    }
+
+    pub(super) fn stage(&self) -> Stage {
+        self.state.stage
+    }
+
+    pub(super) fn refresh(&mut self) {
+        self.state = self.states.borrow().clone();
+    }
+
+    pub(super) fn is_linking(&self) -> bool {
+        self.began.elapsed() < LINKING
+    }
+
+    /// Call it at every tick. Does not return while a core is stuck.
+    pub(super) fn check(&mut self, gateway: &Gateway, workers: Workers) {
+        let (cluster, engine) = (&self.cluster, self.coordinator.engine());
+        cluster.check_cores();
+        self.has_fenced = self.has_fenced || cluster.owns_all();
+        let has_moved = std::mem::replace(&mut self.pieces_moved, engine.pieces_moved()) != self.pieces_moved;
+        let is_awaited = engine.progress.is_awaited() || self.stage() == Stage::Recovering;
+        let is_stalled = self.watchdog.tick(
+            is_awaited,
+            engine.progress.take_success() || has_moved,
+            cluster.config.slow_timeout,
+        );
+        cluster.set_stalled(is_stalled);
+        if is_stalled {
+            let are_well = workers.are_alive && !workers.are_slow && cluster.unavailable_partitions() == 0;
+            self.watchdog.explain(!are_well || gateway.scripting.running.busy(|_| true).is_some());
+        }
+    }
+}
+
+/// Runs a tenure, and outlives its [`Held`] until the last operation has its answer.
+struct Task {
+    cluster: Arc<Cluster>,
+    coordinator: Coordinator,
+    gateways: Arc<Gateways>,
+    membership: Arc<MembershipHandle>,
+    shared: Arc<Shared>,
+    states: watch::Sender<State>,
+}
+
+impl Task {
+    async fn run(self, ring: Arc<RingConfig>, endings: watch::Receiver<Option<Ending>>) {
+        let Self { cluster, coordinator, .. } = &self;
+        // Links and timers, which operations need until they are answered.
+        let (tasks, stopped) = (TaskTracker::new(), CancellationToken::new());
+        let timers = cluster.clone();
+        tasks.spawn(stopped.clone().run_until_cancelled_owned(async move { timers.run_timers().await }));
+        for core in cluster.core_tasks() {
+            tasks.spawn(stopped.clone().run_until_cancelled_owned(core));
+        }
+        let archive = tasks.spawn(cluster.clone().run_archive(&ring, coordinator));
+        tokio::select! {
+            () = Box::pin(self.run_chores(ring, &tasks, &stopped)) => {}
+            () = self.serve(endings) => self.enter(Stage::Released),
+            () = self.states.closed() => {}
+        }
+        archive.abort();
+        self.states.borrow().own.iter().for_each(|own| drop(own.leave()));
+        cluster.stop_serving();
+        self.gateways.resp.clients.wake_all();
+        if !self.is_only() {
+            self.gateways.resp.coordinator.shard_left(cluster.partitions);
+        }
+        let (progress, began) = (&coordinator.engine().progress, Instant::now());
+        // A deposed log puts its last batch for ever, though nobody may be waiting for it.
+        let is_busy = || {
+            progress.is_awaited() || cluster.load() > 0 && began.elapsed() < drain_timeout(&cluster.config)
+        };
+        self.shared.linger(cluster.config.slow_timeout, is_busy).await;
+        cluster.writes_answered(LAST_COPIES_TIMEOUT).await;
+        stopped.cancel();
+        tasks.close();
+        tasks.wait().await;
+        cluster.end();
+    }
+
+    /// Ring changes, healing and sweeps, which only the shard's active frontend may run.
+    async fn run_chores(&self, ring: Arc<RingConfig>, tasks: &TaskTracker, stopped: &CancellationToken) {
+        let Self { cluster, coordinator, membership, .. } = self;
+        let later = async {
+            sleep(HEAD_START).await;
+            tokio::join!(
+                sweeper::run(coordinator.clone(), cluster.config.sweep_interval),
+                cluster.run_census(),
+                coordinator.keep_reclaiming(),
+                async {
+                    while cluster.delete_old_attachments(coordinator).await.is_err() {
+                        sleep(CLEANUP_RETRY).await;
+                    }
+                },
+            )
+        };
+        tokio::join!(
+            changes::run(cluster, ring, membership, tasks, stopped),
+            repair::run(cluster, coordinator.clone()),
+            cluster.run_sweeps(),
+            cluster.watch_damage(coordinator),
+            later,
+            cluster.run_upkeep(),
+        );
+    }
+
+    fn is_only(&self) -> bool {
+        self.cluster.partitions == Partitions::ALL
+    }
+
+    /// Returns once the tenure is released. A closed one goes on until it is dropped.
+    async fn serve(&self, mut endings: watch::Receiver<Option<Ending>>) {
+        tokio::select! {
+            () = self.recover() => {}
+            _ = endings.wait_for(|ending| *ending == Some(Ending::Release)) => return,
+        }
+        let own = OwnShard::new(self.coordinator.clone());
+        self.states.send_modify(|state| state.own = Some(own.clone()));
+        self.enter(Stage::Serving);
+        if endings.wait_for(Option::is_some).await.is_err() {
+            return;
+        }
+        let (slots, visits_ended) = (self.cluster.partitions, own.leave());
+        self.enter(Stage::Leaving);
+        self.gateways.resp.clients.wake_all();
+        let have_ended = match self.is_only() {
+            true => self.gateways.settle().await,
+            false => timeout(drain_timeout(&self.cluster.config), visits_ended).await.is_ok(),
+        };
+        if !have_ended {
+            tracing::warn!(%slots, "handing over although some commands have not ended");
+        }
+        if *endings.borrow() == Some(Ending::Close)
+            && let Err(reason) = self.close().await
+        {
+            tracing::warn!(%slots, reason, "the log cannot be closed");
+        }
+        self.cluster.hand_archive_over().await;
+    }
+
+    async fn recover(&self) {
+        self.cluster.recovered().await;
+        while self.coordinator.shows_retired() {
+            sleep(RETRY).await;
+        }
+        if self.is_only() {
+            self.gateways.load_users().await;
+        }
+    }
+
+    /// Empties the log for good: `docs/protocol.md#resharding`.
+    async fn close(&self) -> Result<(), String> {
+        let Self { cluster, coordinator, .. } = self;
+        let close_log = async {
+            // Waits for flushes, swaps and writes to other databases. None can begin once the log is closing.
+            let turn =
+                coordinator.excluding(vec![Databases::OTHERS]).await.map_err(|error| error.to_string())?;
+            if self.is_only() {
+                check_databases(coordinator).await?;
+            }
+            let closed = cluster.close_log();
+            drop(turn);
+            closed.await;
+            Ok::<_, String>(())
+        };
+        timeout(CLOSE_TIMEOUT, close_log).await.map_err(|_| "it was not emptied in time")??;
+        // The archive has to name the configuration just before the resharding, whichever that will be.
+        let mut ring = self.membership.ring();
+        loop {
+            let epoch = ring.borrow_and_update().as_ref().map_or(0, |ring| ring.epoch.0);
+            timeout(CLOSE_TIMEOUT, cluster.close_archive())
+                .await
+                .map_err(|_| "it was not archived in time")??;
+            self.states
+                .send_modify(|state| state.closed_in = cluster.config.archive.as_ref().map_or(0, |_| epoch));
+            self.enter(Stage::Closed);
+            ring.changed().await.map_err(|_| "the frontend is stopping")?;
+        }
+    }
+
+    fn enter(&self, stage: Stage) {
+        tracing::info!(slots = %self.cluster.partitions, ?stage, "shard");
+        self.states.send_modify(|state| state.stage = stage);
+        self.shared.changed.notify_one();
+    }
+}
