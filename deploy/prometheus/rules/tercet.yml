@@ -162,6 +162,15 @@ groups:
           description: "The cluster had an archive within the last day. New writes cannot be restored."
           runbook: deploy/prometheus/RUNBOOK.md#archivestopped
 
+      - alert: ShardStalled
+        expr: max by (cluster, slots) (tercet_shard_stalled) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "No command succeeds on slots {{ $labels.slots }}"
+          description: "Commands have waited for longer than `slow-timeout`. Look at the workers' disks first."
+          runbook: deploy/prometheus/RUNBOOK.md#shardstalled
+
       - alert: DamagedKeys
         expr: max by (cluster) (tercet_damaged_keys) > 0
         labels:

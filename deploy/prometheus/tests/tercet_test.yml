@@ -285,6 +285,22 @@ tests:
               runbook: deploy/prometheus/RUNBOOK.md#archivestopped
       - { eval_time: 6m, alertname: ArchiveStopped }
 
+  - name: one of two shards stalls
+    interval: 1m
+    input_series:
+      - { series: 'tercet_shard_stalled{cluster="t",instance="f1",slots="0-8191"}', values: '0 1 1 0' }
+      - { series: 'tercet_shard_stalled{cluster="t",instance="f2",slots="8192-16383"}', values: '0 0 0 0' }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ShardStalled
+        exp_alerts:
+          - exp_labels: { severity: critical, cluster: t, slots: 0-8191 }
+            exp_annotations:
+              summary: No command succeeds on slots 0-8191
+              description: Commands have waited for longer than `slow-timeout`. Look at the workers' disks first.
+              runbook: deploy/prometheus/RUNBOOK.md#shardstalled
+      - { eval_time: 3m, alertname: ShardStalled }
+
   - name: damaged keys until they are deleted
     interval: 1m
     input_series:

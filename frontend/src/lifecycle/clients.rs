@@ -83,7 +83,7 @@ pub(super) struct Clients {
 impl Clients {
     /// There is a successor, and it gets its own time to recover.
     pub(super) fn wait_longer(&mut self) {
-        self.waiting = Since::default();
+        (self.waiting, self.stopping) = Default::default();
     }
 
     /// Call it whenever the facts have changed, and several times a second.
@@ -104,7 +104,7 @@ impl Clients {
             redirect_time,
             now,
         );
-        let closes = self.stopping.lasts(it.is_stopping, WAIT_MAX, now)
+        let closes = self.stopping.lasts(it.is_stopping && !it.is_held_up, WAIT_MAX, now)
             || have_left
             || it.is_stopping && !it.has_successor;
         let is_late = self.waiting.lasts(way == Way::Wait && !it.is_held_up, WAIT_MAX, now);

@@ -104,6 +104,8 @@ impl Contacts {
         let Some(contact) = self.all.get_mut(&id) else { return false };
         contact.election.hear(status, now);
         contact.is_gone = !matches!(status, PeerStatus::Alive | PeerStatus::CutOff);
+        // It has handed its shard over, which is no failure to remember.
+        contact.report.take_if(|_| matches!(status, PeerStatus::Released { .. }));
         let Some(report) = polled.filter(|report| report.incarnation == id.0) else { return true };
         // A repeated report comes without its placement.
         let is_news = contact.report.as_ref().is_none_or(|last| last.version != report.version);

@@ -456,7 +456,7 @@ impl Driver {
             is_leader: self.is_named(),
             is_open: only == Some(Stage::Serving) || is_sharded && gateway.users.is_loaded(),
             has_uplink,
-            is_held_up: only > Some(Stage::Serving) || self.workers.are_slow,
+            is_held_up: only > Some(Stage::Serving) || self.workers.are_slow && !self.is_stopping,
             has_company: self.peers.contacts.has_company() || self.peers.unwatched().next().is_some(),
             reaches_workers: self.running().any(|held| held.is_linking() || held.cluster.reaches_a_worker()),
             is_stopping: self.is_stopping,

@@ -124,7 +124,13 @@ impl Gateways {
         self.resp.failover.await_listeners(inheritance.listeners as usize);
         self.resp.failover.set_last_peer(&inheritance.resp_address);
         inheritance.master_names.iter().for_each(|name| self.resp.failover.remember_master_name(name));
-        for (name, value) in &inheritance.parameters {
+        // With several shards, clients may have been here first.
+        let own: Vec<_> = changed_parameters(&self.resp).map(|(name, _)| name).collect();
+        for (name, value) in inheritance
+            .parameters
+            .iter()
+            .filter(|(name, _)| self.resp.coordinator.shards().is_none() || !own.contains(name))
+        {
             restore_parameter(&self.resp, name, value);
         }
     }
@@ -138,7 +144,7 @@ pub(super) struct Instance {
     /// Whether [`Self::open`] has been called.
     pub(super) is_open: bool,
     pub(super) began: Instant,
-    /// Outlasts the gateways' other work, because their last commands may still publish.
+    /// Goes on while the gateways close, because their last commands may still publish.
     _neighbours: AbortOnDropHandle<()>,
 }
 

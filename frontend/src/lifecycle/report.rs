@@ -71,8 +71,8 @@ impl Driver {
         let inheritance = match self.instance.is_open.then(|| self.instance.inheritance(self.resp_address()))
         {
             // The rest changes often, and every new report would bring the placement with it.
-            Some(Inheritance { parameters, .. }) if self.is_sharded() => {
-                Some(Inheritance { parameters, ..Inheritance::default() })
+            Some(Inheritance { parameters, resp_address, .. }) if self.is_sharded() => {
+                Some(Inheritance { parameters, resp_address, ..Inheritance::default() })
             }
             own => own.or_else(|| self.inheritance.clone()),
         };

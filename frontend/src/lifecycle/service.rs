@@ -22,7 +22,7 @@ use super::relay::{http, port};
 use super::{Route, Shared};
 use crate::coordinator::shards::{overview, remote};
 use crate::membership::check_secret;
-use crate::session::freshness::{Cached, LEASE};
+use crate::session::freshness::Cached;
 use crate::session::gateway::Gateway;
 use crate::session::neighbours::documents;
 
@@ -82,9 +82,11 @@ impl Frontend for Service {
     async fn publish(&self, request: Request<PublishRequest>) -> Result<Response<Done>, Status> {
         let gateway = self.sharded_gateway()?;
         self.run(async move {
-            // A subscriber whose user was deleted must not get these.
-            let confirmed = gateway.confirm(Cached::Users, Instant::now() - LEASE).await;
-            confirmed.map_err(|failure| Status::unavailable(failure.line()))?;
+            // A subscriber whose user was deleted must not get these. The sender has confirmed its users.
+            if ![String::new(), gateway.users.digest()].contains(&request.get_ref().users) {
+                let confirmed = gateway.confirm(Cached::Users, Instant::now()).await;
+                confirmed.map_err(|failure| Status::unavailable(failure.line()))?;
+            }
             gateway.senders.receive(gateway.hub(), request.into_inner());
             Ok(Response::new(Done {}))
         })

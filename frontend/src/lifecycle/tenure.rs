@@ -53,7 +53,7 @@ pub(super) struct Held {
     /// It has owned all its partitions, so the workers refuse its predecessors in each.
     pub(super) has_fenced: bool,
     pub(super) watchdog: Watchdog,
-    pieces_moved: u64,
+    steps_taken: u64,
     began: Instant,
 }
 
@@ -88,7 +88,7 @@ impl Held {
             ending,
             has_fenced: false,
             watchdog,
-            pieces_moved: 0,
+            steps_taken: 0,
             began,
         }
     }
@@ -110,7 +110,7 @@ impl Held {
         let (cluster, engine) = (&self.cluster, self.coordinator.engine());
         cluster.check_cores();
         self.has_fenced = self.has_fenced || cluster.owns_all();
-        let has_moved = std::mem::replace(&mut self.pieces_moved, engine.pieces_moved()) != self.pieces_moved;
+        let has_moved = std::mem::replace(&mut self.steps_taken, cluster.steps_taken()) != self.steps_taken;
         let is_awaited = engine.progress.is_awaited() || self.stage() == Stage::Recovering;
         let is_stalled = self.watchdog.tick(
             is_awaited,

@@ -167,7 +167,7 @@ async fn confirm_users(
             .run_until_cancelled(confirm(visit.shard.serving_since))
             .await
             .ok_or(OpError::MOVING)?,
-        (E::Get | E::Put | E::Delete | E::Elements | E::KvGet | E::KvPut | E::KvDelete, None) => {
+        (E::Get | E::Put | E::Delete | E::Batch | E::Elements | E::KvGet | E::KvPut | E::KvDelete, None) => {
             return Ok(());
         }
         (_, None) => confirm(Instant::now() - LEASE).await,

@@ -65,6 +65,12 @@ impl Session {
         self.unconfirmed_since = (self.authenticated && gateway.freshness.is_shared()).then(Instant::now);
     }
 
+    /// Whether its login has yet to be checked against the stored users.
+    pub(crate) fn is_provisional(&self, gateway: &Gateway) -> bool {
+        self.provisional.is_some()
+            || self.unconfirmed_since.is_some_and(|since| !gateway.freshness.was_open(since))
+    }
+
     pub(crate) fn act_as(&mut self, account: Arc<Account>, authenticated: bool) {
         self.client.labels.lock().user = account.name.clone();
         (self.account, self.authenticated, self.unconfirmed_since) = (account, authenticated, None);
@@ -78,7 +84,7 @@ impl Session {
         (entry, words): (&Entry, &[Bytes]),
         confirmation: &mut Confirmation,
     ) -> Poll<Result<(), Failure>> {
-        ready!(confirmation.poll(cx))?;
+        ready!(confirmation.poll(cx, &gateway.freshness))?;
         if self.provisional.is_some() {
             ready!(self.poll_users(cx, gateway, entry))?;
         }

@@ -544,7 +544,7 @@ impl Dispatcher {
         let footprint = footprint.started(answer.as_ref().ok());
         if let Some(stay) = stay {
             answer = answer.map(|pending| match restart {
-                Some(restart) => stay.while_blocked(pending, restart),
+                Some(restart) => stay.while_blocked(pending, restart, self.gateway.clone()),
                 None => stay.until_answered(&self.session, entry, is_conditional, pending),
             });
         }

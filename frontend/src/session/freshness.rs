@@ -70,7 +70,7 @@ impl Freshness {
     }
 
     /// Whether `default` is known to have needed no password at this time or later.
-    pub(crate) fn was_open(&self, since: Instant) -> bool {
+    pub(super) fn was_open(&self, since: Instant) -> bool {
         self.open_as_of.load(Ordering::Acquire) >= self.moment(since)
     }
 }
@@ -104,7 +104,10 @@ impl Gateway {
             Cached::Functions => (Database::SCRIPTS, names::FUNCTIONS, Loading::Functions),
         };
         let version = Document::version(&self.coordinator, database, name).await;
-        let version = Some(version.map_err(|_| OpError::Loading(cause))?);
+        let version =
+            Some(version.map_err(|error| {
+                if let OpError::Busy(_) = error { error } else { OpError::Loading(cause) }
+            })?);
         match cached {
             _ if version == *known => {}
             Cached::Users => self.users.refresh().await.map(|()| disconnect_revoked(self))?,
@@ -160,15 +163,20 @@ pub(super) struct Confirmation {
     arrived_at: Option<Instant>,
     under_way: Option<Pending>,
     has_tried: bool,
+    /// [`Freshness::as_of`] before the permissions were looked at. Another thread may raise it right afterwards.
+    as_of: [u64; 2],
 }
 
 impl Confirmation {
-    /// Ready unless a check is under way.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Failure>> {
-        let Some(check) = &mut self.under_way else { return Poll::Ready(Ok(())) };
-        let checked = ready!(check.poll_unpin(cx));
-        self.under_way = None;
-        Poll::Ready(checked.map(drop))
+    /// Ready unless a check is under way. Call it before each look at the permissions.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, freshness: &Freshness) -> Poll<Result<(), Failure>> {
+        if let Some(check) = &mut self.under_way {
+            let checked = ready!(check.poll_unpin(cx));
+            self.under_way = None;
+            checked?;
+        }
+        self.as_of = freshness.as_of.each_ref().map(|as_of| as_of.load(Ordering::Acquire));
+        Poll::Ready(Ok(()))
     }
 
     /// Ready if the demand is met. Otherwise it begins a check.
@@ -206,7 +214,7 @@ impl Confirmation {
         cached: Cached,
         since: Instant,
     ) -> Poll<()> {
-        if gateway.freshness.covers(cached, since) {
+        if !gateway.freshness.is_shared() || self.as_of[cached as usize] >= gateway.freshness.moment(since) {
             return Poll::Ready(());
         }
         self.under_way = Some(gateway.confirm(cached, since));

@@ -138,6 +138,9 @@ impl Cluster {
         if !completions.is_empty() {
             let now = self.origin.elapsed();
             let left = self.in_flight.fetch_sub(completions.len(), Ordering::Relaxed) - completions.len();
+            if !self.is_recovered() {
+                self.traffic.recovered.fetch_add(1, Ordering::Relaxed);
+            }
             let is_write =
                 |done: &&Completion| matches!(done, Completion::Write { .. } | Completion::Flush { .. });
             self.census.wrote(completions.iter().filter(is_write).count() as u64 + counts.expired);

@@ -18,6 +18,8 @@ pub(super) struct Traffic {
     begun: AtomicU64,
     per_second: AtomicU64,
     is_stalled: AtomicBool,
+    /// The operations that have ended during recovery.
+    pub(super) recovered: AtomicU64,
 }
 
 impl Traffic {
@@ -58,6 +60,11 @@ impl Cluster {
     /// See [`crate::coordinator::status::ClusterStatus::stalls`].
     pub(super) fn is_stalled(&self) -> bool {
         self.traffic.is_stalled.load(Ordering::Relaxed)
+    }
+
+    /// Rises while long work goes on that clients wait for: a recovery, or a large value.
+    pub(crate) fn steps_taken(&self) -> u64 {
+        self.traffic.recovered.load(Ordering::Relaxed) + self.bodies.pieces_moved() + self.pages.moved()
     }
 
     pub(crate) fn set_stalled(&self, is_stalled: bool) {

@@ -1,2 +1,5 @@
+mod clients;
+mod reconciler;
 mod relay;
 mod roles;
+mod watchdog;

@@ -1,5 +1,5 @@
 //! Connections while the route changes. The frontends share an engine in memory and talk over real
-//! gRPC; the tests play the role's part.
+//! gRPC; the tests play the driver's part.
 
 use std::sync::Arc;
 
@@ -308,6 +308,30 @@ async fn a_pop_that_was_served_in_a_crash_is_delivered() {
     pushed.unwrap().await.unwrap();
     assert_eq!(client.next_answer().await, "[q x]");
     client.play("LRANGE q 0 -1 => [y]").await;
+}
+
+#[tokio::test]
+async fn commands_that_a_crash_has_left_unapplied_survive_further_changes() {
+    let lines = ["INCR n", "BLPOP q 0", "INCR n", "MULTI", "INCR n", "EXEC"];
+    for commands in [lines.map(|line| frame('*', line)).concat(), lines.join("\r\n") + "\r\n"] {
+        for changes in [
+            [Crash(Here), Planned(Here), Planned(There)],
+            [Crash(There), Planned(Here), Planned(Here)],
+            [Crash(Here), Planned(There), Crash(Here)],
+        ] {
+            let mut rig = Rig::new(There).await;
+            let mut client = rig.connect();
+            rig.stall(&mut client, &commands, 1).await;
+            for change in changes {
+                rig.change(change).await;
+                while !rig.connect().answer("INFO clients").await.contains("blocked_clients:1") {}
+            }
+            rig.connect().play("RPUSH q x y => 2").await;
+            for reply in ["1", "[q x]", "2", "OK", "QUEUED", "[3]"] {
+                assert_eq!(client.next_answer().await, reply, "{changes:?}");
+            }
+        }
+    }
 }
 
 #[tokio::test]

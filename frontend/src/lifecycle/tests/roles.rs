@@ -140,6 +140,59 @@ async fn a_frontend_that_loses_all_other_parts_sends_its_clients_away() {
     assert!(read_to_end(newcomer).await.starts_with("-LOADING this frontend is cut off"));
 }
 
+async fn http(frontend: &Frontend, request: &str) -> String {
+    let mut socket = TcpStream::connect(frontend.addresses.rest).await.unwrap();
+    socket
+        .write_all(format!("{request} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").as_bytes())
+        .await
+        .unwrap();
+    read_to_end(socket).await
+}
+
+#[tokio::test]
+async fn a_shard_on_which_no_command_ends_is_not_ready() {
+    let timeout = Duration::from_secs(1);
+    let (frontends, _workers) =
+        start(1, |config| (config.request_timeout, config.slow_timeout) = (timeout, timeout)).await;
+    let (frontend, mut client) = (&frontends[0], connect(&frontends[0]).await);
+    until(async || client.answer("SET k v").await == "OK").await;
+    client.send("EVAL \"while true do end\" 1 k\r\n").await;
+    for request in ["GET /readyz", "GET /readyz?scope=frontend", "GET /admin/status"] {
+        until(async || {
+            let response = http(frontend, request).await;
+            response.contains(r#""ready":false"#) && response.contains("commands on slots 0-16383 wait")
+        })
+        .await;
+    }
+    connect(frontend).await.ok("SCRIPT KILL").await;
+    until(async || http(frontend, "GET /readyz").await.starts_with("HTTP/1.1 200")).await;
+}
+
+#[tokio::test]
+async fn logins_and_changes_of_users_wait_for_a_resharding() {
+    let (frontends, _workers) = start(2, |_| {}).await;
+    let mut clients = [connect(&frontends[0]).await, connect(&frontends[1]).await];
+    until(async || clients[0].answer("SENTINEL CKQUORUM x").await.starts_with("OK 2")).await;
+    until(async || clients[1].answer("SET k v").await == "OK").await;
+    let mut user = 0;
+    for count in [2, 3, 1] {
+        until(async || {
+            http(&frontends[0], &format!("POST /admin/shards?count={count}"))
+                .await
+                .starts_with("HTTP/1.1 202")
+        })
+        .await;
+        until(async || {
+            user += 1;
+            clients.reverse();
+            clients[0].ok(&format!("ACL SETUSER u{user} on >p +@all")).await;
+            clients[1].ok(&format!("AUTH u{user} p")).await;
+            http(&frontends[0], "GET /admin/status").await.matches("operations_per_second").count() == count
+        })
+        .await;
+    }
+}
+
 async fn read_to_end(mut socket: TcpStream) -> String {
     let mut text = String::new();
     tokio::time::timeout(HANG, socket.read_to_string(&mut text)).await.unwrap().unwrap();

@@ -298,6 +298,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if self.input.is_empty() && self.scanner.is_between_commands() {
             ledger.scanned_all();
         }
+        ledger.follow_login(&self.dispatcher.session, &self.dispatcher.gateway);
         if ledger.is_dirty() && has_pushed_all && self.dispatcher.pipeline.is_empty() {
             ledger.save(&self.dispatcher.session, &self.dispatcher.gateway);
         }

@@ -115,6 +115,11 @@ impl Ledger {
         self.is_dirty = true;
     }
 
+    /// Notices a login that has been confirmed without a command of the client.
+    pub(in crate::resp) fn follow_login(&mut self, session: &Session, gateway: &Gateway) {
+        self.is_dirty |= self.session.is_provisional && !session.is_provisional(gateway);
+    }
+
     /// If so, no command may start before [`Self::save`].
     pub(in crate::resp) fn is_dirty(&self) -> bool {
         self.is_dirty

@@ -35,7 +35,7 @@ pub(in crate::resp) struct SavedSession {
     user: Option<Bytes>,
     /// Its login has not been checked against the stored users yet.
     #[prost(bool, tag = "3")]
-    is_provisional: bool,
+    pub(super) is_provisional: bool,
     #[prost(bytes = "bytes", optional, tag = "4")]
     provisional_password: Option<Bytes>,
     #[prost(uint32, tag = "5")]
@@ -89,8 +89,7 @@ impl SavedSession {
         Self {
             id: client.id,
             user: session.authenticated.then_some(labels.user),
-            is_provisional: session.provisional.is_some()
-                || session.unconfirmed_since.is_some_and(|since| !gateway.freshness.was_open(since)),
+            is_provisional: session.is_provisional(gateway),
             provisional_password: session.provisional.as_ref().and_then(|login| login.password.clone()),
             database: session.database().get().into(),
             is_resp3: session.version() == Version::Resp3,

@@ -66,6 +66,7 @@ pub struct Users {
     pub(crate) default: Arc<Account>,
     accounts: RwLock<BTreeMap<Bytes, Arc<Account>>>,
     is_loaded: AtomicBool,
+    digest: RwLock<String>,
     /// Makes changes reach memory in the order in which they were stored.
     changing: tokio::sync::Mutex<()>,
     pub(crate) log: Log,
@@ -82,6 +83,7 @@ impl Users {
             default,
             accounts,
             is_loaded: false.into(),
+            digest: RwLock::default(),
             changing: ().into(),
             log: Log::default(),
         }
@@ -91,13 +93,19 @@ impl Users {
         self.is_loaded.load(Ordering::Acquire)
     }
 
+    /// Equal at two frontends if they have the same users.
+    pub(crate) fn digest(&self) -> String {
+        self.digest.read().clone()
+    }
+
     /// Reads the stored users, unless that has been done.
     pub async fn load(&self) -> Result<(), Failure> {
         if !self.is_loaded() {
-            let users = self.decode(&self.read().await?)?;
+            let document = self.read().await?;
+            let users = self.decode(&document)?;
             let _alone = self.changing.lock().await;
             if !self.is_loaded() {
-                self.install(users);
+                self.install(users, document.bytes);
             }
         }
         Ok(())
@@ -117,7 +125,8 @@ impl Users {
     pub(crate) async fn refresh(self: &Arc<Self>) -> Result<(), Failure> {
         let _alone = self.changing.lock().await;
         let (document, this) = (self.read().await?, self.clone());
-        self.install(runner::aside(move || this.decode(&document)).await??);
+        let stored = document.bytes.clone();
+        self.install(runner::aside(move || this.decode(&document)).await??, stored);
         Ok(())
     }
 
@@ -141,8 +150,8 @@ impl Users {
                 ))
             });
             let (document, text, users, output) = edited.await??;
-            if document.replace(&self.coordinator, text).await? {
-                self.install(users);
+            if document.replace(&self.coordinator, text.clone()).await? {
+                self.install(users, Some(text));
                 return Ok(output);
             }
         }
@@ -178,7 +187,8 @@ impl Users {
             .ok_or(CommandError::text("ERR the stored users are damaged or from a newer release"))
     }
 
-    fn install(&self, mut users: Directory) {
+    fn install(&self, mut users: Directory, stored: Option<Bytes>) {
+        let digest = hash(&stored.unwrap_or_default());
         let mut accounts = self.accounts.write();
         accounts.retain(|name, account| {
             let user = users.remove(name);
@@ -188,6 +198,7 @@ impl Users {
             exists
         });
         accounts.extend(users.into_iter().map(|(name, user)| (name.clone(), Account::new(name, user))));
+        *self.digest.write() = digest;
         self.is_loaded.store(true, Ordering::Release);
     }
 

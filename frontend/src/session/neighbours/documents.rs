@@ -37,9 +37,11 @@ pub(super) async fn keep_users_current(gateway: &Arc<Gateway>) {
     }
 }
 
-pub(super) async fn keep_scripts_current(gateway: &Gateway) {
+pub(super) async fn keep_code_current(gateway: &Arc<Gateway>) {
     let mut known = None;
     loop {
+        // The author of a change may have crashed before it could tell anybody.
+        let _ = gateway.confirm(Cached::Functions, Instant::now()).await;
         if let Ok(version) = Document::version(&gateway.coordinator, Database::SCRIPTS, FLUSH_MARK).await
             && known != Some(version)
             && gateway.scripting.scripts.refresh(false).await.is_ok()

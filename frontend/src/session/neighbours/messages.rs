@@ -12,19 +12,25 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::coordinator::shards::{Neighbour, Shards};
 use crate::hub::Hub;
 use crate::hub::outboxes::Outbox;
+use crate::session::acl::Users;
+use crate::session::gateway::Gateway;
 
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// Far more than a cluster has frontends.
 const SENDERS_MAX: usize = 1_024;
 
 /// Keeps a task for each neighbour, so that a dead one holds no other up.
-pub(super) async fn forward(hub: &Hub, shards: &Shards) {
+pub(super) async fn forward(gateway: &Gateway, shards: &Shards) {
     let mut tasks: Vec<(Arc<Neighbour>, AbortOnDropHandle<()>)> = Vec::new();
     while let Some(map) = Some(shards.map()).filter(|map| !map.places.is_empty()) {
         tasks.retain(|(known, _)| map.neighbours.iter().any(|other| Arc::ptr_eq(known, other)));
         for neighbour in &map.neighbours {
             if !tasks.iter().any(|(known, _)| Arc::ptr_eq(known, neighbour)) {
-                let task = tokio::spawn(send(hub.outboxes().open(), neighbour.clone()));
+                let task = tokio::spawn(send(
+                    gateway.hub().outboxes().open(),
+                    neighbour.clone(),
+                    gateway.users.clone(),
+                ));
                 tasks.push((neighbour.clone(), AbortOnDropHandle::new(task)));
             }
         }
@@ -32,7 +38,7 @@ pub(super) async fn forward(hub: &Hub, shards: &Shards) {
     }
 }
 
-async fn send(outbox: Arc<Outbox>, neighbour: Arc<Neighbour>) {
+async fn send(outbox: Arc<Outbox>, neighbour: Arc<Neighbour>, users: Arc<Users>) {
     let (sender, peer) = (rand::random(), &neighbour.peer);
     for number in 1..=u64::MAX {
         let (batch, dropped) = outbox.take().await;
@@ -45,7 +51,7 @@ async fn send(outbox: Arc<Outbox>, neighbour: Arc<Neighbour>) {
         }
         let messages =
             batch.into_iter().map(|Message { channel, payload, .. }| Published { channel, payload });
-        let request = PublishRequest { sender, number, messages: messages.collect() };
+        let request = PublishRequest { sender, number, messages: messages.collect(), users: users.digest() };
         while peer.client().publish(peer.request(request.clone())).await.is_err() {
             tokio::time::sleep(RETRY_AFTER).await;
         }
@@ -58,7 +64,7 @@ pub(crate) struct Senders(Mutex<VecDeque<(u64, u64)>>);
 
 impl Senders {
     /// Gives a batch to this frontend's subscribers, unless it has come before.
-    pub(crate) fn receive(&self, hub: &Hub, PublishRequest { sender, number, messages }: PublishRequest) {
+    pub(crate) fn receive(&self, hub: &Hub, PublishRequest { sender, number, messages, .. }: PublishRequest) {
         let mut senders = self.0.lock();
         let known = senders.iter().position(|(id, _)| *id == sender).and_then(|at| senders.remove(at));
         let last = known.map_or(0, |(_, last)| last);
@@ -85,7 +91,7 @@ mod tests {
         hub.channels().subscribe(&inbox, Kind::Channel, b"c", || ());
         for (sender, number, delivered) in [(7, 1, 1), (7, 2, 2), (8, 1, 3), (7, 1, 3), (7, 2, 3)] {
             let messages = vec![Published { channel: "c".into(), payload: "m".into() }];
-            senders.receive(&hub, PublishRequest { sender, number, messages });
+            senders.receive(&hub, PublishRequest { sender, number, messages, users: String::new() });
             assert_eq!(inbox.len(), delivered);
         }
     }

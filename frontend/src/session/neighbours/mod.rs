@@ -11,7 +11,7 @@ use super::gateway::Gateway;
 pub(crate) async fn run(gateway: Arc<Gateway>) {
     let with_shards = async {
         if let Some(shards) = gateway.coordinator.shards() {
-            tokio::join!(messages::forward(gateway.hub(), shards), documents::keep_scripts_current(&gateway));
+            tokio::join!(messages::forward(&gateway, shards), documents::keep_code_current(&gateway));
         }
     };
     tokio::join!(documents::keep_users_current(&gateway), with_shards);

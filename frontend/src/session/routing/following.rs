@@ -15,6 +15,8 @@ use crate::session::Session;
 use crate::session::blocked::Blocked;
 use crate::session::clients::Client;
 use crate::session::command::table::Entry;
+use crate::session::freshness::Cached;
+use crate::session::gateway::Gateway;
 
 /// Enough to start a blocking command again.
 pub(in crate::session) struct Restart {
@@ -67,7 +69,12 @@ impl Stay {
     }
 
     /// Lets a blocked command wait on for as long as its slot stays at this frontend.
-    pub(in crate::session) fn while_blocked(mut self, mut pending: Pending, restart: Restart) -> Pending {
+    pub(in crate::session) fn while_blocked(
+        mut self,
+        mut pending: Pending,
+        restart: Restart,
+        gateway: Arc<Gateway>,
+    ) -> Pending {
         let Restart { parse, mut blocked, id, client, caller } = restart;
         Pending::later(async move {
             loop {
@@ -81,6 +88,13 @@ impl Stay {
                     ended = client.clone().unblocked() => return ended,
                     visit = self.follow() => Self { visit: visit?.ok_or(OpError::MOVING)?, slot },
                 };
+                let shard = &self.visit.shard;
+                let confirmed =
+                    shard.leaving.run_until_cancelled(gateway.confirm(Cached::Users, shard.serving_since));
+                if let Err(failure) = confirmed.await.unwrap_or(Err(OpError::MOVING.into())) {
+                    pending = Pending::later(std::future::ready(Err(failure)));
+                    continue;
+                }
                 let (mut call, now) = (parse()?, Instant::now());
                 let mut wait = call.wait.take().ok_or(OpError::MOVING)?;
                 blocked = Blocked::begin(&mut wait, Some(blocked.interrupt(now)), now);

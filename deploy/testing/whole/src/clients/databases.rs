@@ -57,11 +57,7 @@ type Slots = Vec<RangeInclusive<u16>>;
 /// The slots that a flush at this frontend covers, by its reply to CLUSTER SLOTS.
 fn own_slots(frontend: usize, reply: &Reply) -> Option<Slots> {
     let shards = match reply {
-        Reply::Array(shards) if shards.len() > 1 => shards,
-        // With one shard, a standby passes a flush on.
-        Reply::Array(shards) if shards.len() == 1 && reply.numbers()?.starts_with(&[0, 16_383]) => {
-            return Some(vec![0..=u16::MAX]);
-        }
+        Reply::Array(shards) => shards,
         reply if reply.is_error("ERR This instance has cluster support disabled") => {
             return Some(vec![0..=u16::MAX]);
         }
@@ -69,9 +65,11 @@ fn own_slots(frontend: usize, reply: &Reply) -> Option<Slots> {
     };
     let own = |shard: &Reply| {
         let Reply::Array(fields) = shard else { return None };
-        let [first, last, Reply::Array(master), ..] = &fields[..] else { return None };
+        let [first, last, nodes @ ..] = &fields[..] else { return None };
         let slot = |field: &Reply| u16::try_from(*field.numbers()?.first()?).ok();
-        master.first()?.is(&network::ip(frontend).to_string()).then_some(slot(first)?..=slot(last)?)
+        // Only the standbys of one shard are replicas, and they pass a flush on.
+        let is_own = |node: &Reply| matches!(node, Reply::Array(node) if node[0].is(&network::ip(frontend).to_string()));
+        nodes.iter().any(is_own).then_some(slot(first)?..=slot(last)?)
     };
     Some(shards.iter().filter_map(own).collect())
 }
