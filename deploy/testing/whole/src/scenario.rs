@@ -42,6 +42,8 @@ pub(crate) struct Clients {
     /// How many use strings, and how many use lists as queues of jobs.
     pub(crate) of_strings: usize,
     pub(crate) of_queues: usize,
+    /// A further queue has one producer and one consumer.
+    pub(crate) hand_jobs_over: bool,
     pub(crate) flush: bool,
     /// There are so many keys that a flush does not delete them one by one.
     pub(crate) fill: bool,
@@ -65,7 +67,7 @@ impl Scenario {
             frontends,
             workers,
             shards,
-            length: millis(1_500.0, 6_000.0),
+            length: millis(600.0, 4_000.0),
             latency_units_max: pick(&[1, 2, 8]),
             commit_millis_max: pick(&[2, 6, 20]),
             statement_timeout: pick(&[3, 30, 30].map(Duration::from_secs)),
@@ -77,6 +79,7 @@ impl Scenario {
             clients: Clients {
                 of_strings: within(1..=3),
                 of_queues: pick(&[0, 2, 3]),
+                hand_jobs_over: chance(0.4),
                 flush,
                 fill: flush && chance(0.3),
                 swap: shards == 1 && !faults.contains(&Fault::Resharding) && chance(0.4),

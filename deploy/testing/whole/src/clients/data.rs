@@ -37,8 +37,19 @@ pub(super) struct Request {
     pub(super) steps: Vec<Step>,
 }
 
+/// What a client sends.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Role {
+    Anything,
+    /// Waits for jobs at one list, which is therefore mostly empty.
+    Consumer,
+    /// Adds a job to that list and a record to the other. That shows whether an uncertain push was applied.
+    /// All jobs are alike, which keeps the search short.
+    Producer,
+}
+
 impl Request {
-    fn draw(run: &Run, group: usize) -> Self {
+    fn draw(run: &Run, group: usize, role: Role) -> Self {
         let step = || {
             let (key, value) = (within(0..2), run.unique() as i64 * VALUE_SPACING);
             match (group < FIRST_QUEUE, within(0..10)) {
@@ -53,6 +64,8 @@ impl Request {
             }
         };
         let (form, steps) = match within(0..20) {
+            _ if role == Role::Consumer => (Form::Blocking, vec![Step::Pop(0)]),
+            _ if role == Role::Producer => (Form::Multi, vec![Step::Push(0, 1), Step::Push(1, 1)]),
             0..3 => (Form::Multi, (0..within(1..=3)).map(|_| step()).collect()),
             3 => (Form::Script, (0..within(1..=3)).map(|_| step()).collect()),
             _ => match step() {
@@ -178,7 +191,7 @@ impl Session {
 }
 
 /// One client. It stays with a frontend, whether active or standby, until that fails or answers MOVED.
-pub(super) async fn work(run: Arc<Run>, groups: Range<usize>) {
+pub(super) async fn work(run: Arc<Run>, groups: Range<usize>, role: Role) {
     let any_frontend = || within(0..run.scenario.frontends);
     let mut routes = [any_frontend(); TAGS.len()];
     let mut sessions = BTreeMap::new();
@@ -186,7 +199,7 @@ pub(super) async fn work(run: Arc<Run>, groups: Range<usize>) {
     while !run.calm.is_cancelled() {
         // Long faults would otherwise pile up more uncertain writes than the search can handle.
         let overtime = (clock::now() - began).saturating_sub(run.scenario.length);
-        match chance(0.3) {
+        match role == Role::Producer || chance(0.3) {
             true => run.dawdle(Duration::from_millis(300)).await,
             false => sleep(millis(2.0, pause_millis_max)).await,
         }
@@ -194,8 +207,9 @@ pub(super) async fn work(run: Arc<Run>, groups: Range<usize>) {
         let group = within(groups.clone());
         let place @ (frontend, database) =
             (routes[group], usize::from(run.scenario.clients.swap && chance(0.4)));
-        let draw = |_| Request::draw(&run, if chance(0.8) { group } else { within(groups.clone()) });
-        let requests: Vec<_> = (0..pick(&[1, 1, 1, 2, 4])).map(draw).collect();
+        let draw = |_| Request::draw(&run, if chance(0.8) { group } else { within(groups.clone()) }, role);
+        let requests: Vec<_> =
+            (0..if role == Role::Anything { pick(&[1, 1, 1, 2, 4]) } else { 1 }).map(draw).collect();
         let patience = if requests.iter().any(|request| request.form == Form::Blocking) {
             millis(20.0, 1_000.0)
         } else {

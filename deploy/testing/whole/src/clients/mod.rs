@@ -11,6 +11,7 @@ mod users;
 
 use std::sync::Arc;
 
+use self::data::Role;
 use self::messages::Subscribers;
 use crate::history::{FIRST_QUEUE, TAGS};
 use crate::run::Run;
@@ -19,10 +20,15 @@ use crate::run::Run;
 pub(crate) fn start(run: &Arc<Run>) -> Arc<Subscribers> {
     let clients = &run.scenario.clients;
     for _ in 0..clients.of_strings {
-        tokio::spawn(data::work(run.clone(), 0..FIRST_QUEUE));
+        tokio::spawn(data::work(run.clone(), 0..FIRST_QUEUE, Role::Anything));
     }
     for _ in 0..clients.of_queues {
-        tokio::spawn(data::work(run.clone(), FIRST_QUEUE..TAGS.len()));
+        tokio::spawn(data::work(run.clone(), FIRST_QUEUE + 1..TAGS.len(), Role::Anything));
+    }
+    if clients.hand_jobs_over {
+        for role in [Role::Consumer, Role::Producer] {
+            tokio::spawn(data::work(run.clone(), FIRST_QUEUE..FIRST_QUEUE + 1, role));
+        }
     }
     if clients.flush {
         tokio::spawn(databases::keep_flushing(run.clone()));
