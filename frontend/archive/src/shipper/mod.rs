@@ -16,7 +16,7 @@ mod upkeep;
 mod upload;
 
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -136,8 +136,8 @@ struct Observed {
     backlog_bytes: u64,
     has_base: bool,
     is_dropping: bool,
-    /// All that was spooled before [`Shipper::close`] is uploaded.
-    is_closed: bool,
+    /// All that was spooled before [`Shipper::close`] is uploaded, and the head names this configuration.
+    closed_in: Option<u64>,
     /// The weight of log objects after which a base is due.
     base_due_in: Option<u64>,
     upload_error: Option<String>,
@@ -153,8 +153,8 @@ pub struct Shipper {
     /// The whole archive.
     store: OnceCell<Store>,
     cluster_id: OnceCell<u64>,
-    /// The argument of [`Self::close`].
-    closing_in: OnceLock<u64>,
+    /// The highest argument of [`Self::close`].
+    closing_in: parking_lot::Mutex<Option<u64>>,
     /// Its holder is the only one to take batches or to write the index.
     index: OnceCell<Mutex<Index>>,
     observed: watch::Sender<Observed>,
@@ -171,7 +171,7 @@ impl Shipper {
             names: tenure.track.names(),
             source,
             cluster_id: OnceCell::new(),
-            closing_in: OnceLock::new(),
+            closing_in: None.into(),
             store: OnceCell::new(),
             index: OnceCell::new(),
             observed: watch::Sender::default(),
@@ -232,20 +232,27 @@ impl Shipper {
         // A moment has only the changes of earlier milliseconds.
         sleep(Duration::from_millis(2)).await;
         self.upload_due.notify_one();
-        let is_over = |seen: &Observed| seen.uploaded_until > Some(now) || seen.upload_error.is_some();
+        let is_over = |seen: &Observed| {
+            seen.uploaded_until > Some(now) || seen.closed_in.is_some() || seen.upload_error.is_some()
+        };
         let _ = self.observed.subscribe().wait_for(is_over).await;
     }
 
     /// Ends the track for a resharding, and waits until the archive has all of it. The transaction log must be
-    /// closed, and `configuration` is the number of a ring configuration that holds this tenure.
+    /// closed, and `configuration` is the number of a ring configuration that holds this tenure. Call it again for each later
+    /// one: the next period continues only from heads that name the configuration just before it.
     pub async fn close(&self, configuration: u64) -> Result<(), String> {
         // The loops do the work, because the caller may give up at any point.
-        self.closing_in.get_or_init(|| configuration);
+        let configuration = Some(configuration);
+        {
+            let mut closing_in = self.closing_in.lock();
+            *closing_in = configuration.max(*closing_in);
+        }
         self.upload_due.notify_one();
-        let is_over = |seen: &Observed| seen.is_closed || seen.upload_error.is_some();
+        let is_over = |seen: &Observed| seen.closed_in >= configuration || seen.upload_error.is_some();
         let _ = self.observed.subscribe().wait_for(is_over).await;
         let seen = self.observed.borrow();
-        seen.upload_error.clone().filter(|_| !seen.is_closed).map_or(Ok(()), Err)
+        seen.upload_error.clone().filter(|_| seen.closed_in < configuration).map_or(Ok(()), Err)
     }
 
     pub fn status(&self) -> Status {

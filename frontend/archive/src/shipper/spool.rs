@@ -176,15 +176,16 @@ impl Shipper {
     /// Moves the durable batches from the log to the spool, and returns the index after that.
     pub(super) async fn spool(&self) -> Index {
         let mut index = self.index().await;
+        let closed_in = *self.closing_in.lock();
         // Other logs may have writes by now, which no read in this one's partition would show.
         if index.closed_in.is_some() {
+            index.closed_in = closed_in;
             return *index;
         }
-        let closed_in = self.closing_in.get().copied();
         let Some(taken) = self.source.take() else { return *index };
         let last = taken.batches.last().map_or(taken.after, |batch| batch.position);
         let until = taken.until;
-        if index.run == 0 && self.tenure.begins_period {
+        if index.run == 0 && self.has_whole_period(&taken) {
             let first = index.next_run(taken.batches.first().map_or(until, |batch| batch.time));
             *index = Index { origin: Some(first.end), position: pair(taken.after), ..first };
             self.save(&index).await;
@@ -207,6 +208,13 @@ impl Shipper {
         index.closed_in = closed_in;
         self.source.release(last);
         *index
+    }
+
+    /// Whether the log still has every write of the period. The tenures of a period have at least its number, so
+    /// a trimmed batch or a predecessor without the archive would have left a later position.
+    fn has_whole_period(&self, taken: &Taken) -> bool {
+        let period = self.tenure.track.period;
+        self.tenure.begins_period || period > 0 && taken.after <= Position { tenure: period, batch: 0 }
     }
 
     /// Stores frames, and then the index that makes all of them count. An error means a gap.

@@ -92,7 +92,7 @@ impl Shipper {
         // The next save is soon enough for these.
         let mut latest = self.index().await;
         (latest.deleted, latest.uploaded_until) = (index.end.number, index.until);
-        self.observed.send_modify(|observed| observed.is_closed = index.closed_in.is_some());
+        self.observed.send_modify(|observed| observed.closed_in = index.closed_in);
         Ok(())
     }
 

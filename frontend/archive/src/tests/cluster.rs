@@ -73,8 +73,9 @@ impl State {
 impl Source for Mutex<State> {
     fn take(&self) -> Option<Taken> {
         let mut state = self.lock();
+        let tenure = state.tenure.track.period.max(1);
         let batch = |(batch, (time, key, redo))| Tapped {
-            position: Position { tenure: 1, batch },
+            position: Position { tenure, batch },
             time,
             changes: vec![(key, redo)],
         };

@@ -7,6 +7,7 @@ use std::path::Path;
 use tempfile::tempdir;
 use tercet_common::{Content, Database, Key, UnixMillis};
 use tercet_core::transactions::names::Names;
+use tercet_core::transactions::record::Position;
 
 use super::cluster::{Cluster, Keys, State, key, restore, store, verify};
 use super::spans;
@@ -129,6 +130,33 @@ async fn reshardings_leave_no_gap_whichever_shards_have_a_base() {
 }
 
 #[tokio::test]
+async fn a_shard_that_moves_before_its_first_upload_leaves_no_gap() {
+    let dir = tempdir().unwrap();
+    let moved = Shards::start(dir.path()).await.close_and_reshard(10, 3).await;
+    let mark = moved.write();
+    let shards = moved.successors();
+    let first = shards.0[0].state.clone();
+    shards.0.iter().skip(1).for_each(|shard| shard.state.lock().first_shard = Some(first.clone()));
+    shards.settle().await;
+    shards.0[0].expect(&mark).await;
+    assert_eq!(spans(dir.path()).await, 1);
+}
+
+#[tokio::test]
+async fn a_configuration_between_the_close_and_the_resharding_leaves_no_gap() {
+    let dir = tempdir().unwrap();
+    let closed = Shards::start(dir.path()).await;
+    closed.close(8).await;
+    // Its time stands still, and a frontend that stops must not wait for that.
+    closed.0[0].shipper.catch_up().await;
+    let shards = closed.close_and_reshard(10, 3).await;
+    let mark = shards.write();
+    shards.settle().await;
+    shards.0[0].expect(&mark).await;
+    assert_eq!(spans(dir.path()).await, 1);
+}
+
+#[tokio::test]
 async fn no_bridge_leads_over_writes_that_the_archive_has_missed() {
     for cause in ["a tenure after the close", "a whole period", "the first tenure"] {
         let dir = tempdir().unwrap();
@@ -137,6 +165,9 @@ async fn no_bridge_leads_over_writes_that_the_archive_has_missed() {
         shards.close(9).await;
         let unarchived = if cause == "a tenure after the close" { shards } else { shards.reshard(10, 2) };
         let (missed, _) = unarchived.write();
+        for mut state in unarchived.0.iter().map(|shard| shard.state.lock()) {
+            state.complete_after = Position { tenure: 10, batch: state.log.len() as u64 };
+        }
         let shards =
             if cause == "the first tenure" { unarchived.successors() } else { unarchived.reshard(11, 1) };
         shards.upload().await;

@@ -92,10 +92,15 @@ impl Cluster {
         let _ = tokio::time::timeout(HAND_OVER_TIMEOUT, self.finish_archive()).await;
     }
 
-    /// Empties the spool of a closed log, which nobody would read after a resharding.
+    /// Empties the spool of a closed log, which nobody would read after a resharding. Call it again if another
+    /// configuration comes before the resharding: see [`Shipper::close`].
     pub(crate) async fn close_archive(&self) -> Result<(), String> {
         let Some((shipper, formed)) = self.shipper().zip(self.formed()) else { return Ok(()) };
-        let closed = shipper.close(formed.ring().config.epoch.0).await;
+        // The cores get a configuration a little later than the caller.
+        let (applied, newest) = (formed.ring().config.clone(), self.membership.ring().borrow().clone());
+        let shard = applied.shards.iter().find(|shard| shard.partitions == self.partitions);
+        let newest = newest.filter(|newest| shard.is_some_and(|shard| newest.holds(shard)));
+        let closed = shipper.close(newest.unwrap_or(applied).epoch.0).await;
         closed.map_err(|error| format!("the archive cannot be written: {error}"))
     }
 }
