@@ -57,7 +57,8 @@ pub trait Source: Send + Sync {
     /// proves that the frontend was still active.
     fn get(&self, key: Key) -> Answer<'_, Option<Content>>;
 
-    /// Reads a key that may lie in another shard. Only used while there are several.
+    /// Reads a key of any shard's spool from its replicas, because that shard may be closed and wait for this
+    /// one. Fails unless a quorum has the same version.
     fn get_anywhere(&self, key: Key) -> Answer<'_, Option<Content>>;
 
     /// Writes a key of the spool.

@@ -126,18 +126,19 @@ impl Shipper {
         }
     }
 
-    /// Clients never wait for this, so it may depend on another shard.
     pub(super) async fn read_cluster_id(&self) -> anyhow::Result<u64> {
         if self.names == Names::UNSHARDED {
             return Ok(self.index().await.id);
         }
+        let mut found = Ok(None);
         for _ in 0..CLUSTER_ID_ATTEMPTS {
-            let found = self.source.get_anywhere(Names::UNSHARDED.spool(INDEX)).await;
-            match found.context("asking the first shard for the cluster's id")? {
-                Some(content) => return Ok(objects::decode::<Index>(INDEX_TITLE, content.inline_data())?.id),
-                None => sleep(RETRY_AFTER).await,
+            found = self.source.get_anywhere(Names::UNSHARDED.spool(INDEX)).await;
+            if let Ok(Some(content)) = &found {
+                return Ok(objects::decode::<Index>(INDEX_TITLE, content.inline_data())?.id);
             }
+            sleep(RETRY_AFTER).await;
         }
+        found.context("asking the workers for the cluster's id")?;
         bail!("the frontend of the first shard does not have the setting `archive`")
     }
 

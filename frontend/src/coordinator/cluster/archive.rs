@@ -3,9 +3,11 @@
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tercet_archive::TrackId;
 use tercet_archive::shipper::{self, Answer, Settings, Shipper, Source, Status, Tenure};
-use tercet_common::{Content, Database, Databases, Key, RingConfig, RowId};
+use tercet_common::{Content, Database, Databases, Key, ReplicaReply, ReplicaRequest, RingConfig, RowId};
 use tercet_core::transactions::record::Position;
 use tercet_core::transactions::tap::Taken;
 
@@ -13,7 +15,6 @@ use super::{Cluster, scan};
 use crate::config::Config;
 use crate::coordinator::api::{Coordinator, Found, Op, OpError, ReadLevel, ReadOp};
 use crate::coordinator::locking::ask;
-use crate::coordinator::shards::{Shards, remote};
 
 const PAGE_KEYS: usize = 2_000;
 /// How long a frontend that stops waits for the archive. The rest is uploaded after the next start.
@@ -59,7 +60,7 @@ impl Cluster {
     pub(crate) fn run_archive(
         self: Arc<Self>,
         ring: &RingConfig,
-        coordinator: &Coordinator,
+        _: &Coordinator,
     ) -> impl Future<Output = ()> + use<> {
         if let Some(Archive { settings, shipper }) = &self.archive {
             let tenure = ring.resharding.map_or_else(Tenure::default, |resharding| {
@@ -69,8 +70,7 @@ impl Cluster {
                     begins_period: [ring.epoch, ring.shards[nth].since].contains(&resharding.epoch),
                 }
             });
-            let shards = coordinator.shards().map(Arc::downgrade).unwrap_or_default();
-            let source = Arc::new(ClusterSource { cluster: Arc::downgrade(&self), shards });
+            let source = Arc::new(ClusterSource { cluster: Arc::downgrade(&self) });
             shipper.get_or_init(|| Shipper::new(settings.clone(), tenure, source));
         }
         async move {
@@ -107,7 +107,6 @@ impl Cluster {
 
 struct ClusterSource {
     cluster: Weak<Cluster>,
-    shards: Weak<Shards>,
 }
 
 impl ClusterSource {
@@ -136,10 +135,26 @@ impl Source for ClusterSource {
     }
 
     fn get_anywhere(&self, key: Key) -> Answer<'_, Option<Content>> {
-        Box::pin(async {
-            let (shards, level) = (self.shards.upgrade().ok_or(OpError::MOVING)?, ReadLevel::Quorum);
-            let read = |done| remote::submit(shards, Op::Read(ReadOp { key, level, whole: true, done }));
-            ask(OpError::MOVING, |done| drop(tokio::spawn(read(done)))).await.map(content)
+        Box::pin(async move {
+            let cluster = &self.cluster()?;
+            let group = cluster.group(key.partition()).ok_or(OpError::MOVING)?;
+            let get = &ReplicaRequest::Get { epoch: group.epoch, key, digest: false };
+            let ask = |worker| async move {
+                (worker, cluster.ask(worker, get.clone(), cluster.config.replica_timeout).await)
+            };
+            let mut replies = FuturesUnordered::from_iter(group.everyone().into_iter().map(ask));
+            let mut ballots = Vec::new();
+            while let Some((worker, reply)) = replies.next().await {
+                let Some(ReplicaReply::Version(held)) = reply else { continue };
+                ballots.push((worker, held.ballot));
+                if group.is_quorum(|worker| ballots.contains(&(worker, held.ballot))) {
+                    return Ok(held
+                        .row
+                        .map(|row| row.content)
+                        .filter(|content| content.data_type().is_some()));
+                }
+            }
+            Err(OpError::ReadUnavailable)
         })
     }
 
