@@ -182,6 +182,18 @@ mod tests {
     }
 
     #[test]
+    fn a_checksum_of_zero_means_none() {
+        Store::check(
+            r#"
+            restore k 0 "\x00\x01v\xff\x00\x00\x00\x00\x00\x00\x00\x00\x00" => -ERR DUMP payload version or checksum are wrong
+            restore k 0 "\x00\x35v\x06\x00\x00\x00\x00\x00\x00\x00\x00\x00" => -ERR Bad data format
+            restore k 0 "\x00\x01v\x06\x00\x00\x00\x00\x00\x00\x00\x00\x00" => +OK
+            get k => "v"
+            "#,
+        );
+    }
+
+    #[test]
     fn what_redis_refuses() {
         Store::check(
             r#"

@@ -103,7 +103,9 @@ fn open(payload: &[u8]) -> Result<(&[u8], u16), RestoreError> {
 fn unseal(payload: &[u8]) -> Result<(&[u8], u16), RestoreError> {
     let (checked, crc) = payload.split_last_chunk::<CRC_BYTES>().ok_or(RestoreError::Envelope)?;
     let (body, version) = checked.split_last_chunk::<VERSION_BYTES>().ok_or(RestoreError::Envelope)?;
-    let is_intact = CRC64.checksum(checked) == u64::from_le_bytes(*crc);
+    // Zero stands for a payload without a checksum.
+    let crc = u64::from_le_bytes(*crc);
+    let is_intact = crc == 0 || crc == CRC64.checksum(checked);
     if is_intact { Ok((body, u16::from_le_bytes(*version))) } else { Err(RestoreError::Envelope) }
 }
 
