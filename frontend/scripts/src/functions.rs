@@ -181,6 +181,9 @@ fn error(text: impl std::fmt::Display) -> Raise {
 }
 
 fn register(args: &Args<'_>) -> Result<(), Raise> {
+    if with_run(args.lua, |run| run.functions.is_none())? {
+        return Err(error("redis.register_function can only be called on FUNCTION LOAD command"));
+    }
     let registered = match args.len() {
         1 => named(args)?,
         2 => positional(args)?,
@@ -190,13 +193,14 @@ fn register(args: &Args<'_>) -> Result<(), Raise> {
         return Err(error(WRONG_NAME));
     }
     with_run(args.lua, |run| {
-        if run.functions.iter().any(|other| other.info.name == registered.info.name) {
+        let functions = run.functions.get_or_insert_default();
+        if functions.iter().any(|other| other.info.name == registered.info.name) {
             return Err(error("Function already exists in the library"));
         }
-        if run.functions.len() == FUNCTIONS_MAX {
+        if functions.len() == FUNCTIONS_MAX {
             return Err(error("too many functions in the library"));
         }
-        run.functions.push(registered);
+        functions.push(registered);
         Ok(())
     })?
 }

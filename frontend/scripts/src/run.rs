@@ -28,14 +28,14 @@ pub(crate) struct Run {
     pub(crate) started: Instant,
     pub(crate) stopped: Option<Stop>,
     limits: Limits,
-    /// The functions that a library has registered so far.
-    pub(crate) functions: Vec<Registered>,
+    /// The functions that a library has registered so far. `None` once it is loaded.
+    pub(crate) functions: Option<Vec<Registered>>,
 }
 
 impl Run {
     pub(crate) fn new(host: Arc<Mutex<dyn Host>>, seed: u64, limits: Limits) -> Self {
         let (random, json) = (Rand48::new(seed), JsonOptions::default());
-        let (started, functions) = (Instant::now(), Vec::new());
+        let (started, functions) = (Instant::now(), Some(Vec::new()));
         Self { host, resp: 2, random, json, started, stopped: None, limits, functions }
     }
 }

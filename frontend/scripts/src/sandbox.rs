@@ -114,9 +114,9 @@ impl Sandbox {
         self.chunks.get(&self.lua, source, self.limits.is_trial)
     }
 
-    /// The functions registered by the library that was just loaded.
+    /// The functions registered by the library that was just loaded. It can register no more.
     pub(crate) fn registered(&self) -> Vec<Registered> {
-        self.lua.app_data_mut::<Run>().map(|mut run| std::mem::take(&mut run.functions)).unwrap_or_default()
+        self.lua.app_data_mut::<Run>().and_then(|mut run| run.functions.take()).unwrap_or_default()
     }
 
     /// Runs a script. `seed` is where its random numbers start: with the same seed and the same

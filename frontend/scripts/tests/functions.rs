@@ -97,3 +97,17 @@ fn wrong_libraries_in_the_words_of_redis() {
         assert_eq!(load(text), Err(error), "{text}");
     }
 }
+
+#[test]
+fn a_reference_from_loading_registers_nothing_later() {
+    for late in ["register('x', function() end)", "register()", "kept.register_function('x', function() end)"]
+    {
+        let text = format!(
+            "#!lua name=a\nlocal kept, register = redis, redis.register_function\nregister('f', function() {late} end)"
+        );
+        assert_eq!(
+            call(&load(&text).unwrap(), "f"),
+            "-ERR redis.register_function can only be called on FUNCTION LOAD command script: f, on @user_function:3."
+        );
+    }
+}
