@@ -96,19 +96,22 @@ impl Access {
         let attempt =
             |name: &[u8], password: Option<Bytes>| self.users.authenticate(name, password.as_deref());
         let Some(credentials) = token.clone().or(basic) else { return attempt(DEFAULT_USER, None) };
-        let named = memchr::memchr(b':', &credentials).and_then(|colon| {
-            let name = if colon == 0 { DEFAULT_USER } else { &credentials[..colon] };
-            Some((self.users.get(name)?.name.clone(), credentials.slice(colon + 1..)))
+        let named = memchr::memchr(b':', &credentials).map(|colon| {
+            (if colon == 0 { DEFAULT_USER } else { &credentials[..colon] }, credentials.slice(colon + 1..))
         });
+        // Until the users are read, any name may be right, and only the cluster's state is shown.
+        let named = named.filter(|(name, _)| self.users.is_loaded() || self.users.get(name).is_some());
         let login = match &named {
-            // A user with a wrong password must not end up as a `default` that takes any.
+            // A wrong name or password must not end up as a `default` that takes any.
             Some((name, password)) => attempt(name, Some(password.clone())).or_else(|| {
                 attempt(DEFAULT_USER, token).filter(|default| !default.user().takes_any_password)
             }),
             None => attempt(DEFAULT_USER, token),
         };
         if login.is_none() {
-            let name = named.as_ref().map_or(DEFAULT_USER, |(name, _)| name);
+            // An unknown name may be the start of a mistyped password.
+            let name = named.map(|(name, _)| name).filter(|name| self.users.get(name).is_some());
+            let name = name.unwrap_or(DEFAULT_USER);
             self.users.log.login_failed(name, CLIENT_INFO.to_owned());
         }
         login
@@ -267,6 +270,19 @@ mod tests {
             }
             assert_eq!(admit(&access, Method::GET, &[]), Some(Kind::Unauthorized));
         }
+    }
+
+    #[test]
+    fn an_open_cluster_takes_any_token_but_no_unknown_user() {
+        let (open, locked) = (access(None, "127.0.0.1"), access(Some("app:pw"), "127.0.0.1"));
+        let with = |access, value| admit(access, Method::GET, &[("authorization", value)]);
+        for right in ["Bearer anything", "Bearer default:x", "Bearer :x", "Basic ZGVmYXVsdDp4"] {
+            assert_eq!(with(&open, right), None, "{right}");
+        }
+        for wrong in ["Bearer app:pw", "Bearer app:", "Basic YXBwOnB3"] {
+            assert_eq!(with(&open, wrong), Some(Kind::Unauthorized), "{wrong}");
+        }
+        assert_eq!(with(&locked, "Bearer app:pw"), None, "a password may have a colon");
     }
 
     #[test]
