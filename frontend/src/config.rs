@@ -92,6 +92,8 @@ pub struct Config {
     pub archive_retention: Duration,
     /// Changes that may wait on the workers for the archive.
     pub archive_backlog_bytes: usize,
+    /// The Redis release that INFO and HELLO name. No command depends on it.
+    pub redis_version: String,
     /// Answers as a Redis Cluster of one shard.
     pub cluster_enabled: bool,
     /// The number of shards. It is acted on when it changes.
@@ -182,6 +184,7 @@ impl Config {
             archive: None,
             archive_retention: Duration::from_secs(7 * 86_400),
             archive_backlog_bytes: 1024 * 1024 * 1024,
+            redis_version: "7.2.4".to_owned(),
             cluster_enabled: false,
             shards: None,
         }

@@ -171,6 +171,7 @@ impl Role for FrontendRole {
             "1GiB",
             "Changes that the workers keep while the archive is unreachable",
         ),
+        Setting::new("redis-version", "X.Y.Z", "7.2.4", "The Redis version that INFO and HELLO announce"),
         Setting::new("cluster-enabled", "YES|NO", "no", "Answer clients as a Redis Cluster of one shard"),
         Setting::new(
             "shards",
@@ -236,6 +237,7 @@ pub(crate) fn read(
         archive.and_then(|parsed| parsed.map_err(|error| r.problem(format!("`archive`: {error}"))).ok());
     r.apply("archive-retention", &mut c.archive_retention, retention);
     r.apply("archive-backlog-bytes", &mut c.archive_backlog_bytes, size);
+    r.apply("redis-version", &mut c.redis_version, redis_version);
     r.apply("cluster-enabled", &mut c.cluster_enabled, yes_no);
     c.shards = r.get("shards", super::shard_count);
     let process = Process::read(&mut r);
@@ -359,6 +361,14 @@ fn ring_worker(text: &str) -> Result<RingWorker, String> {
     Ok(RingWorker { id, virtual_nodes, zone })
 }
 
+/// Clients expect three numbers.
+fn redis_version(text: &str) -> Result<String, String> {
+    match Result::<Vec<u8>, _>::from_iter(text.split('.').map(str::parse)).as_deref() {
+        Ok([major, minor, patch]) => Ok(format!("{major}.{minor}.{patch}")),
+        _ => Err("a version such as 7.4.0".to_owned()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -432,6 +442,7 @@ mod tests {
             ("archive", "archived"),
             ("archive-retention", "2d"),
             ("archive-backlog-bytes", "15MiB"),
+            ("redis-version", "8.0.0"),
             ("cluster-enabled", "yes"),
             ("shards", "3"),
         ];
@@ -449,6 +460,13 @@ mod tests {
         };
         for (b, a) in fields(&before).iter().zip(&fields(&after)).skip(1) {
             assert!(b != a || b.starts_with("workers") || b.starts_with("version"), "unchanged: {b}");
+        }
+    }
+
+    #[test]
+    fn a_redis_version_is_three_numbers() {
+        for wrong in ["8", "7.4", "7.4.0.1", "v7.4.0", "7.4.0\r\nrole:slave"] {
+            assert!(redis_version(wrong).is_err(), "{wrong}");
         }
     }
 

@@ -250,3 +250,12 @@ async fn the_slow_log_has_the_commands_of_a_transaction_and_no_time_spent_blocke
     assert_eq!(lines, expected.map(str::as_bytes));
     assert!(log.newest(1)[0].took.is_zero());
 }
+
+#[tokio::test]
+async fn the_announced_version_is_a_setting() {
+    let server = TestServer::with(|config| config.redis_version = "8.0.0".to_owned());
+    let greeting = "*14\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n8.0.0\r\n";
+    server.connect().ask("HELLO", greeting).await;
+    let script = "EVAL \"return redis.call('INFO', 'server'):match('redis_version:([%d.]+)')\" 0";
+    server.connect().ask(script, "$5\r\n8.0.0\r\n").await;
+}

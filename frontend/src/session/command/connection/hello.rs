@@ -7,7 +7,6 @@ use super::client::labels::checked_name;
 use crate::runner::Pending;
 use crate::session::Version;
 use crate::session::command::{Handler, SessionContext, Spec};
-use crate::session::gateway::REDIS_VERSION;
 
 pub(super) const HELLO: Spec = Spec {
     name: "hello",
@@ -68,7 +67,7 @@ fn greeting(context: &SessionContext<'_>) -> Reply {
     let id = i64::try_from(session.client.id).unwrap_or(i64::MAX);
     let fields = [
         ("server", Reply::bulk("redis")),
-        ("version", Reply::bulk(REDIS_VERSION)),
+        ("version", Reply::bulk(context.gateway.config.redis_version.clone())),
         ("proto", Reply::Integer(session.version().number())),
         ("id", Reply::Integer(id)),
         ("mode", Reply::bulk(session.client.peer.port.mode(context.gateway.is_cluster()))),

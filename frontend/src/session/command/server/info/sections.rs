@@ -11,7 +11,7 @@ use super::process;
 use crate::coordinator::KeyCounts;
 use crate::coordinator::status::ClusterStatus;
 use crate::hub::channels::Kind;
-use crate::session::gateway::{Gateway, REDIS_VERSION};
+use crate::session::gateway::Gateway;
 
 /// The inputs of the sections.
 pub(super) struct Facts<'a> {
@@ -75,7 +75,7 @@ fn load(counter: &AtomicU64) -> u64 {
 fn server(facts: &Facts<'_>, out: &mut String) {
     let gateway = facts.gateway;
     let uptime = gateway.started_at.elapsed().as_secs();
-    field(out, "redis_version", REDIS_VERSION);
+    field(out, "redis_version", &gateway.config.redis_version);
     field(out, "tercet_version", env!("CARGO_PKG_VERSION"));
     if let Some(shards) = gateway.coordinator.shards() {
         field(out, "tercet_shards", shards.map().places.len());
