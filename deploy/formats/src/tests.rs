@@ -283,3 +283,27 @@ fn no_member_of_a_json_line_is_dropped() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn a_stream_whose_state_contradicts_itself_is_refused() {
+    let line = concat!(
+        r#"{"key":"s","type":"stream","value":[["2-0",[["f","v"]]]],"stream":{"last_id":"3-0","max_deleted_id":"0-0","#,
+        r#""entries_added":1,"groups":[{"name":"g","last_delivered_id":"0-0","consumers":[]},{"name":"h","#,
+        r#""last_delivered_id":"2-0","nacked":[["1-0",1]],"consumers":[{"name":"c","seen_at":1,"#,
+        r#""pending":[["2-0",1,1]]},{"name":"d","seen_at":1,"pending":[]}]}]}}"#
+    );
+    assert!(check(&[line.as_bytes()]).is_ok());
+    for (right, wrong, expected) in [
+        ("3-0", "1-0", "`last_id` is below"),
+        ("3-0", "3", "is not an entry's id"),
+        (r#"added":1"#, r#"added":0"#, "`entries_added` is below"),
+        (r#""h""#, r#""g""#, "comes twice"),
+        (r#""d""#, r#""c""#, "comes twice"),
+        ("1-0", "2-0", "pending twice"),
+        ("nacked", "lost", "unknown field `lost`"),
+        (r#":"stream""#, r#":"list""#, "only a stream"),
+    ] {
+        let error = check(&[line.replace(right, wrong).as_bytes()]).err().unwrap();
+        assert!(error.contains(expected), "{error}");
+    }
+}

@@ -7,8 +7,9 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 use tercet_commands::double;
-use tercet_common::value::{Stream, StreamId};
+use tercet_common::value::StreamId;
 use tercet_common::{UnixMillis, Value};
+use tercet_formats::StreamState;
 
 use super::Record;
 use super::snapshot::Sink;
@@ -21,6 +22,8 @@ struct Line<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at: Option<i64>,
     value: Contents<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stream: Option<StreamState>,
 }
 
 pub(super) struct Lines<W> {
@@ -37,26 +40,15 @@ impl<W> Lines<W> {
     }
 }
 
-/// Whether a stream has state, apart from its groups, that does not follow from its entries.
-fn has_history(stream: &Stream) -> bool {
-    let counters = stream.counters();
-    counters.entries_added != stream.len() as u64
-        || counters.last_id != stream.last().map_or(StreamId::MIN, |entry| entry.id)
-        || stream.idempotence().is_some()
-}
-
 impl<W: Write> Sink for Lines<W> {
     fn record(&mut self, record: &Record) -> io::Result<()> {
-        if let Value::Stream(stream) = &record.value {
-            self.leave_out("consumer groups", stream.group_count());
-            self.leave_out("stream histories", has_history(stream).into());
-        }
         let line = Line {
             db: record.database,
             key: Text(&record.key),
             r#type: record.value.data_type().name(),
             expires_at: record.expires_at.map(|at| at.0),
             value: Contents(&record.value),
+            stream: if let Value::Stream(stream) = &record.value { StreamState::of(stream) } else { None },
         };
         serde_json::to_writer(&mut self.out, &line)?;
         self.out.write_all(b"\n")

@@ -101,8 +101,7 @@ fn redis_8_is_imported_without_its_arrays_and_vector_sets() {
 fn an_export_as_json_lines_is_imported() {
     let (dir, mut source, mut target) = (tempdir().unwrap(), Node::tercet().filled(4), Node::tercet());
     let path = dir.path().join("keys.jsonl");
-    // JSON lines have neither groups nor functions.
-    source.run("XGROUP DESTROY stream group");
+    // JSON lines have no functions.
     source.run("FUNCTION FLUSH");
     export(&mut source.client, &path).unwrap();
     import(&mut target, &path).unwrap();

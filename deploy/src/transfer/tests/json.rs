@@ -47,11 +47,41 @@ fn documents_come_back_from_exports_and_backups() {
 #[test]
 fn an_export_names_what_json_lines_cannot_hold() {
     let (dir, mut source) = (tempdir().unwrap(), Node::tercet());
-    for command in ["XADD whole 1-1 f v", "XADD s 1-1 f v", "XDEL s 1-1", "XGROUP CREATE s g 0"] {
-        source.run(command);
-    }
+    source.run(r##"FUNCTION LOAD "#!lua name=l\nredis.register_function('f', function() end)""##);
     let mut report = |name| export(&mut source.client, &dir.path().join(name)).unwrap().to_string();
     let text = report("keys.jsonl");
-    assert!(text.contains("consumer groups: 1") && text.contains("stream histories: 1"), "{text}");
+    assert!(text.contains("NOT EXPORTED: function libraries: 1"), "{text}");
     assert!(!report("dump.rdb").contains("NOT EXPORTED"));
+}
+
+#[test]
+fn json_lines_keep_all_state_of_a_stream() {
+    let (dir, mut source, mut target) = (tempdir().unwrap(), Node::tercet(), Node::tercet());
+    for command in [
+        "XADD emptied 5-5 a 1",
+        "XDEL emptied 5-5",
+        "XADD marked 5-5 a 1",
+        "XSETID marked 5-5 MAXDELETEDID 2-2",
+        r#"XGROUP CREATE unused "g\xff" $ MKSTREAM"#,
+        "XADD busy 1 a 1",
+        "XADD busy 2 a 2",
+        "XADD busy 3 a 3",
+        "XCFGSET busy IDMP-DURATION 9000 IDMP-MAXSIZE 7",
+        "XADD busy IDMP producer message * a 4",
+        "XGROUP CREATE busy g 0",
+        "XGROUP CREATECONSUMER busy g idle",
+        "XREADGROUP GROUP g ada STREAMS busy >",
+        "XNACK busy g FAIL IDS 2 3 2",
+        "XTRIM busy MAXLEN 3",
+    ] {
+        source.run(command);
+    }
+    let path = dir.path().join("keys.jsonl");
+    assert!(!export(&mut source.client, &path).unwrap().to_string().contains("NOT EXPORTED"));
+    load(Origin::files(&path).unwrap(), &mut target.client).unwrap();
+    for key in ["emptied", "marked", "unused", "busy"] {
+        for command in [format!("XINFO STREAM {key} FULL"), format!("DUMP {key}")] {
+            assert_eq!(target.run(&command), source.run(&command), "{command}");
+        }
+    }
 }

@@ -85,8 +85,11 @@ impl Node {
     }
 }
 
-/// Hashes and sets have no order.
+/// Hashes and sets have no order. A stream's state is left out, because it has times, and old files lack its counters.
 fn sorted(line: &str) -> String {
+    if let Some((entries, _)) = line.split_once(r#","stream":{"last_id""#) {
+        return format!("{entries}}}");
+    }
     let mut key: serde_json::Value = serde_json::from_str(line).unwrap();
     if key["type"] != "hash" && key["type"] != "set" {
         return line.to_owned();

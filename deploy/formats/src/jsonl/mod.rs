@@ -1,16 +1,20 @@
 //! Reads the JSON lines that `tercet export` writes. The format is described in `docs/backup.md`.
 
+mod stream;
+
 use std::io::{BufRead, Read};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tercet_commands::double;
-use tercet_common::value::{Field, Hash, Json, List, Score, SortedSet, Stream, StreamEntry, StreamId, json};
+use tercet_common::value::{Field, Hash, Json, List, Score, SortedSet, Stream, StreamEntry, json};
 use tercet_common::{UnixMillis, Value, text};
 
+use self::stream::Id;
+pub use self::stream::StreamState;
 use crate::{Input, Record, shown};
 
 /// A time at which no field has expired.
@@ -27,17 +31,27 @@ struct Line<'a> {
     expires_at: Option<i64>,
     #[serde(borrow)]
     value: &'a RawValue,
+    stream: Option<StreamState>,
 }
 
-#[derive(Deserialize)]
-#[serde(try_from = "Written")]
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(try_from = "Written", into = "Written")]
 struct Text(Bytes);
 
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(untagged, deny_unknown_fields, expecting = "expected a string or {\"base64\":…}")]
 enum Written {
     Plain(String),
     Encoded { base64: String },
+}
+
+impl From<Text> for Written {
+    fn from(Text(bytes): Text) -> Self {
+        match str::from_utf8(&bytes) {
+            Ok(text) => Self::Plain(text.to_owned()),
+            Err(_) => Self::Encoded { base64: BASE64_STANDARD.encode(bytes) },
+        }
+    }
 }
 
 impl TryFrom<Written> for Text {
@@ -114,12 +128,13 @@ fn record(line: &[u8]) -> anyhow::Result<Record> {
         false if error.line() > 1 => anyhow!("{}, in line {} of the record", cause(&error), error.line()),
         false => anyhow!("{}, in column {}", cause(&error), error.column()),
     })?;
-    let value = value(&line.r#type, line.value.get());
+    let value = value(&line.r#type, line.value.get(), line.stream);
     let value = value.with_context(|| format!("the value of key {}", shown(&line.key.0)))?;
     Ok(Record { database: line.db, key: line.key.0, value, expires_at: line.expires_at.map(UnixMillis) })
 }
 
-fn value(data_type: &str, json: &str) -> anyhow::Result<Value> {
+fn value(data_type: &str, json: &str, state: Option<StreamState>) -> anyhow::Result<Value> {
+    ensure!(state.is_none() || data_type == "stream", "only a stream has the member `stream`");
     Ok(match data_type {
         "string" => Value::String(parse::<Text>(json)?.0),
         "list" => {
@@ -136,7 +151,7 @@ fn value(data_type: &str, json: &str) -> anyhow::Result<Value> {
             Value::Hash(hash)
         }
         "zset" => Value::SortedSet(sorted_set(json)?),
-        "stream" => Value::Stream(stream(json)?.into()),
+        "stream" => Value::Stream(stream(json, state)?.into()),
         "ReJSON-RL" => {
             Value::Json(Json::new(json::Text::parse(json).map_err(|error| anyhow!(cause(&error)))?))
         }
@@ -155,17 +170,15 @@ fn sorted_set(json: &str) -> anyhow::Result<SortedSet> {
     Ok(set)
 }
 
-fn stream(json: &str) -> anyhow::Result<Stream> {
+fn stream(json: &str, state: Option<StreamState>) -> anyhow::Result<Stream> {
     let mut stream = Stream::default();
-    for (text, fields) in parse::<Vec<(String, Vec<[Text; 2]>)>>(json)? {
-        let id = text.split_once('-').and_then(|(ms, seq)| ms.parse().ok().zip(seq.parse().ok()));
-        let (ms, seq) = id.with_context(|| format!("{} is not an entry's id", shown(text.as_bytes())))?;
+    for (Id(id), fields) in parse::<Vec<(Id, Vec<[Text; 2]>)>>(json)? {
         let words = Vec::from_iter(fields.into_iter().flatten().map(|word| word.0));
-        ensure!(!words.is_empty(), "entry {ms}-{seq} has no fields");
-        ensure!(
-            stream.add(StreamEntry::new(StreamId { ms, seq }, &words)),
-            "entry {ms}-{seq} is out of order"
-        );
+        ensure!(!words.is_empty(), "entry {id} has no fields");
+        ensure!(stream.add(StreamEntry::new(id, &words)), "entry {id} is out of order");
+    }
+    if let Some(state) = state {
+        state.apply(&mut stream)?;
     }
     Ok(stream)
 }
