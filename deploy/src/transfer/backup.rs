@@ -29,6 +29,10 @@ pub(crate) struct BackupArgs {
 }
 
 pub(crate) fn run(args: &BackupArgs) -> anyhow::Result<Manifest> {
+    ensure!(
+        !tercet_archive::is_mistaken_path(&args.dir.to_string_lossy()),
+        "a backup goes to a local directory; if you do mean a directory of that name, begin it with ./"
+    );
     backup(&mut args.cluster.connect()?, &args.dir)
 }
 

@@ -105,3 +105,13 @@ async fn a_flush_is_undone_although_the_frontend_has_crashed() {
     json(&["archive", "verify", url]).await.unwrap();
     assert_eq!(json(&["archive", "status", url]).await.unwrap()[0]["gaps"], serde_json::json!([]));
 }
+
+#[tokio::test]
+async fn a_mistyped_url_is_not_taken_for_a_directory() {
+    let dir = directory();
+    let at = ["--data-dir", dir.path().to_str().unwrap()];
+    for command in [&["up", "--archive"][..], &["restore", "--check"], &["backup"]] {
+        let output = tercet(&[command, &["s3:/bucket/p"], &at].concat()).await;
+        assert!(String::from_utf8_lossy(&output.stderr).contains("begin it with ./"), "{output:?}");
+    }
+}

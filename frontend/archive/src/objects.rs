@@ -152,6 +152,13 @@ impl Base {
         format!("{run:06}/bases/{:012}-{}", self.start.number, self.from.0)
     }
 
+    pub(crate) fn is_name(name: &str) -> bool {
+        let numbers = name.splitn(3, '/').nth(2).and_then(|rest| rest.split_once('-'));
+        numbers.is_some_and(|(start, from)| {
+            start.len() >= 12 && start.parse::<u64>().is_ok() && from.parse::<i64>().is_ok()
+        })
+    }
+
     pub(crate) fn part_name(&self, run: u64, hash: u128) -> String {
         format!("{run:06}/parts/{:012}/{hash:032x}", self.start.number)
     }
@@ -161,9 +168,18 @@ impl Base {
     }
 }
 
-/// The number of the frame at which a part's base starts.
+/// The number of the frame at which a part's base starts. `None` for a foreign object.
 pub(crate) fn start_of_part(name: &str) -> Option<u64> {
-    name.split('/').nth(2)?.parse().ok()
+    let rest = name.splitn(3, '/').nth(2)?;
+    let (start, hash) = rest.split_once('/')?;
+    let (start, hash) = (start.parse().ok()?, u128::from_str_radix(hash, 16).ok()?);
+    (rest == format!("{start:012}/{hash:032x}")).then_some(start)
+}
+
+/// Whether an archive may have a file or a directory of this name.
+pub(crate) fn may_be_own(name: &str) -> bool {
+    [OWNER, TRACKS, "head", "log", "bases", "parts"].contains(&name)
+        || name.split('-').all(|word| word == "of" || word.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 /// The number of the run that has this directory.
@@ -197,11 +213,12 @@ impl LogObject {
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let (first, rest) = name.rsplit('/').next()?.split_once('-')?;
         let (last, until) = rest.split_once('-')?;
-        Some(Self {
+        let object = Self {
             first: first.parse().ok()?,
             last: last.parse().ok()?,
             until: UnixMillis(until.parse().ok()?),
-        })
+        };
+        (object.name(run_of(name.split('/').next()?)?) == name).then_some(object)
     }
 }
 

@@ -94,7 +94,8 @@ impl Run {
     /// after them.
     async fn read(store: &Store, number: u64) -> anyhow::Result<Self> {
         let (mut run, head) = (Self { number, ..Self::default() }, head_name(number));
-        let names = store.list(&format!("{number:06}/bases")).await?.into_keys().chain([head.clone()]);
+        let names = store.list(&format!("{number:06}/bases")).await?.into_keys();
+        let names = Vec::from_iter(names.filter(|name| Base::is_name(name)).chain([head.clone()]));
         let get = |name: String| async move { store.get(&name).await.map(|bytes| (name, bytes)) };
         let documents: Vec<_> =
             stream::iter(names).map(get).buffered(DOCUMENTS_AT_ONCE).try_collect().await?;
@@ -109,6 +110,7 @@ impl Run {
             run.damaged.extend(decoded.err().map(|error| (name, format!("{error:#}"))));
         }
         run.parts = store.list(&format!("{number:06}/parts")).await?;
+        run.parts.retain(|name, _| objects::start_of_part(name).is_some());
         let log = store.list(&format!("{number:06}/log")).await?;
         run.log = log.into_iter().filter_map(|(name, size)| Some((LogObject::parse(&name)?, size))).collect();
         Ok(run)

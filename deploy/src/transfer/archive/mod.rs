@@ -50,6 +50,7 @@ pub(crate) struct ArchiveAt {
 /// Tells an archive from a backup.
 pub(super) fn is_archive(source: &Path) -> bool {
     source.to_string_lossy().contains("://")
+        || tercet_archive::is_mistaken_path(&source.to_string_lossy()) && !source.exists()
         || tercet_archive::is_archive(source) && !source.join(MANIFEST).exists()
 }
 

@@ -152,7 +152,7 @@ pub struct Shipper {
     names: Names,
     source: Arc<dyn Source>,
     /// The whole archive.
-    store: OnceCell<Store>,
+    pub(crate) store: OnceCell<Store>,
     cluster_id: OnceCell<u64>,
     /// The highest argument of [`Self::close`].
     closing_in: parking_lot::Mutex<Option<u64>>,

@@ -55,9 +55,16 @@ impl Shipper {
     pub(super) async fn claim(&self, index: &Index) -> anyhow::Result<(Store, Option<Head>)> {
         ensure!(index.run > 0, "there is no transaction log yet");
         let store = self.claim_archive().await?.of(self.tenure.track);
-        let newest = store.runs().await?.pop_last().unwrap_or(index.run);
-        let name = head_name(newest);
-        let head = store.get(&name).await?.and_then(|bytes| objects::decode::<Head>(&name, &bytes).ok());
+        let mut runs = store.runs().await?;
+        let (newest, head) = loop {
+            let newest = runs.pop_last().unwrap_or(index.run);
+            let name = head_name(newest);
+            match store.get(&name).await? {
+                // A foreign directory, such as one named after a date.
+                None if newest > index.run => {}
+                head => break (newest, head.and_then(|bytes| objects::decode::<Head>(&name, &bytes).ok())),
+            }
+        };
         // The index is saved before the head is written, so it is read after it.
         let Index { run, run_id, uploaded, .. } = *self.index().await;
         let is_own = |head: Head| match newest == run {

@@ -186,8 +186,11 @@ pub(super) fn store(dir: &Path) -> Store {
 }
 
 pub(super) async fn restore(dir: &Path, moment: Option<UnixMillis>) -> anyhow::Result<Keys> {
-    let (store, mut keys) = (store(dir), Keys::new());
-    let mut catalog = Catalog::read(&store).await?;
+    restore_from(&store(dir), moment).await
+}
+
+pub(super) async fn restore_from(store: &Store, moment: Option<UnixMillis>) -> anyhow::Result<Keys> {
+    let (mut catalog, mut keys) = (Catalog::read(store).await?, Keys::new());
     if moment.is_none() && !catalog.overlaps().is_empty() {
         catalog.keep_runs(&[]);
     }

@@ -1,8 +1,11 @@
 mod cluster;
+mod s3;
+mod server;
 mod shards;
 
-use std::ffi::OsString;
+use std::ffi::OsStr;
 use std::fs;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use serde::Serialize;
@@ -14,7 +17,7 @@ use tercet_core::transactions::record::Position;
 
 use self::cluster::{Cluster, State, key, restore, store, verify};
 use crate::objects::{self, OWNER};
-use crate::store::{s3_builder, without_secrets};
+use crate::store::errors::without_secrets;
 use crate::{Catalog, EventKind, Location};
 
 /// Bytes that do not compress.
@@ -361,11 +364,46 @@ fn credentials_are_never_quoted() {
 #[test]
 fn an_endpoint_with_a_password_is_refused_and_not_quoted() {
     for name in ["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL_STS"] {
-        let set = |url: &str| s3_builder(std::iter::once((OsString::from(name), OsString::from(url))));
+        let set = |url: &str| server::Server::default().open(&[(name, url)]);
         assert!(set("https://store.invalid").is_ok(), "{name}");
         let Err(error) = set("https://ann:hunter2@store.invalid") else { panic!("{name} is accepted") };
         let message = format!("{error:#}");
         assert!(message.starts_with(&format!("{name} takes no user or password")), "{message}");
         assert!(!message.contains("hunter2"), "{message}");
     }
+}
+
+#[test]
+fn a_mistyped_url_is_no_directory() {
+    let wrong = r"s3:/b/p s3:b/p s3:12 S3:/b s3//b/p s3;//b s3:\\b s3:///b s3://../p s3://host:9000/b gs:/b https:/host/b
+        file:/srv host:/srv 10.0.0.12:9000/b arn:aws:s3:::b b.s3.amazonaws.com/p ~/archive $HOME/archive '/srv'";
+    for text in wrong.split_whitespace().chain([" s3://b/p", " /srv", ""]) {
+        assert!(text.parse::<Location>().is_err(), "{text}");
+    }
+    for text in ["archive", "s3/archive", "./s3:/b", "/srv/a:b", "a//b", "2026-12-27T14:03:00", "file:///srv"]
+    {
+        assert!(matches!(text.parse(), Ok(Location::Directory(_))), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn foreign_files_are_ignored_and_kept() {
+    let dir = tempdir().unwrap();
+    let (cluster, mut foreign) = (Cluster::start(dir.path()).await, Vec::new());
+    for place in s3::PLACES.map(|place| dir.path().join(place)) {
+        fs::create_dir_all(&place).unwrap();
+        std::os::unix::fs::symlink(".", place.join("loop")).unwrap();
+        // Not every file system takes this name.
+        let _ = fs::write(place.join(OsStr::from_bytes(b"\xff")), "foreign");
+        foreign.extend([".DS_Store", "Icon\r", "2026-12-28", "1-2", "abc"].map(|name| place.join(name)));
+    }
+    foreign.iter().for_each(|path| fs::write(path, "foreign").unwrap());
+    for _ in 0..3 {
+        cluster.state.lock().now += Cluster::RETENTION_MS;
+        let mark = cluster.push("list", "new");
+        cluster.settle().await;
+        cluster.expect(&mark).await;
+        assert_eq!(verify(dir.path()).await, "");
+    }
+    assert!(foreign.iter().all(|path| path.exists()));
 }

@@ -1,0 +1,210 @@
+//! The objects of an archive, in a directory or in an S3 bucket.
+
+pub(crate) mod bucket;
+mod directory;
+pub(crate) mod errors;
+mod listing;
+mod location;
+mod transport;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use object_store::client::ReqwestConnector;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{Error, GetOptions, GetRange, ObjectStore, PutMode, PutPayload};
+
+use self::bucket::Bucket;
+use self::errors::failed;
+pub use self::location::{Location, is_mistaken_path};
+use crate::objects::{OBJECT_BYTES, TRACKS, TrackId, run_of};
+
+const OBJECT_BYTES_MAX: usize = 8 * OBJECT_BYTES;
+
+enum Backend {
+    Directory(PathBuf, LocalFileSystem),
+    Bucket(Box<Bucket>),
+}
+
+/// The objects of one archive. A put is whole and durable, or has no effect.
+#[derive(Clone)]
+pub struct Store {
+    backend: Arc<Backend>,
+    prefix: Path,
+}
+
+impl Store {
+    /// Like [`Self::open`], but creates a missing directory, which only its owner may read.
+    pub(crate) fn create(location: &Location) -> anyhow::Result<Self> {
+        if let Location::Directory(path) = location {
+            let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+            created.with_context(|| format!("creating {location}"))?;
+        }
+        Self::open(location)
+    }
+
+    /// Sends no request. It may block.
+    pub fn open(location: &Location) -> anyhow::Result<Self> {
+        match location {
+            Location::S3 { bucket, prefix } => Self::in_bucket(
+                Bucket::new(bucket, std::env::vars_os(), &ReqwestConnector::default())?,
+                prefix,
+            ),
+            Location::Directory(path) => {
+                ensure!(path.is_dir(), "there is no directory {location}");
+                let files =
+                    LocalFileSystem::new_with_prefix(path)?.with_fsync(true).with_automatic_cleanup(true);
+                Ok(Self { backend: Backend::Directory(path.clone(), files).into(), prefix: Path::default() })
+            }
+        }
+    }
+
+    pub(crate) fn in_bucket(bucket: Bucket, prefix: &str) -> anyhow::Result<Self> {
+        Ok(Self { backend: Backend::Bucket(bucket.into()).into(), prefix: Path::parse(prefix)? })
+    }
+
+    /// The objects of one track.
+    pub(crate) fn of(&self, track: TrackId) -> Self {
+        Self { backend: self.backend.clone(), prefix: self.path(&track.directory().unwrap_or_default()) }
+    }
+
+    fn objects(&self) -> &dyn ObjectStore {
+        match &*self.backend {
+            Backend::Directory(_, files) => files,
+            Backend::Bucket(bucket) => &bucket.client,
+        }
+    }
+
+    fn path(&self, name: &str) -> Path {
+        self.prefix.parts().chain(Path::from(name).parts()).collect()
+    }
+
+    fn name(&self, path: &Path) -> Option<String> {
+        Some(Path::from_iter(path.prefix_match(&self.prefix)?).into())
+    }
+
+    /// A download that breaks off is resumed for as long as each attempt brings something.
+    pub(crate) async fn get(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
+        let (mut bytes, mut first) = (Vec::new(), None);
+        loop {
+            let from = bytes.len();
+            let options = GetOptions::new().with_range((from > 0).then_some(GetRange::Offset(from as u64)));
+            let found = match self.objects().get_opts(&self.path(name), options).await {
+                Err(Error::NotFound { .. }) => return Ok(None),
+                found => found.map_err(failed("reading", name))?,
+            };
+            ensure!(found.meta.size <= OBJECT_BYTES_MAX as u64, "{name} is damaged: it is too long");
+            ensure!(
+                *first.get_or_insert(found.meta.clone()) == found.meta,
+                "{name} has changed while it was read"
+            );
+            if let Backend::Directory(..) = *self.backend {
+                return found.bytes().await.map(Some).map_err(failed("reading", name));
+            }
+            bytes.reserve_exact((found.meta.size as usize).saturating_sub(from));
+            let pieces = found.into_stream().map_ok(|piece| bytes.extend_from_slice(&piece));
+            match pieces.try_collect().await {
+                Ok(()) => return Ok(Some(bytes.into())),
+                Err(_) if (from + 1..OBJECT_BYTES_MAX).contains(&bytes.len()) => {}
+                Err(error) => return Err(failed("reading", name)(error)),
+            }
+        }
+    }
+
+    pub(crate) async fn put(&self, name: &str, pieces: Vec<Bytes>) -> anyhow::Result<()> {
+        self.write(name, PutPayload::from_iter(pieces), PutMode::Overwrite)
+            .await
+            .map_err(failed("writing", name))
+    }
+
+    /// Leaves an existing object as it is. Servers and file systems that cannot do that in one step refuse
+    /// in many ways, so any error leads to two steps.
+    pub(crate) async fn put_if_absent(&self, name: &str, bytes: Bytes) -> anyhow::Result<()> {
+        if self.write(name, bytes.clone().into(), PutMode::Create).await.is_err()
+            && self.get(name).await?.is_none()
+        {
+            self.put(name, vec![bytes]).await?;
+        }
+        Ok(())
+    }
+
+    async fn write(&self, name: &str, payload: PutPayload, mode: PutMode) -> Result<(), Error> {
+        let objects: &dyn ObjectStore = match &*self.backend {
+            Backend::Directory(_, files) => files,
+            Backend::Bucket(bucket) => &bucket.client_for(&payload).await?,
+        };
+        objects.put_opts(&self.path(name), payload, mode.into()).await.map(drop)
+    }
+
+    /// The names and sizes of the objects below a directory. Foreign ones may be among them.
+    pub(crate) async fn list(&self, directory: &str) -> anyhow::Result<BTreeMap<String, u64>> {
+        let path = self.path(directory);
+        let objects = match &*self.backend {
+            Backend::Directory(root, _) => directory::files(root, path).await,
+            Backend::Bucket(bucket) => {
+                bucket
+                    .client
+                    .list(Some(&path))
+                    .map_ok(|object| (object.location, object.size))
+                    .err_into()
+                    .try_collect()
+                    .await
+            }
+        };
+        let objects = objects.map_err(failed("listing", directory))?;
+        Ok(objects.iter().filter_map(|(path, size)| Some((self.name(path)?, *size))).collect())
+    }
+
+    async fn directories(&self, parent: &str) -> anyhow::Result<Vec<String>> {
+        let path = self.path(parent);
+        let listed = match &*self.backend {
+            Backend::Directory(root, _) => directory::directories(root, path).await,
+            Backend::Bucket(bucket) => {
+                let listed = bucket.client.list_with_delimiter(Some(&path)).await;
+                listed.map(|listed| listed.common_prefixes).map_err(Into::into)
+            }
+        };
+        Ok(listed
+            .map_err(failed("listing", "the archive"))?
+            .iter()
+            .filter_map(|path| self.name(path))
+            .collect())
+    }
+
+    /// The tracks that have a directory.
+    pub(crate) async fn tracks(&self) -> anyhow::Result<BTreeSet<TrackId>> {
+        Ok(self.directories(TRACKS).await?.iter().filter_map(|name| TrackId::parse(name)).collect())
+    }
+
+    /// The numbers of all runs, and of foreign directories that are named like one.
+    pub(crate) async fn runs(&self) -> anyhow::Result<BTreeSet<u64>> {
+        Ok(self.directories("").await?.iter().filter_map(|name| run_of(name)).collect())
+    }
+
+    /// Not every server deletes several objects in one request.
+    pub(crate) async fn delete(&self, names: Vec<String>) -> anyhow::Result<()> {
+        match (self.delete_in(self.objects(), &names).await, &*self.backend) {
+            (Err(_), Backend::Bucket(bucket)) => {
+                self.delete_in(&bucket.client_for_single_deletes()?, &names).await
+            }
+            (outcome, _) => outcome,
+        }
+    }
+
+    async fn delete_in(&self, objects: &dyn ObjectStore, names: &[String]) -> anyhow::Result<()> {
+        let paths = Vec::from_iter(names.iter().map(|name| Ok(self.path(name))));
+        let mut outcomes = objects.delete_stream(stream::iter(paths).boxed());
+        while let Some(outcome) = outcomes.next().await {
+            if !matches!(outcome, Err(Error::NotFound { .. })) {
+                outcome.map_err(failed("deleting", "objects"))?;
+            }
+        }
+        Ok(())
+    }
+}

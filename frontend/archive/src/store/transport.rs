@@ -1,0 +1,95 @@
+//! Lies between object_store and the network. It gives slow transfers their time, and mends the answers that
+//! object_store would refuse although the archive can use them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream;
+use http::header::{CONTENT_LENGTH, ETAG, LAST_MODIFIED};
+use http::{HeaderValue, Method, StatusCode};
+use http_body_util::{BodyExt, Limited, StreamBody};
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
+    HttpService,
+};
+
+use super::{OBJECT_BYTES_MAX, listing};
+
+/// Socket buffers hide an upload's progress, so the wait for its answer grows by the patience for each such
+/// piece. The kernel does see it: reqwest sets `TCP_USER_TIMEOUT`, which ends an upload that stands still.
+const BYTES_PER_PATIENCE: usize = 512 * 1024;
+
+#[derive(Clone, Debug)]
+pub(super) struct Transport {
+    /// It has no time limit for a whole request.
+    pub(super) client: HttpClient,
+    /// How long the server may be silent.
+    pub(super) patience: Duration,
+}
+
+impl HttpConnector for Transport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait::async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type="));
+        let is_upload = request.method() == Method::PUT;
+        let pieces = request.body().content_length().div_ceil(BYTES_PER_PATIENCE).max(1);
+        let answer = within(self.patience.saturating_mul(pieces as u32), self.client.execute(request));
+        let (mut head, body) = answer.await??.into_parts();
+        let mut body = watched(body, self.patience);
+        // The archive needs neither, but object_store wants the one well-formed and the other present.
+        head.headers.remove(LAST_MODIFIED);
+        if is_upload {
+            head.headers.insert(ETAG, HeaderValue::from_static("unused"));
+        }
+        if is_listing
+            || head.status == StatusCode::NOT_IMPLEMENTED
+            || !head.headers.contains_key(CONTENT_LENGTH)
+        {
+            let bytes = body.bytes().await?;
+            let text = || String::from_utf8_lossy(&bytes);
+            let bytes: Bytes = match head.status {
+                // object_store would repeat it, like any 5xx.
+                StatusCode::NOT_IMPLEMENTED => return Err(lasting(format!("{}: {}", head.status, text()))),
+                StatusCode::OK if is_listing => listing::mend(&text()).map_err(lasting)?.into(),
+                // A server over a file system may say this of a prefix without objects.
+                StatusCode::NOT_FOUND if is_listing && text().contains(">NoSuchKey<") => {
+                    head.status = StatusCode::OK;
+                    listing::EMPTY.into()
+                }
+                _ => bytes,
+            };
+            head.headers.insert(CONTENT_LENGTH, bytes.len().into());
+            body = bytes.into();
+        }
+        Ok(HttpResponse::from_parts(head, body))
+    }
+}
+
+/// Fails if the body stands still or has no end.
+fn watched(body: HttpResponseBody, patience: Duration) -> HttpResponseBody {
+    let frames = stream::try_unfold(Limited::new(body, OBJECT_BYTES_MAX), move |mut body| async move {
+        let frame = within(patience, body.frame()).await?.transpose();
+        let frame = frame.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?;
+        Ok(frame.map(|frame| (frame, body)))
+    });
+    HttpResponseBody::new(StreamBody::new(frames))
+}
+
+async fn within<T>(time: Duration, work: impl Future<Output = T>) -> Result<T, HttpError> {
+    let silent = |_| {
+        HttpError::new_boxed(HttpErrorKind::Timeout, format!("the server was silent for {time:?}").into())
+    };
+    tokio::time::timeout(time, work).await.map_err(silent)
+}
+
+/// An error after which the request is not repeated.
+fn lasting(error: impl std::fmt::Display) -> HttpError {
+    HttpError::new_boxed(HttpErrorKind::Unknown, format!("{error:#}").into())
+}
