@@ -4,14 +4,18 @@
 //! if the heads prove that no write lies in between: `docs/protocol.md#the-archive`.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::ensure;
 use futures_util::future::try_join_all;
 use tercet_common::UnixMillis;
+use tokio::time::{Instant, sleep};
 
 use crate::objects::{self, Base, OWNER, Owner, RunId, SHARDED_FORMAT, TrackId, UNSHARDED_FORMAT};
 use crate::store::Store;
 use crate::track::{CLOCK_STEP_MAX_MS, Overlap, Run, Span, Track};
+
+const HEAD_POLL: Duration = Duration::from_secs(2);
 
 pub struct Catalog {
     /// Names the cluster that writes the archive. A restore can do without it.
@@ -102,6 +106,29 @@ impl Catalog {
         let format =
             if is_resharded { SHARDED_FORMAT } else { owner.map_or(UNSHARDED_FORMAT, |owner| owner.format) };
         Ok(Self { id, format, has_lost_end: format == SHARDED_FORMAT && !is_resharded, periods })
+    }
+
+    /// Reads the archive again until it has `moment`, if an idle cluster's next head would bring that. Calls `tell`
+    /// before it waits.
+    pub async fn wait_for(
+        &mut self,
+        store: &Store,
+        moment: UnixMillis,
+        now: UnixMillis,
+        tell: impl FnOnce(),
+    ) -> anyhow::Result<()> {
+        let Some(latest) = self.latest().filter(|latest| *latest < moment && moment <= now) else {
+            return Ok(());
+        };
+        let age = Duration::from_millis(now.0.abs_diff(latest.0));
+        let Some(left) = (store.quiet_interval() * 4 / 3).checked_sub(age) else { return Ok(()) };
+        tell();
+        let deadline = Instant::now() + left;
+        while self.latest() < Some(moment) && Instant::now() < deadline {
+            sleep(HEAD_POLL).await;
+            *self = Self::read(store).await?;
+        }
+        Ok(())
     }
 
     pub(crate) fn tracks(&self) -> impl Iterator<Item = &Track> {

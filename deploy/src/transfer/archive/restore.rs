@@ -75,6 +75,10 @@ pub(in crate::transfer) fn run(
     let asked = asked.transpose().context("--at")?;
     let (runtime, store) = open(url)?;
     let mut catalog = runtime.block_on(Catalog::read(&store))?;
+    if let Some(moment) = asked {
+        let tell = || eprintln!("waiting for the archive to reach {}", timestamp(moment));
+        runtime.block_on(catalog.wait_for(&store, moment, UnixMillis::now(), tell))?;
+    }
     // The latest state is that of the last run, whatever its clock said.
     if !choice.run.is_empty() || asked.is_none() && !catalog.overlaps().is_empty() {
         catalog.keep_runs(&choice.run);

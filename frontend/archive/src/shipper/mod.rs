@@ -94,7 +94,7 @@ pub struct Tenure {
 #[derive(Clone, Default, PartialEq, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Status {
     pub location: String,
-    /// The age of the last moment that is known to be uploaded.
+    /// The age of the last moment whose changes are all known to be uploaded.
     pub lag_ms: u64,
     pub backlog_bytes: u64,
     /// Without a base, the log since the start or the last gap cannot be restored.
@@ -134,6 +134,8 @@ impl std::fmt::Display for Status {
 struct Observed {
     /// `None` until the spool has been read.
     uploaded_until: Option<UnixMillis>,
+    /// Nothing has changed from `uploaded_until` to this time.
+    quiet_until: Option<UnixMillis>,
     backlog_bytes: u64,
     has_base: bool,
     is_dropping: bool,
@@ -191,10 +193,12 @@ impl Shipper {
             }
         };
         let upload = async {
+            let mut is_due = true;
             loop {
                 let next = Instant::now() + UPLOAD_INTERVAL;
-                self.attempt(self.upload().boxed(), |observed| &mut observed.upload_error).await;
-                let _ = timeout_at(next, self.upload_due.notified()).await;
+                let upload = if is_due { self.upload().boxed() } else { self.upload_unless_quiet().boxed() };
+                let has_failed = !self.attempt(upload, |observed| &mut observed.upload_error).await;
+                is_due = timeout_at(next, self.upload_due.notified()).await.is_ok() || has_failed;
             }
         };
         let upkeep = async {
@@ -258,7 +262,8 @@ impl Shipper {
 
     pub fn status(&self) -> Status {
         let seen = self.observed.borrow();
-        let lag_ms = seen.uploaded_until.map_or(0, |until| (UnixMillis::now().0 - until.0).max(0) as u64);
+        let until = seen.quiet_until.max(seen.uploaded_until);
+        let lag_ms = until.map_or(0, |until| (UnixMillis::now().0 - until.0).max(0) as u64);
         let problems = [
             seen.is_dropping.then_some("new writes are not archived until the backlog is uploaded"),
             seen.upload_error.as_deref().or(seen.upkeep_error.as_deref()),

@@ -142,6 +142,12 @@ impl Shipper {
         bail!("the frontend of the first shard does not have the setting `archive`")
     }
 
+    /// When a shard last saved its index, as it does for each change. `None` if that is unknown.
+    pub(super) async fn last_change(&self, names: Names) -> Option<UnixMillis> {
+        let content = self.source.get_anywhere(names.spool(INDEX)).await.ok()??;
+        Some(objects::decode::<Index>(INDEX_TITLE, content.inline_data()).ok()?.until)
+    }
+
     pub(super) async fn index(&self) -> MutexGuard<'_, Index> {
         let load = || async {
             // This gives the cluster an id if it has none.

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
+use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use tercet_common::metrics::ARCHIVE_UPLOADED;
 
@@ -15,6 +16,8 @@ use crate::objects::{
 use crate::store::Store;
 
 const DELETED_AT_ONCE: usize = 64;
+/// Uploads go on for this long after a change, so that an idle shard keeps step with one that has steady writes.
+const QUIET_AFTER_MS: i64 = 4_000;
 
 /// Returns the object's size.
 pub(super) async fn put_frames(store: &Store, name: &str, frames: Vec<Frame>) -> anyhow::Result<u64> {
@@ -78,9 +81,30 @@ impl Shipper {
         Ok((store, head.filter(|_| newest == index.run)))
     }
 
+    /// Leaves the archive alone if its head is recent, and no shard has changed since. The other shards count
+    /// because their changes can be restored only up to this one's head. The last upload must have succeeded.
+    pub(crate) async fn upload_unless_quiet(&self) -> anyhow::Result<()> {
+        let (index, interval) = (self.spool().await, self.store().await?.quiet_interval());
+        let uploaded = index.uploaded_until.0;
+        if index.uploaded == index.end
+            && (0..interval.as_millis() as i64).contains(&(index.until.0 - uploaded))
+        {
+            let changes =
+                join_all(self.tenure.track.siblings().map(|track| self.last_change(track.names()))).await;
+            if changes.iter().all(|at| at.is_some_and(|at| at.0 < uploaded - QUIET_AFTER_MS)) {
+                self.observed.send_modify(|observed| observed.quiet_until = Some(index.until));
+                return Ok(());
+            }
+        }
+        self.upload_up_to(index).await
+    }
+
     /// Brings the archive up to the present.
     pub(crate) async fn upload(&self) -> anyhow::Result<()> {
-        let mut index = self.spool().await;
+        self.upload_up_to(self.spool().await).await
+    }
+
+    async fn upload_up_to(&self, mut index: Index) -> anyhow::Result<()> {
         let (store, head) = self.claim(&index).await?;
         let may_have_hole = head.is_none_or(|head| head.end != index.uploaded);
         while index.uploaded != index.end {
@@ -90,7 +114,9 @@ impl Shipper {
         let head =
             Head { run_id, began, end, until, origin, closed_in: index.closed_in.filter(|_| index.is_open) };
         store.put(&head_name(index.run), vec![objects::encode(&head)]).await?;
-        self.observed.send_modify(|observed| observed.uploaded_until = Some(index.until));
+        self.observed.send_modify(|observed| {
+            (observed.uploaded_until, observed.quiet_until) = (Some(index.until), None)
+        });
         if may_have_hole {
             self.upkeep_due.notify_one();
         }

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
@@ -26,6 +27,7 @@ pub use self::location::{Location, is_mistaken_path};
 use crate::objects::{OBJECT_BYTES, TRACKS, TrackId, run_of};
 
 const OBJECT_BYTES_MAX: usize = 8 * OBJECT_BYTES;
+const QUIET_INTERVAL: Duration = Duration::from_secs(30);
 
 enum Backend {
     Directory(PathBuf, LocalFileSystem),
@@ -72,6 +74,14 @@ impl Store {
     /// The objects of one track.
     pub(crate) fn of(&self, track: TrackId) -> Self {
         Self { backend: self.backend.clone(), prefix: self.path(&track.directory().unwrap_or_default()) }
+    }
+
+    /// The time between two heads while nothing changes. S3 bills each request.
+    pub(crate) fn quiet_interval(&self) -> Duration {
+        match *self.backend {
+            Backend::Directory(..) => Duration::ZERO,
+            Backend::Bucket(_) => QUIET_INTERVAL,
+        }
     }
 
     fn objects(&self) -> &dyn ObjectStore {

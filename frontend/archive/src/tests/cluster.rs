@@ -99,6 +99,7 @@ impl Source for Mutex<State> {
 
     fn get_anywhere(&self, key: Key) -> Answer<'_, Option<Content>> {
         let first = self.lock().first_shard.clone();
+        let first = first.filter(|_| key.partition() == tercet_common::PartitionId::MIN);
         Box::pin(async move { first.as_deref().unwrap_or(self).get(key).await })
     }
 

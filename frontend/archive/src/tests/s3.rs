@@ -2,9 +2,11 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use object_store::client::ReqwestConnector;
+use tercet_common::UnixMillis;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::cluster::{Cluster, State, restore_from};
@@ -181,4 +183,46 @@ async fn a_private_authority_is_trusted_only_with_its_bundle() {
     assert_eq!(trusting.get("k").await.unwrap().unwrap(), "v");
     let error = doubting.get("k").await.unwrap_err().to_string();
     assert!(error.contains("AWS_CA_BUNDLE"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_cluster_sends_few_requests_and_a_write_does_not_wait() {
+    let (server, store) = Server::start(Quirk::None);
+    let cluster = cluster_in(&store);
+    cluster.settle().await;
+    let requests_in = async |seconds| {
+        server.0.lock().requests = 0;
+        for _ in 0..seconds / 2 {
+            cluster.state.lock().now += 2_000;
+            cluster.shipper.upload_unless_quiet().await.unwrap();
+        }
+        server.0.lock().requests
+    };
+    requests_in(10).await;
+    assert_eq!(requests_in(300).await, 40);
+    let (_, keys) = cluster.push("list", "new");
+    requests_in(2).await;
+    assert_eq!(restore_from(&store, None).await.unwrap(), keys);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_waits_for_the_next_head_but_not_for_ever() {
+    let (_, store) = Server::start(Quirk::None);
+    let cluster = cluster_in(&store);
+    cluster.settle().await;
+    cluster.state.lock().now += 10_000;
+    let now = UnixMillis(cluster.state.lock().now);
+    let mut catalog = Catalog::read(&store).await.unwrap();
+    catalog
+        .wait_for(&store, now, UnixMillis(now.0 + 60_000), || panic!("the cluster is gone"))
+        .await
+        .unwrap();
+    catalog.wait_for(&store, now, now, || ()).await.unwrap();
+    assert!(catalog.latest() < Some(now));
+    let upload = async {
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        cluster.shipper.upload().await
+    };
+    tokio::try_join!(catalog.wait_for(&store, now, now, || ()), upload).unwrap();
+    assert!(catalog.latest() >= Some(now));
 }

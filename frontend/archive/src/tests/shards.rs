@@ -9,7 +9,9 @@ use tercet_common::{Content, Database, Key, UnixMillis};
 use tercet_core::transactions::names::Names;
 use tercet_core::transactions::record::Position;
 
-use super::cluster::{Cluster, Keys, State, key, restore, store, verify};
+use super::cluster::{Cluster, Keys, State, key, restore, restore_from, store, verify};
+use super::s3::cluster_in;
+use super::server::{Quirk, Server};
 use super::spans;
 use crate::shipper::Tenure;
 use crate::{Catalog, EventKind, TrackId};
@@ -303,4 +305,24 @@ async fn a_moment_that_two_periods_had_needs_its_run() {
         assert!(catalog.replay(moment, &|_| true, &|_, _| ()).await.is_ok());
     }
     assert_eq!(restore(dir.path(), None).await.unwrap(), keys);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_shard_does_not_hold_back_the_writes_of_another() {
+    let (server, store) = Server::start(Quirk::None);
+    let shards = Shards(vec![cluster_in(&store)]).close_and_reshard(10, 2).await;
+    assert!(shards.0.iter().all(|shard| shard.shipper.store.set(store.clone()).is_ok()));
+    shards.settle().await;
+    shards.advance(10_000);
+    shards.upload().await;
+    let requests = server.0.lock().requests;
+    shards.0[1].shipper.upload_unless_quiet().await.unwrap();
+    assert_eq!(server.0.lock().requests, requests);
+    shards.advance(2_000);
+    let (_, keys) = shards.0[0].push("b", "new");
+    shards.advance(1);
+    for shard in &shards.0 {
+        shard.shipper.upload_unless_quiet().await.unwrap();
+    }
+    assert_eq!(restore_from(&store, None).await.unwrap(), keys);
 }
