@@ -3,9 +3,9 @@
 use tercet_common::UnixMillis;
 use tercet_frontend::coordinator::status::{Breaker, ClusterStatus, Health, Role, WorkerStatus};
 
-use super::postgres;
+use super::{archive, postgres};
 use crate::datadir::DataDir;
-use crate::findings::{Report, machine};
+use crate::findings::{Level, Report, machine};
 use crate::frontend::{Frontend, FrontendAt};
 use crate::up::preflight;
 
@@ -33,6 +33,12 @@ pub(super) async fn check(report: &mut Report, at: &FrontendAt) {
                     .disk_free_bytes
                     .into_iter()
                     .for_each(|free| machine::disk(report, worker.id.as_str(), free));
+            }
+            // The keys here may have fewer rights than those of the frontends, whose own word counts.
+            if let Some(archive) = status.archive.filter(|archive| archive.location.starts_with("s3://"))
+                && std::env::var_os("AWS_ACCESS_KEY_ID").is_some_and(|id| !id.is_empty())
+            {
+                archive::check(report, &archive.location, Level::Warning).await;
             }
         }
         Err(error) => {
@@ -76,7 +82,7 @@ fn judge(report: &mut Report, status: &ClusterStatus) {
         Some(archive) if archive.problem.is_some() => report.problem(
             "archive",
             archive,
-            "see the runbook under ArchiveBehind; clients are not affected",
+            "run `tercet doctor frontend` with its settings, and see the runbook under ArchiveBehind; clients are not affected",
         ),
         Some(archive) if !archive.has_base => {
             report.warning("archive", archive, "wait for the base: new writes cannot be restored without it")

@@ -1,12 +1,13 @@
-//! `tercet doctor`: looks for trouble and says what to do about it. It changes nothing.
+//! `tercet doctor`: looks for trouble and says what to do about it. It leaves everything as it was.
 
+mod archive;
 mod cluster;
 mod postgres;
 mod roles;
 
 use std::process::ExitCode;
 
-use crate::findings::Report;
+use crate::findings::{Level, Report};
 use crate::frontend::FrontendAt;
 use crate::role::{FrontendArgs, WorkerArgs};
 use crate::up::args::UpArgs;
@@ -39,8 +40,13 @@ pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
     let mut report = Report::default();
     match args.part {
         None => cluster::check(&mut report, &args.frontend).await,
-        Some(Part::Up(args)) => up::preflight::check(&mut report, &args)?,
-        Some(Part::Frontend(args)) => roles::frontend(&mut report, args),
+        Some(Part::Up(args)) => {
+            up::preflight::check(&mut report, &args)?;
+            if let Some(location) = &args.archive {
+                archive::check(&mut report, location, Level::Problem).await;
+            }
+        }
+        Some(Part::Frontend(args)) => roles::frontend(&mut report, args).await,
         Some(Part::Worker(args)) => roles::worker(&mut report, args).await,
     }
     output::print(&report);

@@ -2,13 +2,13 @@
 
 use nix::sys::resource::{Resource, getrlimit};
 
-use super::postgres;
+use super::{archive, postgres};
 use crate::client::dial;
-use crate::findings::{Report, machine};
+use crate::findings::{Level, Report, machine};
 use crate::role::{FrontendArgs, WorkerArgs};
 use crate::settings::{self, ProcessEnvironment};
 
-pub(super) fn frontend(report: &mut Report, args: FrontendArgs) {
+pub(super) async fn frontend(report: &mut Report, args: FrontendArgs) {
     let config = match settings::frontend::read(args.flags, &ProcessEnvironment) {
         Ok((config, _)) => config,
         Err(problems) => return report.problem("settings", problems, ""),
@@ -38,6 +38,9 @@ pub(super) fn frontend(report: &mut Report, args: FrontendArgs) {
     {
         let finding = format!("{files} open files are too few for {} clients", config.clients_max);
         report.warning("limits", finding, "raise `ulimit -Hn`, or lower `clients-max`");
+    }
+    if let Some(location) = &config.archive {
+        archive::check(report, &location.to_string(), Level::Problem).await;
     }
 }
 

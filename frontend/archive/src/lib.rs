@@ -25,5 +25,5 @@ pub use self::catalog::Catalog;
 pub use self::history::{Event, EventKind};
 pub use self::objects::{RunId, TrackId, is_archive};
 pub use self::replay::{BUCKETS, Replay, Restored};
-pub use self::store::{Location, Store, is_mistaken_path};
+pub use self::store::{Location, Store, Trial, is_mistaken_path};
 pub use self::track::{Overlap, Span};

@@ -6,6 +6,7 @@ pub(crate) mod errors;
 mod listing;
 mod location;
 mod transport;
+mod trial;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::DirBuilderExt;
@@ -24,6 +25,7 @@ use object_store::{Error, GetOptions, GetRange, ObjectStore, PutMode, PutPayload
 use self::bucket::Bucket;
 use self::errors::failed;
 pub use self::location::{Location, is_mistaken_path};
+pub use self::trial::Trial;
 use crate::objects::{OBJECT_BYTES, TRACKS, TrackId, run_of};
 
 const OBJECT_BYTES_MAX: usize = 8 * OBJECT_BYTES;

@@ -226,3 +226,23 @@ async fn a_restore_waits_for_the_next_head_but_not_for_ever() {
     tokio::try_join!(catalog.wait_for(&store, now, now, || ()), upload).unwrap();
     assert!(catalog.latest() >= Some(now));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_trial_names_the_request_that_is_refused_and_leaves_nothing() {
+    for (refused, expected) in [
+        ("nothing", None),
+        ("GET", Some(("listing", false))),
+        ("PUT", Some(("writing", false))),
+        ("range", Some(("reading a range", true))),
+        ("if-none-match", Some(("writing with If-None-Match", true))),
+        ("POST", Some(("deleting in bulk", true))),
+    ] {
+        let (server, store) = Server::start(Quirk::Refuses(refused, 501, ""));
+        let failed = store.try_requests().await.into_iter().filter(|trial| trial.outcome.is_err());
+        let failed = Vec::from_iter(failed.map(|trial| (trial.request, trial.fallback.is_some())));
+        assert_eq!((&*failed, server.0.lock().objects.len()), (expected.as_slice(), 0));
+    }
+    let dir = tempfile::tempdir().unwrap();
+    super::store(dir.path()).try_requests().await.into_iter().for_each(|trial| trial.outcome.unwrap());
+    assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+}
