@@ -71,7 +71,8 @@ pub(in crate::transfer) fn run(
     client: Option<Client>,
     merge: bool,
 ) -> anyhow::Result<ExitCode> {
-    let asked = choice.at.as_deref().map(|text| moment::parse(text, UnixMillis::now(), &chrono::Local));
+    let asked =
+        choice.at.as_deref().map(|text| moment::parse(text, UnixMillis::now(), &moment::local_zone()));
     let asked = asked.transpose().context("--at")?;
     let (runtime, store) = open(url)?;
     let mut catalog = runtime.block_on(Catalog::read(&store))?;
