@@ -98,6 +98,14 @@ mutants! {
     LayoutUnresolved => "layout-unresolved",
     /// A flushed database becomes a spare with its keys still in it.
     SpareNotEmptied => "spare-not-emptied",
+    /// A flushed database becomes a spare while an uncertain write can still appear in it.
+    SpareUnsettled => "spare-unsettled",
+    /// Databases are swapped while an uncertain write can still take effect in them.
+    SwapUnsettled => "swap-unsettled",
+    /// A frontend does not remember the keys of its own uncertain puts.
+    LeftoversForgotten => "leftovers-forgotten",
+    /// A frontend assumes that its predecessors have left no uncertain puts.
+    LeftoversUncompared => "leftovers-uncompared",
     /// A flush skips a key whose tombstone only a minority holds.
     FlushTrustsTombstone => "flush-trusts-tombstone",
     /// A flush skips the keys that only the transaction log holds.

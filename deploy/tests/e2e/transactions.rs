@@ -1,7 +1,7 @@
 //! Transactions and SWAPDB on a real cluster, across a crash of the frontend.
 
-use crate::support::Cluster;
 use crate::support::resp::{Client, Reply};
+use crate::support::{Cluster, eventually};
 
 const WRITERS: usize = 4;
 const ROUNDS: usize = 25;
@@ -35,6 +35,34 @@ async fn add_to_all(cluster: &Cluster, writer: usize) {
         assert!(matches!(client.command("INCR n").await, Reply::Integer(_)));
         common_length(&mut client).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_swap_needs_every_worker_only_until_a_successor_has_checked_them() {
+    const SCRIPT: &[&[u8]] = &[b"EVAL", b"redis.call('INCR', 'n') return redis.call('SWAPDB', 0, 1)", b"0"];
+    let cluster = Cluster::start(&["--workers", "3"]).await;
+    cluster.node("kill", "w3").await;
+    let mut client = cluster.client().await;
+    assert_eq!(client.command("SET k v").await, Reply::ok());
+    assert_eq!(client.command("SWAPDB 0 1").await, Reply::ok());
+
+    cluster.node("kill", "frontend").await;
+    cluster.node("start", "frontend").await;
+    let mut client = cluster.client().await;
+    eventually("the frontend serves", async || (client.command("GET k").await == Reply::Null).then_some(()))
+        .await;
+    for refusal in [client.command("SWAPDB 0 1").await, client.call(SCRIPT).await] {
+        assert!(refusal.to_string().contains("NOREPLICAS the databases cannot be swapped"), "{refusal}");
+    }
+    assert_eq!(client.command("EXISTS k n").await, Reply::Integer(0));
+
+    cluster.node("start", "w3").await;
+    cluster.wait_until_whole().await;
+    assert_eq!(client.call(SCRIPT).await, Reply::ok());
+    cluster.node("kill", "w1").await;
+    let replies = exec(&mut client, &["GET k", "FLUSHDB", "SWAPDB 0 1", "GET n"].map(str::to_owned)).await;
+    assert_eq!(replies, [Reply::bulk("v"), Reply::ok(), Reply::ok(), Reply::bulk("1")]);
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -43,6 +43,7 @@ mod filter;
 mod group;
 mod invariants;
 mod key_queue;
+mod leftovers;
 pub mod op;
 mod opened;
 mod paging;

@@ -15,6 +15,7 @@ use self::flush::Flush;
 use super::arena::Id;
 use super::filter::Filter;
 use super::group::Group;
+use super::leftovers::Leftovers;
 use super::spared::Emptied;
 use super::timer::Timer;
 use super::{Answer, Core, Replicas, Target, WorkerIx};
@@ -67,6 +68,7 @@ pub(super) struct Partition {
     generation: u64,
     pub(super) emptied: Option<Emptied>,
     pub(super) filter: Filter,
+    pub(super) leftovers: Leftovers,
 }
 
 enum Ownership {
@@ -107,6 +109,7 @@ impl Partition {
             generation: 0,
             emptied: None,
             filter: Filter::default(),
+            leftovers: Leftovers::new(),
         }
     }
 
@@ -165,6 +168,11 @@ impl Partition {
     /// Whether any operation waits for ownership.
     fn is_wanted(&self) -> bool {
         self.flush.is_some() || !self.waiting.is_empty()
+    }
+
+    /// No put of this frontend has had a higher promise.
+    pub(super) fn highest_promise(&self) -> Promise {
+        Promise { epoch: self.group.epoch, term: self.seen }
     }
 
     pub(super) fn saw(&mut self, promise: Promise) {
@@ -313,6 +321,9 @@ impl Core {
             partition.generation += 1;
             partition.attempts = 0;
             partition.owned_in = promise.term;
+            if is_blank {
+                partition.leftovers.found_blank(promise.epoch);
+            }
             let had_rival = std::mem::take(&mut partition.had_rival);
             self.out.side_effects.had_rival |= had_rival;
             self.out.counts.takeovers += 1;

@@ -448,6 +448,9 @@ impl Core {
     pub(super) fn abandon_put(&mut self, id: Id) -> Option<Put> {
         let put = self.take_put(id)?;
         self.cache.forget(&put.row.key);
+        if let Some(partition) = self.partition_mut(put.row.key.partition()).filter(|_| put.may_be_stored()) {
+            partition.leftovers.abandoned(&put.row.key, partition.highest_promise());
+        }
         Some(put)
     }
 
@@ -502,6 +505,9 @@ impl Core {
             put.replicas.iter().find(|(w, d)| *d == Delivery::Pending && put.deferred != Some(*w))
         {
             self.straggler.late(*late, self.now);
+        }
+        if let Some(partition) = self.partition_mut(partition) {
+            partition.leftovers.acknowledged(&put.row.key);
         }
         let written = self.written(partition, &put);
         let generation = self.partition(partition).filter(|p| p.promise() == Some(put.row.ballot.promise()));

@@ -1,7 +1,7 @@
 //! The implementation behind a [`super::Coordinator`]: one trait for each kind of caller.
 //!
-//! Engines name databases by their stored numbers. No method has a default, so an engine that wraps
-//! another cannot forget one.
+//! Engines name databases by their stored numbers. No method has a default that succeeds, so an engine that
+//! wraps another cannot forget one.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -99,8 +99,22 @@ pub trait Listings: Send + Sync {
     fn recent_count(&self) -> Option<KeyCounts>;
 }
 
-/// The steps of a flush, for [`super::databases`].
+/// The argument of [`Flushes::settle`].
+#[derive(Clone, Debug)]
+pub struct Settling {
+    pub databases: Vec<Databases>,
+    /// If false, it fails rather than compare replicas that will be compared in the background.
+    pub may_compare: bool,
+}
+
+/// The steps of a flush or a swap, for [`super::databases`].
 pub trait Flushes: Send + Sync {
+    /// Makes sure that each put to these databases that has ended has taken effect, or never will. After
+    /// [`OpError::Unsettled`], a later call continues the work. Only the engine of one shard can do it.
+    fn settle(&self, _: Settling) -> BoxFuture<'static, Result<(), OpError>> {
+        Box::pin(async { Err(OpError::OtherShard) })
+    }
+
     /// The keys whose latest versions [`Self::copies`] may not show, because only the transaction log
     /// holds them. Ask for these first. It waits for a checkpoint if they are many.
     fn unapplied(&self, databases: Databases) -> BoxFuture<'static, Result<Unapplied, OpError>>;

@@ -28,7 +28,7 @@ use super::api::{
     WorkerReadError, WriteOp, Written, data_within,
 };
 use super::databases::numbering::CurrentNumbering;
-use super::engine::{Admin, Flushes, Listings, Operations, Properties, Values};
+use super::engine::{Admin, Flushes, Listings, Operations, Properties, Settling, Values};
 use super::inspect::Inspect;
 use super::status::{ClusterStatus, DamagedKeys, HealingStatus, NextFailure, PartitionStatus, RingStatus};
 use super::transaction::{Intent, Locked, Need};
@@ -56,6 +56,8 @@ struct State {
     loses_answer: bool,
     /// How many more writes, commits and flushes succeed. `None`: all.
     writes_left: Option<usize>,
+    /// Uncertain writes, which take effect when they are settled, each with the time that this takes.
+    leftovers: Vec<(Key, Content, Option<Duration>)>,
     /// Keys of transactions, and who waits for each.
     locked: HashMap<Key, VecDeque<Waiting>>,
 }
@@ -102,6 +104,11 @@ impl MemoryEngine {
     /// Simulates a worker of an earlier release, which has this feature level.
     pub fn set_features(&self, level: u32) {
         self.features.store(level, Ordering::SeqCst);
+    }
+
+    /// Simulates an uncertain write of a stored key. Settling it `takes` this long, or fails if that is `None`.
+    pub fn leave(&self, key: Key, content: Content, takes: Option<Duration>) {
+        self.state.lock().leftovers.push((key, content, takes));
     }
 
     /// Stops the clock at `now`.
@@ -303,6 +310,21 @@ impl Listings for MemoryEngine {
 }
 
 impl Flushes for MemoryEngine {
+    fn settle(&self, job: Settling) -> BoxFuture<'static, Result<(), OpError>> {
+        let this = self.this.upgrade().expect("the engine is in use");
+        let mut leftovers = self.state.lock().leftovers.clone();
+        leftovers.retain(|(key, ..)| job.databases.iter().any(|range| range.has(key.database())));
+        Box::pin(async move {
+            for (key, content, takes) in leftovers {
+                tokio::time::sleep(takes.ok_or(OpError::Unsettled)?).await;
+                let mut state = this.state.lock();
+                state.leftovers.retain(|(other, ..)| *other != key);
+                state.put(key, content);
+            }
+            Ok(())
+        })
+    }
+
     fn unapplied(&self, _: Databases) -> BoxFuture<'static, Result<Unapplied, OpError>> {
         Box::pin(async { Ok(Unapplied::default()) })
     }

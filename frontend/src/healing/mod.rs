@@ -26,6 +26,7 @@ pub mod compare;
 pub mod copy;
 pub mod delta;
 pub mod instruments;
+pub mod leftovers;
 mod pace;
 pub mod positions;
 pub mod schedule;

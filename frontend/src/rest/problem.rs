@@ -424,7 +424,7 @@ impl From<Failure> for Problem {
 impl From<OpError> for Problem {
     fn from(error: OpError) -> Self {
         let kind = match error {
-            OpError::NoQuorum { .. } | OpError::NotTaken => Kind::NoQuorum,
+            OpError::NoQuorum { .. } | OpError::NotTaken | OpError::Unsettled => Kind::NoQuorum,
             OpError::Uncertain => Kind::Uncertain,
             OpError::Busy(_) | OpError::OldWorkers | OpError::OtherShard => Kind::Busy,
             OpError::ReadUnavailable => Kind::ReadUnavailable,

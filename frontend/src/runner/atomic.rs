@@ -136,6 +136,8 @@ struct Execution<T> {
     serves_others: bool,
     /// See [`Listed`].
     locks_ahead: bool,
+    /// Some run has tried to swap databases.
+    swaps: bool,
 }
 
 /// How a run has ended.
@@ -170,6 +172,7 @@ pub async fn execute<T: Send + 'static>(
         has_missed_for_others: false,
         serves_others: true,
         locks_ahead: true,
+        swaps: false,
     };
     if this.program.keys.names.len() > INLINE_KEYS_MAX {
         return this.on_thread(None).await;
@@ -211,6 +214,7 @@ impl<T: Send + 'static> Execution<T> {
             _ if draft.interrupt == Some(Interrupt::WouldBlock) => return Ok(Ran::NeedsThread(draft)),
             _ if draft.interrupt.is_some() => return Err(failure(OpError::NotTaken, only_reads)),
             _ if !draft.wanted_databases.is_empty() => {
+                self.swaps |= !draft.unsettled().is_empty();
                 return Ok(Ran::NeedsDatabases(draft.wanted_databases));
             }
             Ok(output) => output,
@@ -293,7 +297,10 @@ impl<T: Send + 'static> Execution<T> {
     /// Locks the keys again, with these databases held exclusively.
     async fn exclude(&mut self, databases: Vec<Databases>) -> Result<Transaction, Failure> {
         self.coordinator = self.coordinator.with_exclusive(None);
-        self.coordinator = self.coordinator.excluding(databases).await?;
+        self.coordinator = match self.swaps {
+            true => self.coordinator.excluding_for_swap(databases).await?,
+            false => self.coordinator.excluding(databases).await?,
+        };
         self.program.keys.is_slow = true;
         self.lock().await
     }

@@ -248,7 +248,13 @@ impl Draft {
             self.runtime.as_ref().filter(|_| self.wanted_databases.is_empty() && self.missing.is_empty())?;
         let output = block_on(runtime, &mut self.waited, change(&mut self.transaction));
         self.cells.resize_with(self.transaction.keys().len(), Cell::default);
-        Some(output)
+        self.wanted_databases = self.unsettled().to_vec();
+        self.wanted_databases.is_empty().then_some(output)
+    }
+
+    /// The databases to be held for a swap in the next run, if this one could not swap.
+    pub(super) fn unsettled(&self) -> &[Databases] {
+        self.transaction.renaming.as_ref().map_or(&[], |renaming| &renaming.unsettled)
     }
 
     /// The number under which other clients see one of this draft's databases until it commits.

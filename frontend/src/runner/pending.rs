@@ -64,15 +64,17 @@ pub enum Failure {
 impl Failure {
     /// Whether the command had no effect, and another frontend might serve it.
     pub(crate) fn is_unserved(&self) -> bool {
-        use OpError::{Loading, NoQuorum, NotTaken, ReadUnavailable};
-        matches!(self, Self::Op(Loading(_) | NoQuorum { .. } | NotTaken | ReadUnavailable))
+        use OpError::{Loading, NoQuorum, NotTaken, ReadUnavailable, Unsettled};
+        matches!(self, Self::Op(Loading(_) | NoQuorum { .. } | NotTaken | ReadUnavailable | Unsettled))
     }
 
     /// The error line of RESP without its leading `-`.
     pub fn line(&self) -> Cow<'static, str> {
         let (prefix, error) = match self {
             Self::Command(error) => return error.line(),
-            Self::Op(error @ (OpError::NoQuorum { .. } | OpError::NotTaken)) => ("NOREPLICAS", error),
+            Self::Op(error @ (OpError::NoQuorum { .. } | OpError::NotTaken | OpError::Unsettled)) => {
+                ("NOREPLICAS", error)
+            }
             Self::Op(error @ OpError::Uncertain) => ("UNCERTAIN", error),
             Self::Op(error @ OpError::Busy(_)) => ("BUSY", error),
             Self::Op(error @ OpError::ReadUnavailable) => ("CLUSTERDOWN", error),

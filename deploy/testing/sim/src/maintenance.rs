@@ -27,6 +27,7 @@ impl World {
             if self.plan.has_shards() { self.owner(self.partition_id(partition)) } else { frontend };
         if let Some(group) = self.stable(frontend, partition) {
             let job = match self.random.below(10) {
+                0..2 if self.plan.swaps => Job::SettleUnknown(group.partition),
                 0..3 => Job::Compare(group),
                 3..7 => Job::Collect(group),
                 _ => Job::Delta(self.delta(frontend, &group)),

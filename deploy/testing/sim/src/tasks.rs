@@ -10,11 +10,13 @@ use tercet_common::{
     Epoch, Key, PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest, Row, SyncReply, SyncRequest,
 };
 use tercet_core::op::OpError;
-use tercet_core::{CallId, Lacking, WorkerIx};
+use tercet_core::{CallId, Core, Lacking, WorkerIx};
+use tercet_frontend::coordinator::engine::Settling;
 use tercet_frontend::healing::collect::{Collected, collect};
 use tercet_frontend::healing::compare::{Compared, compare};
 use tercet_frontend::healing::copy::{Copied, CopyJob, copy};
 use tercet_frontend::healing::delta::{Delta, DeltaJob, delta};
+use tercet_frontend::healing::leftovers::{Owner, settle, settle_unknown};
 use tercet_frontend::healing::{ChosenFlush, HealError, OwnerView, Peers, Stable, Unanswered};
 use tokio::sync::oneshot;
 
@@ -29,12 +31,14 @@ pub(crate) fn is_ask(call: CallId) -> bool {
 }
 
 /// A procedure's job.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) enum Job {
     Copy(CopyJob),
     Compare(Stable),
     Collect(Stable),
     Delta(DeltaJob),
+    Settle(Vec<PartitionId>, Settling, oneshot::Sender<Result<(), OpError>>),
+    SettleUnknown(PartitionId),
 }
 
 /// A procedure's result.
@@ -42,6 +46,7 @@ pub(crate) enum Job {
 pub(crate) enum Done {
     Copy { name: CopyName, result: Result<(), HealError> },
     Compare { compared: Compared, result: Result<(), HealError> },
+    Settle,
     Other,
 }
 
@@ -53,6 +58,7 @@ enum Order {
     Rewrite(Key, oneshot::Sender<Result<(), OpError>>),
     Passed(PartitionId, Promise),
     Provide(Lacking),
+    Core(Box<dyn FnOnce(&mut Core) + Send>),
 }
 
 #[derive(Default)]
@@ -138,6 +144,22 @@ impl Peers for SharedTaskState {
     }
 }
 
+impl Owner for SharedTaskState {
+    async fn in_core<T: Send + 'static>(
+        &self,
+        _: PartitionId,
+        event: impl FnOnce(&mut Core) -> T + Send + 'static,
+    ) -> Result<T, OpError> {
+        let (tell, told) = oneshot::channel();
+        self.task_state().orders.push(Order::Core(Box::new(|core| drop(tell.send(event(core))))));
+        told.await.map_err(|_| OpError::Unsettled)
+    }
+
+    async fn request(&self, worker: WorkerIx, request: ReplicaRequest) -> Answer {
+        self.send(worker, request).await
+    }
+}
+
 /// The procedures under way at a frontend.
 #[derive(Default)]
 pub(crate) struct Tasks {
@@ -173,6 +195,15 @@ impl Tasks {
                 }
                 Job::Collect(group) => {
                     let _ = collect(&shared_state, &group, &mut Collected::default()).await;
+                    Done::Other
+                }
+                Job::Settle(partitions, job, tell) => {
+                    // The swap may have been given up.
+                    let _ = tell.send(settle(&shared_state, partitions, &job).await);
+                    Done::Settle
+                }
+                Job::SettleUnknown(partition) => {
+                    let _ = settle_unknown(&shared_state, partition, &mut Compared::default()).await;
                     Done::Other
                 }
                 Job::Delta(job) => {
@@ -261,6 +292,7 @@ impl World {
                 }
                 self.with_core(nth, |core| core.passed(partition, promise));
             }
+            Order::Core(event) => self.with_core(nth, event),
             Order::Provide(lacking) => self.provide(nth, lacking),
             Order::Rewrite(..) if !self.frontends[nth].serves() => {}
             Order::Rewrite(key, done) => {
@@ -292,6 +324,8 @@ impl World {
         match done {
             Done::Copy { name, result } => self.copy_ended(nth, name, result.is_ok()),
             Done::Compare { compared, result } => self.equal &= result.is_ok() && compared.was_equal(),
+            // The gateway goes on.
+            Done::Settle => self.with_core(nth, |_| ()),
             Done::Other => {}
         }
     }

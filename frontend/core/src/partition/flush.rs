@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::quorum::QuorumTracker;
-use tercet_common::{Ballot, PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest, VectorClock};
+use tercet_common::{Ballot, PartitionId, Refusal, ReplicaReply, ReplicaRequest, VectorClock};
 
 use super::super::timer::Timer;
 use super::super::{Answer, Completion, Core, FlushDone, Missed, Target, WorkerIx};
@@ -205,7 +205,7 @@ impl Core {
         let Some(partition) = self.partition_mut(id) else { return };
         let Some(flush) = partition.flush.take() else { return };
         partition.generation += 1;
-        let seen = Promise { epoch: partition.group.epoch, term: partition.seen };
+        let seen = partition.highest_promise();
         let everyone = partition.group.everyone().into_iter();
         match (&result, &flush.sent) {
             (Ok(()), Some(sent)) => {

@@ -6,6 +6,7 @@ mod contended;
 mod directed;
 mod filtered;
 mod large;
+mod leftovers;
 mod linearizable;
 mod lives;
 mod mutants;

@@ -19,7 +19,7 @@ use crate::coordinator::api::{
     Busy, DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
 };
 use crate::coordinator::databases::numbering::CurrentNumbering;
-use crate::coordinator::engine::{Admin, Flushes, Listings, Operations, Properties, Values};
+use crate::coordinator::engine::{Admin, Flushes, Listings, Operations, Properties, Settling, Values};
 use crate::coordinator::status::ClusterStatus;
 use crate::coordinator::transaction::{Intent, Locked, Need};
 use crate::hub::Hub;
@@ -128,6 +128,15 @@ impl Listings for ClusterEngine {
 }
 
 impl Flushes for ClusterEngine {
+    fn settle(&self, job: Settling) -> BoxFuture<'static, Result<(), OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move {
+            cluster.serving([])?;
+            let settle = *cluster.healing.settle.get().ok_or(OpError::Unsettled)?;
+            settle(cluster, job).await
+        })
+    }
+
     fn unapplied(&self, databases: Databases) -> BoxFuture<'static, Result<Unapplied, OpError>> {
         let cluster = self.0.clone();
         Box::pin(async move { cluster.transactor.unapplied(databases).await })

@@ -5,15 +5,19 @@ pub(crate) mod progress;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tercet_common::{Epoch, PartitionId, WorkerId};
 use tercet_core::WorkerIx;
 use tokio::sync::{mpsc, oneshot};
 
 use self::progress::Progress;
-use crate::coordinator::DrainError;
+use super::Cluster;
+use crate::coordinator::engine::Settling;
 use crate::coordinator::status::{HealingStatus, RingStatus};
+use crate::coordinator::{DrainError, OpError};
 
 /// Orders that may wait.
 const ORDERS: usize = 16;
@@ -34,9 +38,13 @@ pub(crate) struct ShardHealing {
     pub(crate) behind: BTreeSet<WorkerId>,
 }
 
+type Settle = fn(Arc<Cluster>, Settling) -> BoxFuture<'static, Result<(), OpError>>;
+
 /// The interface of healing to the rest of the frontend.
 pub(crate) struct Healing {
     pub(crate) progress: Progress,
+    /// Settles leftovers. Set before the cluster serves.
+    pub(crate) settle: OnceLock<Settle>,
     /// Of this shard, if it is not the first. `None` until it is known.
     pub(crate) own: Mutex<Option<ShardHealing>>,
     /// Of all other shards, if this is the first.
@@ -55,6 +63,7 @@ impl Healing {
         let (orders, queue) = mpsc::channel(ORDERS);
         Self {
             progress: Progress::new(),
+            settle: OnceLock::new(),
             own: Mutex::default(),
             others: Mutex::default(),
             orders,

@@ -39,7 +39,7 @@ pub(super) struct Instruments {
 fn outcome(error: Option<&OpError>) -> usize {
     match error {
         None => 0,
-        Some(OpError::NoQuorum { .. } | OpError::NotTaken) => 1,
+        Some(OpError::NoQuorum { .. } | OpError::NotTaken | OpError::Unsettled) => 1,
         Some(OpError::Uncertain) => 2,
         Some(OpError::Busy(_)) => 3,
         Some(

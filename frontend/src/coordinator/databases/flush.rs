@@ -141,7 +141,7 @@ impl Transaction {
                 Plan::Delete(listed) => keys.extend(listed),
                 Plan::Retire(pairs) if pairs.iter().all(|(_, spare)| renaming.is_spare(*spare)) => {
                     let swaps = renaming.retire(&pairs);
-                    self.swap(&swaps).await?;
+                    self.renumber(&swaps).await?;
                 }
                 // The transaction may write to the database next, so it cannot retire it in place.
                 Plan::Retire(_) => match renaming.list(range, usize::MAX, keys_max).await? {

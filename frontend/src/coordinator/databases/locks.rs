@@ -5,6 +5,7 @@
 //! their order afterwards. There is one exclusive holder at a time, so they cannot deadlock.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use hashbrown::HashMap;
@@ -114,7 +115,7 @@ impl DatabaseLocks {
                 .await
                 .map_err(|_| OpError::Busy(Busy::Database))?,
         };
-        let exclusive = Exclusive { locks: self.clone(), turn: Some(turn) };
+        let exclusive = Exclusive { locks: self.clone(), turn: Some(turn), is_settled: false.into() };
         let holders: Vec<_> = {
             let State { shares, draining, closed, .. } = &mut *self.state.write();
             *closed = databases;
@@ -155,9 +156,15 @@ impl DatabaseLocks {
 pub(crate) struct Exclusive {
     locks: Arc<DatabaseLocks>,
     turn: Option<OwnedMutexGuard<()>>,
+    /// No earlier write can still take effect in its databases. Set before its holder reads a key.
+    pub(super) is_settled: AtomicBool,
 }
 
 impl Exclusive {
+    pub(super) fn databases(&self) -> Vec<Databases> {
+        self.locks.state.read().closed.clone()
+    }
+
     pub(crate) fn covers(&self, Databases { first, last }: Databases) -> bool {
         self.locks.state.read().closed.iter().any(|range| range.has(first) && range.has(last))
     }

@@ -4,6 +4,7 @@
 //! locks        commands share their databases; a flush or a swap excludes them
 //! numbering    the stored database behind each client database; `renumbered` translates
 //! renaming     a transaction changes the numbering together with its keys
+//! settling     decides the outcome of uncertain writes before a swap
 //! copies       which keys a flush has to delete
 //! flush        deletes a small database's keys, and swaps a large one for an empty one
 //! retired      empties the large one in the background
@@ -16,5 +17,6 @@ pub mod numbering;
 pub(super) mod renaming;
 pub(super) mod renumbered;
 mod retired;
+mod settling;
 #[cfg(test)]
 mod tests;

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Content, Database, Key};
+use tercet_common::{Content, Database, Databases, Key};
 use tercet_core::rare::Branch;
 use tokio::sync::oneshot;
 
+use super::locks::Exclusive;
 use super::numbering::{Layout, Numbering};
 use crate::coordinator::api::{Change, Coordinator, OpError};
 use crate::coordinator::transaction::{CommitError, Intent, KeyChange, Need, Transaction};
@@ -25,12 +26,21 @@ pub(crate) struct Renaming {
     /// The stored databases that it has put in the place of flushed ones.
     pub(super) spares: BTreeSet<Database>,
     pub(super) has_flushed: bool,
+    /// All databases that it holds, once a swap was refused because they are not settled. Otherwise empty.
+    pub(crate) unsettled: Vec<Databases>,
 }
 
 impl Renaming {
     pub(crate) fn new(coordinator: Coordinator) -> Box<Self> {
         let (names, layout) = (Numbering::default(), coordinator.engine.numbering.layout());
-        Box::new(Self { coordinator, names, layout, spares: BTreeSet::new(), has_flushed: false })
+        Box::new(Self {
+            coordinator,
+            names,
+            layout,
+            spares: BTreeSet::new(),
+            has_flushed: false,
+            unsettled: Vec::new(),
+        })
     }
 
     /// Adds the layout to the changes, and leaves out those to databases that were flushed later.
@@ -128,9 +138,19 @@ impl Transaction {
         self.extend(keys).await.map_err(CommitError::refusal)
     }
 
-    /// Swaps each pair of databases, which the transaction must hold exclusively. Its keys take
-    /// their new names at once.
+    /// Swaps each pair of databases, which the transaction must hold through `excluding_for_swap`. Its keys
+    /// take their new names at once.
     pub async fn swap(&mut self, pairs: &[(Database, Database)]) -> Result<(), OpError> {
+        let Renaming { coordinator, unsettled, .. } = self.renaming()?;
+        if !coordinator.may_swap() && pairs.iter().any(|(one, other)| one != other) {
+            *unsettled = coordinator.exclusive().map(Exclusive::databases).unwrap_or_default();
+            return Err(OpError::Unsettled);
+        }
+        self.renumber(pairs).await
+    }
+
+    /// Like [`Self::swap`], but leftovers move along with their stored databases.
+    pub(super) async fn renumber(&mut self, pairs: &[(Database, Database)]) -> Result<(), OpError> {
         if !pairs.is_empty() {
             self.lock_layout().await?;
             let Renaming { names, layout, .. } = self.renaming()?;
@@ -153,8 +173,11 @@ impl Transaction {
 impl Coordinator {
     /// Swaps two databases at one moment.
     pub async fn swap(&self, one: Database, other: Database) -> Result<(), OpError> {
-        let mut transaction =
-            self.excluding(vec![one.into(), other.into()]).await?.begin(self.engine.numbering.keys()).await?;
+        let mut transaction = self
+            .excluding_for_swap(vec![one.into(), other.into()])
+            .await?
+            .begin(self.engine.numbering.keys())
+            .await?;
         transaction.swap(&[(one, other)]).await?;
         transaction.commit(Vec::new()).await.map_err(CommitError::refusal)
     }

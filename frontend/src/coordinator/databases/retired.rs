@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::copies::with_values;
 use super::renaming::Renaming;
 use crate::coordinator::api::{Change, Coordinator, Op, OpError, RowId, Update, WriteOp, Written};
+use crate::coordinator::engine::Settling;
 use crate::coordinator::transaction::CommitError;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -125,6 +126,15 @@ impl Coordinator {
         }
     }
 
+    /// Settles the leftovers of retired databases, since any client database may get a spare.
+    async fn try_settle(&self, retired: &BTreeSet<Database>) -> bool {
+        let job = Settling {
+            databases: retired.iter().map(|stored| (*stored).into()).collect(),
+            may_compare: false,
+        };
+        mutants::on(Mutant::SpareUnsettled) || self.engine.stored.flushes.settle(job).await.is_ok()
+    }
+
     /// `emptied` keeps the databases that were emptied while a worker was away. It may hold the only
     /// copy of an uncertain write, so they are gone through again before they become spares.
     pub(super) async fn reclaim(&self, emptied: &mut BTreeSet<Database>) -> Result<(), OpError> {
@@ -142,7 +152,7 @@ impl Coordinator {
             return Ok(());
         }
         let may_free = || self.status().partitions.under_replicated == 0 || is_awaited;
-        let could_free = may_free();
+        let could_free = may_free() && (is_awaited || self.try_settle(&retired).await);
         retired.retain(|stored| could_free || !emptied.contains(stored));
         let level = if could_free && !is_awaited { ReadLevel::All } else { ReadLevel::Quorum };
         self.empty(&retired, if is_awaited { 0 } else { PAUSE_FACTOR }, level).await?;

@@ -11,6 +11,7 @@ use tercet_common::{Content, Database, Databases, Key};
 
 use super::flush::SMALL_KEYS_MAX;
 use super::numbering::Layout;
+use super::settling::{CLOSED_TIMEOUT, OPEN_TIMEOUT};
 use crate::coordinator::api::{Busy, Change, Coordinator, Loading, OpError};
 use crate::coordinator::memory::MemoryEngine;
 
@@ -184,9 +185,54 @@ async fn a_flush_deletes_all_keys_or_none_wherever_it_fails() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_database_with_an_unsettled_write_does_not_become_a_spare() {
+    for takes in [None, Some(Duration::ZERO)] {
+        let (engine, coordinator) = filled().await;
+        engine.leave(key("late"), value(), takes);
+        coordinator.flush(ONE.into()).await.unwrap();
+        coordinator.reclaim(&mut BTreeSet::new()).await.unwrap();
+        assert_eq!(coordinator.engine.numbering.layout().retired.is_empty(), takes.is_some());
+        assert_eq!(sizes(&Coordinator::new(engine)).await, []);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_swap_that_cannot_settle_in_time_is_refused_and_holds_nobody_up() {
+    for takes in [None, Some(2 * OPEN_TIMEOUT)] {
+        let engine = MemoryEngine::new();
+        let coordinator = Coordinator::new(engine.clone());
+        engine.leave(key("late"), value(), takes);
+        let mut swap = coordinator.swap(Database::ZERO, ONE).boxed();
+        assert_eq!(swap.as_mut().now_or_never(), None);
+        coordinator.set(key("k"), value()).await.unwrap();
+        assert_eq!(swap.await, Err(OpError::Unsettled));
+        assert_eq!(sizes(&coordinator).await, [(1, 1)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_swap_settles_the_writes_that_it_has_waited_for() {
+    for (takes, outcome, size) in
+        [(CLOSED_TIMEOUT / 2, Ok(()), &[(0, 1)][..]), (2 * CLOSED_TIMEOUT, Err(OpError::Unsettled), &[])]
+    {
+        let engine = MemoryEngine::new();
+        let coordinator = Coordinator::new(engine.clone());
+        let write = coordinator.begin(vec![key("late")]).await.unwrap();
+        let mut swap = coordinator.swap(Database::ZERO, ONE).boxed();
+        assert_eq!(swap.as_mut().now_or_never(), None);
+        engine.leave(key("late"), value(), Some(takes));
+        drop(write);
+        assert_eq!(swap.await, outcome);
+        assert_eq!(sizes(&coordinator).await, size);
+        assert_eq!(coordinator.get(key("late")).await, Ok(None));
+    }
+}
+
 #[test]
 fn every_broken_rule_is_noticed() {
-    let noticed_by: [(Mutant, fn()); 4] = [
+    let noticed_by: [(Mutant, fn()); 5] = [
+        (Mutant::SpareUnsettled, a_database_with_an_unsettled_write_does_not_become_a_spare),
         (Mutant::DatabaseLeftOpen, a_write_that_waits_for_a_flushing_transaction_is_kept),
         (Mutant::DatabaseUndrained, a_flush_waits_for_a_transaction_that_has_read_the_database),
         (Mutant::LayoutUnresolved, a_write_after_an_uncertain_flush_is_found_by_the_successor),

@@ -80,6 +80,7 @@ pub(crate) async fn run(
         deciding: None,
     };
     driver.adopt(first);
+    let _settling = super::leftovers::start(cluster);
     let transacting = cluster.clone();
     tasks.spawn(until.clone().run_until_cancelled_owned(async move { transacting.run_transactions().await }));
     let mut tick = tokio::time::interval(TICK);

@@ -4,10 +4,12 @@
 //! ```text
 //! changes      watches workers and configuration; decides ring changes
 //! tasks        copies for newcomers, comparisons, delta syncs, collections: what the schedule hands out
+//! leftovers    settles uncertain writes, so that databases can be swapped
 //! peers        requests over the links, with a throttle
 //! ```
 
 pub(crate) mod changes;
+mod leftovers;
 mod peers;
 mod tasks;
 

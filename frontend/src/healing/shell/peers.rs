@@ -29,7 +29,11 @@ impl Cluster {
         }
     }
 
-    async fn order(&self, worker: WorkerIx, request: ReplicaRequest) -> Result<ReplicaReply, Unanswered> {
+    pub(super) async fn order(
+        &self,
+        worker: WorkerIx,
+        request: ReplicaRequest,
+    ) -> Result<ReplicaReply, Unanswered> {
         let bodies: Vec<(Key, Body)> =
             request.bodies().into_iter().map(|(key, body)| (key.clone(), body)).collect();
         let again = (!bodies.is_empty()).then(|| request.clone());

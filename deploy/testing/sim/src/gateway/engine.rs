@@ -14,7 +14,9 @@ use tercet_core::transactions::{Event, Unapplied};
 use tercet_frontend::coordinator::api::data_within;
 use tercet_frontend::coordinator::databases::copies::may_have_value;
 use tercet_frontend::coordinator::databases::numbering::CurrentNumbering;
-use tercet_frontend::coordinator::engine::{Admin, Flushes, Listings, Operations, Properties, Values};
+use tercet_frontend::coordinator::engine::{
+    Admin, Flushes, Listings, Operations, Properties, Settling, Values,
+};
 use tercet_frontend::coordinator::inspect::Inspect;
 use tercet_frontend::coordinator::locking::{self, ask};
 use tercet_frontend::coordinator::status::{ClusterStatus, PartitionStatus};
@@ -23,7 +25,9 @@ use tercet_frontend::coordinator::{
     Busy, DrainError, KeyCounts, KeyPage, Need, Op, OpError, ScanFilter, ScanPage, WorkerReadError,
 };
 use tercet_frontend::hub::Hub;
+use tokio::sync::oneshot;
 
+use crate::tasks::Job;
 use crate::tenure::{Mail, Mailbox};
 use crate::world::World;
 
@@ -102,6 +106,14 @@ impl Listings for SimEngine {
 }
 
 impl Flushes for SimEngine {
+    fn settle(&self, job: Settling) -> Asked<()> {
+        // Not every schedule compares in the background.
+        let (nth, (tell, told)) = (self.frontend, oneshot::channel());
+        let job = Job::Settle(self.partitions.clone(), Settling { may_compare: true, ..job }, tell);
+        self.mailbox.post(Mail::later(move |world| world.start_task(nth, job)));
+        told.map(|told| told.unwrap_or(Err(OpError::Unsettled))).boxed()
+    }
+
     fn unapplied(&self, databases: Databases) -> Asked<Unapplied> {
         ask(OpError::MOVING, |done| self.mailbox.send(Event::Unapplied(databases, done)))
     }
