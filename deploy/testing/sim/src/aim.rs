@@ -125,7 +125,7 @@ impl World {
 
     pub(crate) fn leave_leftover(&mut self) {
         let Some(nth) = self.active().filter(|_| self.aiming.unheard.is_empty()) else { return };
-        let partition = self.ends(nth)[usize::from(self.random.percent(70))];
+        let partition = self.ends(nth)[usize::from(self.random.percent(70) || self.plan.swaps_leftovers)];
         let mut replicas = self.replicas_at(nth, partition);
         replicas.sort_by_key(|worker| !self.frontends[nth].links[*worker].usable);
         let (partition, keeper, other) = (self.partition_id(partition), replicas[0], replicas[1]);
@@ -146,18 +146,27 @@ impl World {
             leftover.ends_at = Some(self.now + self.plan.fault_duration);
             self.aiming.unheard =
                 [keeper, other].into_iter().skip(usize::from(self.random.percent(20))).collect();
-            if self.random.percent(80) {
+            if self.random.percent(if self.plan.swaps_leftovers { 50 } else { 80 }) {
                 self.strike_within(4, Fault::Failover);
             }
         }
         worker != keeper
     }
 
+    /// Lets a frontend's puts through again, and makes it miss its own leftover for a while.
+    pub(crate) fn hide_leftover(&mut self, nth: usize) {
+        if let Some(Leftover { keeper, .. }) = self.frontends[nth].leftover.take() {
+            self.suspect(nth, keeper, self.now + self.plan.fault_duration);
+        }
+    }
+
     /// Makes a new active frontend miss the last leftover, or find it.
     pub(crate) fn choose_quorum(&mut self, nth: usize) {
         let Some(worker) = self.aiming.unheard.pop_front().filter(|_| !self.calm) else { return };
         self.suspect(nth, worker, self.now + self.plan.fault_duration);
-        if !self.aiming.unheard.is_empty() {
+        if self.plan.swaps_leftovers {
+            self.aiming.unheard.clear();
+        } else if !self.aiming.unheard.is_empty() {
             self.follow_with(Fault::Failover);
         }
     }

@@ -30,6 +30,8 @@ impl Archive {
         let mut random = Random::new(!seed);
         let fits =
             !plan.faults.contains(&Fault::Exit) && (!plan.flushes || Kind::of(seed) == Kind::Databases);
+        // With an archive, SETs go through the log.
+        let fits = fits && !plan.swaps_leftovers;
         (plan.transactions && !plan.has_shards() && fits && random.percent(35)).then(|| Self {
             has_untapped_tenures: random.percent(30),
             random,

@@ -144,6 +144,8 @@ pub(crate) struct Plan {
     pub counter: bool,
     pub flushes: bool,
     pub swaps: bool,
+    /// Clients mostly read and swap. Their few writes are plain SETs, which tend to reach only one replica.
+    pub swaps_leftovers: bool,
     pub blocks: bool,
     /// One frontend is active at a time, and it has a transaction log.
     pub transactions: bool,
@@ -291,6 +293,18 @@ impl Plan {
         (self.think_time, self.fault_interval) = (self.think_time * slowdown, self.fault_interval * slowdown);
     }
 
+    /// Leftovers last through reads and swaps, because little overwrites them.
+    fn swap_leftovers(&mut self, random: &mut Random) {
+        self.recover(random);
+        self.faults = vec![*random.pick(&[Fault::Suspicion, Fault::WorkerCrash, Fault::RingChange])];
+        (self.swaps_leftovers, self.types) = (true, vec![DataType::List]);
+        (self.sets, self.hot_key, self.fault_interval) = (25, 80, SECOND);
+        // A put is given up before the fault ends.
+        let tuning = &mut self.tuning;
+        [tuning.hedge_after, tuning.replica_timeout, tuning.quorum_grace, tuning.request_timeout] =
+            [5, 50, 50, 150].map(Duration::from_millis);
+    }
+
     /// Shards move and change their number every few commands. Each slot has two keys.
     fn shard(&mut self, random: &mut Random) {
         if random.percent(10) {
@@ -351,6 +365,9 @@ impl Plan {
         }
         if kind == Kind::Databases {
             plan.use_databases(random);
+            if plan.swaps && random.percent(40) {
+                plan.swap_leftovers(random);
+            }
         }
         if kind == Kind::Shards {
             plan.shard(random);
@@ -411,6 +428,7 @@ impl Plan {
             counter: random.percent(25),
             flushes: random.percent(40),
             swaps: false,
+            swaps_leftovers: false,
             blocks: false,
             maintenance: random.percent(40),
             deletes: *random.pick(&[0, 9, 9]),

@@ -24,6 +24,7 @@ impl Plan {
             (self.faults, self.aims, self.frontends) = (Vec::new(), Vec::new(), 1);
             (self.late, self.lost, self.failing_commits, self.planned) = (0, 0, 0, false);
             self.tuning.slow_timeout = Duration::from_secs(30);
+            self.swaps_leftovers = false;
         }
         self.faults.extend([Fault::SlowDisks; 2]);
         self
@@ -70,9 +71,10 @@ impl World {
     }
 
     /// Whether a command has failed with no other cause in sight. Transactions are also refused to avoid
-    /// deadlocks, or given up by their clients.
+    /// deadlocks, or given up by their clients. A swap does not wait for slow take-overs.
     pub(crate) fn is_caused_by_slowness(&self, error: &OpError) -> bool {
         self.plan.is_only_slow
-            && !(self.plan.transactions && matches!(error, OpError::Busy(_) | OpError::NotTaken))
+            && !(self.plan.transactions
+                && matches!(error, OpError::Busy(_) | OpError::NotTaken | OpError::Unsettled))
     }
 }

@@ -87,9 +87,6 @@ impl Running {
 struct Store {
     register: Register,
     keys: usize,
-    /// An uncertain write of one key may take effect after a swap, and then shows in the other database.
-    /// `docs/errors.md` states this exception.
-    has_swaps: bool,
 }
 
 /// Commands, each with the index of its key.
@@ -119,22 +116,6 @@ impl Model for Store {
             let (first, second) = state.split_at(self.keys / 2);
             return vec![[second, first].concat()];
         }
-        let mut states = self.run(state, commands, answers, span);
-        if let (true, None, [(key, command)]) = (self.has_swaps, answers, &commands[..]) {
-            states.extend(self.run(state, &[((key + self.keys / 2) % self.keys, *command)], None, span));
-        }
-        states
-    }
-}
-
-impl Store {
-    fn run(
-        &self,
-        state: &[State],
-        commands: &[(usize, Command)],
-        answers: Option<&Vec<Answer>>,
-        span: Span,
-    ) -> Vec<Vec<State>> {
         let mut states = vec![state.to_vec()];
         for (nth, (key, command)) in commands.iter().enumerate() {
             let afters =
@@ -209,12 +190,8 @@ impl World {
                 history.push(operation);
             }
         }
-        let has_swaps = history.iter().any(|operation| operation.command[0].1 == Command::Swap);
-        let store = Store {
-            register: Register { skew: self.plan.skew + MILLISECOND },
-            keys: self.keys.len(),
-            has_swaps,
-        };
+        let store =
+            Store { register: Register { skew: self.plan.skew + MILLISECOND }, keys: self.keys.len() };
         match check(&store, &history, BUDGET) {
             Verdict::Linearizable { .. } => {}
             Verdict::Violation { order, next } => {

@@ -28,7 +28,7 @@ impl Owner for Cluster {
         partition: PartitionId,
         event: impl FnOnce(&mut Core) -> T + Send + 'static,
     ) -> Result<T, OpError> {
-        self.with_partition(partition, event).ok_or(OpError::Loading)
+        self.with_partition(partition, event).ok_or(OpError::MOVING)
     }
 
     async fn request(&self, worker: WorkerIx, request: ReplicaRequest) -> Result<ReplicaReply, Unanswered> {

@@ -24,6 +24,25 @@ impl World {
         let (count, stride, own) = (self.keys.len(), self.plan.stride(), self.frontends[nth].partitions());
         let other = (key + stride * (1 + self.random.index(count / stride - 1))) % count;
         let ok = |()| Reply::OK;
+
+        if self.plan.swaps_leftovers {
+            let has_leftover =
+                self.record.uncertain(|issued| matches!(issued.command, Command::Set { .. })) > 0;
+            if has_leftover {
+                self.hide_leftover(nth);
+            }
+            return match command {
+                Command::Set { .. } if !has_leftover => {
+                    self.leave_leftover();
+                    self.call(nth, purpose, vec![(key, command)]);
+                }
+                Command::Incr | Command::SetNx { .. } => self.swap(nth, purpose),
+                _ => {
+                    let in_both = [key, (key + count / 2) % count];
+                    self.call(nth, purpose, in_both.map(|key| (key, Command::Get)).into());
+                }
+            };
+        }
         match self.random.below(100) {
             _ if command == Command::Get => self.call(nth, purpose, vec![(key, command)]),
             0..14 if self.plan.flushes => {
@@ -37,17 +56,7 @@ impl World {
                     async move { coordinator.flush(flushed).await }.map_ok(ok).err_into().boxed()
                 });
             }
-            14..24 if self.plan.swaps => {
-                let [one, other] = [0, count - 1].map(|key| self.keys[key].key.database());
-                self.start(
-                    nth,
-                    purpose,
-                    (0..count).map(|key| (key, Command::Swap)).collect(),
-                    |coordinator| {
-                        async move { coordinator.swap(one, other).await }.map_ok(ok).err_into().boxed()
-                    },
-                );
-            }
+            14..24 if self.plan.swaps => self.swap(nth, purpose),
             24..44 if self.plan.blocks => {
                 // As BLPOP, or as BLMOVE.
                 let mut commands = vec![(key, Command::Del), (other, Command::Incr)];
@@ -62,6 +71,14 @@ impl World {
             44..60 => self.call(nth, purpose, vec![(key, command), (other, Command::Incr)]),
             _ => self.call(nth, purpose, vec![(key, command)]),
         }
+    }
+
+    fn swap(&mut self, nth: usize, purpose: Purpose) {
+        let count = self.keys.len();
+        let [one, other] = [0, count - 1].map(|key| self.keys[key].key.database());
+        self.start(nth, purpose, (0..count).map(|key| (key, Command::Swap)).collect(), |coordinator| {
+            async move { coordinator.swap(one, other).await }.map_ok(|()| Reply::OK).err_into().boxed()
+        });
     }
 
     pub(crate) fn call(&mut self, nth: usize, purpose: Purpose, commands: Commands) {
