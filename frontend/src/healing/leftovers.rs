@@ -10,7 +10,8 @@ use super::{CALLS_AT_ONCE, HealError, Peers, Unanswered};
 use crate::coordinator::OpError;
 use crate::coordinator::engine::Settling;
 
-const PARTITIONS_AT_ONCE: usize = 8;
+/// Enough for the requests to a worker to share batches.
+const PARTITIONS_AT_ONCE: usize = 32;
 
 /// The frontend whose cores know the leftovers.
 pub trait Owner: Peers {

@@ -18,7 +18,7 @@ use crate::coordinator::cluster::Cluster;
 use crate::coordinator::engine::Settling;
 
 /// The pace in the background.
-const PARTITIONS_AT_ONCE: u32 = 2;
+const PARTITIONS_AT_ONCE: u32 = 8;
 const ROWS_PER_SECOND: f64 = 50_000.0;
 const ROUND_PAUSE: Duration = Duration::from_secs(2);
 
