@@ -111,9 +111,7 @@ pub struct Settling {
 pub trait Flushes: Send + Sync {
     /// Makes sure that each put to these databases that has ended has taken effect, or never will. After
     /// [`OpError::Unsettled`], a later call continues the work. Only the engine of one shard can do it.
-    fn settle(&self, _: Settling) -> BoxFuture<'static, Result<(), OpError>> {
-        Box::pin(async { Err(OpError::OtherShard) })
-    }
+    fn settle(&self, job: Settling) -> BoxFuture<'static, Result<(), OpError>>;
 
     /// The keys whose latest versions [`Self::copies`] may not show, because only the transaction log
     /// holds them. Ask for these first. It waits for a checkpoint if they are many.

@@ -145,7 +145,7 @@ impl Task {
         for core in cluster.core_tasks() {
             tasks.spawn(stopped.clone().run_until_cancelled_owned(core));
         }
-        let archive = tasks.spawn(cluster.clone().run_archive(&ring, coordinator));
+        let archive = tasks.spawn(cluster.clone().run_archive(&ring));
         tokio::select! {
             () = Box::pin(self.run_chores(ring, &tasks, &stopped)) => {}
             () = self.serve(endings) => self.enter(Stage::Released),

@@ -13,7 +13,7 @@ use tercet_core::transactions::tap::Taken;
 
 use super::{Cluster, scan};
 use crate::config::Config;
-use crate::coordinator::api::{Coordinator, Found, Op, OpError, ReadLevel, ReadOp};
+use crate::coordinator::api::{Found, Op, OpError, ReadLevel, ReadOp};
 use crate::coordinator::locking::ask;
 
 const PAGE_KEYS: usize = 2_000;
@@ -57,11 +57,7 @@ impl Cluster {
     }
 
     /// `ring` is a configuration of this tenure. The future works for as long as it is polled.
-    pub(crate) fn run_archive(
-        self: Arc<Self>,
-        ring: &RingConfig,
-        _: &Coordinator,
-    ) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn run_archive(self: Arc<Self>, ring: &RingConfig) -> impl Future<Output = ()> + use<> {
         if let Some(Archive { settings, shipper }) = &self.archive {
             let tenure = ring.resharding.map_or_else(Tenure::default, |resharding| {
                 let nth = ring.shards.partition_point(|shard| shard.partitions < self.partitions);

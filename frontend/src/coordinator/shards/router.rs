@@ -18,7 +18,9 @@ use tercet_core::transactions::{Committed, KeyChange, Unapplied};
 use super::{Destination, Shards, remote};
 use crate::coordinator::databases::numbering::CurrentNumbering;
 use crate::coordinator::databases::renumbered::Renumbered;
-use crate::coordinator::engine::{Admin, Engine, Flushes, Listings, Operations, Properties, Values};
+use crate::coordinator::engine::{
+    Admin, Engine, Flushes, Listings, Operations, Properties, Settling, Values,
+};
 use crate::coordinator::inspect::Inspect;
 use crate::coordinator::status::ClusterStatus;
 use crate::coordinator::transaction::{Intent, Locked, Locks};
@@ -172,6 +174,10 @@ impl Listings for Router {
 
 /// One log decides a flush, so [`crate::coordinator::Coordinator::flush`] takes these steps in each shard.
 impl Flushes for Router {
+    fn settle(&self, _: Settling) -> Answer<()> {
+        refused()
+    }
+
     fn unapplied(&self, _: Databases) -> Answer<Unapplied> {
         refused()
     }
