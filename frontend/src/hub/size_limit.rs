@@ -8,6 +8,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
 
+use serde::{Deserialize, Serialize};
 use tercet_common::{Content, Key, Row};
 use tokio::sync::watch;
 
@@ -21,7 +22,13 @@ pub struct SizeLimit {
     state: watch::Sender<State>,
     /// A copy of the limit, which commands read without a lock.
     bytes_max: AtomicI64,
+    /// Of this frontend's shards.
     size: AtomicI64,
+    /// The size of the other shards: the part that counts against the limit here, and the rest.
+    elsewhere: AtomicI64,
+    excused: AtomicI64,
+    /// Writers wait for news of the other shards while `size` is at least this.
+    own_ceiling: AtomicI64,
     /// Writers wait while the size is at least this.
     ceiling: AtomicI64,
     /// The last count was above the limit, and found nothing to evict.
@@ -36,6 +43,21 @@ struct State {
     settings: Settings,
     /// The last [`Settings::version`] whose limit has been met, or found out of reach.
     enforced: u64,
+    /// The last count of this frontend's shards under these settings, unless something has failed since.
+    counted: Option<i64>,
+    /// It had to evict, and found nothing.
+    is_exhausted: bool,
+}
+
+/// What a frontend that enforces a limit tells the others about its shards.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Holding {
+    pub(crate) bytes_max: i64,
+    pub(crate) policy: String,
+    pub(crate) estimate: i64,
+    /// The part of the estimate that the workers have confirmed.
+    pub(crate) confirmed: i64,
+    pub(crate) can_evict: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -48,8 +70,12 @@ pub struct Settings {
 }
 
 impl Settings {
+    pub(crate) fn slack(self) -> i64 {
+        SLACK_BYTES_MIN.max(self.bytes_max / SLACK_SHARE)
+    }
+
     fn ceiling(self) -> i64 {
-        self.bytes_max.saturating_add(SLACK_BYTES_MIN.max(self.bytes_max / SLACK_SHARE))
+        self.bytes_max.saturating_add(self.slack())
     }
 }
 
@@ -60,6 +86,17 @@ pub enum Verdict {
     /// Counting or eviction has to catch up first.
     Wait,
     Refuse,
+}
+
+/// How a round of counting and eviction has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// This frontend has done its part.
+    Done,
+    /// It has nothing to evict, but another one may have.
+    Exhausted,
+    /// None has.
+    Stuck,
 }
 
 /// A key's size towards the limit: the same as MEMORY USAGE.
@@ -77,6 +114,9 @@ impl Default for SizeLimit {
             state: watch::Sender::default(),
             bytes_max: 0.into(),
             size: 0.into(),
+            elsewhere: 0.into(),
+            excused: 0.into(),
+            own_ceiling: i64::MAX.into(),
             ceiling: i64::MAX.into(),
             is_stuck: false.into(),
             evicted_keys: 0.into(),
@@ -94,9 +134,37 @@ impl SizeLimit {
         self.state.borrow().settings
     }
 
-    /// The estimate; `None` without a limit, when none is kept.
+    /// The estimate for the whole cluster; `None` without a limit, when none is kept.
     pub fn size(&self) -> Option<i64> {
-        self.is_set().then(|| self.size.load(Relaxed).max(0))
+        self.is_set().then(|| (self.limited_size() + self.excused.load(Relaxed)).max(0))
+    }
+
+    pub(crate) fn own_size(&self) -> i64 {
+        self.size.load(Relaxed)
+    }
+
+    /// The estimate that is compared with the limit.
+    pub(crate) fn limited_size(&self) -> i64 {
+        self.own_size() + self.elsewhere.load(Relaxed)
+    }
+
+    pub(crate) fn holding(&self) -> Option<Holding> {
+        let State { settings: Settings { bytes_max, policy, .. }, counted, is_exhausted, .. } =
+            *self.state.borrow();
+        let estimate = self.own_size().max(0);
+        let confirmed = counted?.min(estimate);
+        let can_evict = policy.order().is_some() && confirmed > 0 && !is_exhausted;
+        Some(Holding { bytes_max, policy: policy.to_string(), estimate, confirmed, can_evict })
+    }
+
+    /// Takes news of the other shards. Writers may add `allowance` before the next.
+    pub(crate) fn hear(&self, settings: Settings, elsewhere: i64, excused: i64, allowance: i64) {
+        self.if_current(settings, |_| {
+            self.lower_ceiling(settings, (self.elsewhere.load(Relaxed) - elsewhere).max(0));
+            self.elsewhere.store(elsewhere, Relaxed);
+            self.excused.store(excused, Relaxed);
+            self.own_ceiling.store(self.own_size().saturating_add(allowance), Relaxed);
+        });
     }
 
     pub(crate) fn is_stuck(&self) -> bool {
@@ -108,18 +176,20 @@ impl SizeLimit {
         if bytes_max == 0 {
             return Verdict::Proceed;
         }
-        let size = self.size.load(Relaxed);
+        let size = self.limited_size();
         match self.is_stuck() {
             true if size > bytes_max => Verdict::Refuse,
             false if size >= self.ceiling.load(Relaxed) => Verdict::Wait,
+            _ if self.own_size() >= self.own_ceiling.load(Relaxed) => Verdict::Wait,
             _ => Verdict::Proceed,
         }
     }
 
-    /// All writes proceed until the next count.
+    /// No write is refused, or waits for eviction, until the next count.
     pub(super) fn change(&self, change: impl FnOnce(&mut Settings)) -> Settings {
         let mut changed = Settings::default();
-        self.state.send_modify(|State { settings, .. }| {
+        self.state.send_modify(|State { settings, counted, is_exhausted, .. }| {
+            (*counted, *is_exhausted) = (None, false);
             change(settings);
             settings.version += 1;
             self.bytes_max.store(settings.bytes_max, Relaxed);
@@ -162,30 +232,39 @@ impl SizeLimit {
             let after = self.size.load(Relaxed);
             let is_explained = (before.min(after)..=before.max(after)).contains(&counted);
             let error = if is_explained { 0 } else { counted - before };
-            let size = self.size.fetch_add(error, Relaxed) + error;
-            self.if_current(settings, |_| self.ceiling.store(settings.ceiling().max(size), Relaxed));
+            self.size.fetch_add(error, Relaxed);
+            self.if_current(settings, |state| {
+                state.counted = Some(counted);
+                self.ceiling.store(settings.ceiling().max(self.limited_size()), Relaxed);
+            });
         }
     }
 
     /// Far above the limit, as after it was lowered, writers get half of what eviction frees. So they
     /// go on, and the size falls all the same.
+    fn lower_ceiling(&self, settings: Settings, freed: i64) {
+        self.ceiling.store(settings.ceiling().max(self.ceiling.load(Relaxed) - freed / 2), Relaxed);
+    }
+
     pub(crate) fn freed(&self, settings: Settings, bytes: i64) {
-        self.if_current(settings, |_| {
+        self.if_current(settings, |state| {
+            (state.counted, state.is_exhausted) = (state.counted.map(|counted| counted - bytes), false);
             self.is_stuck.store(false, Relaxed);
-            self.ceiling.store(settings.ceiling().max(self.ceiling.load(Relaxed) - bytes / 2), Relaxed);
+            self.lower_ceiling(settings, bytes);
         });
     }
 
-    /// The limit is met, or else `is_stuck`.
-    pub(crate) fn conclude(&self, settings: Settings, is_stuck: bool) {
+    pub(crate) fn conclude(&self, settings: Settings, outcome: Outcome) {
         self.if_current(settings, |state| {
-            self.is_stuck.store(is_stuck, Relaxed);
+            self.is_stuck.store(outcome == Outcome::Stuck, Relaxed);
+            state.is_exhausted = outcome != Outcome::Done;
             state.enforced = settings.version;
         });
     }
 
     /// Lets writers go on while counts or evictions fail. Keys that have a quorum stay available.
     pub(crate) fn suspend(&self) {
+        self.state.send_modify(|state| state.counted = None);
         self.ceiling.store(i64::MAX, Relaxed);
     }
 
@@ -221,10 +300,22 @@ mod tests {
         let (limit, settings) = counted(16 * MIB, 15 * MIB);
         assert_eq!(after(&limit, 2 * MIB - 1), Verdict::Proceed);
         assert_eq!(after(&limit, 1), Verdict::Wait);
-        limit.conclude(settings, true);
+        limit.conclude(settings, Outcome::Stuck);
         assert_eq!(limit.verdict(), Verdict::Refuse);
         assert_eq!(after(&limit, -MIB), Verdict::Proceed, "a deletion helps at once");
         assert_eq!(after(&limit, 1), Verdict::Refuse);
+    }
+
+    #[test]
+    fn writers_cannot_outrun_the_news_of_other_shards() {
+        let (limit, settings) = counted(16 * MIB, 0);
+        limit.hear(settings, 0, 0, MIB);
+        assert_eq!(after(&limit, MIB), Verdict::Wait);
+        limit.hear(settings, 16 * MIB, 0, MIB);
+        assert_eq!((limit.size(), limit.verdict()), (Some(17 * MIB), Verdict::Wait));
+        limit.hear(settings, 10 * MIB, 6 * MIB, MIB);
+        assert_eq!((limit.size(), limit.verdict()), (Some(17 * MIB), Verdict::Proceed));
+        assert_eq!(limit.holding().map(|own| (own.estimate, own.confirmed)), Some((MIB, 0)));
     }
 
     #[test]
@@ -245,7 +336,7 @@ mod tests {
         after(&limit, 30);
         limit.flushed();
         end_count(9 * MIB);
-        limit.conclude(settings, true);
+        limit.conclude(settings, Outcome::Stuck);
         assert_eq!((limit.size(), limit.verdict()), (Some(9 * MIB + 30), Verdict::Proceed));
     }
 

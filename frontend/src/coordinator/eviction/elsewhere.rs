@@ -3,48 +3,119 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tercet_common::PARTITIONS;
-use tokio::time::Instant;
+use futures_util::future::join_all;
+use tercet_common::{PARTITIONS, Partitions};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
 
+use super::CHECK_INTERVAL;
+use super::division::Part;
 use crate::coordinator::Coordinator;
 use crate::coordinator::shards::Place;
+use crate::coordinator::shards::overview::{Answer, ask};
 use crate::hub::size_limit::Settings;
 
-/// The others are not asked more often.
-const AGE_MAX: Duration = Duration::from_secs(1);
+/// How often the others are asked: always, and while the size changes near the limit.
+const INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// It is void once this frontend's shards or the settings change.
-#[derive(Default)]
-pub(super) struct Elsewhere {
-    /// The last known size of each shard, by its first slot.
-    sizes: BTreeMap<u16, u64>,
-    asked_at: Option<Instant>,
+pub(super) struct Elsewhere<'a> {
+    coordinator: &'a Coordinator,
+    settings: Settings,
+    /// The last known size of each shard, by its first slot. Locked while the others are asked.
+    sizes: Mutex<BTreeMap<u16, u64>>,
 }
 
-impl Elsewhere {
-    /// How much of it this frontend counts against the limit.
-    pub(super) async fn bytes(&mut self, coordinator: &Coordinator, settings: Settings) -> i64 {
-        let Some(shards) = coordinator.shards() else { return 0 };
-        if self.asked_at.is_none_or(|at| at.elapsed() >= AGE_MAX) {
-            let loads = shards.others_status().await.into_iter().flat_map(|status| status.loads);
-            self.sizes.extend(loads.map(|load| (load.first_slot, load.bytes)));
-            self.asked_at = Some(Instant::now());
+#[derive(Default)]
+pub(super) struct Others {
+    /// Their confirmed size, as far as it counts against the limit here.
+    pub(super) bytes: i64,
+    pub(super) evicting: Vec<Part>,
+}
+
+impl<'a> Elsewhere<'a> {
+    pub(super) fn new(coordinator: &'a Coordinator, settings: Settings) -> Self {
+        Self { coordinator, settings, sizes: Mutex::default() }
+    }
+
+    /// Keeps the estimate current until the settings change, also during long counts and evictions.
+    pub(super) async fn follow(&self) {
+        let (limit, settings) = (self.coordinator.hub().size_limit(), self.settings);
+        let (mut own, mut asked_at) = (limit.own_size(), Instant::now());
+        let (mut size, mut changed_at) = (limit.limited_size(), asked_at);
+        while self.coordinator.shards().is_some() && limit.settings() == settings {
+            sleep(CHECK_INTERVAL).await;
+            if size != limit.limited_size() {
+                (size, changed_at) = (limit.limited_size(), Instant::now());
+            }
+            let is_busy = changed_at.elapsed() < INTERVAL && size > settings.bytes_max - settings.slack();
+            if (limit.own_size() - own).abs() >= self.allowance() / 2
+                || asked_at.elapsed() >= if is_busy { BUSY_INTERVAL } else { INTERVAL }
+            {
+                own = limit.own_size();
+                self.ask().await;
+                asked_at = Instant::now();
+            }
         }
-        let map = shards.map();
-        let others = map.places.iter().filter(|(_, place)| matches!(place, Place::There(_) | Place::Moving));
+    }
+
+    /// How much a frontend may add before it asks again: the others may have used up the room.
+    fn allowance(&self) -> i64 {
+        let others = self.coordinator.shards().map_or(0, |shards| shards.map().neighbours.len());
+        self.settings.slack() / (others as i64 + 1)
+    }
+
+    /// Also updates the estimate.
+    pub(super) async fn ask(&self) -> Others {
+        let (settings, mut others, mut estimate) = (self.settings, Others::default(), 0);
+        let Some(shards) = self.coordinator.shards() else { return others };
+        let (mut sizes, map) = (self.sizes.lock().await, shards.map());
+        let mut rest: Vec<_> =
+            map.places.iter().filter(|(_, at)| matches!(at, Place::There(_) | Place::Moving)).collect();
+        let answers = join_all(map.neighbours.iter().map(|neighbour| ask(neighbour))).await;
+        for (neighbour, answer) in map.neighbours.iter().zip(answers) {
+            let Some(Answer { status, holding }) = answer else { continue };
+            sizes.extend(status.loads.iter().map(|load| (load.first_slot, load.bytes)));
+            let there = Place::There(neighbour.clone());
+            let ranges = || map.places.iter().filter(|(_, at)| *at == there).map(|(range, _)| *range);
+            if let Some(holding) = holding
+                && (holding.bytes_max, holding.policy) == (settings.bytes_max, settings.policy.to_string())
+                && ranges()
+                    .map(|range| *range.slots().start())
+                    .eq(status.loads.iter().map(|load| load.first_slot))
+            {
+                rest.retain(|(_, at)| *at != there);
+                estimate += holding.estimate;
+                others.bytes += holding.confirmed;
+                let part = Part { bytes: holding.confirmed, share: share(settings, ranges()) };
+                others.evicting.extend(holding.can_evict.then_some(part));
+            }
+        }
+        // Nothing is evicted for a frontend that may not do its part, as while CONFIG SET goes round.
         let bytes =
-            others.filter_map(|(range, _)| self.sizes.get(range.slots().start())).sum::<u64>().cast_signed();
-        // A frontend within its share evicts nothing for the others, or the one with the writers would lose all
-        // its keys.
-        match settings.policy.order() {
-            Some(_) => bytes.min(settings.bytes_max - own_share(coordinator, settings)),
+            rest.iter().filter_map(|(range, _)| sizes.get(range.slots().start())).sum::<u64>().cast_signed();
+        let limited = match settings.policy.order() {
+            Some(_) => bytes.min(share(settings, rest.iter().map(|(range, _)| *range))),
             None => bytes,
-        }
+        };
+        others.bytes += limited;
+        self.coordinator.hub().size_limit().hear(
+            settings,
+            estimate + limited,
+            bytes - limited,
+            self.allowance(),
+        );
+        others
     }
 }
 
-/// The part of the limit that corresponds to this frontend's partitions.
-pub(super) fn own_share(coordinator: &Coordinator, Settings { bytes_max, .. }: Settings) -> i64 {
-    let Some(shards) = coordinator.shards() else { return bytes_max };
-    bytes_max / i64::from(PARTITIONS) * shards.map().own().map(|(range, _)| range.count() as i64).sum::<i64>()
+/// The part of the limit that corresponds to these partitions.
+fn share(settings: Settings, ranges: impl Iterator<Item = Partitions>) -> i64 {
+    settings.bytes_max / i64::from(PARTITIONS) * ranges.map(|range| range.count() as i64).sum::<i64>()
+}
+
+pub(super) fn own_share(coordinator: &Coordinator, settings: Settings) -> i64 {
+    let Some(shards) = coordinator.shards() else { return settings.bytes_max };
+    share(settings, shards.map().own().map(|(range, _)| range))
 }

@@ -10,6 +10,7 @@
 //! [`crate::hub::size_limit`] whether they have to wait for it, or are refused.
 
 mod candidates;
+mod division;
 mod elsewhere;
 mod pace;
 
@@ -17,19 +18,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use tercet_commands::{Event, Notice, Server};
 use tercet_common::{Content, Row};
 use tokio::time::{Instant, sleep};
 
 use self::candidates::{Candidate, Candidates};
-use self::elsewhere::{Elsewhere, own_share};
+use self::division::Part;
+use self::elsewhere::{BUSY_INTERVAL, Elsewhere, Others, own_share};
 use self::pace::Pace;
 use super::announced::ValueDetail;
 use super::api::{Change, Coordinator, KeyCounts, OpError};
 use crate::activity::ACTIVITY;
 use crate::hub::Announcement;
-use crate::hub::size_limit::{Settings, SizeLimit, Verdict, size_of_key};
+use crate::hub::size_limit::{Outcome, Settings, SizeLimit, Verdict, size_of_key};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Counts find what the estimate misses, such as expiry.
@@ -38,8 +40,6 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// An estimate that has not changed for this long is checked, unless a count has given it.
 const QUIET_INTERVAL: Duration = Duration::from_secs(1);
-/// Eviction ends one part in this many below the limit, so that not every write starts a round.
-const MARGIN_SHARE: i64 = 64;
 /// Deletions under way at once.
 const BATCH_KEYS_MAX: u64 = 512;
 
@@ -51,17 +51,21 @@ pub async fn run(coordinator: Coordinator) {
         limit.until_set().await;
         let settings = limit.settings();
         candidates.clear();
-        let mut elsewhere = Elsewhere::default();
-        while settings.bytes_max > 0 && limit.settings() == settings {
-            let elsewhere = elsewhere.bytes(&coordinator, settings).await;
-            match round(&coordinator, settings, elsewhere, &mut candidates).await {
-                Ok((counted, pause_min)) => until_due(limit, settings, counted, pause_min).await,
-                Err(error) => {
-                    tracing::debug!(%error, "maxmemory cannot be enforced; will try again");
-                    limit.suspend();
-                    sleep(RETRY_INTERVAL).await;
+        let elsewhere = Elsewhere::new(&coordinator, settings);
+        let enforce = async {
+            while limit.settings() == settings {
+                match round(&coordinator, settings, &elsewhere, &mut candidates).await {
+                    Ok((counted, pause_min)) => until_due(limit, settings, counted, pause_min).await,
+                    Err(error) => {
+                        tracing::debug!(%error, "maxmemory cannot be enforced; will try again");
+                        limit.suspend();
+                        sleep(RETRY_INTERVAL).await;
+                    }
                 }
             }
+        };
+        if settings.bytes_max > 0 {
+            join(enforce, elsewhere.follow()).await;
         }
     }
 }
@@ -69,18 +73,18 @@ pub async fn run(coordinator: Coordinator) {
 /// Unless writers wait, at most half of the time goes into counts.
 async fn until_due(limit: &SizeLimit, settings: Settings, counted: i64, pause_min: Duration) {
     let began = Instant::now();
-    let (mut size, mut changed_at) = (limit.size(), began);
+    let (mut size, mut changed_at) = (limit.own_size(), began);
     while limit.settings() == settings {
         sleep(CHECK_INTERVAL).await;
-        if size != limit.size() {
-            (size, changed_at) = (limit.size(), Instant::now());
+        if size != limit.own_size() {
+            (size, changed_at) = (limit.own_size(), Instant::now());
         }
         let pause = match limit.verdict() {
-            Verdict::Wait => return,
+            Verdict::Wait if limit.limited_size() > settings.bytes_max => return,
             Verdict::Refuse => RETRY_INTERVAL,
-            Verdict::Proceed if limit.is_stuck() || limit.size() > Some(settings.bytes_max) => pause_min,
-            Verdict::Proceed if size != Some(counted) && changed_at.elapsed() >= QUIET_INTERVAL => pause_min,
-            Verdict::Proceed => COUNT_INTERVAL,
+            _ if limit.is_stuck() || limit.limited_size() > settings.bytes_max => pause_min,
+            _ if size != counted && changed_at.elapsed() >= QUIET_INTERVAL => pause_min,
+            _ => COUNT_INTERVAL,
         };
         if began.elapsed() >= pause {
             return;
@@ -88,28 +92,33 @@ async fn until_due(limit: &SizeLimit, settings: Settings, counted: i64, pause_mi
     }
 }
 
-/// Counts, and evicts what is too much. Returns the counted size, and the least pause before the next count.
+/// Counts, and evicts what is too much. Returns the size of this frontend's shards, and the least pause before the next count.
 async fn round(
     coordinator: &Coordinator,
     settings: Settings,
-    elsewhere: i64,
+    elsewhere: &Elsewhere<'_>,
     candidates: &mut Candidates,
 ) -> Result<(i64, Duration), OpError> {
+    let others = elsewhere.ask().await;
     let (hub, began) = (coordinator.hub().clone(), Instant::now());
     let limit = coordinator.hub().size_limit();
     let end_count = limit.begin_count(settings);
     let counts = coordinator.count().await?;
     let (keys, bytes) = totals(&counts);
-    let size = bytes.cast_signed() + elsewhere;
+    let size = bytes.cast_signed();
     end_count(size);
     let (pace, began) = (Pace { count_took: began.elapsed() }, Instant::now());
 
     if settings.policy.order().is_some() && !hub.usage_table().suits(keys) {
         _ = tercet_os::thread::spawn_blocking(move || hub.usage_table().grow_for(keys)).await;
     }
-    match size > settings.bytes_max {
-        true => evict_to_limit(coordinator, settings, size, &counts, candidates, pace).await?,
-        false => limit.conclude(settings, false),
+    match size + others.bytes > settings.bytes_max {
+        true => evict_to_limit(coordinator, settings, &others, &counts, candidates, pace).await?,
+        false => limit.conclude(settings, Outcome::Done),
+    }
+    // Only the others can help then.
+    if others.bytes > 0 && limit.own_size() == size && limit.limited_size() > settings.bytes_max {
+        sleep(BUSY_INTERVAL).await;
     }
     Ok((size, pace.pause(began.elapsed())))
 }
@@ -122,16 +131,21 @@ fn totals(counts: &KeyCounts) -> (u64, u64) {
 async fn evict_to_limit(
     coordinator: &Coordinator,
     settings: Settings,
-    size: i64,
+    others: &Others,
     counts: &KeyCounts,
     candidates: &mut Candidates,
     pace: Pace,
 ) -> Result<(), OpError> {
     let (limit, began) = (coordinator.hub().size_limit(), Instant::now());
     let (keys, bytes) = totals(counts);
-    let mut excess = size - settings.bytes_max + own_share(coordinator, settings) / MARGIN_SHARE;
+    let own = Part { bytes: bytes.cast_signed(), share: own_share(coordinator, settings) };
+    let mut excess = own.due(own.bytes + others.bytes - settings.bytes_max, &others.evicting);
+    if excess == 0 && others.evicting.is_empty() {
+        limit.conclude(settings, Outcome::Stuck);
+        return Ok(());
+    }
     while excess > 0 {
-        if pace.is_count_due(began.elapsed(), limit.size() > Some(settings.bytes_max))
+        if pace.is_count_due(began.elapsed(), limit.limited_size() > settings.bytes_max)
             || limit.settings() != settings
         {
             return Ok(());
@@ -139,7 +153,10 @@ async fn evict_to_limit(
         let wanted = excess.cast_unsigned().div_ceil(bytes.div_ceil(keys.max(1)).max(1)).min(BATCH_KEYS_MAX);
         let victims = candidates.take(coordinator, settings.policy, counts, wanted as usize).await?;
         if victims.is_empty() {
-            limit.conclude(settings, true);
+            limit.conclude(
+                settings,
+                if others.evicting.is_empty() { Outcome::Stuck } else { Outcome::Exhausted },
+            );
             return Ok(());
         }
         // Sizes are known only when the keys are read. A large one may spare the rest of the batch.
@@ -154,7 +171,7 @@ async fn evict_to_limit(
         }
         excess -= freed;
     }
-    limit.conclude(settings, false);
+    limit.conclude(settings, Outcome::Done);
     Ok(())
 }
 

@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
 use tercet_proto::frontends::{StatusReply, StatusRequest};
 use tonic::Status;
 
 use super::{Neighbour, Shards};
 use crate::coordinator::Coordinator;
 use crate::coordinator::status::ClusterStatus;
+use crate::hub::size_limit::Holding;
 
 /// A frontend that takes longer is left out.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,25 +42,34 @@ impl Shards {
     }
 
     /// One for each other frontend that has a shard and answers. They list no workers.
-    pub(crate) async fn others_status(&self) -> Vec<ClusterStatus> {
-        join_all(self.map().neighbours.iter().map(|neighbour| ask(neighbour)))
-            .await
-            .into_iter()
-            .flatten()
-            .collect()
+    async fn others_status(&self) -> Vec<ClusterStatus> {
+        let map = self.map();
+        let answers = join_all(map.neighbours.iter().map(|neighbour| ask(neighbour))).await;
+        answers.into_iter().flatten().map(|answer| answer.status).collect()
     }
 }
 
-async fn ask(Neighbour { peer, .. }: &Neighbour) -> Option<ClusterStatus> {
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Answer {
+    #[serde(flatten)]
+    pub(crate) status: ClusterStatus,
+    /// Absent from 0.3.0.
+    pub(crate) holding: Option<Holding>,
+}
+
+pub(crate) async fn ask(Neighbour { peer, .. }: &Neighbour) -> Option<Answer> {
     let reply = tokio::time::timeout(TIMEOUT, peer.client().status(peer.request(StatusRequest {}))).await;
     serde_json::from_slice(&reply.ok()?.ok()?.into_inner().json).ok()
 }
 
 /// The other end of [`ask`].
 pub(crate) async fn serve(shards: Option<Arc<Shards>>) -> Result<StatusReply, Status> {
+    let holding = shards
+        .as_ref()
+        .and_then(|shards| shards.map().own().next()?.1.coordinator.hub().size_limit().holding());
     let own = shards.and_then(|shards| shards.own_status());
     let own = own.ok_or_else(|| Status::not_found("this frontend has no shard"))?;
-    let json = serde_json::to_vec(&ClusterStatus { workers: Vec::new(), ..own });
+    let json = serde_json::to_vec(&Answer { status: ClusterStatus { workers: Vec::new(), ..own }, holding });
     Ok(StatusReply { json: json.map_err(|error| Status::internal(error.to_string()))?.into() })
 }
 
