@@ -7,6 +7,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::support::http::{self, Answer, Rest};
+use crate::support::resp::Client;
 use crate::support::{Cluster, eventually, in_time, tercet, turn};
 
 const KEYS: usize = 12;
@@ -130,6 +131,11 @@ async fn every_frontend_serves_all_keys_while_the_shards_change() {
 
     reshard(&cluster, "2").await;
     assert_types(last, ["text/old"; 3]).await;
+    for frontend in cluster.status().await.unwrap().frontends {
+        let info =
+            Client::connect(frontend.address.parse().unwrap()).await.command("INFO").await.expect_text();
+        assert!(info.contains("\nloading:0") && !info.contains("ring_epoch:0"), "{frontend:?}: {info}");
+    }
     let types = ["text/old", "text/new", "application/octet-stream"];
     for n in (0..KEYS).filter(|n| n % 3 > 0) {
         put(last, n, types[n % 3]).await;

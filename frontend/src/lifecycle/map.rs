@@ -49,13 +49,13 @@ impl Driver {
             ring.shards.iter().map(|shard| (shard.partitions, self.place_of(shard, &neighbours))).collect();
         let is_same = neighbours.iter().map(Arc::as_ptr).eq(old.neighbours.iter().map(Arc::as_ptr))
             && places == old.places
-            && ring.resharding == old.resharding;
+            && ring.epoch.0 == old.ring_epoch;
         let arrived =
             places.iter().filter(|at| matches!(at.1, Place::Here(_)) && !old.places.contains(at)).count()
                 as u64;
         let new = ShardMap {
             places,
-            resharding: ring.resharding,
+            ring_epoch: ring.epoch.0,
             neighbours,
             arrivals: old.arrivals + arrived,
             ..ShardMap::default()

@@ -151,9 +151,17 @@ impl Gateway {
     pub fn recent_status(&self, now: Instant) -> Arc<ClusterStatus> {
         let mut kept = self.status.lock();
         match &*kept {
-            Some((at, status)) if now.saturating_duration_since(*at) < STATUS_AGE_MAX => status.clone(),
+            Some((at, status)) if status.epoch > 0 && now.saturating_duration_since(*at) < STATUS_AGE_MAX => {
+                status.clone()
+            }
             _ => {
-                let status = Arc::new(self.coordinator.status());
+                let mut status = self.coordinator.status();
+                // A frontend without slots has no view of its own.
+                if let Some(map) = self.coordinator.shards().filter(|_| status.epoch == 0).map(|it| it.map())
+                {
+                    (status.ready, status.epoch) = (map.is_served(), map.ring_epoch);
+                }
+                let status = Arc::new(status);
                 *kept = Some((now, status.clone()));
                 status
             }

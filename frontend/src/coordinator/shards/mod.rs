@@ -9,7 +9,6 @@ mod router;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tercet_common::shards::Resharding;
 use tercet_common::{Incarnation, PartitionId, Partitions};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -107,7 +106,8 @@ pub(crate) enum Destination {
 pub(crate) struct ShardMap {
     /// Sorted, and covering all partitions. Empty once the cluster has one shard again.
     pub(crate) places: Vec<(Partitions, Place)>,
-    pub(crate) resharding: Option<Resharding>,
+    /// The configuration that it shows.
+    pub(crate) ring_epoch: u64,
     /// All other frontends that the leader is in touch with, standbys included.
     pub(crate) neighbours: Vec<Arc<Neighbour>>,
     /// How many tenures this frontend has begun to serve.

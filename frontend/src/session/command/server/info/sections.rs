@@ -138,8 +138,8 @@ fn human_bytes(bytes: u64) -> String {
 }
 
 fn persistence(facts: &Facts<'_>, out: &mut String) {
-    // Clients that wait for the end of loading wait for the cluster to form.
-    field(out, "loading", u8::from(facts.status.epoch == 0));
+    // Clients that wait for the end of loading wait for the cluster to form. One with shards has formed.
+    field(out, "loading", u8::from(facts.status.epoch == 0 && facts.gateway.coordinator.shards().is_none()));
     field(out, "async_loading", 0);
     // Tools read this as what a crash would lose.
     field(out, "rdb_changes_since_last_save", 0);
