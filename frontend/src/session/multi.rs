@@ -1,6 +1,7 @@
 //! The commands that a connection has queued since MULTI, and the keys that it watches.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use hashbrown::HashMap;
@@ -8,6 +9,7 @@ use parking_lot::Mutex;
 use tercet_common::Key;
 
 use super::command::table::Entry;
+use crate::coordinator::shards::{Destination, ShardMap};
 use crate::runner::watch::Watched;
 
 /// A command that waits for EXEC.
@@ -59,6 +61,8 @@ pub struct Watching(Arc<Mutex<Watches>>);
 struct Watches {
     keys: HashMap<Key, Watched>,
     has_changed: bool,
+    /// When the first of the keys was added.
+    since: Option<Instant>,
 }
 
 impl Watching {
@@ -82,6 +86,13 @@ impl Watching {
         watches.has_changed || watches.keys.values().any(Watched::was_written)
     }
 
+    /// Whether the shard of a watched key has left, even if it has come back.
+    pub(super) fn has_moved(&self, map: &ShardMap) -> bool {
+        let watches = self.0.lock();
+        let has_stayed = |key: &Key| matches!(map.find(key.partition()), Some(Destination::Here(visit)) if Some(visit.shard.serving_since) <= watches.since);
+        watches.has_changed || !watches.keys.keys().all(has_stayed)
+    }
+
     pub fn slots(&self) -> Vec<u16> {
         self.0.lock().keys.keys().map(Key::slot).collect()
     }
@@ -91,12 +102,14 @@ impl Watching {
     }
 
     pub fn add(&self, watched: Vec<Watched>) {
-        self.0.lock().keys.extend(watched.into_iter().map(|watched| (watched.key.clone(), watched)));
+        let mut watches = self.0.lock();
+        watches.since.get_or_insert_with(Instant::now);
+        watches.keys.extend(watched.into_iter().map(|watched| (watched.key.clone(), watched)));
     }
 
     /// Ends all watching. `None` if a key is already known to have changed.
     pub fn take(&self) -> Option<Vec<Watched>> {
-        let Watches { keys, has_changed } = std::mem::take(&mut *self.0.lock());
+        let Watches { keys, has_changed, .. } = std::mem::take(&mut *self.0.lock());
         let keys = (!has_changed).then_some(keys)?.into_values();
         keys.map(|watched| (!watched.was_written()).then_some(watched)).collect()
     }

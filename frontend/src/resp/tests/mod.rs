@@ -17,6 +17,7 @@ mod saving;
 mod scripts;
 mod server;
 mod sessions;
+mod shards;
 pub(crate) mod support;
 mod tls;
 mod tracking;

@@ -37,7 +37,11 @@ pub(crate) struct GatedEngine {
 
 impl GatedEngine {
     pub(crate) fn coordinator(self: &Arc<Self>) -> Coordinator {
-        Coordinator::new(Engine { operations: self.clone(), ..self.inner.clone().into() })
+        Coordinator::new(self.engine())
+    }
+
+    pub(super) fn engine(self: &Arc<Self>) -> Engine {
+        Engine { operations: self.clone(), ..self.inner.clone().into() }
     }
 
     pub(crate) fn hold(&self) {

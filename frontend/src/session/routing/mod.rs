@@ -153,7 +153,7 @@ impl Routing {
             Some((_, Some(Destination::Here(visit)))) => Some(Some(visit)),
             // A client that followed MOVED would repeat the transaction without its WATCH.
             Some((_, Some(Destination::There(_))))
-                if session.multi.is_some() && session.watching.is_active() =>
+                if session.multi.is_some() && session.watching.has_moved(&map) =>
             {
                 session.watching.assume_changed();
                 Some(None)

@@ -1,0 +1,98 @@
+//! One frontend among several, with a map that the tests set.
+
+use std::sync::Arc;
+
+use tercet_common::{Incarnation, Partitions};
+
+use super::support::{HANG, TestServer};
+use crate::coordinator::shards::{Neighbour, OwnShard, Place, Router, ShardMap, Shards};
+use crate::coordinator::{Coordinator, OpError};
+use crate::hub::Hub;
+use crate::peer::Peer;
+use crate::session::gateway::Gateway;
+
+const MOVED: &str = "-MOVED 15495 127.0.0.1:2";
+
+impl TestServer {
+    fn sharded() -> Self {
+        let Self { engine, gateway } = Self::with(|config| config.cluster_enabled = true);
+        // Longer than a test waits for a reply.
+        let router =
+            Router { shards: Shards::new(2 * HANG), hub: Hub::default(), idle: engine.inner.clone().into() };
+        let gateway = Gateway::new(gateway.config.clone(), Coordinator::sharded(router), gateway.table, 1);
+        gateway.users.assume_none_are_stored();
+        Self { engine, gateway: Arc::new(gateway) }
+    }
+
+    fn new_shard(&self) -> Arc<OwnShard> {
+        OwnShard::new(self.gateway.coordinator.for_shard(self.engine.engine()))
+    }
+
+    /// Nothing calls it.
+    fn neighbour(&self) -> Neighbour {
+        let resp_address = "127.0.0.1:2".to_owned();
+        Neighbour {
+            incarnation: Incarnation(2),
+            peer: Peer::new(&self.gateway.config, &resp_address).unwrap(),
+            resp_address,
+        }
+    }
+
+    fn there(&self) -> Place {
+        Place::There(Arc::new(self.neighbour()))
+    }
+
+    /// Puts the shard of the key `a` at `place`, and all others into `rest`.
+    fn place(&self, rest: &Arc<OwnShard>, place: Place) {
+        let at = |range: Partitions| {
+            if range.slots().contains(&15495) { place.clone() } else { Place::Here(rest.clone()) }
+        };
+        let places = Partitions::split(64).map(|range| (range, at(range))).collect();
+        self.gateway.coordinator.shards().unwrap().set(ShardMap { places, ..ShardMap::default() });
+        self.gateway.clients.wake_all();
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_is_redirected_unless_a_watched_key_has_moved() {
+    let server = TestServer::sharded();
+    let (mut client, rest) = (server.connect(), server.new_shard());
+    server.place(&rest, server.there());
+    for between in ["", "SET b 1 => OK"] {
+        client
+            .play(&format!("WATCH b => OK\n{between}\nMULTI => OK\nSET a 1 => {MOVED}\nEXEC => -EXECABORT…"))
+            .await;
+    }
+    let lines = ["WATCH a => OK", "MULTI => OK", "SET a 1 => QUEUED", "EXEC => nil"];
+    for (before, after) in (1..lines.len()).map(|at| lines.split_at(at)) {
+        server.place(&rest, Place::Here(server.new_shard()));
+        client.play(&before.join("\n")).await;
+        server.place(&rest, server.there());
+        client.play(&format!("{}\nWATCH a => {MOVED}", after.join("\n"))).await;
+    }
+    // A resharding has divided the two keys.
+    server.place(&rest, Place::Here(rest.clone()));
+    client.ok("WATCH b").await;
+    server.place(&server.new_shard(), server.there());
+    client.play(&lines[1..].join("\n")).await;
+}
+
+#[tokio::test]
+async fn a_command_whose_shard_is_lost_does_not_wait_for_the_successor() {
+    for has_successor in [false, true] {
+        let server = TestServer::sharded();
+        let (mut client, rest, lost) = (server.connect(), server.new_shard(), server.new_shard());
+        server.place(&rest, Place::Here(lost.clone()));
+        client.play("GET a => nil").await;
+        server.engine.hold();
+        let submitted = server.engine.submitted();
+        let (reply, ()) = tokio::join!(client.answer("GET a"), async {
+            server.engine.until_submitted(submitted + 1).await;
+            drop(lost.leave());
+            server.place(&rest, if has_successor { server.there() } else { Place::Moving });
+            server.engine.inner.fail_with(Some(OpError::MOVING));
+            server.engine.release();
+        });
+        assert!(reply.starts_with(if has_successor { MOVED } else { "-LOADING" }), "{reply}");
+    }
+}
