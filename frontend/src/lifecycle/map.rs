@@ -56,6 +56,7 @@ impl Driver {
         let new = ShardMap {
             places,
             ring_epoch: ring.epoch.0,
+            placed_in: ring.shards.iter().map(|shard| shard.since.0).max().unwrap_or(0),
             neighbours,
             arrivals: old.arrivals + arrived,
             ..ShardMap::default()

@@ -108,6 +108,10 @@ pub(crate) struct ShardMap {
     pub(crate) places: Vec<(Partitions, Place)>,
     /// The configuration that it shows.
     pub(crate) ring_epoch: u64,
+    /// The last configuration that has placed a shard.
+    pub(crate) placed_in: u64,
+    /// All shards have been served since then.
+    pub(crate) was_served: bool,
     /// All other frontends that the leader is in touch with, standbys included.
     pub(crate) neighbours: Vec<Arc<Neighbour>>,
     /// How many tenures this frontend has begun to serve.
@@ -187,6 +191,7 @@ impl Shards {
 
     pub(crate) fn set(&self, mut map: ShardMap) {
         let old = self.map();
+        map.was_served = map.is_served() || old.was_served && old.placed_in == map.placed_in;
         let has_shrunk = old.is_shrinking || map.has_lost_since(&old);
         map.is_shrinking = has_shrunk && !map.is_served();
         map.shrank_at = has_shrunk.then(Instant::now).or(old.shrank_at);

@@ -3,7 +3,7 @@
 use super::support::TestServer;
 use crate::coordinator::status::FrontendStatus;
 
-fn frontend(name: &str, address: &str, active: bool, ready: bool) -> FrontendStatus {
+pub(super) fn frontend(name: &str, address: &str, active: bool, ready: bool) -> FrontendStatus {
     let (name, address) = (name.to_owned(), address.to_owned());
     FrontendStatus {
         name,

@@ -1,11 +1,14 @@
 //! One frontend among several, with a map that the tests set.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tercet_common::{Incarnation, Partitions};
 
+use super::cluster::frontend;
 use super::support::{HANG, TestServer};
 use crate::coordinator::shards::{Neighbour, OwnShard, Place, Router, ShardMap, Shards};
+use crate::coordinator::status::FrontendStatus;
 use crate::coordinator::{Coordinator, OpError};
 use crate::hub::Hub;
 use crate::peer::Peer;
@@ -14,11 +17,15 @@ use crate::session::gateway::Gateway;
 const MOVED: &str = "-MOVED 15495 127.0.0.1:2";
 
 impl TestServer {
+    /// Its commands would wait for a shard longer than a test waits for them.
     fn sharded() -> Self {
+        Self::with_patience(2 * HANG)
+    }
+
+    fn with_patience(patience: Duration) -> Self {
         let Self { engine, gateway } = Self::with(|config| config.cluster_enabled = true);
-        // Longer than a test waits for a reply.
         let router =
-            Router { shards: Shards::new(2 * HANG), hub: Hub::default(), idle: engine.inner.clone().into() };
+            Router { shards: Shards::new(patience), hub: Hub::default(), idle: engine.inner.clone().into() };
         let gateway = Gateway::new(gateway.config.clone(), Coordinator::sharded(router), gateway.table, 1);
         gateway.users.assume_none_are_stored();
         Self { engine, gateway: Arc::new(gateway) }
@@ -95,4 +102,32 @@ async fn a_command_whose_shard_is_lost_does_not_wait_for_the_successor() {
         });
         assert!(reply.starts_with(if has_successor { MOVED } else { "-LOADING" }), "{reply}");
     }
+}
+
+#[tokio::test]
+async fn epochs_rise_with_the_slots_and_differ_between_masters() {
+    let server = TestServer::with_patience(Duration::ZERO);
+    let (mut client, shards) = (server.connect(), server.gateway.coordinator.shards().unwrap());
+    let master = |n: u8| FrontendStatus {
+        incarnation: format!("{n:016x}"),
+        ..frontend(&n.to_string(), &format!("127.0.0.1:{n}"), true, true)
+    };
+    server.gateway.failover.set_own_name("1".to_owned());
+    server.gateway.failover.set_frontends([1, 2, 3].map(master).into());
+    let mut last = 0;
+    for (placed_in, place) in
+        [(4, Place::Moving), (4, server.there()), (4, Place::Moving), (5, Place::Here(server.new_shard()))]
+    {
+        shards.set(ShardMap { places: vec![(Partitions::ALL, place)], placed_in, ..ShardMap::default() });
+        let nodes = client.answer("CLUSTER NODES").await;
+        let epochs: Vec<u64> =
+            nodes.lines().map(|line| line.split(' ').nth(6).unwrap().parse().unwrap()).collect();
+        assert!(last < epochs[0] && epochs.is_sorted_by(u64::lt), "{nodes}");
+        last = epochs[2];
+        let expected = format!("current_epoch:{last}\r\ncluster_my_epoch:{}\r", epochs[0]);
+        assert!(client.answer("CLUSTER INFO").await.contains(&expected));
+    }
+    let rest = server.new_shard();
+    server.place(&rest, Place::Moving);
+    client.play("SCAN 0 => -CLUSTERDOWN…").await;
 }

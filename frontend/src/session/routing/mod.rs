@@ -165,6 +165,8 @@ impl Routing {
                 Some(_) if self.sent_since < map.shrank_at => return Err(CommandError::text(OUTDATED_FLUSH)),
                 visits => visits.map(|_| None),
             },
+            // CLUSTER SLOTS shows a shard on its way as this frontend's, so a client would take it for scanned.
+            None if entry.name == "scan" && words[1] == "0" => map.is_served().then_some(None),
             // It may use keys that it has not declared.
             None if commands().any(|(entry, _)| Form::of(entry.name).is_some()) => {
                 map.visit_own().map(|visits| visits.into_iter().next())

@@ -83,7 +83,7 @@ fn unsupported(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pendi
 
 /// The state is always `ok`. Some clients would not connect otherwise, although most keys have a quorum.
 fn info(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    Topology::answer(context, |Topology { nodes, epoch, .. }| {
+    Topology::answer(context, |Topology { nodes, asked }| {
         let numbers = [
             ("slots_assigned", SLOTS.into()),
             ("slots_ok", SLOTS.into()),
@@ -91,8 +91,8 @@ fn info(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandErr
             ("slots_fail", 0),
             ("known_nodes", nodes.len() as u64),
             ("size", nodes.iter().filter(|node| !node.slots.is_empty()).count() as u64),
-            ("current_epoch", epoch),
-            ("my_epoch", epoch),
+            ("current_epoch", nodes.iter().map(|node| node.epoch).max().unwrap_or(0)),
+            ("my_epoch", nodes[asked].epoch),
             ("stats_messages_sent", 0),
             ("stats_messages_received", 0),
         ];

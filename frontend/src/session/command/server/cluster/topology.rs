@@ -31,6 +31,8 @@ pub(super) struct Node {
     pub(super) port: i64,
     /// If not, it is a replica of the first node.
     pub(super) is_master: bool,
+    /// Changes whenever its slots do. A replica has that of its master.
+    pub(super) epoch: u64,
     /// Ascending, and not adjacent.
     pub(super) slots: Vec<RangeInclusive<u16>>,
 }
@@ -38,7 +40,14 @@ pub(super) struct Node {
 impl Node {
     pub(super) fn new(gateway: &Gateway, name: &str, address: &str, is_master: bool) -> Self {
         let ((host, port), id) = (split(address), id_of(gateway, name));
-        Self { id, host: host.to_owned(), port: port.parse().unwrap_or(0), is_master, slots: Vec::new() }
+        Self {
+            id,
+            host: host.to_owned(),
+            port: port.parse().unwrap_or(0),
+            is_master,
+            epoch: 0,
+            slots: Vec::new(),
+        }
     }
 }
 
@@ -48,13 +57,17 @@ pub(super) fn id_of(gateway: &Gateway, name: &str) -> String {
     format!("{:x}", Bytes::copy_from_slice(&digest[..20]))
 }
 
+/// The epoch of the first master in a cluster that has had shards; the others count on from it. Slots are shown
+/// differently in each `phase` of a placement: while its shards arrive, once all are served, and after one has failed.
+fn first_epoch(placed_in: u64, phase: u64) -> u64 {
+    (placed_in * 10 + phase) * 1000
+}
+
 /// Every slot has exactly one master.
 pub(super) struct Topology {
     pub(super) nodes: Vec<Node>,
     /// The place of the frontend that the client is connected to.
     pub(super) asked: usize,
-    /// The ring's configuration number, which rises with each change of an active frontend.
-    pub(super) epoch: u64,
 }
 
 impl Topology {
@@ -84,7 +97,10 @@ impl Topology {
         let mut nodes: Vec<_> =
             all.iter().map(|it| Node::new(gateway, &it.name, &it.address, it.active)).collect();
         nodes[0].slots.push(0..=SLOTS - 1);
-        Ok(Self { nodes, asked: asked.unwrap_or(0), epoch: gateway.recent_status(Instant::now()).epoch })
+        let epoch = gateway.recent_status(Instant::now()).epoch;
+        let epoch = if gateway.failover.was_resharded() { first_epoch(epoch, 0) } else { epoch };
+        nodes.iter_mut().for_each(|node| node.epoch = epoch);
+        Ok(Self { nodes, asked: asked.unwrap_or(0) })
     }
 
     /// A shard that is on its way counts as this frontend's, where its commands wait to be redirected.
@@ -104,7 +120,12 @@ impl Topology {
             let adjacent = slots.pop_if(|before| before.end() + 1 == first);
             slots.push(adjacent.map_or(first, |before| *before.start())..=last);
         }
-        Some(Self { nodes, asked, epoch: gateway.recent_status(Instant::now()).epoch })
+        let phase = if map.is_served() { 1 } else { 2 * u64::from(map.was_served) };
+        nodes
+            .iter_mut()
+            .zip(first_epoch(map.placed_in, phase)..)
+            .for_each(|(node, epoch)| node.epoch = epoch);
+        Some(Self { nodes, asked })
     }
 
     /// Each master, followed by its replicas.
@@ -113,10 +134,10 @@ impl Topology {
     }
 
     /// A line of CLUSTER NODES. There is no cluster bus, so its port is 0.
-    pub(super) fn line(&self, Node { id, host, port, is_master, slots }: &Node) -> String {
+    pub(super) fn line(&self, Node { id, host, port, is_master, epoch, slots }: &Node) -> String {
         let myself = if *id == self.nodes[self.asked].id { "myself," } else { "" };
         let (role, master) = if *is_master { ("master", "-") } else { ("slave", &*self.nodes[0].id) };
         let slots: Vec<_> = slots.iter().map(|range| format!(" {}-{}", range.start(), range.end())).collect();
-        format!("{id} {host}:{port}@0 {myself}{role} {master} 0 0 {} connected{}", self.epoch, slots.concat())
+        format!("{id} {host}:{port}@0 {myself}{role} {master} 0 0 {epoch} connected{}", slots.concat())
     }
 }
