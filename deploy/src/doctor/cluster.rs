@@ -1,7 +1,9 @@
 //! Checks of a running cluster, as its frontend sees it.
 
 use tercet_common::UnixMillis;
-use tercet_frontend::coordinator::status::{Breaker, ClusterStatus, Health, Role, WorkerStatus};
+use tercet_frontend::coordinator::status::{
+    Breaker, ClusterStatus, Health, Role, WorkerStatus, shared_address,
+};
 
 use super::{archive, postgres};
 use crate::datadir::DataDir;
@@ -70,6 +72,12 @@ fn judge(report: &mut Report, status: &ClusterStatus) {
             stall,
             "look at the workers' disks, and see the runbook under ShardStalled",
         );
+    }
+    let advice = "give each its own `resp-advertise`, which several shards need";
+    match shared_address(&status.frontends) {
+        Some(shared) if status.is_sharded() => report.problem("frontends", shared, advice),
+        Some(shared) => report.warning("frontends", shared, advice),
+        None => {}
     }
     if status.damaged.count > 0 {
         report.problem(

@@ -206,6 +206,21 @@ pub struct FrontendStatus {
     pub shards: Vec<ShardStatus>,
 }
 
+/// Whether clients reach the same frontend at both, as far as their spelling tells.
+pub(crate) fn is_same_address(one: &str, other: &str) -> bool {
+    let plain = |address: &str| address.to_ascii_lowercase().replace("localhost:", "127.0.0.1:");
+    plain(one) == plain(other)
+}
+
+/// Names two frontends that cluster clients cannot tell apart.
+pub fn shared_address(frontends: &[FrontendStatus]) -> Option<String> {
+    frontends.iter().find_map(|one| {
+        let other =
+            frontends.iter().find(|it| it.name != one.name && is_same_address(&it.address, &one.address))?;
+        Some(format!("{} and {} both announce {}", one.name, other.name, one.address))
+    })
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct ShardStatus {
     pub first_slot: u16,

@@ -10,7 +10,7 @@ use tercet_proto::frontends::Report;
 
 use super::{Driver, wire};
 use crate::coordinator::shards::{Neighbour, Place, ShardMap, Shards};
-use crate::coordinator::status::{FrontendStatus, ShardStatus};
+use crate::coordinator::status::{FrontendStatus, ShardStatus, is_same_address};
 use crate::peer::Peer;
 
 impl Driver {
@@ -41,7 +41,16 @@ impl Driver {
                 .find(|known| known.incarnation == incarnation && known.resp_address == resp_address);
             known.cloned().or_else(|| {
                 let peer = Peer::new(&self.shared.config, &wire::active(report)?.address).ok()?;
-                Some(Arc::new(Neighbour { incarnation, resp_address, peer }))
+                let shares_address = is_same_address(&resp_address, &self.resp_address());
+                // Otherwise it is an earlier incarnation of this frontend.
+                if shares_address && report.address != self.address() {
+                    tracing::error!(
+                        other = report.name,
+                        resp_address,
+                        "two frontends have the same `resp-advertise`"
+                    );
+                }
+                Some(Arc::new(Neighbour { incarnation, resp_address, shares_address, peer }))
             })
         };
         let neighbours: Vec<_> = self.others().filter_map(meet).collect();

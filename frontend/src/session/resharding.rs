@@ -8,6 +8,7 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::gateway::Gateway;
 use crate::coordinator::Coordinator;
+use crate::coordinator::status::shared_address;
 
 /// Twice the time between two uploads.
 const ARCHIVE_LAG_MAX_MS: u64 = 4_000;
@@ -52,6 +53,9 @@ impl Gateway {
             return Err("some partitions have no quorum; see `tercet status`".to_owned());
         }
         if count > 1 && self.coordinator.shards().is_none() {
+            if let Some(shared) = shared_address(&self.failover.frontends()) {
+                return Err(format!("{shared}; give each its own `resp-advertise`"));
+            }
             check_databases(&self.coordinator).await?;
         }
         check_archive(&self.coordinator).await?;

@@ -71,6 +71,8 @@ pub(crate) struct Neighbour {
     pub(crate) incarnation: Incarnation,
     /// Where Redis clients reach it.
     pub(crate) resp_address: String,
+    /// This frontend announces the same, so MOVED would send a client in a circle.
+    pub(crate) shares_address: bool,
     pub(crate) peer: Peer,
 }
 

@@ -40,6 +40,7 @@ impl TestServer {
         let resp_address = "127.0.0.1:2".to_owned();
         Neighbour {
             incarnation: Incarnation(2),
+            shares_address: false,
             peer: Peer::new(&self.gateway.config, &resp_address).unwrap(),
             resp_address,
         }
@@ -130,4 +131,21 @@ async fn epochs_rise_with_the_slots_and_differ_between_masters() {
     let rest = server.new_shard();
     server.place(&rest, Place::Moving);
     client.play("SCAN 0 => -CLUSTERDOWN…").await;
+}
+
+#[tokio::test]
+async fn frontends_with_one_address_neither_split_nor_redirect() {
+    let gateway = TestServer::new().gateway;
+    gateway.failover.set_frontends(vec![
+        frontend("a", "127.0.0.1:1", true, true),
+        frontend("b", "LocalHost:1", false, true),
+    ]);
+    assert!(gateway.reshard(2).await.unwrap_err().starts_with("a and b both announce 127.0.0.1:1"));
+
+    let server = TestServer::sharded();
+    server.place(
+        &server.new_shard(),
+        Place::There(Arc::new(Neighbour { shares_address: true, ..server.neighbour() })),
+    );
+    server.connect().play("GET a => -CLUSTERDOWN Hash slot not served: two frontends announce…").await;
 }

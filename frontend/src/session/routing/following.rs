@@ -6,7 +6,7 @@ use std::time::Instant;
 use tercet_commands::{Call, CommandError, Reply};
 use tercet_common::PartitionId;
 
-use super::{Stay, UNSERVED, moved};
+use super::{Stay, UNSERVED, redirect};
 use crate::coordinator::shards::{Destination, Visit};
 use crate::coordinator::{Coordinator, OpError};
 use crate::receipts::CommandId;
@@ -53,7 +53,7 @@ impl Stay {
             // Waiting for the successor would hold up the commands behind it, for which a move waits in turn.
             let shards = self.visit.coordinator().shards();
             match self.slot.and_then(|slot| Some((slot, shards?.map().find(PartitionId::of_slot(slot))?))) {
-                Some((slot, Destination::There(other))) => Err(moved(slot, &other.resp_address).into()),
+                Some((slot, Destination::There(other))) => Err(redirect(slot, &other).into()),
                 _ => answer,
             }
         })
@@ -127,7 +127,7 @@ impl Stay {
         drop(self);
         match shards.find(PartitionId::of_slot(slot)).await {
             Ok(Destination::Here(visit)) => Ok(Some(visit)),
-            Ok(Destination::There(other)) => Err(moved(slot, &other.resp_address)),
+            Ok(Destination::There(other)) => Err(redirect(slot, &other)),
             Err(_) if shards.map().places.is_empty() => Ok(None),
             Err(_) => Err(CommandError::text(UNSERVED)),
         }

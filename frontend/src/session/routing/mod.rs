@@ -22,7 +22,7 @@ use super::command::table::Entry;
 use super::gateway::Gateway;
 use super::keyspace::NO_FLUSH;
 use super::scripting::invocation::{self, Form};
-use crate::coordinator::shards::{Destination, ShardMap, Shards, Visit};
+use crate::coordinator::shards::{Destination, Neighbour, ShardMap, Shards, Visit};
 use crate::hub::channels::Kind;
 use crate::runner::{Failure, Pending};
 
@@ -158,7 +158,7 @@ impl Routing {
                 session.watching.assume_changed();
                 Some(None)
             }
-            Some((slot, Some(Destination::There(other)))) => return Err(moved(slot, &other.resp_address)),
+            Some((slot, Some(Destination::There(other)))) => return Err(redirect(slot, &other)),
             Some((_, None)) => None,
             // Its client takes an OK for all the slots that were here when it asked.
             None if is_flush => match map.visit_for_flush() {
@@ -236,6 +236,15 @@ fn check_database(session: &Session, entry: &Entry) -> Result<(), CommandError> 
     Err(CommandError::text(format!(
         "ERR database {database} is selected, but a cluster of several shards has only database 0"
     )))
+}
+
+fn redirect(slot: u16, Neighbour { resp_address, shares_address, .. }: &Neighbour) -> CommandError {
+    match shares_address {
+        true => CommandError::text(format!(
+            "{UNSERVED}: two frontends announce {resp_address}; give each its own `resp-advertise`"
+        )),
+        false => moved(slot, resp_address),
+    }
 }
 
 /// As in Redis, an IPv6 address has no brackets.

@@ -112,7 +112,9 @@ impl Topology {
             all.iter().map(|it| Node::new(gateway, &it.name, &it.address, true)).collect();
         for (partitions, place) in &map.places {
             let owner = match place {
-                Place::There(other) => all.iter().position(|it| it.address == other.resp_address),
+                Place::There(other) => all
+                    .iter()
+                    .position(|it| u64::from_str_radix(&it.incarnation, 16) == Ok(other.incarnation.0)),
                 _ => None,
             };
             let (slots, (first, last)) =
