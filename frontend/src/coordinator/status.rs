@@ -192,6 +192,9 @@ pub struct FrontendStatus {
     pub name: String,
     /// Where Redis clients reach it.
     pub address: String,
+    /// Where other frontends reach it.
+    #[serde(skip)]
+    pub peer_address: String,
     /// On the same host, if it has a separate one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sentinel_port: Option<u16>,

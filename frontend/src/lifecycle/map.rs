@@ -123,6 +123,7 @@ impl Driver {
             FrontendStatus {
                 name: report.name.clone(),
                 address: report.resp_address.clone(),
+                peer_address: report.address.clone(),
                 sentinel_port: report.sentinel_port.try_into().ok().filter(|port| *port != 0),
                 incarnation: format!("{:016x}", report.incarnation),
                 active: ring.shards.iter().any(is_its),

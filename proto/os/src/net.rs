@@ -194,3 +194,12 @@ impl AsyncWrite for TcpStream {
         either!(self.get_mut(), stream => Pin::new(stream).poll_shutdown(cx))
     }
 }
+
+/// An IP address of `host:port`, of version 4 if it has one. A simulator resolves no names.
+pub async fn resolve(address: &str) -> Option<std::net::IpAddr> {
+    #[cfg(feature = "simulation")]
+    if simulation::installed().is_some() {
+        return None;
+    }
+    tokio::net::lookup_host(address).await.ok()?.min_by_key(SocketAddr::is_ipv6).map(|found| found.ip())
+}

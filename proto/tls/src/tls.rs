@@ -64,6 +64,10 @@ impl Tls {
         Self { mode, ..self }
     }
 
+    pub fn is_required(&self) -> bool {
+        self.mode == Mode::Require
+    }
+
     pub fn files(&self) -> &Files {
         &self.shared.files
     }

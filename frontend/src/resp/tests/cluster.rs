@@ -8,6 +8,7 @@ pub(super) fn frontend(name: &str, address: &str, active: bool, ready: bool) -> 
     FrontendStatus {
         name,
         address,
+        peer_address: "127.0.0.7:7000".to_owned(),
         sentinel_port: None,
         incarnation: "1".to_owned(),
         active,
@@ -75,4 +76,19 @@ async fn only_redis_py_is_reminded_of_a_standby_that_has_gone() {
         let rest = slots.strip_prefix(plain.strip_suffix(']').unwrap()).unwrap();
         assert_eq!((rest.starts_with(" [0 0 [a 1 "), rest.contains("[b 2 ")), (is_reminded, is_reminded));
     }
+}
+
+#[tokio::test]
+async fn an_announced_name_is_the_endpoint_and_not_the_ip() {
+    let server = TestServer::with(|config| config.cluster_enabled = true);
+    server.gateway.failover.set_frontends(vec![frontend("a", "one.test:1", true, true)]);
+    let mut client = server.connect();
+    let id = client.answer("CLUSTER MYID").await;
+    client
+        .play(&format!(
+            "CLUSTER SLOTS => [[0 16383 [one.test 1 {id} [ip 127.0.0.7]]]]
+            CLUSTER NODES => {id} 127.0.0.7:1@0,one.test myself,master…
+            CLUSTER SHARDS => [[slots [0 16383] nodes [[id {id} port 1 ip 127.0.0.7 endpoint one.test hostname one.test role…"
+        ))
+        .await;
 }

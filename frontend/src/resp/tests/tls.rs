@@ -6,7 +6,9 @@ use tercet_tls::authority::Authority;
 use tercet_tls::{Files, Mode, Stream, Tls, connect};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
+use super::cluster::frontend;
 use super::server::{Running, start};
+use super::support::TestServer;
 
 const PONG: &str = "+PONG\r\n";
 
@@ -120,4 +122,20 @@ async fn a_reply_larger_than_the_socket_buffers_arrives_whole() {
     let mut reply = vec![0; bulk.len()];
     stream.read_exact(&mut reply).await.unwrap();
     assert!(reply == bulk.as_bytes());
+}
+
+#[tokio::test]
+async fn cluster_clients_are_told_which_kinds_of_connection_a_port_takes() {
+    let ours = Certificates::new();
+    for mode in [Mode::Require, Mode::Allow] {
+        let server = TestServer::with(|config| {
+            (config.cluster_enabled, config.tls) = (true, Some(ours.server().with_mode(mode)))
+        });
+        server.gateway.failover.set_frontends(vec![frontend("a", "127.0.0.1:1", true, true)]);
+        let shards = server.connect().answer("CLUSTER SHARDS").await;
+        assert!(
+            shards.contains(" tls-port 1 ip ") && shards.contains(" port 1 ") == (mode == Mode::Allow),
+            "{shards}"
+        );
+    }
 }

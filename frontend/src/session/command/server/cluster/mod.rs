@@ -143,17 +143,27 @@ fn bounds(slots: &RangeInclusive<u16>) -> [Reply; 2] {
 }
 
 fn shards(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let describe = |Node { id, host, port, is_master, .. }| {
-        let fields = [
-            ("id", Reply::bulk(id)),
-            ("port", Reply::Integer(port)),
-            ("ip", Reply::bulk(host.clone())),
-            ("endpoint", Reply::bulk(host)),
-            ("role", Reply::bulk(if is_master { "master" } else { "replica" })),
+    let port_names: &[_] = match &context.gateway.config.tls {
+        None => &["port"],
+        Some(tls) if tls.is_required() => &["tls-port"],
+        Some(_) => &["port", "tls-port"],
+    };
+    let describe = move |node: Node| {
+        let hostname = node.hostname().map(|name| ("hostname", Reply::bulk(name.to_owned())));
+        let ports = port_names.iter().map(|name| (*name, Reply::Integer(node.port)));
+        let address = [("ip", Reply::bulk(node.ip)), ("endpoint", Reply::bulk(node.host))];
+        let state = [
+            ("role", Reply::bulk(if node.is_master { "master" } else { "replica" })),
             ("replication-offset", Reply::Integer(0)),
             ("health", Reply::bulk("online")),
         ];
-        Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into())
+        let fields = [("id", Reply::bulk(node.id))]
+            .into_iter()
+            .chain(ports)
+            .chain(address)
+            .chain(hostname)
+            .chain(state);
+        Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).collect())
     };
     let shard = move |group: &[Node]| {
         Reply::Map(vec![
@@ -165,8 +175,9 @@ fn shards(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandE
 }
 
 fn slots(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let describe = |Node { id, host, port, .. }| {
-        Reply::array([Reply::bulk(host), Reply::Integer(port), Reply::bulk(id), Reply::Map(Vec::new())])
+    let describe = |Node { id, host, ip, port, .. }| {
+        let more = Vec::from_iter((ip != host).then(|| (Reply::bulk("ip"), Reply::bulk(ip))));
+        Reply::array([Reply::bulk(host), Reply::Integer(port), Reply::bulk(id), Reply::Map(more)])
     };
     let peer = absent_peer(context);
     Topology::answer(context, move |topology| {

@@ -4,13 +4,17 @@
 //! every frontend is a master. One without a shard has no slots: as a replica it would be sent reads,
 //! which it can only redirect.
 
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use sha2::{Digest, Sha256};
 use tercet_commands::{CommandError, Reply};
 use tercet_common::key::SLOTS;
+use tercet_os::net::resolve;
+use tokio::time::timeout;
 
 use super::check_enabled;
 use crate::coordinator::OpError;
@@ -23,11 +27,17 @@ use crate::session::gateway::Gateway;
 
 /// How long an answer waits for shards that are on their way. ioredis gives up after a second.
 const WAIT_MAX: Duration = Duration::from_millis(500);
+/// The same for a name server.
+const RESOLVE_MAX: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
 pub(super) struct Node {
     pub(super) id: String,
+    /// As announced: a name or an IP address.
     pub(super) host: String,
+    /// For a name: the address at which the other frontends reach it, or the name again if that is not known.
+    pub(super) ip: String,
+    peer_address: String,
     pub(super) port: i64,
     /// If not, it is a replica of the first node.
     pub(super) is_master: bool,
@@ -43,10 +53,28 @@ impl Node {
         Self {
             id,
             host: host.to_owned(),
+            ip: host.to_owned(),
+            peer_address: String::new(),
             port: port.parse().unwrap_or(0),
             is_master,
             epoch: 0,
             slots: Vec::new(),
+        }
+    }
+
+    fn of(gateway: &Gateway, it: &FrontendStatus, is_master: bool) -> Self {
+        Self { peer_address: it.peer_address.clone(), ..Self::new(gateway, &it.name, &it.address, is_master) }
+    }
+
+    pub(super) fn hostname(&self) -> Option<&str> {
+        self.host.parse::<IpAddr>().is_err().then_some(&self.host)
+    }
+
+    async fn resolve(&mut self) {
+        if self.hostname().is_some()
+            && let Ok(Some(ip)) = timeout(RESOLVE_MAX, resolve(&self.peer_address)).await
+        {
+            self.ip = ip.to_string();
         }
     }
 }
@@ -77,16 +105,22 @@ impl Topology {
     ) -> Result<Pending, CommandError> {
         check_enabled(context)?;
         let Some(shards) = context.coordinator.shards().cloned() else {
-            return reply(Self::of_one_shard(context)?).map(Pending::Ready);
+            let topology = Self::of_one_shard(context)?;
+            return Ok(Pending::later(async move { Ok(reply(topology.resolved().await)?) }));
         };
         let (gateway, may_wait) = (context.gateway.clone(), context.may_wait);
         Ok(Pending::later(async move {
             if may_wait {
-                let _ = tokio::time::timeout(WAIT_MAX, shards.wait_for(|map| map.is_served().then_some(())))
-                    .await;
+                let _ = timeout(WAIT_MAX, shards.wait_for(|map| map.is_served().then_some(()))).await;
             }
-            Ok(reply(Self::of_shards(&gateway, &shards.map()).ok_or(OpError::MOVING)?)?)
+            let topology = Self::of_shards(&gateway, &shards.map()).ok_or(OpError::MOVING)?;
+            Ok(reply(topology.resolved().await)?)
         }))
+    }
+
+    async fn resolved(mut self) -> Self {
+        join_all(self.nodes.iter_mut().map(Node::resolve)).await;
+        self
     }
 
     fn of_one_shard(context: &SessionContext<'_>) -> Result<Self, CommandError> {
@@ -94,8 +128,7 @@ impl Topology {
         let all: Vec<FrontendStatus> = [active].into_iter().chain(standbys).collect();
         // Behind a translated address no frontend matches. The master answers for all of them then.
         let asked = all.iter().position(|frontend| frontend.address == context.session.client.peer.local);
-        let mut nodes: Vec<_> =
-            all.iter().map(|it| Node::new(gateway, &it.name, &it.address, it.active)).collect();
+        let mut nodes: Vec<_> = all.iter().map(|it| Node::of(gateway, it, it.active)).collect();
         nodes[0].slots.push(0..=SLOTS - 1);
         let epoch = gateway.recent_status(Instant::now()).epoch;
         let epoch = if gateway.failover.was_resharded() { first_epoch(epoch, 0) } else { epoch };
@@ -108,8 +141,7 @@ impl Topology {
         let (mut all, own_name) = (gateway.failover.frontends(), gateway.failover.own_name());
         all.retain(|it| it.active || it.ready || it.name == own_name);
         let asked = all.iter().position(|it| it.name == own_name).filter(|_| !map.places.is_empty())?;
-        let mut nodes: Vec<_> =
-            all.iter().map(|it| Node::new(gateway, &it.name, &it.address, true)).collect();
+        let mut nodes: Vec<_> = all.iter().map(|it| Node::of(gateway, it, true)).collect();
         for (partitions, place) in &map.places {
             let owner = match place {
                 Place::There(other) => all
@@ -136,10 +168,15 @@ impl Topology {
     }
 
     /// A line of CLUSTER NODES. There is no cluster bus, so its port is 0.
-    pub(super) fn line(&self, Node { id, host, port, is_master, epoch, slots }: &Node) -> String {
+    pub(super) fn line(&self, node: &Node) -> String {
+        let Node { id, ip, port, is_master, epoch, slots, .. } = node;
+        let hostname = node.hostname().map(|name| format!(",{name}")).unwrap_or_default();
         let myself = if *id == self.nodes[self.asked].id { "myself," } else { "" };
         let (role, master) = if *is_master { ("master", "-") } else { ("slave", &*self.nodes[0].id) };
         let slots: Vec<_> = slots.iter().map(|range| format!(" {}-{}", range.start(), range.end())).collect();
-        format!("{id} {host}:{port}@0 {myself}{role} {master} 0 0 {epoch} connected{}", slots.concat())
+        format!(
+            "{id} {ip}:{port}@0{hostname} {myself}{role} {master} 0 0 {epoch} connected{}",
+            slots.concat()
+        )
     }
 }
