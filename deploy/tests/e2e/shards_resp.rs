@@ -4,6 +4,7 @@ use std::sync::mpsc::{Receiver, TryRecvError};
 
 use redis::TypedCommands;
 use redis::cluster::{ClusterClient, ClusterConnection};
+use tercet_common::key::hash_slot;
 
 use crate::support::resp::{Client, Reply};
 use crate::support::{Cluster, DEADLINE, tercet, turn};
@@ -78,10 +79,27 @@ async fn clients_see_a_redis_cluster() {
     let (library, (running, stop)) =
         (library.build().unwrap().get_connection().unwrap(), std::sync::mpsc::channel());
     let counter = tokio::task::spawn_blocking(move || count(library, &stop));
+    let mut aware = client_of(&cluster, "a").await;
+    check(&mut aware, "CLIENT SETINFO LIB-NAME redis-py => OK").await;
+    for key in (0..60).map(|n| n.to_string()).filter(|key| hash_slot(key.as_bytes()) >= 8192) {
+        check(&mut aware, &format!("GET {key} => nil")).await;
+    }
     high.send(b"BLMOVE a {a}done LEFT LEFT 0\r\n").await;
     reshard(&cluster, "1").await;
     check(&mut low, "RPUSH a job => 1\nSELECT 1 => OK").await;
     assert_eq!(high.reply().await, Reply::bulk("job"));
+    // Of the standby's clients, only one that has known the slots is told of the merge.
+    check(&mut high, "EXISTS b => 1\nKEYS b => [").await;
+    check(
+        &mut aware,
+        "KEYS b => (CLUSTERDOWN the shards have been merged
+         KEYS b => [
+         EXISTS b => (MOVED 3300
+         READONLY => OK
+         EXISTS b => 1
+         DEL b => (MOVED 3300",
+    )
+    .await;
 
     check(&mut subscriber, "SSUBSCRIBE a => [\nSSUBSCRIBE b => [").await;
     reshard(&cluster, "2").await;

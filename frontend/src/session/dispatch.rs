@@ -108,6 +108,11 @@ pub(crate) trait Hooks {
         false
     }
 
+    /// Whether the client is connected to a standby.
+    fn is_relayed(&self) -> bool {
+        false
+    }
+
     fn before_run(&mut self, _: &Session, _: &Entry, _words: &[Bytes]) {}
 
     fn rejected(&mut self) {}
@@ -286,18 +291,20 @@ impl Dispatcher {
         if admitted?.is_pending() {
             return Ok(Decision::Wait);
         }
-        let route = gateway
-            .coordinator
-            .shards()
-            .map(|shards| routing.route(shards, session, (entry, words), &mut command.search, now));
-        let stay = match route.transpose().inspect_err(|_| session.end_multi(entry))? {
-            None | Some(Route::Frontend) => None,
-            Some(Route::Shard(stay)) => Some(stay),
-            Some(Route::Wait { .. }) if gateway.failover.is_leaving() && !hooks.is_movable() => {
+        let route = match gateway.coordinator.shards() {
+            Some(shards) => routing.route(shards, session, (entry, words), &mut command.search, now),
+            None => {
+                session.check_merge(gateway, (entry, words), hooks.is_relayed()).map(|()| Route::Frontend)
+            }
+        };
+        let stay = match route.inspect_err(|_| session.end_multi(entry))? {
+            Route::Frontend => None,
+            Route::Shard(stay) => Some(stay),
+            Route::Wait { .. } if gateway.failover.is_leaving() && !hooks.is_movable() => {
                 session.end_multi(entry);
                 return Err(OpError::MOVING.into());
             }
-            Some(Route::Wait { until }) => {
+            Route::Wait { until } => {
                 // The clients of other shards need the turns.
                 (command.retry_at, command.turn, self.turns) = (Some(until), None, Turns::default());
                 return Ok(Decision::Wait);

@@ -16,6 +16,7 @@ use super::command::server::commands::keys_of;
 use super::command::table::Entry;
 use super::gateway::Gateway;
 use super::multi::{Queue, Queued, Watching};
+use super::routing::habits::Habits;
 use crate::hub::Caller;
 use crate::hub::inbox::Push;
 use crate::hub::tracking::Mode;
@@ -89,6 +90,7 @@ pub struct Session {
     /// Since MULTI.
     pub multi: Option<Queue>,
     pub watching: Watching,
+    pub(crate) habits: Habits,
     pub(crate) sequence: Sequence,
     /// Whether it has any subscription.
     pub is_subscribed: bool,
@@ -126,6 +128,7 @@ impl Session {
             close: false,
             multi: None,
             watching: Watching::default(),
+            habits: Habits::default(),
             sequence: Sequence::default(),
             is_subscribed: false,
             has_pushed_reply: false,
@@ -302,6 +305,7 @@ impl Session {
     pub fn reset(&mut self, gateway: &Gateway) {
         self.log_out(gateway);
         self.reply_mode = ReplyMode::On;
+        self.habits = Habits::default();
         self.multi = None;
         self.watching.take();
         (self.is_subscribed, self.tracking, self.caching) = (false, None, false);

@@ -70,6 +70,10 @@ impl<S> Hooks for Moving<S> {
         self.is_movable
     }
 
+    fn is_relayed(&self) -> bool {
+        self.relay.is_some()
+    }
+
     fn before_run(&mut self, session: &Session, entry: &Entry, words: &[Bytes]) {
         if let Some(relay) = &mut self.relay {
             relay.ledger.runs(session, entry, words);

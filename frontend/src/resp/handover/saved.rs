@@ -15,6 +15,7 @@ use crate::hub::tracking::{Mode, Prefixes, Tracker};
 use crate::session::blocked::Interrupted;
 use crate::session::gateway::Gateway;
 use crate::session::multi::Queue;
+use crate::session::routing::habits::Habits;
 use crate::session::{ReplyMode, Session, Version};
 
 /// Both are saved as an index into these.
@@ -65,6 +66,8 @@ pub(in crate::resp) struct SavedSession {
     tracking: Option<SavedTracking>,
     #[prost(message, optional, tag = "17")]
     interrupted: Option<Interrupted>,
+    #[prost(message, optional, tag = "18")]
+    habits: Option<Habits>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -103,6 +106,7 @@ impl SavedSession {
             is_watching: session.watching.is_active(),
             is_multi_broken: session.multi.as_ref().map(|queue| queue.is_broken),
             interrupted: session.interrupted.clone(),
+            habits: Some(session.habits).filter(|habits| *habits != Habits::default()),
             tracking: tracker.map(|tracker| SavedTracking {
                 mode: index(&TRACKING_MODES, tracker.mode),
                 redirect: tracker.redirect.as_ref().map(|target| target.id),
@@ -141,6 +145,7 @@ impl SavedSession {
             session.multi.insert(Queue::default()).is_broken = is_broken;
         }
         session.interrupted = self.interrupted;
+        session.habits = self.habits.unwrap_or_default();
         if self.is_watching {
             session.watching.assume_changed();
         }

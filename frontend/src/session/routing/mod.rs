@@ -1,6 +1,7 @@
 //! Sends each command of a sharded cluster to its shard, or its client to that shard's frontend.
 
 pub(super) mod following;
+pub(crate) mod habits;
 mod slots;
 
 use std::sync::{Arc, Weak};
@@ -122,7 +123,7 @@ impl Routing {
     pub(super) fn route(
         &mut self,
         shards: &Shards,
-        session: &Session,
+        session: &mut Session,
         (entry, words): (&Entry, &[Bytes]),
         search: &mut Search,
         now: Instant,
@@ -149,7 +150,12 @@ impl Routing {
         }
         let watched = queue.map(|_| session.watching.slots()).unwrap_or_default();
         let (slot, map) = (named.or(watched.first().copied()), shards.map());
-        let found = match slot.map(|slot| (slot, map.find(PartitionId::of_slot(slot)))) {
+        let place = slot.map(|slot| (slot, map.find(PartitionId::of_slot(slot))));
+        if map.leads_elsewhere() && !matches!(place, Some((_, None))) {
+            session.note_habit(entry, slot, matches!(place, Some((_, Some(Destination::Here(_))))));
+        }
+        let commands = || commands_of(session, entry, words);
+        let found = match place {
             Some((_, Some(Destination::Here(visit)))) => Some(Some(visit)),
             // A client that followed MOVED would repeat the transaction without its WATCH.
             Some((_, Some(Destination::There(_))))

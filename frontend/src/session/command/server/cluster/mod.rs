@@ -59,10 +59,11 @@ pub(super) const CLUSTER: Spec = Spec {
 
 pub(super) const READONLY: Spec = Spec {
     flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
-    ..row("readonly", 1, "Does nothing: reads go where writes go.", accept)
+    ..row("readonly", 1, "Says whether a cluster client reads from standbys.", read_replicas::<true>)
 };
 
-pub(super) const READWRITE: Spec = Spec { name: "readwrite", ..READONLY };
+pub(super) const READWRITE: Spec =
+    Spec { name: "readwrite", run: Some(Handler::Session(read_replicas::<false>)), ..READONLY };
 
 pub(super) const ASKING: Spec =
     Spec { flags: &[Flag::Fast], ..row("asking", 1, "Does nothing: a slot moves as a whole.", accept) };
@@ -73,6 +74,14 @@ fn check_enabled(context: &SessionContext<'_>) -> Result<(), CommandError> {
 
 fn accept(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     check_enabled(context).map(|()| Pending::Ready(Reply::OK))
+}
+
+fn read_replicas<const DOES: bool>(
+    context: &mut SessionContext<'_>,
+    args: Args,
+) -> Result<Pending, CommandError> {
+    context.session.habits.reads_replicas = DOES;
+    accept(context, args)
 }
 
 fn unsupported(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
@@ -205,7 +214,6 @@ fn slots(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandEr
 /// nodes of a repeated range, but sends them no keys. Other libraries keep their configured
 /// addresses, and ioredis would send reads to the dead node.
 fn absent_peer(context: &SessionContext<'_>) -> Option<Node> {
-    let is_redis_py = context.session.client.labels.lock().lib_name.starts_with("redis-py");
-    let address = context.gateway.failover.last_peer().filter(|_| is_redis_py)?;
+    let address = context.gateway.failover.last_peer().filter(|_| context.session.is_redis_py())?;
     Some(Node::new(context.gateway, &address, &address, false))
 }
