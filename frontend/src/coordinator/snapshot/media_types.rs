@@ -61,3 +61,21 @@ pub(crate) fn store(
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::coordinator::memory::MemoryEngine;
+
+    #[tokio::test]
+    async fn a_restored_type_is_the_only_record_of_its_key() {
+        let (coordinator, key) =
+            (Coordinator::new(MemoryEngine::new()), Key::new(Database::ZERO, "k").unwrap());
+        for was_resharded in [false, true] {
+            let [name, other] = [was_resharded, !was_resharded].map(|form| names::media_type(&key, form));
+            store(coordinator.clone(), name.clone(), Content::string("{}", None)).await.unwrap();
+            assert!(coordinator.outline(name).await.unwrap().is_some());
+            assert!(coordinator.outline(other).await.unwrap().is_none());
+        }
+    }
+}

@@ -81,6 +81,16 @@ enum Found {
     Nothing,
 }
 
+/// All shards together load a worker as one does.
+fn tuning_of(partitions: Partitions) -> Tuning {
+    let shards = (f64::from(PARTITIONS) / partitions.count() as f64).round() as usize;
+    Tuning {
+        at_once_per_worker: TUNING.at_once_per_worker.div_ceil(shards),
+        scrub_every: TUNING.scrub_every * shards as u32,
+        ..TUNING
+    }
+}
+
 impl Tasks {
     pub(super) fn new(cluster: Arc<Cluster>) -> Self {
         let config = &cluster.config;
@@ -89,13 +99,7 @@ impl Tasks {
         let delay =
             if cluster.partitions == Partitions::ALL { Duration::ZERO } else { config.heartbeat_timeout };
         let positions = Positions::new(put_life + delay, config.heartbeat_timeout);
-        // All shards together load a worker as one does.
-        let shards = (f64::from(PARTITIONS) / cluster.partitions.count() as f64).round() as usize;
-        let tuning = Tuning {
-            at_once_per_worker: TUNING.at_once_per_worker.div_ceil(shards),
-            scrub_every: TUNING.scrub_every * shards as u32,
-            ..TUNING
-        };
+        let tuning = tuning_of(cluster.partitions);
         let any_partition = || rand::random_range(..usize::from(PARTITIONS));
         Self {
             pace: CollectionPace::new(cluster.partitions, any_partition()),
@@ -421,4 +425,21 @@ async fn run_delta(
     let outcome = delta::delta(&*cluster, &job, &mut done).await;
     instruments.delta(&done);
     Finished { task, outcome, found: Found::Delta(job.targets, done) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shards_share_a_workers_tasks_and_each_has_one() {
+        for (shards, tasks) in [(1, 8), (2, 4), (3, 3), (8, 1), (64, 1)] {
+            for tuning in Partitions::split(shards).map(tuning_of) {
+                assert_eq!(
+                    (tuning.at_once_per_worker, tuning.scrub_every),
+                    (tasks, TUNING.scrub_every * shards as u32)
+                );
+            }
+        }
+    }
 }

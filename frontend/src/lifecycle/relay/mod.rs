@@ -13,6 +13,8 @@ pub(super) mod client;
 mod courier;
 pub(super) mod http;
 pub(super) mod port;
+#[cfg(test)]
+mod tests;
 pub(super) mod uplink;
 mod wire;
 

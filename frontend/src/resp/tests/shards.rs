@@ -1,9 +1,11 @@
 //! One frontend among several, with a map that the tests set.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_common::{Incarnation, Partitions};
+use futures_util::poll;
+use tercet_common::{Database, Incarnation, Key, Partitions};
 
 use super::cluster::frontend;
 use super::support::{HANG, TestServer};
@@ -148,4 +150,15 @@ async fn frontends_with_one_address_neither_split_nor_redirect() {
         Place::There(Arc::new(Neighbour { shares_address: true, ..server.neighbour() })),
     );
     server.connect().play("GET a => -CLUSTERDOWN Hash slot not served: two frontends announce…").await;
+}
+
+#[tokio::test]
+async fn a_move_does_not_wait_for_the_read_of_a_feed() {
+    let server = TestServer::sharded();
+    let (shard, key) = (server.new_shard(), Key::new(Database::ZERO, "b").unwrap());
+    server.place(&shard, server.there());
+    server.engine.hold();
+    let mut read = pin!(server.gateway.coordinator.read_anywhere(&key, 0));
+    assert!(poll!(&mut read).is_pending() && server.engine.submitted() == 1);
+    assert!(poll!(pin!(shard.leave())).is_ready());
 }

@@ -30,7 +30,7 @@ type Start = Box<dyn FnOnce(&MemoryEngine) + Send>;
 
 /// An engine that can keep operations and transactions waiting.
 pub(crate) struct GatedEngine {
-    pub(super) inner: Arc<MemoryEngine>,
+    pub(crate) inner: Arc<MemoryEngine>,
     held: Mutex<Option<VecDeque<Start>>>,
     submitted: watch::Sender<usize>,
 }

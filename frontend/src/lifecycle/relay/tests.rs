@@ -1,0 +1,71 @@
+//! Which errands are sent again, and what their clients are told.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::Request;
+
+use crate::Config;
+use crate::coordinator::OpError;
+use crate::coordinator::shards::OwnShard;
+use crate::lifecycle::gateways::Gateways;
+use crate::lifecycle::{Route, Shared};
+use crate::resp::tests::support::{GatedEngine, engine};
+use crate::rest::errand::{Arrival, Courier, Errand, MISDIRECTED, Parcel};
+use crate::session::command::table::TABLE;
+use crate::session::gateway::Gateway;
+
+fn gateways() -> (Arc<GatedEngine>, Arc<Gateways>) {
+    let (engine, coordinator) = engine();
+    let gateway = Gateway::new(Arc::new(Config::new(Vec::new())), coordinator, &TABLE, 1);
+    gateway.users.assume_none_are_stored();
+    (engine, Gateways::new(Arc::new(gateway), None))
+}
+
+fn post(path: &str) -> Request {
+    Request::post(path).header("host", "localhost").body(().into()).unwrap()
+}
+
+#[tokio::test]
+async fn a_scripts_own_error_does_not_count_as_misdirected() {
+    let script = r#"["EVAL","redis.call('INCR',KEYS[1]) return {err='LOADING of its own'}",1,"n"]"#;
+    for is_refused in [false, true] {
+        let (engine, gateways) = gateways();
+        let shard = OwnShard::new(gateways.resp.coordinator.clone());
+        let arrival = Arrival {
+            errand: Errand::default(),
+            visit: shard.visit(),
+            body: Some(script.into()),
+            has_run: false.into(),
+        };
+        engine.hold();
+        let (response, ()) = tokio::join!(gateways.rest.run_errand(post("/"), arrival), async {
+            engine.until_submitted(1).await;
+            drop(shard.leave());
+            engine.inner.fail_with(is_refused.then_some(OpError::MOVING));
+            engine.release();
+        });
+        assert_eq!(response.status().as_u16(), if is_refused { MISDIRECTED.as_u16() } else { 503 });
+    }
+}
+
+#[tokio::test]
+async fn a_refusal_after_a_lost_answer_is_uncertain() {
+    let (_, gateways) = gateways();
+    let (shared, _) = Shared::new(gateways.resp.config.clone());
+    shared.route.send_replace(Route::Local(gateways));
+    for (may_have_written, expected) in [(false, Ok(403)), (true, Err(OpError::Uncertain))] {
+        let (mut head, _) = post("/incr/n").into_parts();
+        head.headers.insert("sec-fetch-site", "cross-site".parse().unwrap());
+        let parcel = Parcel {
+            errand: Errand::default(),
+            head,
+            body: Default::default(),
+            only_reads: false,
+            has_receipt: true,
+            patience: Duration::ZERO,
+            may_have_written: Arc::new(may_have_written.into()),
+        };
+        assert_eq!(shared.deliver(&parcel).await.map(|response| response.status().as_u16()), expected);
+    }
+}
