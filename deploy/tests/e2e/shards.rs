@@ -1,6 +1,7 @@
 //! Shards that move and change in number, and the work that spans all of them.
 
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 
 use tercet_frontend::coordinator::status::ClusterStatus;
 
@@ -10,6 +11,8 @@ use crate::support::{Cluster, eventually, tercet, turn};
 
 /// One in each of three shards.
 const KEYS: [&str; 3] = ["b", "c", "a"];
+/// What a key counts in the test of `maxmemory`.
+const KEY_BYTES: i64 = 50_000;
 
 async fn reshard(cluster: &Cluster, count: &str) -> Result<(), String> {
     let output = tercet(&["shards", count, "--data-dir", &cluster.data_dir().display().to_string()]).await;
@@ -82,6 +85,59 @@ async fn counters_survive_resharding_and_a_failover_in_a_swapped_database() {
 async fn fill(address: SocketAddr, tag: &str, keys: usize) -> Reply {
     let pairs: String = (0..keys).map(|n| format!(" {{{tag}}}{n} {n:0900}")).collect();
     ask(address, &format!("MSET{pairs}")).await
+}
+
+/// Waits until all frontends show the size that their keys have, and that is within `range`.
+async fn wait_for_size(frontends: &[SocketAddr], range: RangeInclusive<i64>) {
+    eventually("all frontends show the true size", async || {
+        let (mut size, mut shown) = (0, Vec::new());
+        for frontend in frontends {
+            size += KEY_BYTES * ask(*frontend, "DBSIZE").await.to_string().parse::<i64>().ok()?;
+            shown.push(ask(*frontend, "INFO memory").await.expect_text());
+        }
+        let line = format!("used_memory:{size}\r");
+        (range.contains(&size) && shown.iter().all(|info| info.contains(&line))).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn maxmemory_holds_while_one_shard_after_another_is_filled() {
+    const LIMIT: i64 = 80 * KEY_BYTES;
+    let _turn = turn().await;
+    let dir = directory();
+    let mut up = crate::support::cluster::command(&["up", "--resp=127.0.0.1:0", "--rest=127.0.0.1:0"]);
+    up.args(["--workers=3", "--frontends=2", "--shards=2", "--data-dir"]).arg(dir.path().join("data"));
+    up.env("TERCET_MAXMEMORY", "1MiB").env("TERCET_MAXMEMORY_POLICY", "allkeys-lru");
+    let cluster = Cluster::of_command(up).await.unwrap();
+    let (frontends, value) = (wait_for_shares(&cluster, &[1, 1]).await, "v".repeat(KEY_BYTES as usize - 166));
+    let mut client = cluster.client().await;
+    for (policy, expiry, is_refused) in [
+        ("noeviction", "", true),
+        ("volatile-lru", "", true),
+        ("volatile-ttl", " EX 9000", false),
+        ("allkeys-lru", "", false),
+    ] {
+        for line in ["FLUSHALL", &format!("CONFIG SET maxmemory {LIMIT} maxmemory-policy {policy}")] {
+            for frontend in &frontends {
+                assert_eq!(ask(*frontend, line).await, Reply::ok());
+            }
+        }
+        let mut refused = 0;
+        for (tag, expiry) in [("a", ""), ("b", expiry)] {
+            for n in 0..70 {
+                let reply = client.routed(&format!("SET {{{tag}}}{n:03} {value}{expiry}")).await;
+                refused += usize::from(reply != Reply::ok());
+            }
+        }
+        assert_eq!(refused > 0, is_refused, "{policy}");
+        wait_for_size(&frontends, if is_refused { LIMIT..=LIMIT * 9 / 8 } else { LIMIT * 3 / 4..=LIMIT })
+            .await;
+    }
+    // A frontend that starts must not evict under its own, lower setting.
+    cluster.node("kill", "frontend").await;
+    cluster.node("start", "frontend").await;
+    wait_for_size(&wait_for_shares(&cluster, &[1, 1]).await, LIMIT * 3 / 4..=LIMIT).await;
 }
 
 #[tokio::test]

@@ -59,7 +59,15 @@ async fn data_goes_in_and_out_with_any_number_of_shards() {
     assert_eq!(export().await, marks[0].1);
     run(&["shards", "1"]).await;
     assert_eq!(cluster.rest().get("/v1/kv/typed").await.header("content-type"), Some("text/csv"));
+    run(&["shards", "2"]).await;
+    let last_write = UnixMillis::now().0;
+    run(&["import", &file]).await;
     cluster.stop().await;
     json(&["archive", "verify", &archive]).await.unwrap();
-    assert_eq!(json(&["archive", "status", &archive]).await.unwrap()[0]["gaps"], value!([]));
+    let status = json(&["archive", "status", &archive]).await.unwrap().remove(0);
+    assert_eq!(status["gaps"], value!([]));
+    assert!(
+        status["latest_ms"].as_i64() > Some(last_write),
+        "a shard has left without its last upload: {status}"
+    );
 }
