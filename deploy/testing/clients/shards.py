@@ -1,10 +1,11 @@
 """Tests three shards with cluster clients.
 
-    TERCET=target/debug/tercet deploy/testing/clients/run --shards replies|moves|load PORT
+    TERCET=target/debug/tercet deploy/testing/clients/run --shards replies|moves|scans|load PORT
 
 `replies` compares the replies to shards.txt with those of a Redis Cluster, which needs `redis-server` 8 on the PATH.
 It also runs Redis's tools, and the commands that redis-py sends to all masters.
 `moves` reshards under clients that are blocked, in a transaction, or do not read, and pauses a frontend.
+`scans` lists and counts all keys with GLIDE and redis-py, while a frontend is killed and the shards are merged.
 `load` reshards, and stops and kills frontends, while libraries count. Only a kill may cause an error, or make a library
 send an increment twice. None may be lost.
 
@@ -29,6 +30,7 @@ from pathlib import Path
 from threading import Event
 from typing import Any
 
+import glide_sync as glide
 import redis
 from redis.cluster import RedisCluster
 
@@ -170,6 +172,47 @@ def miss_changes() -> None:
     print("a paused frontend has caught up with users, functions and scripts")
 
 
+def glide_client() -> Any:
+    addresses = [glide.NodeAddress(HOST, port) for port in PORTS]
+    return glide.GlideClusterClient.create(glide.GlideClusterClientConfiguration(addresses, request_timeout=60_000))
+
+
+def glide_scan(client: Any, meanwhile: Callable[[], object] | None = None) -> list[bytes]:
+    cursor, keys = glide.ClusterScanCursor(), []
+    while not cursor.is_finished():
+        cursor, page = client.scan(cursor, count=50)
+        keys += page
+        # Now the cursor is behind a shard that may come to the first frontend.
+        if meanwhile and len(keys) > 400:
+            meanwhile()
+            meanwhile = None
+    return sorted(set(keys))
+
+
+def scan_through_changes(tercet: Callable[[str], str]) -> None:
+    keys = sorted(b"k%d" % number for number in range(2000))
+    tercet("shards 6")
+    valkey = glide_client()
+    valkey.mset(dict.fromkeys(keys, b"v"))
+    assert glide_scan(valkey, partial(tercet, "node kill frontend2")) == keys
+    tercet("node start frontend2")
+    assert until(lambda: all(has_masters(port, 3) for port in PORTS))
+    assert glide_scan(valkey, partial(tercet, "shards 3")) == keys
+
+    # The last two stay idle. Only with RESP2 do they keep their first connection.
+    clients: list[Any] = [RedisCluster(HOST, PORT, protocol=protocol) for protocol in (3, 3, 2, 2)]
+    valkey, plain = glide_client(), [redis.Redis(HOST, port) for port in PORTS]
+    assert all(client.get(key) for client in [valkey, *clients[:2]] for key in keys[:100])
+    assert sum(client.dbsize() for client in plain) == len(keys)
+    tercet("shards 1")
+    assert all(sorted(client.scan_iter(count=500)) == keys for client in clients[::2])
+    assert all(client.dbsize(target_nodes=client.PRIMARIES) == len(keys) for client in clients)
+    assert all(client.set(key, "w") for client in [valkey, *clients, *plain] for key in keys[:10])
+    assert all(client.dbsize() == len(keys) for client in plain)
+    assert glide_scan(valkey) == keys and valkey.dbsize() == len(keys)
+    print("every scan has found all keys")
+
+
 def python_loads() -> dict[str, Callable[[], None]]:
     """Each does one round, and raises an error if a reply is wrong."""
     client: Any = RedisCluster(HOST, PORT)
@@ -179,7 +222,7 @@ def python_loads() -> dict[str, Callable[[], None]]:
 
         def count() -> None:
             expected = [number + 1 for number in last]
-            last[:] = increment([f"{{{key}}}redis-py {name}" for key in KEYS])
+            last[:] = increment([f"{{{key}}}{name}" for key in KEYS])
             assert all(map(int.__ge__, last, expected)), LOST
             assert not expected or last == expected, "counted twice"
 
@@ -198,7 +241,9 @@ def python_loads() -> dict[str, Callable[[], None]]:
         "transactions": lambda keys: [client.pipeline(transaction=True).incr(key).execute()[0] for key in keys],
         "scripts": lambda keys: [client.evalsha(sha, 1, key) for key in keys],
     }
-    return {f"redis-py {name}": counting(name, way) for name, way in ways.items()}
+    ways, valkey = {f"redis-py {name}": way for name, way in ways.items()}, glide_client()
+    ways["GLIDE commands"] = lambda keys: [valkey.incr(key) for key in keys]
+    return {name: counting(name, way) for name, way in ways.items()}
 
 
 def repeat(has_ended: Event, name: str, load: Callable[[], None]) -> list[str]:
@@ -210,7 +255,7 @@ def repeat(has_ended: Event, name: str, load: Callable[[], None]) -> list[str]:
             load()
             if is_last:
                 return errors
-        except (redis.RedisError, redis.exceptions.RedisClusterException, AssertionError) as error:
+        except (redis.RedisError, redis.exceptions.RedisClusterException, glide.GlideError, AssertionError) as error:
             errors.append(f"{name}: {type(error).__name__} {error}")
             assert len(errors) < 1000, errors[-1]
 
@@ -249,6 +294,9 @@ def main(stack: ExitStack) -> bool:
     assert until(lambda: all(has_masters(port, 3) for port in PORTS))
     if MODE == "load":
         return load(stack, lambda step: run(program, *step.split(), data))
+    if MODE == "scans":
+        scan_through_changes(lambda step: run(program, *step.split(), data))
+        return True
     if MODE == "moves":
         reshard_under_clients(lambda count: run(program, "shards", count, data))
         miss_changes()
@@ -261,6 +309,7 @@ def main(stack: ExitStack) -> bool:
     return is_same
 
 
+glide.Logger.set_logger_config(glide.LogLevel.OFF)
 logging.disable()  # redis-py logs every failed attempt
 with ExitStack() as resources:
     sys.exit(0 if main(resources) else 1)
