@@ -91,7 +91,13 @@ impl Stay {
                 let shard = &self.visit.shard;
                 let confirmed =
                     shard.leaving.run_until_cancelled(gateway.confirm(Cached::Users, shard.serving_since));
-                if let Err(failure) = confirmed.await.unwrap_or(Err(OpError::MOVING.into())) {
+                // It counts as blocked meanwhile, so that nothing is popped for a client that has gone.
+                let confirmed = tokio::select! {
+                    biased;
+                    ended = client.clone().unblocked() => return ended,
+                    confirmed = confirmed => confirmed,
+                };
+                if let Err(failure) = confirmed.unwrap_or(Err(OpError::MOVING.into())) {
                     pending = Pending::later(std::future::ready(Err(failure)));
                     continue;
                 }
