@@ -138,7 +138,13 @@ impl Cluster {
         if !completions.is_empty() {
             let now = self.origin.elapsed();
             let left = self.in_flight.fetch_sub(completions.len(), Ordering::Relaxed) - completions.len();
-            if !self.is_recovered() {
+            let has_succeeded = |done: &Completion| {
+                matches!(
+                    done,
+                    Completion::Read { result: Ok(_), .. } | Completion::Write { outcome: Ok(_), .. }
+                )
+            };
+            if !self.is_recovered() && completions.iter().any(has_succeeded) {
                 self.traffic.recovered.fetch_add(1, Ordering::Relaxed);
             }
             let is_write =

@@ -18,7 +18,7 @@ pub(super) struct Traffic {
     begun: AtomicU64,
     per_second: AtomicU64,
     is_stalled: AtomicBool,
-    /// The operations that have ended during recovery.
+    /// Rises when operations of the recovery succeed.
     pub(super) recovered: AtomicU64,
 }
 
