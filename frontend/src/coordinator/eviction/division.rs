@@ -1,7 +1,7 @@
 //! Divides eviction among the frontends. Pure.
 
 /// Eviction ends one part in this many below the limit, so that not every write starts a round.
-const MARGIN_SHARE: i64 = 64;
+pub(super) const MARGIN_SHARE: i64 = 64;
 
 /// A frontend's confirmed size, and the part of the limit that corresponds to its slots.
 #[derive(Clone, Copy)]

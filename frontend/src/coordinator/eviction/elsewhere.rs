@@ -73,8 +73,11 @@ impl<'a> Elsewhere<'a> {
         let (mut sizes, map) = (self.sizes.lock().await, shards.map());
         let mut rest: Vec<_> =
             map.places.iter().filter(|(_, at)| matches!(at, Place::There(_) | Place::Moving)).collect();
-        let answers = join_all(map.neighbours.iter().map(|neighbour| ask(neighbour))).await;
-        for (neighbour, answer) in map.neighbours.iter().zip(answers) {
+        // Writers wait for the answers, so a silent standby must not be asked.
+        let mut owners = map.neighbours.clone();
+        owners.retain(|other| rest.iter().any(|(_, at)| *at == Place::There(other.clone())));
+        let answers = join_all(owners.iter().map(|neighbour| ask(neighbour))).await;
+        for (neighbour, answer) in owners.iter().zip(answers) {
             let Some(Answer { status, holding }) = answer else { continue };
             sizes.extend(status.loads.iter().map(|load| (load.first_slot, load.bytes)));
             let there = Place::There(neighbour.clone());

@@ -24,7 +24,7 @@ use tercet_common::{Content, Row};
 use tokio::time::{Instant, sleep};
 
 use self::candidates::{Candidate, Candidates};
-use self::division::Part;
+use self::division::{MARGIN_SHARE, Part};
 use self::elsewhere::{BUSY_INTERVAL, Elsewhere, Others, own_share};
 use self::pace::Pace;
 use super::announced::ValueDetail;
@@ -144,7 +144,8 @@ async fn evict_to_limit(
         limit.conclude(settings, Outcome::Stuck);
         return Ok(());
     }
-    while excess > 0 {
+    // Quicker frontends may free this one's part too.
+    while excess > 0 && limit.limited_size() > settings.bytes_max - settings.bytes_max / MARGIN_SHARE {
         if pace.is_count_due(began.elapsed(), limit.limited_size() > settings.bytes_max)
             || limit.settings() != settings
         {
