@@ -84,11 +84,14 @@ async fn clients_see_a_redis_cluster() {
     for key in (0..60).map(|n| n.to_string()).filter(|key| hash_slot(key.as_bytes()) >= 8192) {
         check(&mut aware, &format!("GET {key} => nil")).await;
     }
+    let mut lister = client_of(&cluster, "a").await;
+    check(&mut lister, "CLIENT SETINFO LIB-NAME redis-py => OK\nKEYS b => [").await;
     high.send(b"BLMOVE a {a}done LEFT LEFT 0\r\n").await;
     reshard(&cluster, "1").await;
     check(&mut low, "RPUSH a job => 1\nSELECT 1 => OK").await;
     assert_eq!(high.reply().await, Reply::bulk("job"));
-    // Of the standby's clients, only one that has known the slots is told of the merge.
+    // Of the standby's clients, only those that have acted like cluster clients are told of the merge.
+    check(&mut lister, "DBSIZE => (CLUSTERDOWN the shards have been merged\nEXISTS b => 1").await;
     check(&mut high, "EXISTS b => 1\nKEYS b => [").await;
     check(
         &mut aware,

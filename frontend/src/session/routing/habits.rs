@@ -27,6 +27,9 @@ pub(crate) struct Habits {
     pub(crate) reads_replicas: bool,
     #[prost(bool, tag = "3")]
     knows_of_merge: bool,
+    /// It has listed or counted the keys of some shards, which is of no use without those of the others.
+    #[prost(bool, tag = "4")]
+    has_listed: bool,
 }
 
 impl Session {
@@ -43,7 +46,7 @@ impl Session {
             Some(_) => self.habits.hits = 0,
             // Only that library's cluster client begins so.
             None if entry.name == "command" && self.is_redis_py() => self.habits.hits = u64::MAX,
-            None => {}
+            None => self.habits.has_listed |= matches!(entry.name, "dbsize" | "keys" | "scan"),
         }
     }
 
@@ -54,8 +57,9 @@ impl Session {
         (entry, words): (&Entry, &[Bytes]),
         is_relayed: bool,
     ) -> Result<(), CommandError> {
+        let knows_slots = self.habits.hits.count_ones() >= HITS_MIN;
         // A client that followed MOVED would lose its WATCH, or its place in a stream.
-        if self.habits.hits.count_ones() < HITS_MIN || self.watching.is_active() || self.interrupted.is_some()
+        if !(knows_slots || self.habits.has_listed) || self.watching.is_active() || self.interrupted.is_some()
         {
             return Ok(());
         }
@@ -66,6 +70,7 @@ impl Session {
             return Err(CommandError::text(MERGED));
         }
         if is_relayed
+            && knows_slots
             && entry.spec.group != "pubsub"
             && (entry.may_write() || entry.name == "watch" || !self.habits.reads_replicas)
             && let Ok(Some(slot)) = slot_of(entry, words)
