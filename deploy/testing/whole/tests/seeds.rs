@@ -1,4 +1,4 @@
-//! A few seeds in a test build. `.ci/run` runs hundreds in an optimized one.
+//! A few seeds. `.ci/run` runs hundreds.
 
 use std::process::Command;
 
