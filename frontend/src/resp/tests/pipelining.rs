@@ -120,7 +120,7 @@ async fn a_large_value_that_has_waited_too_long_is_refused_in_its_place() {
     first.send(set("a") + &set("d")).await;
     server.engine.until_submitted(2).await;
     second.send(set("b") + "PING\r\n").await;
-    second.expect("-BUSY too many operations are in flight; nothing was done\r\n+PONG\r\n").await;
+    second.expect("-BUSY the commands in flight take too much memory; nothing was done\r\n+PONG\r\n").await;
     assert_eq!(server.engine.submitted(), 2);
     server.engine.release();
     first.expect("+OK\r\n+OK\r\n").await;
