@@ -10,18 +10,12 @@ fn simulate(arguments: &[&str]) -> (String, bool) {
 }
 
 #[test]
-fn a_few_seeds_show_no_violation() {
-    let (report, has_passed) = simulate(&["--seeds", "2", "--from", "3"]);
-    assert!(has_passed, "{report}");
-}
-
-#[test]
 fn a_seed_repeats_exactly_with_and_without_a_trace() {
-    for seed in ["1", "2"] {
-        let [(first, _), (second, _), (report, _)] =
+    for seed in ["2", "6"] {
+        let [(first, _), (second, _), (report, has_passed)] =
             ["--trace", "--trace", "--seed"].map(|flag| simulate(&[flag, seed]));
         assert!(first.contains("the faults have ended"), "{first}");
         assert_eq!(first.lines().zip(second.lines()).find(|(one, other)| one != other), None);
-        assert!(report.contains("digest") && first.ends_with(&report), "{report}");
+        assert!(has_passed && report.contains("digest") && first.ends_with(&report), "{report}");
     }
 }
