@@ -15,7 +15,8 @@ pub(crate) const TAGS: [&str; 8] = ["b", "c", "d", "a", "f", "g", "h", "e"];
 /// The groups before this one hold strings, and the others lists.
 pub(crate) const FIRST_QUEUE: usize = 4;
 
-const BUDGET: usize = 300_000;
+/// After a long fault, dozens of commands end at once.
+const BUDGET: usize = 5_000_000;
 
 type History = Vec<Operation<Command, Vec<Numbers>>>;
 
