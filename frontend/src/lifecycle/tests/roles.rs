@@ -131,6 +131,7 @@ async fn a_frontend_that_loses_all_other_parts_sends_its_clients_away() {
     until(async || client.answer("SENTINEL CKQUORUM x").await.starts_with("OK 2")).await;
     let mut subscriber = TcpStream::connect(cut_off.addresses.resp).await.unwrap();
     subscriber.write_all(b"SUBSCRIBE news\r\n").await.unwrap();
+    subscriber.peek(&mut [0]).await.unwrap();
     frontends.remove(0).stop().await;
     for worker in workers {
         worker.stop().await.unwrap();
