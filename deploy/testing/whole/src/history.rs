@@ -1,11 +1,12 @@
 //! What clients have asked of each group of keys, and whether the replies can be explained.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tercet_check::{Operation, Outcome, Verdict, check};
 
-use crate::model::{Command, Group, Numbers, Step};
+use crate::model::{Command, Group, InCallOrder, Numbers, Step, VALUE_SPACING};
 use crate::os::clock;
 use crate::run::Violation;
 use crate::trace::note;
@@ -79,6 +80,10 @@ impl Histories {
                 }
                 _ => true,
             });
+            if check(&InCallOrder(Group { excuses_flushes: false }), history, BUDGET / 10).is_linearizable() {
+                continue;
+            }
+            narrow(history);
             let tag = TAGS[group];
             match check(&Group { excuses_flushes: false }, history, BUDGET) {
                 Verdict::Linearizable { .. } => {}
@@ -95,6 +100,35 @@ impl Histories {
                     let next: Vec<_> = next.iter().map(|&index| describe(&history[index])).collect();
                     report(violation, format!("nothing explains, on {{{tag}}}, {}", next.join(" or ")));
                 }
+            }
+        }
+    }
+}
+
+/// Shortens the search without changing its verdict. An uncertain write whose unique value was seen has taken
+/// effect by then, and values that nobody has seen need not be told apart.
+fn narrow(history: &mut History) {
+    let mut seen_at = BTreeMap::new();
+    for operation in history.iter() {
+        let Outcome::Answered { answer, at } = &operation.outcome else { continue };
+        for number in answer.iter().flatten() {
+            let first = seen_at.entry(number / VALUE_SPACING).or_insert(*at);
+            *first = *at.min(first);
+        }
+    }
+    for Operation { command, called, outcome } in history {
+        let Command::Steps { steps, .. } = command else { continue };
+        for step in steps {
+            let (Step::Set(_, value @ VALUE_SPACING..) | Step::Push(_, value @ VALUE_SPACING..)) = step
+            else {
+                continue;
+            };
+            match seen_at.get(&(*value / VALUE_SPACING)) {
+                None => *value = i64::MIN,
+                Some(&at) if matches!(outcome, Outcome::Uncertain) && at > *called => {
+                    *outcome = Outcome::Answered { answer: Vec::new(), at }
+                }
+                Some(_) => {}
             }
         }
     }

@@ -7,6 +7,9 @@ use tercet_check::{Model, Span};
 /// What a key holds, or a reply: nothing, a number, or the numbers of a list.
 pub(crate) type Numbers = Vec<i64>;
 
+/// Unique values are multiples of this, so that INCR does not get from one to the next.
+pub(crate) const VALUE_SPACING: i64 = 1_000;
+
 /// One command of Redis. Its first field is the key, 0 or 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
@@ -75,7 +78,7 @@ pub(crate) struct Group {
 
 impl Model for Group {
     type Command = Command;
-    /// One for each step.
+    /// One for each step, or none if only its effect was seen.
     type Answer = Vec<Numbers>;
     /// By database and key.
     type State = [[Numbers; 2]; 2];
@@ -99,7 +102,7 @@ impl Model for Group {
         match command {
             Command::Steps { database, steps } => {
                 let replies: Vec<_> = steps.iter().map(|step| step.apply(&mut next[*database])).collect();
-                if answer.is_some_and(|answer| *answer != replies) {
+                if answer.is_some_and(|answer| !answer.is_empty() && *answer != replies) {
                     return Vec::new();
                 }
             }
@@ -115,5 +118,39 @@ impl Model for Group {
             Command::Swap => next.swap(0, 1),
         }
         vec![next]
+    }
+}
+
+/// A [`Group`] in which uncertain commands take effect in the order of their calls, or never. That
+/// is what mostly happens, and it leaves few orders to try. What it explains, a group explains too.
+pub(crate) struct InCallOrder(pub(crate) Group);
+
+impl Model for InCallOrder {
+    type Command = Command;
+    type Answer = Vec<Numbers>;
+    /// With the call time of the last uncertain command that has taken effect.
+    type State = (<Group as Model>::State, u64);
+
+    fn initial(&self) -> Self::State {
+        (self.0.initial(), 0)
+    }
+
+    fn interchangeable(&self, _: &Command, _: &Command) -> bool {
+        false
+    }
+
+    fn step(
+        &self,
+        (state, last_call): &Self::State,
+        command: &Command,
+        answer: Option<&Self::Answer>,
+        span: Span,
+    ) -> Vec<Self::State> {
+        let after = self.0.step(state, command, answer, span).into_iter();
+        match answer {
+            Some(_) => after.map(|next| (next, *last_call)).collect(),
+            None if span.called < *last_call => Vec::new(),
+            None => after.filter(|next| next != state).map(|next| (next, span.called)).collect(),
+        }
     }
 }

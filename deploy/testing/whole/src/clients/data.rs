@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::connection::{Connection, Reply, with_patience};
 use crate::history::{Entry, FIRST_QUEUE, TAGS};
-use crate::model::{Command, Step};
+use crate::model::{Command, Step, VALUE_SPACING};
 use crate::os::clock;
 use crate::os::random::{chance, millis, pick, within};
 use crate::run::Run;
@@ -17,8 +17,6 @@ use crate::run::Run;
 /// Runs each argument as a command, whose words are separated by spaces.
 const SCRIPT: &str = "local r = {} for i, line in ipairs(ARGV) do local words = {} \
     for word in line:gmatch('%S+') do words[#words + 1] = word end r[i] = redis.call(unpack(words)) end return r";
-/// Values of SET are this far apart, so that INCR does not get from one to the next.
-const VALUE_SPACING: i64 = 1_000;
 
 /// How steps are sent.
 #[derive(Clone, Copy, PartialEq)]
@@ -178,7 +176,7 @@ impl Session {
             // A wait can time out before its key has been read.
             (_, Reply::Refused(_)) | (Form::Blocking, Reply::Nil) => return run.histories.refuse(entry),
             (Form::Plain | Form::Blocking, reply) => reply.numbers().map(|numbers| vec![numbers]),
-            (Form::Multi | Form::Script, Reply::Array(replies)) => {
+            (Form::Multi | Form::Script, Reply::Array(replies)) if !replies.is_empty() => {
                 replies.iter().map(Reply::numbers).collect()
             }
             (Form::Multi | Form::Script, _) => None,
