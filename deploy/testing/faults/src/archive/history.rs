@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::TIMEOUT;
-use super::lanes::{LANES, Lane};
+use super::lanes::{Lane, lanes, tagged};
 use crate::seed::Seed;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -55,6 +55,11 @@ impl Write {
     pub(super) fn transaction(commands: &str) -> Self {
         Self { text: commands.to_owned(), is_transaction: true }
     }
+
+    fn leaves_database_0(&self) -> bool {
+        let words = || self.text.split([' ', ';']);
+        words().zip(words().skip(1)).any(|(word, next)| matches!(word, "SELECT" | "DB") && next != "0")
+    }
 }
 
 /// A write that took effect between two times.
@@ -83,16 +88,24 @@ impl Client {
             true => format!("SELECT 0; MULTI; {}; SELECT 0; SET {lane}:last {sent}; EXEC", write.text),
             false => write.text,
         };
+        let text = self.for_cluster(text);
         let mut error = None;
         while let Err(failure) =
             self.attempt(&text, (write.is_transaction && error.is_some()).then_some(sent)).await
         {
             ensure!(begun.elapsed() < TIMEOUT, "{text:.100}: {failure}");
-            error = Some(failure.to_string());
+            // MOVED means that nothing was applied, so a write that runs twice after it shows.
+            if !is_moved(&failure) {
+                error = Some(failure.to_string());
+            }
             self.frontend ^= 1;
             sleep(RETRY_PAUSE).await;
         }
         Ok(Step { lane, text, sent, answered: now(), error })
+    }
+
+    fn for_cluster(&self, text: String) -> String {
+        if self.shared.is_sharded { tagged(self.lane, &text) } else { text }
     }
 
     /// `mark` is the value that an earlier attempt has left in the key `LANE:last` if it was applied.
@@ -102,8 +115,8 @@ impl Client {
             Some(connection) => connection,
             None => connect(address).await?,
         };
-        let last = redis::Cmd::get(format!("{}:last", self.lane));
-        if mark.is_none() || last.query_async::<Option<u64>>(&mut connection).await? != mark {
+        let last = pipeline(&self.for_cluster(format!("GET {}:last", self.lane)));
+        if mark.is_none() || last.query_async::<(Option<u64>,)>(&mut connection).await? != (mark,) {
             pipeline(text).exec_async(&mut connection).await?;
         }
         self.connection = Some(connection);
@@ -111,7 +124,13 @@ impl Client {
     }
 }
 
+fn is_moved(failure: &redis::RedisError) -> bool {
+    let errors = failure.clone().into_server_errors();
+    errors.is_some_and(|errors| errors.first().is_some_and(|(_, error)| error.code() == "MOVED"))
+}
+
 struct Shared {
+    is_sharded: bool,
     frontends: Mutex<[SocketAddr; 2]>,
 
     /// Counts FLUSHALLs; `None` ends the clients. Each holds a read lock during a write, so that
@@ -127,14 +146,15 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub(super) fn start(frontends: [SocketAddr; 2], seed: &Seed) -> Self {
+    pub(super) fn start(frontends: [SocketAddr; 2], is_sharded: bool, seed: &Seed) -> Self {
         let shared = Arc::new(Shared {
+            is_sharded,
             frontends: frontends.into(),
             flushes: RwLock::new(Some(0)),
             steps: Mutex::default(),
         });
         let mut tasks = JoinSet::new();
-        for (nth, lane) in LANES.iter().enumerate() {
+        for (nth, lane) in lanes(is_sharded).enumerate() {
             let client =
                 Client { lane: lane.name, shared: shared.clone(), frontend: nth % 2, connection: None };
             tasks.spawn(run(client, lane, seed.rng(lane.name)));
@@ -150,8 +170,14 @@ impl Clients {
         const APART: Duration = Duration::from_millis(2);
         let mut flushes = self.shared.flushes.write().await;
         sleep(APART).await;
-        let mut client = Client { lane: "", shared: self.shared.clone(), frontend: 0, connection: None };
-        let step = client.apply(Write::repeatable(0, "FLUSHALL")).await?;
+        let flush = async |frontend| {
+            let mut client = Client { lane: "", shared: self.shared.clone(), frontend, connection: None };
+            client.apply(Write::repeatable(0, "FLUSHALL")).await
+        };
+        let mut step = flush(0).await?;
+        if self.shared.is_sharded {
+            step.answered = flush(1).await?.answered;
+        }
         self.shared.steps.lock().push(step);
         *flushes = flushes.map(|count| count + 1);
         sleep(APART).await;
@@ -161,7 +187,7 @@ impl Clients {
     /// Waits until every lane has completed a write that it sent from here on.
     pub(super) async fn progress(&mut self) -> anyhow::Result<()> {
         let since = now();
-        for lane in LANES {
+        for lane in lanes(self.shared.is_sharded) {
             while !self.shared.steps.lock().iter().any(|step| step.sent > since && step.lane == lane.name) {
                 if let Some(ended) = self.tasks.try_join_next() {
                     ended??;
@@ -195,7 +221,11 @@ async fn run(mut client: Client, lane: &Lane, mut rng: StdRng) -> anyhow::Result
         if flushes != seen {
             (seen, number) = (flushes, 0);
         }
-        let step = client.apply((lane.draw)(&mut rng, number)).await.context(lane.name)?;
+        let write = (lane.draw)(&mut rng, number);
+        if shared.is_sharded && write.leaves_database_0() {
+            continue;
+        }
+        let step = client.apply(write).await.context(lane.name)?;
         shared.steps.lock().push(step);
         number += 1;
     }

@@ -28,7 +28,7 @@ const fn lane(name: &'static str, pause_ms: u64, draw: fn(&mut StdRng, u64) -> W
     Lane { name, pause: Duration::from_millis(pause_ms), draw }
 }
 
-pub(super) const LANES: &[Lane] = &[
+const LANES: &[Lane] = &[
     lane("teller1", 40, transfer),
     lane("teller2", 40, transfer),
     lane("teller3", 40, transfer),
@@ -41,6 +41,18 @@ pub(super) const LANES: &[Lane] = &[
     lane("databases", 700, databases),
     lane("admin", 700, admin),
 ];
+
+/// Gives the keys in a lane's `text` a hash tag. The tellers share theirs, since they share the accounts.
+pub(super) fn tagged(name: &str, text: &str) -> String {
+    let tag = name.trim_end_matches(char::is_numeric);
+    let mark = |text: &str, prefix| text.replace(&format!(" {prefix}:"), &format!(" {prefix}:{{{tag}}}"));
+    mark(&mark(text, name), "account")
+}
+
+/// Several shards have only database 0.
+pub(super) fn lanes(is_sharded: bool) -> impl Iterator<Item = &'static Lane> {
+    LANES.iter().filter(move |lane| !is_sharded || lane.name != "databases")
+}
 
 fn text(rng: &mut StdRng, bytes: usize) -> String {
     // Large values repeat a block of prime length, so that a shifted piece still differs.

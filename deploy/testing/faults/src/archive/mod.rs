@@ -48,6 +48,9 @@ pub(crate) struct Args {
     /// How often the series of faults is run
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=100))]
     rounds: u16,
+    /// Shards of the archived cluster, spread over its two frontends. The row `damage` always has one
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=8))]
+    shards: u16,
     /// Decides the writes, the order of faults and the moments [default: a new one each time]
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
@@ -125,7 +128,10 @@ impl Trial<'_> {
             Row::Gap => Some(("TERCET_ARCHIVE_BACKLOG_BYTES", "8MiB")),
             Row::Directory | Row::S3 => None,
         };
-        let mut source = self.store.cluster(&["--workers=4", "--frontends=2"], setting.as_slice()).await?;
+        let shards = format!("--shards={}", self.args.shards);
+        let mut flags = vec!["--workers=4", "--frontends=2"];
+        flags.extend(self.is_sharded().then_some(shards.as_str()));
+        let mut source = self.store.cluster(&flags, setting.as_slice()).await?;
         let record = Box::pin(self.record(&mut source)).await;
         source.cut_power().await?;
         std::fs::rename(source.dir().join("logs"), self.evidence().join("logs"))?;
@@ -149,6 +155,10 @@ impl Trial<'_> {
         second.start_again().await?;
         self.check_damage(&expected, &second).await?;
         self.check_resuming(&expected, &second).await
+    }
+
+    fn is_sharded(&self) -> bool {
+        self.args.shards > 1
     }
 
     fn evidence(&self) -> &Path {

@@ -7,6 +7,7 @@ use nix::sys::signal::Signal;
 use rand::RngExt;
 use rand::seq::SliceRandom;
 use serde_json::Value;
+use tercet_harness::layout::Layout;
 use tercet_harness::processes;
 use tercet_harness::up::Up;
 use tokio::time::sleep;
@@ -26,6 +27,7 @@ enum Event {
     KillActive,
     /// The frontend wakes up deposed, and may still upload.
     HangActive,
+    /// With several shards, a resharding and back.
     HandOver,
     AddWorker,
     KillWorker,
@@ -48,7 +50,11 @@ impl Trial<'_> {
         use Event::{AddWorker, FlushAll, HandOver, HangActive, KillActive, KillWorker, PowerCut};
         self.store.reaches(0).await?;
         let (begun, mut rng, mut events) = (now(), self.seed.rng("events"), Vec::new());
-        let mut clients = Clients::start(up.active_and_standby().await?.map(|it| it.address), &self.seed);
+        let mut clients = Clients::start(
+            up.active_and_standby().await?.map(|it| it.address),
+            self.is_sharded(),
+            &self.seed,
+        );
         self.with_lag("under steady load", async {
             sleep(STEADY).await;
             clients.progress().await
@@ -75,6 +81,10 @@ impl Trial<'_> {
         let steps = clients.finish().await?;
         let ended = now() + SHORT_LIFE_MS;
         self.store.reaches(ended).await?;
+        if self.is_sharded() {
+            // So that one frontend shows all keys.
+            self.reshard(up, 1).await?;
+        }
         Replay::new(&steps)?
             .check(&State::of(up.resp()).await?, ended)
             .await
@@ -84,9 +94,15 @@ impl Trial<'_> {
     }
 
     async fn cause(&self, event: Event, up: &mut Up, clients: &Clients) -> anyhow::Result<()> {
+        self.even_layout(up).await?;
         let [active, standby] = up.active_and_standby().await?;
         self.say(&format!("{event:?} at {}", now()));
         let taken_over = until("the standby takes over", async || {
+            if self.is_sharded() {
+                let slots = flat(&ask(&mut connect(standby.address).await?, "CLUSTER SLOTS").await?[0]);
+                ensure!(!slots.contains(&active.address.port().to_string()), "{slots:?}");
+                return Ok(());
+            }
             let reply =
                 ask(&mut connect(standby.address).await?, "SENTINEL GET-MASTER-ADDR-BY-NAME tercet").await?;
             ensure!(flat(&reply[0]).contains(&standby.address.port().to_string()), "{reply:?}");
@@ -106,6 +122,10 @@ impl Trial<'_> {
                 self.store.reaches(now()).await?;
                 processes::signal(pid.as_slice(), Signal::SIGCONT);
             }
+            Event::HandOver if self.is_sharded() => {
+                self.reshard(up, self.args.shards + 1).await?;
+                self.reshard(up, self.args.shards).await?;
+            }
             Event::HandOver => drop(up.tercet(&["failover"]).await?),
             Event::AddWorker => drop(up.tercet(&["node", "add"]).await?),
             Event::KillWorker => {
@@ -123,6 +143,22 @@ impl Trial<'_> {
         Ok(())
     }
 
+    /// Waits until both frontends have their shares, so that no shard is about to move.
+    async fn even_layout(&self, up: &Up) -> anyhow::Result<()> {
+        until("the shards are spread", async || {
+            let layout: Layout = serde_json::from_value(self.status(up).await?["frontends"].take())?;
+            ensure!(layout.is_even(self.args.shards.into(), 2), "{layout}");
+            Ok(())
+        })
+        .await
+    }
+
+    /// A resharding is refused while the archive is behind.
+    async fn reshard(&self, up: &Up, count: u16) -> anyhow::Result<()> {
+        until("the cluster reshards", async || up.tercet(&["shards", &count.to_string()]).await.map(drop))
+            .await
+    }
+
     /// Clients must not notice an outage, and operators must. The frontend that has the backlog is killed.
     async fn outages(&self, s3: &S3, up: &mut Up, clients: &mut Clients) -> anyhow::Result<()> {
         let kinds: &[_] = match self.row {
@@ -131,6 +167,7 @@ impl Trial<'_> {
             _ => &[],
         };
         for &health in kinds {
+            self.even_layout(up).await?;
             let since = now();
             s3.set(health);
             let problem = self.reported_problem(up).await?;

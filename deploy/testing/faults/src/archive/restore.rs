@@ -55,14 +55,18 @@ impl Trial<'_> {
         let (mut moments, mut rng) = (BTreeSet::new(), self.seed.rng("moments"));
         let is_covered =
             |moment: &u64| status.spans.iter().any(|span| (span.from_ms..=span.to_ms).contains(moment));
+        let flushes = record.steps.iter().filter(|step| step.lane.is_empty());
         while moments.len() < self.args.moments.into() {
             let moment = match record.events.choose(&mut rng).filter(|_| rng.random()) {
                 Some(event) => rng.random_range(event - 200..event + 500),
                 None => rng.random_range(record.begun..record.ended),
             };
-            moments.extend(Some(moment).filter(is_covered));
+            // Each shard is emptied at a moment of its own.
+            let is_amid_flush = flushes.clone().any(|flush| (flush.sent..=flush.answered).contains(&moment));
+            if is_covered(&moment) && !(self.is_sharded() && is_amid_flush) {
+                moments.insert(moment);
+            }
         }
-        let flushes = record.steps.iter().filter(|step| step.lane.is_empty());
         moments.extend(flushes.flat_map(|flush| [flush.sent - 1, flush.answered + 1]).filter(is_covered));
         moments.extend(status.spans.iter().flat_map(|span| [span.from_ms, span.to_ms]));
         let mut replay = Replay::new(&record.steps)?;

@@ -36,6 +36,9 @@ pub(crate) struct Args {
     /// Only these rows [default: all]
     #[arg(long, value_name = "ROW,…", value_delimiter = ',')]
     only: Vec<Row>,
+    /// Several shards are all served by one frontend, and the rows that need a standby are skipped
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=8))]
+    shards: u16,
     /// How long the clients of a burst keep sending
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
@@ -67,6 +70,10 @@ pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode
             println!("{name:<12} skipped: no cgroup can limit the disk here (it takes root): {error:#}");
             continue;
         }
+        if args.shards > 1 && row.needs_one_shard() {
+            println!("{name:<12} skipped: it needs one shard");
+            continue;
+        }
         let mut outcome = Outcome::default();
         let result = tokio::select! {
             result = Box::pin(try_row(row, args, binary, &mut outcome)) => result,
@@ -84,9 +91,12 @@ pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode
 }
 
 async fn try_row(row: Row, args: &Args, binary: &Binary, outcome: &mut Outcome) -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(binary, WORKERS, 1, true).await?;
+    let mut cluster = Cluster::start(binary, WORKERS, 1, args.shards == 1).await?;
     let result = async {
         cluster.wait_until_whole(TIMEOUT).await?;
+        if args.shards > 1 {
+            cluster.reshard(args.shards.into()).await?;
+        }
         let before = History::of(&cluster).await?;
         Trial { args, cluster: &mut cluster, outcome }.run(row).await?;
         let after = History::of(&cluster).await?;
@@ -110,7 +120,8 @@ struct History {
 
 impl History {
     async fn of(cluster: &Cluster) -> anyhow::Result<Self> {
-        cluster.active_and_standby().await?;
+        // Waits for a frontend that is starting.
+        cluster.resp().await?;
         let status: serde_json::Value = serde_json::from_str(&cluster.tercet(&["status", "--json"]).await?)?;
         let mut activations = 0;
         for part in cluster.frontend_parts().await? {

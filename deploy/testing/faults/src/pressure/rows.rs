@@ -70,6 +70,11 @@ pub(super) enum Row {
 }
 
 impl Row {
+    /// Several shards have no relay, and no script reaches the keys of all.
+    pub(super) fn needs_one_shard(self) -> bool {
+        matches!(self, Self::PauseKill | Self::Standby | Self::Kills | Self::Script)
+    }
+
     pub(super) fn name(self) -> String {
         self.to_possible_value().expect("no row is hidden").get_name().to_owned()
     }
@@ -83,7 +88,8 @@ pub(super) struct Trial<'a> {
 
 impl Trial<'_> {
     pub(super) async fn run(mut self, row: Row) -> anyhow::Result<()> {
-        let [active, standby] = self.cluster.active_and_standby().await?.map(|frontend| frontend.address);
+        let frontends = self.cluster.resp().await?;
+        let (active, standby) = (frontends[0], frontends[frontends.len() - 1]);
         let until = Until::Elapsed(Duration::from_secs(self.args.seconds));
         let sets = |clients, depth, size| Burst::new(clients, writes("SET", "new", depth, size), until);
         match row {
@@ -161,7 +167,8 @@ impl Trial<'_> {
             pipeline(&[set]),
             pipeline(&[&["GET", &value]]),
             pipeline(&[incr]),
-            pipeline(&[&["MULTI"], set, incr, &["EXEC"]]),
+            // With several shards, a transaction's keys must share a slot.
+            pipeline(&[&["MULTI"], if self.args.shards > 1 { incr } else { set }, incr, &["EXEC"]]),
             pipeline(&[set, &["GET", &value], incr]),
         ];
         let burst =
