@@ -98,6 +98,11 @@ pub(crate) trait Hooks {
         false
     }
 
+    /// The error to give if the command cannot be queued, but its transaction may have run at another frontend.
+    fn doubt(&self) -> Option<CommandError> {
+        None
+    }
+
     /// The id of the command that is about to run, if it needs a receipt.
     fn id(&self, _: &Session, _: &Entry) -> Option<CommandId> {
         None
@@ -218,7 +223,10 @@ impl Dispatcher {
                     self.session.sequence.id = id;
                     self.launch(entry, command.words, admitted, now);
                 }
-                Err(error) => self.reject(Some(entry), hooks, error),
+                Err(error) => {
+                    let doubt = hooks.doubt().filter(|_| self.session.queues(entry));
+                    self.reject(Some(entry), hooks, doubt.map_or(error, Failure::from))
+                }
             },
             Err(error) => {
                 let error = self.session.refuse(&command.words[0], error);

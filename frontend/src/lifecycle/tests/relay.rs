@@ -334,6 +334,30 @@ async fn commands_that_a_crash_has_left_unapplied_survive_further_changes() {
     }
 }
 
+/// MOVED, LOADING and OOM take the same way as the NOPERM here.
+#[tokio::test]
+async fn a_transaction_that_may_have_run_is_uncertain_even_if_the_successor_refuses_to_queue_it() {
+    for (keeps_receipts, queued, replies) in [
+        (false, "INCR n", &["-UNCERTAIN", "-UNCERTAIN"][..]),
+        (false, "GET n\r\nINCR n", &["QUEUED", "-UNCERTAIN", "-UNCERTAIN"]),
+        (false, "INCR n\r\nDECR n", &["-UNCERTAIN", "QUEUED", "-UNCERTAIN"]),
+        (true, "PUBLISH c m", &["-NOPERM", "-UNCERTAIN"]),
+    ] {
+        for place in [Here, There] {
+            let mut rig = Rig { keeps_receipts, ..Rig::new(Here).await };
+            rig.change(Planned(There)).await;
+            let mut client = rig.connect();
+            client.ok("ACL SETUSER default -incr -publish").await;
+            rig.stall(&mut client, &format!("GET r\r\nMULTI\r\n{queued}\r\nEXEC\r\n"), 1).await;
+            rig.change(Crash(place)).await;
+            for reply in ["nil", "OK"].iter().chain(replies) {
+                let answer = client.next_answer().await;
+                assert!(answer.starts_with(reply), "{queued}: {answer} instead of {reply}");
+            }
+        }
+    }
+}
+
 #[tokio::test]
 async fn effects_outside_a_transaction_are_never_repeated() {
     for (commands, replies) in [

@@ -61,6 +61,10 @@ impl<S> Hooks for Moving<S> {
         matches!(self.verdict, Some((_, Some(CommandOutcome::Passed))))
     }
 
+    fn doubt(&self) -> Option<CommandError> {
+        matches!(self.verdict, Some((_, None))).then(Verdict::uncertain)
+    }
+
     fn id(&self, session: &Session, entry: &Entry) -> Option<CommandId> {
         let relay = self.relay.as_ref()?;
         handover::command_id(relay.receipts.as_ref()?, relay.ledger.scanned, session, entry)

@@ -38,6 +38,10 @@ impl Verdict {
         }
     }
 
+    pub(in crate::resp) fn uncertain() -> CommandError {
+        CommandError::text(UNCERTAIN)
+    }
+
     /// The reply that the command gets instead of running. `command_outcome` comes from the receipts.
     pub(in crate::resp) fn reply(
         self,
@@ -53,6 +57,10 @@ impl Verdict {
             {
                 UNCERTAIN
             }
+            // Receipts tell of the missing commands only if the transaction writes.
+            _ if lacks_commands(session, entry) && (command_outcome.is_none() || !session.writes(entry)) => {
+                UNCERTAIN
+            }
             Some(CommandOutcome::Unapplied) => return None,
             Some(CommandOutcome::Passed) if session.writes(entry) => PASSED,
             _ if self == Self::Overtaken => OVERTAKEN,
@@ -60,6 +68,11 @@ impl Verdict {
         };
         Some(Err(CommandError::text(error)))
     }
+}
+
+/// Whether it is an EXEC after a refusal. The lost frontend may have accepted what was refused here.
+fn lacks_commands(session: &Session, entry: &Entry) -> bool {
+    entry.name == "exec" && session.multi.as_ref().is_none_or(|queue| queue.is_broken)
 }
 
 /// The command itself, or those that it runs if it is an EXEC.
