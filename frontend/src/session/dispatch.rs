@@ -292,7 +292,10 @@ impl Dispatcher {
         if hooks.is_passed() && session.queues(entry) && !entry.has(Flag::NoMulti) {
             return Ok(Decision::Queue);
         }
-        let admitted = session.poll_admit(cx, gateway, (entry, words), &mut command.confirmation);
+        let admitted = match hooks.is_passed() && entry.name == "multi" {
+            true => Poll::Ready(Ok(())),
+            false => session.poll_admit(cx, gateway, (entry, words), &mut command.confirmation),
+        };
         if let Poll::Ready(Err(Failure::Op(_))) = admitted {
             session.end_multi(entry);
         }

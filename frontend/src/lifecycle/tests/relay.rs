@@ -334,14 +334,15 @@ async fn commands_that_a_crash_has_left_unapplied_survive_further_changes() {
     }
 }
 
-/// MOVED, LOADING and OOM take the same way as the NOPERM here.
+/// MOVED, LOADING and OOM take the same way as the missing permission here.
 #[tokio::test]
 async fn a_transaction_that_may_have_run_is_uncertain_even_if_the_successor_refuses_to_queue_it() {
     for (keeps_receipts, queued, replies) in [
         (false, "INCR n", &["-UNCERTAIN", "-UNCERTAIN"][..]),
         (false, "GET n\r\nINCR n", &["QUEUED", "-UNCERTAIN", "-UNCERTAIN"]),
         (false, "INCR n\r\nDECR n", &["-UNCERTAIN", "QUEUED", "-UNCERTAIN"]),
-        (true, "PUBLISH c m", &["-NOPERM", "-UNCERTAIN"]),
+        (true, "PUBLISH c m", &["-UNCERTAIN", "-UNCERTAIN"]),
+        (true, "DECR n\r\nPUBLISH c m", &["QUEUED", "-UNCERTAIN", "-UNCERTAIN"]),
     ] {
         for place in [Here, There] {
             let mut rig = Rig { keeps_receipts, ..Rig::new(Here).await };

@@ -62,7 +62,7 @@ impl<S> Hooks for Moving<S> {
     }
 
     fn doubt(&self) -> Option<CommandError> {
-        matches!(self.verdict, Some((_, None))).then(Verdict::uncertain)
+        self.verdict.is_some().then(Verdict::uncertain)
     }
 
     fn id(&self, session: &Session, entry: &Entry) -> Option<CommandId> {

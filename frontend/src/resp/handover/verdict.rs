@@ -57,10 +57,7 @@ impl Verdict {
             {
                 UNCERTAIN
             }
-            // Receipts tell of the missing commands only if the transaction writes.
-            _ if lacks_commands(session, entry) && (command_outcome.is_none() || !session.writes(entry)) => {
-                UNCERTAIN
-            }
+            _ if lacks_commands(session, entry) => UNCERTAIN,
             Some(CommandOutcome::Unapplied) => return None,
             Some(CommandOutcome::Passed) if session.writes(entry) => PASSED,
             _ if self == Self::Overtaken => OVERTAKEN,
@@ -70,7 +67,8 @@ impl Verdict {
     }
 }
 
-/// Whether it is an EXEC after a refusal. The lost frontend may have accepted what was refused here.
+/// Whether it is an EXEC after a refusal. The lost frontend may have accepted what was refused here,
+/// and only the whole transaction would tell whether it leaves a receipt.
 fn lacks_commands(session: &Session, entry: &Entry) -> bool {
     entry.name == "exec" && session.multi.as_ref().is_none_or(|queue| queue.is_broken)
 }
