@@ -50,6 +50,8 @@ pub(crate) struct Run {
     pub(crate) histories: Histories,
     /// The commands that wait for a reply, by connection.
     pub(crate) open: Mutex<BTreeMap<u64, String>>,
+    /// When a client last got MOVED, by frontend and slot.
+    pub(crate) moved_at: Mutex<BTreeMap<(usize, u16), Duration>>,
     /// Cancelled when the last fault has ended.
     pub(crate) calm: CancellationToken,
     /// The first of each kind.
@@ -145,6 +147,7 @@ pub(crate) fn simulate(seed: u64, without_faults: bool) -> Outcome {
         calm: CancellationToken::new(),
         violations: Mutex::default(),
         actions,
+        moved_at: Mutex::default(),
         out_of_reach_until: Mutex::default(),
         events: Notify::new(),
         last_number: AtomicU64::new(0),

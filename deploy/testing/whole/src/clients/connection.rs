@@ -137,6 +137,11 @@ impl Connection {
         let Some(frame) = frame else { return Reply::Uncertain };
         if let Frame::Error(text) = &frame {
             note!("{self} > -{} (to {})", &**text, self.last_answered);
+            if let Some(slot) =
+                text.strip_prefix("MOVED ").and_then(|rest| rest.split(' ').next()?.parse().ok())
+            {
+                self.run.moved_at.lock().insert((self.frontend, slot), clock::now());
+            }
             return Reply::new(frame);
         }
         let reply = Reply::new(frame);

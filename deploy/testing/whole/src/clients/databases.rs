@@ -42,9 +42,10 @@ pub(super) async fn keep_flushing(run: Arc<Run>) {
                 () = run.dawdle(Duration::from_secs(2)) => {}
             }
             let known = known.filter(|(_, asked)| clock::now() < *asked + SLOTS_TRUSTED);
+            let known = known.map(|(slots, asked)| without_moved(&run, frontend, slots, asked));
             run.announce();
             let command = pick(&["FLUSHALL", "FLUSHALL", "FLUSHDB"]);
-            Some(flush(&run, &mut connection, command, known.map(|(slots, _)| slots)).await)
+            Some(flush(&run, &mut connection, command, known).await)
         };
         if with_patience(millis(2_500.0, 10_000.0), flush).await.flatten().is_none() {
             tokio::time::sleep(millis(50.0, 1_000.0)).await;
@@ -53,6 +54,15 @@ pub(super) async fn keep_flushing(run: Arc<Run>) {
 }
 
 type Slots = Vec<RangeInclusive<u16>>;
+
+/// Drops the ranges for which the frontend has answered MOVED since it named them.
+fn without_moved(run: &Run, frontend: usize, mut slots: Slots, named_at: Duration) -> Slots {
+    let moved_at = run.moved_at.lock();
+    slots.retain(|it| {
+        moved_at.range((frontend, *it.start())..=(frontend, *it.end())).all(|(_, at)| *at <= named_at)
+    });
+    slots
+}
 
 /// The slots that a flush at this frontend covers, by its reply to CLUSTER SLOTS.
 fn own_slots(frontend: usize, reply: &Reply) -> Option<Slots> {
