@@ -31,7 +31,6 @@ use comfy_table::{Table, presets};
 use tercet_harness::binary::Binary;
 use tercet_harness::exit;
 use tercet_harness::progress::Progress;
-use tokio::signal::unix::{SignalKind, signal};
 
 use self::cli::Args;
 use self::machine::Machine;
@@ -70,9 +69,7 @@ async fn measure(args: &Args) -> anyhow::Result<ExitCode> {
     let estimate: Duration = rows.iter().map(|row| row.estimate(&settings)).sum();
     let progress = Progress::new(estimate.as_secs());
     machine.lines().iter().for_each(|line| progress.say(line));
-    // Either signal must also stop the servers.
-    let mut interrupt = signal(SignalKind::interrupt()).context("watching for signals")?;
-    let mut terminate = signal(SignalKind::terminate()).context("watching for signals")?;
+    let mut interruption = exit::interruption()?;
     let mut bench = Bench {
         args,
         place: &place,
@@ -99,9 +96,7 @@ async fn measure(args: &Args) -> anyhow::Result<ExitCode> {
                 _ = tick.tick() => {
                     progress.at(begun.elapsed(), format!("{}, {} of {} rows", row.name, n + 1, rows.len()));
                 }
-                // Dropping the run ends what it started.
-                _ = interrupt.recv() => break None,
-                _ = terminate.recv() => break None,
+                () = &mut interruption => break None,
             }
         };
         drop(run);

@@ -53,7 +53,7 @@ fn main() -> anyhow::Result<ExitCode> {
 }
 
 async fn start_cluster(binary: PathBuf) -> anyhow::Result<Up> {
-    Up::start(&Binary::locate(Some(binary)).await?, &[], &std::env::temp_dir()).await
+    Up::start(&Binary::locate(Some(binary)).await?, &[], &[], &std::env::temp_dir()).await
 }
 
 fn run_cases(file: &Path, tercet: Option<SocketAddr>) -> anyhow::Result<ExitCode> {

@@ -32,9 +32,9 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::Parser;
 use comfy_table::{Table, presets};
+use futures_util::FutureExt;
 use tercet_harness::exit;
 use tercet_harness::progress::Progress;
-use tokio::signal::unix::{SignalKind, signal};
 
 use self::cli::{Args, Command};
 use self::cluster::binary::Binary;
@@ -53,11 +53,16 @@ async fn main() -> ExitCode {
 }
 
 async fn try_all(args: &Args) -> anyhow::Result<ExitCode> {
+    let mut interruption = exit::interruption()?;
     if let Some(command) = &args.command {
         let binary = Binary::locate(args.tercet.clone()).await?;
-        return match command {
-            Command::Pressure(wanted) => pressure::run(wanted, &binary).await,
-            Command::Archive(wanted) => archive::run(wanted, &binary).await,
+        let run = match command {
+            Command::Pressure(wanted) => pressure::run(wanted, &binary).boxed_local(),
+            Command::Archive(wanted) => archive::run(wanted, &binary).boxed_local(),
+        };
+        return tokio::select! {
+            code = run => code,
+            () = interruption => Ok(NOT_TRIED.into()),
         };
     }
     if args.list {
@@ -85,26 +90,19 @@ async fn try_all(args: &Args) -> anyhow::Result<ExitCode> {
         settings.seed,
         binary.path().display()
     ));
-    // Either signal must also stop the cluster.
-    let mut interrupt = signal(SignalKind::interrupt()).context("watching for signals")?;
-    let mut terminate = signal(SignalKind::terminate()).context("watching for signals")?;
     let (mut reports, mut whole) = (Vec::new(), true);
     for kind in kinds {
-        if !whole {
-            break;
-        }
         tokio::select! {
             report = run::run(kind, &settings, &binary, &progress) => {
                 report::summary(&report).iter().for_each(|line| progress.say(line));
                 reports.push(report);
             }
-            // Dropping the run ends its cluster.
-            _ = interrupt.recv() => whole = false,
-            _ = terminate.recv() => whole = false,
+            () = &mut interruption => {
+                progress.say("interrupted");
+                whole = false;
+                break;
+            }
         }
-    }
-    if !whole {
-        progress.say("interrupted");
     }
     progress.finish();
     show(&reports, settings.seed);

@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::cluster::binary::Binary;
 use crate::faults::{Kind, Needs};
 use crate::judge::{history_of, judge};
-use crate::load::{Hit, Load, Tally};
+use crate::load::{Load, Tally};
 use crate::replicas::{Comparison, Difference, rows_of, wait_until_equal};
 use crate::report::{Report, millis, write_stories};
 use crate::seed::Seed;
@@ -23,8 +23,8 @@ use crate::violation::{Class, Violation};
 const HEAL_DEADLINE: Duration = Duration::from_secs(150);
 /// Between two faults, milliseconds.
 const CALM: std::ops::Range<u64> = 1_000..4_000;
-/// However short the time, a fault of shards hits the leader and another frontend.
-const SHARD_ROUNDS_MIN: u64 = 2;
+/// However short the time, a fault of frontends hits two of them.
+const FRONTEND_ROUNDS_MIN: u64 = 2;
 /// The most differing keys to report individually.
 const DIFFERENCES_MAX: usize = 50;
 /// Violations whose rows are added to the evidence.
@@ -49,7 +49,7 @@ pub(crate) struct Settings {
 /// Runs one kind. Whatever goes wrong is in the report.
 pub(crate) async fn run(kind: &Kind, settings: &Settings, binary: &Binary, progress: &Progress) -> Report {
     let mut report = Report { fault: kind.name, does: kind.does, undone: kind.undone, ..Report::default() };
-    report.skipped = kind.obstacle(binary).await;
+    report.skipped = kind.obstacle().await;
     if report.skipped.is_some() {
         return report;
     }
@@ -86,14 +86,10 @@ async fn attempt(
             let mib = SMALL_DISK_MIB + SMALL_DISK_MIB_PER_SECOND * settings.each.as_secs();
             cluster.put_on_small_disks(mib).await.context("putting data on small disks")?;
         }
-        Needs::Standby { has_proxies: true } | Needs::Shards { has_proxies: true, .. } => {
+        Needs::Frontends { has_proxies: true, .. } => {
             cluster.put_in_network().await.context("opening proxies")?
         }
-        Needs::Nothing
-        | Needs::Standby { .. }
-        | Needs::Shards { .. }
-        | Needs::Command(_)
-        | Needs::Whole(_) => {}
+        Needs::Nothing | Needs::Frontends { .. } | Needs::NoOtherFault => {}
     }
     cluster.wait_until_whole(HEAL_DEADLINE).await?;
     let load = Load::start(cluster.resp().await?, cluster.shards, settings.clients, settings.rate, &seed);
@@ -119,19 +115,14 @@ async fn rounds(
     let mut rng = seed.rng("faults");
     let begun = Instant::now();
     let left = || settings.each.saturating_sub(begun.elapsed());
-    while !left().is_zero() || kind.aims_at_shards() && report.rounds < SHARD_ROUNDS_MIN {
+    while !left().is_zero() || kind.aims_at_frontends() && report.rounds < FRONTEND_ROUNDS_MIN {
         let (mut fault, hold) = kind.draw(&mut rng, cluster.workers());
         let calm = Duration::from_millis(rng.random_range(CALM));
         tokio::time::sleep(calm.min(left())).await;
-        if kind.aims_at_shards() {
+        if kind.aims_at_frontends() {
             let layout = cluster.even_layout().await?;
             load.wait_until_served().await?;
             load.begin_hit(fault.aim(&layout, report.rounds as usize).context("the fault has no target")?);
-        } else if kind.has_standby() {
-            load.begin_hit(Hit {
-                frontend: Some(cluster.active_and_standby().await?[0].address),
-                shards: 0..0,
-            });
         }
         // The last one is cut short, so that the time is bounded.
         let hold = hold.min(left());
@@ -195,7 +186,9 @@ async fn finish(
             .violations
             .push(Violation::new(Class::Failed, format!("{failed} transactions failed: {first}")));
     }
-    if let Some(failures) = finished.unexcused().filter(|_| kind.aims_at_shards() && kind.fails_commands) {
+    // Only clients of the shards that were hit may see an error.
+    let hits_shards = kind.aims_at_frontends() && cluster.shards > 1;
+    if let Some(failures) = finished.unexcused().filter(|_| hits_shards && kind.fails_commands) {
         report.violations.push(Violation::new(Class::Failed, failures));
     }
     let record = finished.read().await?;
@@ -204,8 +197,8 @@ async fn finish(
     (report.refused, report.uncertain) = (refused, uncertain);
     report.longest_stall_ms = millis(longest_stall);
     report.longest_healthy_stall_ms =
-        (kind.has_standby() || kind.aims_at_shards()).then(|| millis(record.tally.longest_healthy_stall));
-    report.longest_hit_stall_ms = kind.aims_at_shards().then(|| millis(record.tally.longest_hit_stall));
+        kind.aims_at_frontends().then(|| millis(record.tally.longest_healthy_stall));
+    report.longest_hit_stall_ms = hits_shards.then(|| millis(record.tally.longest_hit_stall));
     report.reshardings_ms = cluster.reshardings.iter().copied().map(millis).collect();
     report.reshardings_ms.sort_unstable();
     report.longest_command_ms = millis(longest_command);

@@ -73,10 +73,4 @@ impl Binary {
         }
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
-
-    /// Whether it knows a command; older versions do not know all.
-    pub async fn knows(&self, command: &[&str]) -> bool {
-        let args: Vec<&str> = command.iter().copied().chain(["--help"]).collect();
-        self.output(&args).await.is_ok_and(|output| output.status.success())
-    }
 }

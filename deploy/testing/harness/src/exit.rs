@@ -1,6 +1,21 @@
-//! Turns a program's result into its exit code.
+//! How a program ends.
 
 use std::process::ExitCode;
+
+use anyhow::Context;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Catches SIGINT and SIGTERM, and completes at the first. The caller then drops its servers, which ends them.
+pub fn interruption() -> anyhow::Result<impl Future<Output = ()> + Unpin> {
+    let mut interrupt = signal(SignalKind::interrupt()).context("watching for signals")?;
+    let mut terminate = signal(SignalKind::terminate()).context("watching for signals")?;
+    Ok(Box::pin(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    }))
+}
 
 /// Returns the outcome's exit code, or prints its error to standard error and returns `failed`.
 pub fn code(program: &str, failed: u8, outcome: anyhow::Result<ExitCode>) -> ExitCode {

@@ -19,7 +19,7 @@ pub struct Frontend {
     /// Where Redis clients connect.
     pub address: SocketAddr,
     pub incarnation: String,
-    pub(crate) ready: bool,
+    ready: bool,
     active: bool,
     /// Empty unless the cluster has several.
     #[serde(default)]

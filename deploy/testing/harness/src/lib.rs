@@ -4,6 +4,7 @@
 
 pub mod binary;
 pub mod cgroup;
+pub mod client;
 pub mod exit;
 pub mod guest;
 pub mod http;
@@ -14,5 +15,8 @@ pub mod processes;
 pub mod progress;
 pub mod redis;
 pub mod resp;
+pub mod sql;
+pub mod status;
 pub mod tools;
 pub mod up;
+pub mod wait;

@@ -1,10 +1,12 @@
-//! RESP2 and RESP3 as a client sees them, without I/O.
+//! RESP2 and RESP3 as a client sees them.
 
+use std::net::SocketAddr;
 use std::{fmt, io};
 
 use bytes::{Buf, BytesMut};
 use redis_protocol::resp3::decode::complete::decode_range;
 use redis_protocol::resp3::types::RangeFrame;
+use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// A reply as it came. Tests write expected replies in the notation of `Display`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,16 +90,61 @@ impl fmt::Display for Reply {
     }
 }
 
+/// The error that sends a client to another frontend.
+#[derive(Clone, Copy, Debug)]
+pub struct Moved {
+    pub slot: u16,
+    pub to: SocketAddr,
+}
+
+impl Moved {
+    pub fn parse(error: &str) -> Option<Self> {
+        let (slot, to) = error.strip_prefix("MOVED ")?.split_once(' ')?;
+        Some(Self { slot: slot.parse().ok()?, to: to.parse().ok()? })
+    }
+}
+
 /// A command as clients send it.
 pub fn encode<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
-    let mut out = format!("*{}\r\n", args.len()).into_bytes();
-    for arg in args {
-        let arg = arg.as_ref();
-        out.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
-        out.extend_from_slice(arg);
-        out.extend_from_slice(b"\r\n");
-    }
+    let mut out = Vec::new();
+    append(&mut out, args);
     out
+}
+
+/// Appends a command.
+pub fn append<A: AsRef<[u8]>>(out: &mut Vec<u8>, args: &[A]) {
+    header(out, b'*', args.len());
+    args.iter().for_each(|arg| bulk(out, arg.as_ref()));
+}
+
+#[inline]
+pub fn bulk(out: &mut Vec<u8>, part: &[u8]) {
+    header(out, b'$', part.len());
+    out.extend_from_slice(part);
+    out.extend_from_slice(b"\r\n");
+}
+
+#[inline]
+pub fn header(out: &mut Vec<u8>, kind: u8, count: usize) {
+    out.push(kind);
+    decimal(out, count as u64);
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Appends a number without going through the formatter.
+#[inline]
+pub fn decimal(out: &mut Vec<u8>, mut number: u64) {
+    let mut digits = [0; 20];
+    let mut at = digits.len();
+    loop {
+        at -= 1;
+        digits[at] = b'0' + (number % 10) as u8;
+        number /= 10;
+        if number == 0 {
+            break;
+        }
+    }
+    out.extend_from_slice(&digits[at..]);
 }
 
 /// Quotes the bytes, leaving out the middle if they are long.
@@ -130,6 +177,21 @@ impl Decoder {
     /// Whether all input has been returned as replies.
     pub fn is_empty(&self) -> bool {
         self.input.is_empty() && self.open.is_empty()
+    }
+
+    /// The next reply, or `None` if the connection is closed or reset first. Fails if the bytes are not RESP.
+    /// Cancel-safe.
+    pub async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Reply>> {
+        const READ_BYTES: usize = 16 << 10;
+        loop {
+            if let Some(reply) = self.decode()? {
+                return Ok(Some(reply));
+            }
+            self.input.reserve(READ_BYTES);
+            if let Ok(0) | Err(_) = stream.read_buf(&mut self.input).await {
+                return Ok(None);
+            }
+        }
     }
 
     /// The next reply, or `None` if more input is needed.

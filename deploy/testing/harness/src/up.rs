@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus};
+use std::process::{Command, ExitStatus, Output};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
@@ -14,17 +14,18 @@ use serde::Deserialize;
 use tokio::sync::mpsc;
 
 use crate::binary::Binary;
-pub use crate::layout::Frontend;
+use crate::layout::{Frontend, Layout};
 use crate::ports::free_ports_in_a_row;
 use crate::processes::{self, KillOnDrop};
+use crate::status::Status;
+use crate::wait::until;
 
 const START_DEADLINE: Duration = Duration::from_secs(120);
+const SHARE_DEADLINE: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(20);
 const STATUS_POLL: Duration = Duration::from_millis(200);
 /// Long enough for each PostgreSQL to write its final checkpoint.
 const STOP_DEADLINE: Duration = Duration::from_secs(60);
-
-pub const FREE_PORTS: [&str; 2] = ["--resp=127.0.0.1:0", "--rest=127.0.0.1:0"];
 
 /// A part, as `tercet node list --json` shows it.
 #[derive(Clone, Debug, Deserialize)]
@@ -41,7 +42,7 @@ pub struct Part {
 
 #[derive(Debug)]
 pub struct Up {
-    binary: Binary,
+    pub binary: Binary,
     child: KillOnDrop,
     ready: Ready,
     /// Variables for [`Self::start_again`].
@@ -66,41 +67,22 @@ pub fn directory(within: &Path) -> anyhow::Result<tempfile::TempDir> {
 }
 
 impl Up {
-    /// Starts a cluster on free ports, in a new directory under `within`.
-    pub async fn start(binary: &Binary, flags: &[&str], within: &Path) -> anyhow::Result<Self> {
-        Self::start_with_env(binary, flags, &[], within).await
-    }
-
-    /// The same, with settings for the parts.
-    pub async fn start_with_env(
+    /// Starts a cluster on free ports, in a new directory under `within`. `env` has settings for the parts.
+    pub async fn start(
         binary: &Binary,
         flags: &[&str],
         env: &[(&str, &str)],
         within: &Path,
     ) -> anyhow::Result<Self> {
-        let dir = directory(within)?;
-        let mut command = command(binary, &[&FREE_PORTS, flags].concat(), dir.path());
+        // Further frontends take the ports after the first one's.
+        let frontends: u16 =
+            flags.iter().find_map(|flag| flag.strip_prefix("--frontends=")).map_or(Ok(1), str::parse)?;
+        let (dir, first) = (directory(within)?, free_ports_in_a_row(2 * frontends)?);
+        let mut command = command(binary, flags, [first, first + frontends], dir.path());
         command.envs(env.iter().copied());
         let mut up = Self::of_command(binary, command).await?;
         up.own_dir = Some(dir);
         up.env = env.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-        Ok(up)
-    }
-
-    /// Like [`Self::start`], with so many frontends. They get the ports that
-    /// [`Self::start_again_with`] gives them.
-    pub async fn start_frontends(
-        binary: &Binary,
-        count: u16,
-        flags: &[&str],
-        within: &Path,
-    ) -> anyhow::Result<Self> {
-        let (dir, first) = (directory(within)?, free_ports_in_a_row(2 * count)?);
-        let mut command = command(binary, flags, dir.path());
-        command.arg(format!("--frontends={count}"));
-        command.args([format!("--resp=127.0.0.1:{first}"), format!("--rest=127.0.0.1:{}", first + count)]);
-        let mut up = Self::of_command(binary, command).await?;
-        up.own_dir = Some(dir);
         Ok(up)
     }
 
@@ -125,15 +107,9 @@ impl Up {
     }
 
     /// Starts it again after [`Self::cut_power`], over what data there is, at the same addresses.
-    pub async fn start_again(&mut self) -> anyhow::Result<()> {
-        self.start_again_with(&[]).await
-    }
-
-    /// The same with more flags. Further frontends get the ports after the first one's.
-    pub async fn start_again_with(&mut self, flags: &[&str]) -> anyhow::Result<()> {
-        let addresses = [format!("--resp={}", self.resp()), format!("--rest={}", self.rest())];
-        let args = addresses.each_ref().map(String::as_str);
-        let mut command = command(&self.binary, &[&args, flags].concat(), self.dir());
+    pub async fn start_again(&mut self, frontends: usize) -> anyhow::Result<()> {
+        let ports = [self.resp().port(), self.rest().port()];
+        let mut command = command(&self.binary, &[&format!("--frontends={frontends}")], ports, self.dir());
         command.envs(self.env.iter().cloned());
         (self.child, self.ready) = launch(command).await?;
         Ok(())
@@ -156,11 +132,28 @@ impl Up {
         self.child.0.id().cast_signed()
     }
 
-    /// Runs `tercet` with these arguments against this cluster.
+    /// Runs `tercet` with these arguments against this cluster, and fails unless it succeeds.
     pub async fn tercet(&self, args: &[&str]) -> anyhow::Result<String> {
-        let dir = self.dir().display().to_string();
-        let args: Vec<&str> = args.iter().copied().chain(["--data-dir", &dir]).collect();
-        self.binary.call(&args).await
+        self.binary.call(&[args, &["--data-dir", &self.dir().to_string_lossy()]].concat()).await
+    }
+
+    /// The same, whatever its exit status.
+    pub async fn output(&self, args: &[&str]) -> anyhow::Result<Output> {
+        self.binary.output(&[args, &["--data-dir", &self.dir().to_string_lossy()]].concat()).await
+    }
+
+    /// Runs `tercet node ACTION ID`.
+    pub async fn node(&self, action: &str, id: &str) -> anyhow::Result<()> {
+        self.tercet(&["node", action, id]).await.map(drop)
+    }
+
+    pub async fn status(&self) -> anyhow::Result<Status> {
+        let output = self.output(&["status", "--json"]).await?;
+        serde_json::from_slice(&output.stdout).with_context(|| format!("tercet status: {output:?}"))
+    }
+
+    pub async fn part(&self, id: &str) -> anyhow::Result<Part> {
+        self.parts().await?.into_iter().find(|part| part.id == id).with_context(|| format!("no part {id}"))
     }
 
     pub async fn parts(&self) -> anyhow::Result<Vec<Part>> {
@@ -168,24 +161,21 @@ impl Up {
         serde_json::from_str(&text).context("reading tercet node list --json")
     }
 
-    /// Waits until the cluster has an active frontend and a standby, and returns them in this
-    /// order.
+    /// Waits until so many frontends are ready, and each has its share of so many shards. One that
+    /// keeps failing gets none for about a minute.
+    pub async fn even_layout(&self, shards: usize, frontends: usize) -> anyhow::Result<Layout> {
+        until(SHARE_DEADLINE, STATUS_POLL, async || {
+            let layout = self.status().await?.frontends;
+            ensure!(layout.is_even(shards, frontends), "not every frontend has its share: {layout}");
+            Ok(layout)
+        })
+        .await
+    }
+
+    /// Waits until a cluster of one shard has an active frontend and a standby, and returns them in this order.
     pub async fn active_and_standby(&self) -> anyhow::Result<[Frontend; 2]> {
-        let look = async || {
-            let status = self.tercet(&["status", "--json"]).await.ok()?;
-            let mut status: serde_json::Value = serde_json::from_str(&status).ok()?;
-            let both: [Frontend; 2] = serde_json::from_value(status["frontends"].take()).ok()?;
-            both.iter().all(|frontend| frontend.ready).then_some(both)
-        };
-        let found = async {
-            loop {
-                match look().await {
-                    Some(both) => return both,
-                    None => tokio::time::sleep(STATUS_POLL).await,
-                }
-            }
-        };
-        tokio::time::timeout(START_DEADLINE, found).await.context("no standby gets ready")
+        let Layout(both) = self.even_layout(1, 2).await?;
+        Ok([both[0].clone(), both[1].clone()])
     }
 
     /// Signals `tercet up` unless it has ended, and blocks until it has.
@@ -224,8 +214,9 @@ impl Drop for Up {
     }
 }
 
-fn command(binary: &Binary, args: &[&str], dir: &Path) -> Command {
+fn command(binary: &Binary, args: &[&str], [resp, rest]: [u16; 2], dir: &Path) -> Command {
     let mut command = binary.command(&["up"]).into_std();
+    command.args([format!("--resp=127.0.0.1:{resp}"), format!("--rest=127.0.0.1:{rest}")]);
     // Ctrl-C is for us to handle.
     command.args(args).arg("--data-dir").arg(dir).process_group(0);
     command

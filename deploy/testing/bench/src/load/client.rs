@@ -3,24 +3,21 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, bail};
 use bytes::{Buf, BytesMut};
+use tercet_harness::client::socket;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use super::wire::{Reply, Scan};
 use super::{OVER, Sections, Shared};
 
-pub(super) const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 pub(super) const READ_BYTES: usize = 16 << 10;
 
 /// Runs until there is nothing more to send and every reply has arrived.
 pub(super) async fn run(shared: Arc<Shared>) -> anyhow::Result<Sections> {
-    let connecting = tokio::time::timeout(CONNECT_DEADLINE, TcpStream::connect(shared.at)).await;
-    let mut stream = connecting.context("connecting took too long")?.context("connecting")?;
-    stream.set_nodelay(true)?;
+    let mut stream = socket(shared.at).await?;
     let mut rng = rand::make_rng();
     let (mut out, mut key) = (Vec::new(), Vec::new());
     let mut input = BytesMut::with_capacity(READ_BYTES);

@@ -2,8 +2,9 @@
 
 use memchr::memmem;
 use serde::Serialize;
+use tercet_harness::resp::decimal;
 
-use super::wire::{Malformed, Reply, Scan, decimal};
+use super::wire::{Malformed, Reply, Scan};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]

@@ -223,10 +223,7 @@ pub(crate) async fn watch<T>(
 
 /// A connection that waits for replies however long they take.
 pub(crate) async fn connect(at: SocketAddr) -> anyhow::Result<redis::aio::MultiplexedConnection> {
-    let config = redis::AsyncConnectionConfig::new().set_response_timeout(None).set_connection_timeout(None);
-    Ok(redis::Client::open(format!("redis://{at}"))?
-        .get_multiplexed_async_connection_with_config(&config)
-        .await?)
+    Ok(tercet_harness::client::library(at, None).await?)
 }
 
 /// Runs `action` while another client sends small commands for a key of its own, and returns what

@@ -21,11 +21,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use bytes::{Buf, BytesMut};
 use serde::Serialize;
+use tercet_harness::client::socket;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use super::client::{CONNECT_DEADLINE, READ_BYTES};
+use super::client::READ_BYTES;
 use super::wire::{Reply, Scan, scan};
 use super::work::{Source, Work};
 use super::{DRAIN_DEADLINE, Seen};
@@ -129,10 +130,7 @@ pub(crate) async fn measure(at: SocketAddr, work: Work, offer: Offer) -> anyhow:
 async fn run(at: SocketAddr, work: Work, offer: Offer) -> anyhow::Result<Outcome> {
     let (mut readers, mut writers) = (Vec::new(), Vec::new());
     for _ in 0..work.clients {
-        let connecting = tokio::time::timeout(CONNECT_DEADLINE, TcpStream::connect(at)).await;
-        let stream = connecting.context("connecting took too long")??;
-        stream.set_nodelay(true)?;
-        let stream = stream.into_std()?;
+        let stream = socket(at).await?.into_std()?;
         // Both halves are non-blocking.
         writers.push(stream.try_clone()?);
         readers.push(TcpStream::from_std(stream)?);

@@ -24,12 +24,11 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use anyhow::{Context, bail, ensure};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngExt};
-use tercet_harness::resp::{Decoder, Reply};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tercet_harness::client::socket;
+use tercet_harness::resp::{Decoder, Reply, append, bulk, decimal, header};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-use super::client::READ_BYTES;
-use super::wire::{bulk, decimal, encode, header};
 use super::work::{Source, Work};
 use super::{OVER, Sections, Shared};
 
@@ -154,12 +153,10 @@ struct Connection {
 impl Connection {
     /// Connects, loads the template's scripts and parses it.
     async fn open(at: SocketAddr, work: Work) -> anyhow::Result<(Self, Vec<Vec<Command>>)> {
-        let stream = TcpStream::connect(at).await.context("connecting")?;
-        stream.set_nodelay(true)?;
-        let mut connection = Self { stream, decoder: Decoder::default(), out: Vec::new() };
+        let mut connection = Self { stream: socket(at).await?, decoder: Decoder::default(), out: Vec::new() };
         let mut pieces: Vec<String> = work.command.name().split('"').map(str::to_owned).collect();
         for script in pieces.iter_mut().skip(1).step_by(2) {
-            encode(&mut connection.out, &[b"SCRIPT", b"LOAD", script.as_bytes()]);
+            append(&mut connection.out, &["SCRIPT", "LOAD", script]);
             *script = connection.exchange(1, false).await?.map_err(anyhow::Error::msg)?.expect_text();
         }
         Ok((connection, parse(&pieces.concat(), work)))
@@ -169,29 +166,22 @@ impl Connection {
     /// other than that of WAITAOF.
     async fn exchange(
         &mut self,
-        mut count: usize,
+        count: usize,
         ends_with_wait: bool,
     ) -> anyhow::Result<Result<Reply, String>> {
         let (mut reader, mut writer) = self.stream.split();
         let receive = async {
             let mut outcome = Ok(Reply::Null);
-            while count > 0 {
-                if let Some(reply) = self.decoder.decode()? {
-                    count -= 1;
-                    match error_in(&reply) {
-                        Some(error) => outcome = outcome.and(Err(error.clone())),
-                        None if count == 0 && ends_with_wait => {}
-                        None => outcome = outcome.and(Ok(reply)),
-                    }
-                } else {
-                    self.decoder.input.reserve(READ_BYTES);
-                    ensure!(
-                        reader.read_buf(&mut self.decoder.input).await? > 0,
-                        "the server closed the connection"
-                    );
+            for nth in 1..=count {
+                let reply =
+                    self.decoder.read(&mut reader).await?.context("the server closed the connection")?;
+                match error_in(&reply) {
+                    Some(error) => outcome = outcome.and(Err(error.clone())),
+                    None if nth == count && ends_with_wait => {}
+                    None => outcome = outcome.and(Ok(reply)),
                 }
             }
-            Ok(outcome)
+            anyhow::Ok(outcome)
         };
         let ((), outcome) = tokio::try_join!(async { Ok(writer.write_all(&self.out).await?) }, receive)?;
         self.out.clear();

@@ -1,5 +1,4 @@
-//! The part of RESP that the generators speak: commands as arrays of bulk strings, and the replies
-//! to SET, GET and INCR.
+//! The replies to the generators' SET, GET and INCR.
 //!
 //! A reply's value is skipped, never copied: the generators must cost less than what they measure.
 
@@ -36,39 +35,6 @@ impl std::fmt::Display for Malformed {
 }
 
 impl std::error::Error for Malformed {}
-
-/// Appends a command.
-pub(crate) fn encode(out: &mut Vec<u8>, parts: &[&[u8]]) {
-    header(out, b'*', parts.len());
-    parts.iter().for_each(|part| bulk(out, part));
-}
-
-pub(super) fn bulk(out: &mut Vec<u8>, part: &[u8]) {
-    header(out, b'$', part.len());
-    out.extend_from_slice(part);
-    out.extend_from_slice(b"\r\n");
-}
-
-pub(super) fn header(out: &mut Vec<u8>, kind: u8, count: usize) {
-    out.push(kind);
-    decimal(out, count as u64);
-    out.extend_from_slice(b"\r\n");
-}
-
-/// Appends a number without going through the formatter.
-pub(crate) fn decimal(out: &mut Vec<u8>, mut number: u64) {
-    let mut digits = [0; 20];
-    let mut at = digits.len();
-    loop {
-        at -= 1;
-        digits[at] = b'0' + (number % 10) as u8;
-        number /= 10;
-        if number == 0 {
-            break;
-        }
-    }
-    out.extend_from_slice(&digits[at..]);
-}
 
 /// The first reply in `bytes`.
 pub(crate) fn scan(bytes: &[u8]) -> Result<Scan<'_>, Malformed> {

@@ -6,9 +6,10 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
 use serde::Serialize;
+use tercet_harness::resp::{append, decimal};
 
 use super::http::Request;
-use super::wire::{Malformed, Scan, decimal, encode, scan};
+use super::wire::{Malformed, Scan, scan};
 
 /// The default number of keys. Fewer are used if their values would exceed [`DATA_BYTES_MAX`].
 pub(crate) const KEYS: u64 = 100_000;
@@ -164,9 +165,9 @@ impl Source {
         match command {
             Command::Template(_) => unreachable!("templates have their own client"),
             Command::Rest(request) => request.encode(out, key, self.value(rng)),
-            Command::Get => encode(out, &[b"GET", key]),
-            Command::Incr => encode(out, &[b"INCR", HOT_KEY.as_bytes()]),
-            Command::Set | Command::Mixed => encode(out, &[b"SET", key, self.value(rng)]),
+            Command::Get => append::<&[u8]>(out, &[b"GET", key]),
+            Command::Incr => append::<&[u8]>(out, &[b"INCR", HOT_KEY.as_bytes()]),
+            Command::Set | Command::Mixed => append::<&[u8]>(out, &[b"SET", key, self.value(rng)]),
         }
         true
     }

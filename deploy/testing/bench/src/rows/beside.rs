@@ -25,7 +25,6 @@ impl Bench<'_> {
         let (mut moved, mut frontend, mut worker) = (Vec::new(), Vec::new(), Vec::new());
         for n in 1..=self.settings.rounds {
             let mut tercet = Tercet::start(self.place, WORKERS).await?;
-            tercet.check_durable().await?;
             load::fill(tercet.resp(), work).await?;
             let pids = tercet.pids().await?;
             let mut load = Load::start(tercet.resp(), work)?;

@@ -104,7 +104,6 @@ impl Bench<'_> {
     pub(super) async fn cases(&self, cases: &[Case], report: &mut Report) -> anyhow::Result<()> {
         report.wide = true;
         let mut tercet = Tercet::start_with(self.place, WORKERS, &["--frontends=2"], &[]).await?;
-        tercet.check_durable().await?;
         for case in cases.iter().filter(|case| self.args.wants(case.name)) {
             self.progress.say(&format!("{}: {}", case.name, case.work.command.name()));
             let known = report.figures.len();

@@ -6,20 +6,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use tercet_harness::client::socket;
+use tercet_harness::resp::encode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::memory::{IDLE, SETTLE, connections};
+use super::memory::SETTLE;
 use super::{Bench, KIB, Report};
 use crate::figure::{Figure, Target};
-use crate::load::wire::encode;
 use crate::load::work::VALUE_BYTES;
 use crate::machine::allow_files;
 use crate::sample::Span;
 use crate::systems::{Kind, System};
 
+/// The frontend's default client limit.
+const IDLE: usize = 10_000;
 const SUBSCRIBERS: u32 = 1_000;
 const SUBSCRIBED: &[u8] = b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n";
 /// For one batch of messages to reach all subscribers.
@@ -82,11 +85,7 @@ async fn kib_per_connection(system: &System) -> anyhow::Result<f64> {
 }
 
 async fn deliveries_per_second(at: SocketAddr, batch: usize, span: Span) -> anyhow::Result<f64> {
-    let batch_of = |kind: &[u8]| {
-        let mut one = Vec::new();
-        encode(&mut one, &[kind, b"news", &[b'x'; VALUE_BYTES]]);
-        one.repeat(batch)
-    };
+    let batch_of = |kind: &[u8]| encode(&[kind, b"news", &[b'x'; VALUE_BYTES]]).repeat(batch);
     let (received, mut subscribers) = (Arc::new(Semaphore::new(0)), JoinSet::new());
     for mut stream in connections(at, SUBSCRIBERS as usize).await? {
         stream.write_all(b"SUBSCRIBE news\r\n").await?;
@@ -99,8 +98,7 @@ async fn deliveries_per_second(at: SocketAddr, batch: usize, span: Span) -> anyh
             received.close();
         });
     }
-    let mut publisher = TcpStream::connect(at).await?;
-    publisher.set_nodelay(true)?;
+    let mut publisher = socket(at).await?;
     let (commands, replies) = (batch_of(b"PUBLISH"), format!(":{SUBSCRIBERS}\r\n").repeat(batch));
     let mut publish_for = async |duration| {
         let (began, mut published) = (Instant::now(), 0);
@@ -117,7 +115,20 @@ async fn deliveries_per_second(at: SocketAddr, batch: usize, span: Span) -> anyh
     publish_for(span.lasting).await
 }
 
-async fn expect(stream: &mut TcpStream, expected: &[u8]) -> anyhow::Result<()> {
+/// Each of them has been served once.
+async fn connections(at: SocketAddr, number: usize) -> anyhow::Result<Vec<TcpStream>> {
+    let mut all = Vec::with_capacity(number);
+    for n in 1..=number {
+        let mut stream = socket(at).await?;
+        stream.write_all(b"PING\r\n").await?;
+        expect(&mut stream, b"+PONG\r\n").await.with_context(|| format!("connection {n} of {number}"))?;
+        all.push(stream);
+    }
+    Ok(all)
+}
+
+/// The next bytes must be these.
+pub(super) async fn expect(stream: &mut TcpStream, expected: &[u8]) -> anyhow::Result<()> {
     let mut got = vec![0; expected.len()];
     stream.read_exact(&mut got).await?;
     ensure!(got == expected, "the server sent {}", got.escape_ascii());

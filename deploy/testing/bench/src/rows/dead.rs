@@ -19,14 +19,13 @@ impl Bench<'_> {
             // Use a fresh cluster, because a worker that dies repeatedly waits longer each time to
             // rejoin.
             let mut tercet = Tercet::start(self.place, WORKERS).await?;
-            tercet.check_durable().await?;
             load::fill(tercet.resp(), work).await?;
             let mut load = Load::start(tercet.resp(), work)?;
             tokio::time::sleep(self.settings.span.warm_up).await;
             load.section();
             tokio::time::sleep(self.settings.span.lasting).await;
             load.section();
-            tercet.tercet(&["node", "kill", "w4"]).await?;
+            tercet.up.node("kill", "w4").await?;
             tokio::time::sleep(self.settings.span.lasting).await;
             let samples = load.finish().await?;
             ensure!(samples.len() == 2, "two sections were begun");

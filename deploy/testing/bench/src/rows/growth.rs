@@ -91,7 +91,6 @@ impl Bench<'_> {
         let mut clusters = Vec::new();
         for point in points.iter().take(axis.clusters(&self.settings)) {
             let tercet = Tercet::start(self.place, point.workers).await?;
-            tercet.check_durable().await?;
             clusters.push(tercet);
         }
         // The same cluster for all points, or the one of each.

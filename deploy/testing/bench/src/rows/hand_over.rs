@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
+use super::connections::expect;
 use super::{Bench, Report};
 use crate::figure::Target;
 use crate::load::work::{Command, VALUE_BYTES, Work};
@@ -39,16 +39,19 @@ impl Bench<'_> {
 /// Alternates the two measurements of [`HAND_OVER`], so that both directly follow a write.
 async fn hand_over(at: SocketAddr, lasting: Duration) -> anyhow::Result<[Sample; 2]> {
     let (mut waiter, mut writer) = (TcpStream::connect(at).await?, TcpStream::connect(at).await?);
+    let arrival = async |stream: &mut TcpStream, reply: &[u8]| {
+        tokio::time::timeout(REPLY_DEADLINE, expect(stream, reply)).await?.map(|()| Instant::now())
+    };
     let [mut pops, mut sets] = [sample::histogram(), sample::histogram()];
     let began = Instant::now();
     while began.elapsed() < lasting {
         waiter.write_all(b"BLPOP jobs 0\r\n").await?;
         tokio::time::sleep(SETTLE).await;
         writer.write_all(b"LPUSH jobs x\r\n").await?;
-        let pushed = expect(&mut writer, b":1\r\n").await?;
-        let popped = expect(&mut waiter, b"*2\r\n$4\r\njobs\r\n$1\r\nx\r\n").await?;
+        let pushed = arrival(&mut writer, b":1\r\n").await?;
+        let popped = arrival(&mut waiter, b"*2\r\n$4\r\njobs\r\n$1\r\nx\r\n").await?;
         writer.write_all(b"SET job x\r\n").await?;
-        sample::record(&mut sets, expect(&mut writer, b"+OK\r\n").await? - popped);
+        sample::record(&mut sets, arrival(&mut writer, b"+OK\r\n").await? - popped);
         sample::record(&mut pops, popped - pushed);
     }
     let seconds = began.elapsed().as_secs_f64();
@@ -58,12 +61,4 @@ async fn hand_over(at: SocketAddr, lasting: Duration) -> anyhow::Result<[Sample;
         latency: Some(Latency::of(&seen)),
         ..Sample::default()
     }))
-}
-
-/// Returns when the reply arrived.
-async fn expect(stream: &mut TcpStream, reply: &[u8]) -> anyhow::Result<Instant> {
-    let mut got = vec![0; reply.len()];
-    tokio::time::timeout(REPLY_DEADLINE, stream.read_exact(&mut got)).await??;
-    ensure!(got == reply, "unexpected reply: {}", got.escape_ascii());
-    Ok(Instant::now())
 }

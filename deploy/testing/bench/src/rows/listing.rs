@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use redis::aio::MultiplexedConnection;
-use redis::{Cmd, cmd};
+use redis::cmd;
 
 use super::{Bench, CLIENTS, Report, WORKERS};
 use crate::figure::{Figure, Target};
@@ -44,7 +44,6 @@ impl Bench<'_> {
         report: &mut Report,
     ) -> anyhow::Result<()> {
         let mut tercet = Tercet::start(self.place, WORKERS).await?;
-        tercet.check_durable().await?;
         let mut keys = self.settings.keys;
         if listing != Listing::Flush {
             self.progress.say(&format!("{}: storing {keys} keys", report.row));
@@ -66,10 +65,7 @@ impl Bench<'_> {
                         Ok(usize::from(found.is_some()))
                     };
                     report.sample("GET", sample(&mut client, span, get).await?);
-                    let mut scan = Scan::new(None);
-                    let mut sample = Sample::default();
-                    scan.run(&mut client, span, &mut sample).await?;
-                    report.sample("keys of SCAN", sample);
+                    report.sample("keys of SCAN", scans(&mut client, span, &[]).await?);
                 }
                 Listing::Whole | Listing::Deleted => {
                     let list = async |client: &mut MultiplexedConnection, _| {
@@ -78,9 +74,10 @@ impl Bench<'_> {
                         Ok(found.len())
                     };
                     report.sample("keys of KEYS", sample(&mut client, span, list).await?);
-                    let mut sample = Sample::default();
-                    Scan::new(Some(1_000)).run(&mut client, span, &mut sample).await?;
-                    report.sample("keys of SCAN COUNT 1000", sample);
+                    report.sample(
+                        "keys of SCAN COUNT 1000",
+                        scans(&mut client, span, &["COUNT", "1000"]).await?,
+                    );
                 }
                 Listing::Flush => {
                     let set = async |client: &mut MultiplexedConnection, n: usize| {
@@ -139,44 +136,19 @@ async fn sample(
         done += once(client, n).await?;
         n += 1;
     }
-    Ok(rate(done, began.elapsed()))
+    Ok(Sample::of(done as u64, began.elapsed()))
 }
 
-fn rate(done: usize, took: Duration) -> Sample {
-    let seconds = took.as_secs_f64();
-    Sample { seconds, per_second: done as f64 / seconds, ..Sample::default() }
-}
-
-/// A scan that begins again where it has ended.
-struct Scan {
-    cursor: u64,
-    count: Option<usize>,
-}
-
-impl Scan {
-    fn new(count: Option<usize>) -> Self {
-        Self { cursor: 0, count }
-    }
-
-    async fn run(
-        &mut self,
-        client: &mut MultiplexedConnection,
-        span: Span,
-        result: &mut Sample,
-    ) -> anyhow::Result<()> {
-        let page = async |client: &mut MultiplexedConnection, _| {
-            let mut command: Cmd = cmd("SCAN");
-            command.arg(self.cursor);
-            if let Some(count) = self.count {
-                command.arg("COUNT").arg(count);
-            }
-            let (next, keys): (u64, Vec<Vec<u8>>) = command.query_async(client).await?;
-            self.cursor = next;
-            Ok(keys.len())
-        };
-        *result = sample(client, span, page).await?;
-        Ok(())
-    }
+/// Measures a scan that begins again where it has ended.
+async fn scans(client: &mut MultiplexedConnection, span: Span, options: &[&str]) -> anyhow::Result<Sample> {
+    let mut cursor = 0;
+    let page = async |client: &mut MultiplexedConnection, _| {
+        let (next, keys): (u64, Vec<Vec<u8>>) =
+            cmd("SCAN").arg(cursor).arg(options).query_async(client).await?;
+        cursor = next;
+        Ok(keys.len())
+    };
+    sample(client, span, page).await
 }
 
 /// Flushes again and again, with a few keys written before each; only flushing counts.
@@ -198,7 +170,7 @@ async fn flushes(
         took += began.elapsed();
         done += 1;
     }
-    Ok(rate(done, took))
+    Ok(Sample::of(done, took))
 }
 
 /// Deletes ten of eleven keys, and says how many are left.

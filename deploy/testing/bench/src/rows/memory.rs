@@ -3,21 +3,18 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tercet_harness::resp::encode;
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use super::{Bench, CLIENTS, KIB, Report, WORKERS};
 use crate::figure::{Figure, Target};
 use crate::load;
-use crate::load::wire::encode;
 use crate::load::work::{Command, VALUE_BYTES, Work};
 use crate::systems::tercet::Tercet;
 use crate::systems::usage::Pids;
 
-/// The frontend's default client limit.
-pub(super) const IDLE: usize = 10_000;
 /// Time for the frontend to release what memory it will after a load.
 pub(super) const SETTLE: Duration = Duration::from_secs(2);
 
@@ -37,7 +34,9 @@ impl Bench<'_> {
         for n in 1..=self.settings.rounds {
             let (mut tercet, pids) = self.warm_tercet().await?;
             let at = tercet.resp();
-            set(at, DEAF_KEY, &vec![b'v'; DEAF_VALUE_BYTES]).await?;
+            redis::Cmd::set(DEAF_KEY, vec![b'v'; DEAF_VALUE_BYTES])
+                .exec_async(&mut tercet.client().await?)
+                .await?;
             let alone = pids.frontend_memory()?;
             // They end with the round.
             let mut all = JoinSet::new();
@@ -71,7 +70,6 @@ impl Bench<'_> {
     /// A warmed-up cluster, so that one-time allocations are not charged to the clients.
     async fn warm_tercet(&self) -> anyhow::Result<(Tercet, Pids)> {
         let tercet = Tercet::start(self.place, WORKERS).await?;
-        tercet.check_durable().await?;
         let work = Work::new(Command::Mixed, CLIENTS, 1, VALUE_BYTES).among(self.settings.keys);
         load::fill(tercet.resp(), work).await?;
         load::measure(tercet.resp(), work, self.settings.span).await?;
@@ -81,36 +79,9 @@ impl Bench<'_> {
     }
 }
 
-/// Each of them has been served once.
-pub(super) async fn connections(at: SocketAddr, number: usize) -> anyhow::Result<Vec<TcpStream>> {
-    const PONG: &[u8] = b"+PONG\r\n";
-    let mut all = Vec::with_capacity(number);
-    for n in 1..=number {
-        let said = async {
-            let mut stream = TcpStream::connect(at).await?;
-            stream.write_all(b"PING\r\n").await?;
-            let mut answer = [0; PONG.len()];
-            stream.read_exact(&mut answer).await?;
-            ensure!(answer == PONG, "PING answered {}", answer.escape_ascii());
-            anyhow::Ok(stream)
-        };
-        all.push(said.await.with_context(|| format!("connection {n} of {number}"))?);
-    }
-    Ok(all)
-}
-
-async fn set(at: SocketAddr, key: &str, value: &[u8]) -> anyhow::Result<()> {
-    let client = redis::Client::open(format!("redis://{at}"))?;
-    let mut connection = client.get_multiplexed_async_connection().await?;
-    Ok(redis::cmd("SET").arg(key).arg(value).query_async(&mut connection).await?)
-}
-
 /// Requests the value for as long as the server accepts commands, and never reads a reply.
 async fn ask_on(at: SocketAddr) {
-    let mut commands = Vec::new();
-    for _ in 0..DEAF_COMMANDS {
-        encode(&mut commands, &[b"GET", DEAF_KEY.as_bytes()]);
-    }
+    let commands = encode(&["GET", DEAF_KEY]).repeat(DEAF_COMMANDS);
     let Ok(mut stream) = TcpStream::connect(at).await else { return };
     // An error means that the server disconnected us, which it may do.
     while stream.write_all(&commands).await.is_ok() {}

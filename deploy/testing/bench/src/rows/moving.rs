@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 use serde::Serialize;
+use tercet_harness::status::Status;
 
 use super::{Bench, CLIENTS, Report, WORKERS};
 use crate::figure::{Figure, Target};
 use crate::load::work::{Command, VALUE_BYTES, Work};
 use crate::load::{self, Load};
 use crate::sample::Sample;
-use crate::systems::status::{Metrics, Moved, Status};
+use crate::systems::metrics::{Metrics, Moved};
 use crate::systems::tercet::Tercet;
 
 /// How long a ring change may take to start, which includes creating a database or detecting a
@@ -45,7 +46,7 @@ impl Change {
     /// Setup before the change, which is not measured.
     async fn prepare(self, tercet: &Tercet) -> anyhow::Result<()> {
         if self == Self::Return {
-            tercet.tercet(&["node", "kill", GOES]).await?;
+            tercet.up.node("kill", GOES).await?;
             tokio::time::sleep(AWAY).await;
         }
         Ok(())
@@ -58,7 +59,7 @@ impl Change {
             Self::Kill => &["node", "kill", GOES],
             Self::Return => &["node", "start", GOES],
         };
-        tercet.tercet(args).await.map(drop)
+        tercet.up.tercet(args).await.map(drop)
     }
 
     pub(super) async fn begins(self, tercet: &Tercet) -> anyhow::Result<()> {
@@ -85,7 +86,7 @@ impl Change {
             Self::Drain | Self::Kill => status.holds(GOES) == 0,
             Self::Return => status.holds(GOES) > 0,
         };
-        made && status.is_whole()
+        made && status.is_replicated()
     }
 }
 
@@ -135,7 +136,6 @@ impl Bench<'_> {
     async fn round(&self, change: Change, work: Work, row: &str) -> anyhow::Result<Round> {
         let say = |what: &str| self.progress.say(&format!("{row}: {what}"));
         let mut tercet = Tercet::start(self.place, WORKERS).await?;
-        tercet.check_durable().await?;
         say("storing keys");
         load::fill(tercet.resp(), work).await?;
         let mut load = Load::start(tercet.resp(), work)?;

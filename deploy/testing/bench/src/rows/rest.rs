@@ -16,7 +16,6 @@ impl Bench<'_> {
     pub(super) async fn rest(&mut self, target: Target, report: &mut Report) -> anyhow::Result<()> {
         let work = Work::new(Command::Set, CLIENTS, 1, VALUE_BYTES).among(self.settings.keys);
         let mut tercet = Tercet::start(self.place, WORKERS).await?;
-        tercet.check_durable().await?;
         tercet.fill(work).await?;
         // Filling has cached the values, but not yet that they have no content type.
         tercet.measure(Work { command: Command::Rest(Request::Get), ..work }, self.settings.span).await?;

@@ -18,7 +18,7 @@ use crate::load::Load;
 use crate::load::work::{Command, VALUE_BYTES, Work};
 use crate::machine;
 use crate::sample::Sample;
-use crate::systems::status::Metrics;
+use crate::systems::metrics::Metrics;
 use crate::systems::tercet::Tercet;
 use crate::systems::usage::Pids;
 

@@ -37,7 +37,6 @@ pub(crate) enum Failover {
 impl Bench<'_> {
     pub(super) async fn standby(&mut self, row: Standby, report: &mut Report) -> anyhow::Result<()> {
         let mut tercet = Tercet::start_with(self.place, WORKERS, &["--frontends=2"], &[]).await?;
-        tercet.check_durable().await?;
         match row {
             Standby::Rate(target) => self.relayed_rate(&tercet, target, report).await?,
             Standby::Pause(failover, goal) => {
@@ -77,23 +76,21 @@ impl Bench<'_> {
 /// Changes the active frontend once, while clients of the standby write.
 async fn longest_pause(tercet: &Tercet, failover: Failover) -> anyhow::Result<Duration> {
     let [active, standby] = tercet.up.active_and_standby().await?;
-    let parts = tercet.up.parts().await?;
-    let pids: Vec<_> =
-        parts.iter().filter(|part| part.id == active.name).filter_map(|part| part.pid).collect();
+    let pids = Vec::from_iter(tercet.up.part(&active.name).await?.pid);
     let stop = Arc::new(AtomicBool::new(false));
     let clients: JoinSet<_> =
         (0..CLIENTS).map(|id| write(standby.address, id, failover, stop.clone())).collect();
     tokio::time::sleep(BEFORE).await;
     match failover {
-        Failover::Kill => drop(tercet.tercet(&["node", "kill", &active.name]).await?),
+        Failover::Kill => tercet.up.node("kill", &active.name).await?,
         Failover::Silence => processes::signal(&pids, Signal::SIGSTOP),
-        Failover::Planned => drop(tercet.tercet(&["failover"]).await?),
+        Failover::Planned => drop(tercet.up.tercet(&["failover"]).await?),
     }
     tokio::time::sleep(AFTER).await;
     stop.store(true, Ordering::Relaxed);
     let pauses = clients.join_all().await;
     match failover {
-        Failover::Kill => drop(tercet.tercet(&["node", "start", &active.name]).await?),
+        Failover::Kill => tercet.up.node("start", &active.name).await?,
         Failover::Silence => processes::signal(&pids, Signal::SIGCONT),
         Failover::Planned => {}
     }

@@ -57,7 +57,7 @@ impl Bench<'_> {
     ) -> anyhow::Result<()> {
         tercet.check_durable().await?;
         let (keys, begun) = (self.settings.keys, Instant::now());
-        let output = tercet.tercet(&[command, path, "--json"]).await?;
+        let output = tercet.up.tercet(&[command, path, "--json"]).await?;
         let sample = Sample::of(keys, begun.elapsed());
         ensure!(serde_json::from_str::<serde_json::Value>(&output)?["keys"] == keys, "{command}: {output}");
         report.add(command, "1/s", sample.per_second);

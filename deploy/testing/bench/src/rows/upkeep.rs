@@ -8,7 +8,7 @@ use tercet_harness::up::Part;
 
 use super::{Bench, Report};
 use crate::figure::{Figure, Target};
-use crate::systems::status::Metrics;
+use crate::systems::metrics::Metrics;
 use crate::systems::tercet::Tercet;
 use crate::systems::traffic::Sockets;
 use crate::systems::usage::Pids;

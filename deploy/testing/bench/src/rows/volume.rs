@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::ensure;
+use tercet_harness::status::Status;
 
 use super::cases::{BATCH, GET, HASH, LIST, MILLION, SET, STREAM, STRINGS};
 use super::moving::Change;
@@ -12,7 +13,6 @@ use crate::figure::Target::{AtLeast, AtMost};
 use crate::load::work::Work;
 use crate::load::{self, template};
 use crate::sample::Span;
-use crate::systems::status::Status;
 use crate::systems::tercet::{Tercet, until};
 
 const DEADLINE: Duration = Duration::from_secs(600);
@@ -49,7 +49,6 @@ impl Bench<'_> {
     /// A new cluster with a standby, in which `work` has stored `count` keys or elements, `batch` at a time.
     async fn filled(&self, work: Work, count: u64, batch: u64) -> anyhow::Result<Tercet> {
         let tercet = Tercet::start_with(self.place, WORKERS, &["--frontends=2"], &[FILL_MEMORY]).await?;
-        tercet.check_durable().await?;
         self.progress.say(&format!("storing {count}: {}", work.command.name()));
         tercet.fill(Work { keys: count.div_ceil(batch), ..work }).await?;
         Ok(tercet)
@@ -78,7 +77,7 @@ impl Bench<'_> {
                     let many = Work::template("HMGET hash *100 {r}", elements);
                     report.time("hash, 100 fields", at, template::once(at, many)).await?;
                 }
-                tercet.tercet(&["node", "start", &active.name]).await?;
+                tercet.up.node("start", &active.name).await?;
             }
             if name != "hash" {
                 continue;
@@ -112,7 +111,6 @@ impl Bench<'_> {
         for (name, text) in types.into_iter().filter(|(name, _)| self.args.wants(name)) {
             let label = |job: &str, elements| format!("{name} of {elements}: {job}");
             let tercet = Tercet::start(self.place, WORKERS).await?;
-            tercet.check_durable().await?;
             for elements in sizes {
                 self.progress.say(&label("fill", elements));
                 let (at, work) = (tercet.resp(), Work::template(text, elements / WIDE).values(16).alone());
@@ -149,10 +147,10 @@ impl Bench<'_> {
                 let (name, mut peak) = (format!("{key}: {phase}"), 0);
                 self.progress.say(&name);
                 let replace = async {
-                    tercet.tercet(&["node", "kill", &format!("{worker}-db")]).await?;
-                    tercet.wait(DEADLINE, "the loss is noticed", |status| !status.is_whole()).await?;
-                    tercet.tercet(&["node", "replace", worker]).await?;
-                    tercet.wait(DEADLINE, "it is whole", Status::is_whole).await
+                    tercet.up.node("kill", &format!("{worker}-db")).await?;
+                    tercet.wait(DEADLINE, "the loss is noticed", |status| !status.is_replicated()).await?;
+                    tercet.up.node("replace", worker).await?;
+                    tercet.wait(DEADLINE, "it is whole", Status::is_replicated).await
                 };
                 let mut both =
                     Box::pin(async { Ok(tokio::try_join!(timed(load::fill(at, work)), replace)?.0) });
@@ -188,7 +186,7 @@ impl Bench<'_> {
             report.add(
                 &label("start", keys),
                 "ms",
-                timed(tercet.up.start_again()).await?.as_secs_f64() * 1e3,
+                timed(tercet.up.start_again(1)).await?.as_secs_f64() * 1e3,
             );
             let at = tercet.resp();
             report.time(&label("first INFO", keys), at, template::once(at, info)).await?;
@@ -202,7 +200,9 @@ impl Bench<'_> {
             report.time(&label("INFO", keys), at, template::once(at, info)).await?;
             if self.args.wants("backup") {
                 let backup = tercet.up.dir().join("backup").display().to_string();
-                report.time(&label("backup", keys), at, timed(tercet.tercet(&["backup", &backup]))).await?;
+                report
+                    .time(&label("backup", keys), at, timed(tercet.up.tercet(&["backup", &backup])))
+                    .await?;
             }
             if self.args.wants("re-replication") {
                 Change::Kill.order(&tercet).await?;
@@ -241,7 +241,6 @@ impl Bench<'_> {
         let element_bytes = ((elements - 1).to_string().len() + HASH.value_bytes) as f64;
         let per_byte = |bytes: f64, elements: f64| bytes / COPIES / elements / element_bytes;
         let tercet = Tercet::start(self.place, WORKERS).await?;
-        tercet.check_durable().await?;
         let mut store = async |name, work, space_before| {
             tercet.fill(Work { keys: elements / BATCH, ..work }).await?;
             let [written, space] = tercet.written_and_stored().await?;
@@ -280,7 +279,7 @@ async fn timed<T>(action: impl Future<Output = anyhow::Result<T>>) -> anyhow::Re
 async fn fail_over(tercet: &Tercet) -> anyhow::Result<(SocketAddr, Duration)> {
     let [active, standby] = tercet.up.active_and_standby().await?;
     let begun = Instant::now();
-    tercet.tercet(&["node", "kill", &active.name]).await?;
+    tercet.up.node("kill", &active.name).await?;
     until(DEADLINE, "the standby takes over", async || {
         let written =
             redis::Cmd::set("bystander", 1).exec_async(&mut load::connect(standby.address).await?).await;

@@ -1,11 +1,7 @@
 //! Checks a PostgreSQL's durability settings before it is measured.
 
-use std::time::Duration;
-
 use anyhow::{Context, ensure};
-use tokio_postgres::NoTls;
-
-const DEADLINE: Duration = Duration::from_secs(10);
+use tercet_harness::sql::connect;
 
 /// Where a commit must be before it is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,14 +14,6 @@ pub(super) enum Promise {
 
 const QUERY: &str = "SELECT name, setting FROM pg_settings
     WHERE name IN ('fsync', 'full_page_writes', 'synchronous_commit', 'synchronous_standby_names')";
-
-pub(super) async fn connect(config: &tokio_postgres::Config) -> anyhow::Result<tokio_postgres::Client> {
-    let connected = tokio::time::timeout(DEADLINE, config.connect(NoTls)).await;
-    let (client, connection) = connected.context("connecting took too long")??;
-    // Ends with the client.
-    tokio::spawn(connection);
-    Ok(client)
-}
 
 /// Asks a running server.
 pub(super) async fn check_postgres(

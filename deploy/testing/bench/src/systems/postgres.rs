@@ -13,12 +13,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
 use tercet_harness::ports::free_port;
+use tercet_harness::sql::connect;
+use tercet_harness::up::directory;
+use tercet_harness::wait::until;
 use tokio::process::{Child, Command};
 use tokio_postgres::Client;
 
 use super::account::Account;
 use super::command::{command, end, finish};
-use super::durable::{self, Promise, connect};
+use super::durable::{self, Promise};
 use super::{Place, pgbench};
 use crate::load::work::{self, HOT_KEY, Work};
 use crate::sample::{self, Latency, Sample, Span};
@@ -72,11 +75,7 @@ struct Server {
 
 impl Postgres {
     pub(super) async fn start(place: &Place, standbys: usize) -> anyhow::Result<Self> {
-        use std::os::unix::fs::PermissionsExt;
-        // PostgreSQL's user must be able to traverse the directory.
-        let mode = std::fs::Permissions::from_mode(0o711);
-        let dir =
-            tempfile::Builder::new().prefix("tercet-bench-pg-").permissions(mode).tempdir_in(&place.dir)?;
+        let dir = directory(&place.dir)?;
         let password = String::from_utf8(work::random_text(&mut rand::rng(), 24))?;
         let mut postgres = Self {
             programs: place.postgres.clone(),
@@ -208,14 +207,7 @@ impl Postgres {
         let setting = format!("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 ({})'", names.join(", "));
         client.batch_execute(&setting).await?;
         client.batch_execute("SELECT pg_reload_conf()").await?;
-        let begun = Instant::now();
-        while let Err(error) = self.check_durable().await {
-            if begun.elapsed() > START_DEADLINE {
-                return Err(error);
-            }
-            tokio::time::sleep(POLL).await;
-        }
-        Ok(())
+        until(START_DEADLINE, POLL, async || self.check_durable().await).await
     }
 
     /// Checks all servers, since a standby must also sync what it acknowledges.

@@ -1,18 +1,18 @@
 //! A Tercet cluster of this machine.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use tercet_harness::guest::{Guest, replaced};
 use tercet_harness::ports::free_port;
+use tercet_harness::status::Status;
 use tercet_harness::up::{Part, Up};
-use tercet_harness::{http, processes};
+use tercet_harness::{http, processes, sql, wait};
 use tokio::time::Instant;
 
 use super::durable::{self, Promise};
-use super::status::{Metrics, Status};
+use super::metrics::Metrics;
 use super::usage::Pids;
 use super::{Place, delay};
 use crate::load;
@@ -114,11 +114,12 @@ impl Tercet {
     ) -> anyhow::Result<Self> {
         let count = format!("--workers={workers}");
         let env = [env, if place.has_long_deadlines { LONG_DEADLINES } else { &[] }].concat();
-        let up = Up::start_with_env(&place.tercet, &[flags, &[&count]].concat(), &env, &place.dir).await?;
+        let up = Up::start(&place.tercet, &[flags, &[&count]].concat(), &env, &place.dir).await?;
         let http = http::builder().timeout(HTTP_TIMEOUT).build()?;
         let rest_deadline = if place.has_long_deadlines { LONG_REST_DEADLINE } else { REST_DEADLINE };
         let tercet = Self { up, http, rest_deadline, guests: Vec::new(), archive: None, filled: Vec::new() };
-        tercet.wait(WHOLE_DEADLINE, "it is whole", Status::is_whole).await?;
+        tercet.wait(WHOLE_DEADLINE, "it is whole", Status::is_replicated).await?;
+        tercet.check_durable().await?;
         Ok(tercet)
     }
 
@@ -141,14 +142,14 @@ impl Tercet {
                 ("--listen", listen.to_string()),
                 ("--advertise", delay::proxy(listen, place.delay)?.to_string()),
             ];
-            self.tercet(&["node", "stop", &part.id]).await?;
+            self.up.node("stop", &part.id).await?;
             let mut guest = Guest::new(&place.tercet, replaced(&args[1..], &flags), part.log.clone());
             guest.start()?;
             self.guests.push(guest);
             self.wait_for_metrics(WHOLE_DEADLINE, "the worker is back", |now| now.is_connected(&part.id))
                 .await?;
         }
-        self.wait(WHOLE_DEADLINE, "it is whole", Status::is_whole).await?;
+        self.wait(WHOLE_DEADLINE, "it is whole", Status::is_replicated).await?;
         Ok(self)
     }
 
@@ -158,7 +159,7 @@ impl Tercet {
         self.rest().await?;
         let mut sums = [0.0; 2];
         for (_, config) in self.databases().await? {
-            let client = durable::connect(&config).await?;
+            let client = sql::connect(&config).await?;
             // The checkpointer publishes its counters only after it has answered.
             client.batch_execute("CHECKPOINT; CHECKPOINT").await?;
             let blocks = match client.query_one("SELECT to_regclass('pg_stat_io') IS NULL", &[]).await?.get(0)
@@ -174,11 +175,6 @@ impl Tercet {
             sums = [0, 1].map(|column| sums[column] + row.get::<_, f64>(column));
         }
         Ok(sums)
-    }
-
-    /// Runs `tercet` with these arguments against this cluster.
-    pub(crate) async fn tercet(&self, args: &[&str]) -> anyhow::Result<String> {
-        self.up.tercet(args).await
     }
 
     pub(crate) async fn status(&self) -> anyhow::Result<Status> {
@@ -221,7 +217,7 @@ impl Tercet {
     ) -> anyhow::Result<()> {
         until(timeout, wanted, async || {
             let status = self.status().await?;
-            Ok(if is(&status) { Ok(()) } else { Err(status.says()) })
+            Ok(if is(&status) { Ok(()) } else { Err(format!("{status:?}")) })
         })
         .await
     }
@@ -248,12 +244,8 @@ impl Tercet {
     /// started.
     async fn databases(&self) -> anyhow::Result<Vec<(String, tokio_postgres::Config)>> {
         let parts = self.up.parts().await?.into_iter();
-        let databases = parts.filter(|part| part.kind == "database" && part.pid.is_some()).map(|part| {
-            let mut config = tokio_postgres::Config::new();
-            config.host_path(Path::new(&part.address)).port(5432).user("tercet").dbname("postgres");
-            (part.id, config)
-        });
-        Ok(databases.collect())
+        let running = parts.filter(|part| part.kind == "database" && part.pid.is_some());
+        Ok(running.map(|part| (part.id, sql::of_worker(part.address))).collect())
     }
 
     pub(crate) async fn check_durable(&self) -> anyhow::Result<()> {
@@ -279,7 +271,7 @@ impl Tercet {
     /// Waits until `rows`, the end of a query, finds nothing in any database.
     async fn none_left(&self, what: &str, rows: &str) -> anyhow::Result<()> {
         for (id, config) in self.databases().await? {
-            let client = durable::connect(&config).await.with_context(|| format!("asking {id}"))?;
+            let client = sql::connect(&config).await.with_context(|| format!("asking {id}"))?;
             until(self.rest_deadline, &format!("no {what}"), async || {
                 let left: i64 = client.query_one(&format!("SELECT count(*) FROM {rows}"), &[]).await?.get(0);
                 Ok(if left == 0 { Ok(()) } else { Err(format!("{id} has {left}")) })
@@ -327,10 +319,10 @@ pub(crate) async fn until(
     wanted: &str,
     look: impl AsyncFn() -> anyhow::Result<Result<(), String>>,
 ) -> anyhow::Result<()> {
-    let begun = Instant::now();
-    while let Err(says) = look().await? {
-        ensure!(begun.elapsed() < timeout, "{wanted}: not within {} s: {says}", timeout.as_secs());
-        tokio::time::sleep(POLL).await;
-    }
-    Ok(())
+    // A look that fails ends the wait at once.
+    let attempt = async || match look().await {
+        Ok(Err(state)) => anyhow::bail!("{wanted}: {state}"),
+        seen => Ok(seen.map(drop)),
+    };
+    wait::until(timeout, POLL, attempt).await?
 }

@@ -8,6 +8,7 @@ use anyhow::{Context, ensure};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use redis::aio::MultiplexedConnection;
+use tercet_harness::client;
 use tokio::sync::RwLock;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -24,10 +25,7 @@ pub(super) fn now() -> u64 {
 }
 
 pub(super) async fn connect(at: SocketAddr) -> redis::RedisResult<MultiplexedConnection> {
-    let config = redis::AsyncConnectionConfig::new()
-        .set_response_timeout(Some(TIMEOUT))
-        .set_connection_timeout(Some(TIMEOUT));
-    redis::Client::open(format!("redis://{at}"))?.get_multiplexed_async_connection_with_config(&config).await
+    client::library(at, Some(TIMEOUT)).await
 }
 
 /// Commands are separated by `; `, and arguments by a space.
@@ -95,7 +93,7 @@ impl Client {
         {
             ensure!(begun.elapsed() < TIMEOUT, "{text:.100}: {failure}");
             // MOVED means that nothing was applied, so a write that runs twice after it shows.
-            if !is_moved(&failure) {
+            if client::moved(&failure).is_none() {
                 error = Some(failure.to_string());
             }
             self.frontend ^= 1;
@@ -110,7 +108,7 @@ impl Client {
 
     /// `mark` is the value that an earlier attempt has left in the key `LANE:last` if it was applied.
     async fn attempt(&mut self, text: &str, mark: Option<u64>) -> redis::RedisResult<()> {
-        let address = self.shared.frontends.lock()[self.frontend];
+        let address = self.shared.frontends[self.frontend];
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => connect(address).await?,
@@ -124,15 +122,9 @@ impl Client {
     }
 }
 
-fn is_moved(failure: &redis::RedisError) -> bool {
-    let errors = failure.clone().into_server_errors();
-    errors.is_some_and(|errors| errors.first().is_some_and(|(_, error)| error.code() == "MOVED"))
-}
-
 struct Shared {
     is_sharded: bool,
-    frontends: Mutex<[SocketAddr; 2]>,
-
+    frontends: [SocketAddr; 2],
     /// Counts FLUSHALLs; `None` ends the clients. Each holds a read lock during a write, so that
     /// the order of a write and a FLUSHALL is known.
     flushes: RwLock<Option<u32>>,
@@ -149,7 +141,7 @@ impl Clients {
     pub(super) fn start(frontends: [SocketAddr; 2], is_sharded: bool, seed: &Seed) -> Self {
         let shared = Arc::new(Shared {
             is_sharded,
-            frontends: frontends.into(),
+            frontends,
             flushes: RwLock::new(Some(0)),
             steps: Mutex::default(),
         });
@@ -160,10 +152,6 @@ impl Clients {
             tasks.spawn(run(client, lane, seed.rng(lane.name)));
         }
         Self { shared, tasks }
-    }
-
-    pub(super) fn redirect(&self, frontends: [SocketAddr; 2]) {
-        *self.shared.frontends.lock() = frontends;
     }
 
     pub(super) async fn flush_all(&self) -> anyhow::Result<()> {

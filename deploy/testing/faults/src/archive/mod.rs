@@ -17,19 +17,19 @@ mod store;
 
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use tercet_harness::binary::Binary;
 use tercet_harness::tools::is_installed;
 use tercet_harness::up::Up;
-use tokio::signal::unix::{SignalKind, signal};
+use tercet_harness::wait;
 
 use self::s3::S3;
 use self::store::Store;
+use crate::VIOLATED;
 use crate::seed::Seed;
-use crate::{NOT_TRIED, VIOLATED};
 
 /// Any wait that takes longer counts as a hang.
 const TIMEOUT: Duration = Duration::from_secs(240);
@@ -92,18 +92,11 @@ pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode
     );
     let seed = args.seed.unwrap_or_else(|| rand::random::<u32>().into());
     println!("seed {seed}");
-    let mut interrupt = signal(SignalKind::interrupt()).context("watching for signals")?;
-    let mut terminate = signal(SignalKind::terminate()).context("watching for signals")?;
     let mut code = ExitCode::SUCCESS;
     for &row in rows {
         let store = Store::new(binary, if row.uses_s3() { Some(S3::start().await?) } else { None })?;
         let mut trial = Trial { args, row, seed: Seed::new(seed, "archive"), store };
-        let outcome = tokio::select! {
-            outcome = Box::pin(trial.run(binary)) => outcome,
-            // Dropping the trial ends its servers.
-            _ = interrupt.recv() => return Ok(NOT_TRIED.into()),
-            _ = terminate.recv() => return Ok(NOT_TRIED.into()),
-        };
+        let outcome = Box::pin(trial.run(binary)).await;
         if let Some(s3) = &trial.store.s3 {
             trial.say(&format!("the proxy counted {:?}", s3.counts()));
         }
@@ -140,19 +133,19 @@ impl Trial<'_> {
         let lines =
             record.steps.iter().map(|step| format!("{} {} {:.200}\n", step.sent, step.answered, step.text));
         std::fs::write(self.evidence().join("writes.txt"), String::from_iter(lines))?;
-        let target = Up::start(binary, &["--workers=3"], &std::env::temp_dir()).await?;
+        let target = Up::start(binary, &["--workers=3"], &[], &std::env::temp_dir()).await?;
         self.check_moments(&record, &target).await
     }
 
     async fn damage(&self, binary: &Binary) -> anyhow::Result<()> {
-        let mut source = Up::start(binary, &["--workers=3"], &std::env::temp_dir()).await?;
+        let mut source = Up::start(binary, &["--workers=3"], &[], &std::env::temp_dir()).await?;
         let expected = self.fill(&mut source).await?;
         let mut second = self.store.cluster(&["--workers=3"], &[]).await?;
         self.check_second_cluster(&expected, &second).await?;
         source.end()?;
         second.cut_power().await?;
         second.env.clear();
-        second.start_again().await?;
+        second.start_again(1).await?;
         self.check_damage(&expected, &second).await?;
         self.check_resuming(&expected, &second).await
     }
@@ -172,11 +165,5 @@ impl Trial<'_> {
 
 /// Repeats `attempt` until it succeeds.
 async fn until<T>(wanted: &str, attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let begun = Instant::now();
-    loop {
-        match attempt().await {
-            Err(_) if begun.elapsed() < TIMEOUT => tokio::time::sleep(POLL).await,
-            outcome => return outcome.with_context(|| format!("waiting until {wanted}")),
-        }
-    }
+    wait::until(TIMEOUT, POLL, attempt).await.with_context(|| format!("waiting until {wanted}"))
 }

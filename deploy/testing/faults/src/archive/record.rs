@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use rand::RngExt;
 use rand::seq::SliceRandom;
 use serde_json::Value;
-use tercet_harness::layout::Layout;
+use tercet_harness::layout::{Frontend, Layout};
 use tercet_harness::processes;
 use tercet_harness::up::Up;
 use tokio::time::sleep;
@@ -17,7 +17,8 @@ use super::lanes::SHORT_LIFE_MS;
 use super::s3::{Health, S3};
 use super::state::{Replay, State, ask, flat};
 use super::store::check_discreet;
-use super::{Row, Trial, until};
+use super::{Row, TIMEOUT, Trial, until};
+use crate::cluster::served_without;
 
 const LAG_POLL: Duration = Duration::from_millis(250);
 const STEADY: Duration = Duration::from_secs(15);
@@ -50,11 +51,8 @@ impl Trial<'_> {
         use Event::{AddWorker, FlushAll, HandOver, HangActive, KillActive, KillWorker, PowerCut};
         self.store.reaches(0).await?;
         let (begun, mut rng, mut events) = (now(), self.seed.rng("events"), Vec::new());
-        let mut clients = Clients::start(
-            up.active_and_standby().await?.map(|it| it.address),
-            self.is_sharded(),
-            &self.seed,
-        );
+        let mut clients =
+            Clients::start(self.frontends(up).await?.map(|it| it.address), self.is_sharded(), &self.seed);
         self.with_lag("under steady load", async {
             sleep(STEADY).await;
             clients.progress().await
@@ -94,31 +92,19 @@ impl Trial<'_> {
     }
 
     async fn cause(&self, event: Event, up: &mut Up, clients: &Clients) -> anyhow::Result<()> {
-        self.even_layout(up).await?;
-        let [active, standby] = up.active_and_standby().await?;
+        let [active, _] = self.frontends(up).await?;
         self.say(&format!("{event:?} at {}", now()));
-        let taken_over = until("the standby takes over", async || {
-            if self.is_sharded() {
-                let slots = flat(&ask(&mut connect(standby.address).await?, "CLUSTER SLOTS").await?[0]);
-                ensure!(!slots.contains(&active.address.port().to_string()), "{slots:?}");
-                return Ok(());
-            }
-            let reply =
-                ask(&mut connect(standby.address).await?, "SENTINEL GET-MASTER-ADDR-BY-NAME tercet").await?;
-            ensure!(flat(&reply[0]).contains(&standby.address.port().to_string()), "{reply:?}");
-            Ok(())
-        });
+        let taken_over = || served_without(up, Some(&active), TIMEOUT);
         match event {
             Event::KillActive => {
-                up.tercet(&["node", "kill", &active.name]).await?;
-                taken_over.await?;
-                up.tercet(&["node", "start", &active.name]).await?;
+                up.node("kill", &active.name).await?;
+                taken_over().await?;
+                up.node("start", &active.name).await?;
             }
             Event::HangActive => {
-                let pid =
-                    up.parts().await?.iter().find(|part| part.id == active.name).and_then(|part| part.pid);
+                let pid = up.part(&active.name).await?.pid;
                 processes::signal(pid.as_slice(), Signal::SIGSTOP);
-                taken_over.await?;
+                taken_over().await?;
                 self.store.reaches(now()).await?;
                 processes::signal(pid.as_slice(), Signal::SIGCONT);
             }
@@ -129,28 +115,22 @@ impl Trial<'_> {
             Event::HandOver => drop(up.tercet(&["failover"]).await?),
             Event::AddWorker => drop(up.tercet(&["node", "add"]).await?),
             Event::KillWorker => {
-                up.tercet(&["node", "kill", "w1"]).await?;
-                up.tercet(&["node", "start", "w1"]).await?;
+                up.node("kill", "w1").await?;
+                up.node("start", "w1").await?;
             }
             Event::PowerCut => {
-                clients.redirect([up.resp(); 2]);
                 up.cut_power().await?;
-                up.start_again_with(&["--frontends=2"]).await?;
-                clients.redirect(up.active_and_standby().await?.map(|it| it.address));
+                up.start_again(2).await?;
             }
             Event::FlushAll => clients.flush_all().await?,
         }
         Ok(())
     }
 
-    /// Waits until both frontends have their shares, so that no shard is about to move.
-    async fn even_layout(&self, up: &Up) -> anyhow::Result<()> {
-        until("the shards are spread", async || {
-            let layout: Layout = serde_json::from_value(self.status(up).await?["frontends"].take())?;
-            ensure!(layout.is_even(self.args.shards.into(), 2), "{layout}");
-            Ok(())
-        })
-        .await
+    /// Both frontends, the leader first, once no shard is about to move.
+    async fn frontends(&self, up: &Up) -> anyhow::Result<[Frontend; 2]> {
+        let Layout(both) = up.even_layout(self.args.shards.into(), 2).await?;
+        Ok([both[0].clone(), both[1].clone()])
     }
 
     /// A resharding is refused while the archive is behind.
@@ -167,7 +147,7 @@ impl Trial<'_> {
             _ => &[],
         };
         for &health in kinds {
-            self.even_layout(up).await?;
+            self.frontends(up).await?;
             let since = now();
             s3.set(health);
             let problem = self.reported_problem(up).await?;
@@ -261,9 +241,8 @@ impl Trial<'_> {
 /// Waits until the added worker has its share.
 async fn settled(up: &Up) -> anyhow::Result<()> {
     until("the ring change ends", async || {
-        let status: Value = serde_json::from_str(&up.tercet(&["status", "--json"]).await?)?;
-        let added = status["workers"].as_array().and_then(|workers| workers.last()).context("no workers")?;
-        ensure!(added["partitions"] != 0 && status["partitions"]["moving"] == 0, "{}", status["partitions"]);
+        let status = up.status().await?;
+        ensure!(status.holds("w5") > 0 && !status.is_changing(), "{status:?}");
         Ok(())
     })
     .await

@@ -88,7 +88,7 @@ impl Trial<'_> {
             if round == 0 {
                 up.cut_power().await?;
                 up.env.extend(self.store.settings().map(|(name, value)| (name.to_owned(), value.to_owned())));
-                up.start_again().await?;
+                up.start_again(1).await?;
             }
             self.store.reaches(now()).await?;
         }

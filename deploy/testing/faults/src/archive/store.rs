@@ -70,7 +70,7 @@ impl Store {
     /// Starts a cluster that writes to this archive.
     pub(super) async fn cluster(&self, flags: &[&str], settings: &[(&str, &str)]) -> anyhow::Result<Up> {
         let env = [settings, &Vec::from_iter(self.settings())].concat();
-        Up::start_with_env(&self.binary, flags, &env, &std::env::temp_dir()).await
+        Up::start(&self.binary, flags, &env, &std::env::temp_dir()).await
     }
 
     pub(super) fn command(&self, args: &[&str]) -> Command {

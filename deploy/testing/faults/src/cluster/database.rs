@@ -6,12 +6,11 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use tercet_harness::sql;
 use tokio::process::Command;
-use tokio_postgres::NoTls;
 
 use super::processes;
 
-const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 const STATEMENT_DEADLINE: Duration = Duration::from_secs(60);
 /// The options that `tercet up` passes to initdb.
 const INITDB: &[&str] = &[
@@ -33,17 +32,9 @@ pub(crate) struct Database {
 }
 
 impl Database {
-    /// Opens a connection for reading. The worker terminates it whenever it starts or reconnects.
     pub(crate) async fn connect(&self) -> anyhow::Result<tokio_postgres::Client> {
-        let mut config = tokio_postgres::Config::new();
-        config.host_path(&self.socket_dir).port(5432).user("tercet").dbname("postgres");
-        config.connect_timeout(CONNECT_DEADLINE);
-        config.options(format!("-c statement_timeout={}", STATEMENT_DEADLINE.as_millis()));
-        let connected = tokio::time::timeout(CONNECT_DEADLINE, config.connect(NoTls)).await;
-        let (client, connection) = connected.context("connecting took too long")??;
-        // Ends with the client.
-        tokio::spawn(connection);
-        Ok(client)
+        let options = format!("-c statement_timeout={}", STATEMENT_DEADLINE.as_millis());
+        sql::connect(sql::of_worker(&self.socket_dir).options(options)).await
     }
 
     pub(crate) fn pids(&self) -> Vec<i32> {

@@ -4,7 +4,6 @@
 pub(crate) mod database;
 mod network;
 mod shards;
-mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -14,14 +13,14 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
 use tercet_harness::guest::Guest;
-use tercet_harness::up::{Frontend, Part, Up};
+use tercet_harness::up::{Part, Up};
 pub(crate) use tercet_harness::{binary, processes};
 use tokio::time::Instant;
 
 use self::binary::Binary;
 use self::database::Database;
 use self::network::Network;
-use self::status::Status;
+pub(crate) use self::shards::served_without;
 use crate::proxy::Link;
 
 const POLL: Duration = Duration::from_millis(100);
@@ -34,8 +33,7 @@ pub(crate) const FRONTEND: &str = "frontend";
 
 /// A running `tercet up` in a temporary directory. Dropping it removes its processes and files.
 pub(crate) struct Cluster {
-    binary: Binary,
-    up: Up,
+    pub(crate) up: Up,
     /// How many shards it has when it is whole.
     pub(crate) shards: usize,
     /// How long each [`Self::reshard`] took.
@@ -59,19 +57,12 @@ impl Cluster {
         shards: u16,
         has_standby: bool,
     ) -> anyhow::Result<Self> {
-        let workers = format!("--workers={workers}");
-        let within = std::env::temp_dir();
-        let up = match (shards, has_standby) {
-            (1, false) => Up::start(binary, &[&workers], &within).await?,
-            (1, true) => Up::start(binary, &[&workers, "--frontends=2"], &within).await?,
-            _ => {
-                let frontends = shards + u16::from(has_standby);
-                Up::start_frontends(binary, frontends, &[&workers, &format!("--shards={shards}")], &within)
-                    .await?
-            }
-        };
+        let frontends = format!("--frontends={}", shards + u16::from(has_standby));
+        let (workers, split) = (format!("--workers={workers}"), format!("--shards={shards}"));
+        let mut flags = vec![frontends.as_str(), &workers];
+        flags.extend((shards > 1).then_some(split.as_str()));
+        let up = Up::start(binary, &flags, &[], &std::env::temp_dir()).await?;
         let mut cluster = Self {
-            binary: binary.clone(),
             up,
             shards: shards.into(),
             reshardings: Vec::new(),
@@ -106,16 +97,11 @@ impl Cluster {
 
     /// Stops a worker that has handed over what it held, for good.
     pub(crate) async fn retire(&mut self, worker: &str) -> anyhow::Result<()> {
-        self.stop(worker).await?;
-        self.stop(&format!("{worker}-db")).await?;
+        self.stop_machine(worker).await?;
         self.retired.insert(worker.to_owned());
         self.workers.retain(|other| other != worker);
         self.databases.remove(worker);
         Ok(())
-    }
-
-    pub(crate) async fn knows(&self, command: &[&str]) -> bool {
-        self.binary.knows(command).await
     }
 
     /// Records the paths of a PostgreSQL, which must be running.
@@ -136,14 +122,8 @@ impl Cluster {
     pub(crate) async fn resp(&self) -> anyhow::Result<Vec<SocketAddr>> {
         match self.frontends.len() {
             1 => Ok(vec![self.up.resp()]),
-            _ if self.shards > 1 => Ok(self.even_layout().await?.0.iter().map(|it| it.address).collect()),
-            _ => Ok(self.active_and_standby().await?.map(|frontend| frontend.address).into()),
+            _ => Ok(self.even_layout().await?.0.iter().map(|it| it.address).collect()),
         }
-    }
-
-    /// See [`Up::active_and_standby`].
-    pub(crate) async fn active_and_standby(&self) -> anyhow::Result<[Frontend; 2]> {
-        self.up.active_and_standby().await
     }
 
     pub(crate) async fn frontend_parts(&self) -> anyhow::Result<Vec<Part>> {
@@ -171,22 +151,9 @@ impl Cluster {
         self.up.dir().join("run").join(name)
     }
 
-    /// Runs `tercet` with these arguments against this cluster.
-    pub(crate) async fn tercet(&self, args: &[&str]) -> anyhow::Result<String> {
-        self.up.tercet(args).await
-    }
-
-    /// See [`Up::cut_power`].
-    pub(crate) async fn cut_power(&mut self) -> anyhow::Result<()> {
-        self.up.cut_power().await
-    }
-
     /// See [`Up::start_again`].
     pub(crate) async fn start_again(&mut self) -> anyhow::Result<()> {
-        match self.frontends.len() {
-            1 => self.up.start_again().await,
-            count => self.up.start_again_with(&[&format!("--frontends={count}")]).await,
-        }
+        self.up.start_again(self.frontends.len()).await
     }
 
     /// Sends SIGKILL to a part, including a PostgreSQL's backends. Does nothing if it is not
@@ -197,7 +164,7 @@ impl Cluster {
         }
         match self.guests.get_mut(part) {
             Some(guest) => guest.kill().await,
-            None => drop(self.tercet(&["node", "kill", part]).await?),
+            None => self.up.node("kill", part).await?,
         }
         Ok(())
     }
@@ -206,7 +173,7 @@ impl Cluster {
     pub(crate) async fn stop(&mut self, part: &str) -> anyhow::Result<()> {
         match self.guests.get_mut(part) {
             Some(guest) => guest.kill().await,
-            None => drop(self.tercet(&["node", "stop", part]).await?),
+            None => self.up.node("stop", part).await?,
         }
         Ok(())
     }
@@ -218,13 +185,25 @@ impl Cluster {
         }
         match self.guests.get_mut(part) {
             Some(guest) => guest.start()?,
-            None => match self.tercet(&["node", "start", part]).await {
+            None => match self.up.node("start", part).await {
                 // The supervisor also retries, and may have just started it.
                 Err(error) if self.pids(part).await?.is_empty() => return Err(error),
                 _ => {}
             },
         }
         Ok(())
+    }
+
+    /// Stops a worker and its PostgreSQL.
+    pub(crate) async fn stop_machine(&mut self, worker: &str) -> anyhow::Result<()> {
+        self.stop(worker).await?;
+        self.stop(&format!("{worker}-db")).await
+    }
+
+    /// Starts a worker and its PostgreSQL, unless they run.
+    pub(crate) async fn revive_machine(&mut self, worker: &str) -> anyhow::Result<()> {
+        self.revive(&format!("{worker}-db")).await?;
+        self.revive(worker).await
     }
 
     /// A part's processes, including a PostgreSQL's backends.
@@ -235,9 +214,7 @@ impl Cluster {
         if let Some(database) = part.strip_suffix("-db").and_then(|worker| self.databases.get(worker)) {
             return Ok(database.pids());
         }
-        let parts = self.up.parts().await?;
-        let part = parts.iter().find(|it| it.id == part).with_context(|| format!("no part {part}"))?;
-        Ok(part.pid.into_iter().collect())
+        Ok(self.up.part(part).await?.pid.into_iter().collect())
     }
 
     pub(crate) fn link(&self, worker: &str) -> anyhow::Result<&Link> {
@@ -247,31 +224,24 @@ impl Cluster {
     /// Puts every worker's data on a small file system of its own.
     pub(crate) async fn put_on_small_disks(&mut self, mib: u64) -> anyhow::Result<()> {
         for worker in self.workers.clone() {
-            let part = format!("{worker}-db");
             let database = self.database(&worker)?.clone();
             database.connect().await?.batch_execute(SMALL_LOG).await?;
-            self.stop(&worker).await?;
-            self.stop(&part).await?;
+            self.stop_machine(&worker).await?;
             self.mounts.push(database.data.clone());
             database.mount_small(mib).await?;
-            self.revive(&part).await?;
-            self.revive(&worker).await?;
+            self.revive_machine(&worker).await?;
         }
         Ok(())
     }
 
     /// Why the cluster is unhealthy; `None` if every worker is alive and gets requests, every
     /// key has all its replicas, and every frontend its share of the shards.
-    async fn flaw(&self) -> Option<String> {
-        let dir = self.up.dir().display().to_string();
-        // Its exit status tells whether the cluster is ready; the answer tells more.
-        let output = self.binary.output(&["status", "--json", "--data-dir", &dir]).await;
-        let status = output.ok().and_then(|output| serde_json::from_slice::<Status>(&output.stdout).ok());
-        let unanswered = || Some("the frontend does not answer".to_owned());
-        status.map_or_else(unanswered, |status| {
-            let is_uneven = self.shards > 1 && !self.is_even(&status.frontends);
-            status.flaw(&self.retired).or_else(|| is_uneven.then(|| status.frontends.to_string()))
-        })
+    pub(crate) async fn flaw(&self) -> Option<String> {
+        let Ok(status) = self.up.status().await else {
+            return Some("the frontend does not answer".to_owned());
+        };
+        let is_uneven = self.shards > 1 && !status.frontends.is_even(self.shards, self.frontends.len());
+        status.flaw(&self.retired).or_else(|| is_uneven.then(|| status.frontends.to_string()))
     }
 
     /// Waits until the cluster is healthy, and returns how long that took. Restarts parts that have
@@ -306,8 +276,7 @@ impl Cluster {
             self.revive(&frontend).await?;
         }
         for worker in self.workers.clone() {
-            self.revive(&format!("{worker}-db")).await?;
-            self.revive(&worker).await?;
+            self.revive_machine(&worker).await?;
         }
         Ok(())
     }

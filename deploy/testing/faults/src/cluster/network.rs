@@ -112,7 +112,7 @@ impl Cluster {
     }
 
     fn start_guest(&mut self, part: &str, args: Vec<String>) -> anyhow::Result<()> {
-        let guest = Guest::new(&self.binary, args, self.logs().join(format!("{part}-behind-link.log")));
+        let guest = Guest::new(&self.up.binary, args, self.logs().join(format!("{part}-behind-link.log")));
         self.guests.entry(part.to_owned()).or_insert(guest).start()
     }
 }

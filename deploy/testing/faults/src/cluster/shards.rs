@@ -5,39 +5,27 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use tercet_harness::http;
 use tercet_harness::layout::{Frontend, Layout};
+use tercet_harness::status::Status;
+use tercet_harness::up::Up;
+use tercet_harness::wait::until;
 use tokio::time::Instant;
 
-use super::status::Status;
 use super::{Cluster, POLL};
 
 /// Far above the goal. The stalls of the clients show what it takes.
 const TAKE_OVER_DEADLINE: Duration = Duration::from_secs(20);
-/// A frontend that keeps failing gets no shard for about a minute.
-const SHARE_DEADLINE: Duration = Duration::from_secs(90);
 /// A request for the status may have been forwarded to a leader that hangs.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    pub(super) fn is_even(&self, layout: &Layout) -> bool {
-        layout.is_even(self.shards, self.frontends.len())
-    }
-
     /// Waits until every frontend has its share.
     pub(crate) async fn even_layout(&self) -> anyhow::Result<Layout> {
-        let even = self.wait_for_layout(|_| true, SHARE_DEADLINE, |layout| self.is_even(layout));
-        even.await.context("not every frontend has got its share")
+        self.up.even_layout(self.shards, self.frontends.len()).await
     }
 
-    /// Waits until all slots are served, and none of them by `victim`.
+    /// See [`served_without`].
     pub(crate) async fn served_without(&self, victim: Option<&Frontend>) -> anyhow::Result<Layout> {
-        let is_spared = |it: &Frontend| victim.is_none_or(|victim| victim.incarnation != it.incarnation);
-        let is_served = |layout: &Layout| {
-            layout.shards().is_some_and(|shards| shards.iter().all(|(_, it)| is_spared(it)))
-        };
-        let may_ask = |name: &str| victim.is_none_or(|victim| victim.name != name);
-        self.wait_for_layout(may_ask, TAKE_OVER_DEADLINE, is_served)
-            .await
-            .context("a shard was not taken over")
+        served_without(&self.up, victim, TAKE_OVER_DEADLINE).await
     }
 
     /// Waits until `loner` serves all slots, or the others do.
@@ -46,38 +34,15 @@ impl Cluster {
             layout.shards().is_some_and(|shards| shards.iter().all(|(_, it)| it.name == loner.name))
         };
         tokio::select! {
-            Ok(_) = self.wait_for_layout(|name| name == loner.name, TAKE_OVER_DEADLINE, has_all) => Ok(()),
+            Ok(_) = wait_for_layout(&self.up, |name| name == loner.name, TAKE_OVER_DEADLINE, has_all) => Ok(()),
             served = self.served_without(Some(loner)) => served.map(drop),
-        }
-    }
-
-    async fn wait_for_layout(
-        &self,
-        may_ask: impl Fn(&str) -> bool,
-        timeout: Duration,
-        is_wanted: impl Fn(&Layout) -> bool,
-    ) -> anyhow::Result<Layout> {
-        let mut parts = self.frontend_parts().await?.into_iter();
-        let asked = parts.find(|part| may_ask(&part.id)).context("no frontend to ask")?;
-        let (client, begun) = (http::builder().timeout(STATUS_TIMEOUT).build()?, Instant::now());
-        loop {
-            let look = async {
-                let answer = client.get(format!("{}/admin/status", asked.address)).send().await?;
-                let status: Status = serde_json::from_slice(&answer.error_for_status()?.bytes().await?)?;
-                ensure!(is_wanted(&status.frontends), "{}", status.frontends);
-                Ok(status.frontends)
-            };
-            match look.await {
-                Err(_) if begun.elapsed() < timeout => tokio::time::sleep(POLL).await,
-                seen => return seen,
-            }
         }
     }
 
     /// Runs `tercet shards`, which returns once the new shards are served. Returns how long that took.
     pub(crate) async fn reshard(&mut self, count: usize) -> anyhow::Result<Duration> {
         let begun = Instant::now();
-        self.tercet(&["shards", &count.to_string()]).await?;
+        self.up.tercet(&["shards", &count.to_string()]).await?;
         let took = begun.elapsed();
         self.reshardings.push(took);
         Ok(took)
@@ -93,11 +58,37 @@ impl Cluster {
 
     /// Returns to the first number of shards. That is refused while an interrupted change goes on.
     pub(crate) async fn restore_shards(&self) -> anyhow::Result<()> {
-        let begun = Instant::now();
-        while let Err(error) = self.begin_resharding(self.shards).await {
-            ensure!(begun.elapsed() < TAKE_OVER_DEADLINE, error);
-            tokio::time::sleep(POLL).await;
-        }
+        until(TAKE_OVER_DEADLINE, POLL, async || self.begin_resharding(self.shards).await).await?;
         self.even_layout().await.map(drop)
     }
+}
+
+/// Waits until all slots are served, and none of them by `victim`.
+pub(crate) async fn served_without(
+    up: &Up,
+    victim: Option<&Frontend>,
+    timeout: Duration,
+) -> anyhow::Result<Layout> {
+    let is_spared = |it: &Frontend| victim.is_none_or(|victim| victim.incarnation != it.incarnation);
+    let is_served =
+        |layout: &Layout| layout.shards().is_some_and(|shards| shards.iter().all(|(_, it)| is_spared(it)));
+    let may_ask = |name: &str| victim.is_none_or(|victim| victim.name != name);
+    wait_for_layout(up, may_ask, timeout, is_served).await.context("a shard was not taken over")
+}
+
+async fn wait_for_layout(
+    up: &Up,
+    may_ask: impl Fn(&str) -> bool,
+    timeout: Duration,
+    is_wanted: impl Fn(&Layout) -> bool,
+) -> anyhow::Result<Layout> {
+    let asked = up.parts().await?.into_iter().find(|part| part.kind == "frontend" && may_ask(&part.id));
+    let url = format!("{}/admin/status", asked.context("no frontend to ask")?.address);
+    let client = http::builder().timeout(STATUS_TIMEOUT).build()?;
+    until(timeout, POLL, async || {
+        let status: Status = client.get(&url).send().await?.error_for_status()?.json().await?;
+        ensure!(is_wanted(&status.frontends), "{}", status.frontends);
+        Ok(status.frontends)
+    })
+    .await
 }

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
+use async_trait::async_trait;
 use rand::rngs::StdRng;
 
-use super::{Act, Fault, any_worker};
+use super::{Fault, any_worker};
 use crate::cluster::Cluster;
 
 struct Wipe {
@@ -24,56 +25,42 @@ pub(super) fn restore(rng: &mut StdRng, workers: &[String]) -> Box<dyn Fault> {
     Box::new(Restore { worker: any_worker(rng, workers), copy: None })
 }
 
-async fn stop(cluster: &mut Cluster, worker: &str) -> anyhow::Result<()> {
-    cluster.stop(worker).await?;
-    cluster.stop(&format!("{worker}-db")).await
-}
-
-async fn start(cluster: &mut Cluster, worker: &str) -> anyhow::Result<()> {
-    cluster.revive(&format!("{worker}-db")).await?;
-    cluster.revive(worker).await
-}
-
+#[async_trait(?Send)]
 impl Fault for Wipe {
     fn says(&self) -> String {
         format!("wipe the data of {}", self.worker)
     }
 
-    fn inject<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(async move {
-            stop(cluster, &self.worker).await?;
-            cluster.database(&self.worker)?.make_new().await
-        })
+    async fn inject(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        cluster.stop_machine(&self.worker).await?;
+        cluster.database(&self.worker)?.make_new().await
     }
 
-    fn heal<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(start(cluster, &self.worker))
+    async fn heal(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        cluster.revive_machine(&self.worker).await
     }
 }
 
+#[async_trait(?Send)]
 impl Fault for Restore {
     fn says(&self) -> String {
         format!("put {} back to an old copy of its data", self.worker)
     }
 
-    fn inject<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(async move {
-            stop(cluster, &self.worker).await?;
-            let copy = cluster.place(&format!("{}-copy", self.worker));
-            cluster.database(&self.worker)?.copy_to(&copy).await?;
-            self.copy = Some(copy);
-            start(cluster, &self.worker).await
-        })
+    async fn inject(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        cluster.stop_machine(&self.worker).await?;
+        let copy = cluster.place(&format!("{}-copy", self.worker));
+        cluster.database(&self.worker)?.copy_to(&copy).await?;
+        self.copy = Some(copy);
+        cluster.revive_machine(&self.worker).await
     }
 
-    fn heal<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(async move {
-            if let Some(copy) = self.copy.take() {
-                stop(cluster, &self.worker).await?;
-                cluster.database(&self.worker)?.replace_by(&copy).await?;
-                std::fs::remove_dir_all(&copy)?;
-            }
-            start(cluster, &self.worker).await
-        })
+    async fn heal(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        if let Some(copy) = self.copy.take() {
+            cluster.stop_machine(&self.worker).await?;
+            cluster.database(&self.worker)?.replace_by(&copy).await?;
+            std::fs::remove_dir_all(&copy)?;
+        }
+        cluster.revive_machine(&self.worker).await
     }
 }

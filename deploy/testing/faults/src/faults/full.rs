@@ -7,9 +7,10 @@ use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
+use async_trait::async_trait;
 use rand::rngs::StdRng;
 
-use super::{Act, Fault, any_worker};
+use super::{Fault, any_worker};
 use crate::cluster::Cluster;
 
 const CHUNK: usize = 1024 * 1024;
@@ -61,35 +62,31 @@ async fn use_up_segments(client: &tokio_postgres::Client) -> anyhow::Result<()> 
     bail!("PostgreSQL found room for {SEGMENTS_MAX} segments on a full disk")
 }
 
+#[async_trait(?Send)]
 impl Fault for Full {
     fn says(&self) -> String {
         let what = if self.log { "disk and write-ahead log" } else { "disk" };
         format!("fill the {what} of {}", self.worker)
     }
 
-    fn inject<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(async move {
-            let database = cluster.database(&self.worker)?;
-            // PostgreSQL may refuse new sessions once its disk is full.
-            let client = if self.log { Some(database.connect().await?) } else { None };
-            let path = database.data.join("ballast");
-            self.ballast = Some(path.clone());
-            tokio::task::spawn_blocking(move || fill(&path)).await?.context("filling a disk")?;
-            match client {
-                Some(client) => use_up_segments(&client).await,
-                None => Ok(()),
-            }
-        })
+    async fn inject(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        let database = cluster.database(&self.worker)?;
+        // PostgreSQL may refuse new sessions once its disk is full.
+        let client = if self.log { Some(database.connect().await?) } else { None };
+        let path = database.data.join("ballast");
+        self.ballast = Some(path.clone());
+        tokio::task::spawn_blocking(move || fill(&path)).await?.context("filling a disk")?;
+        match client {
+            Some(client) => use_up_segments(&client).await,
+            None => Ok(()),
+        }
     }
 
-    fn heal<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(async move {
-            if let Some(path) = self.ballast.take() {
-                std::fs::remove_file(&path).with_context(|| format!("removing {}", path.display()))?;
-            }
-            // PostgreSQL ends if it cannot write its log.
-            cluster.revive(&format!("{}-db", self.worker)).await?;
-            cluster.revive(&self.worker).await
-        })
+    async fn heal(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        if let Some(path) = self.ballast.take() {
+            std::fs::remove_file(&path).with_context(|| format!("removing {}", path.display()))?;
+        }
+        // PostgreSQL ends if it cannot write its log.
+        cluster.revive_machine(&self.worker).await
     }
 }

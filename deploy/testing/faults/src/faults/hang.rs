@@ -1,10 +1,11 @@
 //! SIGSTOP: a part keeps its connections but does nothing, then resumes as if no time had passed.
 
+use async_trait::async_trait;
 use futures_util::future::try_join_all;
 use nix::sys::signal::Signal;
 use rand::rngs::StdRng;
 
-use super::{Act, Fault, any_worker};
+use super::{Fault, any_worker};
 use crate::cluster::{Cluster, FRONTEND, processes};
 
 /// A postmaster that was just being stopped may have started one more backend.
@@ -35,24 +36,23 @@ fn hang(parts: Vec<String>) -> Box<dyn Fault> {
     Box::new(Hang { parts, stopped: Vec::new() })
 }
 
+#[async_trait(?Send)]
 impl Fault for Hang {
     fn says(&self) -> String {
         format!("SIGSTOP {}", self.parts.join(" "))
     }
 
-    fn inject<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(async move {
-            for _ in 0..SWEEPS {
-                let pids = try_join_all(self.parts.iter().map(|part| cluster.pids(part))).await?;
-                self.stopped = pids.concat();
-                processes::signal(&self.stopped, Signal::SIGSTOP);
-            }
-            Ok(())
-        })
+    async fn inject(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        for _ in 0..SWEEPS {
+            let pids = try_join_all(self.parts.iter().map(|part| cluster.pids(part))).await?;
+            self.stopped = pids.concat();
+            processes::signal(&self.stopped, Signal::SIGSTOP);
+        }
+        Ok(())
     }
 
-    fn heal<'a>(&'a mut self, _: &'a mut Cluster) -> Act<'a> {
+    async fn heal(&mut self, _: &mut Cluster) -> anyhow::Result<()> {
         processes::signal(&self.stopped, Signal::SIGCONT);
-        Box::pin(async { Ok(()) })
+        Ok(())
     }
 }

@@ -1,8 +1,9 @@
 //! SIGKILL: a part dies without warning.
 
+use async_trait::async_trait;
 use rand::rngs::StdRng;
 
-use super::{Act, Fault, any_worker};
+use super::{Fault, any_worker};
 use crate::cluster::{Cluster, FRONTEND};
 
 struct Kill {
@@ -21,16 +22,17 @@ pub(super) fn frontend(_: &mut StdRng, _: &[String]) -> Box<dyn Fault> {
     Box::new(Kill { part: FRONTEND.to_owned() })
 }
 
+#[async_trait(?Send)]
 impl Fault for Kill {
     fn says(&self) -> String {
         format!("kill -9 {}", self.part)
     }
 
-    fn inject<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(cluster.kill(&self.part))
+    async fn inject(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        cluster.kill(&self.part).await
     }
 
-    fn heal<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(cluster.revive(&self.part))
+    async fn heal(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        cluster.revive(&self.part).await
     }
 }

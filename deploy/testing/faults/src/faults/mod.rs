@@ -3,8 +3,8 @@
 //! A kind draws a fault for every round: which worker, which way. To add one, write its file and
 //! its line here.
 
-mod active;
 mod data;
+mod frontend;
 mod full;
 mod hang;
 mod kill;
@@ -13,34 +13,31 @@ mod partition;
 mod power;
 mod reshard;
 mod ring;
-mod shard;
 
 use std::ops::Range;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use async_trait::async_trait;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use tercet_harness::layout::Layout;
 
-use crate::cluster::binary::Binary;
 use crate::cluster::{Cluster, database};
 use crate::load::Hit;
 
-pub(crate) type Act<'a> = BoxFuture<'a, anyhow::Result<()>>;
-
 /// One fault of one round.
-pub(crate) trait Fault: Send {
+#[async_trait(?Send)]
+pub(crate) trait Fault {
     /// Describes the fault and its target, for the log.
     fn says(&self) -> String;
-    /// With [`Needs::Shards`]: chooses the target of this round, and returns who may notice.
+    /// With [`Needs::Frontends`]: chooses the target of this round, and returns who may notice.
     fn aim(&mut self, _layout: &Layout, _round: usize) -> Option<Hit> {
         None
     }
-    fn inject<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a>;
+    async fn inject(&mut self, cluster: &mut Cluster) -> anyhow::Result<()>;
     /// Undoes it; only after [`Self::inject`].
-    fn heal<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a>;
+    async fn heal(&mut self, cluster: &mut Cluster) -> anyhow::Result<()>;
 }
 
 /// A fault kind's requirements of its cluster or of this machine.
@@ -49,21 +46,15 @@ pub(crate) enum Needs {
     Nothing,
     /// Every worker behind a proxy.
     Links,
-    /// A second frontend, and perhaps proxies between all parts.
-    Standby {
-        has_proxies: bool,
-    },
-    /// Several shards with a frontend each. Only clients of those that are hit may see an error.
-    Shards {
+    /// A frontend for each shard, perhaps a standby, and perhaps proxies between all parts.
+    Frontends {
         has_standby: bool,
         has_proxies: bool,
     },
     /// Every worker's data on a small file system of its own, which takes the right to mount.
     SmallDisks,
-    /// A command of `tercet` that older versions do not have.
-    Command(&'static [&'static str]),
-    /// `tercet` must have this command, and `tercet up`, which is killed too, must run every part.
-    Whole(&'static [&'static str]),
+    /// No other fault meanwhile, so it is in no pair.
+    NoOtherFault,
 }
 
 pub(crate) struct Kind {
@@ -197,41 +188,41 @@ static KINDS: &[Kind] = &[
     },
     Kind {
         name: "kill-active",
-        does: "kill -9 or SIGTERM to the active one of two frontends",
+        does: "kill -9 or SIGTERM to an active frontend, with a standby",
         undone: "it is started, and stands by",
-        needs: Needs::Standby { has_proxies: false },
+        needs: Needs::Frontends { has_standby: true, has_proxies: false },
         hold: 0..3_000,
         fails_commands: true,
-        draw: active::kill,
+        draw: frontend::kill_or_stop,
         ..PLAIN
     },
     Kind {
         name: "hang-active",
-        does: "SIGSTOP to the active one of two frontends",
+        does: "SIGSTOP to an active frontend, with a standby",
         undone: "SIGCONT, and it stands by",
-        needs: Needs::Standby { has_proxies: false },
+        needs: Needs::Frontends { has_standby: true, has_proxies: false },
         hold: 0..8_000,
         fails_commands: true,
-        draw: active::hang,
+        draw: frontend::hang,
         ..PLAIN
     },
     Kind {
         name: "cut-off-active",
-        does: "the active frontend is cut off from the workers, the standby, or both",
+        does: "an active frontend is cut off from the workers, the frontends, or both; with a standby",
         undone: "what was held arrives late, or connections die",
-        needs: Needs::Standby { has_proxies: true },
+        needs: Needs::Frontends { has_standby: true, has_proxies: true },
         hold: 0..12_000,
         fails_commands: true,
-        draw: active::cut,
+        draw: frontend::cut,
         ..PLAIN
     },
     Kind {
         name: "hand-over",
-        does: "tercet failover: the standby becomes the active frontend",
+        does: "tercet failover: the standby takes over from the leader",
         undone: "it stays so",
-        needs: Needs::Standby { has_proxies: false },
+        needs: Needs::Frontends { has_standby: true, has_proxies: false },
         hold: 0..500,
-        draw: active::hand_over,
+        draw: frontend::hand_over,
         ..PLAIN
     },
     Kind {
@@ -274,15 +265,15 @@ static KINDS: &[Kind] = &[
         name: "drain",
         does: "tercet drain: a worker gives its data away and leaves",
         undone: "tercet drain --cancel: it gets its share again",
-        needs: Needs::Command(&["drain"]),
+        needs: Needs::NoOtherFault,
         draw: ring::drain,
         ..PLAIN
     },
     Kind {
         name: "add-worker",
         does: "tercet node add: another worker joins",
-        undone: "it is drained and stopped, if this version can",
-        needs: Needs::Command(&["node", "add"]),
+        undone: "it is drained and stopped",
+        needs: Needs::NoOtherFault,
         draw: ring::add,
         ..PLAIN
     },
@@ -290,7 +281,7 @@ static KINDS: &[Kind] = &[
         name: "power-cut",
         does: "kill -9 to everything at once",
         undone: "tercet up",
-        needs: Needs::Whole(&["up"]),
+        needs: Needs::NoOtherFault,
         hold: 0..500,
         fails_commands: true,
         draw: power::cut,
@@ -300,7 +291,7 @@ static KINDS: &[Kind] = &[
         name: "lost-database",
         does: "kill -9 to everything at once; a worker's database is gone, and tercet up starts without it",
         undone: "tercet node replace: the worker gets an empty one",
-        needs: Needs::Whole(&["node", "replace"]),
+        needs: Needs::NoOtherFault,
         loses_data: true,
         fails_commands: true,
         draw: power::lose,
@@ -310,7 +301,7 @@ static KINDS: &[Kind] = &[
         name: "damaged-database",
         does: "kill -9 to everything at once; a worker's database is damaged, and tercet up starts without it",
         undone: "tercet node replace: the worker gets an empty one",
-        needs: Needs::Whole(&["node", "replace"]),
+        needs: Needs::NoOtherFault,
         loses_data: true,
         fails_commands: true,
         draw: power::damage,
@@ -338,7 +329,7 @@ static KINDS: &[Kind] = &[
 ];
 
 const OF_SHARD: Kind = Kind {
-    needs: Needs::Shards { has_standby: false, has_proxies: false },
+    needs: Needs::Frontends { has_standby: false, has_proxies: false },
     hold: 0..3_000,
     fails_commands: true,
     ..PLAIN
@@ -350,14 +341,14 @@ static KINDS_OF_SHARDS: &[Kind] = &[
         name: "kill-frontend",
         does: "kill -9 to a shard's frontend, without a standby",
         undone: "it is started, and gets a shard again",
-        draw: shard::kill,
+        draw: frontend::kill,
         ..OF_SHARD
     },
     Kind {
         name: "stop-frontend",
         does: "SIGTERM to a shard's frontend, which hands over without a standby",
         undone: "it is started, and gets a shard again",
-        draw: shard::stop,
+        draw: frontend::stop,
         ..OF_SHARD
     },
     Kind {
@@ -365,52 +356,16 @@ static KINDS_OF_SHARDS: &[Kind] = &[
         does: "SIGSTOP to a shard's frontend, without a standby",
         undone: "SIGCONT, and it gets a shard again",
         hold: 0..8_000,
-        draw: shard::hang,
+        draw: frontend::hang,
         ..OF_SHARD
     },
     Kind {
         name: "cut-off-frontend",
         does: "a shard's frontend is cut off from the workers, the frontends, or both; no standby",
         undone: "what was held arrives late, or connections die",
-        needs: Needs::Shards { has_standby: false, has_proxies: true },
+        needs: Needs::Frontends { has_standby: false, has_proxies: true },
         hold: 0..12_000,
-        draw: shard::cut,
-        ..OF_SHARD
-    },
-    Kind {
-        name: "kill-active",
-        does: "kill -9 or SIGTERM to a shard's frontend, with a standby",
-        undone: "it is started, and stands by",
-        needs: Needs::Shards { has_standby: true, has_proxies: false },
-        draw: shard::kill_or_stop,
-        ..OF_SHARD
-    },
-    Kind {
-        name: "hang-active",
-        does: "SIGSTOP to a shard's frontend, with a standby",
-        undone: "SIGCONT, and it stands by",
-        needs: Needs::Shards { has_standby: true, has_proxies: false },
-        hold: 0..8_000,
-        draw: shard::hang,
-        ..OF_SHARD
-    },
-    Kind {
-        name: "cut-off-active",
-        does: "a shard's frontend is cut off from the workers, the frontends, or both; with a standby",
-        undone: "what was held arrives late, or connections die",
-        needs: Needs::Shards { has_standby: true, has_proxies: true },
-        hold: 0..12_000,
-        draw: shard::cut,
-        ..OF_SHARD
-    },
-    Kind {
-        name: "hand-over",
-        does: "tercet failover: the standby becomes the leader",
-        undone: "it stays so",
-        needs: Needs::Shards { has_standby: true, has_proxies: false },
-        hold: 0..500,
-        fails_commands: false,
-        draw: shard::hand_over,
+        draw: frontend::cut,
         ..OF_SHARD
     },
     Kind {
@@ -439,12 +394,12 @@ pub(crate) fn kinds(is_sharded: bool) -> impl Iterator<Item = &'static Kind> {
 }
 
 impl Kind {
-    pub(crate) fn aims_at_shards(&self) -> bool {
-        matches!(self.needs, Needs::Shards { .. })
+    pub(crate) fn aims_at_frontends(&self) -> bool {
+        matches!(self.needs, Needs::Frontends { .. })
     }
 
     pub(crate) fn has_standby(&self) -> bool {
-        matches!(self.needs, Needs::Standby { .. } | Needs::Shards { has_standby: true, .. })
+        matches!(self.needs, Needs::Frontends { has_standby: true, .. })
     }
 
     /// Picks the next round's fault and its duration.
@@ -454,21 +409,11 @@ impl Kind {
     }
 
     /// Why it cannot be tried here; `None` if it can.
-    pub(crate) async fn obstacle(&self, binary: &Binary) -> Option<String> {
-        match self.needs {
-            Needs::Nothing | Needs::Links | Needs::Shards { .. } => None,
-            Needs::Standby { .. } => {
-                (!binary.knows(&["failover"]).await).then(|| "this tercet has no standbys".to_owned())
-            }
-            Needs::SmallDisks => {
-                let error = database::may_mount().await.err()?;
-                Some(format!("no small file system can be mounted here: {error:#}"))
-            }
-            Needs::Command(command) | Needs::Whole(command) => {
-                let known = binary.knows(command).await;
-                (!known).then(|| format!("this tercet does not know `{}`", command.join(" ")))
-            }
+    pub(crate) async fn obstacle(&self) -> Option<String> {
+        if self.needs != Needs::SmallDisks {
+            return None;
         }
+        Some(format!("no small file system can be mounted here: {:#}", database::may_mount().await.err()?))
     }
 }
 

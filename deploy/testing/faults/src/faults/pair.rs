@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::{Act, Fault, KINDS, Kind, Needs};
+use super::{Fault, KINDS, Kind, Needs};
 use crate::cluster::Cluster;
 
 /// The longest gap between the two faults, so that the second hits while the first is being
@@ -42,33 +43,30 @@ fn pair(rng: &mut StdRng, workers: &[String], wanted: fn(&Kind) -> bool) -> Box<
     Box::new(Pair { faults, gap: Duration::from_millis(rng.random_range(0..GAP_MS)), nested: rng.random() })
 }
 
+#[async_trait(?Send)]
 impl Fault for Pair {
     fn says(&self) -> String {
         let says: Vec<String> = self.faults.iter().map(|fault| fault.says()).collect();
         format!("{} ({} ms apart)", says.join(" + "), self.gap.as_millis())
     }
 
-    fn inject<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(async move {
-            for (n, fault) in self.faults.iter_mut().enumerate() {
-                if n > 0 {
-                    tokio::time::sleep(self.gap).await;
-                }
-                fault.inject(cluster).await?;
+    async fn inject(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        for (n, fault) in self.faults.iter_mut().enumerate() {
+            if n > 0 {
+                tokio::time::sleep(self.gap).await;
             }
-            Ok(())
-        })
+            fault.inject(cluster).await?;
+        }
+        Ok(())
     }
 
-    fn heal<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(async move {
-            if self.nested {
-                self.faults.reverse();
-            }
-            for fault in &mut self.faults {
-                fault.heal(cluster).await?;
-            }
-            Ok(())
-        })
+    async fn heal(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        if self.nested {
+            self.faults.reverse();
+        }
+        for fault in &mut self.faults {
+            fault.heal(cluster).await?;
+        }
+        Ok(())
     }
 }

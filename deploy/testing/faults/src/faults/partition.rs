@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use super::{Act, Fault, any_worker};
+use super::{Fault, any_worker};
 use crate::cluster::Cluster;
 use crate::proxy::Condition;
 
@@ -46,31 +47,28 @@ fn cut(rng: &mut StdRng, workers: Vec<String>, towards: Condition, from: Conditi
     Box::new(Cut { workers, towards, from, reset: rng.random() })
 }
 
+#[async_trait(?Send)]
 impl Fault for Cut {
     fn says(&self) -> String {
         let end = if self.reset { "then dead" } else { "then late" };
         format!("{}: to {:?}, from {:?}, {end}", self.workers.join(" "), self.towards, self.from)
     }
 
-    fn inject<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(async move {
-            for worker in &self.workers {
-                let link = cluster.link(worker)?;
-                link.towards_worker.set(self.towards);
-                link.from_worker.set(self.from);
-            }
-            Ok(())
-        })
+    async fn inject(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        for worker in &self.workers {
+            let link = cluster.link(worker)?;
+            link.towards_worker.set(self.towards);
+            link.from_worker.set(self.from);
+        }
+        Ok(())
     }
 
-    fn heal<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(async move {
-            for worker in &self.workers {
-                let link = cluster.link(worker)?;
-                link.towards_worker.heal(self.reset);
-                link.from_worker.heal(self.reset);
-            }
-            Ok(())
-        })
+    async fn heal(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        for worker in &self.workers {
+            let link = cluster.link(worker)?;
+            link.towards_worker.heal(self.reset);
+            link.from_worker.heal(self.reset);
+        }
+        Ok(())
     }
 }

@@ -1,9 +1,10 @@
 //! All power is cut: every process dies at once. The next start may have to do without a worker's
 //! data.
 
+use async_trait::async_trait;
 use rand::rngs::StdRng;
 
-use super::{Act, Fault, any_worker};
+use super::{Fault, any_worker};
 use crate::cluster::Cluster;
 
 /// The state of a worker's database after the cut.
@@ -32,6 +33,7 @@ pub(super) fn damage(rng: &mut StdRng, workers: &[String]) -> Box<dyn Fault> {
     Box::new(Cut { worker: any_worker(rng, workers), left: Left::Damaged })
 }
 
+#[async_trait(?Send)]
 impl Fault for Cut {
     fn says(&self) -> String {
         match self.left {
@@ -41,28 +43,22 @@ impl Fault for Cut {
         }
     }
 
-    fn inject<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(async move {
-            cluster.cut_power().await?;
-            let database = cluster.database(&self.worker)?;
-            match self.left {
-                Left::All => return Ok(()),
-                Left::Nothing => std::fs::remove_dir_all(&database.data)?,
-                Left::Damaged => std::fs::write(database.data.join("global/pg_control"), "?")?,
-            }
-            // The others serve without it.
-            cluster.start_again().await
-        })
+    async fn inject(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        cluster.up.cut_power().await?;
+        let database = cluster.database(&self.worker)?;
+        match self.left {
+            Left::All => return Ok(()),
+            Left::Nothing => std::fs::remove_dir_all(&database.data)?,
+            Left::Damaged => std::fs::write(database.data.join("global/pg_control"), "?")?,
+        }
+        // The others serve without it.
+        cluster.start_again().await
     }
 
-    fn heal<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(async move {
-            match self.left {
-                Left::All => cluster.start_again().await,
-                Left::Nothing | Left::Damaged => {
-                    cluster.tercet(&["node", "replace", &self.worker]).await.map(drop)
-                }
-            }
-        })
+    async fn heal(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        match self.left {
+            Left::All => cluster.start_again().await,
+            Left::Nothing | Left::Damaged => cluster.up.node("replace", &self.worker).await,
+        }
     }
 }

@@ -3,14 +3,15 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use nix::sys::signal::Signal;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use tercet_harness::layout::Layout;
 
-use super::shard::turn;
-use super::{Act, Fault};
+use super::Fault;
+use super::frontend::turn;
 use crate::cluster::{Cluster, processes};
 use crate::load::Hit;
 
@@ -54,6 +55,7 @@ pub(super) fn interrupted(rng: &mut StdRng, _: &[String]) -> Box<dyn Fault> {
     Box::new(Interrupted { plan: plan(rng), moment, place: 0, victim: String::new() })
 }
 
+#[async_trait(?Send)]
 impl Fault for Reshard {
     fn says(&self) -> String {
         format!("tercet shards {}", self.counts.map(|count| count.to_string()).join(", then "))
@@ -66,21 +68,20 @@ impl Fault for Reshard {
         Some(Hit { frontend: None, shards: 0..present })
     }
 
-    fn inject<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(async move {
-            for count in self.counts {
-                cluster.reshard(count).await?;
-                tokio::time::sleep(self.pause).await;
-            }
-            Ok(())
-        })
+    async fn inject(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        for count in self.counts {
+            cluster.reshard(count).await?;
+            tokio::time::sleep(self.pause).await;
+        }
+        Ok(())
     }
 
-    fn heal<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(async move { cluster.reshard(cluster.shards).await.map(drop) })
+    async fn heal(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        cluster.reshard(cluster.shards).await.map(drop)
     }
 }
 
+#[async_trait(?Send)]
 impl Fault for Interrupted {
     fn says(&self) -> String {
         let ([from, to, _], percent) = (self.plan.counts, self.moment * 100.0);
@@ -93,29 +94,25 @@ impl Fault for Interrupted {
         self.plan.aim(layout, round)
     }
 
-    fn inject<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(async move {
-            let [from, to, _] = self.plan.counts;
-            let took = cluster.reshard(from).await?;
-            tokio::time::sleep(self.plan.pause).await;
-            let Layout(frontends) = cluster.served_without(None).await?;
-            let victim = &frontends[self.place % frontends.len()];
-            self.victim.clone_from(&victim.name);
-            let pids = cluster.pids(&victim.name).await?;
-            cluster.begin_resharding(to).await?;
-            tokio::time::sleep(took.mul_f64(self.moment)).await;
-            // `tercet node kill` would come too late.
-            processes::signal(&pids, Signal::SIGKILL);
-            cluster.served_without(Some(victim)).await.map(drop)
-        })
+    async fn inject(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        let [from, to, _] = self.plan.counts;
+        let took = cluster.reshard(from).await?;
+        tokio::time::sleep(self.plan.pause).await;
+        let Layout(frontends) = cluster.served_without(None).await?;
+        let victim = &frontends[self.place % frontends.len()];
+        self.victim.clone_from(&victim.name);
+        let pids = cluster.pids(&victim.name).await?;
+        cluster.begin_resharding(to).await?;
+        tokio::time::sleep(took.mul_f64(self.moment)).await;
+        // `tercet node kill` would come too late.
+        processes::signal(&pids, Signal::SIGKILL);
+        cluster.served_without(Some(victim)).await.map(drop)
     }
 
-    fn heal<'a>(&'a mut self, cluster: &'a mut Cluster) -> Act<'a> {
-        Box::pin(async move {
-            // The supervisor may not have noticed its end yet.
-            cluster.stop(&self.victim).await?;
-            cluster.revive(&self.victim).await?;
-            cluster.restore_shards().await
-        })
+    async fn heal(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        // The supervisor may not have noticed its end yet.
+        cluster.stop(&self.victim).await?;
+        cluster.revive(&self.victim).await?;
+        cluster.restore_shards().await
     }
 }

@@ -19,7 +19,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use redis::aio::{ConnectionLike, MultiplexedConnection};
 use redis::{Pipeline, RedisResult, cmd};
-use tokio::time::Instant;
+use tercet_harness::wait::until;
 
 use super::client::Shared;
 use super::keys::within;
@@ -256,13 +256,7 @@ async fn close_bank(shared: &Shared, bank: &Bank) -> anyhow::Result<Books> {
         anyhow::ensure!(ledger.concat() == receipts && tape == receipts, "the receipts are damaged");
         anyhow::Ok((sum, Closing { transfers: transfers.unwrap_or(0), jobs: [queued, moved].concat() }))
     };
-    let begun = Instant::now();
-    let (sum, closing) = loop {
-        match read().await {
-            Err(_) if begun.elapsed() < READ_DEADLINE => tokio::time::sleep(BACKOFF).await,
-            read => break read.context("reading the accounts")?,
-        }
-    };
+    let (sum, closing) = until(READ_DEADLINE, BACKOFF, read).await.context("reading the accounts")?;
     let mut books = std::mem::take(&mut *bank.books.lock());
     books.note(Task::Audit, Ok(sum));
     books.check(closing);

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
 use tercet_check::Command;
+use tercet_harness::client;
 
 use super::client::Shared;
 use super::wire::{Ended, decode, encode};
@@ -71,11 +72,10 @@ impl<'a> Line<'a> {
             {
                 return Some(idle);
             }
-            let config = redis::AsyncConnectionConfig::new()
-                .set_connection_timeout(Some(CONNECT_DEADLINE))
-                .set_response_timeout(Some(ANSWER_DEADLINE));
-            let client = redis::Client::open(format!("redis://{resp}")).ok()?;
-            client.get_multiplexed_async_connection_with_config(&config).await.ok()
+            tokio::time::timeout(CONNECT_DEADLINE, client::library(resp, Some(ANSWER_DEADLINE)))
+                .await
+                .ok()?
+                .ok()
         };
         self.current =
             self.wait_for(frontend, Box::pin(connect)).await.flatten().map(|open| (frontend, open));
@@ -134,10 +134,7 @@ impl<'a> Line<'a> {
 
     /// Where a MOVED points. One that names no frontend of ours stays an error.
     fn redirect<T>(&self, reply: &RedisResult<T>) -> Option<usize> {
-        let errors =
-            reply.as_ref().err().filter(|_| self.shared.is_sharded())?.clone().into_server_errors()?;
-        let (_, moved) = errors.first().filter(|(_, error)| error.code() == "MOVED")?;
-        let target = moved.details()?.split_once(' ')?.1.parse().ok()?;
+        let target = client::moved(reply.as_ref().err()?).filter(|_| self.shared.is_sharded())?.to;
         self.shared.frontends.iter().position(|frontend| frontend.resp == target)
     }
 

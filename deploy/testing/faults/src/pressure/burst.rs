@@ -7,6 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use tercet_harness::client::socket;
 use tercet_harness::resp::encode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -70,12 +71,11 @@ impl Burst {
     }
 
     /// Connects all clients, and returns the load, which starts when it is awaited.
-    pub(super) async fn connect(self, address: SocketAddr) -> io::Result<impl Future<Output = Tally>> {
+    pub(super) async fn connect(self, address: SocketAddr) -> anyhow::Result<impl Future<Output = Tally>> {
         let Self { clients: count, pipelines, key_cycle, until } = self;
         let mut clients = Vec::new();
         for (number, pipeline) in (0..count).zip(pipelines.iter().cycle()) {
-            let stream = TcpStream::connect(address).await?;
-            stream.set_nodelay(true)?;
+            let stream = socket(address).await?;
             clients.push(Client {
                 number,
                 stream,

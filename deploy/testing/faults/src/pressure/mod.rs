@@ -17,13 +17,12 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::ValueEnum;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use tokio::signal::unix::{SignalKind, signal};
 
 use self::outcome::Outcome;
 use self::rows::{Row, Trial};
+use crate::VIOLATED;
 use crate::cluster::Cluster;
 use crate::cluster::binary::Binary;
-use crate::{NOT_TRIED, VIOLATED};
 
 const WORKERS: u16 = 4;
 /// A connection that stays silent for so long counts as lost.
@@ -59,8 +58,6 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode> {
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, most, most).context("raising the limit on open files")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("watching for signals")?;
-    let mut terminate = signal(SignalKind::terminate()).context("watching for signals")?;
     let mut code = ExitCode::SUCCESS;
     for &row in if args.only.is_empty() { Row::value_variants() } else { &args.only } {
         let name = row.name();
@@ -75,13 +72,7 @@ pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode
             continue;
         }
         let mut outcome = Outcome::default();
-        let result = tokio::select! {
-            result = Box::pin(try_row(row, args, binary, &mut outcome)) => result,
-            // Dropping the row ends its cluster and removes its cgroup.
-            _ = interrupt.recv() => return Ok(NOT_TRIED.into()),
-            _ = terminate.recv() => return Ok(NOT_TRIED.into()),
-        };
-        outcome.broken = result.err();
+        outcome.broken = Box::pin(try_row(row, args, binary, &mut outcome)).await.err();
         println!("{name:<12} {outcome}");
         if !outcome.passes() {
             code = VIOLATED.into();
@@ -122,13 +113,12 @@ impl History {
     async fn of(cluster: &Cluster) -> anyhow::Result<Self> {
         // Waits for a frontend that is starting.
         cluster.resp().await?;
-        let status: serde_json::Value = serde_json::from_str(&cluster.tercet(&["status", "--json"]).await?)?;
         let mut activations = 0;
         for part in cluster.frontend_parts().await? {
             activations +=
                 String::from_utf8_lossy(&std::fs::read(&part.log)?).matches(ACTIVATION).count() as u64;
         }
         anyhow::ensure!(activations > 0, "no frontend has logged `{ACTIVATION}`");
-        Ok(Self { activations, configuration: status["epoch"].as_u64().context("the status has no epoch")? })
+        Ok(Self { activations, configuration: cluster.up.status().await?.epoch })
     }
 }

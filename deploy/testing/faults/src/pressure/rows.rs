@@ -110,7 +110,7 @@ impl Trial<'_> {
             Row::Pause3 => self.pause(active, Duration::from_secs(3), None).await,
             Row::Pause10 => self.pause(active, Duration::from_secs(10), None).await,
             Row::PauseKill => {
-                let [victim, _] = self.cluster.active_and_standby().await?;
+                let [victim, _] = self.cluster.up.active_and_standby().await?;
                 self.pause(standby, Duration::from_secs(10), Some(&victim.name)).await?;
                 self.outcome.kills += 1;
                 self.cluster.revive(&victim.name).await
@@ -231,7 +231,7 @@ impl Trial<'_> {
     async fn kills(&mut self) -> anyhow::Result<()> {
         let mut counters = Counter::all();
         while self.outcome.kills < self.args.kills {
-            let [active, standby] = self.cluster.active_and_standby().await?;
+            let [active, standby] = self.cluster.up.active_and_standby().await?;
             self.note_memory().await?;
             let load = async {
                 let (alive, mut threads, mut total) = (Arc::new(()), JoinSet::new(), Tally::default());

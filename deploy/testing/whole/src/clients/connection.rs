@@ -5,12 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
-use redis_protocol::resp2::decode::decode_bytes_mut;
-use redis_protocol::resp2::types::BytesFrame as Frame;
 use tercet_frontend::Config;
+use tercet_harness::resp::{Decoder, Moved, Reply as Frame, append};
 use tercet_os::simulation::Stream;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 use crate::model::Numbers;
@@ -41,17 +39,16 @@ pub(super) enum Reply {
 impl Reply {
     fn new(frame: Frame) -> Self {
         match frame {
-            Frame::Null => Self::Nil,
-            Frame::SimpleString(text) | Frame::BulkString(text) => {
-                Self::Text(String::from_utf8_lossy(&text).into())
-            }
+            Frame::Null | Frame::NullArray => Self::Nil,
+            Frame::Simple(_) | Frame::Bulk(_) => Self::Text(frame.expect_text()),
             Frame::Integer(number) => Self::Text(number.to_string()),
             Frame::Array(items) => Self::Array(items.into_iter().map(Self::new).collect()),
             Frame::Error(text) => match text.split(' ').next().unwrap_or_default() {
                 "UNCERTAIN" => Self::Uncertain,
-                word if REFUSALS.contains(&word) => Self::Refused(text.to_string()),
-                _ => Self::Error(text.to_string()),
+                word if REFUSALS.contains(&word) => Self::Refused(text),
+                _ => Self::Error(text),
             },
+            other => Self::Error(format!("not RESP2: {other}")),
         }
     }
 
@@ -71,8 +68,7 @@ impl Reply {
     /// The frontend that `-MOVED` names.
     pub(super) fn moved_to(&self) -> Option<usize> {
         let Self::Refused(text) = self else { return None };
-        let address: SocketAddr = text.strip_prefix("MOVED ")?.split(' ').nth(1)?.parse().ok()?;
-        Some(network::machine(address.ip()))
+        Some(network::machine(Moved::parse(text)?.to.ip()))
     }
 
     /// The numbers in it, without words such as OK and the names of keys. `None` if there is an error.
@@ -92,7 +88,7 @@ pub(super) struct Connection {
     pub(super) frontend: usize,
     /// `None` once it has closed.
     stream: Option<Box<dyn Stream>>,
-    input: BytesMut,
+    decoder: Decoder,
     /// The commands without a reply, and when they were sent.
     open: VecDeque<(String, Duration)>,
     last_answered: String,
@@ -102,8 +98,8 @@ impl Connection {
     pub(super) async fn open(run: &Arc<Run>, frontend: usize) -> Option<Self> {
         let address = SocketAddr::new(network::ip(frontend), Config::RESP_PORT).to_string();
         let stream = Some(timeout(CONNECT_TIMEOUT, network::connect(address)).await.ok()?.ok()?);
-        let (input, open, last_answered) = Default::default();
-        Some(Self { run: run.clone(), id: run.unique(), frontend, stream, input, open, last_answered })
+        let (decoder, open, last_answered) = Default::default();
+        Some(Self { run: run.clone(), id: run.unique(), frontend, stream, decoder, open, last_answered })
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -112,11 +108,10 @@ impl Connection {
 
     /// Sends the commands together. Tabs separate the words of one that has any, and else spaces do.
     pub(super) async fn send(&mut self, commands: &[impl AsRef<str>]) {
-        let mut bytes = String::new();
+        let mut bytes = Vec::new();
         for command in commands.iter().map(AsRef::as_ref) {
             let words: Vec<_> = command.split(if command.contains('\t') { '\t' } else { ' ' }).collect();
-            bytes += &format!("*{}\r\n", words.len());
-            bytes.extend(words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())));
+            append(&mut bytes, &words);
             let shown = command[..command.len().min(200)].replace(['\t', '\n'], " ");
             note!("{self} < {shown}");
             self.open.push_back((shown, clock::now()));
@@ -124,7 +119,7 @@ impl Connection {
         self.publish_open();
         if let Some(stream) = &mut self.stream {
             // Reading shows that the connection has failed, after the replies that came before.
-            _ = stream.write_all(bytes.as_bytes()).await;
+            _ = stream.write_all(&bytes).await;
         }
     }
 
@@ -136,10 +131,8 @@ impl Connection {
         self.last_answered = command;
         let Some(frame) = frame else { return Reply::Uncertain };
         if let Frame::Error(text) = &frame {
-            note!("{self} > -{} (to {})", &**text, self.last_answered);
-            if let Some(slot) =
-                text.strip_prefix("MOVED ").and_then(|rest| rest.split(' ').next()?.parse().ok())
-            {
+            note!("{self} > -{text} (to {})", self.last_answered);
+            if let Some(Moved { slot, .. }) = Moved::parse(text) {
                 self.run.moved_at.lock().insert((self.frontend, slot), clock::now());
             }
             return Reply::new(frame);
@@ -161,20 +154,13 @@ impl Connection {
     }
 
     async fn read(&mut self) -> Option<Frame> {
-        loop {
-            match decode_bytes_mut(&mut self.input) {
-                Ok(Some((frame, ..))) => return Some(frame),
-                Ok(None)
-                    if self.stream.as_mut()?.read_buf(&mut self.input).await.is_ok_and(|len| len > 0) =>
-                {
-                    continue;
-                }
-                Ok(None) => note!("{self} has closed"),
-                Err(error) => self.run.report(Violation::WrongReply, format!("{self} sent no RESP: {error}")),
-            }
-            self.stream = None;
-            self.input.clear();
+        match self.decoder.read(self.stream.as_mut()?).await {
+            Ok(Some(frame)) => return Some(frame),
+            Ok(None) => note!("{self} has closed"),
+            Err(error) => self.run.report(Violation::WrongReply, format!("{self} sent {error}")),
         }
+        self.stream = None;
+        None
     }
 
     fn publish_open(&self) {

@@ -1,66 +1,4 @@
-//! The fields read from a frontend's `/admin/status` and `/metrics`.
-
-use serde::Deserialize;
-use tercet_harness::layout::Layout;
-
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Status {
-    pub(crate) ready: bool,
-    /// Every failover and every change of the ring raises it.
-    pub(crate) epoch: u64,
-    #[serde(default)]
-    pub(crate) frontends: Layout,
-    pub(crate) workers: Vec<Worker>,
-    partitions: Partitions,
-    ring: Ring,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Worker {
-    pub(crate) id: String,
-    /// How many partitions it is a replica of.
-    pub(crate) partitions: usize,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-struct Partitions {
-    under_replicated: usize,
-    moving: usize,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-struct Ring {
-    change: Option<serde::de::IgnoredAny>,
-    /// Why a pending ring change has not started.
-    waiting: Option<String>,
-}
-
-impl Status {
-    /// Every partition has all its replicas, and none is on the move.
-    pub(crate) fn is_whole(&self) -> bool {
-        self.ready && self.partitions.under_replicated == 0 && !self.is_changing()
-    }
-
-    pub(crate) fn is_changing(&self) -> bool {
-        self.ring.change.is_some() || self.partitions.moving > 0
-    }
-
-    /// Summarises the status for an error message.
-    pub(crate) fn says(&self) -> String {
-        let Self { ready, workers, partitions: Partitions { under_replicated, moving }, ring, .. } = self;
-        let held: Vec<String> = workers.iter().map(|it| format!("{} {}", it.id, it.partitions)).collect();
-        let waiting = ring.waiting.as_deref().map(|why| format!("; waiting: {why}")).unwrap_or_default();
-        format!(
-            "ready {ready}, {under_replicated} partitions under-replicated, {moving} moving, held: {}{waiting}",
-            held.join(", ")
-        )
-    }
-
-    /// How many partitions a worker holds; 0 for an unknown worker.
-    pub(crate) fn holds(&self, worker: &str) -> usize {
-        self.workers.iter().find(|it| it.id == worker).map_or(0, |it| it.partitions)
-    }
-}
+//! The figures read from a frontend's `/metrics`.
 
 /// The text of `/metrics`.
 #[derive(Clone, Debug)]
@@ -146,27 +84,6 @@ impl Moved {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn status(change: &str, under_replicated: usize, moving: usize) -> Status {
-        serde_json::from_str(&format!(
-            r#"{{"ready":true,"epoch":3,"workers":[{{"id":"w1","health":"alive","partitions":7}}],
-                "partitions":{{"total":9,"under_replicated":{under_replicated},"moving":{moving}}},
-                "ring":{{"change":{change},"waiting":null}}}}"#
-        ))
-        .unwrap()
-    }
-
-    #[test]
-    fn a_ring_at_rest_with_all_replicas_is_whole() {
-        assert!(status("null", 0, 0).is_whole());
-        assert!(!status("null", 1, 0).is_whole());
-        assert!(!status("null", 0, 1).is_whole());
-        let changing = status(r#"{"what":"w4 goes out","copies":3}"#, 0, 0);
-        assert!(changing.is_changing() && !changing.is_whole());
-        assert_eq!((changing.holds("w1"), changing.holds("w9")), (7, 0));
-        let text = "ready true, 0 partitions under-replicated, 0 moving, held: w1 7";
-        assert_eq!(changing.says(), text);
-    }
 
     #[test]
     fn what_was_moved_is_read_from_the_metrics() {
