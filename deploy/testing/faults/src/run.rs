@@ -126,10 +126,10 @@ async fn rounds(
         }
         // The last one is cut short, so that the time is bounded.
         let hold = hold.min(left());
+        fault.inject(cluster).await.with_context(|| fault.says())?;
         let what = format!("{}: {} for {} ms", kind.name, fault.says(), hold.as_millis());
         progress.at(begun.elapsed(), format!("{what}, {} acked", load.acked()));
         progress.say(&format!("{what} ({} acked)", load.acked()));
-        fault.inject(cluster).await.with_context(|| fault.says())?;
         tokio::time::sleep(hold).await;
         fault.heal(cluster).await.with_context(|| format!("undoing {}", fault.says()))?;
         load.end_hit();

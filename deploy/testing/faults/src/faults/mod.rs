@@ -3,6 +3,7 @@
 //! A kind draws a fault for every round: which worker, which way. To add one, write its file and
 //! its line here.
 
+mod corrupt;
 mod data;
 mod frontend;
 mod full;
@@ -259,6 +260,15 @@ static KINDS: &[Kind] = &[
         loses_data: true,
         hold: 200..10_000,
         draw: data::restore,
+        ..PLAIN
+    },
+    Kind {
+        name: "corrupt-files",
+        does: "random bytes in the tables and indexes of a worker's PostgreSQL are overwritten",
+        undone: "tercet scrub, until it finds nothing",
+        needs: Needs::NoOtherFault,
+        loses_data: true,
+        draw: corrupt::files,
         ..PLAIN
     },
     Kind {
