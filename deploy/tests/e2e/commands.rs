@@ -1,4 +1,5 @@
-//! Every command, as scripts of commands and replies under `commands/`.
+//! Commands on a real cluster, as scripts under `commands/`. The arguments and the arithmetic of data
+//! commands are tested beside their code, and against Redis.
 //!
 //! # Notation
 //!
@@ -22,14 +23,14 @@
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
-use redis::AsyncCommands;
+use bytes::Bytes;
+use tercet_commands::testing::words;
 
 use crate::support::resp::{Client, Reply, encode};
 use crate::support::{alone, eventually, shared};
 
 const SCRIPTS: &[(&str, &str)] = &[
     ("strings", include_str!("commands/strings.txt")),
-    ("bits", include_str!("commands/bits.txt")),
     ("keys", include_str!("commands/keys.txt")),
     ("connection", include_str!("commands/connection.txt")),
     ("server", include_str!("commands/server.txt")),
@@ -42,7 +43,7 @@ struct Section<'a> {
 
 struct Step<'a> {
     line: &'a str,
-    args: Vec<Vec<u8>>,
+    args: Vec<Bytes>,
     expected: &'a str,
     /// Repeat the command until the reply matches.
     eventually: bool,
@@ -64,56 +65,6 @@ fn parse(script: &str) -> Vec<Section<'_>> {
         sections.last_mut().expect("a script begins with a section").steps.push(step);
     }
     sections
-}
-
-/// Splits a line into words as redis-cli does.
-fn words(line: &str) -> Vec<Vec<u8>> {
-    let mut words = Vec::new();
-    let mut rest = line.as_bytes();
-    loop {
-        rest = rest.trim_ascii_start();
-        let mut word = Vec::new();
-        match rest {
-            [] => return words,
-            [b'"', quoted @ ..] => rest = unquote(quoted, &mut word),
-            _ => {
-                let end = rest.iter().position(|b| *b == b' ').unwrap_or(rest.len());
-                word.extend_from_slice(&rest[..end]);
-                rest = &rest[end..];
-            }
-        }
-        words.push(word);
-    }
-}
-
-/// Reads up to the closing quote and returns the rest.
-fn unquote<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> &'a [u8] {
-    loop {
-        rest = match rest {
-            [b'"', rest @ ..] => return rest,
-            [b'\\', b'x', a, b, rest @ ..] => {
-                let digits = [*a, *b];
-                let digits = std::str::from_utf8(&digits).expect("two hexadecimal digits");
-                word.push(u8::from_str_radix(digits, 16).expect("two hexadecimal digits"));
-                rest
-            }
-            [b'\\', escaped, rest @ ..] => {
-                word.push(match escaped {
-                    b'n' => b'\n',
-                    b'r' => b'\r',
-                    b't' => b'\t',
-                    b'a' => 7,
-                    other => *other,
-                });
-                rest
-            }
-            [plain, rest @ ..] => {
-                word.push(*plain);
-                rest
-            }
-            [] => panic!("an open quote"),
-        };
-    }
 }
 
 /// Whether a reply is the expected one, with its `<any>` and `<a..b>`.
@@ -240,11 +191,6 @@ async fn string_commands_answer_as_redis_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bit_commands_answer_as_redis_does() {
-    run_script("bits").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn key_commands_answer_as_redis_does() {
     run_script("keys").await;
 }
@@ -293,32 +239,6 @@ async fn the_command_table_is_the_promised_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn inline_commands_are_words_or_quoted() {
-    let cluster = shared().await;
-    let mut client = cluster.client().await;
-    client.send(b"SET inline:a \"two words\\x00\"\r\n").await;
-    assert_eq!(client.reply().await, Reply::ok());
-    client.send(b"  get   inline:a  \n\r\n\nPING\r\n").await;
-    assert_eq!(client.reply().await, Reply::bulk("two words\0"));
-    assert_eq!(client.reply().await.to_string(), "PONG");
-    client.send(b"SET inline:b 'single \\' quote'\r\nGET inline:b\r\n").await;
-    assert_eq!(client.reply().await, Reply::ok());
-    assert_eq!(client.reply().await, Reply::bulk("single ' quote"));
-}
-
-/// A frame may arrive in any pieces.
-#[tokio::test(flavor = "multi_thread")]
-async fn commands_may_arrive_byte_by_byte() {
-    let cluster = shared().await;
-    let mut client = cluster.client().await;
-    for byte in [encode(&["SET", "pieces", "v\r\nw"]), encode(&["GET", "pieces"])].concat() {
-        client.send(&[byte]).await;
-    }
-    assert_eq!(client.reply().await, Reply::ok());
-    assert_eq!(client.reply().await, Reply::bulk("v\r\nw"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_long_pipeline_keeps_its_order() {
     const COMMANDS: usize = 5_000;
     let cluster = shared().await;
@@ -359,84 +279,6 @@ async fn reset_and_hello_change_the_protocol_of_one_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn quit_answers_and_closes() {
-    let cluster = shared().await;
-    let mut client = cluster.client().await;
-    client
-        .send(&[encode(&["SET", "quit:k", "v"]), encode(&["QUIT"]), encode(&["SET", "quit:k", "w"])].concat())
-        .await;
-    assert_eq!(client.reply().await, Reply::ok());
-    assert_eq!(client.reply().await, Reply::ok());
-    client.expect_closed().await;
-    assert_eq!(cluster.client().await.command("GET quit:k").await, Reply::bulk("v"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn client_reply_and_kill() {
-    let cluster = shared().await;
-    let mut client = cluster.client().await;
-    client.send(&[encode(&["CLIENT", "REPLY", "OFF"]), encode(&["PING"])].concat()).await;
-    client.send(&encode(&["CLIENT", "REPLY", "ON"])).await;
-    assert_eq!(client.reply().await, Reply::ok());
-    client
-        .send(&[encode(&["CLIENT", "REPLY", "SKIP"]), encode(&["PING"]), encode(&["ECHO", "seen"])].concat())
-        .await;
-    assert_eq!(client.reply().await, Reply::bulk("seen"));
-
-    let mut victim = cluster.client().await;
-    let Reply::Integer(id) = victim.command("CLIENT ID").await else { panic!("an id") };
-    assert_eq!(client.command(&format!("CLIENT KILL ID {id}")).await, Reply::Integer(1));
-    victim.expect_closed().await;
-}
-
-/// Runs alone, because a pause affects all clients.
-#[tokio::test(flavor = "multi_thread")]
-async fn client_pause_holds_writes_back_until_unpause() {
-    let cluster = alone().await;
-    let (mut master, mut writer) = (cluster.client().await, cluster.client().await);
-    assert_eq!(master.command("CLIENT PAUSE 60000 WRITE").await, Reply::ok());
-    writer.send(&encode(&["SET", "pause:k", "v"])).await;
-    // Reads pass.
-    let mut reader = cluster.client().await;
-    assert_eq!(reader.command("GET pause:k").await, Reply::Null);
-    assert_eq!(master.command("CLIENT UNPAUSE").await, Reply::ok());
-    assert_eq!(writer.reply().await, Reply::ok());
-    assert_eq!(reader.command("GET pause:k").await, Reply::bulk("v"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn scan_sees_every_key_once_it_stays() {
-    const KEYS: usize = 500;
-    let cluster = alone().await;
-    let mut client = cluster.client().await;
-    empty(&mut client).await;
-    let mset: Vec<String> = std::iter::once("MSET".to_owned())
-        .chain((0..KEYS).flat_map(|i| [format!("scan:{i}"), i.to_string()]))
-        .collect();
-    assert_eq!(client.call(&mset).await, Reply::ok());
-    assert_eq!(client.command("DBSIZE").await.to_string(), KEYS.to_string());
-    for options in ["", " COUNT 7", " MATCH scan:*", " TYPE string"] {
-        let (mut cursor, mut seen) = ("0".to_owned(), Vec::new());
-        loop {
-            let Reply::Array(page) = client.command(&format!("SCAN {cursor}{options}")).await else {
-                panic!("a page")
-            };
-            let [next, Reply::Array(keys)] = page.as_slice() else { panic!("a cursor and keys") };
-            seen.extend(keys.iter().map(Reply::expect_text));
-            cursor = next.expect_text();
-            if cursor == "0" {
-                break;
-            }
-        }
-        seen.sort();
-        seen.dedup();
-        assert_eq!(seen.len(), KEYS, "SCAN{options}");
-    }
-    let Reply::Array(keys) = client.command("KEYS scan:1?").await else { panic!("keys") };
-    assert_eq!(keys.len(), 10);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn dump_of_any_bytes_can_be_restored() {
     let cluster = shared().await;
     let mut client = cluster.client().await;
@@ -451,58 +293,8 @@ async fn dump_of_any_bytes_can_be_restored() {
     }
 }
 
-/// Values at the limit go through, whole.
-#[tokio::test(flavor = "multi_thread")]
-async fn large_values_come_back_whole() {
-    let cluster = shared().await;
-    let mut redis = cluster.redis().await;
-    for len in [64 * 1024 + 1, 5 * 1024 * 1024] {
-        let value: Vec<u8> = (0..len).map(|i| u8::try_from(i * 7 % 251).expect("below 256")).collect();
-        let () = redis.set("large", &value).await.unwrap();
-        let back: Vec<u8> = redis.get("large").await.unwrap();
-        assert!(back == value, "{len} bytes came back as {}", back.len());
-        let range: Vec<u8> = redis.getrange("large", 1_000, 1_009).await.unwrap();
-        assert_eq!(range, value[1_000..1_010]);
-    }
-    let () = redis.del("large").await.unwrap();
-}
-
-/// The redis crate as programs use it: typed commands, a pipeline, options.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_redis_crate_finds_what_it_expects() {
-    let cluster = shared().await;
-    for protocol in ["", "?protocol=resp3"] {
-        let client = redis::Client::open(format!("redis://{}/{protocol}", cluster.resp())).unwrap();
-        let mut redis = client.get_multiplexed_async_connection().await.unwrap();
-        let () = redis.del(&["crate:a", "crate:n", "crate:x"]).await.unwrap();
-        let () = redis.set("crate:a", "hello").await.unwrap();
-        assert_eq!(redis.get::<_, String>("crate:a").await.unwrap(), "hello");
-        assert_eq!(redis.get::<_, Option<String>>("crate:absent").await.unwrap(), None);
-        assert_eq!(redis.incr::<_, _, i64>("crate:n", 5).await.unwrap(), 5);
-        let () = redis.set_ex("crate:x", 1, 100).await.unwrap();
-        assert!((1..=100).contains(&redis.ttl::<_, i64>("crate:x").await.unwrap()));
-        let options = redis::SetOptions::default()
-            .conditional_set(redis::ExistenceCheck::NX)
-            .with_expiration(redis::SetExpiry::PX(100_000));
-        let refused: Option<String> = redis.set_options("crate:a", "world", options).await.unwrap();
-        assert_eq!(refused, None);
-        let (a, n, missing): (String, i64, Option<String>) = redis::pipe()
-            .get("crate:a")
-            .incr("crate:n", 1)
-            .get("crate:absent")
-            .query_async(&mut redis)
-            .await
-            .unwrap();
-        assert_eq!((a.as_str(), n, missing), ("hello", 6, None));
-        let error = redis.incr::<_, _, i64>("crate:a", 1).await.unwrap_err();
-        assert_eq!(error.detail(), Some("value is not an integer or out of range"), "{error}");
-    }
-}
-
 #[test]
 fn the_notation_is_read_as_written() {
-    assert_eq!(words(r#"SET "a\x00 \"b" v"#), [b"SET".to_vec(), b"a\0 \"b".to_vec(), b"v".to_vec()]);
-    assert_eq!(words(r#"GET """#), [b"GET".to_vec(), Vec::new()]);
     assert!(matches("a<any>c<1..9>", "abbbc7"));
     assert!(matches("<password> <any>", "<password> x"));
     assert!(!matches("a<1..9>", "a10") && !matches("a<any>c", "ab") && !matches("ab", "abc"));

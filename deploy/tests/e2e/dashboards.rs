@@ -14,7 +14,7 @@ use tercet_harness::tools::skip_without;
 use tokio::process::{Child, Command};
 
 use crate::support::http::Rest;
-use crate::support::load::{Load, Tolerance};
+use crate::support::load::Load;
 use crate::support::{Cluster, DEADLINE, alone, within};
 
 /// Panels and annotations with a query that this run leaves empty, and why.
@@ -42,7 +42,7 @@ async fn every_panel_variable_and_rule_has_an_answer() {
     let cluster = alone().await;
     let prometheus = Prometheus::start(&cluster).await;
     prometheus.wait_for("count(tercet_build_info) == 5").await;
-    let mut load = Load::start(cluster.resp(), "dashboards", 2, Tolerance::Nothing);
+    let mut load = Load::start(cluster.resp(), "dashboards", 2);
     let mut client = cluster.client().await;
     // A rate needs two different samples.
     for round in 0..3 {
@@ -68,7 +68,7 @@ async fn every_panel_variable_and_rule_has_an_answer() {
     }
     // At once: after six seconds the ring would change, which takes long.
     cluster.node("start", "w2").await;
-    load.finish("dashboards").await;
+    load.finish().await;
 
     let (mut faults, mut shown) = (Vec::new(), BTreeSet::new());
     for (title, query) in dashboard_queries() {

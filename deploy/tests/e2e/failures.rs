@@ -6,7 +6,7 @@ use redis::AsyncCommands;
 use tokio::task::JoinSet;
 
 use crate::support::http::{acknowledgement, value_and_source};
-use crate::support::load::{Load, Tolerance};
+use crate::support::load::Load;
 use crate::support::resp::{Reply, encode};
 use crate::support::{Cluster, alone, eventually, turn};
 
@@ -56,39 +56,6 @@ async fn the_failure_story() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn fifty_clients_count_to_ten_thousand_while_a_worker_dies() {
-    const EACH: usize = 200;
-    let cluster = alone().await;
-    let stored = cluster.rest().post("/api/kv/count", "0").await;
-    let primary = acknowledgement("Stored", stored.text()).synchronous[0].clone();
-    let mut clients = JoinSet::new();
-    for _ in 0..50 {
-        let mut redis = cluster.redis().await;
-        clients.spawn(async move {
-            let mut numbers = Vec::with_capacity(EACH);
-            for _ in 0..EACH {
-                numbers.push(redis.incr::<_, _, i64>("count", 1).await.expect("no increment fails"));
-            }
-            numbers
-        });
-    }
-    let mut watcher = cluster.redis().await;
-    eventually("a third is counted", async || {
-        let counted: i64 = watcher.get("count").await.expect("no read fails");
-        (counted > 3_000).then_some(())
-    })
-    .await;
-    cluster.node("kill", &primary).await;
-    let mut numbers: Vec<i64> = clients.join_all().await.into_iter().flatten().collect();
-    assert_eq!(watcher.get::<_, i64>("count").await.unwrap(), 10_000);
-    numbers.sort_unstable();
-    assert!(numbers.into_iter().eq(1..=10_000), "every number was given out once");
-    cluster.node("start", &primary).await;
-    cluster.wait_until_whole().await;
-    assert_eq!(watcher.get::<_, i64>("count").await.unwrap(), 10_000);
-}
-
 /// Regression test: a stopping frontend closed its worker links first, so commands in flight were
 /// never answered.
 #[tokio::test(flavor = "multi_thread")]
@@ -124,7 +91,7 @@ async fn what_is_under_way_when_the_frontend_stops_is_answered() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_command_fails_while_workers_die_hang_and_stop() {
     let cluster = alone().await;
-    let mut load = Load::start(cluster.resp(), "workers", CLIENTS, Tolerance::Nothing);
+    let mut load = Load::start(cluster.resp(), "workers", CLIENTS);
     load.proceed(STRETCH).await;
     for id in ["w1", "w2", "w3", "w4"] {
         let end = if id == "w2" { "stop" } else { "kill" };
@@ -143,7 +110,7 @@ async fn no_command_fails_while_workers_die_hang_and_stop() {
     drop(hung);
     cluster.wait_until_whole().await;
     load.proceed(STRETCH).await;
-    load.finish("workers").await.verify(cluster.resp()).await;
+    load.finish().await.verify(cluster.resp()).await;
 }
 
 /// Listings and flushes involve every worker, including one that is connected but hung.
@@ -175,7 +142,7 @@ async fn listing_and_flushing_do_not_wait_for_a_hung_worker() {
 async fn no_command_fails_while_a_database_dies_and_its_worker_heals_by_itself() {
     let cluster = alone().await;
     let worker = cluster.part_pid("w2").await;
-    let mut load = Load::start(cluster.resp(), "databases", CLIENTS, Tolerance::Nothing);
+    let mut load = Load::start(cluster.resp(), "databases", CLIENTS);
     load.proceed(STRETCH).await;
     for end in ["kill", "stop"] {
         cluster.node(end, "w2-db").await;
@@ -188,7 +155,7 @@ async fn no_command_fails_while_a_database_dies_and_its_worker_heals_by_itself()
         cluster.wait_until_whole().await;
         load.proceed(STRETCH).await;
     }
-    load.finish("databases").await.verify(cluster.resp()).await;
+    load.finish().await.verify(cluster.resp()).await;
     assert_eq!(cluster.part_pid("w2").await, worker, "the worker was never restarted");
 }
 
@@ -197,7 +164,7 @@ async fn no_command_fails_and_no_worker_is_replaced_while_all_commits_hang() {
     // The shared cluster waits a minute before it replaces a worker.
     let _turn = turn().await;
     let cluster = Cluster::start(&[]).await;
-    let mut load = Load::start(cluster.resp(), "paused", CLIENTS, Tolerance::Nothing);
+    let mut load = Load::start(cluster.resp(), "paused", CLIENTS);
     load.proceed(STRETCH).await;
     let (epoch, mut sessions) = (cluster.status().await.unwrap().epoch, Vec::new());
     for worker in ["w1", "w2", "w3", "w4"] {
@@ -207,33 +174,11 @@ async fn no_command_fails_and_no_worker_is_replaced_while_all_commits_hang() {
     let pause = "BEGIN; LOCK tercet.journal, tercet.proof; SELECT pg_sleep(7); COMMIT";
     let pauses =
         sessions.into_iter().map(|session| async move { session.batch_execute(pause).await.unwrap() });
-    pauses.collect::<tokio::task::JoinSet<_>>().join_all().await;
+    pauses.collect::<JoinSet<_>>().join_all().await;
     load.proceed(STRETCH).await;
     cluster.wait_until_whole().await;
-    load.finish("paused").await.verify(cluster.resp()).await;
+    load.finish().await.verify(cluster.resp()).await;
     assert_eq!(cluster.status().await.unwrap().epoch, epoch);
-}
-
-/// Its clients' connections break, which leaves their last writes unknown; nothing else is lost.
-#[tokio::test(flavor = "multi_thread")]
-async fn nothing_acknowledged_is_lost_with_the_frontend() {
-    let cluster = alone().await;
-    let mut load = Load::start(cluster.resp(), "frontend", CLIENTS, Tolerance::FrontendDies);
-    load.proceed(STRETCH).await;
-    for end in ["kill", "stop", "kill"] {
-        cluster.node(end, "frontend").await;
-        cluster.node("start", "frontend").await;
-        load.proceed(STRETCH).await;
-    }
-    // And together with a worker.
-    cluster.node("kill", "w4").await;
-    cluster.node("kill", "frontend").await;
-    cluster.node("start", "frontend").await;
-    load.proceed(STRETCH).await;
-    cluster.node("start", "w4").await;
-    cluster.wait_until_whole().await;
-    load.proceed(STRETCH).await;
-    load.finish("frontend").await.verify(cluster.resp()).await;
 }
 
 /// Reads must not return stale copies from a worker that missed the deletion.
@@ -274,9 +219,9 @@ async fn what_was_flushed_or_deleted_does_not_come_back_with_a_worker() {
 async fn a_whole_cluster_that_stopped_finds_its_data_again() {
     let dir = crate::support::cluster::directory();
     let cluster = Cluster::start_in(dir.path(), &["--workers=3"]).await;
-    let mut load = Load::start(cluster.resp(), "restart", CLIENTS, Tolerance::FrontendDies);
+    let mut load = Load::start(cluster.resp(), "restart", CLIENTS);
     load.proceed(4 * STRETCH).await;
-    let memories = load.finish("restart").await;
+    let memories = load.finish().await;
     let mut redis = cluster.redis().await;
     let () = redis.set_ex("expires", "later", 10_000).await.unwrap();
     cluster.stop().await;

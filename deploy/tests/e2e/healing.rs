@@ -6,7 +6,7 @@ use serde_json::Value;
 use tercet_frontend::coordinator::status::Role;
 
 use crate::support::http::{acknowledgement, value_and_source};
-use crate::support::load::{Load, Tolerance};
+use crate::support::load::Load;
 use crate::support::{Cluster, eventually, tercet, turn};
 
 /// How many commands must be answered between two events, so that each event happens under load.
@@ -104,7 +104,7 @@ async fn a_dead_worker_is_replaced_and_a_second_failure_costs_nothing() {
     let spare = all.into_iter().find(|id| !holders.iter().any(|h| h == id)).expect("three of four hold it");
     assert!(listing(&cluster, spare).await.unwrap()["story"].is_null(), "it holds nothing of the key");
 
-    let mut load = Load::start(cluster.resp(), "story", CLIENTS, Tolerance::Nothing);
+    let mut load = Load::start(cluster.resp(), "story", CLIENTS);
     load.proceed(STRETCH).await;
     cluster.node("kill", &primary).await;
     let read = rest.get("/api/kv/story").await;
@@ -135,7 +135,7 @@ async fn a_dead_worker_is_replaced_and_a_second_failure_costs_nothing() {
     }
     wait_for_ring(&cluster, &all).await;
     load.proceed(STRETCH).await;
-    load.finish("story").await.verify(cluster.resp()).await;
+    load.finish().await.verify(cluster.resp()).await;
     wait_for_three_copies(&cluster, &[("story".to_owned(), "Persistent Data".to_owned())], &all).await;
     cluster.stop().await;
 }
@@ -156,7 +156,7 @@ async fn workers_come_and_go_on_order_and_clients_notice_nothing() {
         redis.del::<_, i64>(format!("gone:{n}")).await.unwrap();
     }
     let dir = cluster.data_dir().display().to_string();
-    let mut load = Load::start(cluster.resp(), "moving", CLIENTS, Tolerance::Nothing);
+    let mut load = Load::start(cluster.resp(), "moving", CLIENTS);
     load.proceed(STRETCH).await;
 
     let refused = tercet(&["drain", "w9", "--data-dir", &dir]).await;
@@ -175,7 +175,7 @@ async fn workers_come_and_go_on_order_and_clients_notice_nothing() {
     assert_eq!(listing(&cluster, "w2").await.unwrap(), serde_json::json!({}), "it holds nothing any more");
     cluster.node("stop", "w2").await;
     load.proceed(STRETCH).await;
-    load.finish("moving").await.verify(cluster.resp()).await;
+    load.finish().await.verify(cluster.resp()).await;
 
     for (key, value) in &keys {
         assert_eq!(redis.get::<_, String>(key).await.unwrap(), *value);

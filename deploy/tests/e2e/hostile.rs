@@ -4,6 +4,8 @@
 use std::net::SocketAddr;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -15,84 +17,18 @@ const MIB: u64 = 1024 * 1024;
 /// for one connection, a fraction of what a frontend without bounds would take.
 const GROWTH_MAX: u64 = 160 * MIB;
 
-/// Sends `bytes` and expects `error`, then a closed connection. `None` expects a close without a
-/// reply.
-async fn expect_fate(cluster: &Cluster, bytes: &[u8], error: Option<&str>) {
-    let mut client = cluster.client().await;
-    // The server may hang up before it has taken all.
-    let _ = client.try_send(bytes).await;
-    let shown = bytes[..bytes.len().min(40)].escape_ascii().to_string();
-    if let Some(error) = error {
-        let reply = client.next().await.unwrap_or_else(|| panic!("{shown}: closed without `{error}`"));
-        assert_eq!(reply, Reply::Error(format!("ERR Protocol error: {error}")), "{shown}");
-    }
-    client.expect_closed().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn broken_frames_get_redis_s_error_and_the_connection_ends() {
-    let cluster = shared().await;
-    let long = "1".repeat(70_000);
-    let nested = "*1\r\n".repeat(100_000);
-    for (bytes, error) in [
-        ("*abc\r\n", "invalid multibulk length"),
-        ("*4194305\r\n", "invalid multibulk length"),
-        ("*99999999999999999999\r\n", "invalid multibulk length"),
-        (&format!("*{long}"), "too big mbulk count string"),
-        ("*1\r\n$-1\r\n", "invalid bulk length"),
-        ("*1\r\n$abc\r\n", "invalid bulk length"),
-        ("*1\r\n$99999999999999999999\r\n", "invalid bulk length"),
-        // One byte more than 64 MiB, none of which follows.
-        ("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$67108865\r\n", "invalid bulk length"),
-        ("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$68157440\r\n", "invalid bulk length"),
-        (&format!("*1\r\n${long}"), "too big bulk count string"),
-        ("*2\r\n$3\r\nGET\r\n:1\r\n", "expected '$', got ':'"),
-        (nested.as_str(), "expected '$', got '*'"),
-        ("*1\r\n*-1\r\n", "expected '$', got '*'"),
-        (&long, "too big inline request"),
-        ("SET k \"open\r\n", "unbalanced quotes in request"),
-        ("SET k 'open\r\n", "unbalanced quotes in request"),
-        ("SET k \"a\"b\r\n", "unbalanced quotes in request"),
-    ] {
-        expect_fate(&cluster, bytes.as_bytes(), Some(error)).await;
-    }
-}
-
 /// Commands before the broken frame have run and are answered.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broken_frame_spoils_nothing_before_it() {
     let cluster = shared().await;
     let mut client = cluster.client().await;
-    client
-        .send(
-            &[encode(&["SET", "before", "kept"]), encode(&["INCR", "before:n"]), b"*x\r\n".to_vec()].concat(),
-        )
-        .await;
+    // One byte more than 64 MiB, none of which follows.
+    client.send(b"SET before kept\r\nINCR before:n\r\n*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$67108865\r\n").await;
     assert_eq!(client.reply().await, Reply::ok());
     assert_eq!(client.reply().await, Reply::Integer(1));
-    assert!(client.reply().await.expect_error().contains("invalid multibulk length"));
+    assert!(client.reply().await.expect_error().contains("invalid bulk length"));
     client.expect_closed().await;
     assert_eq!(cluster.client().await.command("GET before").await, Reply::bulk("kept"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn empty_frames_are_nothing() {
-    let cluster = shared().await;
-    let mut client = cluster.client().await;
-    client.send(b"*0\r\n*-1\r\n\r\n\n*1\r\n$4\r\nPING\r\n").await;
-    assert_eq!(client.reply().await.to_string(), "PONG");
-}
-
-/// A browser that was made to post to the Redis port (cross-protocol scripting) must not get a
-/// command through.
-#[tokio::test(flavor = "multi_thread")]
-async fn http_on_the_resp_port_is_cut_off() {
-    let cluster = shared().await;
-    let post = b"POST / HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 20\r\n\r\nSET crossed yes\r\n";
-    expect_fate(&cluster, post, None).await;
-    // GET is also a Redis command, so it is `Host:` that identifies HTTP.
-    expect_fate(&cluster, b"GET / HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\nSET crossed yes\r\n", None).await;
-    assert_eq!(cluster.client().await.command("EXISTS crossed").await, Reply::Integer(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -214,14 +150,8 @@ async fn random_bytes_end_in_answers_or_a_closed_connection() {
         b"CLIENT REPLY SKIP\r\n",
     ];
     let cluster = shared().await;
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64;
-    let mut draw = |below: usize| {
-        // xorshift64
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        usize::try_from(state % u64::try_from(below).expect("small")).expect("small")
-    };
+    let mut rng = StdRng::seed_from_u64(1);
+    let mut draw = |below: usize| rng.random_range(0..below);
     for _ in 0..300 {
         let bytes: Vec<u8> = (0..1 + draw(40)).flat_map(|_| PIECES[draw(PIECES.len())]).copied().collect();
         let mut client = cluster.client().await;

@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 use crate::support::Cluster;
 use crate::support::cluster::directory;
 
-const LENGTHS: [usize; 3] = [1024 * 1024, 1024 * 1024 + 1, 9_000_000];
+const LENGTHS: [usize; 4] = [64 * 1024 + 1, 1024 * 1024, 1024 * 1024 + 1, 9_000_000];
 
 fn value(len: usize) -> Vec<u8> {
     // No two pieces are equal.
@@ -38,9 +38,9 @@ async fn large_values_can_always_be_read() {
     cluster.stop().await;
 
     let cluster = Cluster::start_in(dir.path(), &[]).await;
-    let (mut redis, key) = (cluster.redis().await, format!("large:{}", LENGTHS[2]));
+    let (mut redis, key) = (cluster.redis().await, format!("large:{}", LENGTHS[3]));
     assert!(redis.expire::<_, bool>(&key, 1_000).await.unwrap());
-    assert_eq!(redis.strlen::<_, usize>(&key).await.unwrap(), LENGTHS[2]);
+    assert_eq!(redis.strlen::<_, usize>(&key).await.unwrap(), LENGTHS[3]);
     check(&cluster, "after a start").await;
     cluster.node("kill", "w1").await;
     check(&cluster, "with a worker dead").await;

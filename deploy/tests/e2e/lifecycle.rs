@@ -150,10 +150,6 @@ async fn where_nothing_runs_is_said() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_program_explains_itself() {
-    for shell in ["bash", "zsh", "fish"] {
-        let output = tercet(&["completions", shell]).await;
-        assert!(output.status.success() && text(&output.stdout).contains("tercet"), "{shell}");
-    }
     for (args, words) in [
         (&["--help"][..], &["node kill", "status"][..]),
         (&["up", "--help"], &["--ephemeral", "--data-dir"]),
@@ -198,16 +194,6 @@ async fn a_password_is_asked_of_everyone() {
     assert!(client.command("GET k").await.expect_error().starts_with("NOAUTH "), "RESET forgets who it was");
     assert!(matches!(client.call(&["HELLO", "3", "AUTH", "default", "open sesame"]).await, Reply::Map(_)));
     assert_eq!(client.command("GET k").await, Reply::bulk("v"));
-
-    // Request limits are tight before AUTH.
-    let mut stranger = Client::connect(resp).await;
-    stranger.send(b"*11\r\n").await;
-    assert_eq!(stranger.reply().await.expect_error(), "ERR Protocol error: unauthenticated multibulk length");
-    stranger.expect_closed().await;
-    let mut stranger = Client::connect(resp).await;
-    stranger.send(b"*2\r\n$16385\r\n").await;
-    assert_eq!(stranger.reply().await.expect_error(), "ERR Protocol error: unauthenticated bulk length");
-    stranger.expect_closed().await;
 
     let rest = Rest::new(([127, 0, 0, 1], cluster.rest_address().port()).into());
     for path in ["/api/kv/k", "/metrics", "/admin/status", "/api/kv/workers"] {

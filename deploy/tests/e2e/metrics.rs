@@ -6,11 +6,8 @@ use std::collections::BTreeSet;
 use tercet_common::metrics::ALL;
 
 use crate::support::http::{self, Rest};
-use crate::support::load::{Load, Tolerance};
+use crate::support::load::Load;
 use crate::support::{alone, eventually};
-
-/// Metrics that even this load does not bring about, with the reason.
-const NOT_SEEN: &[(&str, &str)] = &[];
 
 /// The families of a page, by their `# TYPE` lines and by their samples.
 fn families(page: &str) -> BTreeSet<String> {
@@ -31,14 +28,14 @@ fn families(page: &str) -> BTreeSet<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_live_cluster_exports_what_is_defined() {
     let cluster = alone().await;
-    let mut load = Load::start(cluster.resp(), "metrics", 8, Tolerance::Nothing);
+    let mut load = Load::start(cluster.resp(), "metrics", 8);
     load.proceed(300).await;
     cluster.node("kill", "w2").await;
     load.proceed(300).await;
     cluster.node("start", "w2").await;
     cluster.wait_until_whole().await;
     load.proceed(300).await;
-    load.finish("metrics").await.verify(cluster.resp()).await;
+    load.finish().await.verify(cluster.resp()).await;
     let mut client = cluster.client().await;
     client.command("SET metrics:expires v PX 1").await;
     eventually("it expires", async || {
@@ -57,9 +54,6 @@ async fn a_live_cluster_exports_what_is_defined() {
     let ours: BTreeSet<String> = seen.into_iter().filter(|name| name.starts_with("tercet_")).collect();
     let undefined: Vec<_> = ours.difference(&defined).collect();
     assert!(undefined.is_empty(), "exported, but not defined in tercet_common::metrics: {undefined:?}");
-    let excused: BTreeSet<String> = NOT_SEEN.iter().map(|(name, _)| (*name).to_owned()).collect();
-    let missing: Vec<_> = defined.difference(&ours).filter(|name| !excused.contains(*name)).collect();
+    let missing: Vec<_> = defined.difference(&ours).collect();
     assert!(missing.is_empty(), "defined, but exported by no part: {missing:?}");
-    let stale: Vec<_> = excused.intersection(&ours).collect();
-    assert!(stale.is_empty(), "excused, but exported: {stale:?}");
 }

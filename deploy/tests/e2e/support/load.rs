@@ -1,285 +1,111 @@
-//! Clients that run while parts die, and record the replies that they get.
+//! Clients that work while workers and databases fail. No command may fail, so every reply is known.
 //!
-//! Each client works in turn on keys of its own (SET, GET, APPEND, DEL), whose value it therefore
-//! always knows, and on counters shared by all (INCR). What an answer allows:
-//!
-//! - acknowledged: the key has that value from now on, and a counter's number is nobody else's;
-//! - refused (NOREPLICAS, BUSY, LOADING; CLUSTERDOWN for a read): nothing has changed;
-//! - unknown (UNCERTAIN, or the connection was lost): the write may have happened or may happen
-//!   later, until the next acknowledged write to the key.
-//!
-//! A read that shows anything else is a failure, at once and at the end.
+//! Each client works in turn on keys of its own (SET, GET, APPEND, DEL), and on counters shared by
+//! all (INCR). `tercet-faults` has the clients for faults that leave commands uncertain.
 
-use std::collections::HashSet;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use redis::RedisError;
-use redis::aio::MultiplexedConnection;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use super::cluster::connect;
-use super::{POLL, eventually, in_time};
+use super::eventually;
+use super::resp::{Client, Reply};
 
 const KEYS_PER_CLIENT: usize = 6;
 const COUNTERS: usize = 3;
 
-/// The failures that clients may see while parts die.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Tolerance {
-    /// No command may fail: the cluster must hide failures of workers and databases.
-    Nothing,
-    /// The frontend itself goes away: connections break, and a new frontend starts without workers.
-    FrontendDies,
-}
-
 /// Clients that work until [`Load::finish`].
 pub(crate) struct Load {
-    clients: JoinSet<Memory>,
-    stop: Arc<AtomicBool>,
-    /// Commands acknowledged.
-    acknowledged: Arc<AtomicU64>,
-}
-
-/// One client's knowledge of the data.
-struct Memory {
-    keys: Vec<OwnKey>,
-    counters: Vec<Counter>,
-}
-
-struct OwnKey {
-    name: String,
-    /// Every value that it may have; never empty. More than one after a write of unknown outcome.
-    possible: Vec<Option<String>>,
+    clients: JoinSet<Values>,
+    shared: Arc<Shared>,
 }
 
 #[derive(Default)]
-struct Counter {
-    numbers: Vec<i64>,
-    unknown: u64,
+struct Shared {
+    stop: AtomicBool,
+    acknowledged: AtomicU64,
+    /// The numbers that each counter has given out.
+    counted: Mutex<BTreeMap<String, Vec<i64>>>,
 }
 
-/// All clients' records, to be checked against the stored data.
-pub(crate) struct Memories {
-    clients: Vec<Memory>,
-    prefix: String,
-}
-
-enum Outcome<T> {
-    Done(T),
-    NotApplied,
-    Unknown,
-}
+/// What keys hold, according to the acknowledged writes.
+#[derive(Default)]
+pub(crate) struct Values(BTreeMap<String, Option<String>>);
 
 impl Load {
     /// Starts `clients` clients on keys that begin with `prefix`, which must be new.
-    pub(crate) fn start(resp: SocketAddr, prefix: &str, clients: usize, tolerance: Tolerance) -> Self {
-        let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let mut tasks = JoinSet::new();
-        for id in 0..clients {
-            let worker = LoadClient {
-                resp,
-                prefix: prefix.to_owned(),
-                id,
-                tolerance,
-                stop: stop.clone(),
-                acknowledged: acknowledged.clone(),
-            };
-            tasks.spawn(worker.run());
-        }
-        Self { clients: tasks, stop, acknowledged }
+    pub(crate) fn start(resp: SocketAddr, prefix: &'static str, clients: usize) -> Self {
+        let shared = Arc::new(Shared::default());
+        Self { clients: (0..clients).map(|id| work(resp, prefix, id, shared.clone())).collect(), shared }
     }
 
     /// Waits until `more` further commands have been acknowledged, to keep load on during and after
     /// an event.
     pub(crate) async fn proceed(&mut self, more: u64) {
-        let goal = self.acknowledged.load(Ordering::Relaxed) + more;
+        let goal = self.shared.acknowledged.load(Ordering::Relaxed) + more;
         eventually("the load proceeds", async || {
-            if let Some(ended) = self.clients.try_join_next() {
-                match ended {
-                    Err(failure) => std::panic::resume_unwind(failure.into_panic()),
-                    Ok(_) => panic!("a client ended by itself"),
-                }
-            }
-            (self.acknowledged.load(Ordering::Relaxed) >= goal).then_some(())
+            assert!(self.clients.try_join_next().is_none(), "a client has failed");
+            (self.shared.acknowledged.load(Ordering::Relaxed) >= goal).then_some(())
         })
         .await;
     }
 
-    /// Lets every client finish its command, and returns their records.
-    pub(crate) async fn finish(mut self, prefix: &str) -> Memories {
-        self.stop.store(true, Ordering::Relaxed);
-        let mut clients = Vec::new();
-        while let Some(ended) = in_time("a client ends", self.clients.join_next()).await {
-            match ended {
-                Ok(memory) => clients.push(memory),
-                Err(failure) => std::panic::resume_unwind(failure.into_panic()),
-            }
+    /// Lets every client finish its command, and checks that the counters gave out each number once.
+    pub(crate) async fn finish(self) -> Values {
+        self.shared.stop.store(true, Ordering::Relaxed);
+        let mut values = Values(self.clients.join_all().await.into_iter().flat_map(|own| own.0).collect());
+        for (counter, numbers) in self.shared.counted.lock().iter_mut() {
+            numbers.sort_unstable();
+            assert!(numbers.iter().copied().eq(1..=numbers.len() as i64), "{counter}: {numbers:?}");
+            values.0.insert(counter.clone(), Some(numbers.len().to_string()));
         }
-        Memories { clients, prefix: prefix.to_owned() }
+        values
     }
 }
 
-struct LoadClient {
-    resp: SocketAddr,
-    prefix: String,
-    id: usize,
-    tolerance: Tolerance,
-    stop: Arc<AtomicBool>,
-    acknowledged: Arc<AtomicU64>,
-}
-
-impl LoadClient {
-    async fn run(self) -> Memory {
-        let mut keys: Vec<OwnKey> = (0..KEYS_PER_CLIENT)
-            .map(|k| OwnKey { name: format!("{}:{}:{k}", self.prefix, self.id), possible: vec![None] })
-            .collect();
-        let mut counters: Vec<Counter> = (0..COUNTERS).map(|_| Counter::default()).collect();
-        let mut connection = self.reconnect().await;
-        for step in 0.. {
-            if self.stop.load(Ordering::Relaxed) {
-                break;
+async fn work(resp: SocketAddr, prefix: &str, id: usize, shared: Arc<Shared>) -> Values {
+    let (mut client, mut own) = (Client::connect(resp).await, Values::default());
+    for step in (0..).take_while(|_| !shared.stop.load(Ordering::Relaxed)) {
+        let (key, text) = (format!("{prefix}:{id}:{}", step % KEYS_PER_CLIENT), format!("v{step}"));
+        let value = own.0.entry(key.clone()).or_default();
+        match step % 5 {
+            0 => assert_eq!(client.call(&["SET", &key, value.insert(text)]).await, Reply::ok(), "{key}"),
+            1 | 3 => check(&mut client, &key, value).await,
+            2 => {
+                let counter = format!("{prefix}:counter:{}", step / 5 % COUNTERS);
+                let reply = client.call(&["INCR", &counter]).await;
+                let Reply::Integer(number) = reply else { panic!("{counter}: {reply}") };
+                shared.counted.lock().entry(counter).or_default().push(number);
             }
-            let key = &mut keys[step % KEYS_PER_CLIENT];
-            match step % 5 {
-                0 => {
-                    let value = format!("v{step}");
-                    let command = redis::cmd("SET").arg(&key.name).arg(&value).to_owned();
-                    let outcome = self.ask::<()>(&mut connection, &command).await;
-                    key.written(&outcome, |_| Some(value.clone()));
-                }
-                1 | 3 => {
-                    let command = redis::cmd("GET").arg(&key.name).to_owned();
-                    let outcome = self.ask::<Option<String>>(&mut connection, &command).await;
-                    if let Outcome::Done(value) = outcome {
-                        key.check(&value, "a read");
-                    }
-                }
-                2 => {
-                    let counter = step / 5 % COUNTERS;
-                    let name = counter_name(&self.prefix, counter);
-                    match self.ask::<i64>(&mut connection, redis::cmd("INCR").arg(name)).await {
-                        Outcome::Done(number) => counters[counter].numbers.push(number),
-                        Outcome::NotApplied => {}
-                        Outcome::Unknown => counters[counter].unknown += 1,
-                    }
-                }
-                _ if step % 2 == 0 => {
-                    let outcome = self.ask::<()>(&mut connection, redis::cmd("DEL").arg(&key.name)).await;
-                    key.written(&outcome, |_| None);
-                }
-                _ => {
-                    let tail = format!("+{step}");
-                    let command = redis::cmd("APPEND").arg(&key.name).arg(&tail).to_owned();
-                    let outcome = self.ask::<()>(&mut connection, &command).await;
-                    key.written(&outcome, |before| Some(format!("{}{tail}", before.unwrap_or_default())));
-                }
+            _ if step % 2 == 0 => {
+                let deleted = Reply::Integer(value.take().is_some().into());
+                assert_eq!(client.call(&["DEL", &key]).await, deleted, "{key}");
+            }
+            _ => {
+                let value = value.get_or_insert_default();
+                value.push_str(&text);
+                let length = Reply::Integer(value.len() as i64);
+                assert_eq!(client.call(&["APPEND", &key, &text]).await, length, "{key}");
             }
         }
-        Memory { keys, counters }
+        shared.acknowledged.fetch_add(1, Ordering::Relaxed);
     }
-
-    /// Sends a command once. An error that is not tolerated fails the test.
-    async fn ask<T: redis::FromRedisValue>(
-        &self,
-        connection: &mut MultiplexedConnection,
-        command: &redis::Cmd,
-    ) -> Outcome<T> {
-        match command.query_async(connection).await {
-            Ok(answer) => {
-                self.acknowledged.fetch_add(1, Ordering::Relaxed);
-                Outcome::Done(answer)
-            }
-            Err(error) => {
-                assert_eq!(
-                    self.tolerance,
-                    Tolerance::FrontendDies,
-                    "client {} got an error for {}: {error}",
-                    self.id,
-                    String::from_utf8_lossy(&command.get_packed_command()).escape_debug(),
-                );
-                let outcome = self.judge(&error);
-                if matches!(outcome, Outcome::Unknown) && error.code() != Some("UNCERTAIN") {
-                    *connection = self.reconnect().await;
-                }
-                outcome
-            }
-        }
-    }
-
-    fn judge<T>(&self, error: &RedisError) -> Outcome<T> {
-        match error.code() {
-            Some("NOREPLICAS" | "BUSY" | "LOADING" | "CLUSTERDOWN") => Outcome::NotApplied,
-            Some("UNCERTAIN") => Outcome::Unknown,
-            _ if error.is_io_error() || error.is_connection_dropped() || error.is_timeout() => {
-                Outcome::Unknown
-            }
-            _ => panic!("client {} got {error:?}", self.id),
-        }
-    }
-
-    async fn reconnect(&self) -> MultiplexedConnection {
-        let connected = async {
-            loop {
-                if let Ok(connection) = connect(self.resp).await {
-                    return connection;
-                }
-                tokio::time::sleep(POLL).await;
-            }
-        };
-        in_time("the frontend lets clients in", connected).await
-    }
+    own
 }
 
-impl OwnKey {
-    fn written<T>(&mut self, outcome: &Outcome<T>, becomes: impl Fn(Option<String>) -> Option<String>) {
-        let after: Vec<_> = self.possible.iter().cloned().map(becomes).collect();
-        match outcome {
-            Outcome::Done(_) => self.possible = after,
-            Outcome::NotApplied => {}
-            Outcome::Unknown => self.possible.extend(after),
-        }
-    }
-
-    fn check(&self, value: &Option<String>, when: &str) {
-        assert!(
-            self.possible.contains(value),
-            "{when} of {} shows {value:?}, but it can only be one of {:?}",
-            self.name,
-            self.possible
-        );
-    }
+async fn check(client: &mut Client, key: &str, value: &Option<String>) {
+    assert_eq!(client.call(&["GET", key]).await, value.as_ref().map_or(Reply::Null, Reply::bulk), "{key}");
 }
 
-fn counter_name(prefix: &str, counter: usize) -> String {
-    format!("{prefix}:counter:{counter}")
-}
-
-impl Memories {
-    /// Checks the stored data against the acknowledged writes.
+impl Values {
+    /// Checks that the cluster holds them.
     pub(crate) async fn verify(&self, resp: SocketAddr) {
-        let mut connection = connect(resp).await.expect("the frontend lets clients in");
-        for key in self.clients.iter().flat_map(|client| &client.keys) {
-            let value: Option<String> =
-                redis::cmd("GET").arg(&key.name).query_async(&mut connection).await.expect("it can be read");
-            key.check(&value, "the last read");
-        }
-        for counter in 0..COUNTERS {
-            let name = counter_name(&self.prefix, counter);
-            let value: Option<u64> =
-                redis::cmd("GET").arg(&name).query_async(&mut connection).await.expect("it can be read");
-            let value = value.unwrap_or(0);
-            let all = || self.clients.iter().map(|client| &client.counters[counter]);
-            let numbers: Vec<i64> = all().flat_map(|counter| counter.numbers.iter().copied()).collect();
-            let acknowledged = numbers.len() as u64;
-            let unknown: u64 = all().map(|counter| counter.unknown).sum();
-            let distinct: HashSet<i64> = numbers.into_iter().collect();
-            assert_eq!(distinct.len() as u64, acknowledged, "two clients got the same number of {name}");
-            assert!(
-                (acknowledged..=acknowledged + unknown).contains(&value),
-                "{name} is {value} after {acknowledged} acknowledged and {unknown} unknown increments"
-            );
+        let mut client = Client::connect(resp).await;
+        for (key, value) in &self.0 {
+            check(&mut client, key, value).await;
         }
     }
 }
