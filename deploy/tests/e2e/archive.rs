@@ -51,9 +51,7 @@ async fn a_flush_is_undone_although_the_frontend_has_crashed() {
     ] {
         assert!(!matches!(client.call(command).await, Reply::Error(_)), "{}", command[0]);
     }
-    cluster.node("kill", "frontend").await;
-    cluster.node("start", "frontend").await;
-    cluster.wait_until_whole().await;
+    cluster.crash_frontend().await;
     let mut client = cluster.client().await;
     assert_eq!(client.call(&["RPUSH", "list", &large]).await, Reply::Integer(2));
     for line in [

@@ -73,9 +73,7 @@ async fn a_feed_outlives_a_worker_the_frontend_and_a_flush() {
 
     mirror.response = None;
     run(&["DEL feed:l", "INCR feed:a"]).await;
-    cluster.node("kill", "frontend").await;
-    cluster.node("start", "frontend").await;
-    cluster.wait_until_whole().await;
+    cluster.crash_frontend().await;
     mirror.connect(&cluster).await;
     mirror.follow_until(json!({"feed:a": "3"})).await;
 

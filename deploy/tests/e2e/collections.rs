@@ -72,12 +72,7 @@ async fn large_collections_keep_every_change() {
     cluster.wait_until_whole().await;
     expected.change(&cluster).await;
     cluster.node("kill", "w2").await;
-    cluster
-        .wait_for_status("the others have its share", |status| {
-            let is_out = status.workers.iter().any(|w| w.id.as_str() == "w2" && w.partitions == 0);
-            is_out && status.ring.change.is_none() && status.partitions.under_replicated == 0
-        })
-        .await;
+    cluster.wait_for_ring(&["w1", "w3", "w4"]).await;
     cluster.node("kill", "w3").await;
     expected.check(&cluster, "from new copies").await;
     cluster.stop().await;

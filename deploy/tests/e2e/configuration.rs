@@ -91,11 +91,9 @@ async fn log_in(resp: SocketAddr, rest: &Rest) -> Client {
 #[tokio::test]
 async fn a_limit_saves_and_a_password_are_set_while_it_runs() {
     let _turn = turn().await;
-    let (dir, saves) = (directory(), directory());
-    let data_dir = format!("--data-dir={}", dir.path().display());
-    let args = ["--resp=127.0.0.1:0", "--rest=127.0.0.1:0", "--workers=3", "--frontends=2", &data_dir];
-    let cluster = Cluster::try_start(&args, &[("TERCET_SNAPSHOT_DIR", saves.path().to_str().unwrap())]).await;
-    let cluster = cluster.unwrap();
+    let saves = directory();
+    let env = [("TERCET_SNAPSHOT_DIR", saves.path().to_str().unwrap())];
+    let cluster = Cluster::start_with_env(&["--workers=3", "--frontends=2"], &env).await;
     cluster
         .wait_for_status("a standby is ready", |status| status.frontends.get(1).is_some_and(|f| f.ready))
         .await;
@@ -121,7 +119,7 @@ async fn a_limit_saves_and_a_password_are_set_while_it_runs() {
 
     assert_eq!(client.command("CONFIG SET requirepass secret").await, Reply::ok());
     cluster.node("kill", "frontend").await;
-    let rest = Rest::new(cluster.part("frontend2").await.address["http://".len()..].parse().unwrap());
+    let rest = cluster.rest_of("frontend2").await;
     let mut client = log_in(standby, &rest).await;
     assert_eq!(info(&mut client, "maxmemory").await, 5 * MIB);
     fill(&mut client, "later").await;

@@ -1,17 +1,17 @@
 //! Numbered databases.
 
 use redis::AsyncCommands;
+use tercet_harness::client::library;
 
-use crate::support::cluster::connect_to;
 use crate::support::resp::Reply;
-use crate::support::{Cluster, alone, eventually};
+use crate::support::{Cluster, DEADLINE, alone, eventually};
 
 /// Celery's results, Django's cache and most test suites put the database number in the URL.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_number_behind_the_address_leads_to_keys_of_its_own() {
     let cluster = alone().await;
     let connect =
-        async |number: u8| connect_to(&format!("redis://{}/{number}", cluster.resp())).await.unwrap();
+        async |number: u8| library(format!("{}/{number}", cluster.resp()), Some(DEADLINE)).await.unwrap();
     let (mut zero, mut one) = (connect(0).await, connect(1).await);
     let (): () = zero.flushall().await.unwrap();
     for n in 0..100 {

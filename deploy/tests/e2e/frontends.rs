@@ -3,12 +3,11 @@
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::support::http::Rest;
 use crate::support::resp::{Client, Reply};
-use crate::support::{Cluster, eventually, tercet, turn};
+use crate::support::{Cluster, eventually, turn};
 
 async fn run(cluster: &Cluster, args: &[&str]) -> String {
-    let output = tercet(&[args, &["--data-dir", &cluster.data_dir().display().to_string()]].concat()).await;
+    let output = cluster.tercet(args).await;
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 
@@ -30,7 +29,7 @@ async fn a_standby_serves_and_takes_over() {
     fail_back(&cluster).await;
     let standby = cluster.status().await.unwrap().frontends[1].address.parse().unwrap();
     let mut client = Client::connect(standby).await;
-    let rest = Rest::new(cluster.part("frontend2").await.address["http://".len()..].parse().unwrap());
+    let rest = cluster.rest_of("frontend2").await;
     assert_eq!(client.command("SELECT 2").await, Reply::ok());
     assert_eq!(client.command("MSET a 1 b 1").await, Reply::ok());
     assert_eq!(rest.get("/v1/kv/a?db=2").await.text(), "1");

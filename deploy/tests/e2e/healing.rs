@@ -19,19 +19,6 @@ async fn listing(cluster: &Cluster, worker: &str) -> Option<Value> {
     (answer.status == 200).then(|| answer.json())
 }
 
-/// Waits until the ring is stable with these members, none is missing, and every partition has all
-/// its replicas.
-async fn wait_for_ring(cluster: &Cluster, members: &[&str]) {
-    cluster
-        .wait_for_status(&format!("the ring is {members:?}"), |status| {
-            let holders: Vec<&str> =
-                status.workers.iter().filter(|w| w.partitions > 0).map(|w| w.id.as_str()).collect();
-            let settled = status.ring.change.is_none() && status.partitions.under_replicated == 0;
-            settled && status.ready && holders == members
-        })
-        .await;
-}
-
 /// Waits until exactly its three replicas list each key with this value.
 async fn wait_for_three_copies(cluster: &Cluster, keys: &[(String, String)], workers: &[&str]) {
     eventually("every key has its three copies", async || {
@@ -117,7 +104,7 @@ async fn a_dead_worker_is_replaced_and_a_second_failure_costs_nothing() {
     })
     .await;
     let left: Vec<&str> = all.into_iter().filter(|id| *id != primary).collect();
-    wait_for_ring(&cluster, &left).await;
+    cluster.wait_for_ring(&left).await;
     let log = std::fs::read_to_string(cluster.data_dir().join("logs/frontend.log")).unwrap();
     assert!(log.contains("starting proactive re-replication"), "{log}");
     load.proceed(STRETCH).await;
@@ -133,7 +120,7 @@ async fn a_dead_worker_is_replaced_and_a_second_failure_costs_nothing() {
     for id in [second, primary.as_str()] {
         cluster.node("start", id).await;
     }
-    wait_for_ring(&cluster, &all).await;
+    cluster.wait_for_ring(&all).await;
     load.proceed(STRETCH).await;
     load.finish().await.verify(cluster.resp()).await;
     wait_for_three_copies(&cluster, &[("story".to_owned(), "Persistent Data".to_owned())], &all).await;
@@ -155,19 +142,18 @@ async fn workers_come_and_go_on_order_and_clients_notice_nothing() {
         redis.set::<_, _, ()>(format!("gone:{n}"), "x").await.unwrap();
         redis.del::<_, i64>(format!("gone:{n}")).await.unwrap();
     }
-    let dir = cluster.data_dir().display().to_string();
     let mut load = Load::start(cluster.resp(), "moving", CLIENTS);
     load.proceed(STRETCH).await;
 
-    let refused = tercet(&["drain", "w9", "--data-dir", &dir]).await;
+    let refused = cluster.tercet(&["drain", "w9"]).await;
     assert_eq!(refused.status.code(), Some(1), "{refused:?}");
 
-    let added = tercet(&["node", "add", "--data-dir", &dir]).await;
+    let added = cluster.tercet(&["node", "add"]).await;
     assert!(added.status.success(), "{added:?}");
-    wait_for_ring(&cluster, &["w1", "w2", "w3", "w4"]).await;
+    cluster.wait_for_ring(&["w1", "w2", "w3", "w4"]).await;
     load.proceed(STRETCH).await;
 
-    let drained = tercet(&["drain", "w2", "--data-dir", &dir]).await;
+    let drained = cluster.tercet(&["drain", "w2"]).await;
     assert!(drained.status.success(), "{drained:?}");
     let status = cluster.status().await.unwrap();
     let w2 = status.workers.iter().find(|w| w.id.as_str() == "w2").unwrap();
@@ -193,9 +179,9 @@ async fn workers_come_and_go_on_order_and_clients_notice_nothing() {
         })
         .await;
     cluster.node("start", "w2").await;
-    let stays = tercet(&["drain", "w2", "--cancel", "--data-dir", &dir]).await;
+    let stays = cluster.tercet(&["drain", "w2", "--cancel"]).await;
     assert!(stays.status.success(), "{stays:?}");
-    wait_for_ring(&cluster, &["w1", "w2", "w3", "w4"]).await;
+    cluster.wait_for_ring(&["w1", "w2", "w3", "w4"]).await;
     for n in 0..KEYS {
         assert_eq!(redis.exists::<_, i64>(format!("gone:{n}")).await.unwrap(), 0, "gone:{n} came back");
     }
@@ -211,17 +197,17 @@ async fn a_frontend_that_restarts_reads_the_ring_back_from_the_workers() {
     let mut redis = cluster.redis().await;
     redis.set::<_, _, ()>("kept", "1").await.unwrap();
     cluster.node("kill", "w3").await;
-    wait_for_ring(&cluster, &["w1", "w2", "w4"]).await;
+    cluster.wait_for_ring(&["w1", "w2", "w4"]).await;
     let number = cluster.status().await.unwrap().epoch;
     assert!(number > 1);
     cluster.node("kill", "frontend").await;
     cluster.node("start", "frontend").await;
-    wait_for_ring(&cluster, &["w1", "w2", "w4"]).await;
+    cluster.wait_for_ring(&["w1", "w2", "w4"]).await;
     assert!(cluster.status().await.unwrap().epoch >= number);
     let mut redis = cluster.redis().await;
     assert_eq!(redis.get::<_, String>("kept").await.unwrap(), "1");
     cluster.node("start", "w3").await;
-    wait_for_ring(&cluster, &["w1", "w2", "w3", "w4"]).await;
+    cluster.wait_for_ring(&["w1", "w2", "w3", "w4"]).await;
     cluster.stop().await;
 }
 
@@ -248,7 +234,7 @@ async fn a_lost_disk_is_noticed_and_filled_again() {
             cluster.node("start", "frontend").await;
         }
         cluster.node("start", "w3").await;
-        wait_for_ring(&cluster, &["w1", "w2", "w3"]).await;
+        cluster.wait_for_ring(&["w1", "w2", "w3"]).await;
         wait_for_three_copies(&cluster, &keys, &["w1", "w2", "w3"]).await;
         let mut redis = cluster.redis().await;
         for (key, value) in &keys {

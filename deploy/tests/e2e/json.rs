@@ -48,9 +48,7 @@ async fn a_large_document_survives_a_restart_and_a_crash() {
     let copied = model.clone();
     // The last of these are only in the log.
     change(&cluster, &mut model, 2).await;
-    cluster.node("kill", "frontend").await;
-    cluster.node("start", "frontend").await;
-    cluster.wait_until_whole().await;
+    cluster.crash_frontend().await;
 
     assert!(document(&cluster, "shop").await == model);
     assert!(document(&cluster, "copy").await == copied);

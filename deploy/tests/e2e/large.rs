@@ -44,12 +44,7 @@ async fn large_values_can_always_be_read() {
     check(&cluster, "after a start").await;
     cluster.node("kill", "w1").await;
     check(&cluster, "with a worker dead").await;
-    cluster
-        .wait_for_status("the others have its share", |status| {
-            let is_out = status.workers.iter().any(|w| w.id.as_str() == "w1" && w.partitions == 0);
-            is_out && status.ring.change.is_none() && status.partitions.under_replicated == 0
-        })
-        .await;
+    cluster.wait_for_ring(&["w2", "w3", "w4"]).await;
     cluster.node("kill", "w2").await;
     check(&cluster, "from their new copies").await;
     cluster.stop().await;

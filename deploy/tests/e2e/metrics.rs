@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use tercet_common::metrics::ALL;
 
-use crate::support::http::{self, Rest};
 use crate::support::load::Load;
 use crate::support::{alone, eventually};
 
@@ -45,9 +44,7 @@ async fn a_live_cluster_exports_what_is_defined() {
 
     let mut seen = families(cluster.rest().get("/metrics").await.text());
     for worker in cluster.parts().await.into_iter().filter(|part| part.kind == "worker") {
-        let address =
-            worker.address.strip_prefix("http://").expect("an address").parse().expect("an address");
-        let page = http::send(Rest::new(address).request(reqwest::Method::GET, "/metrics")).await.unwrap();
+        let page = cluster.rest_of(&worker.id).await.get("/metrics").await;
         seen.extend(families(page.text()));
     }
     let defined: BTreeSet<String> = ALL.iter().map(|metric| metric.name.to_owned()).collect();

@@ -6,7 +6,6 @@ use tercet_harness::peer::Peer;
 use tercet_harness::redis::Redis;
 use tercet_harness::resp::Reply;
 
-use crate::support::cluster::directory;
 use crate::support::{Cluster, eventually};
 
 const ELEMENTS: usize = 2_000;
@@ -73,9 +72,8 @@ async fn values_in_pages_survive_eviction_sweeps_and_a_crash() {
     if tercet_harness::tools::skip_without("redis-server") {
         return;
     }
-    let (dir, redis) = (directory(), Redis::start(&[]).unwrap());
-    let args = ["--resp=127.0.0.1:0", "--rest=127.0.0.1:0", &format!("--data-dir={}", dir.path().display())];
-    let cluster = Cluster::try_start(&args, &[("TERCET_COLLECTION_MEMORY_BYTES", "1MiB")]).await.unwrap();
+    let redis = Redis::start(&[]).unwrap();
+    let cluster = Cluster::start_with_env(&[], &[("TERCET_COLLECTION_MEMORY_BYTES", "1MiB")]).await;
     let mut both = Both { redis: redis.connect().unwrap(), random: StdRng::seed_from_u64(1) };
     both.run(&cluster, "xgroup create stream g 0 mkstream; pfadd count a; pfdebug todense count", 1);
     both.run(&cluster, FILL, ELEMENTS);
@@ -88,9 +86,7 @@ async fn values_in_pages_survive_eviction_sweeps_and_a_crash() {
     // The last of these are only in the log.
     both.run(&cluster, MOVE, 1);
     both.run(&cluster, EDIT, 10);
-    cluster.node("kill", "frontend").await;
-    cluster.node("start", "frontend").await;
-    cluster.wait_until_whole().await;
+    cluster.crash_frontend().await;
     both.run(&cluster, READ, 1);
 
     let bits = both.redis.call(&["get", "bits"]).unwrap();

@@ -29,9 +29,7 @@ async fn scripts_functions_and_users_survive_the_frontend() {
     client.command("ACL SETUSER kept on >secret +@scripting").await;
     client.command("FLUSHALL").await;
 
-    cluster.node("kill", "frontend").await;
-    cluster.node("start", "frontend").await;
-    cluster.wait_until_whole().await;
+    cluster.crash_frontend().await;
 
     let mut client = cluster.client().await;
     assert_eq!(client.command("AUTH kept secret").await, Reply::ok());

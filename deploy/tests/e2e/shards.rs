@@ -4,29 +4,28 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
 use tercet_frontend::coordinator::status::ClusterStatus;
+use tercet_harness::resp::Moved;
 
 use crate::support::cluster::directory;
 use crate::support::resp::{Client, Reply};
-use crate::support::{Cluster, eventually, tercet, turn};
+use crate::support::{Cluster, eventually, turn};
 
 /// One in each of three shards.
 const KEYS: [&str; 3] = ["b", "c", "a"];
 /// What a key counts in the test of `maxmemory`.
 const KEY_BYTES: i64 = 50_000;
 
-async fn reshard(cluster: &Cluster, count: &str) -> Result<(), String> {
-    let output = tercet(&["shards", count, "--data-dir", &cluster.data_dir().display().to_string()]).await;
-    output.status.success().then_some(()).ok_or_else(|| String::from_utf8_lossy(&output.stderr).into_owned())
-}
-
 /// Follows MOVED.
 async fn ask(mut address: SocketAddr, line: &str) -> Reply {
-    eventually(line, async || match Client::connect(address).await.command(line).await {
-        Reply::Error(error) if error.starts_with("MOVED") => {
-            address = error.rsplit(' ').next()?.parse().ok()?;
-            None
+    eventually(line, async || {
+        let reply = Client::connect(address).await.command(line).await;
+        if let Reply::Error(error) = &reply
+            && let Some(moved) = Moved::parse(error)
+        {
+            address = moved.to;
+            return None;
         }
-        reply => Some(reply),
+        Some(reply)
     })
     .await
 }
@@ -56,16 +55,18 @@ async fn counters_survive_resharding_and_a_failover_in_a_swapped_database() {
     for line in ["SELECT 5", "SET kept 1"] {
         assert_eq!(client.command(line).await, Reply::ok());
     }
-    assert!(reshard(&cluster, "2").await.unwrap_err().contains("database 5 has keys"));
+    let refused = cluster.tercet(&["shards", "2"]).await;
+    assert!(
+        !refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("database 5 has keys")
+    );
     assert_eq!(client.command("SWAPDB 0 5").await, Reply::ok());
     for shards in ["3", "1", "4", "2"] {
         count_on(first, &mut count).await;
-        let (resharded, ()) = tokio::join!(reshard(&cluster, shards), async {
+        tokio::join!(cluster.reshard(shards), async {
             for _ in 0..5 {
                 count_on(first, &mut count).await;
             }
         });
-        resharded.unwrap();
     }
     assert!(matches!(client.command("FLUSHDB").await, Reply::Error(_)), "database 5 is still selected");
 
@@ -105,11 +106,8 @@ async fn wait_for_size(frontends: &[SocketAddr], range: RangeInclusive<i64>) {
 async fn maxmemory_holds_while_one_shard_after_another_is_filled() {
     const LIMIT: i64 = 80 * KEY_BYTES;
     let _turn = turn().await;
-    let dir = directory();
-    let mut up = crate::support::cluster::command(&["up", "--resp=127.0.0.1:0", "--rest=127.0.0.1:0"]);
-    up.args(["--workers=3", "--frontends=2", "--shards=2", "--data-dir"]).arg(dir.path().join("data"));
-    up.env("TERCET_MAXMEMORY", "1MiB").env("TERCET_MAXMEMORY_POLICY", "allkeys-lru");
-    let cluster = Cluster::of_command(up).await.unwrap();
+    let env = [("TERCET_MAXMEMORY", "1MiB"), ("TERCET_MAXMEMORY_POLICY", "allkeys-lru")];
+    let cluster = Cluster::start_with_env(&["--workers=3", "--frontends=2", "--shards=2"], &env).await;
     let (frontends, value) = (wait_for_shares(&cluster, &[1, 1]).await, "v".repeat(KEY_BYTES as usize - 166));
     let mut client = cluster.client().await;
     for (policy, expiry, is_refused) in [
@@ -145,12 +143,7 @@ async fn maxmemory_holds_while_one_shard_after_another_is_filled() {
 async fn ring_changes_flushes_and_maxmemory_span_the_shards_of_the_setting() {
     let _turn = turn().await;
     let dir = directory();
-    let args = ["--frontends=3", "--data-dir", &dir.path().join("data").display().to_string()];
-    let mut up = crate::support::cluster::command(
-        &[&["up", "--resp=127.0.0.1:0", "--rest=127.0.0.1:0"], &args[..]].concat(),
-    );
-    up.env("TERCET_SHARDS", "3");
-    let cluster = Cluster::of_command(up).await.unwrap();
+    let cluster = Cluster::launch(dir.path(), &["--frontends=3"], &[("TERCET_SHARDS", "3")]).await;
     let frontends = wait_for_shares(&cluster, &[1, 1, 1]).await;
     for key in KEYS {
         assert_eq!(fill(cluster.resp(), key, 1_100).await, Reply::ok());
@@ -177,7 +170,7 @@ async fn ring_changes_flushes_and_maxmemory_span_the_shards_of_the_setting() {
     );
     cluster.stop().await;
 
-    let cluster = Cluster::start_in(&dir.path().join("data"), &["--frontends=3"]).await;
+    let cluster = Cluster::start_in(dir.path(), &["--frontends=3"]).await;
     for (frontend, keys) in wait_for_shares(&cluster, &[1, 1, 1]).await.into_iter().zip([1_101, 0, 1_100]) {
         assert_eq!(ask(frontend, "DBSIZE").await, Reply::Integer(keys));
     }

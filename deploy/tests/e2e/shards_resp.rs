@@ -7,12 +7,7 @@ use redis::cluster::{ClusterClient, ClusterConnection};
 use tercet_common::key::hash_slot;
 
 use crate::support::resp::{Client, Reply};
-use crate::support::{Cluster, DEADLINE, tercet, turn};
-
-async fn reshard(cluster: &Cluster, count: &str) {
-    let output = tercet(&["shards", count, "--data-dir", &cluster.data_dir().display().to_string()]).await;
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-}
+use crate::support::{Cluster, DEADLINE, turn};
 
 /// A client of the frontend that serves this key.
 async fn client_of(cluster: &Cluster, key: &str) -> Client {
@@ -87,7 +82,7 @@ async fn clients_see_a_redis_cluster() {
     let mut lister = client_of(&cluster, "a").await;
     check(&mut lister, "CLIENT SETINFO LIB-NAME redis-py => OK\nKEYS b => [").await;
     high.send(b"BLMOVE a {a}done LEFT LEFT 0\r\n").await;
-    reshard(&cluster, "1").await;
+    cluster.reshard("1").await;
     check(&mut low, "RPUSH a job => 1\nSELECT 1 => OK").await;
     assert_eq!(high.reply().await, Reply::bulk("job"));
     // Of the standby's clients, only those that have acted like cluster clients are told of the merge.
@@ -105,12 +100,12 @@ async fn clients_see_a_redis_cluster() {
     .await;
 
     check(&mut subscriber, "SSUBSCRIBE a => [\nSSUBSCRIBE b => [").await;
-    reshard(&cluster, "2").await;
+    cluster.reshard("2").await;
     let ended = subscriber.reply().await.to_string();
     assert!(ended.contains("sunsubscribe") && ended.ends_with(", 1]"), "{ended}");
     check(&mut low, "DBSIZE => (ERR database 1 is selected\nSELECT 0 => OK").await;
     assert_eq!(low.routed("GET b").await, Reply::bulk("3"));
-    reshard(&cluster, "5").await;
+    cluster.reshard("5").await;
     drop(running);
     counter.await.unwrap();
 }

@@ -8,14 +8,9 @@ use serde_json::{Value, json};
 
 use crate::support::http::{self, Answer, Rest};
 use crate::support::resp::Client;
-use crate::support::{Cluster, eventually, in_time, tercet, turn};
+use crate::support::{Cluster, eventually, in_time, turn};
 
 const KEYS: usize = 12;
-
-async fn reshard(cluster: &Cluster, count: &str) {
-    let output = tercet(&["shards", count, "--data-dir", &cluster.data_dir().display().to_string()]).await;
-    assert!(output.status.success(), "{output:?}");
-}
 
 async fn send(rest: &Rest, method: Method, path: &str, header: (&str, &str), body: &str) -> Answer {
     http::send(rest.request(method, path).header(header.0, header.1).body(body.to_owned()))
@@ -121,7 +116,7 @@ async fn every_frontend_serves_all_keys_while_the_shards_change() {
         .await;
     let mut frontends = vec![cluster.rest().clone()];
     for name in ["frontend2", "frontend3"] {
-        frontends.push(Rest::new(cluster.part(name).await.address["http://".len()..].parse().unwrap()));
+        frontends.push(cluster.rest_of(name).await);
     }
     let (first, last) = (&frontends[0], &frontends[2]);
     for n in 0..KEYS {
@@ -129,7 +124,7 @@ async fn every_frontend_serves_all_keys_while_the_shards_change() {
     }
     write_once(first, "before").await;
 
-    reshard(&cluster, "2").await;
+    cluster.reshard("2").await;
     assert_types(last, ["text/old"; 3]).await;
     for frontend in cluster.status().await.unwrap().frontends {
         let info =
@@ -152,8 +147,8 @@ async fn every_frontend_serves_all_keys_while_the_shards_change() {
     let mut feed = last.request(Method::GET, "/v1/changes?prefix=count").send().await.unwrap();
     let is_done = AtomicBool::new(false);
     let changes = async {
-        reshard(&cluster, "3").await;
-        reshard(&cluster, "1").await;
+        cluster.reshard("3").await;
+        cluster.reshard("1").await;
         is_done.store(true, Ordering::Relaxed);
         command(first, json!(["RPUSH", "queue", "job"])).await;
     };

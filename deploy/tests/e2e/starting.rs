@@ -9,12 +9,11 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use redis::AsyncCommands;
 
-use crate::support::cluster::{command, directory};
+use crate::support::cluster::{FREE_PORTS, command, directory};
 use crate::support::{Cluster, DEADLINE, POLL, eventually, processes, tercet, turn, within};
 
 /// Has characters that are special to PostgreSQL, its configuration, connection strings and shells.
 const ODD_NAME: &str = "a, b\\c \"d\" it's";
-const FREE_PORTS: [&str; 2] = ["--resp=127.0.0.1:0", "--rest=127.0.0.1:0"];
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()

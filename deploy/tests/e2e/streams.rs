@@ -55,9 +55,7 @@ async fn receipts_and_the_order_of_claims_survive_a_crash() {
     .await;
     check(&mut client, (ENTRIES + 1..=ENTRIES + 2).map(add)).await;
 
-    cluster.node("kill", "frontend").await;
-    cluster.node("start", "frontend").await;
-    cluster.wait_until_whole().await;
+    cluster.crash_frontend().await;
     let mut client = cluster.client().await;
     check(&mut client, (1..=ENTRIES + 2).step_by(19).map(add)).await;
     let wanted: Vec<_> = nacked.chain(ENTRIES + 1..=ENTRIES + 2).map(id).collect();

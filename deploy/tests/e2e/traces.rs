@@ -57,8 +57,7 @@ async fn commands_are_traced_to_the_commits_of_a_quorum() {
         ("TERCET_LOG", "info,tercet::traces=debug"),
         ("OTEL_BSP_SCHEDULE_DELAY", "50"),
     ];
-    let args = ["--ephemeral", "--workers=3", "--resp=127.0.0.1:0", "--rest=127.0.0.1:0"];
-    let cluster = Cluster::try_start(&args, &env).await.unwrap();
+    let cluster = Cluster::start_with_env(&["--workers=3"], &env).await;
 
     let mut redis = cluster.redis().await;
     let script = "redis.call('INCR', 'secret-3'); redis.call('INCR', 'secret-4')";

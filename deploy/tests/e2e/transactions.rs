@@ -82,9 +82,7 @@ async fn transactions_and_swaps_are_whole_for_readers_and_after_a_crash() {
     let large: Vec<u8> = (0..6_000_000u32).map(|n| (n % 251) as u8).collect();
     assert_eq!(client.call(&[b"SET", &b"from"[..], &large]).await, Reply::ok());
     assert_eq!(client.command("RENAME from to").await, Reply::ok());
-    cluster.node("kill", "frontend").await;
-    cluster.node("start", "frontend").await;
-    cluster.wait_until_whole().await;
+    cluster.crash_frontend().await;
 
     let mut client = cluster.client().await;
     assert_eq!(client.command("KEYS *").await, Reply::Array(vec![Reply::bulk("jobs")]));

@@ -9,17 +9,20 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use tercet_frontend::coordinator::status::{Breaker, ClusterStatus, Health, Role};
 use tercet_harness::binary::Binary;
-use tercet_harness::up::{self, FREE_PORTS, Part, Up};
+use tercet_harness::up::{self, Part, Up};
+use tercet_harness::{client, sql};
 
 use super::http::Rest;
 use super::resp::Client;
-use super::{DEADLINE, eventually, in_time, processes, within};
+use super::{DEADLINE, eventually, processes, within};
 
 /// Ring changes are slow in a test build on a busy machine.
 const RING_DEADLINE: Duration = Duration::from_secs(420);
 /// A status request scans every partition. In a test build, faster polling would starve the
 /// clients.
 const STATUS_POLL: Duration = Duration::from_millis(500);
+
+pub(crate) const FREE_PORTS: [&str; 2] = ["--resp=127.0.0.1:0", "--rest=127.0.0.1:0"];
 
 fn binary() -> Binary {
     Binary(env!("CARGO_BIN_EXE_tercet").into())
@@ -73,7 +76,8 @@ impl Cluster {
         Self::launch(dir, args, &[]).await
     }
 
-    async fn launch(dir: &Path, args: &[&str], env: &[(&str, &str)]) -> Self {
+    /// The same, with settings for the parts.
+    pub(crate) async fn launch(dir: &Path, args: &[&str], env: &[(&str, &str)]) -> Self {
         let dir = format!("--data-dir={}", dir.display());
         let args: Vec<&str> = FREE_PORTS.iter().chain([&dir.as_str()]).chain(args).copied().collect();
         match Self::try_start(&args, env).await {
@@ -124,18 +128,39 @@ impl Cluster {
 
     /// A connection of the redis crate, which does not connect again by itself.
     pub(crate) async fn redis(&self) -> redis::aio::MultiplexedConnection {
-        in_time("connecting", connect(self.up.resp())).await.expect("the frontend lets clients in")
+        client::library(self.resp(), Some(DEADLINE)).await.expect("the frontend lets clients in")
     }
 
     /// `tercet node ACTION ID`, which must succeed.
     pub(crate) async fn node(&self, action: &str, id: &str) {
-        self.up.tercet(&["node", action, id]).await.expect("tercet node succeeds");
+        self.up.node(action, id).await.expect("tercet node succeeds");
+    }
+
+    /// Runs `tercet` against this cluster.
+    pub(crate) async fn tercet(&self, args: &[&str]) -> Output {
+        self.up.output(args).await.expect("tercet can be run")
+    }
+
+    pub(crate) async fn reshard(&self, count: &str) {
+        self.up.tercet(&["shards", count]).await.expect("the cluster reshards");
+    }
+
+    /// Kills the frontend, starts it again, and waits until the cluster is whole.
+    pub(crate) async fn crash_frontend(&self) {
+        self.node("kill", "frontend").await;
+        self.node("start", "frontend").await;
+        self.wait_until_whole().await;
+    }
+
+    /// The HTTP side of a frontend or a worker.
+    pub(crate) async fn rest_of(&self, id: &str) -> Rest {
+        Rest::new(self.part(id).await.address.trim_start_matches("http://").parse().expect("an address"))
     }
 
     /// A session in a worker's database. The worker ends it when it starts.
     pub(crate) async fn sql(&self, worker: &str) -> tokio_postgres::Client {
         let sockets = self.part(&format!("{worker}-db")).await.address;
-        sql(&format!("host={sockets} user=tercet dbname=postgres")).await
+        sql::connect(&sql::of_worker(sockets)).await.expect("its database runs")
     }
 
     pub(crate) async fn parts(&self) -> Vec<Part> {
@@ -143,8 +168,7 @@ impl Cluster {
     }
 
     pub(crate) async fn part(&self, id: &str) -> Part {
-        let parts = self.parts().await;
-        parts.into_iter().find(|part| part.id == id).unwrap_or_else(|| panic!("no part {id}"))
+        self.up.part(id).await.expect("the part is listed")
     }
 
     /// The process id of a part that runs.
@@ -180,6 +204,18 @@ impl Cluster {
             let settled = status.ring.change.is_none() && status.ring.waiting.is_none();
             let whole = status.ready && status.partitions.under_replicated == 0;
             whole && settled && status.workers.iter().all(flows)
+        })
+        .await;
+    }
+
+    /// Waits until the ring is stable with these members, none is missing, and every partition has all
+    /// its replicas.
+    pub(crate) async fn wait_for_ring(&self, members: &[&str]) {
+        self.wait_for_status(&format!("the ring is {members:?}"), |status| {
+            let holders: Vec<&str> =
+                status.workers.iter().filter(|w| w.partitions > 0).map(|w| w.id.as_str()).collect();
+            let settled = status.ring.change.is_none() && status.partitions.under_replicated == 0;
+            settled && status.ready && holders == members
         })
         .await;
     }
@@ -231,22 +267,5 @@ impl Drop for Cluster {
 }
 
 pub(crate) async fn sql(connection: &str) -> tokio_postgres::Client {
-    let (client, driver) =
-        tokio_postgres::connect(connection, tokio_postgres::NoTls).await.expect("its database runs");
-    tokio::spawn(driver);
-    client
-}
-
-/// A connection of the redis crate that waits as long as a command may take, and no longer.
-pub(crate) async fn connect(resp: SocketAddr) -> redis::RedisResult<redis::aio::MultiplexedConnection> {
-    connect_to(&format!("redis://{resp}")).await
-}
-
-/// Like [`connect`], with a Redis URL.
-pub(crate) async fn connect_to(url: &str) -> redis::RedisResult<redis::aio::MultiplexedConnection> {
-    let config = redis::AsyncConnectionConfig::new()
-        .set_connection_timeout(Some(DEADLINE))
-        .set_response_timeout(Some(DEADLINE));
-    let client = redis::Client::open(url)?;
-    client.get_multiplexed_async_connection_with_config(&config).await
+    sql::connect(&connection.parse().expect("a connection string")).await.expect("its database runs")
 }

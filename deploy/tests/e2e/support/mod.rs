@@ -7,11 +7,13 @@ pub(crate) mod resp;
 pub(crate) mod shared;
 
 use std::fmt::Display;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use anyhow::Context;
 pub(crate) use cluster::{Cluster, tercet};
 pub(crate) use shared::{alone, shared, turn};
 pub(crate) use tercet_harness::processes;
+use tercet_harness::wait::until;
 
 /// Ends a run that hangs. Nothing is asserted about how long anything takes.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
@@ -31,14 +33,8 @@ pub(crate) async fn within<T, W: Display>(
     what: impl Fn() -> W,
     mut ask: impl AsyncFnMut() -> Option<T>,
 ) -> T {
-    let begun = Instant::now();
-    loop {
-        if let Some(answer) = ask().await {
-            return answer;
-        }
-        assert!(begun.elapsed() < deadline, "waited {deadline:?} in vain: {}", what());
-        tokio::time::sleep(poll).await;
-    }
+    let answer = until(deadline, poll, async || ask().await.context("not yet")).await;
+    answer.unwrap_or_else(|error| panic!("{error}: {}", what()))
 }
 
 /// Awaits `future`, and panics at the deadline.

@@ -3,9 +3,10 @@
 
 use std::net::SocketAddr;
 
-use tercet_harness::resp::Decoder;
+use tercet_harness::client::socket;
+use tercet_harness::resp::{Decoder, Moved};
 pub(crate) use tercet_harness::resp::{Reply, encode};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 use super::in_time;
@@ -19,9 +20,7 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) async fn connect(address: SocketAddr) -> Self {
-        let stream = in_time("connecting", TcpStream::connect(address)).await.expect("the port is open");
-        stream.set_nodelay(true).expect("a socket");
-        Self { stream, decoder: Decoder::default() }
+        Self { stream: socket(address).await.expect("the port is open"), decoder: Decoder::default() }
     }
 
     /// Sends a command, split at spaces, and returns the reply.
@@ -37,13 +36,10 @@ impl Client {
     /// As [`Self::command`], but after MOVED it connects to that frontend and asks again.
     pub(crate) async fn routed(&mut self, line: &str) -> Reply {
         for _ in 0..16 {
-            match self.command(line).await {
-                Reply::Error(error) if error.starts_with("MOVED ") => {
-                    let address = error.rsplit(' ').next().and_then(|address| address.parse().ok());
-                    *self = Self::connect(address.expect("MOVED names an address")).await;
-                }
-                reply => return reply,
-            }
+            let reply = self.command(line).await;
+            let Reply::Error(error) = &reply else { return reply };
+            let Some(moved) = Moved::parse(error) else { return reply };
+            *self = Self::connect(moved.to).await;
         }
         panic!("`{line}` is redirected again and again");
     }
@@ -68,17 +64,7 @@ impl Client {
 
     /// The next reply; `None` if the connection ended instead.
     pub(crate) async fn next(&mut self) -> Option<Reply> {
-        loop {
-            if let Some(reply) = self.decoder.decode().expect("a valid reply") {
-                return Some(reply);
-            }
-            self.decoder.input.reserve(8 << 10);
-            // A reset is an end too.
-            in_time("a reply", self.stream.read_buf(&mut self.decoder.input))
-                .await
-                .ok()
-                .filter(|n| *n > 0)?;
-        }
+        in_time("a reply", self.decoder.read(&mut self.stream)).await.expect("a valid reply")
     }
 
     /// Asserts that the server closes the connection without another reply.
