@@ -8,8 +8,8 @@
 //! A body never changes. One that no row names any more is deleted after a while. See
 //! `docs/protocol.md#large-values`.
 //!
-//! Earlier frontends store large collections as append-only logs. A [`Growth`] creates the
-//! new body on a replica that has the previous one:
+//! Data of format 2 has large collections as append-only logs, whose bodies share a file. They are
+//! read and copied, but nothing is appended to them:
 //!
 //! ```text
 //! file at a worker   ┆ root: elements ┆ edits of one put ┆ edits of the next ┆
@@ -17,8 +17,6 @@
 //!                    └──────────────── b ────────────────┘
 //!                    └────────────────────────── c ──────────────────────────┘   what the row names
 //! ```
-
-use bytes::Bytes;
 
 use crate::{Ballot, Incarnation};
 
@@ -37,7 +35,7 @@ pub struct BodyId {
 
 /// Flag in `seq`: the body is stored in pieces outside the row. Real counters never get this high.
 const APART: u64 = 1 << 62;
-/// Flag in `seq`: the bytes are a log, to which edits may be appended.
+/// Flag in `seq`: the bytes are a log: elements, followed by edits.
 const LOG: u64 = 1 << 61;
 /// Flag in `seq`: the file was copied later to a worker that lacked the body.
 const COPY: u64 = 1 << 60;
@@ -91,11 +89,6 @@ impl Body {
         Self { id, len, root: id }
     }
 
-    /// This body with `more` bytes appended.
-    pub fn grown(self, id: BodyId, more: usize) -> Self {
-        Self { id, len: self.len + more as u64, root: self.root }
-    }
-
     /// Whether it was made by appending to another one that lies in the same file.
     pub fn is_grown(self) -> bool {
         self.root != self.id && self.root != self.id.copy()
@@ -115,25 +108,6 @@ impl Body {
     pub fn piece(self, nth: u32) -> std::ops::Range<u64> {
         let start = u64::from(nth) * PIECE_BYTES as u64;
         start.min(self.len)..(start + PIECE_BYTES as u64).min(self.len)
-    }
-}
-
-/// Describes a body as `from` with `more` appended. If `more` is empty, it is the same body.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Growth {
-    pub from: Body,
-    pub more: Bytes,
-}
-
-impl Growth {
-    /// Combines this growth with the one after it.
-    pub fn then(self, next: &Self) -> Self {
-        let more = match (self.more.is_empty(), next.more.is_empty()) {
-            (_, true) => self.more,
-            (true, false) => next.more.clone(),
-            (false, false) => [&self.more[..], &next.more].concat().into(),
-        };
-        Self { from: self.from, more }
     }
 }
 

@@ -1,6 +1,5 @@
 //! The requests and replies between frontend and worker. Their wire form is in `proto`.
 
-use crate::body::Growth;
 use crate::{
     Ballot, Body, DataType, Epoch, Key, PartitionId, Promise, Row, SyncReply, SyncRequest, VectorClock,
 };
@@ -10,7 +9,6 @@ use crate::{
 pub const KNOWS_COLLECTIONS: u32 = 1;
 /// The feature level that adds databases other than 0.
 pub const KNOWS_DATABASES: u32 = 2;
-// Level 3 added growths, which only frontends of format 2 send.
 /// It stores values in pages.
 pub const KNOWS_PAGES: u32 = 4;
 /// The feature level that adds JSON documents.
@@ -43,9 +41,6 @@ pub enum ReplicaRequest {
     Prepare { partition: PartitionId, promise: Promise },
     /// Store a version if nothing higher is promised or stored. → [`ReplicaReply::Stored`]
     Put { row: Row },
-    /// A put whose body extends the previous one. A replica whose latest version has a different
-    /// body answers [`Refusal::Behind`]. → [`ReplicaReply::Stored`]
-    Grow { row: Row, growth: Box<Growth> },
     /// Read a version; `digest` asks for its ballot only. → [`ReplicaReply::Version`]
     Get { epoch: Epoch, key: Key, digest: bool },
     /// `Prepare` of the key's partition, then `Get`. → [`ReplicaReply::Version`]
@@ -70,7 +65,7 @@ impl ReplicaRequest {
     pub fn scope(&self) -> Option<(PartitionId, Epoch)> {
         Some(match self {
             Self::Prepare { partition, promise } => (*partition, promise.epoch),
-            Self::Put { row } | Self::Grow { row, .. } => (row.key.partition(), row.ballot.epoch),
+            Self::Put { row } => (row.key.partition(), row.ballot.epoch),
             Self::Get { epoch, key, .. } => (key.partition(), *epoch),
             Self::GetForWrite { promise, key } => (key.partition(), promise.epoch),
             Self::Replicate { row, epoch, .. } => (row.key.partition(), *epoch),
@@ -105,20 +100,11 @@ impl ReplicaRequest {
         }
     }
 
-    /// The body that the row of a put or a repair names.
-    pub fn body(&self) -> Option<(&Key, Body)> {
-        match self {
-            Self::Grow { row, .. } => Some((&row.key, row.content.body()?)),
-            _ => self.bodies().into_iter().next(),
-        }
-    }
-
     /// Roughly what the request costs in memory, for byte bounds.
     pub fn weight(&self) -> usize {
         const FIXED: usize = 96;
         match self {
             Self::Put { row } | Self::Replicate { row, .. } => row.weight(),
-            Self::Grow { row, growth } => row.weight() + growth.more.len(),
             Self::Get { key, .. } | Self::GetForWrite { key, .. } => FIXED + key.as_bytes().len(),
             Self::Prepare { .. } | Self::Flush { .. } | Self::Promises { .. } => FIXED,
             Self::Sync(request) => request.weight(),
@@ -195,10 +181,6 @@ pub enum Refusal {
     /// Another key has the same 128-bit hash.
     #[error("another key has the same hash")]
     KeyCollision,
-    /// The growth does not extend the stored version, which has this ballot (zero if there is
-    /// none).
-    #[error("the version here is {ballot}, and the value does not grow from it")]
-    Behind { ballot: Ballot },
     /// The row names a body that is not here, or not all of it ([`crate::body`]).
     #[error("the value's bytes are not here")]
     NoBody,

@@ -113,10 +113,6 @@ mutants! {
     /// A put is sent although the partition was taken over while its base's bytes were being
     /// fetched.
     StaleBaseAfterTransfer => "stale-base-after-transfer",
-    /// Edits are appended to whatever collection a replica holds.
-    GrowFromAnything => "grow-from-anything",
-    /// Edits are appended to a queued version although a higher one is stored.
-    GrowFromLateCopy => "grow-from-late-copy",
     /// A node counts as stored before a quorum has its pages.
     StoredBeforeDurable => "stored-before-durable",
     /// A root that the log still names does not pin its pages.

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tercet_common::body::Growth;
 use tercet_common::clock::ClockError;
 use tercet_common::key::KeyTooLong;
 use tercet_common::message::{Held, Promises};
@@ -237,10 +236,6 @@ pub fn request_to_wire(id: u64, request: ReplicaRequest) -> v1::Request {
             Op::Prepare(v1::Prepare { partition: partition.get().into(), promise: Some(promise.into()) })
         }
         ReplicaRequest::Put { row } => Op::Put(row.into()),
-        ReplicaRequest::Grow { row, growth } => {
-            let Growth { from, more } = *growth;
-            Op::Grow(v1::Grow { row: Some(row.into()), from: Some(from.into()), more })
-        }
         ReplicaRequest::Get { epoch, key, digest } => {
             let database = key.database().get().into();
             let op = if is_numbered(&key) { Op::GetInDatabase } else { Op::Get };
@@ -280,16 +275,6 @@ fn op_from_wire(op: v1::request::Op) -> Result<ReplicaRequest, WireError> {
             promise: p.promise.ok_or(WireError::Missing("promise"))?.try_into()?,
         },
         Op::Put(row) => ReplicaRequest::Put { row: row.try_into()? },
-        Op::Grow(grow) => {
-            let row: Row = grow.row.ok_or(WireError::Missing("row"))?.try_into()?;
-            let from: Body = grow.from.ok_or(WireError::Missing("from"))?.try_into()?;
-            let to = row.content.body().ok_or(WireError::Missing("body"))?;
-            let is_whole = from.len.checked_add(grow.more.len() as u64) == Some(to.len);
-            if !is_whole || grow.more.is_empty() != from.is_same(to) {
-                return Err(WireError::Malformed("the bytes of a value"));
-            }
-            ReplicaRequest::Grow { row, growth: Box::new(Growth { from, more: grow.more }) }
-        }
         Op::Get(g) => get_from_wire(g.epoch, Key::new(Database::ZERO, g.key)?, g.digest)?,
         Op::GetInDatabase(g) => get_from_wire(g.epoch, numbered_key(g.key, g.database)?, g.digest)?,
         Op::GetForWrite(g) => get_for_write_from_wire(g.promise, Key::new(Database::ZERO, g.key)?)?,
@@ -353,7 +338,6 @@ pub fn reply_to_wire(id: u64, reply: ReplicaReply) -> v1::Reply {
                 Refusal::Unavailable => Reason::Unavailable(nothing),
                 Refusal::Invalid => Reason::Invalid(nothing),
                 Refusal::NoBody => Reason::NoBody(nothing),
-                Refusal::Behind { ballot } => Reason::Behind(ballot.into()),
             }),
         }),
     };
@@ -393,7 +377,6 @@ fn result_from_wire(result: v1::reply::Result) -> Result<ReplicaReply, WireError
                 Reason::Unavailable(_) => Refusal::Unavailable,
                 Reason::Invalid(_) => Refusal::Invalid,
                 Reason::NoBody(_) => Refusal::NoBody,
-                Reason::Behind(b) => Refusal::Behind { ballot: b.try_into()? },
             })
         }
     })

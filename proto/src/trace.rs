@@ -83,7 +83,7 @@ impl Span {
 /// The span name and key of a request, if it is one that commands wait for.
 pub fn describe(request: &ReplicaRequest) -> Option<(&'static str, &Key)> {
     match request {
-        ReplicaRequest::Put { row } | ReplicaRequest::Grow { row, .. } => Some(("put", &row.key)),
+        ReplicaRequest::Put { row } => Some(("put", &row.key)),
         ReplicaRequest::Get { key, .. } => Some(("get", key)),
         ReplicaRequest::GetForWrite { key, .. } => Some(("get_for_write", key)),
         _ => None,

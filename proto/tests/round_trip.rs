@@ -7,7 +7,6 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use prost::Message;
-use tercet_common::body::Growth;
 use tercet_common::clock::{CLOCK_ENTRIES_MAX, ClockError};
 use tercet_common::key::KEY_BYTES_MAX;
 use tercet_common::message::{Held, Promises};
@@ -89,11 +88,9 @@ fn request() -> impl Strategy<Value = ReplicaRequest> {
         (partition(), promise())
             .prop_map(|(partition, promise)| ReplicaRequest::Prepare { partition, promise }),
         row().prop_map(|row| ReplicaRequest::Put { row }),
-        (row(), body(), number(), bytes()).prop_map(|(row, from, seq, more)| {
-            let to = BodyId { seq: seq.max(1), ..from.id };
-            let body = if more.is_empty() { from } else { from.grown(to, more.len()) };
+        (row(), body()).prop_map(|(row, body)| {
             let content = Content::Large { data_type: DataType::Hash, body, expires_at: None };
-            ReplicaRequest::Grow { row: Row { content, ..row }, growth: Box::new(Growth { from, more }) }
+            ReplicaRequest::Put { row: Row { content, ..row } }
         }),
         (epoch(), key(), any::<bool>()).prop_map(|(epoch, key, digest)| ReplicaRequest::Get {
             epoch,
@@ -117,7 +114,6 @@ fn refusal() -> impl Strategy<Value = Refusal> {
     prop_oneof![
         promise().prop_map(|promised| Refusal::Promise { promised }),
         ballot().prop_map(|floor| Refusal::Floor { floor }),
-        ballot().prop_map(|ballot| Refusal::Behind { ballot }),
         ballot().prop_map(|ballot| Refusal::Superseded { ballot }),
         number().prop_map(|current| Refusal::Epoch { current: Epoch(current) }),
         Just(Refusal::NotMember),

@@ -328,7 +328,7 @@ impl CallKind {
     fn of(request: &ReplicaRequest) -> Self {
         match request {
             ReplicaRequest::Prepare { .. } => Self::Prepare,
-            ReplicaRequest::Put { .. } | ReplicaRequest::Grow { .. } => Self::Put,
+            ReplicaRequest::Put { .. } => Self::Put,
             ReplicaRequest::Get { .. } => Self::Get,
             ReplicaRequest::GetForWrite { .. } => Self::GetForWrite,
             ReplicaRequest::Replicate { .. } => Self::Replicate,
@@ -675,8 +675,7 @@ impl Core {
                 | Refusal::Floor { .. }
                 | Refusal::Epoch { .. }
                 | Refusal::NotMember
-                | Refusal::NoBody
-                | Refusal::Behind { .. } => true,
+                | Refusal::NoBody => true,
                 Refusal::Superseded { .. } | Refusal::KeyCollision | Refusal::Invalid => false,
             },
             Answer::Reply(_) => false,
@@ -699,7 +698,7 @@ impl Core {
             Answer::Lost | Answer::Reply(ReplicaReply::Unknown) => true,
             Answer::Reply(ReplicaReply::Refused(refusal)) => match refusal {
                 // A missing body is being sent meanwhile.
-                Refusal::Busy | Refusal::NoBody | Refusal::Behind { .. } => true,
+                Refusal::Busy | Refusal::NoBody => true,
                 // A newcomer gets the key through its copy.
                 _ if !is_replica => return,
                 Refusal::Unavailable
@@ -769,7 +768,7 @@ impl Core {
             }
             _ => None,
         };
-        let body = request.body().map(|(key, body)| (key.clone(), body));
+        let body = request.bodies().first().map(|&(key, body)| (key.clone(), body));
         self.bytes_in_flight[usize::from(worker)] += weight;
         self.repairs[usize::from(worker)] += usize::from(matches!(target, Target::Repair(_)));
         let id = self.calls.insert(Call { worker, target, kind, sent: self.now, weight, row, body });

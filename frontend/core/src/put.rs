@@ -322,9 +322,7 @@ impl Core {
             Answer::Reply(ReplicaReply::Refused(refusal)) => {
                 put.only_busy = Some(put.only_busy != Some(false) && refusal == Refusal::Busy);
                 *delivery = match refusal {
-                    Refusal::Busy | Refusal::Unavailable | Refusal::NoBody | Refusal::Behind { .. } => {
-                        Delivery::Again
-                    }
+                    Refusal::Busy | Refusal::Unavailable | Refusal::NoBody => Delivery::Again,
                     Refusal::Promise { promised } => {
                         saw = Some(promised);
                         Delivery::Deposed

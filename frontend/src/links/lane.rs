@@ -86,7 +86,7 @@ impl Waiting {
         }
         self.bytes += weight;
         match request {
-            ReplicaRequest::Put { .. } | ReplicaRequest::Grow { .. } => {
+            ReplicaRequest::Put { .. } => {
                 self.held_since.get_or_insert(now);
                 self.wanted |= !deferred;
                 self.held_bytes += weight;

@@ -23,9 +23,7 @@ impl Traces {
         let parents = traceparents.iter().take(BATCH_LEN_MAX).filter_map(|parent| Span::remote(parent));
         let spans = parents.map(|parent| parent.serve(kind)).collect();
         let put = match request {
-            ReplicaRequest::Put { row } | ReplicaRequest::Grow { row, .. } => {
-                Some(((key.partition(), key.hash()), row.ballot))
-            }
+            ReplicaRequest::Put { row } => Some(((key.partition(), key.hash()), row.ballot)),
             _ => None,
         };
         self.0.with(|open| open.insert(name, Traced { spans, put }));

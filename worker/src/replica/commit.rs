@@ -2,11 +2,8 @@
 
 use std::sync::Arc;
 
-use tercet_common::body::Growth;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{
-    Ballot, Body, Content, Database, Epoch, PartitionId, Promise, Refusal, ReplicaReply, Row, VectorClock,
-};
+use tercet_common::{Ballot, Database, Epoch, PartitionId, Promise, Refusal, ReplicaReply, Row, VectorClock};
 
 use super::reads::Asker;
 use super::writes::{FlushWrite, KeyWrite, Taken, Writer};
@@ -50,10 +47,21 @@ impl Replica {
         promise: Promise,
     ) -> Result<(), Refusal> {
         let weight = row.weight();
-        if !self.is_wanted(ticket, row_id, &row, weight)? {
+        if row.ballot == Ballot::ZERO || !self.limits.allow(&row) {
+            return Err(Refusal::Invalid);
+        }
+        self.check_capacity(weight)?;
+        let partition = self.partition(row_id);
+        if partition.hides(row_id.hash, row.ballot) {
+            // A newcomer must not acknowledge a row that it would hide. The copy brings the row if
+            // it is needed.
+            return Err(Refusal::Unavailable);
+        }
+        let flush = partition.flush_of(row.key.database());
+        if row.ballot <= flush {
+            self.answer(ticket, settled(row.ballot, flush));
             return Ok(());
         }
-        let partition = self.partition(row_id);
         let mut known = true;
         if row.ballot <= partition.floor && !mutants::on(Mutant::NoFloorCheck) {
             let stored = self.cache.peek(&row_id);
@@ -67,110 +75,11 @@ impl Replica {
         }
         let writer = self.accept(ticket, row_id.partition, row.ballot, promise, weight);
         if known {
-            self.queue_write(row_id, row, None, writer);
+            self.queue_write(row_id, row, writer);
         } else {
             self.reads.push(row_id, Asker::FloorCheck { writer, row });
         }
         Ok(())
-    }
-
-    /// The checks common to all writes. Returns `false` if the write was answered here.
-    fn is_wanted(
-        &mut self,
-        ticket: Ticket,
-        row_id: RowId,
-        row: &Row,
-        weight: usize,
-    ) -> Result<bool, Refusal> {
-        if row.ballot == Ballot::ZERO || !self.limits.allow(row) {
-            return Err(Refusal::Invalid);
-        }
-        self.check_capacity(weight)?;
-        let partition = self.partition(row_id);
-        if partition.hides(row_id.hash, row.ballot) {
-            // A newcomer must not acknowledge a row that it would hide. The copy brings the row if
-            // it is needed.
-            return Err(Refusal::Unavailable);
-        }
-        let flush = partition.flush_of(row.key.database());
-        if row.ballot <= flush {
-            self.answer(ticket, settled(row.ballot, flush));
-            return Ok(false);
-        }
-        Ok(true)
-    }
-
-    /// Accepts a put whose body extends the previous version's.
-    pub(super) fn grow(
-        &mut self,
-        ticket: Ticket,
-        row_id: RowId,
-        row: Row,
-        growth: Growth,
-    ) -> Result<(), Refusal> {
-        let promise = row.ballot.promise();
-        self.check_promise(row_id.partition, promise)?;
-        let weight = row.weight() + growth.more.len();
-        if !self.is_wanted(ticket, row_id, &row, weight)? {
-            return Ok(());
-        }
-        let partition = self.partition(row_id);
-        // A change may remove the previous body, and at or below the floor it may already be gone.
-        if partition.changes > 0 || row.ballot <= partition.floor {
-            return Err(Refusal::Unavailable);
-        }
-        let stored = self.cache.peek(&row_id).map(Option::as_deref);
-        let held = self.base_of_growth(row_id, &row, growth.from, stored);
-        let held = match held.transpose() {
-            Ok(held) => held,
-            Err(reply) => {
-                self.answer(ticket, reply);
-                return Ok(());
-            }
-        };
-        let writer = self.accept(ticket, row_id.partition, row.ballot, promise, weight);
-        match held {
-            Some(held) => self.queue_growth(row_id, row, growth, held, writer),
-            None => self.reads.push(row_id, Asker::GrowthCheck { writer, row, growth }),
-        }
-        Ok(())
-    }
-
-    /// The body here that `row` may grow from, or else the answer to it. `None`: that depends on
-    /// the `stored` version, which is not known.
-    ///
-    /// Growing discards the rest of the file, so the base must be the highest version here. A
-    /// queued write need not be that: it may be a late copy of an old version.
-    pub(super) fn base_of_growth(
-        &self,
-        row_id: RowId,
-        row: &Row,
-        from: Body,
-        stored: Option<Option<&Row>>,
-    ) -> Option<Result<Body, ReplicaReply>> {
-        let highest = match self.writes.newest(&row_id) {
-            // Whether that write will commit is not known yet.
-            Some(queued) if queued.ballot >= row.ballot => return Some(Err(ReplicaReply::Unknown)),
-            Some(queued) if queued.ballot > self.partition(row_id).highest => Some(queued),
-            Some(queued) if mutants::on(Mutant::GrowFromLateCopy) => Some(queued),
-            queued => queued.into_iter().chain(stored?).max_by_key(|row| row.ballot),
-        };
-        Some(held_body(highest, row, from))
-    }
-
-    /// `held` is this worker's copy of the body being extended.
-    pub(super) fn queue_growth(
-        &mut self,
-        row_id: RowId,
-        mut row: Row,
-        growth: Growth,
-        held: Body,
-        writer: Writer,
-    ) {
-        if let Content::Large { body, .. } = &mut row.content {
-            body.root = held.root;
-        }
-        self.queue_write(row_id, row, Some(Growth { from: held, ..growth }), writer);
     }
 
     /// Judges a write at or below the floor by the row that is stored.
@@ -254,9 +163,9 @@ impl Replica {
 
     /// Queues a write. A row that will be cached is first copied out of its gRPC message, once for
     /// all holders and while its bytes are still in the CPU cache.
-    pub(super) fn queue_write(&mut self, row_id: RowId, row: Row, growth: Option<Growth>, writer: Writer) {
+    pub(super) fn queue_write(&mut self, row_id: RowId, row: Row, writer: Writer) {
         let row = Arc::new(if self.cache.keeps(&row) { row.detached() } else { row });
-        if let Err(writer) = self.writes.push(row_id, row, growth, writer) {
+        if let Err(writer) = self.writes.push(row_id, row, writer) {
             self.end_write(writer, ReplicaReply::Refused(Refusal::KeyCollision));
             self.release(row_id.partition);
         }
@@ -306,7 +215,7 @@ impl Replica {
     }
 
     /// Converts a queued write for the store.
-    fn write_of(&self, KeyWrite { row_id, row, growth, .. }: &KeyWrite) -> Write {
+    fn write_of(&self, KeyWrite { row_id, row, .. }: &KeyWrite) -> Write {
         let lower = |stored: &Option<Arc<Row>>| {
             stored.as_ref().is_none_or(|stored| stored.key == row.key && stored.ballot < row.ballot)
         };
@@ -316,7 +225,7 @@ impl Replica {
         // A ballot above the partition's highest is above any stored row, and concurrent commits
         // never write the same row. So nearly every put is known, even if its key is not cached.
         let known = alone && (row.ballot > partition.highest || self.cache.peek(row_id).is_some_and(lower));
-        Write { place: (row_id.partition, row_id.hash), row: row.clone(), known, growth: growth.clone() }
+        Write { place: (row_id.partition, row_id.hash), row: row.clone(), known }
     }
 
     pub fn on_commit(&mut self, id: CommitId, outcome: CommitOutcome) {
@@ -403,14 +312,7 @@ impl Replica {
             };
             self.end_write(writer, reply);
         }
-        self.landed(row_id, is_last);
-    }
-
-    fn landed(&mut self, row_id: RowId, stored: bool) {
-        let orphan = self.writes.landed(&row_id, stored);
-        for writer in orphan.into_iter().flat_map(|write| write.writers) {
-            self.end_write(writer, ReplicaReply::Refused(Refusal::Unavailable));
-        }
+        self.writes.landed(&row_id);
     }
 
     fn end_all(&mut self, taken: Taken, reply: ReplicaReply) {
@@ -419,20 +321,9 @@ impl Replica {
         }
         for write in taken.keys {
             write.writers.into_iter().for_each(|writer| self.end_write(writer, reply.clone()));
-            self.landed(write.row_id, false);
+            self.writes.landed(&write.row_id);
         }
     }
-}
-
-/// Returns the newest local body if it is the one that `row` extends, or else the reply to send.
-fn held_body(newest: Option<&Row>, row: &Row, from: Body) -> Result<Body, ReplicaReply> {
-    if let Some(newest) = newest.filter(|newest| newest.key == row.key && newest.ballot >= row.ballot) {
-        return Err(settled(row.ballot, newest.ballot));
-    }
-    let held = newest.and_then(|row| row.content.body());
-    let is_it = |held: &Body| held.is_same(from) || mutants::on(Mutant::GrowFromAnything);
-    let ballot = newest.map_or(Ballot::ZERO, |newest| newest.ballot);
-    held.filter(is_it).ok_or(ReplicaReply::Refused(Refusal::Behind { ballot }))
 }
 
 impl Taken {

@@ -129,7 +129,7 @@ impl Op {
 
     fn of(request: &ReplicaRequest) -> Self {
         match request {
-            ReplicaRequest::Put { .. } | ReplicaRequest::Grow { .. } => Self::Put,
+            ReplicaRequest::Put { .. } => Self::Put,
             ReplicaRequest::Get { .. } => Self::Get,
             ReplicaRequest::GetForWrite { .. } => Self::GetForWrite,
             ReplicaRequest::Prepare { .. } => Self::Prepare,
@@ -187,9 +187,7 @@ impl Arrival {
         let ticket = Ticket { caller, id, op: Op::of(&request), arrived_us };
         let scope = request.scope();
         let hash = match &request {
-            ReplicaRequest::Put { row }
-            | ReplicaRequest::Grow { row, .. }
-            | ReplicaRequest::Replicate { row, .. } => row.key.hash(),
+            ReplicaRequest::Put { row } | ReplicaRequest::Replicate { row, .. } => row.key.hash(),
             ReplicaRequest::Get { key, .. } | ReplicaRequest::GetForWrite { key, .. } => key.hash(),
             _ => KeyHash([0; 16]),
         };
@@ -472,10 +470,6 @@ impl Replica {
             ReplicaRequest::Put { row } => {
                 self.meet_put(&row_id, &row);
                 self.put(ticket, row_id, row)
-            }
-            ReplicaRequest::Grow { row, growth } => {
-                self.meet_put(&row_id, &row);
-                self.grow(ticket, row_id, row, *growth)
             }
             ReplicaRequest::Replicate { row, epoch, .. } if row.ballot.epoch > epoch => Err(Refusal::Invalid),
             ReplicaRequest::Replicate { row, chosen, epoch } => {

@@ -108,20 +108,8 @@ impl Replica {
                     Asker::Reader { ticket, wanted } => self.answer_version(ticket, row_id, &wanted, shown),
                     Asker::FloorCheck { writer, row: put } => {
                         match self.check_floor(row_id, &put, row.as_ref()) {
-                            Floor::Write => self.queue_write(row_id, put, None, writer),
+                            Floor::Write => self.queue_write(row_id, put, writer),
                             Floor::Answer(reply) => {
-                                self.end_write(writer, reply);
-                                self.release(row_id.partition);
-                            }
-                        }
-                    }
-                    Asker::GrowthCheck { writer, row: grown, growth } => {
-                        let is_late = self.partition(row_id).commits_ended != began.commits_ended;
-                        let stored = (!is_late).then_some(row.as_ref());
-                        let held = self.base_of_growth(row_id, &grown, growth.from, stored);
-                        match held.unwrap_or(Err(ReplicaReply::Unknown)) {
-                            Ok(held) => self.queue_growth(row_id, grown, growth, held, writer),
-                            Err(reply) => {
                                 self.end_write(writer, reply);
                                 self.release(row_id.partition);
                             }
@@ -141,7 +129,7 @@ impl Replica {
     pub(super) fn refuse_asker(&mut self, asker: Asker, refusal: Refusal) {
         match asker {
             Asker::Reader { ticket, .. } => self.answer(ticket, ReplicaReply::Refused(refusal)),
-            Asker::FloorCheck { writer, .. } | Asker::GrowthCheck { writer, .. } => {
+            Asker::FloorCheck { writer, .. } => {
                 self.end_write(writer, ReplicaReply::Refused(refusal));
                 self.release(writer.partition);
             }

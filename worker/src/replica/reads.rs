@@ -9,7 +9,6 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use smallvec::SmallVec;
 use tercet_common::Row;
-use tercet_common::body::Growth;
 
 use super::copying::Copying;
 use super::read::Wanted;
@@ -27,12 +26,6 @@ pub(super) enum Asker {
     FloorCheck {
         writer: Writer,
         row: Row,
-    },
-    /// A put whose body extends the stored one.
-    GrowthCheck {
-        writer: Writer,
-        row: Row,
-        growth: Growth,
     },
 }
 

@@ -16,7 +16,6 @@ mod collecting;
 mod conflicts;
 mod copying;
 mod epochs;
-mod growing;
 mod mutants;
 mod promises;
 mod random;

@@ -9,17 +9,12 @@
 //! take                      →  batch:   k1@7, k2@1            one transaction, one fsync
 //! submit k1@9               →  waiting: k1@9, parked until the batch has ended
 //! ```
-//!
-//! When a row with a growing body ([`tercet_common::body`]) replaces a waiting one, their growths
-//! are joined. If the commit before it fails, the growth has no base, so it is refused and the
-//! owner sends it again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use hashbrown::HashMap;
 use smallvec::SmallVec;
-use tercet_common::body::Growth;
 use tercet_common::{Ballot, PartitionId, Row, VectorClock};
 
 use super::barrier::Generation;
@@ -40,26 +35,7 @@ pub(super) struct Writer {
 pub(super) struct KeyWrite {
     pub(super) row_id: RowId,
     pub(super) row: Arc<Row>,
-    /// How the row's body extends the stored one.
-    pub(super) growth: Option<Growth>,
     pub(super) writers: SmallVec<[Writer; 1]>,
-}
-
-impl KeyWrite {
-    fn weight(&self) -> usize {
-        self.row.weight() + self.growth.as_ref().map_or(0, |growth| growth.more.len())
-    }
-
-    /// Replaces the waiting version with a newer one.
-    fn replace(&mut self, row: Arc<Row>, growth: Option<Growth>) {
-        let has_same_body = self.row.content.body() == row.content.body();
-        self.growth = match (self.growth.take(), growth) {
-            (Some(first), Some(next)) => Some(first.then(&next)),
-            (first, None) if has_same_body => first,
-            (_, next) => next,
-        };
-        self.row = row;
-    }
 }
 
 /// The same for a partition's flush.
@@ -82,7 +58,7 @@ pub(super) struct Taken {
 
 #[derive(Default)]
 struct KeyState {
-    in_flight: Option<Arc<Row>>,
+    is_in_flight: bool,
     waiting: Option<KeyWrite>,
 }
 
@@ -124,38 +100,25 @@ impl WriteQueue {
 
     /// Queues an accepted write. Hands the writer back when another key of the same hash waits: it
     /// cannot be merged.
-    pub(super) fn push(
-        &mut self,
-        row_id: RowId,
-        row: Arc<Row>,
-        growth: Option<Growth>,
-        writer: Writer,
-    ) -> Result<(), Writer> {
+    pub(super) fn push(&mut self, row_id: RowId, row: Arc<Row>, writer: Writer) -> Result<(), Writer> {
         let state = self.keys.entry(row_id).or_default();
         match &mut state.waiting {
             Some(waiting) if waiting.row.key != row.key => return Err(writer),
             Some(waiting) => {
                 if row.ballot > waiting.row.ballot {
-                    waiting.replace(row, growth);
+                    waiting.row = row;
                 }
                 waiting.writers.push(writer);
             }
             None => {
                 let writers = SmallVec::from_buf([writer]);
-                state.waiting = Some(KeyWrite { row_id, row, growth, writers });
-                if state.in_flight.is_none() {
+                state.waiting = Some(KeyWrite { row_id, row, writers });
+                if !state.is_in_flight {
                     self.ready.push_back(row_id);
                 }
             }
         }
         Ok(())
-    }
-
-    /// The newest version of a key that is accepted and not committed.
-    pub(super) fn newest(&self, row_id: &RowId) -> Option<&Row> {
-        let state = self.keys.get(row_id)?;
-        let waiting = state.waiting.iter().map(|write| &*write.row);
-        waiting.chain(state.in_flight.as_deref()).max_by_key(|row| row.ballot)
     }
 
     pub(super) fn push_flush(&mut self, ballot: Ballot, clock: VectorClock, writer: Writer) {
@@ -182,30 +145,28 @@ impl WriteQueue {
         while keys.len() < rows_max {
             let Some(row_id) = self.ready.front() else { break };
             let Some(state) = self.keys.get_mut(row_id) else { break };
-            let Some(write) = state.waiting.take_if(|w| bytes == 0 || bytes + w.weight() <= bytes_max) else {
+            let Some(write) = state.waiting.take_if(|w| bytes == 0 || bytes + w.row.weight() <= bytes_max)
+            else {
                 break;
             };
-            state.in_flight = Some(write.row.clone());
+            state.is_in_flight = true;
             self.ready.pop_front();
-            bytes += write.weight();
+            bytes += write.row.weight();
             keys.push(write);
         }
         keys.sort_unstable_by_key(|write| write.row_id);
         Taken { keys, flushes: std::mem::take(&mut self.flushes).into_values().collect() }
     }
 
-    /// Ends a key's commit and readies the write behind it. Returns that write instead if it is a
-    /// growth whose base was not `stored`.
-    pub(super) fn landed(&mut self, row_id: &RowId, stored: bool) -> Option<KeyWrite> {
-        let state = self.keys.get_mut(row_id)?;
-        state.in_flight = None;
-        let orphan = state.waiting.take_if(|waiting| !stored && waiting.growth.is_some());
+    /// Ends a key's commit and readies the write behind it.
+    pub(super) fn landed(&mut self, row_id: &RowId) {
+        let Some(state) = self.keys.get_mut(row_id) else { return };
+        state.is_in_flight = false;
         if state.waiting.is_some() {
             self.ready.push_back(*row_id);
         } else {
             self.keys.remove(row_id);
         }
-        orphan
     }
 
     /// Removes all waiting requests, in ticket order. Those in flight stay.
@@ -217,7 +178,7 @@ impl WriteQueue {
         }
         self.keys.retain(|_, state| {
             writers.extend(state.waiting.take().into_iter().flat_map(|write| write.writers));
-            state.in_flight.is_some()
+            state.is_in_flight
         });
         writers.sort_unstable_by_key(|writer| writer.ticket);
         writers

@@ -30,7 +30,6 @@ pub use memory::{MemoryDisk, MemoryStore, Snapshot};
 pub use postgres::PostgresStore;
 pub use postgres::inspect::{Inspection, inspect};
 pub use tercet_common::RowId;
-use tercet_common::body::Growth;
 use tercet_common::sync::{Changes, DigestEntry, RecoveryNotes};
 use tercet_common::{
     Ballot, Body, BodyId, Content, Database, Databases, Epoch, KeyFilter, KeyHash, ListedKey, PartitionId,
@@ -117,8 +116,6 @@ pub struct Write {
     /// caller also guarantees that no [`Store::change`] of the partition overlaps the commit. A
     /// hash collision may then be found only later, and is logged.
     pub known: bool,
-    /// Bytes to append to the previous body's file to form this row's body.
-    pub growth: Option<Growth>,
 }
 
 impl CommitBatch {
@@ -131,7 +128,7 @@ impl CommitBatch {
 
 impl From<Row> for Write {
     fn from(row: Row) -> Self {
-        Self { place: place_of(&row), row: Arc::new(row), known: false, growth: None }
+        Self { place: place_of(&row), row: Arc::new(row), known: false }
     }
 }
 
@@ -529,7 +526,7 @@ pub trait Store: Send + Sync + 'static {
         range: Range<usize>,
     ) -> BoxFuture<'_, Result<Option<Bytes>, StoreError>>;
     /// The body with the file that holds all of it here, whichever of the key's files that is. A
-    /// row may name it and grow from it; growing discards whatever follows it in that file.
+    /// row may name it.
     fn find_body(&self, place: Place, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>>;
     /// The body files that no row refers to, by their roots.
     fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<(Place, BodyId)>, StoreError>>;

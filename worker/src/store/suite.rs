@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
-use tercet_common::body::{Growth, PIECE_BYTES};
+use tercet_common::body::PIECE_BYTES;
 use tercet_common::sync::{Changes, DigestEntry, JournalMark, Position, RecoveryNotes};
 use tercet_common::{
     Ballot, Body, BodyId, Content, DataType, Database, Databases, Epoch, Incarnation, Key, KeyFilter,
@@ -87,7 +87,6 @@ macro_rules! tests {
             conflicts_are_kept_once_and_not_without_end
             bodies_lie_in_pieces_until_no_row_names_them
             what_a_row_holds_itself_is_read_in_pieces_too
-            a_body_grows_at_the_end_of_its_file
             a_second_store_is_refused_while_the_first_lives
             a_closed_store_answers_unreachable
             a_loss_is_told
@@ -157,7 +156,7 @@ async fn outcomes(store: &dyn Store, mut batch: CommitBatch) -> Vec<RowOutcome> 
     }
 }
 
-async fn put(store: &dyn Store, rows: impl IntoIterator<Item = Row>) {
+pub(crate) async fn put(store: &dyn Store, rows: impl IntoIterator<Item = Row>) {
     let outcomes = outcomes(store, batch(rows)).await;
     assert!(outcomes.iter().all(|outcome| *outcome == RowOutcome::Stored), "{outcomes:?}");
 }
@@ -1088,7 +1087,7 @@ pub(crate) async fn conflicts_are_kept_once_and_not_without_end(fixture: &dyn Fi
 }
 
 /// Returns how many there were.
-async fn drop_loose_bodies(store: &dyn Store) -> usize {
+pub(crate) async fn drop_loose_bodies(store: &dyn Store) -> usize {
     let loose = store.loose_bodies().await.unwrap();
     for (place, root) in &loose {
         store.drop_body(*place, *root).await.unwrap();
@@ -1096,7 +1095,7 @@ async fn drop_loose_bodies(store: &dyn Store) -> usize {
     loose.len()
 }
 
-fn large(key: &str, seq: u64, body: Body) -> Row {
+pub(crate) fn large(key: &str, seq: u64, body: Body) -> Row {
     let content = Content::Large { data_type: DataType::String, body, expires_at: None };
     Row { content, ..row(key, seq, "") }
 }
@@ -1140,70 +1139,4 @@ pub(crate) async fn what_a_row_holds_itself_is_read_in_pieces_too(fixture: &dyn 
     let piece = store.read_piece(PieceOf { place, body, nth: 1 }, 10..30).await.unwrap().unwrap();
     assert_eq!(piece, &value.as_bytes()[PIECE_BYTES + 10..PIECE_BYTES + 30]);
     assert_eq!(store.find_body(place, body).await, Ok(None), "no other row can name it");
-}
-
-/// Bodies that grow out of each other, in one file.
-pub(crate) async fn a_body_grows_at_the_end_of_its_file(fixture: &dyn Fixture) {
-    let (store, _) = opened(fixture).await;
-    let place = place_of(&row("k", 0, ""));
-    let id = |seq| BodyId::of_log(OWNER, seq);
-    let first = Bytes::from(vec![b'x'; PIECE_BYTES]);
-    let root = Body::new(id(1), PIECE_BYTES as u64 + 3);
-    store.keep_piece(PieceOf { place, body: root, nth: 0 }, first).await.unwrap();
-    store.keep_piece(PieceOf { place, body: root, nth: 1 }, Bytes::from_static(b"abc")).await.unwrap();
-    put(&*store, [large("k", 5, root)]).await;
-    let grow = async |seq, from: Body, more: &'static [u8]| {
-        let made = from.grown(if more.is_empty() { from.id } else { id(seq) }, more.len());
-        let growth = Some(Growth { from, more: Bytes::from_static(more) });
-        let write = Write { growth, ..large("k", seq, made).into() };
-        let outcome = store.commit(CommitBatch { rows: vec![write], ..CommitBatch::default() }).await;
-        assert!(matches!(outcome, CommitOutcome::Committed { .. }), "{outcome:?}");
-        assert_eq!(read_one(&*store, "k").await, Some(large("k", seq, made)));
-        made
-    };
-    let second = grow(6, root, b"defg").await;
-    let third = grow(7, second, b"hi").await;
-    let same = grow(8, third, b"").await;
-    assert!(same.is_same(third));
-    for (body, bytes) in [(root, "abc"), (second, "abcdefg"), (third, "abcdefghi")] {
-        let at = PieceOf { place, body, nth: 1 };
-        assert_eq!(store.read_piece(at, 0..bytes.len()).await.unwrap().unwrap(), bytes);
-        assert_eq!(store.find_body(place, body).await, Ok(Some(body)));
-        // Another replica has it in a file of another name.
-        let elsewhere = Body { root: body.id.copy(), ..body };
-        assert_eq!(store.find_body(place, elsewhere).await, Ok(Some(body)));
-        let at = PieceOf { body: elsewhere, ..at };
-        assert_eq!(store.read_piece(at, 0..bytes.len()).await.unwrap().unwrap(), bytes);
-    }
-    assert_eq!(
-        store.read_piece(PieceOf { place, body: third, nth: 1 }, 4..8).await.unwrap().unwrap(),
-        "efgh"
-    );
-    let stranger = Body { id: id(9), ..second };
-    assert_eq!(store.read_piece(PieceOf { place, body: stranger, nth: 1 }, 0..7).await, Ok(None));
-    assert_eq!(store.find_body(place, stranger).await, Ok(None));
-    assert_eq!(drop_loose_bodies(&*store).await, 0);
-    // Neither edit was chosen. The key goes back to the first body, and grows in another way.
-    put(&*store, [large("k", 20, root)]).await;
-    let fork = PieceOf { place, body: grow(21, root, b"UVWXYZ!").await, nth: 1 };
-    assert_eq!(store.read_piece(fork, 0..10).await.unwrap().unwrap(), "abcUVWXYZ!");
-    for abandoned in [second, third] {
-        assert_eq!(store.find_body(place, abandoned).await, Ok(None));
-    }
-    // Brought again, for a row that goes back to it.
-    let copy = Body { root: second.id.copy(), ..second };
-    store
-        .keep_piece(PieceOf { place, body: copy, nth: 0 }, Bytes::from(vec![b'x'; PIECE_BYTES]))
-        .await
-        .unwrap();
-    store.keep_piece(PieceOf { place, body: copy, nth: 1 }, Bytes::from_static(b"abcdefg")).await.unwrap();
-    assert_eq!(store.find_body(place, second).await, Ok(Some(copy)));
-    put(&*store, [large("k", 22, copy)]).await;
-    assert_eq!(drop_loose_bodies(&*store).await, 1);
-    assert_eq!(store.read_piece(fork, 0..2).await, Ok(None));
-    let last = grow(23, copy, b"!").await;
-    assert_eq!(
-        store.read_piece(PieceOf { place, body: last, nth: 1 }, 2..8).await.unwrap().unwrap(),
-        "cdefg!"
-    );
 }

@@ -65,12 +65,7 @@ impl World {
         // Real streams never duplicate, and client writes rely on that: if one copy were refused
         // and the other stored, the client would be told "not applied". Other requests may be
         // duplicated, since frontends resend them when no answer comes.
-        let once = matches!(
-            request,
-            ReplicaRequest::Put { .. }
-                | ReplicaRequest::Grow { .. }
-                | ReplicaRequest::Flush { chosen: None, .. }
-        );
+        let once = matches!(request, ReplicaRequest::Put { .. } | ReplicaRequest::Flush { chosen: None, .. });
         if !self.calm && self.random.permille(self.plan.doubled) && !once {
             let at = self.now + self.delay() * 2;
             self.agenda.plan(at, Event::Request { stream, worker_life, call, request: request.clone() });

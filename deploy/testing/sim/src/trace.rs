@@ -46,9 +46,6 @@ pub fn show_request(request: &ReplicaRequest) -> String {
             format!("prepare p{partition} {}", promise.ballot(0))
         }
         ReplicaRequest::Put { row } => format!("put {}", show_row(row)),
-        ReplicaRequest::Grow { row, growth } => {
-            format!("grow {} by {}", show_row(row), growth.more.len())
-        }
         ReplicaRequest::Get { key, digest, .. } => {
             format!("get {}{}", name(key), if *digest { " (digest)" } else { "" })
         }

@@ -66,8 +66,6 @@ const DIRECTED: &[Mutant] = &[
     Mutant::FlushSparedAfterPut,
     Mutant::FlushSparedUnproven,
     Mutant::StaleBaseAfterTransfer,
-    Mutant::GrowFromAnything,
-    Mutant::GrowFromLateCopy,
     Mutant::StoredBeforeDurable,
     Mutant::LoggedRootUnpinned,
     Mutant::PagesShared,

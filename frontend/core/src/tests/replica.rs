@@ -225,7 +225,6 @@ impl Replica {
                 let raised = news.map(|(id, _)| (*id, self.promises[id])).collect();
                 ReplicaReply::Promises(Promises { since, upto: self.raised, raised })
             }
-            ReplicaRequest::Grow { .. } => ReplicaReply::Refused(Refusal::Invalid),
             ReplicaRequest::Sync(request) => {
                 let SyncRequest::Digest { partition, from, limit, .. } = *request else {
                     return Err(ReplicaReply::Refused(Refusal::Invalid));

@@ -13,8 +13,6 @@ const NOTICED_BY: &[(Mutant, fn())] = &[
     (Mutant::ForgetPromises, promises::a_promise_that_was_kept_binds_after_a_restart),
     (Mutant::EpochWithoutFence, promises::a_get_of_a_new_epoch_fences_the_older_one_durably),
     (Mutant::NoFloorCheck, writing::at_or_below_the_floor_only_a_row_that_exists_is_written),
-    (Mutant::GrowFromAnything, growing::edits_are_taken_only_on_top_of_their_base),
-    (Mutant::GrowFromLateCopy, growing::a_late_copy_of_an_old_version_is_no_base),
     (Mutant::AnswerBeforeCommit, reading::a_write_is_seen_only_after_its_commit),
     (Mutant::UnknownAsRefused, writing::an_unknown_outcome_is_never_a_refusal),
     (Mutant::CacheFilledLate, reading::a_read_that_raced_a_commit_does_not_fill_the_cache),

@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tercet_common::body::Growth;
 use tercet_common::sync::{Changes, DigestEntry, JournalMark, Position, RecoveryNotes};
 use tercet_common::{Ballot, Body, BodyId, Content, KeyHash, PartitionId, Promise, Row, WorkerId};
 
@@ -44,8 +43,6 @@ pub(super) struct Durable {
     conflicts: Vec<Conflict>,
     /// The pieces of each body, by number.
     pieces: BTreeMap<(Place, BodyId), BTreeMap<u32, Bytes>>,
-    /// The data appended to each file, by offset: the resulting body's id and the bytes.
-    tails: BTreeMap<(Place, BodyId), BTreeMap<u64, (BodyId, Bytes)>>,
 }
 
 impl Durable {
@@ -63,7 +60,6 @@ impl Durable {
             witnesses: BTreeMap::new(),
             conflicts: Vec::new(),
             pieces: BTreeMap::new(),
-            tails: BTreeMap::new(),
         }
     }
 
@@ -71,25 +67,22 @@ impl Durable {
         self.pieces.entry((place, body.root)).or_default().entry(nth).or_insert(data);
     }
 
-    /// The body as each file of its key would hold it, starting with the file that it names.
-    fn in_each_file(&self, place: Place, body: Body) -> impl Iterator<Item = Body> {
-        let files = self.pieces.keys().filter(move |(at, _)| *at == place && body.id.is_log());
-        [body].into_iter().chain(files.map(move |(_, root)| Body { root: *root, ..body }))
+    /// The body as each file that may hold it would, starting with the file that it names.
+    fn in_each_file(body: Body) -> impl Iterator<Item = Body> {
+        [body.root, body.id, body.id.copy()]
+            .into_iter()
+            .map(move |root| Body { root, ..body })
+            .filter(|body| !body.is_grown())
     }
 
     pub(super) fn read_piece(&self, at: PieceOf, range: Range<usize>) -> Option<Bytes> {
-        let mut bodies = self.in_each_file(at.place, at.body);
+        let mut bodies = Self::in_each_file(at.body);
         bodies.find_map(|body| self.read_in_file(PieceOf { body, ..at }, range.clone()))
     }
 
     fn read_in_file(&self, at: PieceOf, range: Range<usize>) -> Option<Bytes> {
         let PieceOf { place, body, nth } = at;
         let cut = |bytes: &Bytes| bytes.slice(range.start.min(bytes.len())..range.end.min(bytes.len()));
-        if body.is_grown() {
-            let piece = body.piece(nth);
-            let bytes = self.grown(place, body)?;
-            return Some(cut(&bytes.slice(piece.start as usize..piece.end as usize)));
-        }
         if let Some(piece) = self.pieces.get(&(place, body.root)).and_then(|pieces| pieces.get(&nth)) {
             return Some(cut(piece));
         }
@@ -99,34 +92,11 @@ impl Durable {
         (data.len() as u64 == body.len).then(|| cut(&data.slice(piece.start as usize..piece.end as usize)))
     }
 
-    /// All bytes of a body that was made by appending.
-    fn grown(&self, place: Place, body: Body) -> Option<Bytes> {
-        let file = (place, body.root);
-        let tail: Vec<_> = self.tails.get(&file)?.range(..body.len).map(|(_, tail)| tail).collect();
-        if tail.last()?.0 != body.id {
-            return None;
-        }
-        let pieces = self.pieces.get(&file)?.values().chain(tail.into_iter().map(|(_, bytes)| bytes));
-        let bytes = pieces.cloned().collect::<Vec<_>>().concat();
-        (bytes.len() as u64 == body.len).then(|| bytes.into())
-    }
-
     pub(super) fn find_body(&self, place: Place, body: Body) -> Option<Body> {
-        self.in_each_file(place, body).find(|body| {
+        Self::in_each_file(body).find(|body| {
             let pieces = self.pieces.get(&(place, body.root)).into_iter().flat_map(BTreeMap::values);
-            match body.is_grown() {
-                true => self.grown(place, *body).is_some(),
-                false => pieces.map(|piece| piece.len() as u64).sum::<u64>() == body.len,
-            }
+            pieces.map(|piece| piece.len() as u64).sum::<u64>() == body.len
         })
-    }
-
-    fn grow(&mut self, place: Place, made: Body, Growth { from, more }: Growth) {
-        if !more.is_empty() {
-            let tails = self.tails.entry((place, from.root)).or_default();
-            tails.retain(|start, _| *start < from.len);
-            tails.insert(from.len, (made.id, more));
-        }
     }
 
     fn is_loose(&self, (place, root): (Place, BodyId)) -> bool {
@@ -140,7 +110,6 @@ impl Durable {
     pub(super) fn drop_body(&mut self, file: (Place, BodyId)) {
         if self.is_loose(file) {
             self.pieces.remove(&file);
-            self.tails.remove(&file);
         }
     }
 
@@ -176,10 +145,7 @@ impl Durable {
             }
             self.observe(partition, ballot, &clock);
         }
-        let write = |Write { place, row, known, growth }| {
-            if let (Some(growth), Some(made)) = (growth, row.content.body()) {
-                self.grow(place, made, growth);
-            }
+        let write = |Write { place, row, known }| {
             if known {
                 // Overwrite without checking, so that tests notice a write wrongly marked as known.
                 self.rows.remove(&place);

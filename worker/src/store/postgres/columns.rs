@@ -5,7 +5,7 @@
 //! until the driver writes them out.
 
 use bytes::{Bytes, BytesMut};
-use tercet_common::body::{Growth, INLINE_BYTES_MAX};
+use tercet_common::body::INLINE_BYTES_MAX;
 use tercet_common::{
     Ballot, Body, BodyId, Content, DataType, Database, Epoch, Incarnation, Key, KeyHash, PartitionId,
     Promise, Row, Term, UnixMillis, VectorClock,
@@ -15,7 +15,7 @@ use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 
 use super::super::codec::{decode_clock, encode_clock};
 use super::super::size::outer_len;
-use super::super::{CommitBatch, Place, StoreError, Write, place_of};
+use super::super::{CommitBatch, Place, StoreError, place_of};
 use super::bodies::id_column;
 
 /// `entry.kind` of a tombstone; other numbers are [`DataType`] codes.
@@ -158,44 +158,6 @@ fn decode_body(bytes: &[u8]) -> Option<Body> {
         _ => return None,
     };
     Some(Body { id, len: u64::from_be_bytes(len), root })
-}
-
-/// The data appended to files, as arrays, one per column.
-#[derive(Default)]
-pub(super) struct TailColumns<'a> {
-    partition: Vec<i16>,
-    hash: Vec<HashColumn>,
-    root: Vec<HashColumn>,
-    start: Vec<i64>,
-    body: Vec<HashColumn>,
-    data: Vec<&'a [u8]>,
-}
-
-impl<'a> TailColumns<'a> {
-    pub(super) fn new(rows: impl Iterator<Item = &'a Write>) -> Result<Self, StoreError> {
-        let mut columns = Self::default();
-        for Write { place, row, growth, .. } in rows {
-            let (Some(Growth { from, more }), Some(made)) = (growth, row.content.body()) else { continue };
-            if !more.is_empty() {
-                columns.partition.push(smallint(place.0));
-                columns.hash.push(HashColumn(place.1.0));
-                columns.root.push(id_column(from.root));
-                columns.start.push(signed(from.len)?);
-                columns.body.push(id_column(made.id));
-                columns.data.push(more);
-            }
-        }
-        Ok(columns)
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.partition.is_empty()
-    }
-
-    /// `$1` to `$6`: partition, key_hash, root, start, body, data.
-    pub(super) fn params(&self) -> [&(dyn ToSql + Sync); 6] {
-        [&self.partition, &self.hash, &self.root, &self.start, &self.body, &self.data]
-    }
 }
 
 /// Ballots as arrays, one per column.

@@ -22,9 +22,7 @@ use super::super::codec::{encode_advances, encode_places, encode_rows};
 use super::super::ledger::Seen;
 use super::super::{CommitBatch, CommitOutcome, Place, RowOutcome, StoreError, Write};
 use super::Session;
-use super::columns::{
-    HashColumn, PartitionColumns, RowColumns, TailColumns, ballot_at, ballot_numbers, flushed,
-};
+use super::columns::{HashColumn, PartitionColumns, RowColumns, ballot_at, ballot_numbers, flushed};
 use super::connect::within;
 use super::error::{is_clean_abort, statement_error};
 use super::flight::InFlight;
@@ -62,25 +60,6 @@ impl Part {
         Self { name: "redo", sql: sql.to_owned(), params: 2 }
     }
 
-    /// [`TailColumns::params`].
-    fn tails() -> Self {
-        let sql = "INSERT INTO tercet.tail (partition, key_hash, root, start, body, data) \
-             SELECT unnest($1::smallint[]), unnest($2::bytea[]), unnest($3::bytea[]), unnest($4::bigint[]), \
-               unnest($5::bytea[]), unnest($6::bytea[]) \
-             ON CONFLICT (partition, key_hash, root, start) DO UPDATE SET body = excluded.body, data = excluded.data";
-        Self { name: "tails", sql: sql.to_owned(), params: 6 }
-    }
-
-    /// Deletes what abandoned versions left beyond the place where a file grows. Takes the first
-    /// four of [`TailColumns::params`].
-    fn truncated() -> Self {
-        let sql = "DELETE FROM tercet.tail WHERE ctid = ANY (ARRAY (SELECT old.ctid \
-             FROM unnest($1::smallint[], $2::bytea[], $3::bytea[], $4::bigint[]) AS g (p, hash, root, start), \
-               LATERAL (SELECT t.ctid FROM tercet.tail AS t WHERE t.partition = g.p AND t.key_hash = g.hash \
-                 AND t.root = g.root AND t.start > g.start OFFSET 0) AS old))";
-        Self { name: "truncated", sql: sql.to_owned(), params: 4 }
-    }
-
     /// [`PartitionColumns::params`].
     pub(super) fn raised() -> Self {
         Self { name: "raised", sql: RAISE_PARTITIONS.to_owned(), params: 9 }
@@ -107,21 +86,15 @@ pub(super) fn together(parts: &[Part]) -> String {
 }
 
 /// The statement for a batch with these parts. It always writes a journal row.
-fn commit_statement(rows: bool, redo: bool, raised: bool, tails: bool) -> &'static str {
-    static ALL: LazyLock<[String; 16]> = LazyLock::new(|| {
+fn commit_statement(rows: bool, redo: bool, raised: bool) -> &'static str {
+    static ALL: LazyLock<[String; 8]> = LazyLock::new(|| {
         std::array::from_fn(|which| {
-            let parts = [
-                (1, Part::rows()),
-                (2, Part::redo()),
-                (4, Part::raised()),
-                (8, Part::tails()),
-                (8, Part::truncated()),
-            ];
+            let parts = [(1, Part::rows()), (2, Part::redo()), (4, Part::raised())];
             let parts = parts.into_iter().filter(|(bit, _)| which & bit != 0).map(|(_, part)| part);
             together(&std::iter::once(Part::journal()).chain(parts).collect::<Vec<_>>())
         })
     });
-    &ALL[usize::from(rows) + 2 * usize::from(redo) + 4 * usize::from(raised) + 8 * usize::from(tails)]
+    &ALL[usize::from(rows) + 2 * usize::from(redo) + 4 * usize::from(raised)]
 }
 
 /// Writes a journal row and rows: the first statement of a change with evictions.
@@ -265,8 +238,7 @@ async fn run(session: &Session, batch: &CommitBatch) -> Result<CommitOutcome, St
         false => encode_rows(routes.redo.iter().map(|write| &*write.row)),
     };
     let raised = PartitionColumns::new(&batch.promises, &batch.flushes)?;
-    let tails = TailColumns::new(batch.rows.iter())?;
-    let sql = commit_statement(rows.len() > 0, !redo.is_empty(), !raised.id.is_empty(), !tails.is_empty());
+    let sql = commit_statement(rows.len() > 0, !redo.is_empty(), !raised.id.is_empty());
     let (client, statement) = prepared(session, sql).await?;
     let flight = InFlight::begin(session, Seen::sums_of(batch))?;
     let seq = flight.seq();
@@ -281,10 +253,6 @@ async fn run(session: &Session, batch: &CommitBatch) -> Result<CommitOutcome, St
     }
     if !raised.id.is_empty() {
         params.extend(raised.params());
-    }
-    if !tails.is_empty() {
-        params.extend(tails.params());
-        params.extend(&tails.params()[..4]);
     }
     let landed = |seq| {
         session.table_changed(routes.table.iter().map(|write| (write.place, &*write.row)), |purge, memo| {

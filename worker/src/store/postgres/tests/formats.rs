@@ -1,11 +1,14 @@
 //! Data of every release, as its own binary left it. `worker/testdata` says what was written.
 
+use bytes::Bytes;
 use tercet_common::body::PIECE_BYTES;
 use tercet_common::pages::{MemorySource, Pager};
 use tercet_common::value::{Open, StreamId};
-use tercet_common::{DataType, Database, Incarnation, Key, Value};
+use tercet_common::{Body, BodyId, DataType, Database, Incarnation, Key, Value};
 
 use super::super::super::PieceOf;
+use super::super::super::suite::{drop_loose_bodies, large, put};
+use super::super::bodies::id_column;
 use super::*;
 
 /// A store over what a release left, which had so many migrations.
@@ -266,4 +269,61 @@ async fn a_quarantined_value_keeps_its_bytes_and_edits() {
     let kept =
         tercet_common::Content::quarantined(DataType::List, b"\x01\xff", b"\x08\x80\0\0\0\0\x10\0\0\x02y");
     assert_eq!(read_one(&store, "damaged").await.unwrap().content, kept);
+}
+
+#[tokio::test]
+async fn bodies_of_format_2_that_share_a_file_are_read_copied_and_dropped() {
+    let database = TestPostgres::shared().create_database();
+    let store = store(&database);
+    store.open().await.unwrap();
+    let client = connect(&database).await;
+    let place = place_of(&row("k", 0, ""));
+    let id = |seq| BodyId::of_log(Incarnation(1), seq);
+    let first = Bytes::from(vec![b'x'; PIECE_BYTES]);
+    let root = Body::new(id(1), PIECE_BYTES as u64 + 3);
+    store.keep_piece(PieceOf { place, body: root, nth: 0 }, first).await.unwrap();
+    store.keep_piece(PieceOf { place, body: root, nth: 1 }, Bytes::from_static(b"abc")).await.unwrap();
+    let append = async |seq, from: Body, more: &[u8]| {
+        let sql = "INSERT INTO tercet.tail (partition, key_hash, root, start, body, data) \
+                   VALUES ($1, $2, $3, $4, $5, $6)";
+        let (partition, hash) = (smallint(place.0), HashColumn(place.1.0));
+        let (file, start, name) = (id_column(from.root), from.len.cast_signed(), id_column(id(seq)));
+        client.execute(sql, &[&partition, &hash, &file, &start, &name, &more]).await.unwrap();
+        Body { id: id(seq), len: from.len + more.len() as u64, ..from }
+    };
+    let second = append(6, root, b"defg").await;
+    let third = append(7, second, b"hi").await;
+    put(&store, [large("k", 7, third)]).await;
+    assert_eq!(read_one(&store, "k").await, Some(large("k", 7, third)));
+    for (body, bytes) in [(root, "abc"), (second, "abcdefg"), (third, "abcdefghi")] {
+        let at = PieceOf { place, body, nth: 1 };
+        assert_eq!(store.read_piece(at, 0..bytes.len()).await.unwrap().unwrap(), bytes);
+        assert_eq!(store.find_body(place, body).await, Ok(Some(body)));
+        // Another replica has it in a file of another name.
+        let elsewhere = Body { root: body.id.copy(), ..body };
+        assert_eq!(store.find_body(place, elsewhere).await, Ok(Some(body)));
+        let at = PieceOf { body: elsewhere, ..at };
+        assert_eq!(store.read_piece(at, 0..bytes.len()).await.unwrap().unwrap(), bytes);
+    }
+    assert_eq!(
+        store.read_piece(PieceOf { place, body: third, nth: 1 }, 4..8).await.unwrap().unwrap(),
+        "efgh"
+    );
+    let stranger = Body { id: id(9), ..second };
+    assert_eq!(store.read_piece(PieceOf { place, body: stranger, nth: 1 }, 0..7).await, Ok(None));
+    assert_eq!(store.find_body(place, stranger).await, Ok(None));
+    assert_eq!(drop_loose_bodies(&store).await, 0);
+    // The version that was chosen is another replica's, and is copied here.
+    let copy = Body { root: stranger.id.copy(), ..stranger };
+    store
+        .keep_piece(PieceOf { place, body: copy, nth: 0 }, Bytes::from(vec![b'x'; PIECE_BYTES]))
+        .await
+        .unwrap();
+    store.keep_piece(PieceOf { place, body: copy, nth: 1 }, Bytes::from_static(b"abcWXYZ")).await.unwrap();
+    assert_eq!(store.find_body(place, stranger).await, Ok(Some(copy)));
+    put(&store, [large("k", 22, copy)]).await;
+    assert_eq!(drop_loose_bodies(&store).await, 1);
+    let read = async |body| store.read_piece(PieceOf { place, body, nth: 1 }, 2..7).await.unwrap();
+    assert_eq!((read(third).await, read(stranger).await), (None, Some("cWXYZ".into())));
+    assert!(client.query("TABLE tercet.tail", &[]).await.unwrap().is_empty());
 }
