@@ -18,6 +18,7 @@ pub mod metrics;
 pub mod mutants;
 pub mod pages;
 pub mod quorum;
+pub mod release;
 pub mod ring;
 pub mod ring_change;
 pub mod ring_config;

@@ -1,36 +1,14 @@
 //! The requests and replies between frontend and worker. Their wire form is in `proto`.
 
-use crate::{
-    Ballot, Body, DataType, Epoch, Key, PartitionId, Promise, Row, SyncReply, SyncRequest, VectorClock,
-};
+use crate::{Ballot, Body, Epoch, Key, PartitionId, Promise, Row, SyncReply, SyncRequest, VectorClock};
 
-/// The feature level of a worker that supports bodies and collections. Each level includes the
-/// lower ones.
-pub const KNOWS_COLLECTIONS: u32 = 1;
-/// The feature level that adds databases other than 0.
-pub const KNOWS_DATABASES: u32 = 2;
-/// It stores values in pages.
-pub const KNOWS_PAGES: u32 = 4;
-/// The feature level that adds JSON documents.
-pub const KNOWS_JSON: u32 = 5;
-/// It can leave keys out of a count, up to [`COUNT_EXCEPTIONS_MAX`] of them.
+/// The feature level of a worker that can leave keys out of a count, up to [`COUNT_EXCEPTIONS_MAX`] of
+/// them. Each level includes the lower ones, and release 0.2.0 has 5.
 pub const KNOWS_COUNT_EXCEPTIONS: u32 = 6;
 /// It stores ring configurations with several shards.
 pub const KNOWS_SHARDS: u32 = 7;
 
 pub const COUNT_EXCEPTIONS_MAX: usize = 16 * 1024;
-
-/// The feature level that a worker needs to store values of a type.
-pub const fn level_for(data_type: DataType) -> u32 {
-    match data_type {
-        DataType::String => 0,
-        DataType::Hash | DataType::List | DataType::Set | DataType::SortedSet | DataType::Stream => {
-            KNOWS_COLLECTIONS
-        }
-        DataType::PagedString => KNOWS_PAGES,
-        DataType::Json => KNOWS_JSON,
-    }
-}
 
 /// A request of a frontend to one replica. Requests travel in batches, each under a number of its
 /// own.

@@ -63,11 +63,7 @@ async fn look_up(
     if found.is_err() && map() != before {
         found = read().await;
     }
-    match found {
-        // Such a cluster has no hidden databases yet.
-        Err(OpError::OldWorkers) => Ok(None),
-        found => Ok(found?.map(|found| found.row)),
-    }
+    Ok(found?.map(|found| found.row))
 }
 
 fn key(database: Database, name: &'static str) -> Key {

@@ -128,8 +128,6 @@ pub struct Tuning {
     /// Limits on a collection's elements and bytes.
     pub collection_len_max: usize,
     pub collection_bytes_max: usize,
-    /// All workers know pages.
-    pub pages: bool,
     /// Longer values are stored as bodies.
     pub inline_bytes_max: usize,
     /// The size of the owner cache.

@@ -31,10 +31,6 @@ pub enum OpError {
     /// The value is larger than the configured limit.
     #[error("value of {len} bytes is larger than the limit of {max} bytes")]
     ValueTooLarge { len: usize, max: usize },
-    /// The key is in another database than 0, and some worker knows of that one only. It will once
-    /// it is updated.
-    #[error("a worker is from a release that knows only database 0; update it first")]
-    OldWorkers,
     /// A collection would have more elements than it may.
     #[error("collection of {len} elements is larger than the limit of {max} elements")]
     TooManyElements { len: usize, max: usize },

@@ -12,13 +12,11 @@ use super::key_queue::{Origin, Queued};
 use super::op::{Change, OpError, ReadLevel, ReadOp, Update, WriteOp, Written};
 use super::{Core, FlushDone, Moved, ReadDone, TransferId};
 
-/// A large value that the shell must bring into its stored form, away from the core's lock. It
+/// A large value that the shell must write as pages, away from the core's lock. It
 /// then calls [`Core::packed`] exactly once.
 pub struct Packing {
     pub key: Key,
     pub open: Arc<Open>,
-    /// If false, some worker does not know pages, and the value is to be encoded whole.
-    pub in_pages: bool,
     pub waiter: Waiter,
 }
 
@@ -75,12 +73,7 @@ impl<D: FnOnce(Result<Content, OpError>) + Send> Update for Internal<D> {
 }
 
 impl Core {
-    /// Sets whether all workers know pages. If not, values are put whole.
-    pub fn keep_pages(&mut self, pages: bool) {
-        self.tuning.pages = pages;
-    }
-
-    /// Ends a [`Packing`], with the open value that has its root, or with the encoded one. Their
+    /// Ends a [`Packing`], with the open value that has its root. Its
     /// expiry is ignored. `None` if it failed for the moment. Quarantined content says that the value is
     /// damaged: a put stores that content, and a commit fails.
     pub fn packed(&mut self, waiter: Waiter, packed: Option<Content>) {
@@ -126,7 +119,7 @@ impl Core {
     /// Keeps a collection whose body was fetched for a read, and starts to move it into pages.
     pub fn keep_open(&mut self, row: &Row, open: Arc<Open>) -> Arc<Row> {
         let kept = self.opened.keep(row, open);
-        if self.tuning.pages && !self.is_in_use(&row.key) {
+        if !self.is_in_use(&row.key) {
             let convert = self.internal(row.key.clone(), Kind::Convert, drop);
             self.enqueue(convert);
         }

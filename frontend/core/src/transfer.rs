@@ -100,11 +100,6 @@ impl Batch {
 }
 
 impl Core {
-    /// Sets the size above which values are stored as bodies.
-    pub fn keep_inline(&mut self, bytes_max: usize) {
-        self.tuning.inline_bytes_max = bytes_max;
-    }
-
     /// Starts fetching the base's bytes if the batch needs them. Otherwise returns the batch.
     pub(super) fn fetch_base(&mut self, id: Id, batch: Batch, base: &Row, origin: Origin) -> Option<Batch> {
         let Some(body) = base.content.body() else { return Some(batch) };
@@ -134,16 +129,11 @@ impl Core {
             self.opened.pager.suspect(&row.key);
         }
         if let Some(open) = row.content.open().cloned() {
-            if let Some(root) = row.content.as_root(&row.key).filter(|_| self.tuning.pages) {
+            if let Some(root) = row.content.as_root(&row.key) {
                 (row.content, batch.open) = (root, Some(open));
             } else if open.is_paged() {
                 if let Some((id, key, _)) = self.await_shell(id, batch, row, None, None) {
-                    self.out.packings.push(Packing {
-                        key,
-                        open,
-                        in_pages: self.tuning.pages,
-                        waiter: Waiter::Put(id),
-                    });
+                    self.out.packings.push(Packing { key, open, waiter: Waiter::Put(id) });
                 }
                 return Err(());
             } else {
@@ -162,11 +152,8 @@ impl Core {
                 };
                 row.content = Content::Large { data_type: *data_type, body, expires_at: *expires_at };
             }
-            // Either some worker does not support bodies, or the bytes are inline in the old row
-            // and cannot be shared.
-            Content::Large { body, .. }
-                if self.tuning.inline_bytes_max == usize::MAX || body.id.is_in_row() =>
-            {
+            // The bytes are inline in the old row, and cannot be shared.
+            Content::Large { body, .. } if body.id.is_in_row() => {
                 let body = *body;
                 self.move_bytes(id, batch, row, body, None, Payload::Fetch);
                 return Err(());

@@ -348,16 +348,12 @@ impl Coordinator {
         self.engine.scan(from, filter).await
     }
 
-    pub async fn keys(&self, from: RowId, limit: usize, mut filter: KeyFilter) -> Result<KeyPage, OpError> {
+    pub async fn keys(&self, from: RowId, limit: usize, filter: KeyFilter) -> Result<KeyPage, OpError> {
         // A client's cursor may lie behind the shard that runs its command.
         if from.partition > self.partitions().last {
             return Ok(KeyPage::default());
         }
-        // Workers cannot filter by a type that they do not know.
-        let unknown = filter.data_type.take_if(|wanted| !self.engine.stores(*wanted));
-        let mut page = self.engine.keys(from, limit, filter).await?;
-        page.keys.retain(|key| unknown.is_none_or(|wanted| key.data_type == wanted));
-        Ok(page)
+        self.engine.keys(from, limit, filter).await
     }
 
     pub async fn count(&self) -> Result<KeyCounts, OpError> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tercet_common::{DataType, Database, Databases, Key, KeyFilter, Row};
+use tercet_common::{Database, Databases, Key, KeyFilter, Row};
 use tercet_core::op::ReadLevel;
 use tercet_core::transactions::Unapplied;
 
@@ -164,7 +164,4 @@ pub trait Properties: Send + Sync {
     fn value_bytes_max(&self) -> usize;
     /// How many numbered databases clients have.
     fn databases(&self) -> u16;
-    /// Whether all workers of the ring know a type. One from an earlier release would refuse every
-    /// row that has it.
-    fn stores(&self, data_type: DataType) -> bool;
 }

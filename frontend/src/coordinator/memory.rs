@@ -7,17 +7,16 @@ mod locks;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Range;
-use std::sync::atomic::{AtomicI64, AtomicU16, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU16, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tercet_common::message::level_for;
 use tercet_common::{
-    Ballot, Content, DataType, Database, Databases, Key, KeyFilter, KeyHash, ListedKey, PartitionId, Row,
-    UnixMillis, VectorClock, WorkerId,
+    Ballot, Content, Database, Databases, Key, KeyFilter, KeyHash, ListedKey, PartitionId, Row, UnixMillis,
+    VectorClock, WorkerId,
 };
 use tercet_core::op::ReadLevel;
 use tercet_core::transactions::Unapplied;
@@ -42,7 +41,6 @@ pub struct MemoryEngine {
     frozen_now: AtomicI64,
     failure: Mutex<Option<OpError>>,
     value_bytes_max: usize,
-    features: AtomicU32,
     pub(super) databases: AtomicU16,
 }
 
@@ -96,14 +94,8 @@ impl MemoryEngine {
             frozen_now: AtomicI64::new(0),
             failure: Mutex::default(),
             value_bytes_max,
-            features: AtomicU32::new(u32::MAX),
             databases: Database::CLIENTS_DEFAULT.into(),
         })
-    }
-
-    /// Simulates a worker of an earlier release, which has this feature level.
-    pub fn set_features(&self, level: u32) {
-        self.features.store(level, Ordering::SeqCst);
     }
 
     /// Simulates an uncertain write of a stored key. Settling it `takes` this long, or fails if that is `None`.
@@ -421,9 +413,5 @@ impl Properties for MemoryEngine {
 
     fn databases(&self) -> u16 {
         self.databases.load(Ordering::SeqCst)
-    }
-
-    fn stores(&self, data_type: DataType) -> bool {
-        self.features.load(Ordering::SeqCst) >= level_for(data_type)
     }
 }

@@ -1,12 +1,13 @@
 //! The connections to other frontends: polls in both directions, and a standby's uplink.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
+use tercet_common::release::TooOld;
 use tercet_common::ring_config::Active;
 use tercet_common::{Epoch, Incarnation};
 use tercet_proto::frontends::{Phase, PollRequest, Report};
@@ -110,6 +111,19 @@ impl Drop for Upstream {
     }
 }
 
+/// Refuses the report of a frontend of 0.1.0, which has no version. The two then count as out of each other's
+/// reach: neither relays to the other, or claims the cluster while the workers hear the other as active.
+pub(super) fn within_window(report: Report) -> Result<Report, Status> {
+    // Polls are repeated several times a second.
+    static LOGGED: Once = Once::new();
+    if !report.program_version.is_empty() {
+        return Ok(report);
+    }
+    let error = format!("frontend `{}` is too old: {TooOld}", report.name.escape_debug());
+    LOGGED.call_once(|| tracing::error!(error, "refused a frontend"));
+    Err(Status::failed_precondition(error))
+}
+
 /// Exchanges reports with the frontend at `address`, over a connection that carries nothing else.
 pub(super) fn polls(shared: Arc<Shared>, address: String) -> BoxStream<'static, Result<Report, Status>> {
     let peer = Peer::new(&shared.config, &address);
@@ -122,7 +136,7 @@ pub(super) fn polls(shared: Arc<Shared>, address: String) -> BoxStream<'static, 
             let request = PollRequest { report: Some(shared.report.borrow().clone()), known_version };
             let polled = in_time(async {
                 let peer = peer?;
-                Ok(peer.client().poll(peer.request(request)).await?.into_inner())
+                within_window(peer.client().poll(peer.request(request)).await?.into_inner())
             });
             let polled = polled.await;
             let next = polled.as_ref().map_or((0, failures.saturating_add(1)), |report| (report.version, 0));

@@ -18,6 +18,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::election::POLL_INTERVAL;
+use super::peers::within_window;
 use super::relay::{http, port};
 use super::{Route, Shared};
 use crate::coordinator::shards::{overview, remote};
@@ -67,6 +68,7 @@ impl Frontend for Service {
         let Some(theirs) = report.filter(|report| report.cluster_id == self.0.config.cluster_id) else {
             return Err(Status::failed_precondition("this frontend belongs to another cluster"));
         };
+        let theirs = within_window(theirs)?;
         if self.0.commands.is_stuck() {
             return Err(Status::unavailable("the command threads of this frontend are stuck"));
         }

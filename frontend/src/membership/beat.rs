@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use http::uri::Authority;
+use tercet_common::release::{self, TooOld};
 use tercet_common::ring::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, VIRTUAL_NODES_MAX};
 use tercet_common::worker_id::InvalidWorkerId;
 use tercet_common::{RingConfig, WorkerId};
@@ -67,6 +68,8 @@ pub struct Report {
 pub enum BeatError {
     #[error("this is a frontend of cluster `{ours}`, the worker belongs to cluster `{theirs}`")]
     OtherCluster { ours: String, theirs: String },
+    #[error("worker `{0}` is too old: {1}")]
+    Release(WorkerId, TooOld),
     #[error(transparent)]
     WorkerId(#[from] InvalidWorkerId),
     #[error("the address `{0}` cannot be dialled: it has to be `host:port`, as frontends reach the worker")]
@@ -85,6 +88,7 @@ impl Beat {
             return Err(BeatError::OtherCluster { ours: cluster_id.to_owned(), theirs });
         }
         let worker = WorkerId::new(&message.worker_id)?;
+        release::check(&message.version).map_err(|error| BeatError::Release(worker.clone(), error))?;
         if !can_be_dialled(&message.address) {
             return Err(BeatError::Address(shown(&message.address)));
         }
@@ -220,6 +224,19 @@ mod tests {
         assert!(matches!(error(|m| m.zone = "z".repeat(65)), BeatError::Text { .. }));
         assert_eq!(error(|m| m.virtual_nodes = 0), BeatError::VirtualNodes(0));
         assert_eq!(error(|m| m.virtual_nodes = 1 << 20), BeatError::VirtualNodes(1 << 20));
+    }
+
+    #[test]
+    fn only_workers_within_the_upgrade_window_are_taken() {
+        for version in ["0.2.0", "0.3.0+1a2b3c4", "0.10.0"] {
+            Beat::from_wire(v1::HeartbeatRequest { version: version.to_owned(), ..message() }, "tercet")
+                .unwrap();
+        }
+        let refusal = error(|m| m.version = "0.1.0".to_owned()).to_string();
+        assert!(
+            refusal.starts_with("worker `w1` is too old") && refusal.ends_with("to 0.3.0 first"),
+            "{refusal}"
+        );
     }
 
     #[test]

@@ -146,7 +146,9 @@ impl Beats {
 
 fn beat_status(error: &BeatError) -> Status {
     match error {
-        BeatError::OtherCluster { .. } => Status::failed_precondition(error.to_string()),
+        BeatError::OtherCluster { .. } | BeatError::Release(..) => {
+            Status::failed_precondition(error.to_string())
+        }
         BeatError::WorkerId(_)
         | BeatError::Address(_)
         | BeatError::Text { .. }

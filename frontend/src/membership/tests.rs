@@ -341,6 +341,7 @@ async fn malformed_and_oversized_beats_are_refused() {
     let code = |result: Result<Beating, Status>| result.err().unwrap().code();
     assert_eq!(code(with(|m| m.worker_id = "../w1".to_owned()).await), Code::InvalidArgument);
     assert_eq!(code(with(|m| m.address = "nowhere".to_owned()).await), Code::InvalidArgument);
+    assert_eq!(code(with(|m| m.version = "0.1.0".to_owned()).await), Code::FailedPrecondition);
     assert_eq!(code(with(|m| m.version = "v".repeat(HEARTBEAT_BYTES_MAX)).await), Code::OutOfRange);
 }
 

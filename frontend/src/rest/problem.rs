@@ -426,7 +426,7 @@ impl From<OpError> for Problem {
         let kind = match error {
             OpError::NoQuorum { .. } | OpError::NotTaken | OpError::Unsettled => Kind::NoQuorum,
             OpError::Uncertain => Kind::Uncertain,
-            OpError::Busy(_) | OpError::OldWorkers | OpError::OtherShard => Kind::Busy,
+            OpError::Busy(_) | OpError::OtherShard => Kind::Busy,
             OpError::ReadUnavailable => Kind::ReadUnavailable,
             OpError::Damaged => Kind::Damaged,
             OpError::Loading(_) => Kind::Loading,

@@ -21,7 +21,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::draft::Draft;
 use super::listed::Listed;
 use super::program::{Halt, Program, Scope};
-use super::{Failure, Pending, blocking, check_key_count, limits, old_workers};
+use super::{Failure, Pending, blocking, check_key_count, limits};
 use crate::activity::ACTIVITY;
 use crate::coordinator::transaction::{Commit, Intent};
 use crate::coordinator::{Busy, CommitError, Coordinator, Need, OpError, Transaction};
@@ -233,12 +233,6 @@ impl<T: Send + 'static> Execution<T> {
         if let Some(interrupt) = draft.interrupt {
             self.serves_others = interrupt == Interrupt::WouldBlock;
             return Ok(Ran::NeedsThread(draft));
-        }
-        let engine = self.coordinator.engine();
-        if let Some(unknown) =
-            draft.changed().filter_map(|(_, written)| written).find(|written| !engine.stores(*written))
-        {
-            return Err(old_workers(unknown).into());
         }
         let mut commit = commit(*draft);
         Ok(if commit.must_begin_again() {

@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use tercet_commands::{Call, Change, CommandError, KeyUse, Limits, Part, Random, Reply, View};
-use tercet_common::{DataType, Row, UnixMillis};
+use tercet_common::{Row, UnixMillis};
 
 use self::look::SingleRead;
 pub(crate) use self::look::aside;
@@ -39,11 +39,6 @@ use crate::hub::Announcement;
 
 /// Keys that one command or transaction may name. All of them are in memory while it runs.
 pub(crate) const KEYS_MAX: usize = 1 << 20;
-
-fn old_workers(data_type: DataType) -> CommandError {
-    let what = if data_type == DataType::Json { "cannot store JSON" } else { "stores only strings" };
-    CommandError::text(format!("ERR a worker is from a release that {what}; update it first"))
-}
 
 /// The rows read for some keys, in their order.
 type Rows = SmallVec<[Option<Arc<Row>>; 1]>;
@@ -102,28 +97,10 @@ type WrittenReply = (Written, Result<Reply, CommandError>);
 fn overwrite(coordinator: &Coordinator, mut call: Call) -> Pending {
     let (key, limits, waiters) =
         (call.keys[0].key.clone(), limits(coordinator), coordinator.waiters().clone());
-    let engine = coordinator.engine();
-    let (stores_json, stores_collections) = (engine.stores(DataType::Json), engine.stores(DataType::Hash));
-    let stores = move |data_type| match data_type {
-        DataType::String => true,
-        DataType::Json => stores_json,
-        _ => stores_collections,
-    };
-    let decide = move |row: Option<&Row>, now, announcement: &mut Announcement| match update(
-        &mut call,
-        row,
-        now,
-        limits,
-        announcement,
-    ) {
-        (Change::Write(entry), _) if !stores(entry.value.data_type()) => {
-            announcement.notices.clear();
-            (rows::change(Change::Keep), Err(old_workers(entry.value.data_type())))
-        }
-        (change, reply) => {
-            waiters.ring(&call.keys[0].key);
-            (rows::change(change), reply)
-        }
+    let decide = move |row: Option<&Row>, now, announcement: &mut Announcement| {
+        let (change, reply) = update(&mut call, row, now, limits, announcement);
+        waiters.ring(&call.keys[0].key);
+        (rows::change(change), reply)
     };
     Pending::Written(coordinator.write_announced(key, ValueDetail::Blind, decide))
 }

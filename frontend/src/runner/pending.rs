@@ -83,7 +83,6 @@ impl Failure {
                 error @ (OpError::ValueTooLarge { .. }
                 | OpError::TooManyElements { .. }
                 | OpError::Damaged
-                | OpError::OldWorkers
                 | OpError::OtherShard),
             ) => ("ERR", error),
         };

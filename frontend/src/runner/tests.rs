@@ -1,9 +1,7 @@
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tercet_commands::{Access, Entry};
-use tercet_common::message::KNOWS_JSON;
 use tercet_common::value::Score;
-use tercet_common::value::json::{Json, Text};
 use tercet_common::{Ballot, Body, BodyId, Content, DataType, Database, Incarnation, Key, VectorClock};
 
 use super::*;
@@ -88,42 +86,6 @@ fn foreseen_keys_are_locked_ahead_of_their_use() {
     let (_, coordinator) = engine();
     assert_eq!(set_foreseen(&coordinator), Some(7));
     assert_eq!(run(&coordinator, get(&["d", "e"])), Ok(Reply::array([Reply::bulk("v"), Reply::Null])));
-}
-
-#[test]
-fn a_collection_waits_until_every_worker_can_store_it() {
-    let engine = MemoryEngine::new();
-    let coordinator = Coordinator::new(engine.clone());
-    engine.set_features(0);
-    let push = Call::update(key("l"), |view| {
-        view.list_mut(0)?.insert(0, Bytes::from_static(b"item"));
-        Ok(Reply::OK)
-    });
-    let refused = run(&coordinator, push).unwrap_err();
-    assert!(refused.contains("update it first"), "{refused}");
-    assert_eq!(coordinator.get(key("l")).now_or_never().unwrap(), Ok(None));
-    assert_eq!(run(&coordinator, set("k", "v")), Ok(Reply::OK));
-}
-
-#[test]
-fn a_document_waits_until_every_worker_can_store_it() {
-    let engine = MemoryEngine::new();
-    let coordinator = Coordinator::new(engine.clone());
-    let set = || tercet_commands::testing::call("json.set d $ 1");
-    let restore = || {
-        Call::overwrite(key("d"), |view| {
-            view.set_value(0, tercet_common::Value::Json(Json::new(Text::NULL)));
-            Ok(Reply::OK)
-        })
-    };
-    engine.set_features(KNOWS_JSON - 1);
-    for call in [set(), restore()] {
-        let refused = run(&coordinator, call).unwrap_err();
-        assert!(refused.contains("cannot store JSON; update it first"), "{refused}");
-    }
-    assert_eq!(run(&coordinator, tercet_commands::testing::call("rpush l a")), Ok(Reply::Integer(1)));
-    engine.set_features(KNOWS_JSON);
-    assert_eq!([set(), restore()].map(|call| run(&coordinator, call)), [Ok(Reply::OK), Ok(Reply::OK)]);
 }
 
 #[test]

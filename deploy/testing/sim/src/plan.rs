@@ -420,7 +420,6 @@ impl Plan {
                 value_bytes_max: 1_024,
                 collection_len_max: 1_024,
                 collection_bytes_max: 64 * 1024,
-                pages: true,
                 inline_bytes_max: 1_024,
                 cache_bytes: 1024 * 1024,
                 opened_bytes: 1024 * 1024,

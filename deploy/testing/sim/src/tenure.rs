@@ -142,7 +142,6 @@ impl World {
         let (me, inbox) = (self.frontends[nth].incarnation, Arc::new(move |event| sender.send(event)));
         let names = Names { partitions: self.frontends[nth].partitions() };
         let mut transactions = Transactions::new(me, names, &self.plan.tuning, limits, inbox);
-        transactions.store_log();
         let is_tapped = self.archive.as_mut().is_some_and(Archive::taps_next_tenure);
         if is_tapped {
             transactions.open_tap();

@@ -18,7 +18,7 @@ struct Apart {
 impl Apart {
     fn new(frontends: usize) -> Self {
         let mut world = World::new(frontends);
-        (0..frontends).for_each(|nth| world.with(nth, |core| core.keep_inline(0)));
+        (0..frontends).for_each(|nth| world.with(nth, |core| core.tuning.inline_bytes_max = 0));
         Self { world, bodies: BTreeMap::new() }
     }
 

@@ -26,19 +26,16 @@ fn seal(world: &mut World, frontend: usize) -> Result<Content, OpError> {
 }
 
 #[test]
-fn a_large_value_is_put_as_a_root_unless_a_worker_is_old() {
-    for pages in [true, false] {
-        let mut world = World::new(1);
-        world.with(0, |core| core.keep_pages(pages));
-        let written = world.write(0, "k", true, |_, _| Change::Write(large()));
-        world.run_all();
-        assert!(written.take().unwrap().is_ok());
-        let stored = &world.replicas[0].rows[&key("k")].content;
-        assert_eq!((stored.root().is_some(), stored.data_len() < 100), (pages, pages));
-        let read = world.get(0, "k");
-        world.run_all();
-        assert_eq!(read.take().unwrap().unwrap().unwrap().row.content.clone().packed(), large().packed());
-    }
+fn a_large_value_is_put_as_a_root() {
+    let mut world = World::new(1);
+    let written = world.write(0, "k", true, |_, _| Change::Write(large()));
+    world.run_all();
+    assert!(written.take().unwrap().is_ok());
+    let stored = &world.replicas[0].rows[&key("k")].content;
+    assert_eq!((stored.root().is_some(), stored.data_len() < 100), (true, true));
+    let read = world.get(0, "k");
+    world.run_all();
+    assert_eq!(read.take().unwrap().unwrap().unwrap().row.content.clone().packed(), large().packed());
 }
 
 #[test]

@@ -112,7 +112,6 @@ impl Tenures {
         let inbox = events.clone();
         let inbox = Arc::new(move |event| inbox.lock().push(event));
         let mut transactions = Transactions::new(me, self.names, &TUNING, self.limits, inbox);
-        transactions.store_log();
         if self.taps {
             transactions.open_tap();
         }

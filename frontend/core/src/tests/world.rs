@@ -22,7 +22,6 @@ pub(super) const TUNING: Tuning = Tuning {
     value_bytes_max: 1024 * 1024,
     collection_len_max: 10_000,
     collection_bytes_max: 1024 * 1024,
-    pages: true,
     inline_bytes_max: 1024 * 1024,
     cache_bytes: 0,
     opened_bytes: 1024 * 1024,
@@ -37,10 +36,7 @@ pub(crate) fn pager(incarnation: u64) -> Arc<Pager> {
     Pager::new(Incarnation(incarnation), 0, PAGES.with(Arc::clone))
 }
 
-fn pack(core: &mut Core, Packing { key, open, in_pages, waiter }: Packing) {
-    if !in_pages {
-        return core.packed(waiter, Some(Content::Open { open, expires_at: None }.packed()));
-    }
+fn pack(core: &mut Core, Packing { key, open, waiter }: Packing) {
     let write = open.write_pages(&core.opened.pager, &key, |name, page| {
         PAGES.with(|pages| pages.0.lock().insert(name, page));
         true

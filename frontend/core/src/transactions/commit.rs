@@ -66,7 +66,7 @@ impl KeyChange {
 /// A commit that is being prepared.
 pub(super) struct Commit {
     rest: VecDeque<KeyChange>,
-    /// The changes are put straight to their keys, and not logged.
+    /// Its only change is put straight to its key, and not logged.
     is_direct: bool,
     staged: Vec<Staged>,
     /// The changes for the archive.
@@ -120,10 +120,9 @@ impl Transactions {
         let is_independent =
             matches!(transaction.keys[..], [only] if self.entries[only].logged == Logged::No);
         let is_large = first.edits.is_none() && first.content.data_len() > self.limits.inline_value_max;
-        let is_direct = !self.log.is_stored
-            || is_independent
-                && (tapped.is_empty() || mutants::on(Mutant::WritePastArchive))
-                && (is_large || transaction.caller.needs_ballots() || !self.log.is_up(cores));
+        let is_direct = is_independent
+            && (tapped.is_empty() || mutants::on(Mutant::WritePastArchive))
+            && (is_large || transaction.caller.needs_ballots() || !self.log.is_up(cores));
         let commit = Commit {
             staged: Vec::with_capacity(changes.len()),
             rest: changes.into(),
@@ -180,7 +179,6 @@ impl Transactions {
         let outcome = match (commit.error.take(), commit.is_direct) {
             (None, false) => return self.log_commit(id, commit),
             (None, true) => Ok(commit.written.unwrap_or_default()),
-            (Some(_), true) if commit.written.is_some() => Err(OpError::Uncertain.into()),
             // Whatever became of that put, the transaction is not in the log.
             (Some(CommitError::Failed(OpError::Uncertain)), false) => Err(OpError::NotTaken.into()),
             (Some(error), _) => Err(error),
@@ -205,7 +203,7 @@ impl Transactions {
         let (content, edits) =
             if content.is_live(wall) { (content, edits) } else { (Content::Tombstone, None) };
         let entry = &mut self.entries[at];
-        let (row, promise, in_pages) = cores.with(entry.partition, |core| {
+        let (row, promise) = cores.with(entry.partition, |core| {
             core.tuning.check(&content)?;
             // More steps that cannot be applied would only fill the log.
             if !core.has_quorum(entry.partition)
@@ -213,11 +211,7 @@ impl Transactions {
             {
                 return Err(core.no_quorum(entry.partition));
             }
-            Ok((
-                Arc::new(core.provisional_row(entry.key.clone(), content)),
-                core.promise_of(entry.partition),
-                core.tuning.pages,
-            ))
+            Ok((Arc::new(core.provisional_row(entry.key.clone(), content)), core.promise_of(entry.partition)))
         })?;
         let (content, len, expires_at) = (&row.content, row.content.data_len(), row.content.expires_at());
         if commit.is_direct {
@@ -256,7 +250,7 @@ impl Transactions {
             None if is_small && paged.is_some_and(|open| open.is_new()) => {
                 Redo::Put(content.clone().packed())
             }
-            None if in_pages && paged.is_some() => {
+            None if paged.is_some() => {
                 let Some(root) = content.as_root(&key) else {
                     commit.puts += 1;
                     self.write_pages(cores, row, Purpose::Pages(id));

@@ -37,10 +37,8 @@ const BATCH_WEIGHT: usize = 2 * 1024;
 #[derive(Default)]
 pub(super) struct Log {
     names: Names,
-    /// Whether the head names this frontend. It does not while a worker is too old to store the log;
-    /// changes are then put straight to their keys.
+    /// Whether the head names this frontend.
     pub(super) is_stored: bool,
-    pub(super) may_be_stored: bool,
     pub(super) head: Head,
     /// Steps that a frontend of format 2 kept in the head. They belong to the first segment.
     pub(super) head_steps: Vec<u8>,
@@ -144,11 +142,6 @@ impl Transactions {
         self.log.is_up(cores)
     }
 
-    /// Says that all workers can store the log.
-    pub fn store_log(&mut self) {
-        self.log.may_be_stored = true;
-    }
-
     /// Adds records that become durable together, and returns the position of their batch. `weight`
     /// is the memory that they stand for beside their bytes.
     pub(super) fn append(&mut self, records: &[u8], weight: usize) -> Position {
@@ -190,7 +183,7 @@ impl Transactions {
 
     /// Starts the puts of the head and of batches that are due.
     pub(super) fn drive_log(&mut self, cores: &mut impl Cores, is_tick: bool) {
-        if self.log.may_be_stored && self.log.head_put.take_due(is_tick) {
+        if self.log.head_put.take_due(is_tick) {
             let mut bytes = self.log.head_steps.clone();
             record::encode_head(self.log.head, &mut bytes);
             self.start(cores, self.names.head(), Write::Put(Content::string(bytes, None)), Purpose::Head);

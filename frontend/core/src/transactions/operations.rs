@@ -167,9 +167,7 @@ impl Transactions {
             let row = content.map(|content| Arc::new(Row { content, ..Row::clone(&row) }));
             inbox(Event::Ended(Outcome { purpose, result: Ok(Box::default()), row }));
         }));
-        cores.with(key.partition(), |core| {
-            core.out.packings.push(Packing { key, open, in_pages: true, waiter })
-        });
+        cores.with(key.partition(), |core| core.out.packings.push(Packing { key, open, waiter }));
     }
 
     /// Deletes a hidden key that is no longer needed. A failure costs only its space.

@@ -108,13 +108,6 @@ impl Transactions {
         self.recovery.is_none()
     }
 
-    /// Says that no log can have been committed, so that recovery need not read it.
-    pub fn assume_no_log(&mut self) {
-        if let Some(recovery) = &mut self.recovery {
-            recovery.read.insert(self.names.head(), Ok(None));
-        }
-    }
-
     pub(super) fn drive_recovery(&mut self, cores: &mut impl Cores, is_tick: bool) {
         let is_due = |recovery: &mut Recovery| {
             !recovery.has_read_all && recovery.reading == 0 && (is_tick || !recovery.has_failed)
@@ -135,11 +128,7 @@ impl Transactions {
                 recovery.has_read_all = true;
             }
             Ok(extent) => {
-                self.log.may_be_stored |= matches!(recovery.get(&self.names.head()), Ok(Some(_)));
                 self.replay(cores, &mut recovery, extent);
-                if !self.log.may_be_stored {
-                    return;
-                }
                 recovery.has_read_all = true;
             }
         }

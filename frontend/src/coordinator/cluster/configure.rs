@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use tercet_common::body::INLINE_BYTES_MAX;
-use tercet_common::message::{KNOWS_COLLECTIONS, KNOWS_PAGES};
 use tercet_common::{Member, RingConfig};
 use tercet_core::{Core, FilterBudget, Tuning};
 
@@ -96,7 +95,6 @@ impl Cluster {
             value_bytes_max: self.config.value_bytes_max,
             collection_len_max: self.config.collection_len_max,
             collection_bytes_max: self.config.collection_bytes_max,
-            pages: self.features() >= KNOWS_PAGES,
             inline_bytes_max: INLINE_BYTES_MAX,
             cache_bytes: self.config.owner_cache_bytes / self.cores,
             opened_bytes: self.config.collection_memory_bytes / OPENED_SHARE / self.cores,
@@ -130,16 +128,7 @@ impl Cluster {
             seen.map_or(u32::MAX, |seen| seen.report.features)
         };
         let features = ring.config.members.iter().map(features_of).min().unwrap_or(u32::MAX);
-        let knows_bodies = features >= KNOWS_COLLECTIONS;
-        let before = self.features.swap(features, Ordering::Relaxed);
-        if (before >= KNOWS_PAGES) != (features >= KNOWS_PAGES) {
-            self.each_core(|core| core.keep_pages(features >= KNOWS_PAGES));
-        }
-        if (before >= KNOWS_COLLECTIONS) != knows_bodies {
-            // Workers without bodies must be sent whole values.
-            let inline_bytes_max = if knows_bodies { INLINE_BYTES_MAX } else { usize::MAX };
-            self.each_core(|core| core.keep_inline(inline_bytes_max));
-        }
+        self.features.store(features, Ordering::Relaxed);
         if self.leads() {
             self.membership.set_caught_up(gather::caught_up(self, &ring, &members));
         }

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tercet_common::message::level_for;
-use tercet_common::{DataType, Database, Databases, Key, KeyFilter, PARTITIONS, Row};
+use tercet_common::{Database, Databases, Key, KeyFilter, PARTITIONS, Row};
 use tercet_core::op::ReadLevel;
 use tercet_core::transactions::Unapplied;
 use tokio::sync::oneshot;
@@ -213,10 +212,6 @@ impl Properties for ClusterEngine {
 
     fn databases(&self) -> u16 {
         self.0.config.databases
-    }
-
-    fn stores(&self, data_type: DataType) -> bool {
-        self.0.features.load(Ordering::Relaxed) >= level_for(data_type)
     }
 }
 

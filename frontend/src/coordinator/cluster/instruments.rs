@@ -42,13 +42,7 @@ fn outcome(error: Option<&OpError>) -> usize {
         Some(OpError::NoQuorum { .. } | OpError::NotTaken | OpError::Unsettled) => 1,
         Some(OpError::Uncertain) => 2,
         Some(OpError::Busy(_)) => 3,
-        Some(
-            OpError::ReadUnavailable
-            | OpError::Loading(_)
-            | OpError::OldWorkers
-            | OpError::Damaged
-            | OpError::OtherShard,
-        ) => 4,
+        Some(OpError::ReadUnavailable | OpError::Loading(_) | OpError::Damaged | OpError::OtherShard) => 4,
         Some(OpError::ValueTooLarge { .. } | OpError::TooManyElements { .. }) => 5,
     }
 }

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tercet_common::message::KNOWS_DATABASES;
-use tercet_common::{Ballot, Database, Key, PartitionId, ReplicaReply, ReplicaRequest, VectorClock};
+use tercet_common::{Ballot, Key, PartitionId, ReplicaReply, ReplicaRequest, VectorClock};
 use tercet_core::WorkerIx;
 use tercet_core::transactions::{Event, tap};
 use tercet_proto::v1::replica_client::ReplicaClient;
@@ -54,13 +53,9 @@ impl Cluster {
     pub(super) fn serving<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) -> Result<&Formed, OpError> {
         let formed = self.formed().ok_or(OpError::STARTING)?;
         self.transactor.check_ready()?;
-        let has_databases = self.features() >= KNOWS_DATABASES;
         for key in keys {
             if !self.partitions.has(key.partition()) {
                 return Err(OpError::OtherShard);
-            }
-            if !has_databases && key.database() != Database::ZERO {
-                return Err(OpError::OldWorkers);
             }
         }
         Ok(formed)

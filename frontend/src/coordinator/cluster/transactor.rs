@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::{MappedMutexGuard, Mutex};
 use smallvec::SmallVec;
-use tercet_common::message::KNOWS_DATABASES;
 use tercet_common::{Content, Database, Databases, Key, KeyFilter, PartitionId, Row, UnixMillis};
 use tercet_core::transactions::record::Position;
 use tercet_core::transactions::tap::Taken;
@@ -307,16 +306,12 @@ impl Cluster {
     }
 
     async fn load_numbering(self: &Arc<Self>) -> Result<(), OpError> {
-        // It is written through the log, so there is none where there is no log.
-        let is_absent = self.formed().is_some_and(|formed| self.old_workers_hold_log(formed));
-        let keys = if is_absent { Vec::new() } else { self.numbering.keys() };
-        let locked = self.begin(keys, Need::Whole, Intent::Write).await?;
+        let locked = self.begin(self.numbering.keys(), Need::Whole, Intent::Write).await?;
         self.numbering.set(self.numbering.decode(&locked.versions.rows)?);
         Ok(())
     }
 
     async fn take_turns(&self) {
-        let Some(formed) = self.formed() else { return };
         let Some(mut inbox) = self.transactor.inbox.lock().take() else { return };
         let sender = self.transactor.events.clone();
         let sender = Arc::new(move |event| sender.send(event));
@@ -331,11 +326,6 @@ impl Cluster {
         self.refresh();
         loop {
             let next = self.with_transactions(|transactions, cores| {
-                if self.features() >= KNOWS_DATABASES {
-                    transactions.store_log();
-                } else if !transactions.is_ready() && self.old_workers_hold_log(formed) {
-                    transactions.assume_no_log();
-                }
                 events
                     .drain(..)
                     .chain(std::iter::from_fn(|| inbox.try_recv().ok()))
@@ -363,16 +353,6 @@ impl Cluster {
                 () = &mut timer, if due.is_some() => {}
             }
         }
-    }
-
-    /// Whether a quorum of the log's replicas is from the first release. They refuse to read it,
-    /// and have refused every put of it, so none was committed.
-    fn old_workers_hold_log(&self, formed: &Formed) -> bool {
-        let members = self.membership.members_now();
-        let features =
-            |worker| Some(members.get(&formed.roster.get(worker)?.id)?.seen.as_ref()?.report.features);
-        let is_old = |worker| features(worker).is_some_and(|features| features < KNOWS_DATABASES);
-        self.group(self.names().partition()).is_some_and(|group| group.is_quorum(is_old))
     }
 
     /// Waits until the previous frontend's transactions are taken over and clients can be served.

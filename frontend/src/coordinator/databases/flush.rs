@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use tercet_common::{DataType, Database, Databases, Key, PartitionId};
+use tercet_common::{Database, Databases, Key, PartitionId};
 use tercet_core::op::ReadLevel;
 use tercet_core::rare::Branch;
 
@@ -86,7 +86,7 @@ impl Renaming {
         };
         let mut spares = all().filter(|stored| stored.get() >= engine.properties.databases()).filter(is_free);
         let with_spare = |stored| {
-            if self.is_spare(stored) || !self.coordinator.has_log() {
+            if self.is_spare(stored) {
                 return (stored, stored);
             }
             (
@@ -159,11 +159,6 @@ impl Transaction {
 }
 
 impl Coordinator {
-    /// Workers of the first release store only strings in database 0, so neither log nor layout.
-    fn has_log(&self) -> bool {
-        self.engine.stored.properties.stores(DataType::Hash)
-    }
-
     /// Deletes all keys of one client database or of all, at one moment. After an error other than
     /// [`OpError::Uncertain`], no key was deleted. The future must be polled to its end.
     ///
@@ -191,13 +186,7 @@ impl Coordinator {
         let ticket = self.snapshots().ticket();
         ticket.abort("a database was flushed");
         let stored = this.numbering().stored_range(databases);
-        let outcome = match this.has_log() {
-            true => Box::pin(this.flush_stored(stored)).await,
-            false if stored.has(Database::ZERO) => {
-                this.engine.stored.flushes.flush().await.map_err(|_| OpError::Uncertain)
-            }
-            false => Ok(()),
-        };
+        let outcome = Box::pin(this.flush_stored(stored)).await;
         if matches!(outcome, Ok(()) | Err(OpError::Uncertain)) {
             this.databases_changed();
         }

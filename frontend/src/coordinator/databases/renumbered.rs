@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
-use tercet_common::{DataType, Database, Key, KeyFilter, Row};
+use tercet_common::{Database, Key, KeyFilter, Row};
 
 use crate::coordinator::api::{
     Found, KeyCounts, KeyPage, Loading, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage, WorkerReadError,
@@ -213,10 +213,6 @@ impl Renumbered {
 
     pub(crate) fn inspect(&self) -> Option<Arc<dyn Inspect>> {
         self.stored.admin.inspect()
-    }
-
-    pub(crate) fn stores(&self, data_type: DataType) -> bool {
-        self.stored.properties.stores(data_type)
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all, try_join_all};
-use tercet_common::{DataType, Database, Databases, Key, KeyFilter, Row, UnixMillis};
+use tercet_common::{Database, Databases, Key, KeyFilter, Row, UnixMillis};
 use tercet_core::op::Versions;
 use tercet_core::transactions::{Committed, KeyChange, Unapplied};
 
@@ -247,9 +247,5 @@ impl Properties for Router {
 
     fn databases(&self) -> u16 {
         self.idle.properties.databases()
-    }
-
-    fn stores(&self, data_type: DataType) -> bool {
-        self.own().iter().all(|engine| engine.stores(data_type))
     }
 }

@@ -250,7 +250,11 @@ async fn health_checks_and_polls_are_answered_while_the_command_thread_computes(
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
             let config = Config::new(Vec::new());
             let peer = crate::peer::Peer::new(&config, &addresses.grpc.to_string()).unwrap();
-            let report = Some(Report { cluster_id: config.cluster_id, ..Report::default() });
+            let report = Some(Report {
+                cluster_id: config.cluster_id,
+                program_version: config.version.to_owned(),
+                ..Report::default()
+            });
             peer.client().poll(PollRequest { report, known_version: 0 }).await.unwrap();
         });
         other_request
@@ -259,4 +263,21 @@ async fn health_checks_and_polls_are_answered_while_the_command_thread_computes(
         std::hint::spin_loop();
     }
     tokio::task::spawn_blocking(checks.join().unwrap()).await.unwrap();
+}
+
+#[tokio::test]
+async fn only_frontends_within_the_upgrade_window_are_answered() {
+    use tercet_proto::frontends::{PollRequest, Report};
+
+    let (frontends, _workers) = start(1, |_| {}).await;
+    let config = Config::new(Vec::new());
+    let peer = crate::peer::Peer::new(&config, &frontends[0].addresses.grpc.to_string()).unwrap();
+    let poll = async |version: &str| {
+        let (cluster_id, program_version) = (config.cluster_id.clone(), version.to_owned());
+        let report = Some(Report { cluster_id, program_version, name: "f2".to_owned(), ..Report::default() });
+        peer.client().poll(PollRequest { report, known_version: 0 }).await
+    };
+    let refusal = poll("").await.unwrap_err();
+    assert!(refusal.message().starts_with("frontend `f2` is too old: release 0.1.0"), "{refusal}");
+    poll("0.2.0+1a2b3c4").await.unwrap();
 }

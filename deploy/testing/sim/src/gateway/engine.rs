@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all, ready};
-use tercet_common::{Content, DataType, Database, Databases, Key, KeyFilter, PartitionId, Row, RowId};
+use tercet_common::{Content, Database, Databases, Key, KeyFilter, PartitionId, Row, RowId};
 use tercet_core::op::ReadLevel;
 use tercet_core::transactions::{Event, Unapplied};
 use tercet_frontend::coordinator::api::data_within;
@@ -177,10 +177,6 @@ impl Properties for SimEngine {
 
     fn databases(&self) -> u16 {
         2
-    }
-
-    fn stores(&self, _: DataType) -> bool {
-        true
     }
 }
 

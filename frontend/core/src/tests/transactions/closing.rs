@@ -59,7 +59,6 @@ fn a_closed_log_holds_nothing_back_and_replays_nothing() {
 pub(super) fn a_log_is_not_closed_before_it_is_read() {
     let (me, inbox) = (tercet_common::Incarnation(1), Arc::new(drop::<Event>));
     let mut transactions = Transactions::new(me, Names::UNSHARDED, &TUNING, LogLimits::default(), inbox);
-    transactions.store_log();
     transactions.close();
     assert!(!transactions.is_closed());
 }

@@ -113,13 +113,12 @@ impl Cluster {
         Some(outcome)
     }
 
-    pub(super) async fn pack(self: Arc<Self>, Packing { key, open, in_pages, waiter }: Packing) {
+    pub(super) async fn pack(self: Arc<Self>, Packing { key, open, waiter }: Packing) {
         let (cluster, partition) = (self.clone(), key.partition());
         let is_commit = matches!(waiter, Waiter::Commit(_));
         let packed = with_pages(move || {
-            let packed = pages::catch_damage(|| match in_pages {
-                true => cluster.write_pages(&key, &open).map(|open| Content::Open { open, expires_at: None }),
-                false => Some(Content::Open { open: open.clone(), expires_at: None }.packed()),
+            let packed = pages::catch_damage(|| {
+                cluster.write_pages(&key, &open).map(|open| Content::Open { open, expires_at: None })
             });
             packed.unwrap_or_else(|_| match is_commit {
                 true => Some(Content::quarantined(open.data_type(), &[], &[])),

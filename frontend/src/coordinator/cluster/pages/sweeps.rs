@@ -44,9 +44,6 @@ impl Cluster {
         let (mut next_stretch, mut pause) = (self.partitions.first, PAUSE_MIN);
         for round in 1.. {
             sleep(pause).await;
-            if !self.tuning().pages {
-                continue;
-            }
             let began = Instant::now();
             let mut listed = self.list_written().await;
             if round % ROUNDS_PER_STRETCH == 0 {

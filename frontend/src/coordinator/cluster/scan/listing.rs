@@ -54,7 +54,7 @@ pub(crate) async fn list(
     let request = v1::ScanRequest { live_at_ms: Some(now.0), ..request };
     let page = |link: Arc<Link>| {
         let reply = pages::ask(link, request.clone());
-        async move { worker_page(reply.await?, filter, now) }
+        async move { worker_page(reply.await?, filter) }
     };
     let ask = |asked, hedge_after| Plan { partitions, asked, hedge_after, grace: Duration::ZERO };
     let available = view.available(partitions)?;
@@ -142,17 +142,9 @@ struct WorkerPage {
     next: Option<RowId>,
 }
 
-fn worker_page(reply: v1::ScanReply, filter: &KeyFilter, now: UnixMillis) -> Result<WorkerPage, String> {
-    let keys = match reply.keys {
-        Some(keys) => keys_from_wire(keys, filter.database).map_err(|e| e.to_string())?,
-        // An older worker, which answers rows, and knows no filter.
-        None => {
-            let rows = reply.rows.into_iter().map(Row::try_from).collect::<Result<Vec<_>, _>>();
-            let listed = |row: &Row| ListedKey::of(row, (row.key.partition(), row.key.hash()));
-            let keys = rows.map_err(|e| e.to_string())?.iter().filter_map(listed).collect::<Vec<_>>();
-            keys.into_iter().filter(|key| key.is_live(now) && filter.wants(key)).collect()
-        }
-    };
+fn worker_page(reply: v1::ScanReply, filter: &KeyFilter) -> Result<WorkerPage, String> {
+    let keys = reply.keys.ok_or("the worker has listed no keys")?;
+    let keys = keys_from_wire(keys, filter.database).map_err(|e| e.to_string())?;
     Ok(WorkerPage { keys, next: reply.next.map(pages::position).transpose()? })
 }
 
@@ -200,7 +192,7 @@ fn merge<'a>(pages: Vec<(usize, WorkerPage)>, assignment: impl Fn(PartitionId) -
 
 #[cfg(test)]
 mod tests {
-    use tercet_common::{Ballot, Content, DataType, Database, Epoch, Key, VectorClock};
+    use tercet_common::{DataType, Database, Epoch, Key};
 
     use super::*;
 
@@ -274,23 +266,5 @@ mod tests {
             let merged = merge(vec![page(0, with(string, one)), page(1, with(string, other))], |_| &stable);
             assert_eq!(merged.keys, with(string, both));
         }
-    }
-
-    #[test]
-    fn an_older_worker_answers_rows_that_are_judged_here() {
-        let row = |name: &str, content| {
-            let key = Key::new(Database::ZERO, name.to_owned()).unwrap();
-            v1::Row::from(Row { key, ballot: Ballot::ZERO, clock: VectorClock::new(), content })
-        };
-        let rows = vec![
-            row("user:1", Content::string("", None)),
-            row("user:2", Content::string("", Some(UnixMillis(9)))),
-            row("user:3", Content::Tombstone),
-            row("other", Content::string("", None)),
-        ];
-        let filter = KeyFilter { prefix: "user:".into(), ..KeyFilter::default() };
-        let reply = v1::ScanReply { rows, ..v1::ScanReply::default() };
-        let page = worker_page(reply, &filter, UnixMillis(10)).unwrap();
-        assert_eq!(page.keys, keys(&["user:1"]));
     }
 }

@@ -114,8 +114,6 @@ fn merge(pages: Vec<ScanPage>, filter: ScanFilter, now: UnixMillis) -> ScanPage 
         }
     }
     let wanted = |row: &Row| match filter.expired_by {
-        // A worker that knows of database 0 only answers its keys.
-        _ if !filter.databases.has(row.key.database()) => false,
         None => row.content.is_live(now),
         Some(by) => row.content.expires_at().is_some_and(|at| at <= by),
     };
