@@ -4,6 +4,8 @@
 //! then queued for EXEC or started. One that cannot start yet is given back to the gateway, which
 //! offers it again when its task is woken or [`Command::retry_at`] has passed.
 
+mod stages;
+
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -11,30 +13,29 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tercet_commands::{Args, CommandError, Flag, Reply, Wait, wrong_arity};
 
+use self::stages::{Admitted, Attempt, Stop};
 use super::access::guard;
-use super::admission::{Demand, Turn, Turns};
+use super::admission::{Turn, Turns};
 use super::blocked::Blocked;
 use super::budget::Reserved;
-use super::command::table::{Entry, unknown_command};
+use super::command::table::Entry;
 use super::command::{Handler, SessionContext};
 use super::failover::HOLD;
-use super::freshness::{Cached, Confirmation, uses_functions};
-use super::gateway::{Gateway, PARTIAL_BYTES_MAX, unix_seconds};
+use super::freshness::Confirmation;
+use super::gateway::{Gateway, unix_seconds};
 use super::pipeline::{Call, Disposition, Footprint, Pipeline, Slot};
 use super::routing::following::Restart;
-use super::routing::{Route, Routing, Search, Spread, Stay, commands_of};
+use super::routing::{Routing, Search, Stay};
 use super::slowlog::Words;
 use super::stats::Outcome;
 use super::{Session, monitor};
-use crate::coordinator::memory_budget::{BudgetQueue, Reservation};
-use crate::coordinator::{Busy, Coordinator, OpError};
+use crate::coordinator::memory_budget::BudgetQueue;
+use crate::coordinator::{Coordinator, OpError};
 use crate::hub::Caller;
 use crate::receipts::CommandId;
 use crate::runner::{self, Failure, Pending};
 use crate::trace;
 
-/// How often a command that waits for a budget or for eviction tries again.
-const BUDGET_RETRY: Duration = Duration::from_millis(10);
 /// Memory is reserved in steps of this size, so most commands of a pipeline need no atomic for it.
 const MEMORY_STEP_BYTES: usize = 4096;
 
@@ -86,20 +87,22 @@ impl Command {
     }
 }
 
+/// What to do with a command that a lost frontend may have run.
+pub(crate) enum Replay {
+    /// Give this instead of running it.
+    Answer(Result<Reply, CommandError>),
+    Repeat {
+        /// A later command of the client has taken effect there.
+        is_passed: bool,
+        /// The error to give if it cannot be queued, since its transaction may have run.
+        if_not_queued: CommandError,
+    },
+}
+
 /// Lets a gateway follow the dispatch of its commands.
 pub(crate) trait Hooks {
-    /// A reply to give instead of running the command.
-    fn veto(&self, _: &Session, _: &Entry) -> Option<Result<Reply, CommandError>> {
-        None
-    }
-
-    /// Whether a later command of the client has taken effect at another frontend.
-    fn is_passed(&self) -> bool {
-        false
-    }
-
-    /// The error to give if the command cannot be queued, but its transaction may have run at another frontend.
-    fn doubt(&self) -> Option<CommandError> {
+    /// `None` unless the command was also sent to a frontend that is lost.
+    fn replay(&self, _: &Session, _: &Entry) -> Option<Replay> {
         None
     }
 
@@ -130,23 +133,6 @@ impl Hooks for Option<CommandId> {
     fn id(&self, _: &Session, _: &Entry) -> Option<CommandId> {
         self.clone()
     }
-}
-
-enum Decision {
-    Wait,
-    Queue,
-    /// It has run elsewhere.
-    Replay(Reply),
-    Run(Admitted),
-}
-
-/// The resources that were granted to a command.
-struct Admitted {
-    turn: Option<Arc<Turn>>,
-    footprint: Footprint,
-    weight: usize,
-    reservation: Option<Reservation>,
-    stay: Option<Stay>,
 }
 
 /// Runs one client's commands. Their answers are taken from `pipeline` and passed to
@@ -208,30 +194,35 @@ impl Dispatcher {
         if self.gateway.failover.holds(now) {
             return Some(Command { retry_at: Some(now + HOLD), ..command });
         }
-        match self.gateway.table.resolve(&command.words) {
-            Ok(entry) => match self.decide(entry, &mut command, deadline, hooks, now, cx) {
-                Ok(Decision::Wait) => return Some(command),
-                Ok(Decision::Queue) => self.queue(entry, command.words, now),
-                Ok(Decision::Replay(reply)) => {
-                    hooks.before_run(&self.session, entry, &command.words);
-                    self.session.distrust_reads(&self.gateway);
-                    self.answer(Some(entry), now, Disposition::Ran, Ok(Pending::Ready(reply)));
-                }
-                Ok(Decision::Run(admitted)) => {
-                    hooks.before_run(&self.session, entry, &command.words);
-                    let id = hooks.id(&self.session, entry);
-                    self.session.sequence.id = id;
-                    self.launch(entry, command.words, admitted, now);
-                }
-                Err(error) => {
-                    let doubt = hooks.doubt().filter(|_| self.session.queues(entry));
-                    self.reject(Some(entry), hooks, doubt.map_or(error, Failure::from))
-                }
-            },
+        let entry = match self.gateway.table.resolve(&command.words) {
+            Ok(entry) => entry,
             Err(error) => {
                 let error = self.session.refuse(&command.words[0], error);
                 self.reject(None, hooks, error);
+                return None;
             }
+        };
+        let replay = hooks.replay(&self.session, entry);
+        let attempt = Attempt { entry, command: &mut command, replay: replay.as_ref(), deadline, now };
+        match self.decide(attempt, hooks, cx) {
+            Ok(admitted) => {
+                hooks.before_run(&self.session, entry, &command.words);
+                self.session.sequence.id = hooks.id(&self.session, entry);
+                self.launch(entry, command.words, admitted, now);
+            }
+            Err(Stop::Wait) => return Some(command),
+            Err(Stop::Queue) => self.queue(entry, command.words, now),
+            Err(Stop::Answer(reply)) => {
+                hooks.before_run(&self.session, entry, &command.words);
+                self.session.distrust_reads(&self.gateway);
+                self.answer(Some(entry), now, Disposition::Ran, Ok(Pending::Ready(reply)));
+            }
+            Err(Stop::Refuse(error)) => match replay {
+                Some(Replay::Repeat { if_not_queued, .. }) if self.session.queues(entry) => {
+                    self.reject(Some(entry), hooks, if_not_queued)
+                }
+                _ => self.reject(Some(entry), hooks, error),
+            },
         }
         None
     }
@@ -244,8 +235,11 @@ impl Dispatcher {
         cx: &mut Context<'_>,
     ) -> Poll<Result<Permit, Failure>> {
         let deadline = command.resume();
-        let Decision::Run(admitted) = self.decide(entry, command, deadline, &(), Instant::now(), cx)? else {
-            return Poll::Pending;
+        let attempt = Attempt { entry, command, replay: None, deadline, now: Instant::now() };
+        let admitted = match self.decide(attempt, &(), cx) {
+            Ok(admitted) => admitted,
+            Err(Stop::Refuse(error)) => return Poll::Ready(Err(error)),
+            Err(Stop::Wait | Stop::Queue | Stop::Answer(_)) => return Poll::Pending,
         };
         let coordinator =
             coordinator_of(&self.gateway, admitted.stay.as_ref()).with_reservation(admitted.reservation);
@@ -269,192 +263,6 @@ impl Dispatcher {
         self.memory_queue.leave();
     }
 
-    fn decide(
-        &mut self,
-        entry: &'static Entry,
-        command: &mut Command,
-        deadline: Option<Instant>,
-        hooks: &impl Hooks,
-        now: Instant,
-        cx: &mut Context<'_>,
-    ) -> Result<Decision, Failure> {
-        let Self { gateway, session, pipeline, routing, .. } = self;
-        let words = &command.words;
-        session.client.set_paused(false);
-        if !session.client.peer.port.offers(entry.name) {
-            return Err(unknown_command(words).into());
-        }
-        if let Some(reply) = hooks.veto(session, entry) {
-            session.end_multi(entry);
-            return Ok(Decision::Replay(reply?));
-        }
-        // Its EXEC will write nothing, and may repeat a reply that a refusal here would contradict.
-        if hooks.is_passed() && session.queues(entry) && !entry.has(Flag::NoMulti) {
-            return Ok(Decision::Queue);
-        }
-        let admitted = match hooks.is_passed() && entry.name == "multi" {
-            true => Poll::Ready(Ok(())),
-            false => session.poll_admit(cx, gateway, (entry, words), &mut command.confirmation),
-        };
-        if let Poll::Ready(Err(Failure::Op(_))) = admitted {
-            session.end_multi(entry);
-        }
-        if admitted?.is_pending() {
-            return Ok(Decision::Wait);
-        }
-        let route = match gateway.coordinator.shards() {
-            Some(shards) => routing.route(shards, session, (entry, words), &mut command.search, now),
-            None => {
-                session.check_merge(gateway, (entry, words), hooks.is_relayed()).map(|()| Route::Frontend)
-            }
-        };
-        let stay = match route.inspect_err(|_| session.end_multi(entry))? {
-            Route::Frontend => None,
-            Route::Shard(stay) => Some(stay),
-            Route::Wait { .. } if gateway.failover.is_leaving() && !hooks.is_movable() => {
-                session.end_multi(entry);
-                return Err(OpError::MOVING.into());
-            }
-            Route::Wait { until } => {
-                // The clients of other shards need the turns.
-                (command.retry_at, command.turn, self.turns) = (Some(until), None, Turns::default());
-                return Ok(Decision::Wait);
-            }
-        };
-        if let Some(since) = stay.as_ref().map(|stay| stay.visit.shard.serving_since) {
-            let functions = commands_of(session, entry, words).any(|(entry, _)| uses_functions(entry));
-            let mut needed = [Cached::Users].into_iter().chain(functions.then_some(Cached::Functions));
-            if needed.any(|cached| command.confirmation.since(cx, gateway, cached, since).is_pending()) {
-                return Ok(Decision::Wait);
-            }
-        }
-        if let Some(busy) =
-            gateway.scripting.running.busy(|locked| session.meets_script(locked, entry, words))
-        {
-            return Err(session.refuse(&words[0], busy).into());
-        }
-        session.check_subscribed_mode(entry)?;
-        let writes = session.writes(entry);
-        let pause = gateway.pause.holds(|| session.pauses_with_writes(gateway, entry, words), now);
-        if pause.is_some() && !lifts_pause(entry) {
-            session.client.set_paused(true);
-            command.retry_at = pause;
-            return Ok(Decision::Wait);
-        }
-        if session.waits_for_eviction(gateway, entry, words)? {
-            let deadline = deadline.unwrap_or(now + gateway.config.slow_timeout);
-            return self.wait_until((deadline, Busy::Eviction), Some(BUDGET_RETRY), entry, command, now);
-        }
-        if session.queues(entry) {
-            return match entry.has(Flag::NoMulti) {
-                true => Err(CommandError::text("ERR Command not allowed inside a transaction").into()),
-                false => Ok(Decision::Queue),
-            };
-        }
-        if gateway.coordinator.shards().is_some() {
-            let Poll::Ready(fetched) = command.search.poll_code(cx, gateway, session, (entry, words)) else {
-                return Ok(Decision::Wait);
-            };
-            fetched.inspect_err(|_| session.end_multi(entry))?;
-        }
-        let footprint = command.footprint.take().unwrap_or_else(|| pipeline.footprint(session, entry, words));
-        let weight = words.iter().map(|word| word.len() + size_of::<Bytes>()).sum::<usize>();
-        let weight = weight + session.queued_bytes(entry) + command.value_bytes;
-        let spread = if pipeline.is_empty() { Spread::Nowhere } else { routing.spread };
-        let spread = if uses_data(entry) { spread.with(stay.as_ref()) } else { spread };
-        // Only a common log keeps a message behind the client's earlier writes.
-        let may_overtake = spread == Spread::Several && footprint == Footprint::Any;
-        // A client with commands in flight waits for those instead of for the budgets.
-        let is_next = !may_overtake && pipeline.admits(&footprint, weight);
-        let mut decision = Ok(Decision::Wait);
-        if is_next && self.poll_turn(cx, entry, command, weight, now).is_pending() {
-            // By default a burst only gets slower. A user who has set `request-timeout` wants an answer by then.
-            let config = &self.gateway.config;
-            if config.slow_timeout <= config.request_timeout {
-                let deadline = deadline.unwrap_or(now + config.request_timeout);
-                decision = self.wait_until((deadline, Busy::Operations), None, entry, command, now);
-                if decision.is_err() {
-                    self.turns = Turns::default();
-                }
-            }
-        } else if is_next && (self.pipeline.is_empty() || self.reserve(entry, weight)) {
-            let mut retry = None;
-            if self.pipeline.is_empty() && !self.reserve(entry, weight) {
-                self.memory_queue.leave();
-                retry = Some(BUDGET_RETRY);
-            } else if let Poll::Ready(reservation) =
-                self.memory_queue.poll_enter(cx, if writes { weight } else { 0 })
-            {
-                self.routing.spread = spread;
-                return Ok(Decision::Run(Admitted {
-                    stay,
-                    turn: command.turn.take(),
-                    footprint,
-                    weight,
-                    reservation,
-                }));
-            }
-            self.release();
-            let deadline = match self.gateway.partial_bytes() > PARTIAL_BYTES_MAX {
-                true => now,
-                false => deadline.unwrap_or(now + self.gateway.config.slow_timeout),
-            };
-            command.waiting_bytes = weight;
-            let operations = &self.gateway.operations;
-            let cause = if operations.used() >= operations.max { Busy::Operations } else { Busy::Memory };
-            decision = self.wait_until((deadline, cause), retry, entry, command, now);
-        }
-        command.footprint = Some(footprint);
-        decision
-    }
-
-    /// Lets a command wait, or refuses it as BUSY once `deadline` has come. `retry` is for waits whose
-    /// end wakes nobody.
-    fn wait_until(
-        &mut self,
-        (deadline, cause): (Instant, Busy),
-        retry: Option<Duration>,
-        entry: &'static Entry,
-        command: &mut Command,
-        now: Instant,
-    ) -> Result<Decision, Failure> {
-        if deadline <= now {
-            self.session.end_multi(entry);
-            return Err(OpError::Busy(cause).into());
-        }
-        command.retry_at = Some(retry.map_or(deadline, |retry| now + retry));
-        command.deadline = Some(deadline);
-        Ok(Decision::Wait)
-    }
-
-    /// Ready once the command has its turn, or needs none. A command that may block says nothing about
-    /// the cluster's delay, and is the only one of its client.
-    fn poll_turn(
-        &mut self,
-        cx: &mut Context<'_>,
-        entry: &Entry,
-        command: &mut Command,
-        weight: usize,
-        now: Instant,
-    ) -> Poll<()> {
-        if command.turn.is_some() || !uses_data(entry) || entry.has(Flag::Blocking) {
-            return Poll::Ready(());
-        }
-        let queued = self.session.queued_commands(entry).len();
-        let writes = self.session.writes(entry);
-        let demand = Demand {
-            writes,
-            bytes: if writes { weight.max(self.session.sequence.take_written_bytes()) } else { weight },
-            // The replies QUEUED are no work.
-            ahead: self.pipeline.len().saturating_sub(queued),
-            behind: command.behind,
-            in_flight: self.gateway.operations.used(),
-        };
-        let polled = self.turns.poll_admit(cx, &self.gateway.admission, demand, now);
-        command.waiting_bytes = if polled.is_pending() { weight } else { 0 };
-        polled.map(|turn| command.turn = turn)
-    }
-
     /// Call it when the gateway has started all the commands that it can for the moment.
     pub(crate) fn pause(&mut self) {
         self.turns.pause();
@@ -464,25 +272,6 @@ impl Dispatcher {
     pub(crate) fn replied(&mut self, bytes: usize) {
         self.pipeline.replied(bytes);
         self.turns.replied(bytes);
-    }
-
-    /// Adds a command to this client's share of the budgets. Returns whether it fits.
-    ///
-    /// A client counts for at most half of the memory, so a command of any size can run beside
-    /// others. Only a client with nothing in flight may use the second half of a budget, so deep
-    /// pipelines and slow readers cannot shut others out.
-    fn reserve(&mut self, entry: &Entry, weight: usize) -> bool {
-        if !uses_data(entry) {
-            return true;
-        }
-        let Gateway { memory, operations, .. } = &*self.gateway;
-        let divisor = if self.pipeline.is_empty() { 1 } else { 2 };
-        let bytes = (self.pipeline.bytes() + weight).next_multiple_of(MEMORY_STEP_BYTES);
-        let bytes = if self.pipeline.is_empty() { bytes.min(memory.max / 2) } else { bytes };
-        // Blocked clients must not keep out the write that they wait for.
-        let count = self.pipeline.len() + usize::from(!entry.has(Flag::Blocking));
-        (self.is_memory_reserved || self.memory.grow_to(memory, bytes, memory.max / divisor))
-            && self.operations.grow_to(operations, count, operations.max / divisor)
     }
 
     /// Gives back the shares that the pipeline no longer needs.
@@ -714,9 +503,4 @@ fn block(
 /// under overload.
 fn uses_data(entry: &Entry) -> bool {
     entry.is_data() || entry.has(Flag::NoMandatoryKeys) || entry.name == "exec"
-}
-
-/// Unlike in Redis, CLIENT UNPAUSE is not held up by the pause that it is meant to end.
-fn lifts_pause(entry: &Entry) -> bool {
-    entry.name == "client|unpause"
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use tercet_commands::{CommandError, Reply};
+use tercet_commands::Reply;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{Connection, End, Input};
@@ -19,7 +19,7 @@ use crate::resp::scanner::write_command;
 use crate::runner::{self, Failure};
 use crate::session::clients::{Peer, Unblock};
 use crate::session::command::table::Entry;
-use crate::session::dispatch::Hooks;
+use crate::session::dispatch::{Hooks, Replay};
 use crate::session::gateway::Gateway;
 use crate::session::pipeline::{Call, Disposition};
 use crate::session::{ReplyMode, Session};
@@ -52,17 +52,15 @@ impl<S> Default for Moving<S> {
 }
 
 impl<S> Hooks for Moving<S> {
-    fn veto(&self, session: &Session, entry: &Entry) -> Option<Result<Reply, CommandError>> {
-        let (verdict, command_outcome) = self.verdict.as_ref()?;
-        verdict.reply(command_outcome.as_ref(), session, entry)
-    }
-
-    fn is_passed(&self) -> bool {
-        matches!(self.verdict, Some((_, Some(CommandOutcome::Passed))))
-    }
-
-    fn doubt(&self) -> Option<CommandError> {
-        self.verdict.is_some().then(Verdict::uncertain)
+    fn replay(&self, session: &Session, entry: &Entry) -> Option<Replay> {
+        let (verdict, outcome) = self.verdict.as_ref()?;
+        Some(match verdict.reply(outcome.as_ref(), session, entry) {
+            Some(reply) => Replay::Answer(reply),
+            None => Replay::Repeat {
+                is_passed: matches!(outcome, Some(CommandOutcome::Passed)),
+                if_not_queued: Verdict::uncertain(),
+            },
+        })
     }
 
     fn id(&self, session: &Session, entry: &Entry) -> Option<CommandId> {
