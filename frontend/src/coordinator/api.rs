@@ -61,6 +61,19 @@ pub struct KeyPage {
     pub at: UnixMillis,
 }
 
+/// How good a count of keys has to be, from the cheapest to the dearest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Accuracy {
+    /// The last count, however old, or else an estimate.
+    Any,
+    /// A count from the last few seconds, which is ready at once. With few keys, like [`Self::ExactKeys`].
+    Recent,
+    /// The bytes may lack the changes since the last checkpoint.
+    ExactKeys,
+    /// It waits for a checkpoint.
+    ExactKeysAndBytes,
+}
+
 /// Key counts for each client database that has keys. Approximate while clients write.
 pub type KeyCounts = BTreeMap<Database, KeyCount>;
 
@@ -356,18 +369,8 @@ impl Coordinator {
         self.engine.keys(from, limit, filter).await
     }
 
-    pub async fn count(&self) -> Result<KeyCounts, OpError> {
-        self.engine.count().await
-    }
-
-    /// A count from the last few seconds, or else an exact count. That may wait for a checkpoint, so a new
-    /// frontend asks for an estimate first.
-    pub async fn quick_count(&self) -> Result<KeyCounts, OpError> {
-        self.engine.last_count().await?;
-        match self.engine.recent_count() {
-            Some(counts) => Ok(counts),
-            None => self.engine.count_keys().await,
-        }
+    pub async fn count(&self, accuracy: Accuracy) -> Result<KeyCounts, OpError> {
+        self.engine.count(accuracy).await
     }
 
     pub async fn worker_page(

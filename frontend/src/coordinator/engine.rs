@@ -13,7 +13,9 @@ use tercet_common::{Database, Databases, Key, KeyFilter, Row};
 use tercet_core::op::ReadLevel;
 use tercet_core::transactions::Unapplied;
 
-use super::api::{DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError};
+use super::api::{
+    Accuracy, DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
+};
 use super::databases::numbering::CurrentNumbering;
 use super::inspect::Inspect;
 use super::status::ClusterStatus;
@@ -89,14 +91,7 @@ pub trait Listings: Send + Sync {
         limit: usize,
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>>;
-    fn count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>>;
-    /// Like [`Self::count`], but the bytes may lack the changes since the last checkpoint.
-    fn count_keys(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>>;
-
-    /// The last count, however old, or else an estimate.
-    fn last_count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>>;
-    /// A count from the last few seconds, unless an exact one is needed.
-    fn recent_count(&self) -> Option<KeyCounts>;
+    fn count(&self, accuracy: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>>;
 }
 
 /// The argument of [`Flushes::settle`].
@@ -120,7 +115,7 @@ pub trait Flushes: Send + Sync {
     /// Deletes all keys of database 0 by flush ballots. After an error some partitions may still hold
     /// theirs, so [`super::Coordinator::flush`] retires the database first.
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>>;
-    /// Takes these stored databases out of [`Listings::recent_count`], because they were flushed.
+    /// Takes these stored databases out of the last count, because they were flushed.
     fn emptied(&self, databases: Databases);
     /// Like a scan without data, but it shows every key that [may have a value](super::databases::copies)
     /// on the workers, even an outdated or expired one. `level` says which of them must answer.

@@ -23,8 +23,8 @@ use tercet_core::transactions::Unapplied;
 
 use self::locks::Waiting;
 use super::api::{
-    Change, DrainError, Found, KeyCounts, KeyPage, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage, Update,
-    WorkerReadError, WriteOp, Written, data_within,
+    Accuracy, Change, DrainError, Found, KeyCounts, KeyPage, Op, OpError, ReadOp, RowId, ScanFilter,
+    ScanPage, Update, WorkerReadError, WriteOp, Written, data_within,
 };
 use super::databases::numbering::CurrentNumbering;
 use super::engine::{Admin, Flushes, Listings, Operations, Properties, Settling, Values};
@@ -274,7 +274,7 @@ impl Listings for MemoryEngine {
         Box::pin(async move { Ok(page) })
     }
 
-    fn count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
+    fn count(&self, _: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
         let now = self.now();
         let state = self.state.lock();
         let is_counted = |row: &&Row| row.content.is_live(now) && Databases::CLIENTS.has(row.key.database());
@@ -286,18 +286,6 @@ impl Listings for MemoryEngine {
             count.expiring += u64::from(row.content.expires_at().is_some());
         }
         Box::pin(async move { Ok(counts) })
-    }
-
-    fn count_keys(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
-        self.count()
-    }
-
-    fn last_count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
-        self.count()
-    }
-
-    fn recent_count(&self) -> Option<KeyCounts> {
-        None
     }
 }
 

@@ -24,8 +24,8 @@ pub mod sweeper;
 pub mod transaction;
 
 pub use api::{
-    Busy, Change, Coordinator, DrainError, Found, KeyCount, KeyCounts, KeyPage, Loading, Op, OpError,
-    ReadLevel, ReadOp, RowId, ScanFilter, ScanPage, Update, WorkerReadError, WriteOp, Written,
+    Accuracy, Busy, Change, Coordinator, DrainError, Found, KeyCount, KeyCounts, KeyPage, Loading, Op,
+    OpError, ReadLevel, ReadOp, RowId, ScanFilter, ScanPage, Update, WorkerReadError, WriteOp, Written,
     check_loadable, loaded,
 };
 pub use responder::Answer;

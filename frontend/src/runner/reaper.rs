@@ -11,7 +11,7 @@ use tercet_common::{Content, DataType, Database, Key, KeyFilter, PartitionId, Un
 use tokio::time::sleep;
 
 use super::Failure;
-use crate::coordinator::{Coordinator, OpError, RowId};
+use crate::coordinator::{Accuracy, Coordinator, OpError, RowId};
 
 const REAP_INTERVAL: Duration = Duration::from_millis(100);
 const REAPED_AT_ONCE: usize = 128;
@@ -73,7 +73,7 @@ async fn search(coordinator: &Coordinator) {
     if retry(|| coordinator.get(marker())).await.is_none() {
         return;
     }
-    for database in retry(|| coordinator.count()).await.into_keys() {
+    for database in retry(|| coordinator.count(Accuracy::ExactKeysAndBytes)).await.into_keys() {
         let mut from = Some(RowId::start_of(PartitionId::MIN));
         while let Some(at) = from {
             from = retry(|| search_page(coordinator, database, at)).await;

@@ -7,8 +7,8 @@ use tercet_common::shards::SHARDS_MAX;
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::gateway::Gateway;
-use crate::coordinator::Coordinator;
 use crate::coordinator::status::shared_address;
+use crate::coordinator::{Accuracy, Coordinator};
 
 /// Twice the time between two uploads.
 const ARCHIVE_LAG_MAX_MS: u64 = 4_000;
@@ -84,7 +84,7 @@ pub(crate) async fn check_databases(coordinator: &Coordinator) -> Result<(), Str
     if !coordinator.engine().numbering.layout().retired.is_empty() {
         return Err("a flushed database is still being emptied; try again".to_owned());
     }
-    let counts = coordinator.engine().count_keys().await.map_err(|error| error.to_string())?;
+    let counts = coordinator.count(Accuracy::ExactKeys).await.map_err(|error| error.to_string())?;
     match counts.into_keys().find(|database| *database != Database::ZERO) {
         Some(other) => Err(format!(
             "database {other} has keys, and a cluster of several shards has only database 0; move or flush them first"

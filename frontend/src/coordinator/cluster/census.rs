@@ -3,16 +3,17 @@
 //! While clients write, the workers are asked for estimates. An exact size needs a checkpoint,
 //! so it is taken only once the writes have stopped.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tercet_common::message::{COUNT_EXCEPTIONS_MAX, KNOWS_COUNT_EXCEPTIONS};
-use tercet_common::{Database, Databases};
+use tercet_common::{Database, Databases, Row};
 use tercet_proto::v1::DatabaseCount;
 
 use super::{Cluster, scan};
-use crate::coordinator::api::{KeyCount, KeyCounts, OpError};
+use crate::coordinator::api::{Accuracy, KeyCount, KeyCounts, OpError};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause between two counts, unless the number of keys is changing quickly.
@@ -71,7 +72,7 @@ impl Census {
 
     /// The last count, without the databases that `is_shown` rejects. `None` if the caller should
     /// count for itself.
-    pub(super) fn recent(&self, is_shown: impl Fn(Database) -> bool) -> Option<KeyCounts> {
+    fn recent(&self, is_shown: impl Fn(Database) -> bool) -> Option<KeyCounts> {
         let last = self.last.lock();
         let last = last.as_ref()?;
         let mut counts = last.counts.clone();
@@ -97,30 +98,55 @@ impl Census {
 }
 
 impl Cluster {
-    pub(super) async fn count(&self, is_exact: bool) -> Result<KeyCounts, OpError> {
-        let writes = self.census.writes();
-        if is_exact {
-            self.transactor.applied().await?;
+    pub(super) async fn count(&self, accuracy: Accuracy) -> Result<KeyCounts, OpError> {
+        match accuracy {
+            Accuracy::Any => return self.last_count().await,
+            Accuracy::Recent => {
+                if let Some(counts) = self.recent_count().await? {
+                    return Ok(counts);
+                }
+            }
+            Accuracy::ExactKeys | Accuracy::ExactKeysAndBytes => {}
         }
-        let counts = scan::count(self, is_exact, &[]).await?;
-        let basis = if is_exact { Basis::Exact } else { Basis::Estimate };
-        self.census.record(Counted { counts: counts.clone(), writes, basis });
-        Ok(counts)
-    }
-
-    /// See [`crate::coordinator::engine::Listings::count_keys`].
-    pub(super) async fn count_keys(&self) -> Result<KeyCounts, OpError> {
         let writes = self.census.writes();
-        let logged = self.transactor.unapplied(Databases::CLIENTS).await?.recounted;
-        let exceptions_max = if self.features() >= KNOWS_COUNT_EXCEPTIONS { COUNT_EXCEPTIONS_MAX } else { 0 };
-        if logged.len() > exceptions_max {
-            return self.count(true).await;
-        }
+        let logged = self.logged_keys(accuracy).await?;
         let counts = scan::count(self, true, &logged).await?;
         // The stored size of a logged value is not known yet.
         let basis = if logged.is_empty() { Basis::Exact } else { Basis::Estimate };
         self.census.record(Counted { counts: counts.clone(), writes, basis });
         Ok(counts)
+    }
+
+    /// The logged versions that count instead of the workers'. If that will not do, it waits until the
+    /// workers have them.
+    async fn logged_keys(&self, accuracy: Accuracy) -> Result<Vec<Arc<Row>>, OpError> {
+        if accuracy != Accuracy::ExactKeysAndBytes {
+            let logged = self.transactor.unapplied(Databases::CLIENTS).await?.recounted;
+            let exceptions_max =
+                if self.features() >= KNOWS_COUNT_EXCEPTIONS { COUNT_EXCEPTIONS_MAX } else { 0 };
+            if logged.len() <= exceptions_max {
+                return Ok(logged);
+            }
+        }
+        self.transactor.applied().await?;
+        Ok(Vec::new())
+    }
+
+    async fn estimate(&self) -> Result<KeyCounts, OpError> {
+        let writes = self.census.writes();
+        let counts = scan::count(self, false, &[]).await?;
+        self.census.record(Counted { counts: counts.clone(), writes, basis: Basis::Estimate });
+        Ok(counts)
+    }
+
+    /// `None` if an exact count is needed. That may wait for a checkpoint, so a new frontend tries an estimate first.
+    async fn recent_count(&self) -> Result<Option<KeyCounts>, OpError> {
+        let retired = self.numbering.layout().retired;
+        let recent = || self.census.recent(|stored| !retired.contains(&stored));
+        match recent() {
+            None => self.last_count().await.map(|_| recent()),
+            counts => Ok(counts),
+        }
     }
 
     /// The last count, for the next frontend.
@@ -142,11 +168,11 @@ impl Cluster {
     }
 
     /// The last count, however old, or else an estimate.
-    pub(super) async fn last_count(&self) -> Result<KeyCounts, OpError> {
+    async fn last_count(&self) -> Result<KeyCounts, OpError> {
         let _first = self.census.first.lock().await;
         match self.census.last() {
             Some(counts) => Ok(counts),
-            None => self.count(false).await,
+            None => self.estimate().await,
         }
     }
 
@@ -164,8 +190,12 @@ impl Cluster {
                 continue;
             }
             let began = Instant::now();
+            let counted = match written {
+                0 => self.count(Accuracy::ExactKeysAndBytes).await,
+                _ => self.estimate().await,
+            };
             // After a failure the last count stays.
-            let now = self.count(written == 0).await.map_or(keys, |counts| total(&counts));
+            let now = counted.map_or(keys, |counts| total(&counts));
             is_changing = written < FEW_KEYS || now.abs_diff(keys) > FEW_KEYS.max(keys / 50);
             (keys, counted_at) = (now, Some(began));
             if written > 0 {

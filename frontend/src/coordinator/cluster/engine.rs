@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use super::scan;
 use super::{Cluster, TICK};
 use crate::coordinator::api::{
-    Busy, DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
+    Accuracy, Busy, DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
 };
 use crate::coordinator::databases::numbering::CurrentNumbering;
 use crate::coordinator::engine::{Admin, Flushes, Listings, Operations, Properties, Settling, Values};
@@ -105,24 +105,9 @@ impl Listings for ClusterEngine {
         })
     }
 
-    fn count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
+    fn count(&self, accuracy: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move { cluster.count(true).await })
-    }
-
-    fn count_keys(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
-        let cluster = self.0.clone();
-        Box::pin(async move { cluster.count_keys().await })
-    }
-
-    fn last_count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
-        let cluster = self.0.clone();
-        Box::pin(async move { cluster.last_count().await })
-    }
-
-    fn recent_count(&self) -> Option<KeyCounts> {
-        let retired = self.0.numbering.layout().retired;
-        self.0.census.recent(|stored| !retired.contains(&stored))
+        Box::pin(async move { cluster.count(accuracy).await })
     }
 }
 

@@ -11,7 +11,7 @@ use tercet_core::rare::Branch;
 
 use super::copies::with_values;
 use super::renaming::Renaming;
-use crate::coordinator::api::{Coordinator, OpError, RowId};
+use crate::coordinator::api::{Accuracy, Coordinator, OpError, RowId};
 use crate::coordinator::transaction::Transaction;
 
 /// A database is small if a listing of this many pages finds all its keys, and no more than these.
@@ -75,7 +75,7 @@ impl Renaming {
             return Ok(Plan::Delete(keys));
         }
         // A database out of reach has keys if the setting `databases` was once higher.
-        let occupied = engine.listings.last_count().await?;
+        let occupied = engine.listings.count(Accuracy::Any).await?;
         let all = || (0..Database::CLIENTS_MAX).rev().filter_map(Database::new);
         let is_free = |stored: &Database| self.is_spare(*stored) && !occupied.contains_key(stored);
         let is_flushed = |stored: &Database| {
@@ -106,7 +106,7 @@ impl Renaming {
             })
             .collect();
         if !pairs.is_empty() {
-            let occupied = self.coordinator.engine.stored.listings.last_count().await?;
+            let occupied = self.coordinator.engine.stored.listings.count(Accuracy::Any).await?;
             pairs.retain(|(_, own)| !occupied.contains_key(own));
         }
         Ok(pairs)

@@ -9,8 +9,8 @@ use futures_util::future::BoxFuture;
 use tercet_common::{Database, Key, KeyFilter, Row};
 
 use crate::coordinator::api::{
-    Found, KeyCounts, KeyPage, Loading, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage, WorkerReadError,
-    WriteOp,
+    Accuracy, Found, KeyCounts, KeyPage, Loading, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage,
+    WorkerReadError, WriteOp,
 };
 use crate::coordinator::databases::locks::{DatabaseLocks, Exclusive, Shares};
 use crate::coordinator::databases::numbering::{CurrentNumbering, Layout, Numbering};
@@ -168,23 +168,9 @@ impl Renumbered {
         ))
     }
 
-    pub(crate) fn count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
+    pub(crate) fn count(&self, accuracy: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
         let layout = self.numbering.layout();
-        Box::pin(self.stored.listings.count().map_ok(move |counts| shown_counts(&layout, counts)))
-    }
-
-    pub(crate) fn count_keys(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
-        let layout = self.numbering.layout();
-        Box::pin(self.stored.listings.count_keys().map_ok(move |counts| shown_counts(&layout, counts)))
-    }
-
-    pub(crate) fn last_count(&self) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
-        let layout = self.numbering.layout();
-        Box::pin(self.stored.listings.last_count().map_ok(move |counts| shown_counts(&layout, counts)))
-    }
-
-    pub(crate) fn recent_count(&self) -> Option<KeyCounts> {
-        Some(shown_counts(&self.numbering.layout(), self.stored.listings.recent_count()?))
+        Box::pin(self.stored.listings.count(accuracy).map_ok(move |counts| shown_counts(&layout, counts)))
     }
 
     pub(crate) fn reclaim_pages(&self, key: Key) {

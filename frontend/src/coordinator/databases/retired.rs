@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::copies::with_values;
 use super::renaming::Renaming;
-use crate::coordinator::api::{Change, Coordinator, Op, OpError, RowId, Update, WriteOp, Written};
+use crate::coordinator::api::{Accuracy, Change, Coordinator, Op, OpError, RowId, Update, WriteOp, Written};
 use crate::coordinator::engine::Settling;
 use crate::coordinator::transaction::CommitError;
 
@@ -163,7 +163,7 @@ impl Coordinator {
         Branch::SpareFreed.reached();
         emptied.retain(|stored| !retired.contains(stored));
         // The last count must not show their keys any more.
-        self.count().await?;
+        self.count(Accuracy::ExactKeysAndBytes).await?;
         let mut renaming = Renaming::new(self.excluding(Vec::new()).await?);
         renaming.layout.retired.retain(|stored| !retired.contains(stored));
         renaming.commit(Vec::new()).await

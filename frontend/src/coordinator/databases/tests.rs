@@ -44,7 +44,7 @@ async fn successor(engine: &Arc<MemoryEngine>) -> Coordinator {
 
 async fn sizes(coordinator: &Coordinator) -> Vec<(u16, u64)> {
     coordinator
-        .count()
+        .count(crate::coordinator::Accuracy::ExactKeys)
         .await
         .unwrap()
         .into_iter()

@@ -28,7 +28,7 @@ use self::division::{MARGIN_SHARE, Part};
 use self::elsewhere::{BUSY_INTERVAL, Elsewhere, Others, own_share};
 use self::pace::Pace;
 use super::announced::ValueDetail;
-use super::api::{Change, Coordinator, KeyCounts, OpError};
+use super::api::{Accuracy, Change, Coordinator, KeyCounts, OpError};
 use crate::activity::ACTIVITY;
 use crate::hub::Announcement;
 use crate::hub::size_limit::{Outcome, Settings, SizeLimit, Verdict, size_of_key};
@@ -103,7 +103,7 @@ async fn round(
     let (hub, began) = (coordinator.hub().clone(), Instant::now());
     let limit = coordinator.hub().size_limit();
     let end_count = limit.begin_count(settings);
-    let counts = coordinator.count().await?;
+    let counts = coordinator.count(Accuracy::ExactKeysAndBytes).await?;
     let (keys, bytes) = totals(&counts);
     let size = bytes.cast_signed();
     end_count(size);

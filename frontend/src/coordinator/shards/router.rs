@@ -25,8 +25,8 @@ use crate::coordinator::inspect::Inspect;
 use crate::coordinator::status::ClusterStatus;
 use crate::coordinator::transaction::{Intent, Locked, Locks};
 use crate::coordinator::{
-    CommitError, DrainError, KeyCounts, KeyPage, Need, Op, OpError, ReadLevel, RowId, ScanFilter, ScanPage,
-    WorkerReadError,
+    Accuracy, CommitError, DrainError, KeyCounts, KeyPage, Need, Op, OpError, ReadLevel, RowId, ScanFilter,
+    ScanPage, WorkerReadError,
 };
 use crate::hub::Hub;
 
@@ -72,14 +72,6 @@ impl Router {
                 visits.get(1).map(|visit| RowId::start_of(visit.coordinator().partitions().first));
             *next(&mut page) = next(&mut page).or(following);
             Ok(page)
-        })
-    }
-
-    fn total(&self, count: fn(&Renumbered) -> Answer<KeyCounts>) -> Answer<KeyCounts> {
-        let shards = self.shards.clone();
-        Box::pin(async move {
-            let visits = shards.visit_own().await?;
-            try_join_all(visits.iter().map(|visit| count(visit.coordinator().engine()))).await.map(sum)
         })
     }
 }
@@ -155,20 +147,17 @@ impl Listings for Router {
         self.page(from, move |engine| engine.keys(from, limit, filter), |page| &mut page.next)
     }
 
-    fn count(&self) -> Answer<KeyCounts> {
-        self.total(Renumbered::count)
-    }
-
-    fn count_keys(&self) -> Answer<KeyCounts> {
-        self.total(Renumbered::count_keys)
-    }
-
-    fn last_count(&self) -> Answer<KeyCounts> {
-        self.total(Renumbered::last_count)
-    }
-
-    fn recent_count(&self) -> Option<KeyCounts> {
-        self.own().iter().map(|engine| engine.recent_count()).collect::<Option<_>>().map(sum)
+    fn count(&self, accuracy: Accuracy) -> Answer<KeyCounts> {
+        if accuracy == Accuracy::Recent {
+            // It must not wait for a shard that is on its way.
+            let counts = try_join_all(self.own().iter().map(|engine| engine.count(accuracy)));
+            return Box::pin(async { counts.await.map(sum) });
+        }
+        let shards = self.shards.clone();
+        Box::pin(async move {
+            let visits = shards.visit_own().await?;
+            try_join_all(visits.iter().map(|visit| visit.coordinator().count(accuracy))).await.map(sum)
+        })
     }
 }
 

@@ -283,6 +283,6 @@ async fn flushes_and_swaps_commit_with_their_transaction_or_not_at_all() {
         abandoned.flush(all, 0).await.unwrap();
         drop(abandoned);
         client.play(&format!("DBSIZE => {}\n{script} => 1\nKEYS * => [n]", keys + 1)).await;
-        assert_eq!(coordinator.count().await.unwrap().len(), 1);
+        assert_eq!(coordinator.count(crate::coordinator::Accuracy::ExactKeys).await.unwrap().len(), 1);
     }
 }

@@ -22,7 +22,7 @@ use tercet_frontend::coordinator::locking::{self, ask};
 use tercet_frontend::coordinator::status::{ClusterStatus, PartitionStatus};
 use tercet_frontend::coordinator::transaction::{Intent, Locked};
 use tercet_frontend::coordinator::{
-    Busy, DrainError, KeyCounts, KeyPage, Need, Op, OpError, ScanFilter, ScanPage, WorkerReadError,
+    Accuracy, Busy, DrainError, KeyCounts, KeyPage, Need, Op, OpError, ScanFilter, ScanPage, WorkerReadError,
 };
 use tercet_frontend::hub::Hub;
 use tokio::sync::oneshot;
@@ -88,20 +88,8 @@ impl Listings for SimEngine {
     }
 
     /// Flushes count keys only to find spares that an earlier setting has filled. There are none.
-    fn count(&self) -> Asked<KeyCounts> {
+    fn count(&self, _: Accuracy) -> Asked<KeyCounts> {
         ready(Ok(KeyCounts::new())).boxed()
-    }
-
-    fn count_keys(&self) -> Asked<KeyCounts> {
-        self.count()
-    }
-
-    fn last_count(&self) -> Asked<KeyCounts> {
-        self.count()
-    }
-
-    fn recent_count(&self) -> Option<KeyCounts> {
-        None
     }
 }
 

@@ -5,7 +5,7 @@ use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
 use tercet_common::{Database, KeyFilter, KeyHash, PartitionId};
 
 use super::scan::literal_prefix;
-use crate::coordinator::{Coordinator, OpError, RowId};
+use crate::coordinator::{Accuracy, Coordinator, OpError, RowId};
 use crate::runner::Pending;
 use crate::session::command::{Handler, Spec};
 
@@ -135,7 +135,8 @@ fn dbsize(coordinator: &Coordinator, args: Args) -> Result<Pending, CommandError
     args.finish()?;
     let (coordinator, database) = (coordinator.clone(), args.database());
     Ok(Pending::later(async move {
-        let count = coordinator.engine().count_keys().await?.get(&database).map_or(0, |count| count.live);
+        let count =
+            coordinator.count(Accuracy::ExactKeys).await?.get(&database).map_or(0, |count| count.live);
         Ok(Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX)))
     }))
 }

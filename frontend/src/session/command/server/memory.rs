@@ -5,6 +5,7 @@ use tercet_common::Row;
 
 use super::info::process;
 use super::{HELP, ROW};
+use crate::coordinator::Accuracy;
 use crate::runner::Pending;
 use crate::session::command::help::help;
 use crate::session::command::{Handler, SessionContext, Spec};
@@ -100,7 +101,8 @@ fn allocator_stats(_: &mut SessionContext<'_>, _: Args) -> Result<Pending, Comma
 fn stats(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     let gateway = context.gateway.clone();
     Ok(Pending::later(async move {
-        let keys: u64 = gateway.coordinator.count().await?.values().map(|count| count.live).sum();
+        let keys: u64 =
+            gateway.coordinator.count(Accuracy::ExactKeys).await?.values().map(|count| count.live).sum();
         let (resident, peak) = (process::resident_bytes(), process::peak_bytes());
         let integer = |value: u64| Reply::Integer(value.cast_signed());
         let fields = [

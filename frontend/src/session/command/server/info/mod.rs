@@ -5,11 +5,12 @@ mod sections;
 
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use sections::{Facts, SECTIONS, Section};
 use tercet_commands::{Args, CommandError, Flag, Reply};
 
 use super::ROW;
-use crate::coordinator::KeyCounts;
+use crate::coordinator::Accuracy;
 use crate::runner::Pending;
 use crate::session::clients::Port;
 use crate::session::command::{Handler, SessionContext, Spec};
@@ -36,18 +37,21 @@ fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
     wanted.retain(|section| {
         port != Port::Sentinel || matches!(section.name, "server" | "clients" | "stats" | "cpu")
     });
-    let keys = gateway.coordinator.engine().recent_count();
-    if keys.is_some() || !wanted.iter().any(|section| matches!(section.name, "keyspace" | "memory")) {
+    let shows_keys = wanted.iter().any(|section| matches!(section.name, "keyspace" | "memory"));
+    let reply = move |keys| {
         let status = gateway.recent_status(Instant::now());
-        let text = render(&wanted, &Facts { gateway: &gateway, mode, status, keys });
-        return Ok(Pending::Ready(Reply::Verbatim(text.into())));
+        Reply::Verbatim(render(&wanted, &Facts { gateway: &gateway, mode, status, keys }).into())
+    };
+    if !shows_keys {
+        return Ok(Pending::Ready(reply(None)));
+    }
+    let mut count = context.gateway.coordinator.engine().count(Accuracy::Recent);
+    if let Some(count) = count.as_mut().now_or_never() {
+        return Ok(Pending::Ready(reply(count.ok())));
     }
     Ok(Pending::later(async move {
-        let count = tokio::time::timeout(COUNT_TIMEOUT, gateway.coordinator.quick_count()).await;
-        let keys: Option<KeyCounts> = count.ok().and_then(Result::ok);
-        let status = gateway.recent_status(Instant::now());
-        let text = render(&wanted, &Facts { gateway: &gateway, mode, status, keys });
-        Ok(Reply::Verbatim(text.into()))
+        let count = tokio::time::timeout(COUNT_TIMEOUT, count).await;
+        Ok(reply(count.ok().and_then(Result::ok)))
     }))
 }
 
