@@ -12,7 +12,8 @@ use tercet_common::message::{COUNT_EXCEPTIONS_MAX, KNOWS_COUNT_EXCEPTIONS};
 use tercet_common::{Database, Databases, Row};
 use tercet_proto::v1::DatabaseCount;
 
-use super::{Cluster, scan};
+use super::Cluster;
+use super::scan::count;
 use crate::coordinator::api::{Accuracy, KeyCount, KeyCounts, OpError};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -110,7 +111,7 @@ impl Cluster {
         }
         let writes = self.census.writes();
         let logged = self.logged_keys(accuracy).await?;
-        let counts = scan::count(self, true, &logged).await?;
+        let counts = count::at_workers(self, true, &logged).await?;
         // The stored size of a logged value is not known yet.
         let basis = if logged.is_empty() { Basis::Exact } else { Basis::Estimate };
         self.census.record(Counted { counts: counts.clone(), writes, basis });
@@ -134,7 +135,7 @@ impl Cluster {
 
     async fn estimate(&self) -> Result<KeyCounts, OpError> {
         let writes = self.census.writes();
-        let counts = scan::count(self, false, &[]).await?;
+        let counts = count::at_workers(self, false, &[]).await?;
         self.census.record(Counted { counts: counts.clone(), writes, basis: Basis::Estimate });
         Ok(counts)
     }
@@ -162,7 +163,7 @@ impl Cluster {
 
     /// Lets INFO answer at once after a failover, when all clients connect and ask.
     pub(crate) fn inherit_count(&self, counts: &[DatabaseCount]) {
-        if let Some(counts) = counts.iter().map(scan::count_from_wire).collect() {
+        if let Some(counts) = counts.iter().map(count::from_wire).collect() {
             self.census.record(Counted { counts, writes: 0, basis: Basis::Inherited });
         }
     }

@@ -1,4 +1,4 @@
-//! Scans that want rows, not only keys: what has expired, what one worker holds; and counts.
+//! Scans that want rows, not only keys: what has expired, what one worker holds.
 //!
 //! Every worker that can be reached gives its page of the same range, and the pages are merged. A
 //! key that a quorum acknowledged is on two of its three replicas; as long as at most one replica
@@ -6,23 +6,20 @@
 //! wins, tombstones included, so a stale copy does not show a deleted key. Weak all the same: pages
 //! are read one after the other, and while clients write.
 
+pub(super) mod count;
 pub(super) mod listing;
 mod pages;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::future::join_all;
-use tercet_common::{Database, PARTITIONS, PartitionId, Row, UnixMillis};
-use tercet_core::WorkerIx;
+use tercet_common::{Database, Row, UnixMillis};
 use tercet_core::op::ReadLevel;
 use tercet_proto::v1;
 
-use crate::coordinator::api::{KeyCount, KeyCounts, OpError, RowId, ScanFilter, ScanPage, WorkerReadError};
+use crate::coordinator::api::{OpError, RowId, ScanFilter, ScanPage, WorkerReadError};
 use crate::coordinator::cluster::Cluster;
-use crate::coordinator::cluster::roster::RingState;
-use crate::coordinator::cluster::scan::pages::{PAGE_TIMEOUT, Plan, View};
+use crate::coordinator::cluster::scan::pages::{Plan, View};
 use crate::coordinator::databases::copies::may_have_value;
 use crate::links::link::Link;
 
@@ -127,103 +124,6 @@ async fn page(link: Arc<Link>, request: v1::ScanRequest) -> Result<ScanPage, Str
     Ok(ScanPage { rows, next: reply.next.map(pages::position).transpose()? })
 }
 
-/// Counts each partition on one reachable replica, preferring one that has all writes. Without
-/// concurrent writes or failures the count is exact. A slow worker is soon skipped for the next
-/// replica; the full timeout applies only when a partition has no other.
-///
-/// The workers leave out the keys of `logged`, which count as those versions say.
-pub(super) async fn count(
-    cluster: &Cluster,
-    is_exact: bool,
-    logged: &[Arc<Row>],
-) -> Result<KeyCounts, OpError> {
-    let formed = cluster.formed().ok_or(OpError::STARTING)?;
-    let view = View::of(formed);
-    let (being_written, behind) = (formed.being_written(), formed.behind());
-    let now_ms = UnixMillis::now().0;
-    let mut total = KeyCounts::new();
-    let mut except: BTreeMap<PartitionId, Vec<v1::ScanPosition>> = BTreeMap::new();
-    for Row { key, content, .. } in logged.iter().map(Arc::as_ref) {
-        except.entry(key.partition()).or_default().push(RowId::of(key).into());
-        if content.is_live(UnixMillis(now_ms)) {
-            let total = total.entry(key.database()).or_default();
-            total.live += 1;
-            total.expiring += u64::from(content.expires_at().is_some());
-            total.bytes += Row::weight_of(key, content.data_len()) as u64;
-        }
-    }
-    let mut left: Vec<PartitionId> = cluster.partitions.iter().collect();
-    for timeout in [cluster.config.replica_timeout * 2, PAGE_TIMEOUT] {
-        let mut up = view.up();
-        while let Some(shares) = share_out(&view.ring, &left, &up, &being_written, &behind) {
-            let counts = shares.into_iter().map(async |(ix, share)| {
-                let partitions = share.iter().map(|id| id.get().into()).collect();
-                let except = share.iter().filter_map(|id| except.get(id)).flatten().cloned().collect();
-                let request = v1::CountRequest { partitions, now_ms, estimate: !is_exact, except };
-                (ix, count_at(&view.links[ix], request, timeout).await, share)
-            });
-            left.clear();
-            for (ix, count, share) in join_all(counts).await {
-                if let Some(counts) = count {
-                    for (database, count) in counts {
-                        *total.entry(database).or_default() += count;
-                    }
-                } else {
-                    up[ix] = false;
-                    left.extend(share);
-                }
-            }
-            if left.is_empty() {
-                return Ok(total);
-            }
-        }
-    }
-    Err(OpError::ReadUnavailable)
-}
-
-/// Assigns each partition to a worker, avoiding those in `behind`. If all are, it avoids those in
-/// `being_written`: a queued repair is often obsolete, an unanswered write is not. `None` if a
-/// partition has no replica that is up.
-fn share_out(
-    ring: &RingState,
-    partitions: &[PartitionId],
-    up: &[bool],
-    being_written: &HashSet<(PartitionId, WorkerIx)>,
-    behind: &HashSet<(PartitionId, WorkerIx)>,
-) -> Option<BTreeMap<usize, Vec<PartitionId>>> {
-    let mut shares: BTreeMap<usize, Vec<PartitionId>> = BTreeMap::new();
-    // Most partitions need no look-up in the sets.
-    let mut is_listed = [false; PARTITIONS as usize];
-    behind.iter().chain(being_written).for_each(|(id, _)| is_listed[id.index()] = true);
-    for id in partitions {
-        let replicas = ring.config.assignment(*id).replicas.iter().map(|ix| usize::from(*ix));
-        let counter = replicas.filter(|ix| up[*ix]).min_by_key(|ix| {
-            let replica = (*id, ring.workers[*ix]);
-            is_listed[id.index()].then(|| (behind.contains(&replica), being_written.contains(&replica)))
-        });
-        shares.entry(counter?).or_default().push(*id);
-    }
-    Some(shares)
-}
-
-async fn count_at(link: &Link, request: v1::CountRequest, timeout: Duration) -> Option<KeyCounts> {
-    let mut client = link.client()?;
-    let has_exceptions = !request.except.is_empty();
-    let call = client.count(link.authorize(request));
-    let reply = tokio::time::timeout(timeout, call).await.ok()?.ok()?.into_inner();
-    if has_exceptions && !reply.heeds_exceptions {
-        return None;
-    }
-    let zero = (Database::ZERO, KeyCount { live: reply.live, expiring: reply.expiring, bytes: reply.bytes });
-    let others = reply.others.iter().map(count_from_wire).collect::<Option<Vec<_>>>()?;
-    Some(std::iter::once(zero).filter(|(_, count)| count.live > 0).chain(others).collect())
-}
-
-pub(super) fn count_from_wire(count: &v1::DatabaseCount) -> Option<(Database, KeyCount)> {
-    let database = tercet_proto::convert::database_from_wire(count.database).ok()?;
-    Some((database, KeyCount { live: count.live, expiring: count.expiring, bytes: count.bytes }))
-}
-
 pub(super) async fn worker_page(
     cluster: &Cluster,
     worker: String,
@@ -256,38 +156,9 @@ pub(super) async fn worker_page(
 
 #[cfg(test)]
 mod tests {
-    use tercet_common::{
-        Ballot, Content, Databases, Epoch, Key, Member, REPLICAS, RingConfig, VectorClock, WorkerId,
-    };
+    use tercet_common::{Ballot, Content, Databases, Key, VectorClock};
 
     use super::*;
-
-    #[test]
-    fn who_has_answered_all_writes_counts() {
-        let member = |n| Member::named(WorkerId::new(&format!("w{n}")).unwrap(), 1, "");
-        let config = RingConfig::new("c", Epoch(1), REPLICAS, (0..4).map(member).collect()).unwrap();
-        let ring = RingState { config: Arc::new(config), workers: vec![10, 11, 12, 13] };
-        let id = PartitionId::all().next().unwrap();
-        let replicas = ring.config.assignment(id).replicas.clone();
-        let pairs = |nths: &[usize]| -> HashSet<_> {
-            nths.iter().map(|nth| (id, ring.workers[usize::from(replicas[*nth])])).collect()
-        };
-        let chosen = |up: [bool; 4], being_written: &[usize], behind: &[usize]| {
-            let shares = share_out(&ring, &[id], &up, &pairs(being_written), &pairs(behind));
-            shares.map(|shares| *shares.first_key_value().unwrap().0)
-        };
-        let counter = |up: [bool; 4], behind: &[usize]| chosen(up, &[], behind);
-        let nth = |n: usize| Some(usize::from(replicas[n]));
-        assert_eq!(chosen([true; 4], &[0], &[0, 1, 2]), nth(1), "repairs are queued for all");
-        assert_eq!(chosen([true; 4], &[0], &[0, 1]), nth(2));
-        assert_eq!(counter([true; 4], &[]), nth(0));
-        assert_eq!(counter([true; 4], &[0]), nth(1));
-        assert_eq!(counter([true; 4], &[0, 1, 2]), nth(0), "weak, but counted");
-        let mut up = [true; 4];
-        up[usize::from(replicas[1])] = false;
-        assert_eq!(counter(up, &[0]), nth(2));
-        assert_eq!(counter([false; 4], &[]), None);
-    }
 
     const KEYS: ScanFilter =
         ScanFilter { limit: 10, with_data: true, expired_by: None, databases: Databases::ALL };
