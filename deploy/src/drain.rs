@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
-use tercet_frontend::coordinator::status::ClusterStatus;
+use tercet_coordinator::status::ClusterStatus;
 
 use crate::datadir::DataDir;
 use crate::frontend::{Frontend, FrontendAt};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use tercet_frontend::coordinator::status::FrontendStatus;
+use tercet_coordinator::status::FrontendStatus;
 
 use crate::exit::Unreached;
 use crate::frontend::{Frontend, FrontendAt};

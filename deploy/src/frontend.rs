@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use tercet_frontend::coordinator::status::ClusterStatus;
+use tercet_coordinator::status::ClusterStatus;
 use tercet_tls::Tls;
 
 use crate::args::{PasswordArgs, PlaceArgs};

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use tercet_frontend::coordinator::status::ChangeStatus;
+use tercet_coordinator::status::ChangeStatus;
 
 use crate::output;
 

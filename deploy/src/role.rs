@@ -81,7 +81,7 @@ mod linked {
     use super::*;
 
     pub(super) async fn frontend(
-        config: tercet_frontend::Config,
+        config: tercet_config::Config,
         metrics: Metrics,
         shutdown: CancellationToken,
     ) -> anyhow::Result<()> {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::Args;
-use tercet_frontend::coordinator::status::{ClusterStatus, FrontendStatus, ShardStatus};
+use tercet_coordinator::status::{ClusterStatus, FrontendStatus, ShardStatus};
 
 use crate::exit::Unreached;
 use crate::frontend::{Frontend, FrontendAt};

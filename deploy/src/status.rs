@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::process::ExitCode;
 
 use comfy_table::{CellAlignment, Table, presets};
-use tercet_frontend::coordinator::status::{Breaker, ClusterStatus, Health, Role};
+use tercet_coordinator::status::{Breaker, ClusterStatus, Health, Role};
 
 use crate::datadir::DataDir;
 use crate::frontend::{Frontend, FrontendAt};

@@ -9,7 +9,7 @@ use anyhow::Context;
 use comfy_table::{CellAlignment, Table, presets};
 use serde::Serialize;
 use tercet_common::metrics::{CLIENTS, COMMAND_SECONDS, COMMANDS};
-use tercet_frontend::coordinator::status::ClusterStatus;
+use tercet_coordinator::status::ClusterStatus;
 
 use crate::exit::Unreached;
 use crate::frontend::{Frontend, FrontendAt};

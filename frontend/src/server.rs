@@ -7,15 +7,14 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use metrics_exporter_prometheus::PrometheusHandle;
+use tercet_config::Config;
 use tercet_os::net::TcpListener;
 use tercet_os::thread::RuntimeThread;
+use tercet_session::clients::Port;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::config::Config;
 use crate::lifecycle::{self, Driver, Shared, listeners};
-use crate::membership;
-use crate::session::clients::Port;
 
 /// How often histograms are drained.
 const UPKEEP: Duration = Duration::from_secs(1);
@@ -27,7 +26,7 @@ pub enum StartError {
     #[error("the liveness thread cannot be started: {0}")]
     Liveness(io::Error),
     #[error(transparent)]
-    Membership(#[from] membership::StartError),
+    Membership(#[from] tercet_membership::StartError),
     #[error("the {protocol} listener {address} cannot be opened: {source} (setting `{setting}`)")]
     Listen { protocol: &'static str, setting: &'static str, address: SocketAddr, source: io::Error },
 }
@@ -83,7 +82,7 @@ impl Frontend {
         let rest_in_stalls = rest.duplicate(&liveness).map_err(StartError::Liveness)?;
         let membership = liveness.spawn({
             let config = config.clone();
-            async move { membership::start(&config, lifecycle::draw_incarnation(), routes).await }
+            async move { tercet_membership::start(&config, lifecycle::draw_incarnation(), routes).await }
         });
         let membership = Arc::new(membership.await.map_err(|error| StartError::Liveness(error.into()))??);
         let watch = liveness.spawn({

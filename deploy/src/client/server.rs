@@ -3,7 +3,7 @@
 use anyhow::{Context, bail, ensure};
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
-use tercet_frontend::Config;
+use tercet_config::Config;
 use tercet_tls::{Files, Tls};
 
 use super::Client;

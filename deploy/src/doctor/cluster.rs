@@ -1,9 +1,7 @@
 //! Checks of a running cluster, as its frontend sees it.
 
 use tercet_common::UnixMillis;
-use tercet_frontend::coordinator::status::{
-    Breaker, ClusterStatus, Health, Role, WorkerStatus, shared_address,
-};
+use tercet_coordinator::status::{Breaker, ClusterStatus, Health, Role, WorkerStatus, shared_address};
 
 use super::{archive, postgres};
 use crate::datadir::DataDir;

@@ -4,8 +4,7 @@ use std::net::SocketAddr;
 
 use tercet_common::ring::ADDRESS_BYTES_MAX;
 use tercet_common::{Database, WorkerId};
-use tercet_frontend::Config;
-use tercet_frontend::config::{RingWorker, Secret};
+use tercet_config::{Config, RingWorker, Secret};
 
 use super::process::Process;
 use super::{

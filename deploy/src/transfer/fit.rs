@@ -3,7 +3,7 @@
 use redis::Arg;
 use tercet_common::key::KEY_BYTES_MAX;
 use tercet_common::{Database, UnixMillis, Value};
-use tercet_frontend::Config;
+use tercet_config::Config;
 
 use super::{Record, commands};
 use crate::client::Client;

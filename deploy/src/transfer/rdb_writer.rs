@@ -2,7 +2,7 @@
 
 use std::io;
 
-pub(super) use tercet_frontend::rdb_writer::{ResumePoint, Writer, for_each_chunk};
+pub(super) use tercet_session::rdb_writer::{ResumePoint, Writer, for_each_chunk};
 
 use super::Record;
 use super::snapshot::Sink;

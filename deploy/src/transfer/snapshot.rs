@@ -9,7 +9,7 @@ use tercet_commands::rdb::file::read_dump;
 use tercet_common::key::SLOTS;
 use tercet_common::value::Damaged;
 use tercet_common::{DataType, UnixMillis, Value};
-use tercet_frontend::coordinator::status::describe_key;
+use tercet_coordinator::status::describe_key;
 
 use super::{Record, VALUE_BYTES_MAX};
 use crate::client::{Client, Connection, Refusal, covers_once, retry};

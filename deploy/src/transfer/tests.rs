@@ -11,9 +11,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redis::{Value, cmd};
 use tempfile::tempdir;
+use tercet_coordinator::{Busy, OpError};
 use tercet_formats::Input;
 use tercet_formats::rdb::Reader;
-use tercet_frontend::coordinator::{Busy, OpError};
 
 use self::support::{Node, testdata};
 use super::backup::{Backup, backup, claim};

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use nix::sys::signal::Signal;
 use tercet_common::backoff::BackoffPolicy;
-use tercet_frontend::coordinator::status::{ClusterStatus, Role};
+use tercet_coordinator::status::{ClusterStatus, Role};
 use tokio::process::Command;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

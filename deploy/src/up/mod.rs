@@ -35,7 +35,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use nix::sys::signal::Signal;
-use tercet_frontend::coordinator::status::ChangeStatus;
+use tercet_coordinator::status::ChangeStatus;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
@@ -53,9 +53,8 @@ use self::welcome::Call;
 use crate::datadir::{DataDir, Manifest, Running};
 use crate::frontend::Frontend;
 use crate::progress::Progress;
-use crate::shards;
-use crate::signals;
 use crate::up::args::UpArgs;
+use crate::{shards, signals};
 
 /// The capacity of the queue of part events to print.
 const NEWS: usize = 64;

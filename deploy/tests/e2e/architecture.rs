@@ -8,22 +8,31 @@ use std::path::{Path, PathBuf};
 const IMPURE: [&str; 6] =
     ["tokio::", "tonic::", "rand::", "Instant::now", "SystemTime::now", "UnixMillis::now"];
 
-/// A row of the table. Paths are relative to the crate's `src`.
-struct Rule {
-    module: PathBuf,
-    may_import: Vec<PathBuf>,
+/// A row of the table. `module` and `may_import` are relative to the `src` of `package`.
+struct Rule<'a> {
+    package: &'a str,
+    module: &'a str,
+    may_import: Vec<&'a str>,
     is_pure: bool,
 }
 
-fn rules(page: &str, src: &str) -> Vec<Rule> {
+impl<'a> Rule<'a> {
+    fn parse(row: &'a str) -> Self {
+        let mut paths = row.split('`').skip(1).step_by(2);
+        let (package, module) = paths.next().and_then(|path| path.split_once("/src")).expect(row);
+        let module = module.trim_start_matches('/');
+        Self { package, module, may_import: paths.collect(), is_pure: row.contains("(pure)") }
+    }
+
+    fn allows(&self, import: &Path) -> bool {
+        [self.module, "config", "Config"].iter().chain(&self.may_import).any(|path| import.starts_with(path))
+    }
+}
+
+fn rules(page: &str) -> Vec<Rule<'_>> {
     let (_, section) = page.split_once("## Imports").expect("ARCHITECTURE.md has this section");
-    let rule = |row: &str| {
-        let mut paths = row.split('`').skip(1).step_by(2).map(PathBuf::from);
-        let module = paths.next()?.strip_prefix(src).ok()?.to_owned();
-        Some(Rule { module, may_import: paths.collect(), is_pure: row.contains("(pure)") })
-    };
-    let table = section.lines().skip_while(|line| !line.starts_with('|'));
-    table.take_while(|line| line.starts_with('|')).filter_map(rule).collect()
+    let rows = section.lines().skip_while(|line| !line.starts_with("| `"));
+    rows.take_while(|line| line.starts_with('|')).map(Rule::parse).collect()
 }
 
 /// The source files below `path`, except those of tests.
@@ -74,23 +83,6 @@ fn imports(module: &Path, code: &str) -> Vec<PathBuf> {
     found
 }
 
-/// The allowed imports that do not point to a later row. Every cycle has one.
-fn upward_imports(rules: &[Rule]) -> impl Iterator<Item = String> {
-    rules.iter().enumerate().flat_map(move |(at, rule)| {
-        let is_upward =
-            move |import: &&PathBuf| !rules[at + 1..].iter().any(|later| later.module == **import);
-        let problem =
-            |import: &PathBuf| format!("{} has no row below {}", import.display(), rule.module.display());
-        rule.may_import.iter().filter(is_upward).map(problem)
-    })
-}
-
-#[test]
-fn a_cycle_is_rejected() {
-    let rules = rules("## Imports\n| `src/a` | `b` |\n| `src/b` | `c` |\n| `src/c` | `a` |", "src");
-    assert_eq!(upward_imports(&rules).collect::<Vec<_>>(), ["a has no row below c"]);
-}
-
 /// The pairs of importer and imported that lie on a cycle, or between two.
 fn cyclic<T: Ord + Clone>(mut edges: BTreeSet<(T, T)>) -> BTreeSet<(T, T)> {
     loop {
@@ -132,27 +124,18 @@ fn modules_import_only_what_the_table_allows() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let page = fs::read_to_string(root.join("ARCHITECTURE.md")).unwrap();
     let mut problems = BTreeSet::new();
-    for src in ["frontend/src", "frontend/core/src", "worker/src"] {
-        let (rules, dir) = (rules(&page, src), root.join(src));
-        assert!(!rules.is_empty(), "no rows for {src}");
-        for path in rules.iter().map(|rule| dir.join(&rule.module)) {
-            assert!(path.exists() || path.with_extension("rs").exists(), "{} is gone", path.display());
-        }
-        problems.extend(upward_imports(&rules));
-        let rule_of = |path: &Path| {
-            rules.iter().filter(|rule| path.starts_with(&rule.module)).max_by_key(|rule| rule.module.clone())
-        };
-        for file in sources(&dir) {
+    let rules = rules(&page);
+    assert!(!rules.is_empty(), "the table is gone");
+    for rule in rules {
+        let src = format!("{}/src", rule.package);
+        let dir = root.join(&src);
+        let mut files = sources(&dir);
+        files.retain(|file| file.with_extension("").starts_with(dir.join(rule.module)));
+        assert!(!files.is_empty(), "{src}/{} is gone", rule.module);
+        for file in files {
             let (module, code) = module_and_code(&dir, &file);
-            let Some(rule) = rule_of(&module) else { continue };
-            for import in imports(&module, &code) {
-                let is_allowed = match rule_of(&import) {
-                    Some(other) => other.module == rule.module || rule.may_import.contains(&other.module),
-                    None => import.starts_with("config") || import.starts_with("Config"),
-                };
-                if !is_allowed {
-                    problems.insert(format!("{src}/{} imports {}", module.display(), import.display()));
-                }
+            for import in imports(&module, &code).iter().filter(|import| !rule.allows(import)) {
+                problems.insert(format!("{src}/{} imports {}", module.display(), import.display()));
             }
             let mentions = |word: &str| {
                 code.match_indices(word).any(|(at, _)| !code[..at].ends_with(char::is_alphanumeric))

@@ -3,7 +3,7 @@
 
 use redis::AsyncCommands;
 use serde_json::Value;
-use tercet_frontend::coordinator::status::Role;
+use tercet_coordinator::status::Role;
 
 use crate::support::http::{acknowledgement, value_and_source};
 use crate::support::load::Load;

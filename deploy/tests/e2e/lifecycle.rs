@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use nix::sys::signal::Signal;
 use redis::AsyncCommands;
 use reqwest::Method;
-use tercet_frontend::coordinator::status::ClusterStatus;
+use tercet_coordinator::status::ClusterStatus;
 
 use crate::support::cluster::{directory, tercet};
 use crate::support::http::{self, Rest};

@@ -1,7 +1,7 @@
 //! REST, as curl sees it. The texts of the original API are quoted here to the letter.
 
 use reqwest::Method;
-use tercet_frontend::coordinator::status::ClusterStatus;
+use tercet_coordinator::status::ClusterStatus;
 use tokio::task::JoinSet;
 
 use crate::support::http::{self, Rest, acknowledgement, value_and_source};

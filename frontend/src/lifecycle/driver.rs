@@ -13,6 +13,8 @@ use tercet_common::ring_config::Active;
 use tercet_common::shards::Tenure;
 use tercet_common::shards::plan::Stage;
 use tercet_common::{Database, Epoch, Incarnation, RingConfig, metrics};
+use tercet_membership::MembershipHandle;
+use tercet_membership::reconciler::{self, Action, Peer, Reconciler, Situation, period};
 use tercet_proto::frontends::{Claim, Inheritance, Placement, Release, Report};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, sleep, timeout};
@@ -23,10 +25,8 @@ use super::contacts::{self, ANYBODY};
 use super::election::{PeerStatus, SILENCE, Workers};
 use super::gateways::Instance;
 use super::peers::{Peers, Upstream, polls};
-use super::reconciler::{self, Action, Peer, Reconciler, Situation, period};
 use super::tenure::Held;
 use super::{REPORTS_MAX, RETRY, Route, Shared, TICK, draw_incarnation, or_never, wire};
-use crate::membership::MembershipHandle;
 
 /// A frontend that has not polled for this long is forgotten.
 const CALLER_TIMEOUT: Duration = Duration::from_secs(1);

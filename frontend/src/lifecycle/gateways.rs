@@ -7,28 +7,27 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use metrics_exporter_prometheus::PrometheusHandle;
+use tercet_cluster::{Cluster, ClusterEngine};
 use tercet_common::shards::Shard;
 use tercet_common::{Incarnation, RingConfig};
+use tercet_coordinator::databases::numbering::CurrentNumbering;
+use tercet_coordinator::hub::Hub;
+use tercet_coordinator::shards::{Router, ShardMap, Shards};
+use tercet_coordinator::{Coordinator, eviction};
+use tercet_membership::MembershipHandle;
 use tercet_proto::frontends::Inheritance;
+use tercet_rest::api::Api;
+use tercet_runner::{Failure, reaper};
+use tercet_session::command::server::{announce_switch, changed_parameters, restore_parameter};
+use tercet_session::command::table::TABLE;
+use tercet_session::gateway::Gateway;
+use tercet_session::neighbours;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::clients::WAIT_MAX;
 use super::{RETRY, Shared, draw_incarnation};
-use crate::coordinator::cluster::{Cluster, ClusterEngine};
-use crate::coordinator::databases::numbering::CurrentNumbering;
-use crate::coordinator::shards::{Router, ShardMap, Shards};
-use crate::coordinator::{Coordinator, eviction};
-use crate::hub::Hub;
-use crate::membership::MembershipHandle;
-use crate::resp;
-use crate::rest::api::Api;
-use crate::runner::{Failure, reaper};
-use crate::session::command::server::{announce_switch, changed_parameters, restore_parameter};
-use crate::session::command::table::TABLE;
-use crate::session::gateway::Gateway;
-use crate::session::neighbours;
 
 const SETTLE_POLL: Duration = Duration::from_millis(1);
 /// How long commands wait for the subscribers of the previous frontend.
@@ -49,7 +48,7 @@ pub(super) struct Gateways {
 impl Gateways {
     pub(super) fn new(resp: Arc<Gateway>, prometheus: Option<PrometheusHandle>) -> Arc<Self> {
         let ended = CancellationToken::new();
-        tokio::spawn(ended.clone().run_until_cancelled_owned(resp::server::sample(resp.clone())));
+        tokio::spawn(ended.clone().run_until_cancelled_owned(tercet_resp::server::sample(resp.clone())));
         let rest = Api::start(resp.clone(), prometheus, ended.clone());
         Arc::new(Self { resp, rest, requests: TaskTracker::new(), ended })
     }
@@ -71,7 +70,7 @@ impl Gateways {
 
     /// Starts nothing new, and waits a bounded time for what has been started. Returns whether that has ended.
     pub(super) async fn settle(&self) -> bool {
-        let (clients, limit) = (&self.resp.clients, resp::server::drain_timeout(&self.resp.config));
+        let (clients, limit) = (&self.resp.clients, tercet_resp::server::drain_timeout(&self.resp.config));
         // HTTP goes first, so that Redis clients do not wait for a slow upload.
         self.requests.close();
         let _ = timeout(limit, self.requests.wait()).await;
@@ -239,7 +238,7 @@ impl Instance {
         async move {
             let Gateways { resp, requests, .. } = &*self.gateways;
             // Their tenure has answered all their operations by then.
-            let limit = resp.config.slow_timeout + resp::server::drain_timeout(&resp.config);
+            let limit = resp.config.slow_timeout + tercet_resp::server::drain_timeout(&resp.config);
             shared.linger(limit, || !(resp.clients.is_empty() && requests.is_empty())).await;
             resp.clients.kill_all();
         }

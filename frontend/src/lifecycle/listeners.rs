@@ -11,14 +11,13 @@ use parking_lot::Mutex;
 use tercet_common::metrics;
 use tercet_os::net::TcpListener;
 use tercet_os::thread;
+use tercet_resp::server::{self, Connected};
+use tercet_session::clients::{Peer, Port};
 use tercet_tls::Listener;
 use tokio::task::JoinSet;
 
 use super::relay::{client, http};
 use super::{Route, Shared};
-use crate::resp::server::{self, Connected};
-use crate::rest;
-use crate::session::clients::{Peer, Port};
 
 const CUT_OFF: &[u8] = b"-LOADING this frontend is cut off from the cluster; try another one\r\n";
 
@@ -38,7 +37,7 @@ pub(crate) async fn serve_resp(listener: TcpListener, port: Port, shared: Arc<Sh
         }
         let serve = client::serve(stream, Peer { port, ..peer }, shared.clone());
         clients.spawn(async move {
-            let _counted = Connected::new();
+            let _counted = Connected::count();
             serve.await;
         });
     });
@@ -62,7 +61,8 @@ pub(crate) async fn serve_resp(listener: TcpListener, port: Port, shared: Arc<Sh
 pub(crate) async fn serve_rest(listener: TcpListener, shared: Arc<Shared>) {
     let (config, closing) = (shared.config.clone(), shared.closing.clone());
     let handler = move |request| Box::pin(http::serve(shared.clone(), request)) as _;
-    rest::serve_with(Listener::new(listener, config.tls.clone()), &config, Box::new(handler), closing).await;
+    tercet_rest::serve_with(Listener::new(listener, config.tls.clone()), &config, Box::new(handler), closing)
+        .await;
 }
 
 /// Accepts HTTP connections on the liveness thread while the command threads do not. `listener` is a
@@ -71,7 +71,7 @@ pub(crate) async fn serve_rest_in_stalls(listener: TcpListener, shared: Arc<Shar
     let (config, closing) = (shared.config.clone(), shared.closing.clone());
     let listener = Listener::new(listener, config.tls.clone()).gated(shared.commands.is_stalled.subscribe());
     let handler = move |request| Box::pin(answer_in_stall(shared.clone(), request)) as _;
-    rest::serve_with(listener, &config, Box::new(handler), closing).await;
+    tercet_rest::serve_with(listener, &config, Box::new(handler), closing).await;
 }
 
 async fn answer_in_stall(shared: Arc<Shared>, request: Request) -> Response {

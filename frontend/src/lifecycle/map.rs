@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use tercet_common::shards::Shard;
 use tercet_common::shards::plan::Stage;
 use tercet_common::{Incarnation, RingConfig, metrics};
+use tercet_coordinator::shards::{Neighbour, Place, ShardMap, Shards};
+use tercet_coordinator::status::{FrontendStatus, ShardStatus, is_same_address};
+use tercet_links::peer::Peer;
 use tercet_proto::frontends::Report;
 
 use super::{Driver, wire};
-use crate::coordinator::shards::{Neighbour, Place, ShardMap, Shards};
-use crate::coordinator::status::{FrontendStatus, ShardStatus, is_same_address};
-use crate::peer::Peer;
 
 impl Driver {
     pub(super) fn update_map(&self, ring: &RingConfig) {

@@ -23,7 +23,6 @@ mod liveness;
 mod map;
 mod orders;
 mod peers;
-pub mod reconciler;
 mod relay;
 mod report;
 mod service;
@@ -38,7 +37,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tercet_common::Incarnation;
+use tercet_config::Config;
+use tercet_coordinator::shards::Shards;
 use tercet_proto::frontends::{Placement, Report};
+use tercet_resp::server::drain_timeout;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -48,9 +50,6 @@ use self::gateways::Gateways;
 use self::liveness::CommandThreads;
 use self::relay::uplink::Uplink;
 pub(crate) use self::service::routes;
-use crate::Config;
-use crate::coordinator::shards::Shards;
-use crate::resp::server::drain_timeout;
 
 /// Reports of other frontends that may wait for the driver. More are dropped; they are repeated.
 const REPORTS_MAX: usize = 256;

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use tercet_common::message::KNOWS_SHARDS;
+use tercet_membership::reconciler::CLOSE_TIMEOUT;
+use tercet_session::resharding::Order;
 
-use super::reconciler::CLOSE_TIMEOUT;
 use super::{Driver, wire};
-use crate::session::resharding::Order;
 
 /// The pause between two attempts to follow the setting. One that fails may have held clients up.
 const SETTING_RETRY: Duration = Duration::from_secs(300);

@@ -10,6 +10,8 @@ use futures_util::{FutureExt, StreamExt};
 use tercet_common::release::TooOld;
 use tercet_common::ring_config::Active;
 use tercet_common::{Epoch, Incarnation};
+use tercet_config::Config;
+use tercet_links::peer::{Peer, in_time};
 use tercet_proto::frontends::{Phase, PollRequest, Report};
 use tokio_stream::StreamMap;
 use tonic::Status;
@@ -17,8 +19,6 @@ use tonic::Status;
 use super::contacts::Contacts;
 use super::relay::uplink::Uplink;
 use super::{Shared, or_never};
-use crate::Config;
-use crate::peer::{Peer, in_time};
 
 /// The pause after a failed poll, times the failures in a row.
 const RETRY: Duration = Duration::from_millis(10);

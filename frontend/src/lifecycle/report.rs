@@ -3,18 +3,18 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tercet_cluster::healing::ShardHealing;
 use tercet_common::shards::plan::Stage;
 use tercet_common::shards::{Shard, Tenure};
 use tercet_common::{RingConfig, metrics};
+use tercet_membership::beat::Report as Beat;
+use tercet_membership::reconciler::Ending;
+use tercet_membership::{Health, Standing};
 use tercet_proto::frontends::{Inheritance, Phase, Placement, Release, Report};
 
 use super::election::Workers;
-use super::reconciler::Ending;
 use super::tenure::Held;
 use super::{Driver, wire};
-use crate::coordinator::cluster::healing::ShardHealing;
-use crate::membership::beat::Report as Beat;
-use crate::membership::{Health, Standing};
 
 /// While most workers have been at one commit for this long, no frontend can claim or recover.
 const SLOW_COMMIT: Duration = Duration::from_millis(500);

@@ -6,6 +6,8 @@ use std::time::Instant;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use tercet_coordinator::shards::{overview, remote};
+use tercet_membership::check_secret;
 use tercet_proto::MESSAGE_BYTES_MAX;
 use tercet_proto::frontends::frontend_server::{Frontend, FrontendServer};
 use tercet_proto::frontends::{
@@ -13,6 +15,9 @@ use tercet_proto::frontends::{
     ReadReply, ReadRequest, RefreshRequest, ReplaceReply, ReplaceRequest, Report, StatusReply, StatusRequest,
 };
 use tercet_proto::v1::{ScanReply, ScanRequest};
+use tercet_session::freshness::Cached;
+use tercet_session::gateway::Gateway;
+use tercet_session::neighbours::documents;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status, Streaming};
@@ -21,11 +26,6 @@ use super::election::POLL_INTERVAL;
 use super::peers::within_window;
 use super::relay::{http, port};
 use super::{Route, Shared};
-use crate::coordinator::shards::{overview, remote};
-use crate::membership::check_secret;
-use crate::session::freshness::Cached;
-use crate::session::gateway::Gateway;
-use crate::session::neighbours::documents;
 
 pub(crate) fn routes(shared: Arc<Shared>) -> Routes {
     let secret = shared.config.cluster_secret.clone();

@@ -3,9 +3,18 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tercet_cluster::healing::shell::{HEAD_START, changes};
+use tercet_cluster::{Cluster, repair};
 use tercet_common::shards::Shard;
 use tercet_common::shards::plan::Stage;
 use tercet_common::{Databases, Partitions, RingConfig};
+use tercet_coordinator::shards::OwnShard;
+use tercet_coordinator::{Coordinator, sweeper};
+use tercet_membership::MembershipHandle;
+use tercet_membership::reconciler::{CLOSE_TIMEOUT, Ending};
+use tercet_resp::server::drain_timeout;
+use tercet_session::gateway::Gateway;
+use tercet_session::resharding::check_databases;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -13,17 +22,8 @@ use tokio_util::task::TaskTracker;
 
 use super::election::Workers;
 use super::gateways::{Gateways, Instance};
-use super::reconciler::{CLOSE_TIMEOUT, Ending};
 use super::watchdog::Watchdog;
 use super::{RETRY, Shared};
-use crate::coordinator::cluster::{Cluster, repair};
-use crate::coordinator::shards::OwnShard;
-use crate::coordinator::{Coordinator, sweeper};
-use crate::healing::shell::{HEAD_START, changes};
-use crate::membership::MembershipHandle;
-use crate::resp::server::drain_timeout;
-use crate::session::gateway::Gateway;
-use crate::session::resharding::check_databases;
 
 const CLEANUP_RETRY: Duration = Duration::from_secs(1);
 /// How long the third copies of the last writes may take. A comparison finds those that don't make

@@ -2,15 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use tercet_cluster::healing::ShardHealing;
 use tercet_common::ring_config::Active;
 use tercet_common::shards::plan::Stage;
 use tercet_common::shards::{SHARDS_MAX, Tenure};
 use tercet_common::{Epoch, Incarnation, WorkerId};
+use tercet_membership::reconciler::{self, Ending};
 use tercet_proto::convert::partition_from_wire;
 use tercet_proto::frontends::{self as wire, PartitionEpoch, Phase, Report, TenureReport};
-
-use super::reconciler::{self, Ending};
-use crate::coordinator::cluster::healing::ShardHealing;
 
 /// In the order of their numbers.
 const STAGES: [Stage; 5] =

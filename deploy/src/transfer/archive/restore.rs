@@ -14,9 +14,9 @@ use tercet_commands::glob::glob_match;
 use tercet_commands::rdb::restore_functions;
 use tercet_common::value::Damaged;
 use tercet_common::{Database, UnixMillis};
+use tercet_coordinator::snapshot::media_types::{self, described_key};
 use tercet_formats::{Entry, Record};
-use tercet_frontend::coordinator::snapshot::media_types::{self, described_key};
-use tercet_frontend::session::acl::stored_lines;
+use tercet_session::acl::stored_lines;
 
 use super::{coverage, moment, open};
 use crate::client::Client;

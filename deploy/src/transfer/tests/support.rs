@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use redis::{Cmd, Value, cmd};
 use tercet_commands::testing::words;
-use tercet_frontend::coordinator::Coordinator;
-use tercet_frontend::coordinator::memory::MemoryEngine;
-use tercet_frontend::{Config, resp};
+use tercet_config::Config;
+use tercet_coordinator::Coordinator;
+use tercet_coordinator::memory::MemoryEngine;
 use tercet_harness::redis::{PROGRAM, Redis};
 use tercet_harness::tools::skip_without;
 
@@ -38,7 +38,7 @@ impl Node {
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
         let server = Server::parse(&listener.local_addr().unwrap().to_string(), None).unwrap();
         let (config, engine) = (Config { value_bytes_max, ..Config::new(Vec::new()) }, MemoryEngine::new());
-        runtime.spawn(resp::serve(
+        runtime.spawn(tercet_resp::serve(
             listener,
             Arc::new(config),
             Coordinator::new(engine.clone()),

@@ -366,7 +366,7 @@ mod tests {
 
     #[test]
     fn every_data_command_is_there() {
-        use tercet_frontend::session::command::table::TABLE;
+        use tercet_session::command::table::TABLE;
         let lines = groups_for(|_| true).concat();
         lines.iter().for_each(|line| drop(parse(line)));
         let words: Vec<_> = lines.iter().flat_map(|line| line.split([' ', '(', '|', ')'])).collect();

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 use tercet_commands::Flag;
-use tercet_frontend::session::command::table::TABLE;
 use tercet_harness::peer::Peer;
 use tercet_harness::redis::Redis;
 use tercet_harness::resp::{Reply, shown};
+use tercet_session::command::table::TABLE;
 
 use self::connection::Connection;
 use crate::comparison::Exchange;

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use tercet_frontend::coordinator::Coordinator;
-use tercet_frontend::coordinator::memory::MemoryEngine;
-use tercet_frontend::{Config, resp};
+use tercet_config::Config;
+use tercet_coordinator::Coordinator;
+use tercet_coordinator::memory::MemoryEngine;
 use tercet_harness::peer::Peer;
 use tercet_harness::resp::Reply;
 use tokio::net::TcpListener;
@@ -28,7 +28,7 @@ impl Tercet {
         config.value_bytes_max = value_bytes_max;
         let coordinator = Coordinator::new(MemoryEngine::with_value_bytes_max(value_bytes_max));
         let shutdown = CancellationToken::new();
-        runtime.spawn(resp::serve(listener, Arc::new(config), coordinator, shutdown.clone()));
+        runtime.spawn(tercet_resp::serve(listener, Arc::new(config), coordinator, shutdown.clone()));
         Ok(Self { address, _shutdown: shutdown.drop_guard(), _runtime: runtime })
     }
 }

@@ -13,11 +13,11 @@ use tercet_differential::comparison::Exchange;
 use tercet_differential::differences;
 use tercet_differential::examples::{BLOCKING, DATA, KEYS, SERVER, words};
 use tercet_differential::tercet::Tercet;
-use tercet_frontend::session::command::table::TABLE;
 use tercet_harness::peer::Peer;
 use tercet_harness::redis::Redis;
 use tercet_harness::resp::{Reply, shown};
 use tercet_harness::tools::skip_without;
+use tercet_session::command::table::TABLE;
 
 const VALUE_BYTES_MAX: usize = 1024 * 1024;
 

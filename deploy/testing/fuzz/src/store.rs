@@ -3,14 +3,14 @@
 use bytes::{Bytes, BytesMut};
 use tercet_commands::{Args, Reply};
 use tercet_common::{Database, UnixMillis};
-use tercet_frontend::coordinator::Coordinator;
-use tercet_frontend::coordinator::memory::MemoryEngine;
-use tercet_frontend::encode::encode;
-use tercet_frontend::runner::{self, Failure};
-use tercet_frontend::session::Version;
-use tercet_frontend::session::command::Handler;
-use tercet_frontend::session::command::table::{Entry, TABLE};
+use tercet_coordinator::Coordinator;
+use tercet_coordinator::memory::MemoryEngine;
 use tercet_harness::resp::Decoder;
+use tercet_runner::Failure;
+use tercet_session::Version;
+use tercet_session::command::Handler;
+use tercet_session::command::table::{Entry, TABLE};
+use tercet_session::encode::encode;
 use tokio::runtime::Runtime;
 
 /// Small, so that a run spends its time on the commands and not on zeroing megabytes.
@@ -51,9 +51,11 @@ impl Store {
         // LCS starts a thread of the runtime.
         let _entered = self.runtime.enter();
         let args = Args::new(entry.spec.name, Database::ZERO, words[entry.words..].to_vec())
-            .within(runner::limits(&self.coordinator));
+            .within(tercet_runner::limits(&self.coordinator));
         let started = match entry.spec.run {
-            Some(Handler::Call(parse)) => parse(args).and_then(|call| runner::start(&self.coordinator, call)),
+            Some(Handler::Call(parse)) => {
+                parse(args).and_then(|call| tercet_runner::start(&self.coordinator, call))
+            }
             Some(Handler::Data(handler)) => handler(&self.coordinator, args),
             _ => panic!("{} is no data command", entry.name),
         };

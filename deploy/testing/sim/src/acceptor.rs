@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use tercet_common::RingConfig;
 use tercet_common::ring_register::RegisterState;
-use tercet_frontend::membership::ring_manager::Call;
+use tercet_membership::ring_manager::Call;
 use tercet_worker::store::{MemoryStore, RingRegister, Store};
 
 use crate::calls::Envelope;

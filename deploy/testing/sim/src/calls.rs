@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tercet_frontend::membership::ring_manager::{Call, WorkerCall};
+use tercet_membership::ring_manager::{Call, WorkerCall};
 
 use crate::network::Stream;
 

@@ -18,8 +18,8 @@ use std::time::Duration;
 use tercet_common::ring_change::{self, Decision, Sighting, Situation, Wait};
 use tercet_common::{PartitionId, RingConfig};
 use tercet_core::{Group, WorkerIx};
-use tercet_frontend::healing::copy::CopyJob;
-use tercet_frontend::membership::{Seen, WorkerView};
+use tercet_healing::copy::CopyJob;
+use tercet_membership::{Seen, WorkerView};
 
 use crate::agenda::{MILLISECOND, SECOND, Time};
 use crate::driver::{ChangeRequest, CopyName, Deciding};

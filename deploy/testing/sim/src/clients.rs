@@ -1,9 +1,9 @@
 //! Issues the clients' commands and records the replies.
 
 use tercet_check::Outcome;
+use tercet_coordinator::ReadLevel;
 use tercet_core::op::OpError;
 use tercet_core::{Missed, WorkerIx};
-use tercet_frontend::coordinator::ReadLevel;
 
 use crate::agenda::MILLISECOND;
 use crate::client::{ClientReply, Ended};

@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use tercet_common::RingConfig;
 use tercet_core::{Core, WorkerIx};
-use tercet_frontend::membership::beat::Beat;
-use tercet_frontend::membership::ring_manager::{Call, Reply, WorkerCall};
+use tercet_membership::beat::Beat;
+use tercet_membership::ring_manager::{Call, Reply, WorkerCall};
 
 use crate::agenda::{MILLISECOND, Time};
 use crate::calls::Envelope;

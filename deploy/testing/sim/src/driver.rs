@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tercet_common::ring_change::Planner;
 use tercet_common::{Epoch, RingConfig, WorkerId};
 use tercet_core::WorkerIx;
-use tercet_frontend::membership::sightings::Sightings;
+use tercet_membership::sightings::Sightings;
 
 use crate::agenda::Time;
 

@@ -1,8 +1,8 @@
 //! Healing procedures that begin at any time, at any frontend.
 
 use tercet_core::WorkerIx;
-use tercet_frontend::healing::Stable;
-use tercet_frontend::healing::delta::{DeltaJob, Peer};
+use tercet_healing::Stable;
+use tercet_healing::delta::{DeltaJob, Peer};
 
 use crate::agenda::MILLISECOND;
 use crate::tasks::Job;

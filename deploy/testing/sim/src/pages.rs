@@ -2,7 +2,7 @@
 //!
 //! Pages are put and deleted through the cores, like any rows. Reading one cannot wait for the
 //! network here, so reads use a copy. The frontend's real version of this is
-//! `coordinator/cluster/pages`.
+//! `frontend/cluster/src/pages`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,7 +1,7 @@
 //! A frontend's queue of what replicas missed.
 
+use tercet_coordinator::ReadLevel;
 use tercet_core::WorkerIx;
-use tercet_frontend::coordinator::ReadLevel;
 
 use crate::agenda::{MILLISECOND, Time};
 use crate::history::Purpose;

@@ -17,11 +17,9 @@ use tercet_common::backoff::BackoffPolicy;
 use tercet_common::detector::DetectorConfig;
 use tercet_common::ring_proposer::StaleProposal;
 use tercet_common::{Epoch, Incarnation, RingConfig, UnixMillis};
-use tercet_frontend::membership::beat::Beat;
-use tercet_frontend::membership::members::{Members, MembersView, Registered, Session, Standing};
-use tercet_frontend::membership::ring_manager::{
-    CALLS_MAX, Reply, RingManager as Rules, Taken, Waits, WorkerCall,
-};
+use tercet_membership::beat::Beat;
+use tercet_membership::members::{Members, MembersView, Registered, Session, Standing};
+use tercet_membership::ring_manager::{CALLS_MAX, Reply, RingManager as Rules, Taken, Waits, WorkerCall};
 
 use crate::agenda::Time;
 

@@ -1,6 +1,6 @@
 //! One schedule from its seed to its verdict.
 
-use tercet_frontend::coordinator::ReadLevel;
+use tercet_coordinator::ReadLevel;
 
 use crate::agenda::SECOND;
 use crate::aim::Reached;

@@ -9,15 +9,15 @@ use futures_util::future::BoxFuture;
 use tercet_common::{
     Epoch, Key, PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest, Row, SyncReply, SyncRequest,
 };
+use tercet_coordinator::engine::Settling;
 use tercet_core::op::OpError;
 use tercet_core::{CallId, Core, Lacking, WorkerIx};
-use tercet_frontend::coordinator::engine::Settling;
-use tercet_frontend::healing::collect::{Collected, collect};
-use tercet_frontend::healing::compare::{Compared, compare};
-use tercet_frontend::healing::copy::{Copied, CopyJob, copy};
-use tercet_frontend::healing::delta::{Delta, DeltaJob, delta};
-use tercet_frontend::healing::leftovers::{Owner, settle, settle_unknown};
-use tercet_frontend::healing::{ChosenFlush, HealError, OwnerView, Peers, Stable, Unanswered};
+use tercet_healing::collect::{Collected, collect};
+use tercet_healing::compare::{Compared, compare};
+use tercet_healing::copy::{Copied, CopyJob, copy};
+use tercet_healing::delta::{Delta, DeltaJob, delta};
+use tercet_healing::leftovers::{Owner, settle, settle_unknown};
+use tercet_healing::{ChosenFlush, HealError, OwnerView, Peers, Stable, Unanswered};
 use tokio::sync::oneshot;
 
 use crate::driver::CopyName;

@@ -5,9 +5,9 @@
 //! element from key to key.
 
 use tercet_check::{Model, Operation, Outcome, Span, Verdict, check};
+use tercet_coordinator::{Change, CommitError, Need, WriteOp, Written};
 use tercet_core::op::Versions;
 use tercet_core::transactions::{Event, KeyChange, Lock};
-use tercet_frontend::coordinator::{Change, CommitError, Need, WriteOp, Written};
 
 use crate::agenda::MILLISECOND;
 use crate::history::{Issued, Purpose};

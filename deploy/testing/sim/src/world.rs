@@ -12,7 +12,7 @@ use std::time::Duration;
 use tercet_common::ring_proposer::Voter;
 use tercet_common::{Key, PartitionId, ReplicaReply, ReplicaRequest, RingConfig, WorkerId};
 use tercet_core::{CallId, Core, Lacking, Outgoing, Transfer, WorkerIx};
-use tercet_frontend::membership::ring_manager::{Reply, WorkerCall};
+use tercet_membership::ring_manager::{Reply, WorkerCall};
 
 use crate::agenda::{Agenda, MILLISECOND, SECOND, Time};
 use crate::aim::Aiming;

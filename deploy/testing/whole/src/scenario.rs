@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use tercet_common::WorkerId;
-use tercet_frontend::config::{Config, RingWorker, Secret};
+use tercet_config::{Config, RingWorker, Secret};
 use tercet_worker::Config as WorkerConfig;
 
 use crate::faults::Fault;

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use tercet_frontend::coordinator::status::{Breaker, ClusterStatus, Health, Role};
+use tercet_coordinator::status::{Breaker, ClusterStatus, Health, Role};
 use tercet_harness::binary::Binary;
 use tercet_harness::up::{self, Part, Up};
 use tercet_harness::{client, sql};
@@ -197,7 +197,7 @@ impl Cluster {
     /// Waits until every worker is alive and gets requests, and every key has all its replicas.
     pub(crate) async fn wait_until_whole(&self) {
         self.wait_for_status("every worker is back", |status| {
-            let flows = |worker: &tercet_frontend::coordinator::status::WorkerStatus| {
+            let flows = |worker: &tercet_coordinator::status::WorkerStatus| {
                 let asked = worker.health == Health::Alive && worker.breaker == Breaker::Closed;
                 asked && worker.role == Role::Member && worker.partitions > 0
             };

@@ -12,6 +12,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tercet_common::UnixMillis;
 use tercet_proto::frontends::{Input, Output as Frame};
+use tercet_resp::connection::{self, Connection, End};
+use tercet_resp::handover::Handover;
+use tercet_resp::output::{Output, SLOW_READER_DEADLINE};
+use tercet_resp::server;
+use tercet_session::clients::Peer;
+use tercet_session::gateway::{Gateway, PARTIAL_BYTES_MAX};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -20,12 +26,6 @@ use tokio_util::sync::CancellationToken;
 use super::uplink::{Tunnel, Uplink};
 use super::{Credit, WINDOW_BYTES, wire};
 use crate::lifecycle::{Route, Shared};
-use crate::resp::connection::{self, Connection, End};
-use crate::resp::handover::Handover;
-use crate::resp::output::{Output, SLOW_READER_DEADLINE};
-use crate::resp::server;
-use crate::session::clients::Peer;
-use crate::session::gateway::{Gateway, PARTIAL_BYTES_MAX};
 
 /// Above all that the active frontend lets a client have unanswered.
 const INPUT_BYTES_MAX: usize = 2 * PARTIAL_BYTES_MAX;

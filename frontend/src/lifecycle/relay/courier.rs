@@ -12,16 +12,16 @@ use axum::response::{IntoResponse, Response};
 use futures_util::future::{BoxFuture, ready};
 use futures_util::{StreamExt, TryStreamExt};
 use tercet_common::PartitionId;
+use tercet_coordinator::OpError;
+use tercet_coordinator::shards::{Destination, Neighbour, Shards, Visit};
+use tercet_rest::errand::{Arrival, Courier, Errand, MISDIRECTED, Parcel};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::http::{call, request_parts, response};
 use super::uplink::Uplink;
-use crate::coordinator::OpError;
-use crate::coordinator::shards::{Destination, Neighbour, Shards, Visit};
 use crate::lifecycle::gateways::Gateways;
 use crate::lifecycle::{Route, Shared};
-use crate::rest::errand::{Arrival, Courier, Errand, MISDIRECTED, Parcel};
 
 const RETRY_MIN: Duration = Duration::from_millis(5);
 const RETRY_MAX: Duration = Duration::from_millis(50);

@@ -17,16 +17,16 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use hyper::body::{Body as _, Frame, SizeHint};
 use prost::Message;
+use tercet_links::peer::Peer;
 use tercet_proto::frontends::{HttpHead, HttpHeader, HttpPart};
+use tercet_rest::api::{self, Forwarded};
+use tercet_rest::errand::{Courier, Errand};
+use tercet_session::failover::HOLD;
 use tonic::{Status, Streaming};
 
 use super::courier;
 use super::uplink::Uplink;
 use crate::lifecycle::{Route, Shared};
-use crate::peer::Peer;
-use crate::rest::api::{self, Forwarded};
-use crate::rest::errand::{Courier, Errand};
-use crate::session::failover::HOLD;
 
 const PART_BYTES_MAX: usize = 64 * 1024;
 /// How long to wait for a step that normally takes one round trip.

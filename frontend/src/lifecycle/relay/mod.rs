@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The standby passes bytes on without parsing them, and keeps them until a resume point says that
-//! they are answered (see [`crate::resp::handover`]). Each connection has its own window in both
+//! they are answered (see [`tercet_resp::handover`]). Each connection has its own window in both
 //! directions, so a slow client holds up nobody else. The windows also bound the queues.
 
 pub(super) mod client;

@@ -10,21 +10,20 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
+use tercet_coordinator::receipts::ReceiptLog;
 use tercet_proto::frontends::{Input, InputBatch, Output, OutputBatch};
+use tercet_resp::connection::{Connection, End};
+use tercet_resp::handover::{Arrival, Relayed, ResumePoint};
+use tercet_resp::output::OUTPUT_BYTES_MAX;
+use tercet_resp::server;
+use tercet_session::clients::Peer;
+use tercet_session::gateway::Gateway;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Streaming;
 
 use super::{Credit, WINDOW_BYTES, wire};
-use crate::receipts::ReceiptLog;
-use crate::resp::connection::{Connection, End};
-use crate::resp::handover::{Arrival, Relayed, ResumePoint};
-use crate::resp::output::OUTPUT_BYTES_MAX;
-use crate::resp::server;
-use crate::runner;
-use crate::session::clients::Peer;
-use crate::session::gateway::Gateway;
 
 /// Output up to this size goes into one frame with its resume point. So only a reply that is larger
 /// than a connection's output buffer can be cut in two by a crash.
@@ -55,7 +54,7 @@ pub(in crate::lifecycle) fn serve(
                     drop(
                         receipts
                             .and_then(|receipts| receipts.discard())
-                            .map(|call| runner::start(&gateway.coordinator, call)),
+                            .map(|call| tercet_runner::start(&gateway.coordinator, call)),
                     );
                 } else if ports.get(&id).is_some_and(|(received, _)| !received.lock().add(frame)) {
                     ports.remove(&id);

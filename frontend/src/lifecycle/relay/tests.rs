@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
+use tercet_config::Config;
+use tercet_coordinator::OpError;
+use tercet_coordinator::gated::{GatedEngine, engine};
+use tercet_coordinator::shards::OwnShard;
+use tercet_rest::errand::{Arrival, Courier, Errand, MISDIRECTED, Parcel};
+use tercet_session::command::table::TABLE;
+use tercet_session::gateway::Gateway;
 
-use crate::Config;
-use crate::coordinator::OpError;
-use crate::coordinator::shards::OwnShard;
 use crate::lifecycle::gateways::Gateways;
 use crate::lifecycle::{Route, Shared};
-use crate::resp::tests::support::{GatedEngine, engine};
-use crate::rest::errand::{Arrival, Courier, Errand, MISDIRECTED, Parcel};
-use crate::session::command::table::TABLE;
-use crate::session::gateway::Gateway;
 
 fn gateways() -> (Arc<GatedEngine>, Arc<Gateways>) {
     let (engine, coordinator) = engine();

@@ -6,12 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use futures_util::StreamExt;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
+use tercet_links::peer::{Peer, in_time};
 use tercet_proto::frontends::{Input, InputBatch, Open, Output, OutputBatch};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
-
-use crate::peer::{Peer, in_time};
 
 /// Where the frames of each connection go; `None` once the stream has ended.
 type Receivers = Mutex<Option<HashMap<u64, mpsc::UnboundedSender<Output>>>>;

@@ -1,11 +1,10 @@
-//! Conversions between [`crate::resp::handover`] and its messages.
+//! Conversions between [`tercet_resp::handover`] and its messages.
 
 use tercet_common::UnixMillis;
+use tercet_coordinator::receipts::{Origin, ReceiptLog};
 use tercet_proto::frontends as wire;
-
-use crate::receipts::{Origin, ReceiptLog};
-use crate::resp::handover::{Arrival, Handover, ResumePoint, Subscriptions, Verdict};
-use crate::session::clients::{Peer, Port};
+use tercet_resp::handover::{Arrival, Handover, ResumePoint, Subscriptions, Verdict};
+use tercet_session::clients::{Peer, Port};
 
 pub(super) fn open(peer: &Peer, handover: &Handover) -> wire::Open {
     let (arrival, Origin { id, generation, confirmed, waiting_since }) =

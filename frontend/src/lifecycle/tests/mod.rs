@@ -1,5 +1,4 @@
 mod clients;
-mod reconciler;
 mod relay;
 mod roles;
 mod watchdog;

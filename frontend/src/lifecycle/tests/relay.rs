@@ -7,21 +7,21 @@ use axum::body::{Body, to_bytes};
 use http::Request;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use tercet_config::{Config, Secret};
+use tercet_coordinator::gated::{GatedEngine, engine};
+use tercet_links::peer::Peer;
+use tercet_resp::testing::{TestClient, frame};
+use tercet_session::clients;
+use tercet_session::command::server::announce_switch;
+use tercet_session::command::table::TABLE;
+use tercet_session::gateway::Gateway;
 use tercet_tls::grpc;
 use tokio::net::TcpListener;
 
-use crate::Config;
-use crate::config::Secret;
 use crate::lifecycle::gateways::Gateways;
 use crate::lifecycle::relay::uplink::Uplink;
 use crate::lifecycle::relay::{self, client};
 use crate::lifecycle::{Route, Shared, routes};
-use crate::peer::Peer;
-use crate::resp::tests::support::{GatedEngine, TestClient, engine, frame};
-use crate::session::clients;
-use crate::session::command::server::announce_switch;
-use crate::session::command::table::TABLE;
-use crate::session::gateway::Gateway;
 
 /// Where the active frontend is, seen from the one that the clients are connected to.
 #[derive(Clone, Copy, Debug)]
@@ -101,7 +101,7 @@ impl Rig {
         }
         next.resp.users.load().await.unwrap();
         if let Some(call) = first.map(tercet_commands::testing::call) {
-            crate::runner::start(&next.resp.coordinator, call).unwrap().await.unwrap();
+            tercet_runner::start(&next.resp.coordinator, call).unwrap().await.unwrap();
         }
         let mut route = Route::Local(next);
         if let There = place {
@@ -303,7 +303,7 @@ async fn a_pop_that_was_served_in_a_crash_is_delivered() {
     while !rig.connect().answer("INFO clients").await.contains("blocked_clients:1") {}
     // No task runs between the push and the crash, so the reply is not sent.
     let coordinator = &rig.active.as_ref().unwrap().resp.coordinator;
-    let pushed = crate::runner::start(coordinator, tercet_commands::testing::call("rpush q x y"));
+    let pushed = tercet_runner::start(coordinator, tercet_commands::testing::call("rpush q x y"));
     rig.change(Crash(Here)).await;
     pushed.unwrap().await.unwrap();
     assert_eq!(client.next_answer().await, "[q x]");

@@ -5,15 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_common::WorkerId;
+use tercet_config::{Config, RingWorker};
+use tercet_coordinator::gated::HANG;
+use tercet_resp::testing::TestClient;
 use tercet_worker::store::memory::MemoryDisk;
 use tercet_worker::{Config as WorkerConfig, Worker};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use crate::config::RingWorker;
-use crate::resp::tests::support::{HANG, TestClient};
-use crate::{Config, Frontend};
+use crate::Frontend;
 
 const ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
@@ -249,7 +250,7 @@ async fn health_checks_and_polls_are_answered_while_the_command_thread_computes(
         get("/healthz")();
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
             let config = Config::new(Vec::new());
-            let peer = crate::peer::Peer::new(&config, &addresses.grpc.to_string()).unwrap();
+            let peer = tercet_links::peer::Peer::new(&config, &addresses.grpc.to_string()).unwrap();
             let report = Some(Report {
                 cluster_id: config.cluster_id,
                 program_version: config.version.to_owned(),
@@ -271,7 +272,7 @@ async fn only_frontends_within_the_upgrade_window_are_answered() {
 
     let (frontends, _workers) = start(1, |_| {}).await;
     let config = Config::new(Vec::new());
-    let peer = crate::peer::Peer::new(&config, &frontends[0].addresses.grpc.to_string()).unwrap();
+    let peer = tercet_links::peer::Peer::new(&config, &frontends[0].addresses.grpc.to_string()).unwrap();
     let poll = async |version: &str| {
         let (cluster_id, program_version) = (config.cluster_id.clone(), version.to_owned());
         let report = Some(Report { cluster_id, program_version, name: "f2".to_owned(), ..Report::default() });

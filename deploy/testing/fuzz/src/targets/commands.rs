@@ -12,9 +12,9 @@ use std::sync::LazyLock;
 use bytes::{Bytes, BytesMut};
 use tercet_commands::{Flag, Reply};
 use tercet_common::{DataType, PartitionId};
-use tercet_frontend::coordinator::{RowId, ScanFilter, ScanPage};
-use tercet_frontend::resp::scanner::{Limits, Scanner};
-use tercet_frontend::session::command::table::{Entry, TABLE};
+use tercet_coordinator::{RowId, ScanFilter, ScanPage};
+use tercet_resp::scanner::{Limits, Scanner};
+use tercet_session::command::table::{Entry, TABLE};
 
 use crate::Corpus;
 use crate::store::{Store, VALUE_BYTES_MAX};

@@ -12,13 +12,12 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use tercet_commands::Flag;
-use tercet_frontend::Config;
-use tercet_frontend::config::Secret;
-use tercet_frontend::resp::connection::Connection;
-use tercet_frontend::resp::scanner::{Limits, Scanner};
-use tercet_frontend::session::clients::Peer;
-use tercet_frontend::session::command::table::TABLE;
-use tercet_frontend::session::gateway::Gateway;
+use tercet_config::{Config, Secret};
+use tercet_resp::connection::Connection;
+use tercet_resp::scanner::{Limits, Scanner};
+use tercet_session::clients::Peer;
+use tercet_session::command::table::TABLE;
+use tercet_session::gateway::Gateway;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
 use crate::Corpus;

@@ -14,9 +14,9 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use tercet_common::PartitionId;
-use tercet_frontend::Config;
-use tercet_frontend::coordinator::{RowId, ScanFilter};
-use tercet_frontend::rest::fuzzing::Gateway;
+use tercet_config::Config;
+use tercet_coordinator::{RowId, ScanFilter};
+use tercet_rest::fuzzing::Gateway;
 
 use crate::Corpus;
 use crate::store::{Store, VALUE_BYTES_MAX};

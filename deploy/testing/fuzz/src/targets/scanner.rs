@@ -7,7 +7,7 @@
 use bytes::{Bytes, BytesMut};
 use redis_protocol::resp2::decode::decode;
 use redis_protocol::resp2::types::OwnedFrame;
-use tercet_frontend::resp::scanner::{
+use tercet_resp::scanner::{
     Limits, ProtocolError, Scanner, UNAUTHENTICATED_ARGS_MAX, UNAUTHENTICATED_BULK_BYTES_MAX,
 };
 

@@ -6,8 +6,8 @@ use futures_util::future::{BoxFuture, pending};
 use futures_util::{FutureExt, TryFutureExt};
 use tercet_commands::{Awaited, Call, Entry, KeyUse, Reply, Wait};
 use tercet_common::{Database, Databases, Partitions};
-use tercet_frontend::coordinator::{Coordinator, OpError};
-use tercet_frontend::runner::{self, Failure, blocking};
+use tercet_coordinator::{Coordinator, OpError};
+use tercet_runner::{Failure, blocking};
 
 use crate::client::ClientReply;
 use crate::history::Purpose;
@@ -84,7 +84,7 @@ impl World {
     pub(crate) fn call(&mut self, nth: usize, purpose: Purpose, commands: Commands) {
         let call = self.as_call(commands.clone(), false);
         self.start(nth, purpose, commands, |coordinator| {
-            runner::start(&coordinator, call).expect("few keys").boxed()
+            tercet_runner::start(&coordinator, call).expect("few keys").boxed()
         });
     }
 

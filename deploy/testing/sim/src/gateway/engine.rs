@@ -9,22 +9,20 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all, ready};
 use tercet_common::{Content, Database, Databases, Key, KeyFilter, PartitionId, Row, RowId};
-use tercet_core::op::ReadLevel;
-use tercet_core::transactions::{Event, Unapplied};
-use tercet_frontend::coordinator::api::data_within;
-use tercet_frontend::coordinator::databases::copies::may_have_value;
-use tercet_frontend::coordinator::databases::numbering::CurrentNumbering;
-use tercet_frontend::coordinator::engine::{
-    Admin, Flushes, Listings, Operations, Properties, Settling, Values,
-};
-use tercet_frontend::coordinator::inspect::Inspect;
-use tercet_frontend::coordinator::locking::{self, ask};
-use tercet_frontend::coordinator::status::{ClusterStatus, PartitionStatus};
-use tercet_frontend::coordinator::transaction::{Intent, Locked};
-use tercet_frontend::coordinator::{
+use tercet_coordinator::api::data_within;
+use tercet_coordinator::databases::copies::may_have_value;
+use tercet_coordinator::databases::numbering::CurrentNumbering;
+use tercet_coordinator::engine::{Admin, Flushes, Listings, Operations, Properties, Settling, Values};
+use tercet_coordinator::hub::Hub;
+use tercet_coordinator::inspect::Inspect;
+use tercet_coordinator::locking::{self, ask};
+use tercet_coordinator::status::{ClusterStatus, PartitionStatus};
+use tercet_coordinator::transaction::{Intent, Locked};
+use tercet_coordinator::{
     Accuracy, Busy, DrainError, KeyCounts, KeyPage, Need, Op, OpError, ScanFilter, ScanPage, WorkerReadError,
 };
-use tercet_frontend::hub::Hub;
+use tercet_core::op::ReadLevel;
+use tercet_core::transactions::{Event, Unapplied};
 use tokio::sync::oneshot;
 
 use crate::tasks::Job;

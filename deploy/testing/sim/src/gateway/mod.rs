@@ -12,10 +12,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tercet_common::Database;
-use tercet_frontend::coordinator::databases::numbering::CurrentNumbering;
-use tercet_frontend::coordinator::engine::Operations;
-use tercet_frontend::coordinator::transaction::Intent;
-use tercet_frontend::coordinator::{Coordinator, Need};
+use tercet_coordinator::databases::numbering::CurrentNumbering;
+use tercet_coordinator::engine::Operations;
+use tercet_coordinator::transaction::Intent;
+use tercet_coordinator::{Coordinator, Need};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 

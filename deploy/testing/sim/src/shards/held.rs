@@ -3,7 +3,7 @@
 use tercet_common::shards::Shard;
 use tercet_common::shards::plan::Stage;
 use tercet_common::{Database, Incarnation};
-use tercet_frontend::lifecycle::reconciler::Ending;
+use tercet_membership::reconciler::Ending;
 
 use super::milestones::Milestone;
 use crate::agenda::{SECOND, Time};

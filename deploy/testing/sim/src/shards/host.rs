@@ -9,7 +9,7 @@ use tercet_common::ring_config::Active;
 use tercet_common::shards::plan::Stage;
 use tercet_common::shards::{Shard, Tenure};
 use tercet_common::{Database, RingConfig};
-use tercet_frontend::lifecycle::reconciler::{Action, Held, Reconciler, Situation};
+use tercet_membership::reconciler::{Action, Held, Reconciler, Situation};
 
 use super::held::Phase;
 use super::milestones::Milestone;

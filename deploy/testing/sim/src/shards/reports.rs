@@ -7,7 +7,7 @@ use std::time::Duration;
 use tercet_common::RingConfig;
 use tercet_common::ring_config::Active;
 use tercet_common::shards::plan::Stage;
-use tercet_frontend::lifecycle::reconciler::{self, Peer};
+use tercet_membership::reconciler::{self, Peer};
 
 use super::host::Host;
 use super::milestones::Milestone;

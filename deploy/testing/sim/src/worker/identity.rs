@@ -5,7 +5,7 @@ use futures_util::FutureExt;
 use tercet_common::ring_proposer::Voter;
 use tercet_common::ring_register::RegisterState;
 use tercet_common::sync::{JournalMark, RecoveryNotes};
-use tercet_frontend::membership::beat::{Beat, Identity, Report};
+use tercet_membership::beat::{Beat, Identity, Report};
 use tercet_worker::store::memory::Snapshot;
 use tercet_worker::store::{MemoryDisk, Store};
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_frontend::Config;
+use tercet_config::Config;
 use tercet_harness::resp::{Decoder, Moved, Reply as Frame, append};
 use tercet_os::simulation::Stream;
 use tokio::io::AsyncWriteExt;

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use tercet_frontend::Config;
+use tercet_config::Config;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::os::network;

@@ -1,0 +1,189 @@
+//! Connects the archive's shipper to the transaction log and the keys.
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tercet_archive::TrackId;
+use tercet_archive::shipper::{self, Answer, Settings, Shipper, Source, Status, Tenure};
+use tercet_common::{Content, Database, Databases, Key, ReplicaReply, ReplicaRequest, RingConfig, RowId};
+use tercet_config::Config;
+use tercet_coordinator::api::{Found, Op, OpError, ReadLevel, ReadOp};
+use tercet_coordinator::locking::ask;
+use tercet_core::transactions::record::Position;
+use tercet_core::transactions::tap::Taken;
+
+use super::{Cluster, scan};
+
+const PAGE_KEYS: usize = 2_000;
+/// How long a frontend that stops waits for the archive. The rest is uploaded after the next start.
+const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for a shard that moves, whose clients wait meanwhile.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(500);
+
+pub(super) struct Archive {
+    settings: Settings,
+    /// Set when the tenure begins, whose configuration names the track.
+    shipper: OnceLock<Shipper>,
+}
+
+impl Archive {
+    pub(super) fn new(config: &Config) -> Option<Self> {
+        shipper::export_metrics();
+        let settings = Settings {
+            location: config.archive.clone()?,
+            retention: config.archive_retention,
+            backlog_bytes_max: config.archive_backlog_bytes as u64,
+        };
+        tercet_common::value::record_long_edits();
+        Some(Self { settings, shipper: OnceLock::new() })
+    }
+
+    /// See [`Shipper::hurry`].
+    pub(super) fn hurry(&self) {
+        self.shipper.get().inspect(|shipper| shipper.hurry());
+    }
+
+    pub(super) fn status(&self) -> Status {
+        let idle = || Status { location: self.settings.location.to_string(), ..Status::default() };
+        self.shipper.get().map_or_else(idle, Shipper::status)
+    }
+}
+
+impl Cluster {
+    fn shipper(&self) -> Option<&Shipper> {
+        self.archive.as_ref()?.shipper.get()
+    }
+
+    /// `ring` is a configuration of this tenure. The future works for as long as it is polled.
+    pub fn run_archive(self: Arc<Self>, ring: &RingConfig) -> impl Future<Output = ()> + use<> {
+        if let Some(Archive { settings, shipper }) = &self.archive {
+            let tenure = ring.resharding.map_or_else(Tenure::default, |resharding| {
+                let nth = ring.shards.partition_point(|shard| shard.partitions < self.partitions);
+                Tenure {
+                    track: TrackId { period: resharding.epoch.0, count: ring.shards.len(), nth },
+                    begins_period: [ring.epoch, ring.shards[nth].since].contains(&resharding.epoch),
+                }
+            });
+            let source = Arc::new(ClusterSource { cluster: Arc::downgrade(&self) });
+            shipper.get_or_init(|| Shipper::new(settings.clone(), tenure, source));
+        }
+        async move {
+            if let Some(shipper) = self.shipper() {
+                self.recovered().await;
+                shipper.run().await;
+            }
+        }
+    }
+
+    pub async fn finish_archive(&self) {
+        if let Some(shipper) = self.shipper().filter(|_| self.is_recovered()) {
+            let _ = tokio::time::timeout(LAST_UPLOAD_TIMEOUT, shipper.catch_up()).await;
+        }
+    }
+
+    /// The successor uploads what is left, but it may be stopping too.
+    pub async fn hand_archive_over(&self) {
+        let _ = tokio::time::timeout(HAND_OVER_TIMEOUT, self.finish_archive()).await;
+    }
+
+    /// Empties the spool of a closed log, which nobody would read after a resharding. Call it again if another
+    /// configuration comes before the resharding: see [`Shipper::close`].
+    pub async fn close_archive(&self) -> Result<(), String> {
+        let Some((shipper, formed)) = self.shipper().zip(self.formed()) else { return Ok(()) };
+        // The cores get a configuration a little later than the caller.
+        let (applied, newest) = (formed.ring().config.clone(), self.membership.ring().borrow().clone());
+        let shard = applied.shards.iter().find(|shard| shard.partitions == self.partitions);
+        let newest = newest.filter(|newest| shard.is_some_and(|shard| newest.holds(shard)));
+        let closed = shipper.close(newest.unwrap_or(applied).epoch.0).await;
+        closed.map_err(|error| format!("the archive cannot be written: {error}"))
+    }
+}
+
+struct ClusterSource {
+    cluster: Weak<Cluster>,
+}
+
+impl ClusterSource {
+    fn cluster(&self) -> Result<Arc<Cluster>, OpError> {
+        self.cluster.upgrade().ok_or(OpError::MOVING)
+    }
+}
+
+fn content(found: Option<Found>) -> Option<Content> {
+    found.map(|found| found.row.content.clone())
+}
+
+impl Source for ClusterSource {
+    fn take(&self) -> Option<Taken> {
+        self.cluster.upgrade()?.take_tapped()
+    }
+
+    fn release(&self, upto: Position) {
+        self.cluster.upgrade().inspect(|cluster| cluster.release_tapped(upto));
+    }
+
+    fn get(&self, key: Key) -> Answer<'_, Option<Content>> {
+        Box::pin(async {
+            self.cluster()?.on_core(key, |core, key, done| core.read_page(key, done)).await.map(content)
+        })
+    }
+
+    fn get_anywhere(&self, key: Key) -> Answer<'_, Option<Content>> {
+        Box::pin(async move {
+            let cluster = &self.cluster()?;
+            let group = cluster.group(key.partition()).ok_or(OpError::MOVING)?;
+            let get = &ReplicaRequest::Get { epoch: group.epoch, key, digest: false };
+            let ask = |worker| async move {
+                (worker, cluster.ask(worker, get.clone(), cluster.config.replica_timeout).await)
+            };
+            let mut replies = FuturesUnordered::from_iter(group.everyone().into_iter().map(ask));
+            let mut ballots = Vec::new();
+            while let Some((worker, reply)) = replies.next().await {
+                let Some(ReplicaReply::Version(held)) = reply else { continue };
+                ballots.push((worker, held.ballot));
+                if group.is_quorum(|worker| ballots.contains(&(worker, held.ballot))) {
+                    return Ok(held
+                        .row
+                        .map(|row| row.content)
+                        .filter(|content| content.data_type().is_some()));
+                }
+            }
+            Err(OpError::ReadUnavailable)
+        })
+    }
+
+    fn put(&self, key: Key, content: Content) -> Answer<'_, ()> {
+        Box::pin(async {
+            self.cluster()?.on_core(key, |core, key, done| core.put_page(key, content, done)).await
+        })
+    }
+
+    fn checkpoint(&self) -> Answer<'_, ()> {
+        Box::pin(async { self.cluster()?.transactor.applied().await })
+    }
+
+    fn list(&self, from: RowId) -> Answer<'_, (Vec<Key>, Option<RowId>)> {
+        Box::pin(async move {
+            let databases = Databases { first: Database::ZERO, last: Database::MEDIA_TYPES };
+            let page = scan::copies(&*self.cluster()?, from, PAGE_KEYS, databases, ReadLevel::Quorum).await?;
+            Ok((page.rows.into_iter().map(|row| row.key).collect(), page.next))
+        })
+    }
+
+    fn read(&self, key: Key, level: ReadLevel, whole: bool) -> Answer<'_, Option<Content>> {
+        Box::pin(async move {
+            let cluster = self.cluster()?;
+            let replicas = cluster.group(key.partition()).ok_or(OpError::MOVING)?.everyone();
+            let level = if replicas.iter().all(|worker| cluster.is_available(*worker)) {
+                level
+            } else {
+                ReadLevel::Quorum
+            };
+            ask(OpError::MOVING, |done| cluster.start(Op::Read(ReadOp { key, level, whole, done })))
+                .await
+                .map(content)
+        })
+    }
+}

@@ -1,0 +1,539 @@
+//! Moves the bytes of large values between this frontend and the workers, piece by piece
+//! (`tercet_common::body`).
+//!
+//! Each piece is a separate call with a short deadline. So a transfer times out only if it stalls,
+//! small requests pass between pieces, and an abandoned transfer stops within one piece. Uploads go
+//! to all replicas in parallel; downloads come from whichever replica answers first.
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{self, StreamExt};
+use hashbrown::{HashMap, HashSet};
+use parking_lot::Mutex;
+use tercet_common::body::PIECE_BYTES;
+use tercet_common::value::Open;
+use tercet_common::{Body, BodyId, DataType, Key, Row};
+use tercet_coordinator::api::{Busy, Found, OpError, ReadLevel, RowId, ScanPage, loaded_if_intact};
+use tercet_coordinator::hedge::first_success;
+use tercet_coordinator::stall::unless_stalled;
+use tercet_core::{
+    Completion, Group, Lacking, Moved, Packing, Payload, ReadDone, Replicas, Transfer, WorkerIx,
+};
+use tercet_proto::v1;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use crate::Cluster;
+use crate::pace::Pace;
+
+/// Pieces of one transfer on their way to or from one worker.
+const PIECES_AHEAD: usize = 3;
+/// The wait for a piece before the next replica is asked too. It is long, so that workers that are
+/// merely busy do not all get asked.
+const PIECE_HEDGE_AFTER: Duration = Duration::from_millis(250);
+/// The pause before another try; doubles up to the limit.
+const RETRY_MIN: Duration = Duration::from_millis(20);
+const RETRY_MAX: Duration = Duration::from_millis(500);
+/// The memory for all fetched values that are still in use, in KiB.
+const FETCHED_KIB_MAX: usize = 256 * 1024;
+/// The memory for values that a quorum has and a slower replica is still being sent, in KiB.
+const LAGGING_KIB_MAX: usize = 128 * 1024;
+/// Large values of one page of a listing; one alone may be larger.
+const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// How often a read begins again because the value was replaced while it was fetched.
+const REREADS_MAX: usize = 16;
+
+pub(super) struct Bodies {
+    memory: Arc<Semaphore>,
+    lagging: Arc<Semaphore>,
+    pieces_fetched: AtomicU64,
+    pieces_given: AtomicU64,
+    /// Operations of any size that have been answered.
+    answered: AtomicU64,
+    uploads: Mutex<HashSet<UploadName>>,
+    /// Collections being fetched and decoded, so that concurrent readers wait instead of repeating
+    /// it.
+    opening: Mutex<HashMap<Key, Arc<tokio::sync::Mutex<()>>>>,
+    cluster: Weak<Cluster>,
+}
+
+/// The replica that delivered a download's last piece. It is asked first for the next one.
+type Source = Mutex<Option<WorkerIx>>;
+
+/// Without a body for a growing collection, which gets one copy at a time.
+type UploadName = (WorkerIx, Key, Option<BodyId>);
+
+/// Says that a worker is being sent a body, until it is dropped.
+struct Upload<'a>(&'a Bodies, UploadName);
+
+impl Drop for Upload<'_> {
+    fn drop(&mut self) {
+        self.0.uploads.lock().remove(&self.1);
+    }
+}
+
+impl Bodies {
+    pub(super) fn new(cluster: Weak<Cluster>) -> Self {
+        let memory = Arc::new(Semaphore::new(FETCHED_KIB_MAX));
+        Self {
+            memory,
+            lagging: Arc::new(Semaphore::new(LAGGING_KIB_MAX)),
+            pieces_fetched: AtomicU64::new(0),
+            pieces_given: AtomicU64::new(0),
+            answered: AtomicU64::new(0),
+            uploads: Mutex::default(),
+            opening: Mutex::default(),
+            cluster,
+        }
+    }
+
+    /// Waits in line for memory, for as long as the fetches ahead make progress.
+    async fn reserve(&self, bytes: usize, timeout: Duration) -> Result<OwnedSemaphorePermit, Missing> {
+        let units = bytes.div_ceil(1024).min(FETCHED_KIB_MAX) as u32;
+        let memory = self.memory.clone().acquire_many_owned(units);
+        let fetched = || self.pieces_fetched.load(Ordering::Relaxed);
+        unless_stalled(timeout, fetched, memory).await.and_then(Result::ok).ok_or(Missing::Full)
+    }
+
+    pub(super) fn pieces_moved(&self) -> u64 {
+        self.pieces_fetched.load(Ordering::Relaxed) + self.pieces_given.load(Ordering::Relaxed)
+    }
+
+    /// Collections and the transaction log move at full speed, because small commands wait for them.
+    fn pace(&self, key: &Key, body: Body) -> Pace<'_> {
+        static NOBODY: AtomicU64 = AtomicU64::new(0);
+        Pace::new(if body.id.is_log() || key.database().is_hidden() { &NOBODY } else { &self.answered })
+    }
+
+    /// `None` if the same upload is under way.
+    fn begin_upload(&self, worker: WorkerIx, key: &Key, body: Body) -> Option<Upload<'_>> {
+        let name = (worker, key.clone(), (!body.id.is_log()).then_some(body.id));
+        self.uploads.lock().insert(name.clone()).then(|| Upload(self, name))
+    }
+
+    /// Starts what a core asks for. Each task ends by itself.
+    pub(super) fn start(&self, transfers: Vec<Transfer>, lacking: Vec<Lacking>, packings: Vec<Packing>) {
+        let Some(cluster) = self.cluster.upgrade() else { return };
+        for packing in packings {
+            tokio::spawn(cluster.clone().pack(packing));
+        }
+        for transfer in transfers {
+            let cluster = cluster.clone();
+            tokio::spawn(async move { cluster.transfer(transfer).await });
+        }
+        for Lacking { worker, key, body } in lacking {
+            let cluster = cluster.clone();
+            tokio::spawn(async move { cluster.provide(worker, &key, body).await });
+        }
+    }
+
+    /// Delivers a completion, first fetching the value's bytes if the read needs them.
+    pub(super) fn deliver(&self, completion: Completion) {
+        self.answered.fetch_add(1, Ordering::Relaxed);
+        match (completion, self.cluster.upgrade()) {
+            (Completion::Read { done, result: Ok(Some(found)), whole: true, .. }, Some(cluster))
+                if found.row.content.body().is_some() =>
+            {
+                tokio::spawn(async move { cluster.answer_whole(found, done).await });
+            }
+            (completion, _) => completion.deliver(),
+        }
+    }
+}
+
+/// Fetched bytes, which count against the memory limit until they are dropped.
+struct Held {
+    bytes: Vec<u8>,
+    _memory: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Held {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// Why a fetch failed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Missing {
+    /// No replica that answered has the body any more.
+    Gone,
+    Stalled,
+    /// There was no room for them in time.
+    Full,
+}
+
+/// Retries with backoff, until there has been no progress for the request timeout.
+struct Tries {
+    until: Instant,
+    pause: Duration,
+}
+
+impl Tries {
+    fn new(timeout: Duration) -> Self {
+        Self { until: Instant::now() + timeout, pause: RETRY_MIN }
+    }
+
+    /// Waits before the next try. Returns `false` if it is time to give up.
+    async fn again(&mut self) -> bool {
+        tokio::time::sleep(self.pause).await;
+        self.pause = (self.pause * 2).min(RETRY_MAX);
+        Instant::now() < self.until
+    }
+}
+
+fn piece_bytes(body: Body, nth: u32) -> Range<usize> {
+    let piece = body.piece(nth);
+    piece.start as usize..piece.end as usize
+}
+
+impl Cluster {
+    async fn transfer(self: Arc<Self>, Transfer { id, key, body, group, payload }: Transfer) {
+        let missing = |missing| match missing {
+            Missing::Gone => Moved::Gone,
+            Missing::Stalled | Missing::Full => Moved::Stalled,
+        };
+        let brought = |all| if all { Moved::Done(Bytes::new()) } else { Moved::Stalled };
+        let moved = match payload {
+            Payload::Bytes(data) => brought(self.clone().bring(&key, body, data, &group).await),
+            Payload::Fetch => {
+                self.fetch(&key, body, 0..body.len as usize).await.map_or_else(missing, Moved::Done)
+            }
+            Payload::Open(data_type) => match self.fetch(&key, body, 0..body.len as usize).await {
+                Ok(data) => match aside(move || Open::decode(data_type, &data).map_err(|_| data)).await {
+                    Some(Ok(open)) => Moved::Opened(Arc::new(open)),
+                    // The operation that uses the bytes reports the damage.
+                    Some(Err(data)) => Moved::Done(data),
+                    None => Moved::Stalled,
+                },
+                Err(error) => missing(error),
+            },
+        };
+        self.with_partition(key.partition(), |core| core.moved(id, moved));
+    }
+
+    /// Uploads a body. Returns `true` once a quorum has it; slower uploads continue in the
+    /// background if there is memory for them, and are otherwise left to repair.
+    async fn bring(self: Arc<Self>, key: &Key, body: Body, data: Bytes, group: &Group) -> bool {
+        let upload = |worker| {
+            let (cluster, key, data) = (self.clone(), key.clone(), data.clone());
+            async move {
+                let _upload = cluster.bodies.begin_upload(worker, &key, body);
+                cluster.give(worker, &key, body, Some(data)).await.then_some(worker)
+            }
+        };
+        let mut uploads: JoinSet<_> = group.everyone().into_iter().map(upload).collect();
+        let mut have = Replicas::new();
+        while !group.is_quorum(|w| have.contains(&w)) {
+            let Some(ended) = uploads.join_next().await else { return false };
+            have.extend(ended.ok().flatten());
+        }
+        let units = data.len().div_ceil(1024).min(LAGGING_KIB_MAX) as u32;
+        if let Ok(memory) = self.bodies.lagging.clone().try_acquire_many_owned(units) {
+            tokio::spawn(async move {
+                while uploads.join_next().await.is_some() {}
+                drop(memory);
+            });
+        }
+        true
+    }
+
+    /// Sends a worker all pieces of a body, from `data` or else from other replicas. Returns
+    /// whether that succeeded.
+    async fn give(&self, worker: WorkerIx, key: &Key, body: Body, data: Option<Bytes>) -> bool {
+        let (pace, source) = (self.bodies.pace(key, body), Source::default());
+        let piece = |nth| pace.run(self.give_piece(worker, key, body, nth, data.as_ref(), &source));
+        let mut pieces = stream::iter(0..body.pieces()).map(piece).buffer_unordered(PIECES_AHEAD);
+        while let Some(given) = pieces.next().await {
+            if !given {
+                return false;
+            }
+            self.bodies.pieces_given.fetch_add(1, Ordering::Relaxed);
+        }
+        true
+    }
+
+    async fn give_piece(
+        &self,
+        worker: WorkerIx,
+        key: &Key,
+        body: Body,
+        nth: u32,
+        data: Option<&Bytes>,
+        source: &Source,
+    ) -> bool {
+        let range = piece_bytes(body, nth);
+        // Use a new file, since the original one there may have other bytes appended.
+        let root = if data.is_none() && body.id.is_log() { body.id.copy() } else { body.root };
+        let data = match data {
+            Some(data) => data.slice(range),
+            None => match self.fetch_piece(key, body, nth, 0..range.len(), source).await {
+                Ok(data) => data,
+                Err(_) => return false,
+            },
+        };
+        let mut tries = Tries::new(self.config.request_timeout);
+        loop {
+            if let Some((link, mut client)) = self.client(worker) {
+                let request = link.authorize(v1::KeepPieceRequest {
+                    partition: key.partition().get().into(),
+                    key_hash: key.hash().0.to_vec().into(),
+                    body: Some(Body { root, ..body }.into()),
+                    nth,
+                    data: data.clone(),
+                });
+                if let Ok(Ok(_)) =
+                    tokio::time::timeout(self.config.slow_timeout, client.keep_piece(request)).await
+                {
+                    return true;
+                }
+            }
+            if !tries.again().await {
+                return false;
+            }
+        }
+    }
+
+    /// Downloads part of a body. The bytes count against the memory limit until they are dropped.
+    async fn fetch(&self, key: &Key, body: Body, range: Range<usize>) -> Result<Bytes, Missing> {
+        let memory = self.bodies.reserve(range.len(), self.config.slow_timeout).await?;
+        let first = u32::try_from(range.start / PIECE_BYTES).unwrap_or(u32::MAX);
+        let end = u32::try_from(range.end.div_ceil(PIECE_BYTES)).unwrap_or(u32::MAX);
+        let (pace, source) = (self.bodies.pace(key, body), Source::default());
+        let pieces = stream::iter(first..end).map(|nth| {
+            let piece = piece_bytes(body, nth);
+            let wanted = range.start.max(piece.start)..range.end.min(piece.end);
+            let within = wanted.start - piece.start..wanted.end - piece.start;
+            pace.run(self.fetch_piece(key, body, nth, within, &source))
+        });
+        let mut pieces = std::pin::pin!(pieces.buffered(PIECES_AHEAD));
+        let mut bytes = Vec::with_capacity(range.len());
+        while let Some(piece) = pieces.next().await {
+            bytes.extend_from_slice(&piece?);
+            self.bodies.pieces_fetched.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(Bytes::from_owner(Held { bytes, _memory: memory }))
+    }
+
+    async fn fetch_piece(
+        &self,
+        key: &Key,
+        body: Body,
+        nth: u32,
+        range: Range<usize>,
+        source: &Source,
+    ) -> Result<Bytes, Missing> {
+        let request = v1::ReadPieceRequest {
+            partition: key.partition().get().into(),
+            key_hash: key.hash().0.to_vec().into(),
+            body: Some(body.into()),
+            nth,
+            start: range.start as u32,
+            end: range.end as u32,
+        };
+        let mut tries = Tries::new(self.config.request_timeout);
+        loop {
+            let mut replicas = self.group(key.partition()).map(|group| group.everyone()).unwrap_or_default();
+            let fastest = *source.lock();
+            replicas.sort_by_key(|worker| Some(*worker) != fastest);
+            let mut calls = Vec::new();
+            for worker in replicas {
+                let Some((link, mut client)) = self.client(worker) else { continue };
+                let (request, len) = (link.authorize(request.clone()), range.len());
+                calls.push(async move {
+                    match tokio::time::timeout(self.config.slow_timeout, client.read_piece(request)).await {
+                        Ok(Ok(reply)) if reply.get_ref().data.len() == len => {
+                            Ok((worker, reply.into_inner().data))
+                        }
+                        Ok(Err(status)) if status.code() == tonic::Code::NotFound => Err(Missing::Gone),
+                        Ok(_) | Err(_) => Err(Missing::Stalled),
+                    }
+                });
+            }
+            match first_success(calls, PIECE_HEDGE_AFTER).await {
+                Ok((worker, data)) => {
+                    *source.lock() = Some(worker);
+                    return Ok(data);
+                }
+                Err(all) if !all.is_empty() && !all.contains(&Missing::Stalled) => return Err(Missing::Gone),
+                Err(_) => {}
+            }
+            if !tries.again().await {
+                return Err(Missing::Stalled);
+            }
+        }
+    }
+
+    /// Copies a missing body to a worker from other replicas. The row must be resent afterwards.
+    pub(crate) async fn provide(&self, worker: WorkerIx, key: &Key, body: Body) -> bool {
+        let Some(_upload) = self.bodies.begin_upload(worker, key, body) else { return false };
+        self.give(worker, key, body, None).await
+    }
+
+    /// Fetches the value's bytes and answers the read. Reads again if the value was replaced
+    /// meanwhile.
+    async fn answer_whole(self: Arc<Self>, mut found: Found, done: ReadDone) {
+        for _ in 0..REREADS_MAX {
+            if found.row.content.body().is_none() {
+                return done(Ok(Some(found)));
+            }
+            let key = found.row.key.clone();
+            match self.whole(&found.row).await {
+                Ok(row) => return done(Ok(Some(Found { row, ..found }))),
+                Err(Missing::Gone) => match self.read_outline(key).await {
+                    Ok(Some(newer)) => found = newer,
+                    other => return done(other),
+                },
+                Err(Missing::Stalled) => return done(Err(OpError::ReadUnavailable)),
+                Err(Missing::Full) => return done(Err(OpError::Busy(Busy::Memory))),
+            }
+        }
+        done(Err(OpError::ReadUnavailable));
+    }
+
+    /// The row with its bytes fetched. A collection is decoded and kept open.
+    async fn whole(&self, row: &Arc<Row>) -> Result<Arc<Row>, Missing> {
+        let Some(body) = row.content.body() else { return Ok(row.clone()) };
+        let data_type = match row.content.data_type() {
+            Some(data_type) if data_type != DataType::String => data_type,
+            _ => {
+                return Ok(Arc::new(with_bytes(
+                    row,
+                    self.fetch(&row.key, body, 0..body.len as usize).await?,
+                )));
+            }
+        };
+        let turn = self.bodies.opening.lock().entry(row.key.clone()).or_default().clone();
+        let _turn = turn.lock().await;
+        let open = self.open(row, body, data_type).await;
+        // Later readers find it open, or need another version.
+        self.bodies.opening.lock().remove(&row.key);
+        open
+    }
+
+    async fn open(&self, row: &Row, body: Body, data_type: DataType) -> Result<Arc<Row>, Missing> {
+        let partition = row.key.partition();
+        if let Some(open) = self.with_partition(partition, |core| core.opened(row)).flatten() {
+            return Ok(open);
+        }
+        let data = self.fetch(&row.key, body, 0..body.len as usize).await?;
+        let decoded = data.clone();
+        let open = match aside(move || Open::decode(data_type, &decoded)).await {
+            Some(Ok(open)) => Arc::new(open),
+            // The command that uses the bytes reports the damage.
+            _ => {
+                self.pages.pager.suspect(&row.key);
+                return Ok(Arc::new(with_bytes(row, data)));
+            }
+        };
+        self.with_partition(partition, |core| core.keep_open(row, open)).ok_or(Missing::Stalled)
+    }
+
+    async fn read_outline(&self, key: Key) -> Result<Option<Found>, OpError> {
+        let (tell, told) = tokio::sync::oneshot::channel();
+        let done = Box::new(move |result| drop(tell.send(result)));
+        self.start(tercet_coordinator::api::Op::Read(tercet_coordinator::api::ReadOp {
+            key,
+            level: ReadLevel::Quorum,
+            whole: false,
+            done,
+        }));
+        told.await.unwrap_or(Err(OpError::ReadUnavailable))
+    }
+
+    /// Fetches the bodies of a page's rows, and shortens the page if they are too large.
+    pub(super) async fn fill(&self, mut page: ScanPage) -> Result<ScanPage, OpError> {
+        let (mut filled, mut bytes) = (Vec::with_capacity(page.rows.len()), 0);
+        for mut row in page.rows {
+            if row.content.root().is_some() {
+                // The pages of this worker's version may be gone, so the current one is shown.
+                let Some(found) = self.read_outline(row.key).await? else { continue };
+                row = Arc::unwrap_or_clone(found.row);
+            }
+            if row.content.body().is_some() || row.content.is_paged() {
+                if bytes > 0 && bytes + row.content.data_len() > PAGE_BYTES_MAX {
+                    page.next = Some(RowId { partition: row.key.partition(), hash: row.key.hash() });
+                    break;
+                }
+                bytes += row.content.data_len();
+            }
+            if let Some(body) = row.content.body() {
+                match self.fetch(&row.key, body, 0..row.content.data_len()).await {
+                    Ok(data) => filled.push(with_bytes(&row, data)),
+                    // Replaced meanwhile.
+                    Err(Missing::Gone) => {}
+                    Err(Missing::Stalled) => return Err(OpError::ReadUnavailable),
+                    Err(Missing::Full) => return Err(OpError::Busy(Busy::Memory)),
+                }
+            } else {
+                filled.push(Arc::unwrap_or_clone(loaded_if_intact(Arc::new(row)).await?));
+            }
+        }
+        page.rows = filled;
+        Ok(page)
+    }
+
+    /// Fetches part of a value. `None` if it has been replaced.
+    pub(super) async fn bytes(&self, row: &Row, range: Range<usize>) -> Result<Option<Bytes>, OpError> {
+        let Some(body) = row.content.body() else {
+            return Ok(Some(Bytes::copy_from_slice(
+                row.content.inline_data().get(range).unwrap_or_default(),
+            )));
+        };
+        match self.fetch(&row.key, body, range).await {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(Missing::Gone) => Ok(None),
+            Err(Missing::Stalled) => Err(OpError::ReadUnavailable),
+            Err(Missing::Full) => Err(OpError::Busy(Busy::Memory)),
+        }
+    }
+}
+
+/// Runs slow work on a blocking thread. `None` if it panicked or was cancelled.
+async fn aside<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    tercet_os::thread::spawn_blocking(run).await.ok()
+}
+
+/// The row with its value's bytes in it.
+fn with_bytes(row: &Row, data: Bytes) -> Row {
+    let content = row.content.with_bytes(data);
+    Row { key: row.key.clone(), ballot: row.ballot, clock: row.clock.clone(), content }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_common::Database;
+
+    use super::*;
+
+    #[test]
+    fn an_upload_keeps_others_out_only_while_it_lasts() {
+        let (bodies, key) = (Bodies::new(Weak::new()), Key::new(Database::ZERO, "k").unwrap());
+        let body = Body::new(BodyId::new(tercet_common::Incarnation(1), 1), 1);
+        let begin = |worker| bodies.begin_upload(worker, &key, body);
+        let first = begin(0).unwrap();
+        assert!(begin(0).is_none() && begin(1).is_some());
+        drop(first);
+        assert!(begin(0).is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_fetch_waits_for_memory_while_others_make_progress() {
+        let (bodies, timeout) = (Bodies::new(Weak::new()), Duration::from_secs(2));
+        let all = bodies.reserve(usize::MAX, timeout).await.unwrap();
+        assert_eq!(bodies.reserve(1, timeout).await.err(), Some(Missing::Full));
+        let slow_fetch = async {
+            for _ in 0..10 {
+                tokio::time::sleep(timeout / 3).await;
+                bodies.pieces_fetched.fetch_add(1, Ordering::Relaxed);
+            }
+            drop(all);
+        };
+        assert!(tokio::join!(bodies.reserve(1, timeout), slow_fetch).0.is_ok());
+    }
+}

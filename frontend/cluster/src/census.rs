@@ -1,0 +1,244 @@
+//! A recent count of keys, so that INFO asks no worker.
+//!
+//! While clients write, the workers are asked for estimates. An exact size needs a checkpoint,
+//! so it is taken only once the writes have stopped.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tercet_common::message::{COUNT_EXCEPTIONS_MAX, KNOWS_COUNT_EXCEPTIONS};
+use tercet_common::{Database, Databases, Row};
+use tercet_coordinator::api::{Accuracy, KeyCount, KeyCounts, OpError};
+use tercet_proto::v1::DatabaseCount;
+
+use super::Cluster;
+use super::scan::count;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause between two counts, unless the number of keys is changing quickly.
+const COUNT_INTERVAL: Duration = Duration::from_secs(2);
+/// Each estimate is followed by a pause of at least this many times its duration.
+const PAUSE_FACTOR: u32 = 10;
+/// Below this many keys, an outdated count is not shown: tests expect INFO to include their writes.
+const FEW_KEYS: u64 = 1_000;
+
+#[derive(Default)]
+pub(super) struct Census {
+    /// Writes and flushes that have ended.
+    writes: AtomicU64,
+    last: Mutex<Option<Counted>>,
+    /// After a failover all clients ask at once. They share one estimate.
+    first: tokio::sync::Mutex<()>,
+}
+
+struct Counted {
+    counts: KeyCounts,
+    /// [`Census::writes`] when the count began.
+    writes: u64,
+    basis: Basis,
+}
+
+/// From the least reliable to the most.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Basis {
+    /// The previous frontend's last count. It is only ever shown, and decides nothing.
+    Inherited,
+    Estimate,
+    Exact,
+}
+
+fn total(counts: &KeyCounts) -> u64 {
+    counts.values().map(|count| count.live).sum()
+}
+
+impl Census {
+    pub(super) fn wrote(&self, writes: u64) {
+        if writes > 0 {
+            self.writes.fetch_add(writes, Ordering::Relaxed);
+        }
+    }
+
+    fn writes(&self) -> u64 {
+        self.writes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn emptied(&self, databases: Databases) {
+        if let Some(last) = &mut *self.last.lock() {
+            last.counts.retain(|database, _| !databases.has(*database));
+            (last.writes, last.basis) = (self.writes(), last.basis.min(Basis::Estimate));
+        }
+    }
+
+    /// The last count, without the databases that `is_shown` rejects. `None` if the caller should
+    /// count for itself.
+    fn recent(&self, is_shown: impl Fn(Database) -> bool) -> Option<KeyCounts> {
+        let last = self.last.lock();
+        let last = last.as_ref()?;
+        let mut counts = last.counts.clone();
+        counts.retain(|database, _| is_shown(*database));
+        let written = self.writes() - last.writes;
+        let is_current =
+            last.basis == Basis::Exact && written == 0 && counts.values().all(|count| count.expiring == 0);
+        let is_busy = written >= FEW_KEYS && !counts.is_empty();
+        (is_current || is_busy || total(&counts) >= FEW_KEYS).then_some(counts)
+    }
+
+    /// The last count of this frontend's own.
+    pub(super) fn last(&self) -> Option<KeyCounts> {
+        self.last.lock().as_ref().filter(|last| last.basis > Basis::Inherited).map(|last| last.counts.clone())
+    }
+
+    fn record(&self, counted: Counted) {
+        let mut last = self.last.lock();
+        if last.as_ref().is_none_or(|last| (last.writes, last.basis) <= (counted.writes, counted.basis)) {
+            *last = Some(counted);
+        }
+    }
+}
+
+impl Cluster {
+    pub(super) async fn count(&self, accuracy: Accuracy) -> Result<KeyCounts, OpError> {
+        match accuracy {
+            Accuracy::Any => return self.last_count().await,
+            Accuracy::Recent => {
+                if let Some(counts) = self.recent_count().await? {
+                    return Ok(counts);
+                }
+            }
+            Accuracy::ExactKeys | Accuracy::ExactKeysAndBytes => {}
+        }
+        let writes = self.census.writes();
+        let logged = self.logged_keys(accuracy).await?;
+        let counts = count::at_workers(self, true, &logged).await?;
+        // The stored size of a logged value is not known yet.
+        let basis = if logged.is_empty() { Basis::Exact } else { Basis::Estimate };
+        self.census.record(Counted { counts: counts.clone(), writes, basis });
+        Ok(counts)
+    }
+
+    /// The logged versions that count instead of the workers'. If that will not do, it waits until the
+    /// workers have them.
+    async fn logged_keys(&self, accuracy: Accuracy) -> Result<Vec<Arc<Row>>, OpError> {
+        if accuracy != Accuracy::ExactKeysAndBytes {
+            let logged = self.transactor.unapplied(Databases::CLIENTS).await?.recounted;
+            let exceptions_max =
+                if self.features() >= KNOWS_COUNT_EXCEPTIONS { COUNT_EXCEPTIONS_MAX } else { 0 };
+            if logged.len() <= exceptions_max {
+                return Ok(logged);
+            }
+        }
+        self.transactor.applied().await?;
+        Ok(Vec::new())
+    }
+
+    async fn estimate(&self) -> Result<KeyCounts, OpError> {
+        let writes = self.census.writes();
+        let counts = count::at_workers(self, false, &[]).await?;
+        self.census.record(Counted { counts: counts.clone(), writes, basis: Basis::Estimate });
+        Ok(counts)
+    }
+
+    /// `None` if an exact count is needed. That may wait for a checkpoint, so a new frontend tries an estimate first.
+    async fn recent_count(&self) -> Result<Option<KeyCounts>, OpError> {
+        let retired = self.numbering.layout().retired;
+        let recent = || self.census.recent(|stored| !retired.contains(&stored));
+        match recent() {
+            None => self.last_count().await.map(|_| recent()),
+            counts => Ok(counts),
+        }
+    }
+
+    /// The last count, for the next frontend.
+    pub fn count_to_inherit(&self) -> Vec<DatabaseCount> {
+        let to_wire = |(database, KeyCount { live, expiring, bytes }): (Database, _)| DatabaseCount {
+            database: database.get().into(),
+            live,
+            expiring,
+            bytes,
+        };
+        self.census.last().into_iter().flatten().map(to_wire).collect()
+    }
+
+    /// Lets INFO answer at once after a failover, when all clients connect and ask.
+    pub fn inherit_count(&self, counts: &[DatabaseCount]) {
+        if let Some(counts) = counts.iter().map(count::from_wire).collect() {
+            self.census.record(Counted { counts, writes: 0, basis: Basis::Inherited });
+        }
+    }
+
+    /// The last count, however old, or else an estimate.
+    async fn last_count(&self) -> Result<KeyCounts, OpError> {
+        let _first = self.census.first.lock().await;
+        match self.census.last() {
+            Some(counts) => Ok(counts),
+            None => self.estimate().await,
+        }
+    }
+
+    /// Keeps the count recent, for as long as it is polled.
+    pub async fn run_census(&self) {
+        let (mut keys, mut counted_at, mut is_changing) = (0, None::<Instant>, true);
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let last = self.census.last.lock().as_ref().map(|last| (last.writes, last.basis == Basis::Exact));
+            let (written, was_exact) =
+                last.map_or((u64::MAX, false), |(at, exact)| (self.census.writes() - at, exact));
+            let is_due = counted_at.is_none_or(|at| at.elapsed() >= COUNT_INTERVAL)
+                || (is_changing || was_exact) && written >= FEW_KEYS;
+            if !self.is_recovered() || !is_due || was_exact && written == 0 {
+                continue;
+            }
+            let began = Instant::now();
+            let counted = match written {
+                0 => self.count(Accuracy::ExactKeysAndBytes).await,
+                _ => self.estimate().await,
+            };
+            // After a failure the last count stays.
+            let now = counted.map_or(keys, |counts| total(&counts));
+            is_changing = written < FEW_KEYS || now.abs_diff(keys) > FEW_KEYS.max(keys / 50);
+            (keys, counted_at) = (now, Some(began));
+            if written > 0 {
+                tokio::time::sleep(began.elapsed() * PAUSE_FACTOR).await;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outdated_count_is_shown_only_where_keys_or_writes_are_many() {
+        for (live, written, is_shown) in [(5, 0, true), (5, 1, false), (5, 5_000, true), (5_000, 1, true)] {
+            let census = Census::default();
+            let counts = KeyCounts::from([(Database::ZERO, KeyCount { live, ..KeyCount::default() })]);
+            census.record(Counted { counts: counts.clone(), writes: 0, basis: Basis::Exact });
+            census.wrote(written);
+            assert_eq!(census.recent(|_| true).is_some(), is_shown, "{live} keys, {written} writes");
+            census.wrote(1);
+            census.emptied(Databases::CLIENTS);
+            census.record(Counted { counts, writes: 0, basis: Basis::Exact });
+            assert_eq!(census.recent(|_| true), None, "a count from before the flush is ignored");
+        }
+    }
+
+    #[test]
+    fn an_inherited_count_is_shown_where_keys_are_many_until_there_is_an_own_one() {
+        let counts = |live| KeyCounts::from([(Database::ZERO, KeyCount { live, ..KeyCount::default() })]);
+        for (live, shown) in [(5, None), (5_000, Some(counts(5_000)))] {
+            let census = Census::default();
+            let inherit =
+                || census.record(Counted { counts: counts(live), writes: 0, basis: Basis::Inherited });
+            inherit();
+            assert_eq!((census.recent(|_| true), census.last()), (shown, None));
+            census.emptied(Databases::CLIENTS);
+            assert_eq!((census.recent(|_| true), census.last()), (None, None));
+            census.record(Counted { counts: counts(7_000), writes: 0, basis: Basis::Estimate });
+            inherit();
+            assert_eq!(census.recent(|_| true), Some(counts(7_000)));
+        }
+    }
+}

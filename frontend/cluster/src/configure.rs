@@ -1,0 +1,145 @@
+//! Applies ring configurations and heartbeats to the cores and links.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use tercet_common::body::INLINE_BYTES_MAX;
+use tercet_common::{Member, RingConfig};
+use tercet_core::{Core, FilterBudget, Tuning};
+use tercet_links::link::Link;
+
+use super::gather::Survey;
+use super::repair::RepairQueue;
+use super::roster::{Peer, RingState, Roster};
+use super::{Cluster, CoreCell, Formed, OPENED_SHARE, gather};
+
+/// Key filters may take this fraction of `owner-cache-bytes`, in addition to the owner cache.
+const FILTER_SHARE: usize = 2;
+
+/// How long an operation waits without a reachable quorum. It outlasts the brief breaker openings
+/// of an overloaded worker while another one is dead.
+const QUORUM_GRACE: Duration = Duration::from_secs(2);
+
+impl Cluster {
+    /// Applies a decided configuration to the cores, unless it is outdated. Returns the new
+    /// members, whose links the caller must start.
+    pub(crate) fn apply(&self, config: &Arc<RingConfig>) -> Vec<Peer> {
+        let mut new = Vec::new();
+        let formed = match self.formed() {
+            Some(formed) if formed.ring().config.epoch >= config.epoch => return new,
+            Some(formed) => {
+                let ring = self.number(&formed.roster, &formed.repairs, config, &mut new);
+                for peer in &new {
+                    self.each_core(|core| {
+                        core.add_worker(peer.id.clone());
+                    });
+                }
+                for cell in 0..formed.cells.len() {
+                    self.with_core(formed, cell, |core| {
+                        for id in self.partitions_of(cell) {
+                            core.reconfigure(id, ring.group(id));
+                        }
+                    });
+                }
+                formed.repairs.retain(|worker| ring.workers.contains(&worker));
+                *formed.ring.write() = Arc::new(ring);
+                formed
+            }
+            None => self.formed.get_or_init(|| {
+                let (roster, repairs) = (Roster::default(), RepairQueue::default());
+                let ring = self.number(&roster, &repairs, config, &mut new);
+                let filters = FilterBudget::new(self.config.owner_cache_bytes / FILTER_SHARE);
+                let cells = (0..self.cores).map(|cell| self.cell(cell, &ring, &new, &filters)).collect();
+                Formed { ring: RwLock::new(Arc::new(ring)), roster, cells, repairs }
+            }),
+        };
+        debug_assert_eq!(formed.ring().config.epoch, config.epoch);
+        new
+    }
+
+    /// Gives every member its index, and adds those that had none to `new`.
+    fn number(
+        &self,
+        roster: &Roster,
+        repairs: &RepairQueue,
+        config: &Arc<RingConfig>,
+        new: &mut Vec<Peer>,
+    ) -> RingState {
+        let mut number = |member: &Member| {
+            if let Some(known) = roster.find_member(&member.id, &member.uuid) {
+                return known;
+            }
+            let peer = roster.add(|ix| {
+                let seed = self.me.0.wrapping_add(u64::from(ix)) | 1;
+                let link = Link::new(ix, member.id.clone(), self.config.cluster_secret.clone(), seed);
+                Peer::new(ix, member.id.clone(), &member.uuid, link)
+            });
+            self.instruments.add_worker(&peer.id);
+            repairs.add_worker(&peer.id);
+            new.push(peer.clone());
+            peer.ix
+        };
+        let workers = config.members.iter().map(&mut number).collect();
+        RingState { config: config.clone(), workers }
+    }
+
+    pub(super) fn tuning(&self) -> Tuning {
+        Tuning {
+            hedge_after: self.config.hedge_after,
+            replica_timeout: self.config.replica_timeout,
+            request_timeout: self.config.request_timeout,
+            slow_timeout: self.config.slow_timeout,
+            quorum_grace: QUORUM_GRACE,
+            value_bytes_max: self.config.value_bytes_max,
+            collection_len_max: self.config.collection_len_max,
+            collection_bytes_max: self.config.collection_bytes_max,
+            inline_bytes_max: INLINE_BYTES_MAX,
+            cache_bytes: self.config.owner_cache_bytes / self.cores,
+            opened_bytes: self.config.collection_memory_bytes / OPENED_SHARE / self.cores,
+        }
+    }
+
+    fn cell(&self, cell: usize, ring: &RingState, peers: &[Peer], filters: &FilterBudget) -> CoreCell {
+        let mine = self.partitions_of(cell).map(|id| (id, ring.group(id)));
+        let names = peers.iter().map(|peer| peer.id.clone()).collect();
+        let mut core = Core::new(self.me, self.tuning(), self.pages.pager.clone(), names, mine);
+        if self.config.owner_cache_bytes > 0 {
+            core.keep_filters(filters.clone());
+        }
+        CoreCell {
+            core: Mutex::new(Some(core)),
+            next_timer: AtomicU64::new(u64::MAX),
+            proof_due: AtomicBool::new(false),
+            replies: Mutex::default(),
+        }
+    }
+
+    /// Applies the latest heartbeats to links and cores, divides the caches between the cores, and
+    /// updates the partition gauges.
+    pub fn refresh(&self) {
+        let Some(formed) = self.formed() else { return };
+        let members = self.membership.members_now();
+        self.judge_databases(formed, &members);
+        let ring = formed.ring();
+        let features_of = |member: &Member| {
+            let seen = members.get(&member.id).and_then(|worker| worker.seen.as_ref());
+            seen.map_or(u32::MAX, |seen| seen.report.features)
+        };
+        let features = ring.config.members.iter().map(features_of).min().unwrap_or(u32::MAX);
+        self.features.store(features, Ordering::Relaxed);
+        if self.leads() {
+            self.membership.set_caught_up(gather::caught_up(self, &ring, &members));
+        }
+        let shards = self.shards_here.load(Ordering::Relaxed);
+        self.pages.pager.resize(super::page_bytes(&self.config) / shards);
+        formed.share(self.config.owner_cache_bytes / shards, Core::cache_bytes, Core::resize_cache);
+        formed.share(
+            self.config.collection_memory_bytes / OPENED_SHARE / shards,
+            Core::opened_bytes,
+            Core::resize_opened,
+        );
+        self.instruments.partitions(&Survey::of(formed, &ring).partitions);
+    }
+}

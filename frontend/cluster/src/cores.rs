@@ -1,0 +1,191 @@
+//! Feeds events to the cores, and carries out their decisions.
+
+use std::sync::atomic::Ordering;
+
+use smallvec::SmallVec;
+use tercet_common::{PartitionId, UnixMillis};
+use tercet_core::{CallId, Completion, Core, Counts, Ended, Outgoing, SideEffects, WorkerIx};
+
+use super::fail_stop::or_abort;
+use super::{Cluster, Formed};
+
+impl Cluster {
+    /// The core that serves a partition.
+    pub(super) fn cell_of(&self, id: PartitionId) -> usize {
+        id.index() % self.cores
+    }
+
+    /// The partitions that a core serves.
+    pub(super) fn partitions_of(&self, cell: usize) -> impl Iterator<Item = PartitionId> {
+        self.partitions.iter().filter(move |id| self.cell_of(*id) == cell)
+    }
+
+    /// Runs `event` on a partition's core; `None` before the cluster has formed, and after its end.
+    pub(crate) fn with_partition<T>(&self, id: PartitionId, event: impl FnOnce(&mut Core) -> T) -> Option<T> {
+        self.with_core(self.formed()?, self.cell_of(id), event)
+    }
+
+    /// Runs `event` for each of these partitions, locking each core once.
+    pub(crate) fn with_partitions(
+        &self,
+        partitions: &[PartitionId],
+        mut event: impl FnMut(&mut Core, PartitionId),
+    ) {
+        let Some(formed) = self.formed() else { return };
+        for cell in 0..formed.cells.len() {
+            let mut mine = partitions.iter().filter(|id| self.cell_of(**id) == cell).peekable();
+            if mine.peek().is_some() {
+                self.with_core(formed, cell, |core| mine.for_each(|id| event(core, *id)));
+            }
+        }
+    }
+
+    /// Does not return while a core's lock is stuck.
+    pub fn check_cores(&self) {
+        self.formed().iter().flat_map(|formed| &formed.cells).for_each(|cell| drop(cell.core.lock()));
+    }
+
+    pub(super) fn each_core(&self, mut event: impl FnMut(&mut Core)) {
+        if let Some(formed) = self.formed() {
+            for cell in 0..formed.cells.len() {
+                self.with_core(formed, cell, &mut event);
+            }
+        }
+    }
+
+    /// Drops every operation that is still open. Each then answers by itself, and frees what it holds.
+    pub fn end(&self) {
+        self.transactor.end();
+        for cell in self.formed().iter().flat_map(|formed| &formed.cells) {
+            let core = cell.core.lock().take();
+            drop(core);
+        }
+    }
+
+    /// Feeds one core and carries out what it decides. After [`Self::end`] it drops the event.
+    pub(super) fn with_core<T>(
+        &self,
+        formed: &Formed,
+        cell: usize,
+        event: impl FnOnce(&mut Core) -> T,
+    ) -> Option<T> {
+        let result;
+        let (completions, ended, counts, missed, side_effects) = {
+            let mut core = formed.cells[cell].lock()?;
+            core.at(self.origin.elapsed(), UnixMillis::now());
+            result = or_abort(|| event(&mut core));
+            if core.out.internal_operations > 0 {
+                self.in_flight
+                    .fetch_add(std::mem::take(&mut core.out.internal_operations), Ordering::Relaxed);
+            }
+            or_abort(|| send_all(&mut core, formed, cell));
+            let next = core.next_timer().map_or(u64::MAX, |at| at.as_micros() as u64);
+            let before = formed.cells[cell].next_timer.swap(next, Ordering::Relaxed);
+            if before == u64::MAX && next != u64::MAX {
+                self.timers_set.notify_one();
+            }
+            if std::mem::take(&mut core.out.proof_due)
+                && !formed.cells[cell].proof_due.swap(true, Ordering::Relaxed)
+            {
+                self.core_due[cell].notify_one();
+            }
+            let out = &mut core.out;
+            if !out.parked.is_empty() {
+                self.transactor.parked(std::mem::take(&mut out.parked));
+            }
+            if !out.transfers.is_empty() || !out.lacking.is_empty() || !out.packings.is_empty() {
+                let lacking = std::mem::take(&mut out.lacking);
+                self.bodies.start(
+                    std::mem::take(&mut out.transfers),
+                    lacking,
+                    std::mem::take(&mut out.packings),
+                );
+            }
+            (
+                std::mem::take(&mut out.completions),
+                std::mem::take(&mut out.ended),
+                std::mem::take(&mut out.counts),
+                std::mem::take(&mut out.missed),
+                std::mem::take(&mut out.side_effects),
+            )
+        };
+        self.account(formed, &completions, &ended, &counts);
+        if !missed.is_empty() {
+            let workers: SmallVec<[WorkerIx; 4]> = missed.iter().map(|(worker, _)| *worker).collect();
+            // Queue it first, so that healing never hears of a miss that the queue does not have
+            // yet.
+            formed.repairs.add(missed);
+            self.healing.missed(workers);
+        }
+        // First, so that `expired` precedes the events of the write that has replaced the key.
+        self.announce(side_effects);
+        for completion in completions {
+            self.bodies.deliver(completion);
+        }
+        Some(result)
+    }
+
+    fn announce(&self, SideEffects { expired, doubtful, had_rival }: SideEffects) {
+        if had_rival {
+            self.hub.tracking().invalidate_all();
+        }
+        self.hub.tracking().invalidate(&doubtful, None);
+        let shown = |key| self.numbering.get().shown_key(key);
+        self.hub.expired(&expired.into_iter().map(shown).collect::<Vec<_>>());
+    }
+
+    fn account(&self, formed: &Formed, completions: &[Completion], ended: &[Ended], counts: &Counts) {
+        if !completions.is_empty() {
+            let now = self.origin.elapsed();
+            let left = self.in_flight.fetch_sub(completions.len(), Ordering::Relaxed) - completions.len();
+            let has_succeeded = |done: &Completion| {
+                matches!(
+                    done,
+                    Completion::Read { result: Ok(_), .. } | Completion::Write { outcome: Ok(_), .. }
+                )
+            };
+            if !self.is_recovered() && completions.iter().any(has_succeeded) {
+                self.traffic.recovered.fetch_add(1, Ordering::Relaxed);
+            }
+            let is_write =
+                |done: &&Completion| matches!(done, Completion::Write { .. } | Completion::Flush { .. });
+            self.census.wrote(completions.iter().filter(is_write).count() as u64 + counts.expired);
+            self.instruments.completions(completions, now, left);
+        }
+        self.instruments.calls(ended);
+        if counts.expired > 0 {
+            self.expired_keys.fetch_add(counts.expired, Ordering::Relaxed);
+        }
+        if counts.tombstones > 0 {
+            self.healing.deleted(counts.tombstones);
+        }
+        self.instruments.counts(counts);
+        for call in ended.iter().filter(|c| c.outcome == tercet_core::CallOutcome::Timeout) {
+            if let Some(peer) = formed.roster.get(call.worker) {
+                peer.link.timed_out(self);
+            }
+        }
+    }
+}
+
+/// Moves requests into the links' queues; a full queue is a refusal, which may make more requests.
+fn send_all(core: &mut Core, formed: &Formed, cell: usize) {
+    if core.out.sends.is_empty() {
+        return;
+    }
+    formed.roster.with_links(|peers| {
+        let mut touched = 0u64;
+        while !core.out.sends.is_empty() {
+            for Outgoing { worker, call, request, deferred } in std::mem::take(&mut core.out.sends) {
+                let id = (cell as u64) << CallId::BITS | call.raw();
+                match peers[usize::from(worker)].link.push(id, request, deferred) {
+                    Ok(()) => touched |= 1 << (worker % 64),
+                    Err(_) => core.not_sent(call),
+                }
+            }
+        }
+        for peer in peers.iter().filter(|peer| touched & (1 << (peer.ix % 64)) != 0) {
+            peer.link.wake();
+        }
+    });
+}

@@ -1,0 +1,123 @@
+//! The list of damaged keys that the status shows: `docs/protocol.md#damaged-keys`.
+//!
+//! Code that meets undecodable bytes reports their key as a suspect. One task reads each suspect whole,
+//! lists it if that fails, and reads the listed keys again until they are deleted or replaced. No
+//! command depends on the list.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use tercet_commands::rdb;
+use tercet_common::metrics::DAMAGED_KEYS;
+use tercet_common::pages::SUSPECTS_MAX;
+use tercet_common::value::Open;
+use tercet_common::{Content, Database, Key, Row};
+use tercet_coordinator::api::{Coordinator, OpError};
+use tercet_coordinator::status::{DamagedKeys, describe_key};
+use tercet_coordinator::with_pages;
+use tokio::time::sleep;
+
+use super::Cluster;
+
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The pause between two checks of the listed keys, as a multiple of their duration.
+const PAUSE_FACTOR: u32 = 20;
+/// Of a larger value, the pages are checked but not each element.
+const DECODED_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+impl Cluster {
+    pub(super) fn damaged_keys(&self) -> DamagedKeys {
+        let (damaged, numbering) = (self.damaged.lock(), self.numbering.get());
+        let name = |key: &Key| describe_key(numbering.shown(key.database()).get().into(), key.as_bytes());
+        DamagedKeys { count: damaged.len(), names: damaged.iter().map(name).collect() }
+    }
+
+    /// Keeps the list current and stored, for as long as it is polled.
+    pub async fn watch_damage(&self, coordinator: &Coordinator) {
+        let (coordinator, gauge) = (coordinator.as_stored(), DAMAGED_KEYS.share(&[]));
+        let mut stored = loop {
+            match coordinator.get(self.names().damaged()).await {
+                Ok(row) => break row.and_then(|row| decode(row.content.inline_data())).unwrap_or_default(),
+                Err(_) => sleep(PAUSE_MIN).await,
+            }
+        };
+        // The shard may have been larger.
+        stored.retain(|key| self.partitions.has(key.partition()));
+        let (mut damaged, mut recheck_at) = (stored.clone(), Instant::now());
+        loop {
+            self.damaged.lock().clone_from(&damaged);
+            gauge.set(damaged.len() as u64);
+            sleep(PAUSE_MIN).await;
+            let began = Instant::now();
+            if began >= recheck_at {
+                for key in damaged.clone() {
+                    if self.check(&coordinator, &key).await.is_ok() {
+                        damaged.remove(&key);
+                    }
+                }
+                recheck_at = began + began.elapsed() * PAUSE_FACTOR;
+            }
+            for key in self.pages.pager.take_suspects() {
+                if damaged.len() >= SUSPECTS_MAX || damaged.contains(&key) {
+                    continue;
+                }
+                match self.check(&coordinator, &key).await {
+                    Ok(()) => {}
+                    Err(OpError::Damaged) => {
+                        tracing::error!(key_hash = ?key.hash(), "a key is damaged; `tercet status` names it");
+                        damaged.insert(key);
+                    }
+                    Err(_) => self.pages.pager.suspect(&key),
+                }
+            }
+            if damaged != stored && coordinator.set(self.names().damaged(), encode(&damaged)).await.is_ok() {
+                stored.clone_from(&damaged);
+            }
+        }
+    }
+
+    /// Reads all of a stored key. An error other than [`OpError::Damaged`] says nothing about it.
+    async fn check(&self, coordinator: &Coordinator, key: &Key) -> Result<(), OpError> {
+        if self.numbering.layout().retired.contains(&key.database()) {
+            return Ok(());
+        }
+        let Some(row) = coordinator.get(key.clone()).await? else { return Ok(()) };
+        with_pages(move || decode_all(&row)).await?
+    }
+}
+
+fn decode_all(row: &Row) -> Result<(), OpError> {
+    match &row.content {
+        Content::Value { data_type, data, .. } => drop(Open::decode(*data_type, data)?),
+        Content::Open { open, .. } => {
+            open.read_all_pages();
+            if open.stored_len() <= DECODED_BYTES_MAX {
+                rdb::dump(open.value());
+            }
+        }
+        Content::Tombstone | Content::Large { .. } => {}
+    }
+    Ok(())
+}
+
+/// For each key: its stored database (u16), its length (u32) and its bytes.
+fn encode(keys: &BTreeSet<Key>) -> Content {
+    let mut out = Vec::new();
+    for key in keys {
+        out.extend(key.database().get().to_be_bytes());
+        out.extend((key.as_bytes().len() as u32).to_be_bytes());
+        out.extend(key.as_bytes());
+    }
+    Content::string(out, None)
+}
+
+fn decode(mut bytes: &[u8]) -> Option<BTreeSet<Key>> {
+    let mut keys = BTreeSet::new();
+    while let Some((database, rest)) = bytes.split_first_chunk() {
+        let (len, rest) = rest.split_first_chunk()?;
+        let (name, rest) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
+        keys.insert(Key::new(Database::new(u16::from_be_bytes(*database))?, name.to_vec()).ok()?);
+        bytes = rest;
+    }
+    Some(keys)
+}

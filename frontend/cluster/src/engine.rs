@@ -1,0 +1,254 @@
+//! The operations that gateways call, on a real cluster.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tercet_common::{Database, Databases, Key, KeyFilter, PARTITIONS, Row};
+use tercet_coordinator::api::{
+    Accuracy, Busy, DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
+};
+use tercet_coordinator::databases::numbering::CurrentNumbering;
+use tercet_coordinator::engine::{Admin, Flushes, Listings, Operations, Properties, Settling, Values};
+use tercet_coordinator::hub::Hub;
+use tercet_coordinator::status::ClusterStatus;
+use tercet_coordinator::transaction::{Intent, Locked, Need};
+use tercet_core::op::ReadLevel;
+use tercet_core::transactions::Unapplied;
+use tokio::sync::oneshot;
+
+use super::{Cluster, TICK, scan};
+
+/// The engine over a [`Cluster`].
+pub struct ClusterEngine(pub Arc<Cluster>);
+
+impl Operations for ClusterEngine {
+    fn submit(&self, op: Op) {
+        self.0.traffic.count();
+        self.0.start(op);
+    }
+
+    fn begin(
+        &self,
+        keys: Vec<Key>,
+        need: Need,
+        intent: Intent,
+    ) -> BoxFuture<'static, Result<Locked, OpError>> {
+        self.0.traffic.count();
+        let refusal = match self.0.serving(&keys) {
+            Ok(_) if self.0.load() >= self.0.config.operations_max => OpError::Busy(Busy::Operations),
+            Ok(_) => return self.0.begin(keys, need, intent),
+            Err(error) => error,
+        };
+        Box::pin(async { Err(refusal) })
+    }
+
+    fn pieces_moved(&self) -> u64 {
+        self.0.bodies.pieces_moved() + self.0.pages.moved()
+    }
+}
+
+impl Values for ClusterEngine {
+    fn bytes(
+        &self,
+        row: Arc<Row>,
+        range: Range<usize>,
+    ) -> BoxFuture<'static, Result<Option<Bytes>, OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move { cluster.bytes(&row, range).await })
+    }
+
+    fn remembers_absence(&self, key: &Key) -> bool {
+        let cell = self.0.cell_of(key.partition());
+        self.0
+            .serving([key])
+            .is_ok_and(|formed| formed.cells[cell].lock().is_some_and(|mut core| core.remembers_absence(key)))
+    }
+
+    fn reclaim_pages(&self, key: Key) {
+        self.0.pages.sweep_soon(&key);
+    }
+
+    fn suspect(&self, key: Key) {
+        self.0.pages.pager.suspect(&key);
+    }
+}
+
+impl Listings for ClusterEngine {
+    fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move {
+            // The next sweep finds what only the log holds.
+            if filter.expired_by.is_none() {
+                cluster.transactor.applied().await?;
+            }
+            scan::scan(&cluster, from, filter).await
+        })
+    }
+
+    fn keys(
+        &self,
+        from: RowId,
+        limit: usize,
+        filter: KeyFilter,
+    ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move {
+            let unapplied = cluster.transactor.unapplied(filter.database.into()).await?;
+            let page = scan::listing::list(&cluster, from, limit, &filter);
+            let ((), page) = tokio::try_join!(cluster.transactor.prove_active(), page)?;
+            Ok(scan::listing::overlay(page, &unapplied.rows, from, limit, &filter))
+        })
+    }
+
+    fn count(&self, accuracy: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move { cluster.count(accuracy).await })
+    }
+}
+
+impl Flushes for ClusterEngine {
+    fn settle(&self, job: Settling) -> BoxFuture<'static, Result<(), OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move {
+            cluster.serving([])?;
+            let settle = *cluster.healing.settle.get().ok_or(OpError::Unsettled)?;
+            settle(cluster, job).await
+        })
+    }
+
+    fn unapplied(&self, databases: Databases) -> BoxFuture<'static, Result<Unapplied, OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move { cluster.transactor.unapplied(databases).await })
+    }
+
+    fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move { cluster.flush_all().await })
+    }
+
+    fn emptied(&self, databases: Databases) {
+        self.0.census.emptied(databases);
+    }
+
+    fn copies(
+        &self,
+        from: RowId,
+        limit: usize,
+        databases: Databases,
+        level: ReadLevel,
+    ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move { scan::copies(&cluster, from, limit, databases, level).await })
+    }
+}
+
+impl Admin for ClusterEngine {
+    fn worker_page(
+        &self,
+        worker: &str,
+        from: RowId,
+        limit: usize,
+        database: Database,
+    ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>> {
+        let (cluster, worker) = (self.0.clone(), worker.to_owned());
+        Box::pin(async move {
+            // A worker's rows are worth showing even while a transaction cannot be applied.
+            let _ = cluster.transactor.applied().await;
+            scan::worker_page(&cluster, worker, from, limit, database).await
+        })
+    }
+
+    fn drain(&self, worker: &str, leaving: bool) -> BoxFuture<'static, Result<(), DrainError>> {
+        let (cluster, worker) = (self.0.clone(), worker.to_owned());
+        Box::pin(async move { cluster.healing.drain(worker, leaving).await })
+    }
+
+    fn status(&self) -> ClusterStatus {
+        self.0.status()
+    }
+
+    fn inspect(&self) -> Option<Arc<dyn tercet_coordinator::inspect::Inspect>> {
+        Some(self.0.clone())
+    }
+
+    fn copied(&self, timeout: Option<Duration>) -> BoxFuture<'static, bool> {
+        let cluster = self.0.clone();
+        Box::pin(async move { cluster.copied(timeout).await })
+    }
+}
+
+impl Properties for ClusterEngine {
+    fn hub(&self) -> Hub {
+        self.0.hub.clone()
+    }
+
+    fn numbering(&self) -> CurrentNumbering {
+        self.0.numbering.clone()
+    }
+
+    fn value_bytes_max(&self) -> usize {
+        self.0.config.value_bytes_max
+    }
+
+    fn databases(&self) -> u16 {
+        self.0.config.databases
+    }
+}
+
+impl Cluster {
+    /// See [`Admin::copied`].
+    async fn copied(&self, timeout: Option<Duration>) -> bool {
+        let Some(formed) = self.formed() else { return false };
+        let copied = async {
+            while self.transactor.applied().await.is_err() {
+                tokio::time::sleep(TICK).await;
+            }
+            let mut behind = formed.behind();
+            while !behind.is_empty() {
+                tokio::time::sleep(TICK).await;
+                // A replica that has caught up once has all the earlier writes.
+                let still = formed.behind();
+                behind.retain(|replica| still.contains(replica));
+            }
+        };
+        match timeout {
+            Some(timeout) => tokio::time::timeout(timeout, copied).await.is_ok(),
+            None => {
+                copied.await;
+                true
+            }
+        }
+    }
+
+    /// One flush per partition, all at once. An error means that some partitions may still hold
+    /// their keys.
+    async fn flush_all(&self) -> Result<(), OpError> {
+        let Some(formed) = self.formed() else { return Err(OpError::STARTING) };
+        let paused = Arc::new(self.transactor.pause().await?);
+        let mut answers = Vec::with_capacity(usize::from(PARTITIONS));
+        for cell in 0..formed.cells.len() {
+            self.with_core(formed, cell, |core| {
+                for id in self.partitions_of(cell) {
+                    let (tx, rx) = oneshot::channel();
+                    answers.push(rx);
+                    self.in_flight.fetch_add(1, Ordering::Relaxed);
+                    // The pause lasts until the last partition is done, even if the asker is gone.
+                    let paused = paused.clone();
+                    core.flush(id, Box::new(move |result| drop((tx.send(result), paused))));
+                }
+            })
+            .ok_or(OpError::Uncertain)?;
+        }
+        let mut outcome = Ok(());
+        for answer in answers {
+            let result = answer.await.unwrap_or(Err(OpError::Uncertain));
+            outcome = outcome.and(result);
+        }
+        self.census.emptied(Database::ZERO.into());
+        outcome
+    }
+}

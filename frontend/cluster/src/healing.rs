@@ -1,0 +1,106 @@
+//! The mailbox between the coordinator and `tercet_healing`, which the coordinator must not import.
+//! Orders, missed writes and deletions go in; progress comes out.
+
+pub(crate) mod progress;
+pub mod shell;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tercet_common::{Epoch, PartitionId, WorkerId};
+use tercet_coordinator::engine::Settling;
+use tercet_coordinator::status::{HealingStatus, RingStatus};
+use tercet_coordinator::{DrainError, OpError};
+use tercet_core::WorkerIx;
+use tokio::sync::{mpsc, oneshot};
+
+use self::progress::Progress;
+use super::Cluster;
+
+/// Orders that may wait.
+const ORDERS: usize = 16;
+
+/// An operator's order to drain a worker, or to cancel that.
+pub(crate) struct Order {
+    pub(crate) worker: WorkerId,
+    pub(crate) leaving: bool,
+    pub(crate) decided: oneshot::Sender<Result<(), DrainError>>,
+}
+
+/// The state of healing in some shards, as far as the leader needs it.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct ShardHealing {
+    /// The partitions that all newcomers have copied, each with its joint epoch.
+    pub copied: BTreeSet<(PartitionId, Epoch)>,
+    /// The workers that may lack a write.
+    pub behind: BTreeSet<WorkerId>,
+}
+
+type Settle = fn(Arc<Cluster>, Settling) -> BoxFuture<'static, Result<(), OpError>>;
+
+/// The interface of healing to the rest of the frontend.
+pub struct Healing {
+    pub(crate) progress: Progress,
+    /// Settles leftovers. Set before the cluster serves.
+    pub(crate) settle: OnceLock<Settle>,
+    /// Of this shard, if it is not the first. `None` until it is known.
+    pub own: Mutex<Option<ShardHealing>>,
+    /// Of all other shards, if this is the first.
+    pub others: Mutex<ShardHealing>,
+    orders: mpsc::Sender<Order>,
+    /// Taken by the task that carries out the orders.
+    pub(crate) queue: Mutex<Option<mpsc::Receiver<Order>>>,
+    /// Workers that may have missed a write since healing last checked.
+    missed: Mutex<BTreeSet<WorkerIx>>,
+    /// Tombstones that were written since then.
+    deletions: AtomicU64,
+}
+
+impl Healing {
+    pub(crate) fn new() -> Self {
+        let (orders, queue) = mpsc::channel(ORDERS);
+        Self {
+            progress: Progress::new(),
+            settle: OnceLock::new(),
+            own: Mutex::default(),
+            others: Mutex::default(),
+            orders,
+            queue: Mutex::new(Some(queue)),
+            missed: Mutex::default(),
+            deletions: AtomicU64::new(0),
+        }
+    }
+
+    /// Records that a write may not have reached these workers.
+    pub(crate) fn missed(&self, workers: impl IntoIterator<Item = WorkerIx>) {
+        self.missed.lock().extend(workers);
+    }
+
+    pub(crate) fn take_missed(&self) -> BTreeSet<WorkerIx> {
+        std::mem::take(&mut self.missed.lock())
+    }
+
+    pub(crate) fn deleted(&self, rows: u64) {
+        self.deletions.fetch_add(rows, Ordering::Relaxed);
+    }
+
+    pub(crate) fn take_deletions(&self) -> u64 {
+        self.deletions.swap(0, Ordering::Relaxed)
+    }
+
+    pub(crate) fn status(&self) -> (RingStatus, HealingStatus) {
+        self.progress.status()
+    }
+
+    /// Starts or cancels draining a worker. Returns once the configuration is decided.
+    pub(crate) async fn drain(&self, worker: String, leaving: bool) -> Result<(), DrainError> {
+        let Ok(id) = WorkerId::new(&worker) else { return Err(DrainError::Unknown(worker)) };
+        let (decided, decision) = oneshot::channel();
+        let busy = || DrainError::Undecided("too many orders at once".to_owned());
+        self.orders.try_send(Order { worker: id, leaving, decided }).map_err(|_| busy())?;
+        decision.await.unwrap_or_else(|_| Err(DrainError::Undecided("the frontend is stopping".to_owned())))
+    }
+}

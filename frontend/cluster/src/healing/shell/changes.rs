@@ -1,0 +1,394 @@
+//! Carries ring changes out. See `docs/protocol.md#ring-changes`.
+//!
+//! ```text
+//! plan ─▶ hold and drain the partitions ─▶ decide the configuration ─▶ cores take it ─▶ newcomers copy ─▶ plan …
+//! ```
+//!
+//! `tercet_common::ring_change` plans the next step, the ring register decides it, and newcomers
+//! copy (`tasks`). Progress is not stored: after a frontend restart the copies run again, but send
+//! little.
+
+use std::mem::Discriminant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tercet_common::ring_change::{self, Change, ChangeKind, Decision, Planner, Sighting, Situation, Wait};
+use tercet_common::{PartitionId, RingConfig};
+use tercet_coordinator::DrainError;
+use tercet_healing::copy::Copied;
+use tercet_links::link::Target;
+use tercet_membership::sightings::Sightings;
+use tercet_membership::{Embedded, MembersView, MembershipHandle, Seen, Standing, WorkerView};
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio::time::MissedTickBehavior;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::tasks::Tasks;
+use crate::Cluster;
+use crate::healing::Order;
+use crate::roster::Peer;
+
+/// How often the planner runs.
+const TICK: Duration = Duration::from_millis(250);
+/// A starting frontend takes over this many partitions per tick, so that those which clients ask
+/// for do not wait behind all the others.
+const STARTING_BATCH: usize = 128;
+const STARTING_TICK: Duration = Duration::from_millis(20);
+/// While partitions are being copied, a configuration completes at least this share of those that
+/// are left ...
+const COMPLETE_SHARE: usize = 4;
+/// ... or whatever is copied after this long.
+const COMPLETE_EVERY: Duration = Duration::from_secs(5);
+/// How long to wait for puts in flight before changing their partition anyway. They are not lost:
+/// the new epoch determines their outcome.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
+const DRAIN_POLL: Duration = Duration::from_millis(5);
+/// How long a configuration may take to be decided.
+const DECIDE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Heals a shard and follows ring changes, from the configuration `first` until its tenure ends. The
+/// first shard also plans the changes. Links and transactions run until `until` is cancelled.
+pub async fn run(
+    cluster: &Arc<Cluster>,
+    first: Arc<RingConfig>,
+    membership: &Arc<MembershipHandle>,
+    tasks: &TaskTracker,
+    until: &CancellationToken,
+) {
+    let shard = first.shards.iter().find(|shard| shard.partitions == cluster.partitions);
+    let shard = shard.expect("the first configuration has this shard").clone();
+    let mut ring = membership.ring();
+    ring.mark_changed();
+    let Some(mut orders) = cluster.healing.queue.lock().take() else { return };
+    let mut driver = Driver {
+        cluster: cluster.clone(),
+        membership: membership.clone(),
+        register: membership.membership(),
+        tasks: tasks.clone(),
+        until: until.clone(),
+        config: first.clone(),
+        planner: Planner::default(),
+        sightings: Sightings::default(),
+        began: Instant::now(),
+        healer: Tasks::new(cluster.clone()),
+        last_change: None,
+        adopted: false,
+        not_taken: cluster.partitions.iter().collect(),
+        waits_for: None,
+        deciding: None,
+    };
+    driver.adopt(first);
+    let _settling = super::leftovers::start(cluster);
+    let transacting = cluster.clone();
+    tasks.spawn(until.clone().run_until_cancelled_owned(async move { transacting.run_transactions().await }));
+    let mut tick = tokio::time::interval(TICK);
+    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut starting = tokio::time::interval(STARTING_TICK);
+    // A check may take longer than a tick, and must not starve other tasks.
+    starting.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            changed = ring.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                let newest = ring.borrow_and_update().clone();
+                match newest.filter(|config| config.holds(&shard)) {
+                    Some(config) => driver.adopt(config),
+                    None => return,
+                }
+            }
+            Some(order) = orders.recv(), if driver.deciding.is_none() => driver.obey(order),
+            finished = driver.healer.finished() => finished.into_iter().for_each(|done| driver.healer.ended(done)),
+            outcome = decision(&mut driver.deciding) => driver.decided(outcome),
+            _ = starting.tick(), if !driver.not_taken.is_empty() => driver.take_over(),
+            _ = tick.tick() => driver.step(),
+        }
+        driver.healer.start(|| driver.membership.members_now());
+    }
+}
+
+/// A proposed configuration that is not decided yet.
+struct Deciding {
+    outcome: JoinHandle<Result<(), String>>,
+    change: Change,
+    /// Partitions that are held meanwhile.
+    held: Vec<PartitionId>,
+    /// A ring change begins with it.
+    starts: bool,
+    /// Where to report the outcome, if an operator ordered the change.
+    order: Option<oneshot::Sender<Result<(), DrainError>>>,
+}
+
+/// Waits for the pending decision, or forever if there is none.
+async fn decision(deciding: &mut Option<Deciding>) -> Result<(), String> {
+    match deciding {
+        Some(deciding) => (&mut deciding.outcome).await.unwrap_or_else(|error| Err(error.to_string())),
+        None => std::future::pending().await,
+    }
+}
+
+struct Driver {
+    cluster: Arc<Cluster>,
+    membership: Arc<MembershipHandle>,
+    register: Arc<Embedded>,
+    tasks: TaskTracker,
+    until: CancellationToken,
+    config: Arc<RingConfig>,
+    planner: Planner,
+    sightings: Sightings,
+    began: Instant,
+    healer: Tasks,
+    last_change: Option<Instant>,
+    /// The cores have the configuration.
+    adopted: bool,
+    /// Partitions that [`Self::take_over`] has not come to yet.
+    not_taken: Vec<PartitionId>,
+    /// The last logged reason for not starting a change.
+    waits_for: Option<Discriminant<Wait>>,
+    /// At most one configuration is proposed at a time.
+    deciding: Option<Deciding>,
+}
+
+impl Driver {
+    /// Hands a decided configuration to the cores and links.
+    fn adopt(&mut self, config: Arc<RingConfig>) {
+        for peer in self.cluster.apply(&config) {
+            let (address, members) = (watch::channel(None), self.membership.subscribe());
+            let follower = follow(peer.clone(), members, address.0);
+            self.tasks.spawn(self.until.clone().run_until_cancelled_owned(follower));
+            let tls = self.cluster.config.cluster_tls.clone();
+            self.tasks.spawn(peer.link.run(address.1, tls, self.cluster.clone(), self.until.clone()));
+        }
+        if config.epoch <= self.config.epoch && self.adopted {
+            return;
+        }
+        self.adopted = true;
+        self.config = config;
+        self.healer.placed();
+        let progress = &self.cluster.healing.progress;
+        if self.config.is_stable() {
+            if let Some((what, took, copies, sent)) = progress.ended() {
+                let Copied { rows, bytes, kept, evicted, .. } = sent;
+                tracing::info!(what, copies, rows, bytes, kept, evicted, ?took, "ring change complete");
+            }
+        } else if !progress.is_changing() {
+            let copies = self.copies(&self.config);
+            progress.began("a ring change that was under way".to_owned(), copies);
+        }
+    }
+
+    /// The copies that this shard has to make.
+    fn copies(&self, config: &RingConfig) -> usize {
+        self.cluster.partitions.iter().map(|id| config.assignment(id).newcomers().len()).sum()
+    }
+
+    /// Takes over the next partitions, so that first writes need not wait. Until the transaction
+    /// log is recovered and each partition has a quorum, they are taken over on demand only.
+    fn take_over(&mut self) {
+        if self.cluster.is_recovered() && self.cluster.unavailable_partitions() == 0 {
+            let batch = self.not_taken.split_off(self.not_taken.len().saturating_sub(STARTING_BATCH));
+            self.cluster.with_partitions(&batch, |core, id| core.take_over(id));
+        }
+    }
+
+    /// Runs the planner once and acts on its decision.
+    fn step(&mut self) {
+        // A take-over that nobody waits for is given up when its quorum is out of reach for a
+        // moment, and delta sync begins only once all partitions are owned.
+        if self.not_taken.is_empty() && !self.healer.owned_all {
+            self.not_taken = self.cluster.partitions.iter().collect();
+        }
+        self.healer.look(&self.membership.members_now());
+        if self.deciding.is_some() || !self.cluster.leads() {
+            return;
+        }
+        match self.plan() {
+            Decision::Rest | Decision::Wait(Wait::Copying { .. }) => self.waits(None),
+            Decision::Wait(why) => self.waits(Some(why)),
+            Decision::Change(change) => {
+                self.waits(None);
+                if self.is_due(&change) {
+                    self.decide(*change, None);
+                }
+            }
+        }
+    }
+
+    fn plan(&mut self) -> Decision {
+        let workers = self.sightings();
+        let copied_elsewhere = self.cluster.healing.others.lock().copied.clone();
+        let copied = |partition: PartitionId, member: u16| {
+            let epoch = self.config.assignment(partition).epoch;
+            let newcomer = self.cluster.number_of(&self.config, member);
+            newcomer.is_some_and(|newcomer| self.healer.has_copied(&(partition, epoch, newcomer)))
+                || copied_elsewhere.contains(&(partition, epoch))
+        };
+        let situation = Situation {
+            config: &self.config,
+            workers: &workers,
+            listening_for: self.began.elapsed(),
+            copied: &copied,
+        };
+        self.planner.plan(&situation)
+    }
+
+    /// Whether to propose the change now. Copied partitions are completed in batches.
+    fn is_due(&self, change: &Change) -> bool {
+        let left = self.config.joint_partitions().count();
+        let many = change.next.is_stable() || change.partitions * COMPLETE_SHARE >= left;
+        !matches!(change.what, ChangeKind::Complete)
+            || many
+            || self.last_change.is_none_or(|at| at.elapsed() >= COMPLETE_EVERY)
+    }
+
+    fn waits(&mut self, why: Option<Wait>) {
+        let kind = why.as_ref().map(std::mem::discriminant);
+        if let Some(why) = &why
+            && kind != self.waits_for
+        {
+            tracing::info!(%why, "ring change postponed");
+        }
+        self.waits_for = kind;
+        self.cluster.healing.progress.waits(why.map(|why| why.to_string()));
+    }
+
+    /// The registered workers, as input for the planner.
+    fn sightings(&mut self) -> Vec<Sighting> {
+        let cluster = &self.cluster;
+        let is_connected = |worker: &WorkerView, seen: &Seen| {
+            let worker = cluster.find_worker(&worker.id, &seen.identity.uuid)?;
+            Some(cluster.is_available(worker))
+        };
+        self.sightings.look(&self.membership.members_now(), is_connected, self.began.elapsed())
+    }
+
+    /// Begins to decide a configuration. The partitions that change are held meanwhile.
+    fn decide(&mut self, change: Change, order: Option<oneshot::Sender<Result<(), DrainError>>>) {
+        let Change { next, what, partitions } = &change;
+        let changed = |id: &PartitionId| next.assignment(*id).epoch != self.config.assignment(*id).epoch;
+        let held: Vec<PartitionId> = self.cluster.partitions.iter().filter(changed).collect();
+        let starts = self.config.is_stable() && !next.is_stable();
+        if starts {
+            let copies: usize = next.partitions.iter().map(|row| row.newcomers().len()).sum();
+            let (what, about_keys) = (described(what), self.about_keys(copies));
+            let number = next.epoch.0;
+            tracing::info!(what, partitions, copies, about_keys, number, "starting proactive re-replication");
+            self.cluster.healing.progress.began(what, self.copies(next));
+        }
+        let (cluster, register) = (self.cluster.clone(), self.register.clone());
+        let (expected, next, drained) = (self.config.epoch, next.clone(), held.clone());
+        let outcome = tokio::spawn(async move {
+            drain(&cluster, &drained).await;
+            match tokio::time::timeout(DECIDE_TIMEOUT, register.compare_and_swap(expected, next)).await {
+                Ok(decided) => decided.map_err(|error| error.to_string()),
+                Err(_) => Err("too few workers have answered".to_owned()),
+            }
+        });
+        self.deciding = Some(Deciding { outcome, change, held, starts, order });
+    }
+
+    fn decided(&mut self, outcome: Result<(), String>) {
+        let Some(Deciding { change, held, starts, order, .. }) = self.deciding.take() else { return };
+        let what = described(&change.what);
+        match &outcome {
+            Ok(()) => {
+                self.last_change = Some(Instant::now());
+                tracing::debug!(what, number = change.next.epoch.0, "configuration decided");
+                self.adopt(Arc::new(change.next));
+            }
+            Err(error) => {
+                // If it is decided after all, the ring watch reports it.
+                tracing::warn!(what, error, "a configuration was not decided");
+                self.cluster.with_partitions(&held, |core, id| core.release(id));
+                if starts {
+                    let _ = self.cluster.healing.progress.ended();
+                }
+            }
+        }
+        if let Some(order) = order {
+            // The caller may have stopped waiting.
+            let _ = order.send(outcome.map_err(DrainError::Undecided));
+        }
+    }
+
+    /// Estimates the rows to copy, from the newcomers' share of all stored rows.
+    fn about_keys(&self, copies: usize) -> u64 {
+        let view = self.membership.members_now();
+        let keys: u64 =
+            view.workers.iter().filter_map(|w| w.seen.as_ref()).map(|seen| seen.report.keys).sum();
+        let held: usize = self.config.partitions.iter().map(|row| row.replicas.len()).sum();
+        keys * copies as u64 / held.max(1) as u64
+    }
+
+    fn obey(&mut self, order: Order) {
+        let Order { worker, leaving, decided } = order;
+        let outcome = match ring_change::mark(&self.config, &worker, leaving) {
+            Some(change) => return self.decide(change, Some(decided)),
+            // The configuration already says so.
+            None if self.config.index_of(&worker).is_some() => Ok(()),
+            // A drained worker that was down has been dropped from the ring, and its drain order
+            // with it. It rejoins like any other worker.
+            None if !leaving && self.membership.members_now().get(&worker).is_some() => Ok(()),
+            None => Err(DrainError::Unknown(worker.to_string())),
+        };
+        let _ = decided.send(outcome);
+    }
+}
+
+/// Holds new puts of these partitions and waits a moment for those under way.
+async fn drain(cluster: &Cluster, partitions: &[PartitionId]) {
+    cluster.with_partitions(partitions, |core, id| core.hold(id));
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
+    loop {
+        let mut left = 0;
+        cluster.with_partitions(partitions, |core, id| left += usize::from(!core.is_drained(id)));
+        if left == 0 || Instant::now() >= deadline {
+            return;
+        }
+        tokio::time::sleep(DRAIN_POLL).await;
+    }
+}
+
+fn described(what: &ChangeKind) -> String {
+    match what {
+        ChangeKind::Out(worker) => format!("{worker} goes out"),
+        ChangeKind::Drain(worker) => format!("{worker} hands over"),
+        ChangeKind::In(worker) => format!("{worker} comes in"),
+        ChangeKind::Replace(worker) => format!("{worker} is replaced"),
+        ChangeKind::Complete => "newcomers take over".to_owned(),
+        ChangeKind::Abort => "newcomers are given up".to_owned(),
+        ChangeKind::Tidy => "partitions go where they belong".to_owned(),
+        ChangeKind::Mark(worker) => format!("{worker} is told to leave or stay"),
+    }
+}
+
+/// Keeps a link's target up to date. The target is `None` while the worker must not be asked.
+async fn follow(
+    peer: Peer,
+    mut members: watch::Receiver<Arc<MembersView>>,
+    address: watch::Sender<Option<Target>>,
+) {
+    loop {
+        let now = {
+            let view = members.borrow_and_update();
+            let worker = view.get(&peer.id).filter(|worker| worker.standing == Standing::Member);
+            let seen = worker.and_then(|worker| worker.seen.as_ref());
+            seen.filter(|seen| peer.is_over(&seen.identity.uuid)).map(|seen| Target {
+                address: seen.address.clone(),
+                uuid: seen.identity.uuid.clone(),
+                boot_generation: seen.identity.boot_generation,
+            })
+        };
+        address.send_if_modified(|before| {
+            let changed = *before != now;
+            *before = now;
+            changed
+        });
+        if members.changed().await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Settles leftovers over the real links: on demand, and ahead of time while all workers are there.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, stream};
+use tercet_common::{PartitionId, Partitions, ReplicaReply, ReplicaRequest};
+use tercet_coordinator::OpError;
+use tercet_coordinator::engine::Settling;
+use tercet_core::{Core, WorkerIx};
+use tercet_healing::Unanswered;
+use tercet_healing::compare::Compared;
+use tercet_healing::instruments::Instruments;
+use tercet_healing::leftovers::{self, Owner};
+use tokio::task::JoinSet;
+
+use crate::Cluster;
+
+/// The pace in the background.
+const PARTITIONS_AT_ONCE: u32 = 8;
+const ROWS_PER_SECOND: f64 = 50_000.0;
+const ROUND_PAUSE: Duration = Duration::from_secs(2);
+
+impl Owner for Cluster {
+    async fn in_core<T: Send + 'static>(
+        &self,
+        partition: PartitionId,
+        event: impl FnOnce(&mut Core) -> T + Send + 'static,
+    ) -> Result<T, OpError> {
+        self.with_partition(partition, event).ok_or(OpError::MOVING)
+    }
+
+    async fn request(&self, worker: WorkerIx, request: ReplicaRequest) -> Result<ReplicaReply, Unanswered> {
+        self.order(worker, request).await
+    }
+}
+
+/// Lets the cluster settle leftovers. The work in the background ends when the result is dropped.
+pub(super) fn start(cluster: &Arc<Cluster>) -> JoinSet<()> {
+    cluster.healing.settle.get_or_init(|| settle);
+    let mut background = JoinSet::new();
+    if compares_ahead(cluster) {
+        background.spawn(keep_comparing(cluster.clone()));
+    }
+    background
+}
+
+/// With several shards there are no swaps to prepare for.
+fn compares_ahead(cluster: &Cluster) -> bool {
+    cluster.partitions == Partitions::ALL
+}
+
+fn settle(cluster: Arc<Cluster>, mut job: Settling) -> BoxFuture<'static, Result<(), OpError>> {
+    job.may_compare |= !compares_ahead(&cluster);
+    Box::pin(async move { leftovers::settle(&*cluster, cluster.partitions.iter().collect(), &job).await })
+}
+
+async fn keep_comparing(cluster: Arc<Cluster>) {
+    let (cluster, instruments) = (&*cluster, &Instruments::default());
+    let all: Vec<_> = cluster.partitions.iter().collect();
+    let compare = |partition: PartitionId| async move {
+        let mut done = Compared::default();
+        // The next round tries again.
+        let _ = leftovers::settle_unknown(cluster, partition, &mut done).await;
+        instruments.repaired(&done);
+        // Shorter pauses would be rounded up by the timer.
+        let pause = Duration::from_secs_f64(done.rows as f64 / ROWS_PER_SECOND) * PARTITIONS_AT_ONCE;
+        if pause >= Duration::from_millis(1) {
+            tokio::time::sleep(pause).await;
+        }
+    };
+    cluster.recovered().await;
+    tokio::time::sleep(super::HEAD_START).await;
+    loop {
+        let mut unknown = Vec::new();
+        cluster.with_partitions(&all, |core, id| unknown.extend(core.leftovers(id).is_none().then_some(id)));
+        stream::iter(unknown).for_each_concurrent(PARTITIONS_AT_ONCE as usize, compare).await;
+        tokio::time::sleep(ROUND_PAUSE).await;
+    }
+}

@@ -1,0 +1,18 @@
+//! The shell around healing: runs the procedures over the real links, at lower priority than
+//! clients.
+//!
+//! ```text
+//! changes      watches workers and configuration; decides ring changes
+//! tasks        copies for newcomers, comparisons, delta syncs, collections: what the schedule hands out
+//! leftovers    settles uncertain writes, so that databases can be swapped
+//! peers        requests over the links, with a throttle
+//! ```
+
+pub mod changes;
+mod leftovers;
+mod peers;
+mod tasks;
+
+/// How long a new frontend puts off work that can wait. Its clients' first commands find nothing in
+/// memory, and need the workers to themselves.
+pub const HEAD_START: std::time::Duration = std::time::Duration::from_secs(1);

@@ -1,0 +1,110 @@
+//! [`Peers`] over the real links, with deadlines and with pauses that leave room for clients.
+
+use std::time::{Duration, Instant};
+
+use tercet_common::{
+    Body, Epoch, Key, PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest, Row, SyncReply,
+    SyncRequest,
+};
+use tercet_coordinator::OpError;
+use tercet_core::WorkerIx;
+use tercet_healing::{ChosenFlush, OwnerView, Peers, Stable, Unanswered};
+
+use crate::Cluster;
+
+/// A stretch of large values, or a database that is busy with clients, may take this long.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
+/// While clients are active, each request is followed by a pause of this many times its duration
+/// ...
+const PAUSE_FACTOR: u32 = 1;
+/// ... up to this limit. A longer request spent its time waiting rather than working.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+
+impl Cluster {
+    /// Pauses after a request that started at `began`, if clients are active.
+    async fn yield_to_clients(&self, began: Instant) {
+        if self.load() > 0 {
+            let pause = began.elapsed().saturating_mul(PAUSE_FACTOR).min(PAUSE_MAX);
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    pub(super) async fn order(
+        &self,
+        worker: WorkerIx,
+        request: ReplicaRequest,
+    ) -> Result<ReplicaReply, Unanswered> {
+        let bodies: Vec<(Key, Body)> =
+            request.bodies().into_iter().map(|(key, body)| (key.clone(), body)).collect();
+        let again = (!bodies.is_empty()).then(|| request.clone());
+        let began = Instant::now();
+        let mut reply = self.ask(worker, request, SYNC_TIMEOUT).await;
+        if let (Some(ReplicaReply::Refused(Refusal::NoBody)), Some(request)) = (&reply, again) {
+            // One after the other: clients come first.
+            for (key, body) in &bodies {
+                self.provide(worker, key, *body).await;
+            }
+            reply = self.ask(worker, request, SYNC_TIMEOUT).await;
+        }
+        self.yield_to_clients(began).await;
+        match reply {
+            Some(ReplicaReply::Refused(refusal)) => Err(Unanswered::Refused(refusal)),
+            Some(reply) => Ok(reply),
+            None => Err(Unanswered::Lost),
+        }
+    }
+
+    async fn store(&self, worker: WorkerIx, request: ReplicaRequest) -> Result<(), Unanswered> {
+        match self.order(worker, request).await {
+            // A higher version there is just as good.
+            Ok(ReplicaReply::Stored) | Err(Unanswered::Refused(Refusal::Superseded { .. })) => Ok(()),
+            Ok(_) => Err(Unanswered::Lost),
+            Err(why) => Err(why),
+        }
+    }
+}
+
+impl Peers for Cluster {
+    async fn ask(&self, worker: WorkerIx, request: SyncRequest) -> Result<SyncReply, Unanswered> {
+        if let SyncRequest::Collect { partition, tombstones, .. } = &request {
+            self.keep_names(worker, *partition, tombstones).await;
+        }
+        match self.order(worker, ReplicaRequest::Sync(Box::new(request))).await? {
+            ReplicaReply::Synced(reply) => Ok(*reply),
+            _ => Err(Unanswered::Lost),
+        }
+    }
+
+    async fn replicate(&self, worker: WorkerIx, row: Row, epoch: Epoch) -> Result<(), Unanswered> {
+        self.store(worker, ReplicaRequest::Replicate { row, chosen: true, epoch }).await
+    }
+
+    async fn replicate_flush(&self, worker: WorkerIx, flush: ChosenFlush) -> Result<(), Unanswered> {
+        let ChosenFlush { partition, epoch, ballot, clock } = flush;
+        self.store(worker, ReplicaRequest::Flush { partition, ballot, clock, chosen: Some(epoch) }).await
+    }
+
+    async fn rewrite(&self, key: Key) -> Result<(), OpError> {
+        Cluster::rewrite(self, key).await
+    }
+
+    fn owner_view(&self, partition: PartitionId) -> Option<OwnerView> {
+        self.with_partition(partition, |core| {
+            Some(OwnerView {
+                promise: core.promise_of(partition)?,
+                lowest_in_flight: core.lowest_in_flight(partition),
+                reading: core.reading(partition),
+            })
+        })?
+    }
+
+    fn passed(&self, partition: PartitionId, promise: Promise) {
+        self.with_partition(partition, |core| core.passed(partition, promise));
+    }
+
+    fn stable(&self, partition: PartitionId) -> Option<Stable> {
+        let group = self.group(partition)?;
+        let replicas = group.replicas.to_vec();
+        group.next.is_none().then_some(Stable { partition, epoch: group.epoch, replicas })
+    }
+}

@@ -1,0 +1,445 @@
+//! Runs scheduled work as tokio tasks: copies, comparisons, delta syncs and tombstone collections.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tercet_common::sync::RecoveryNotes;
+use tercet_common::{Epoch, PARTITIONS, PartitionId, Partitions, SyncRequest};
+use tercet_coordinator::status::HealingStatus;
+use tercet_core::{WorkerIx, put_life};
+use tercet_healing::absences::{Absences, Compare, Presence};
+use tercet_healing::collect::{self, Collected};
+use tercet_healing::compare::{self, Compared};
+use tercet_healing::copy::{self, Copied, CopyJob};
+use tercet_healing::delta::{self, Delta, DeltaJob, Peer};
+use tercet_healing::instruments::Instruments;
+use tercet_healing::pace::CollectionPace;
+use tercet_healing::positions::Positions;
+use tercet_healing::schedule::{Ended, Schedule, Task, Tuning, Work};
+use tercet_healing::{HealError, Peers};
+use tercet_membership::{MembersView, Seen};
+use tokio::task::JoinSet;
+
+use crate::Cluster;
+use crate::healing::ShardHealing;
+
+/// Favours clients, but restores a missing replica quickly.
+const TUNING: Tuning = Tuning {
+    at_once: 16,
+    at_once_per_worker: 8,
+    // All partitions within an hour.
+    scrub_every: Duration::from_millis(3_500),
+    first_scrub: super::HEAD_START,
+    retry_after: Duration::from_millis(250),
+    retry_after_max: Duration::from_secs(15),
+};
+
+/// A new frontend owns all partitions by then, if each has a quorum.
+const OWNING_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Identifies a copy by partition, joint epoch and newcomer.
+pub(super) type CopyName = (PartitionId, Epoch, WorkerIx);
+
+/// Runs healing tasks and tracks their results. Times count from its creation.
+pub(super) struct Tasks {
+    cluster: Arc<Cluster>,
+    instruments: Arc<Instruments>,
+    schedule: Schedule,
+    pace: CollectionPace,
+    positions: Positions,
+    /// This frontend has owned all partitions, so no further put of an earlier frontend can be
+    /// chosen.
+    pub(super) owned_all: bool,
+    running: JoinSet<Finished>,
+    /// Running tasks by tokio id, to identify one that panics.
+    names: HashMap<tokio::task::Id, Task>,
+    began: Instant,
+    /// The copies of this ring change that were scheduled, and those that are done.
+    called_for: BTreeSet<CopyName>,
+    copied: BTreeSet<CopyName>,
+    /// All replicas, old and new.
+    workers: BTreeSet<WorkerIx>,
+    absences: Absences,
+}
+
+/// A task that has ended, and what it found.
+pub(super) struct Finished {
+    task: Task,
+    outcome: Result<(), HealError>,
+    found: Found,
+}
+
+enum Found {
+    /// In which epoch it was copied.
+    Copy(Epoch),
+    Compare(Compared),
+    Collect(Collected),
+    /// With its targets.
+    Delta(Vec<WorkerIx>, Delta),
+    /// The ring has changed before it could begin.
+    Nothing,
+}
+
+/// All shards together load a worker as one does.
+fn tuning_of(partitions: Partitions) -> Tuning {
+    let shards = (f64::from(PARTITIONS) / partitions.count() as f64).round() as usize;
+    Tuning {
+        at_once_per_worker: TUNING.at_once_per_worker.div_ceil(shards),
+        scrub_every: TUNING.scrub_every * shards as u32,
+        ..TUNING
+    }
+}
+
+impl Tasks {
+    pub(super) fn new(cluster: Arc<Cluster>) -> Self {
+        let config = &cluster.config;
+        let put_life = put_life(config.replica_timeout, config.slow_timeout);
+        // News of what a worker has missed in other shards takes its time.
+        let delay =
+            if cluster.partitions == Partitions::ALL { Duration::ZERO } else { config.heartbeat_timeout };
+        let positions = Positions::new(put_life + delay, config.heartbeat_timeout);
+        let tuning = tuning_of(cluster.partitions);
+        let any_partition = || rand::random_range(..usize::from(PARTITIONS));
+        Self {
+            pace: CollectionPace::new(cluster.partitions, any_partition()),
+            cluster,
+            instruments: Arc::default(),
+            schedule: Schedule::new(tuning, any_partition()),
+            positions,
+            owned_all: false,
+            running: JoinSet::new(),
+            names: HashMap::new(),
+            began: Instant::now(),
+            called_for: BTreeSet::new(),
+            copied: BTreeSet::new(),
+            workers: BTreeSet::new(),
+            absences: Absences::default(),
+        }
+    }
+
+    fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    /// Follows a new configuration: schedules copies for newcomers and drops work for former
+    /// replicas.
+    pub(super) fn placed(&mut self) {
+        let mut workers = BTreeSet::new();
+        let mut epochs = BTreeMap::new();
+        for partition in PartitionId::all() {
+            let Some(group) = self.cluster.group(partition) else { continue };
+            let everyone = group.everyone().to_vec();
+            workers.extend(everyone.iter().copied());
+            if !self.cluster.partitions.has(partition) {
+                continue;
+            }
+            let newcomers: Vec<WorkerIx> =
+                everyone.iter().copied().filter(|worker| !group.replicas.contains(worker)).collect();
+            self.schedule.place(partition, everyone, &newcomers);
+            epochs.insert(partition, group.epoch);
+            for newcomer in newcomers {
+                if self.called_for.insert((partition, group.epoch, newcomer)) {
+                    self.schedule.copy(partition, newcomer);
+                }
+            }
+        }
+        let is_current = |(partition, epoch, _): &CopyName| epochs.get(partition) == Some(epoch);
+        self.called_for.retain(is_current);
+        self.copied.retain(is_current);
+        for worker in &workers {
+            self.positions.add(*worker);
+        }
+        for gone in self.workers.difference(&workers) {
+            self.positions.remove(*gone);
+        }
+        self.absences.retain(|worker| workers.contains(&worker));
+        self.workers = workers;
+    }
+
+    pub(super) fn has_copied(&self, name: &CopyName) -> bool {
+        self.copied.contains(name)
+    }
+
+    /// Checks the workers' state, advances journal positions and publishes the backlog.
+    pub(super) fn look(&mut self, members: &MembersView) {
+        let now = self.now();
+        for worker in self.cluster.healing.take_missed() {
+            self.positions.missed(worker);
+        }
+        if !self.owned_all && self.cluster.owns_all() {
+            self.owned_all = true;
+            // This frontend cannot know which writes of earlier frontends were missed.
+            self.workers.iter().for_each(|worker| self.positions.lost_track(*worker, now));
+        }
+        let seen = self.seen(members);
+        if self.owned_all && self.cluster.leads() {
+            for (worker, seen) in &seen {
+                self.positions.observe(*worker, &seen.identity.uuid, seen.journal_seq, now);
+            }
+        }
+        for worker in self.workers.iter().copied() {
+            let repairs = self.cluster.repairs_of(worker);
+            self.positions.repairs(worker, repairs, now);
+            if self
+                .cluster
+                .worker_id(worker)
+                .is_some_and(|id| self.cluster.healing.others.lock().behind.contains(&id))
+            {
+                self.positions.missed(worker);
+            }
+            let present = self.cluster.is_available(worker).then(|| Presence {
+                life: seen.get(&worker).map(|seen| seen.identity.boot_generation),
+                forgotten: repairs.forgotten,
+            });
+            if self.owned_all || now > OWNING_TIMEOUT {
+                match self.absences.observe(worker, present, self.owned_all) {
+                    Some(Compare::AtOnce) => self.schedule.touched_worker(worker),
+                    Some(Compare::InPassing) => self.schedule.started(worker),
+                    None => {}
+                }
+            }
+            if present.is_some() && self.positions.is_due(worker, now) {
+                self.schedule.delta();
+            }
+        }
+        match self.cluster.leads() {
+            true => self.remember(),
+            false => *self.cluster.healing.own.lock() = Some(self.summary()),
+        }
+        let backlog = self.schedule.backlog(now);
+        for partition in self.pace.due(self.cluster.healing.take_deletions(), backlog.collections) {
+            self.schedule.collect(partition);
+        }
+        self.instruments.backlog(&backlog);
+        self.cluster.healing.progress.heals(HealingStatus {
+            missed_keys: self.cluster.missed_keys(),
+            suspect_partitions: backlog.touched,
+            oldest_compare_seconds: (backlog.uncompared == 0)
+                .then(|| backlog.oldest_compare.unwrap_or_default().as_secs()),
+        });
+    }
+
+    fn summary(&self) -> ShardHealing {
+        let mut copied: BTreeSet<_> = self.copied.iter().map(|&(id, epoch, _)| (id, epoch)).collect();
+        for &(id, epoch, _) in self.called_for.difference(&self.copied) {
+            copied.remove(&(id, epoch));
+        }
+        let behind =
+            self.workers.iter().filter(|worker| !self.owned_all || !self.positions.is_whole(**worker));
+        ShardHealing { copied, behind: behind.filter_map(|worker| self.cluster.worker_id(*worker)).collect() }
+    }
+
+    /// Sends confirmed positions to their targets. If one is lost, a later one replaces it.
+    fn remember(&mut self) {
+        for (target, positions) in self.positions.take_confirmed() {
+            let cluster = self.cluster.clone();
+            let memory = RecoveryNotes { positions, witnesses: Vec::new() };
+            tokio::spawn(async move {
+                Peers::ask(&*cluster, target, SyncRequest::Remember { memory }).await.is_ok()
+            });
+        }
+    }
+
+    /// The last heartbeat of each member.
+    fn seen<'a>(&self, members: &'a MembersView) -> BTreeMap<WorkerIx, &'a Seen> {
+        let seen = members.workers.iter().filter_map(|worker| Some((&worker.id, worker.seen.as_ref()?)));
+        seen.filter_map(|(id, seen)| Some((self.cluster.find_worker(id, &seen.identity.uuid)?, seen)))
+            .collect()
+    }
+
+    /// Starts every task that may start now.
+    pub(super) fn start(&mut self, members: impl Fn() -> MembersView) {
+        let now = self.now();
+        let is_available = |worker: &WorkerIx| self.cluster.is_available(*worker);
+        let usable: BTreeSet<WorkerIx> = self.workers.iter().copied().filter(is_available).collect();
+        while let Some(task) = self.schedule.next(now, |worker| usable.contains(&worker)) {
+            let (cluster, instruments) = (self.cluster.clone(), self.instruments.clone());
+            match task.work {
+                Work::Copy { partition, newcomer } => {
+                    let run = run_copy(cluster, instruments, task.clone(), partition, newcomer);
+                    self.run(task, run);
+                }
+                Work::Compare { partition } => {
+                    let run = run_compare(cluster, instruments, task.clone(), partition);
+                    self.run(task, run);
+                }
+                Work::Collect { partition } => {
+                    let run = run_collect(cluster, instruments, task.clone(), partition);
+                    self.run(task, run);
+                }
+                Work::Delta => {
+                    let is_due = |worker: &WorkerIx| self.positions.is_due(*worker, now);
+                    let targets: Vec<WorkerIx> = usable.iter().copied().filter(is_due).collect();
+                    let partitions = self.cluster.partitions;
+                    let groups = partitions.iter().filter_map(|id| self.cluster.group(id));
+                    let shared = groups.filter(|group| targets.iter().any(|target| group.contains(*target)));
+                    let sharers: BTreeSet<WorkerIx> = shared.flat_map(|group| group.everyone()).collect();
+                    let members = members();
+                    let seen = self.seen(&members).into_iter().filter(|(worker, _)| sharers.contains(worker));
+                    let peer = |(worker, seen): (WorkerIx, &Seen)| Peer {
+                        worker,
+                        uuid: seen.identity.uuid.clone(),
+                        journal_seq: seen.journal_seq,
+                    };
+                    let job = DeltaJob { partitions, targets, peers: seen.map(peer).collect() };
+                    let run = run_delta(cluster, instruments, task.clone(), job);
+                    self.run(task, run);
+                }
+            }
+        }
+    }
+
+    fn run(&mut self, task: Task, run: impl Future<Output = Finished> + Send + 'static) {
+        let name = self.running.spawn(run).id();
+        self.names.insert(name, task);
+    }
+
+    /// Waits for a task to end, or forever if none is running. Cancel-safe.
+    pub(super) async fn finished(&mut self) -> Option<Finished> {
+        let Some(ended) = self.running.join_next_with_id().await else { return std::future::pending().await };
+        match ended {
+            Ok((name, finished)) => {
+                self.names.remove(&name);
+                Some(finished)
+            }
+            Err(error) => {
+                tracing::error!(%error, "a healing task has panicked; it will be tried again");
+                let task = self.names.remove(&error.id())?;
+                let outcome = Err(HealError::Panicked);
+                Some(Finished { task, outcome, found: Found::Nothing })
+            }
+        }
+    }
+
+    pub(super) fn ended(&mut self, Finished { task, outcome, found }: Finished) {
+        let (now, kind, began) = (self.now(), task.kind, task.began);
+        if let Err(error) = &outcome {
+            tracing::debug!(kind = kind.name(), work = ?task.work, %error, "a healing task failed; will try again");
+        }
+        let how = Ended::of(kind, &outcome);
+        match (found, task.work) {
+            (Found::Copy(epoch), Work::Copy { partition, newcomer })
+                if how == Ended::Done && self.copied.insert((partition, epoch, newcomer)) =>
+            {
+                self.cluster.healing.progress.copied();
+            }
+            (Found::Compare(compared), Work::Compare { partition }) => {
+                if how == Ended::Done {
+                    self.pace.counted(compared.rows.saturating_sub(compared.tombstones));
+                }
+                if compared.tombstones > 0 {
+                    self.schedule.collect(partition);
+                }
+                if !compared.unsettled.is_empty() {
+                    self.schedule.unsettled(partition, now);
+                }
+            }
+            (Found::Collect(found), _) if how == Ended::Done => self.pace.collected(found.collected),
+            (Found::Delta(targets, delta), _) => {
+                delta.later.iter().for_each(|partition| self.schedule.touched(*partition));
+                if how == Ended::Done {
+                    targets.iter().for_each(|target| self.positions.synced(*target, began));
+                    tracing::debug!(
+                        ?targets,
+                        keys = delta.keys,
+                        rows = delta.compared.replicated,
+                        "delta sync done"
+                    );
+                }
+            }
+            _ => {}
+        }
+        self.instruments.ended(kind, how);
+        self.schedule.ended(task, how, now);
+    }
+}
+
+async fn run_copy(
+    cluster: Arc<Cluster>,
+    instruments: Arc<Instruments>,
+    task: Task,
+    partition: PartitionId,
+    newcomer: WorkerIx,
+) -> Finished {
+    let moved = |task| Finished { task, outcome: Err(HealError::Moved), found: Found::Nothing };
+    let Some(group) = cluster.group(partition).filter(|group| group.is_joint()) else { return moved(task) };
+    if group.replicas.contains(&newcomer) || !group.contains(newcomer) {
+        return moved(task);
+    }
+    let (up, down): (Vec<WorkerIx>, Vec<WorkerIx>) =
+        group.replicas.iter().partition(|worker| cluster.is_available(**worker));
+    let (old, name) = ([up, down].concat(), rand::random());
+    let job = CopyJob { partition, epoch: group.epoch, old, newcomer, name };
+    let (mut done, mut told) = (Copied::default(), Copied::default());
+    let mut progress = |now: &Copied| {
+        instruments.copied(&told, now);
+        cluster.healing.progress.sent(&told, now);
+        told = *now;
+    };
+    let outcome = copy::copy(&*cluster, &job, &mut done, &mut progress).await;
+    progress(&done);
+    Finished { task, outcome, found: Found::Copy(job.epoch) }
+}
+
+async fn run_compare(
+    cluster: Arc<Cluster>,
+    instruments: Arc<Instruments>,
+    task: Task,
+    partition: PartitionId,
+) -> Finished {
+    let mut done = Compared::default();
+    let outcome = match cluster.stable(partition) {
+        Some(group) => compare::compare(&*cluster, &group, &mut done).await,
+        None => Err(HealError::Moved),
+    };
+    match &outcome {
+        Ok(()) => instruments.compared(&done),
+        Err(_) => instruments.repaired(&done),
+    }
+    Finished { task, outcome, found: Found::Compare(done) }
+}
+
+async fn run_collect(
+    cluster: Arc<Cluster>,
+    instruments: Arc<Instruments>,
+    task: Task,
+    partition: PartitionId,
+) -> Finished {
+    let mut done = Collected::default();
+    let outcome = match cluster.stable(partition) {
+        Some(group) => collect::collect(&*cluster, &group, &mut done).await,
+        None => Err(HealError::Moved),
+    };
+    instruments.collected(&done);
+    Finished { task, outcome, found: Found::Collect(done) }
+}
+
+async fn run_delta(
+    cluster: Arc<Cluster>,
+    instruments: Arc<Instruments>,
+    task: Task,
+    job: DeltaJob,
+) -> Finished {
+    let mut done = Delta::default();
+    let outcome = delta::delta(&*cluster, &job, &mut done).await;
+    instruments.delta(&done);
+    Finished { task, outcome, found: Found::Delta(job.targets, done) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shards_share_a_workers_tasks_and_each_has_one() {
+        for (shards, tasks) in [(1, 8), (2, 4), (3, 3), (8, 1), (64, 1)] {
+            for tuning in Partitions::split(shards).map(tuning_of) {
+                assert_eq!(
+                    (tuning.at_once_per_worker, tuning.scrub_every),
+                    (tasks, TUNING.scrub_every * shards as u32)
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Asks single workers of a real cluster for their journals and rows.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tercet_common::sync::{Changes, SYNC_ENTRIES_MAX};
+use tercet_common::{
+    Ballot, KeyHash, Member, PartitionId, ReplicaReply, ReplicaRequest, RingConfig, Row, SyncReply,
+    SyncRequest,
+};
+use tercet_coordinator::inspect::{Inspect, KeyNames};
+use tercet_core::WorkerIx;
+
+use super::Cluster;
+
+impl Cluster {
+    /// Remembers the names of tombstones that are about to be collected, so that a change feed
+    /// that lags behind can still report the deletions. If this fails, such a feed starts over.
+    pub(crate) async fn keep_names(
+        &self,
+        worker: WorkerIx,
+        partition: PartitionId,
+        tombstones: &[(KeyHash, Ballot)],
+    ) {
+        // All replicas collect the same tombstones, so one of them is enough.
+        if self.group(partition).is_none_or(|group| group.replicas.first() != Some(&worker)) {
+            return;
+        }
+        let hashes: Vec<_> = tombstones.iter().map(|(hash, _)| *hash).collect();
+        for row in self.rows_of(worker, partition, &hashes).await.iter().flatten().flatten() {
+            self.key_names.keep(&row.key);
+        }
+    }
+
+    async fn rows_of(
+        &self,
+        worker: WorkerIx,
+        partition: PartitionId,
+        hashes: &[KeyHash],
+    ) -> Option<Vec<Option<Row>>> {
+        let hashes: Vec<_> = hashes.iter().copied().take(SYNC_ENTRIES_MAX).collect();
+        let (asked, epoch) = (hashes.len(), self.group(partition)?.epoch);
+        match self.query(worker, SyncRequest::Fetch { partition, epoch, hashes }).await? {
+            SyncReply::Rows(rows) if (1..=asked).contains(&rows.len()) => Some(rows),
+            _ => None,
+        }
+    }
+
+    async fn query(&self, worker: WorkerIx, request: SyncRequest) -> Option<SyncReply> {
+        const TIMEOUT: Duration = Duration::from_secs(5);
+        match self.ask(worker, ReplicaRequest::Sync(Box::new(request)), TIMEOUT).await? {
+            ReplicaReply::Synced(reply) => Some(*reply),
+            _ => None,
+        }
+    }
+}
+
+impl Inspect for Cluster {
+    fn ring(&self) -> Option<Arc<RingConfig>> {
+        Some(self.formed()?.ring().config.clone())
+    }
+
+    fn journal_end(&self, worker: &Member) -> Option<u64> {
+        let link = self.formed()?.roster.get(self.find_worker(&worker.id, &worker.uuid)?)?.link;
+        let members = self.membership.members_now();
+        let seen = members.get(&worker.id)?.seen.as_ref().filter(|seen| seen.identity.uuid == worker.uuid)?;
+        Some(seen.journal_seq.max(link.journal_seq()))
+    }
+
+    fn journal<'a>(&'a self, worker: &'a Member, since: u64) -> BoxFuture<'a, Option<Changes>> {
+        Box::pin(async move {
+            let request = SyncRequest::Changes { since, limit: SYNC_ENTRIES_MAX as u32 };
+            match self.query(self.find_worker(&worker.id, &worker.uuid)?, request).await? {
+                SyncReply::Changed(changes) => Some(changes),
+                _ => None,
+            }
+        })
+    }
+
+    fn rows<'a>(
+        &'a self,
+        worker: &'a Member,
+        partition: PartitionId,
+        hashes: &'a [KeyHash],
+    ) -> BoxFuture<'a, Option<Vec<Option<Row>>>> {
+        Box::pin(
+            async move { self.rows_of(self.find_worker(&worker.id, &worker.uuid)?, partition, hashes).await },
+        )
+    }
+
+    fn names(&self) -> &KeyNames {
+        &self.key_names
+    }
+}

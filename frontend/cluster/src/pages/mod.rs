@@ -1,0 +1,165 @@
+//! Reads and writes pages (`tercet_common::pages`) for threads that may block.
+
+mod sweeps;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak, mpsc};
+use std::time::Duration;
+
+use bytes::Bytes;
+use metrics::Counter;
+use parking_lot::Mutex;
+use tercet_common::metrics::PAGES;
+use tercet_common::pages::{self, Pager, Source};
+use tercet_common::value::Open;
+use tercet_common::{Content, Incarnation, Key, KeyHash, Row, RowId};
+use tercet_coordinator::api::data_of;
+use tercet_coordinator::with_pages;
+use tercet_core::op::Found;
+use tercet_core::{Packing, Waiter};
+use tokio::runtime::Handle;
+
+use super::Cluster;
+
+/// The bytes that one write has in flight. Clients' puts wait behind them.
+const WINDOW_BYTES: usize = 1024 * 1024;
+/// The longest wait for a checkpoint to free memory.
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct Pages {
+    pub(super) pager: Arc<Pager>,
+    /// Keys whose pages were written since their last sweep.
+    written: Mutex<BTreeSet<RowId>>,
+    /// The last pages that sweeps have deleted, each added before its deletion begins.
+    swept: Mutex<VecDeque<KeyHash>>,
+    /// Rises with each page that is read or written.
+    moved: AtomicU64,
+    reads: Counter,
+    writes: Counter,
+    deletions: Counter,
+}
+
+impl Pages {
+    pub(super) fn new(cluster: Weak<Cluster>, me: Incarnation, bytes_max: usize) -> Self {
+        let [reads, writes, deletions] = ["read", "written", "deleted"].map(|event| PAGES.counter(&[event]));
+        let source = Arc::new(Replicas { cluster, runtime: Handle::try_current().ok() });
+        Self {
+            pager: Pager::new(me, bytes_max, source),
+            written: Mutex::default(),
+            swept: Mutex::default(),
+            moved: AtomicU64::new(0),
+            reads,
+            writes,
+            deletions,
+        }
+    }
+
+    pub(super) fn sweep_soon(&self, key: &Key) {
+        self.written.lock().insert(RowId::of(key));
+    }
+
+    pub(super) fn moved(&self) -> u64 {
+        self.moved.load(Ordering::Relaxed)
+    }
+}
+
+struct Replicas {
+    cluster: Weak<Cluster>,
+    runtime: Option<Handle>,
+}
+
+impl Source for Replicas {
+    fn read(&self, names: Vec<Key>) -> Option<Vec<Bytes>> {
+        let (cluster, _runtime) = (self.cluster.upgrade()?, self.runtime.as_ref()?.enter());
+        let (mut pages, (tell, told)) = (vec![Bytes::new(); names.len()], mpsc::channel());
+        let mut keys = names.iter().cloned().enumerate().peekable();
+        while let Some(partition) = keys.peek().map(|(_, key)| key.partition()) {
+            cluster.with_partition(partition, |core| {
+                while let Some((nth, key)) = keys.next_if(|(_, key)| key.partition() == partition) {
+                    let tell = tell.clone();
+                    core.read_page(key, Box::new(move |found| drop(tell.send((nth, found)))));
+                }
+            })?;
+        }
+        for _ in 0..pages.len() {
+            let (nth, found) = cluster.await_page(&told)?;
+            match found.ok()? {
+                Some(Found { row, .. }) => pages[nth] = data_of(&row),
+                // The reader was held up between getting its root and pinning it.
+                None if cluster.pages.swept.lock().contains(&names[nth].hash()) => return None,
+                // A quorum has answered in this frontend's epoch, so no successor has deleted it. It is lost.
+                None => {}
+            }
+        }
+        cluster.pages.reads.increment(pages.len() as u64);
+        Some(pages)
+    }
+
+    fn free_memory(&self) {
+        if let (Some(cluster), Some(runtime)) = (self.cluster.upgrade(), &self.runtime) {
+            let (tell, told) = mpsc::channel();
+            runtime.spawn(async move { tell.send(cluster.transactor.applied().await) });
+            // Exceeding the budget is better than failing the command.
+            let _ = told.recv_timeout(EVICTION_TIMEOUT);
+        }
+    }
+}
+
+impl Cluster {
+    /// The cores end every operation within its deadline, unless this frontend has been stopped.
+    fn await_page<T>(&self, told: &mpsc::Receiver<T>) -> Option<T> {
+        let outcome = told.recv_timeout(2 * self.config.slow_timeout).ok()?;
+        self.pages.moved.fetch_add(1, Ordering::Relaxed);
+        Some(outcome)
+    }
+
+    pub(super) async fn pack(self: Arc<Self>, Packing { key, open, waiter }: Packing) {
+        let (cluster, partition) = (self.clone(), key.partition());
+        let is_commit = matches!(waiter, Waiter::Commit(_));
+        let packed = with_pages(move || {
+            let packed = pages::catch_damage(|| {
+                cluster.write_pages(&key, &open).map(|open| Content::Open { open, expires_at: None })
+            });
+            packed.unwrap_or_else(|_| match is_commit {
+                true => Some(Content::quarantined(open.data_type(), &[], &[])),
+                false => open.quarantined(),
+            })
+        });
+        let packed = packed.await.ok().flatten();
+        self.with_partition(partition, |core| core.packed(waiter, packed));
+    }
+
+    /// Returns the value with its root, once a quorum has every page.
+    fn write_pages(&self, key: &Key, open: &Open) -> Option<Arc<Open>> {
+        let (tell, told) = mpsc::channel::<Option<usize>>();
+        let (mut unsent, mut unsent_bytes, mut in_flight) = (Vec::new(), 0, 0);
+        // Sends pages together, and waits until at most `left` bytes are in flight.
+        let mut send = |pages: Vec<(Key, Bytes)>, left: usize| {
+            self.with_partition(key.partition(), |core| {
+                for (name, page) in pages {
+                    let (tell, weight) = (tell.clone(), Row::weight_of(&name, page.len()));
+                    in_flight += weight;
+                    let done = move |stored: Result<(), _>| _ = tell.send(stored.ok().map(|()| weight));
+                    core.put_page(name, Content::string(page, None), Box::new(done));
+                }
+            })?;
+            while in_flight > left {
+                in_flight -= self.await_page(&told)??;
+            }
+            Some(())
+        };
+        let write = open.write_pages(&self.pages.pager, key, |name, page| {
+            unsent_bytes += Row::weight_of(&name, page.len());
+            self.pages.writes.increment(1);
+            unsent.push((name, page));
+            unsent_bytes < WINDOW_BYTES / 4 || {
+                unsent_bytes = 0;
+                send(std::mem::take(&mut unsent), WINDOW_BYTES).is_some()
+            }
+        });
+        send(unsent, 0)?;
+        self.pages.written.lock().insert(RowId::of(key));
+        write.finish().ok().map(Arc::new)
+    }
+}

@@ -1,0 +1,146 @@
+//! Decides which keys to sweep, and deletes their unused pages: `docs/protocol.md#deleting-pages`.
+//!
+//! Each round sweeps the keys that were written. Every few rounds also sweep the next stretch of all
+//! pages, which finds those that deletions, flushes and crashes have left.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::try_join_all;
+use futures_util::{StreamExt, stream};
+use tercet_common::pages::{PageName, Sweep, owner_of};
+use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, RowId};
+use tercet_coordinator::with_pages;
+use tercet_core::Core;
+use tercet_core::op::OpError;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use super::super::Cluster;
+use super::super::scan::listing::list;
+
+const PAUSE_MIN: Duration = Duration::from_secs(5);
+/// The pause after a round, as a multiple of the time spent on finding garbage. Deleting it does
+/// not count, because that must keep up with the writers.
+const PAUSE_FACTOR: u32 = 8;
+const ROUNDS_PER_STRETCH: u64 = 4;
+/// A stretch ends with the partition in which it reaches this many pages.
+const STRETCH_PAGES: usize = 20_000;
+const LISTED_AT_ONCE: usize = 2_000;
+const KEYS_AT_ONCE: usize = 16;
+const DELETED_AT_ONCE: usize = 128;
+/// Deleted pages that are remembered, so that a late reader does not take them for lost.
+const SWEPT_MAX: usize = 65_536;
+
+/// Pages by the key that they belong to.
+type Listed = BTreeMap<RowId, Vec<PageName>>;
+
+impl Cluster {
+    /// Works for as long as it is polled.
+    pub async fn run_sweeps(self: &Arc<Self>) {
+        // The roots in the previous frontend's log are pinned from here on.
+        self.recovered().await;
+        let (mut next_stretch, mut pause) = (self.partitions.first, PAUSE_MIN);
+        for round in 1.. {
+            sleep(pause).await;
+            let began = Instant::now();
+            let mut listed = self.list_written().await;
+            if round % ROUNDS_PER_STRETCH == 0 {
+                let (stretch, next) = self.list_pages(next_stretch, STRETCH_PAGES).await;
+                listed.extend(stretch);
+                next_stretch = next.filter(|id| self.partitions.has(*id)).unwrap_or(self.partitions.first);
+            }
+            // After an error, a later stretch finds the key again.
+            let sweeps = stream::iter(listed.into_values()).map(|pages| self.mark(pages));
+            let sweeps: Vec<_> =
+                sweeps.buffer_unordered(KEYS_AT_ONCE).filter_map(std::future::ready).collect().await;
+            pause = PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR);
+            if !sweeps.is_empty() {
+                // A read that began before the seal may still return an older root, and pin it.
+                sleep(self.config.request_timeout).await;
+                let delete = |sweep| async { _ = self.delete_garbage(sweep).await };
+                stream::iter(sweeps).for_each_concurrent(KEYS_AT_ONCE, delete).await;
+            }
+        }
+    }
+
+    async fn list_written(self: &Arc<Self>) -> Listed {
+        let (mut written, mut listed): (BTreeSet<_>, _) =
+            (std::mem::take(&mut self.pages.written.lock()), Listed::new());
+        while let Some(first) = written.first() {
+            let (found, next) = self.list_pages(first.partition, 0).await;
+            listed.extend(found.into_iter().filter(|(owner, _)| written.contains(owner)));
+            written = next.map(|next| written.split_off(&RowId::start_of(next))).unwrap_or_default();
+        }
+        listed
+    }
+
+    /// Lists whole partitions from `first` on, at least one, until it has `count` pages. Also returns
+    /// the next partition. One that cannot be listed is skipped.
+    async fn list_pages(self: &Arc<Self>, first: PartitionId, count: usize) -> (Listed, Option<PartitionId>) {
+        let filter = KeyFilter { database: Database::PAGES, ..KeyFilter::default() };
+        let (mut from, mut listed, mut seen) = (RowId::start_of(first), Listed::new(), 0);
+        loop {
+            let Ok(found) = list(self, from, LISTED_AT_ONCE, &filter).await else {
+                return (listed, PartitionId::new(from.partition.get() + 1));
+            };
+            seen += found.keys.len();
+            for name in found.keys.iter().filter_map(|page| PageName::parse(&page.key)) {
+                listed.entry(name.owner).or_default().push(name);
+            }
+            let Some(next) = found.next else { return (listed, None) };
+            if seen >= count && next.partition > from.partition {
+                listed.retain(|owner, _| owner.partition < next.partition);
+                return (listed, Some(next.partition));
+            }
+            from = next;
+        }
+    }
+
+    /// Begins the sweep of one key's pages. `None` if all are in use, or after an error.
+    async fn mark(&self, pages: Vec<PageName>) -> Option<Sweep> {
+        // The newest page is likely to be a short one.
+        let page = pages.iter().max()?.key();
+        let found = self.on_core(page, |core, page, done| core.read_page(page, done)).await.ok()??;
+        let key = owner_of(found.row.content.inline_data()).ok()?;
+        let mut sweep = Sweep::begin(&self.pages.pager, &key, pages);
+        if !self.transactor.is_running() {
+            return None;
+        }
+        let content = self.on_core(key, |core, key, done| core.seal(key, done)).await.ok()?;
+        if content.hides_pages() {
+            return None;
+        }
+        sweep.keep(&content).ok()?;
+        with_pages(move || (!sweep.garbage().ok()?.is_empty()).then_some(sweep)).await.ok()?
+    }
+
+    async fn delete_garbage(&self, mut sweep: Sweep) -> Result<(), OpError> {
+        let garbage = with_pages(move || sweep.garbage().unwrap_or_default()).await?;
+        for pages in garbage.chunks(DELETED_AT_ONCE) {
+            {
+                let mut swept = self.pages.swept.lock();
+                pages.iter().for_each(|page| swept.push_front(page.hash()));
+                swept.truncate(SWEPT_MAX);
+            }
+            let delete = |core: &mut Core, page, done| core.put_page(page, Content::Tombstone, done);
+            try_join_all(pages.iter().map(|page| self.on_core(page.clone(), delete))).await?;
+            self.pages.deletions.increment(pages.len() as u64);
+        }
+        Ok(())
+    }
+
+    /// Starts an operation on a key's core, and waits for its end.
+    pub(crate) async fn on_core<T: Send + 'static>(
+        &self,
+        key: Key,
+        start: impl FnOnce(&mut Core, Key, Box<dyn FnOnce(Result<T, OpError>) + Send>),
+    ) -> Result<T, OpError> {
+        let (tell, told) = oneshot::channel();
+        self.with_partition(key.partition(), |core| {
+            start(core, key, Box::new(|result| drop(tell.send(result))))
+        });
+        told.await.unwrap_or(Err(OpError::MOVING))
+    }
+}

@@ -1,0 +1,147 @@
+//! Which workers and partitions can be reached, and which replicas lag.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tercet_common::{PARTITIONS, PartitionId, RingConfig, WorkerId};
+use tercet_core::{Group, WorkerIx};
+use tercet_healing::positions::Standing;
+use tercet_links::link::Link;
+
+use super::gather::Survey;
+use super::repair::RepairQueue;
+use super::roster::{Peer, RingState};
+use super::{Cluster, Formed, TICK};
+
+impl Formed {
+    /// The link of a member of this configuration.
+    pub(super) fn link(&self, ring: &RingState, member: usize) -> Option<Arc<Link>> {
+        self.roster.get(*ring.workers.get(member)?).map(|peer| peer.link)
+    }
+
+    /// Which members can be asked now.
+    pub(super) fn up(&self, ring: &RingState) -> Vec<bool> {
+        self.ask_links(ring, Link::is_available)
+    }
+
+    fn ask_links(&self, ring: &RingState, question: fn(&Link) -> bool) -> Vec<bool> {
+        self.roster.with_links(|peers| {
+            ring.workers.iter().map(|ix| question(&peers[usize::from(*ix)].link)).collect()
+        })
+    }
+
+    /// The (partition, worker) pairs with unanswered writes.
+    pub(super) fn being_written(&self) -> HashSet<(PartitionId, WorkerIx)> {
+        self.cores().flat_map(|core| core.being_written().collect::<Vec<_>>()).collect()
+    }
+
+    /// The (partition, worker) pairs with unanswered or missed writes.
+    pub(super) fn behind(&self) -> HashSet<(PartitionId, WorkerIx)> {
+        // Read the cores first, because a failed write moves from them to the repair queue.
+        let mut behind = self.being_written();
+        behind.extend(self.repairs.missed());
+        behind
+    }
+
+    /// Partitions owned now.
+    pub(super) fn owned(&self) -> usize {
+        self.cores().map(|core| core.owned()).sum()
+    }
+}
+
+impl Cluster {
+    /// A partition's replicas by number; `None` before the cluster has formed.
+    pub(crate) fn group(&self, id: PartitionId) -> Option<Group> {
+        self.formed().map(|formed| formed.ring().group(id))
+    }
+
+    /// The number of a member of the configuration that the cores work with.
+    pub(crate) fn number_of(&self, config: &RingConfig, member: u16) -> Option<WorkerIx> {
+        let ring = self.formed()?.ring();
+        (ring.config.epoch == config.epoch).then(|| ring.workers.get(usize::from(member)).copied())?
+    }
+
+    /// The index of the worker with this id and uuid, if it is or was a member.
+    pub(crate) fn find_worker(&self, id: &WorkerId, uuid: &str) -> Option<WorkerIx> {
+        self.formed()?.roster.find(id, uuid)
+    }
+
+    pub(crate) fn worker_id(&self, worker: WorkerIx) -> Option<WorkerId> {
+        Some(self.formed()?.roster.get(worker)?.id)
+    }
+
+    /// Partitions without a quorum in reach; all of them before the cluster has formed.
+    pub fn unavailable_partitions(&self) -> usize {
+        let survey = |formed: &Formed| Survey::of(formed, &formed.ring()).partitions.unavailable;
+        self.formed().map_or(usize::from(PARTITIONS), survey)
+    }
+
+    /// Keys that workers missed and that wait to be repaired.
+    pub(crate) fn missed_keys(&self) -> usize {
+        self.formed().map_or(0, |formed| formed.repairs.len())
+    }
+
+    pub(crate) fn repairs_of(&self, worker: WorkerIx) -> Standing {
+        let Some(formed) = self.formed() else { return Standing::default() };
+        // In this order: a key leaves the queue once its repair is under way.
+        let mut standing = formed.repairs.standing(usize::from(worker));
+        standing.is_done &= !formed.cores().any(|core| core.is_repairing(worker));
+        standing
+    }
+
+    /// Whether all partitions are owned. If so, earlier owners can no longer commit anything that
+    /// becomes chosen.
+    pub fn owns_all(&self) -> bool {
+        self.formed().is_some_and(|formed| formed.owned() == self.partitions.count())
+    }
+
+    /// Whether most of the workers that are not leaving send replies, however late.
+    pub fn hears_majority(&self) -> bool {
+        self.formed().is_some_and(|formed| {
+            let ring = formed.ring();
+            let staying = ring.config.members.iter().filter(|member| !member.leaving).count();
+            2 * formed.ask_links(&ring, Link::is_heard).into_iter().filter(|is_so| *is_so).count() > staying
+        })
+    }
+
+    pub fn reaches_a_worker(&self) -> bool {
+        self.formed().is_some_and(|formed| formed.up(&formed.ring()).contains(&true))
+    }
+
+    /// Whether a worker has refused an epoch since the last call. Another frontend may be active.
+    pub fn take_epoch_refusal(&self) -> bool {
+        self.is_epoch_refused.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether a worker can be asked now.
+    pub(crate) fn is_available(&self, worker: WorkerIx) -> bool {
+        let peer = self.formed().and_then(|formed| formed.roster.get(worker));
+        peer.is_some_and(|peer| peer.link.is_available())
+    }
+
+    pub(super) fn repairs(&self) -> Option<&RepairQueue> {
+        self.formed().map(|formed| &formed.repairs)
+    }
+
+    /// Workers that missed something and can be asked now.
+    pub(super) fn workers_to_repair(&self) -> Vec<usize> {
+        let Some(formed) = self.formed() else { return Vec::new() };
+        let wants = |peer: &Peer| formed.repairs.depth(usize::from(peer.ix)) > 0 && peer.link.is_available();
+        let peers = formed.roster.all().into_iter().filter(wants);
+        peers.map(|peer| usize::from(peer.ix)).collect()
+    }
+
+    /// Returns once every replica has answered every write, or after `timeout`. Cancel-safe.
+    pub async fn writes_answered(&self, timeout: Duration) {
+        let unanswered = |formed: &Formed| formed.cores().any(|core| core.being_written().next().is_some());
+        let answered = async {
+            while self.formed().is_some_and(unanswered) {
+                tokio::time::sleep(TICK).await;
+            }
+        };
+        // A later comparison repairs any copy that is still missing.
+        let _ = tokio::time::timeout(timeout, answered).await;
+    }
+}

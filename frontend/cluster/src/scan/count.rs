@@ -1,0 +1,273 @@
+//! Counting keys at the workers.
+//!
+//! A replica may have lost rows without knowing it. So two replicas count the same partitions, and if they
+//! differ, the third ones do too and the median counts. Workers answer only sums, so partitions are compared in groups.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use smallvec::SmallVec;
+use tercet_common::{Database, PARTITIONS, PartitionId, Row, UnixMillis};
+use tercet_coordinator::api::{KeyCount, KeyCounts, OpError, RowId};
+use tercet_core::WorkerIx;
+use tercet_links::link::Link;
+use tercet_proto::v1;
+
+use super::pages::{PAGE_TIMEOUT, View};
+use crate::Cluster;
+use crate::roster::RingState;
+
+/// Indexes into the ring's members.
+type Members = SmallVec<[usize; 3]>;
+
+/// Partitions that are counted together.
+#[derive(Default)]
+struct Group {
+    partitions: Vec<PartitionId>,
+    /// One or two members, each of which counts them all.
+    counters: Members,
+    /// Other members, whose shares add up to a third count. It may be empty.
+    tie_breakers: BTreeMap<usize, Vec<PartitionId>>,
+}
+
+/// The replicas that may lack acknowledged writes.
+#[derive(Default)]
+struct Lagging {
+    being_written: HashSet<(PartitionId, WorkerIx)>,
+    behind: HashSet<(PartitionId, WorkerIx)>,
+}
+
+/// Without concurrent writes the count is exact, if `is_exact`. An estimate takes one replica's word. A slow
+/// worker is soon skipped; the full timeout applies only when a partition has no other replica.
+///
+/// The workers leave out the keys of `logged`, which count as those versions say.
+pub(crate) async fn at_workers(
+    cluster: &Cluster,
+    is_exact: bool,
+    logged: &[Arc<Row>],
+) -> Result<KeyCounts, OpError> {
+    let formed = cluster.formed().ok_or(OpError::STARTING)?;
+    let view = View::of(formed);
+    let lagging = Lagging { being_written: formed.being_written(), behind: formed.behind() };
+    let now_ms = UnixMillis::now().0;
+    let mut total = KeyCounts::new();
+    let mut except: BTreeMap<PartitionId, Vec<v1::ScanPosition>> = BTreeMap::new();
+    for Row { key, content, .. } in logged.iter().map(Arc::as_ref) {
+        except.entry(key.partition()).or_default().push(RowId::of(key).into());
+        if content.is_live(UnixMillis(now_ms)) {
+            let total = total.entry(key.database()).or_default();
+            total.live += 1;
+            total.expiring += u64::from(content.expires_at().is_some());
+            total.bytes += Row::weight_of(key, content.data_len()) as u64;
+        }
+    }
+    let mut left: Vec<PartitionId> = cluster.partitions.iter().collect();
+    for timeout in [cluster.config.replica_timeout * 2, PAGE_TIMEOUT] {
+        let mut up = view.up();
+        let ask = |member: usize, share: &[PartitionId]| {
+            let partitions = share.iter().map(|id| id.get().into()).collect();
+            let except = share.iter().filter_map(|id| except.get(id)).flatten().cloned().collect();
+            let request = v1::CountRequest { partitions, now_ms, estimate: !is_exact, except };
+            let counts = count_at(&view.links[member], request, timeout);
+            async move { counts.await.ok_or(member) }
+        };
+        while let Some(groups) = groups(&view.ring, &left, &up, &lagging, is_exact) {
+            left.clear();
+            let counts = join_all(groups.iter().map(|group| group.count(&ask))).await;
+            for (group, counts) in groups.into_iter().zip(counts) {
+                match counts {
+                    Ok(counts) => total = add(total, counts),
+                    Err(member) => {
+                        up[member] = false;
+                        left.extend(group.partitions);
+                    }
+                }
+            }
+            if left.is_empty() {
+                return Ok(total);
+            }
+        }
+    }
+    Err(OpError::ReadUnavailable)
+}
+
+/// Assigns each partition to those of its replicas that are not behind. If all are, it avoids those that are
+/// being written: a queued repair is often obsolete, an unanswered write is not. `None` if a partition has no
+/// replica that is up.
+fn groups(
+    ring: &RingState,
+    partitions: &[PartitionId],
+    up: &[bool],
+    Lagging { being_written, behind }: &Lagging,
+    compares: bool,
+) -> Option<Vec<Group>> {
+    let mut groups: BTreeMap<_, Group> = BTreeMap::new();
+    // Most partitions need no look-up in the sets.
+    let mut is_listed = [false; PARTITIONS as usize];
+    behind.iter().chain(being_written).for_each(|(id, _)| is_listed[id.index()] = true);
+    for id in partitions {
+        let lag = |member: usize| {
+            let replica = (*id, ring.workers[member]);
+            is_listed[id.index()].then(|| (behind.contains(&replica), being_written.contains(&replica)))
+        };
+        let replicas = ring.config.assignment(*id).replicas.iter().map(|member| usize::from(*member));
+        let replicas = replicas.filter(|member| up[*member]);
+        let least = replicas.clone().map(lag).min()?;
+        let best = replicas.filter(|member| lag(*member) == least).take(if compares { 3 } else { 1 });
+        let (counters, third) = split(best.collect());
+        let group = groups
+            .entry((counters.clone(), third.is_some()))
+            .or_insert_with(|| Group { counters, ..Group::default() });
+        group.partitions.push(*id);
+        if let Some(third) = third {
+            group.tie_breakers.entry(third).or_default().push(*id);
+        }
+    }
+    Some(groups.into_values().collect())
+}
+
+/// Sets one of three members aside. The other two are both even or both odd, which makes for few different
+/// pairs and so for few requests: one pair with three workers, and two with four.
+fn split(mut members: Members) -> (Members, Option<usize>) {
+    members.sort_unstable_by_key(|member| (member % 2, *member));
+    let third =
+        (members.len() == 3).then(|| members.remove(if members[0] % 2 == members[1] % 2 { 2 } else { 0 }));
+    (members, third)
+}
+
+impl Group {
+    /// The error is a member that has given no count.
+    async fn count<F>(&self, ask: &impl Fn(usize, &[PartitionId]) -> F) -> Result<KeyCounts, usize>
+    where
+        F: Future<Output = Result<KeyCounts, usize>>,
+    {
+        let mut counts =
+            try_join_all(self.counters.iter().map(|member| ask(*member, &self.partitions))).await?;
+        if counts.first() != counts.last() && !self.tie_breakers.is_empty() {
+            let shares =
+                try_join_all(self.tie_breakers.iter().map(|(member, share)| ask(*member, share))).await?;
+            counts.push(shares.into_iter().fold(KeyCounts::new(), add));
+        }
+        Ok(median(&counts))
+    }
+}
+
+/// Of two counts it takes the higher, because rows get lost more easily than they appear.
+fn median(counts: &[KeyCounts]) -> KeyCounts {
+    let of_database = |database: &Database| {
+        let mut all: Vec<_> =
+            counts.iter().map(|counts| counts.get(database).copied().unwrap_or_default()).collect();
+        all.sort_unstable_by_key(|count| (count.live, count.bytes, count.expiring));
+        (*database, all[all.len() / 2])
+    };
+    counts.iter().flat_map(KeyCounts::keys).map(of_database).filter(|(_, count)| count.live > 0).collect()
+}
+
+fn add(mut total: KeyCounts, more: KeyCounts) -> KeyCounts {
+    more.into_iter().for_each(|(database, count)| *total.entry(database).or_default() += count);
+    total
+}
+
+async fn count_at(link: &Link, request: v1::CountRequest, timeout: Duration) -> Option<KeyCounts> {
+    let mut client = link.client()?;
+    let has_exceptions = !request.except.is_empty();
+    let call = client.count(link.authorize(request));
+    let reply = tokio::time::timeout(timeout, call).await.ok()?.ok()?.into_inner();
+    if has_exceptions && !reply.heeds_exceptions {
+        return None;
+    }
+    let zero = (Database::ZERO, KeyCount { live: reply.live, expiring: reply.expiring, bytes: reply.bytes });
+    let others = reply.others.iter().map(from_wire).collect::<Option<Vec<_>>>()?;
+    Some(std::iter::once(zero).filter(|(_, count)| count.live > 0).chain(others).collect())
+}
+
+pub(crate) fn from_wire(count: &v1::DatabaseCount) -> Option<(Database, KeyCount)> {
+    let database = tercet_proto::convert::database_from_wire(count.database).ok()?;
+    Some((database, KeyCount { live: count.live, expiring: count.expiring, bytes: count.bytes }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use futures_util::FutureExt;
+    use tercet_common::{Epoch, Member, REPLICAS, RingConfig, WorkerId};
+
+    use super::*;
+
+    fn ring(workers: WorkerIx) -> RingState {
+        let member = |n| Member::named(WorkerId::new(&format!("w{n}")).unwrap(), 32, "");
+        let config = RingConfig::new("c", Epoch(1), REPLICAS, (0..workers).map(member).collect()).unwrap();
+        RingState { config: Arc::new(config), workers: (10..10 + workers).collect() }
+    }
+
+    /// Counts where each member has so many keys in each of its partitions, or fails. Returns the keys, and the
+    /// number of requests.
+    fn count(keys: &[Option<u64>], up: &[bool]) -> Result<(u64, usize), usize> {
+        let (ring, requests) = (ring(keys.len() as WorkerIx), Cell::new(0));
+        let ask = |member: usize, share: &[PartitionId]| {
+            assert!(share.iter().all(|id| ring.config.assignment(*id).replicas.contains(&(member as u16))));
+            requests.set(requests.get() + 1);
+            let counts = keys[member].map(|keys| {
+                let count = KeyCount { live: keys * share.len() as u64, ..KeyCount::default() };
+                (keys > 0).then_some((Database::ZERO, count)).into_iter().collect()
+            });
+            std::future::ready(counts.ok_or(member))
+        };
+        let (all, mut total) = (PartitionId::all().collect::<Vec<_>>(), 0);
+        for group in groups(&ring, &all, up, &Lagging::default(), true).unwrap() {
+            total += group.count(&ask).now_or_never().unwrap()?.values().map(|count| count.live).sum::<u64>();
+        }
+        Ok((total, requests.get()))
+    }
+
+    const ALL: u64 = PARTITIONS as u64;
+
+    #[test]
+    fn replicas_that_agree_need_few_requests() {
+        assert_eq!(count(&[Some(5); 3], &[true; 3]), Ok((5 * ALL, 2)));
+        assert_eq!(count(&[Some(5); 4], &[true; 4]), Ok((5 * ALL, 4)));
+    }
+
+    #[test]
+    fn one_replica_with_too_few_or_too_many_keys_is_outvoted() {
+        for workers in 3..7 {
+            for damaged in 0..workers {
+                for (right, wrong) in [(5, 0), (5, 4), (5, 6), (0, 1)] {
+                    let mut keys = vec![Some(right); workers];
+                    keys[damaged] = Some(wrong);
+                    assert_eq!(count(&keys, &vec![true; workers]).unwrap().0, right * ALL, "{keys:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn without_two_equal_counts_the_median_or_the_higher_one_is_taken() {
+        assert_eq!(count(&[Some(4), Some(9), Some(5)], &[true; 3]), Ok((5 * ALL, 3)));
+        let keys = [None, Some(5), Some(0)];
+        assert_eq!(count(&keys, &[true; 3]), Err(0));
+        assert_eq!(count(&keys, &[false, true, true]), Ok((5 * ALL, 2)));
+    }
+
+    #[test]
+    fn only_replicas_that_have_answered_all_writes_count() {
+        let (ring, id) = (ring(3), PartitionId::MIN);
+        let pairs = |members: &[usize]| members.iter().map(|member| (id, ring.workers[*member])).collect();
+        let asked = |up: [bool; 3], being_written: &[usize], behind: &[usize]| {
+            let lagging = Lagging { being_written: pairs(being_written), behind: pairs(behind) };
+            let group = groups(&ring, &[id], &up, &lagging, true)?.remove(0);
+            let mut asked: Vec<_> = group.tie_breakers.into_keys().chain(group.counters).collect();
+            asked.sort_unstable();
+            Some(asked)
+        };
+        assert_eq!(asked([true; 3], &[0], &[0, 1, 2]), Some(vec![1, 2]), "repairs are queued for all");
+        assert_eq!(asked([true; 3], &[0], &[0, 1]), Some(vec![2]));
+        assert_eq!(asked([true; 3], &[], &[0]), Some(vec![1, 2]));
+        assert_eq!(asked([true; 3], &[], &[0, 1, 2]), Some(vec![0, 1, 2]), "weak, but counted");
+        assert_eq!(asked([true, false, true], &[], &[0]), Some(vec![2]));
+        assert_eq!(asked([false; 3], &[], &[]), None);
+    }
+}

@@ -1,0 +1,270 @@
+//! Listing live keys.
+//!
+//! Workers list only their live keys. Enough of them are asked to cover a quorum of every
+//! partition, so each acknowledged key appears on at least one page. A key that a quorum lists is
+//! live, because a deletion would have reached one of them. Any other key is **in doubt**, since a
+//! replica may have missed its write or its deletion. There are few of these, and each is read.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use tercet_common::quorum::majority;
+use tercet_common::ring_config::Assignment;
+use tercet_common::{KeyFilter, ListedKey, PartitionId, Row, UnixMillis};
+use tercet_coordinator::api::{Coordinator, KeyPage, OpError, RowId};
+use tercet_links::link::Link;
+use tercet_proto::listing::{keys_from_wire, with_filter};
+use tercet_proto::v1;
+use tokio::sync::Semaphore;
+
+use crate::scan::pages::{self, Plan, View};
+use crate::{Cluster, ClusterEngine};
+
+/// The most keys asked of a worker at once.
+const PAGE_KEYS_MAX: usize = 10_000;
+/// With more keys in doubt than this, one worker is far behind, so more replicas are asked before
+/// any key is read.
+const IN_DOUBT_MAX: usize = 64;
+/// Reads of keys in doubt at once.
+const READS_AT_ONCE: usize = 64;
+
+/// Concurrent page reads, kept below the limit at which workers refuse them.
+const PAGES_AT_ONCE: usize = 16;
+
+static PLACES: Semaphore = Semaphore::const_new(PAGES_AT_ONCE);
+/// Rotates which workers are asked.
+static TURN: AtomicUsize = AtomicUsize::new(0);
+
+pub(crate) async fn list(
+    cluster: &Arc<Cluster>,
+    from: RowId,
+    limit: usize,
+    filter: &KeyFilter,
+) -> Result<KeyPage, OpError> {
+    // Never an error: nobody closes it.
+    let place = PLACES.acquire().await;
+    let view = View::of(cluster.formed().ok_or(OpError::STARTING)?);
+    let now = UnixMillis::now();
+    let (from, partitions) = pages::rest_of(cluster.partitions, from);
+    let request = with_filter(pages::request(from, partitions, limit.min(PAGE_KEYS_MAX)), filter);
+    let request = v1::ScanRequest { live_at_ms: Some(now.0), ..request };
+    let page = |link: Arc<Link>| {
+        let reply = pages::ask(link, request.clone());
+        async move { worker_page(reply.await?, filter) }
+    };
+    let ask = |asked, hedge_after| Plan { partitions, asked, hedge_after, grace: Duration::ZERO };
+    let available = view.available(partitions)?;
+    let turn = TURN.fetch_add(1, Ordering::Relaxed);
+    let few = pages::few(&view.ring, partitions, available.clone(), turn);
+    let mut pages = view.gather(ask(few, cluster.config.replica_timeout), &page).await?;
+    let assignment = |id| view.ring.config.assignment(id);
+    let mut merged = merge(pages.clone(), assignment);
+    if merged.in_doubt.len() > IN_DOUBT_MAX {
+        let answered: Vec<usize> = pages.iter().map(|(ix, _)| *ix).collect();
+        let others = available.into_iter().filter(|ix| !answered.contains(ix));
+        // If they do not answer, the keys stay in doubt.
+        let others = others.map(|ix| {
+            let page = tokio::time::timeout(cluster.config.replica_timeout, page(view.links[ix].clone()));
+            async move { Some((ix, page.await.ok()?.ok()?)) }
+        });
+        pages.extend(join_all(others).await.into_iter().flatten());
+        merged = merge(pages, assignment);
+    }
+    drop(place);
+    let in_doubt = std::mem::take(&mut merged.in_doubt);
+    if !in_doubt.is_empty() {
+        let coordinator = Coordinator::new(Arc::new(ClusterEngine(cluster.clone()))).as_stored();
+        let read = |listed: ListedKey| {
+            let coordinator = &coordinator;
+            async move {
+                // A read would wait for the key's lock, which the script that lists may hold.
+                if let Some(row) = cluster.transactor.peek(listed.key.clone()).await {
+                    return listed_as(row.as_deref(), &listed);
+                }
+                match coordinator.outline(listed.key.clone()).await {
+                    Ok(found) => listed_as(found.as_ref().map(|found| &*found.row), &listed),
+                    // List it anyway, so that no acknowledged key is missed.
+                    Err(_) => Some(listed),
+                }
+            }
+        };
+        let live = stream::iter(in_doubt.into_iter().map(read)).buffer_unordered(READS_AT_ONCE);
+        let live: Vec<Option<ListedKey>> = live.collect().await;
+        merged.keys.extend(live.into_iter().flatten().filter(|listed| filter.wants(listed)));
+        merged.keys.sort_by_key(|listed| listed.place);
+    }
+    Ok(KeyPage { keys: merged.keys, next: merged.next, at: now })
+}
+
+/// Brings a page of the workers up to date with versions that only the transaction log holds.
+pub(crate) fn overlay(
+    mut page: KeyPage,
+    unapplied: &[Arc<Row>],
+    from: RowId,
+    limit: usize,
+    filter: &KeyFilter,
+) -> KeyPage {
+    // Partitions are cheaper to compute than hashes.
+    let is_near = |id| from.partition <= id && page.next.is_none_or(|next| id <= next.partition);
+    let rows =
+        unapplied.iter().filter(|row| is_near(row.key.partition())).map(|row| (RowId::of(&row.key), row));
+    let rows: HashMap<_, _> = rows
+        .filter(|(id, _)| from <= *id && page.next.is_none_or(|next| *id < next))
+        .map(|(id, row)| ((id.partition, id.hash), row))
+        .collect();
+    if rows.is_empty() {
+        return page;
+    }
+    let len_max = page.keys.len().max(limit).max(1);
+    page.keys.retain(|listed| !rows.contains_key(&listed.place));
+    let logged = rows.into_iter().filter_map(|(place, row)| ListedKey::of(row, place));
+    page.keys.extend(logged.filter(|listed| listed.is_live(page.at) && filter.wants(listed)));
+    page.keys.sort_by_key(|listed| listed.place);
+    if let Some(&ListedKey { place: (partition, hash), .. }) = page.keys.get(len_max) {
+        page.keys.truncate(len_max);
+        page.next = Some(RowId { partition, hash });
+    }
+    page
+}
+
+fn listed_as(row: Option<&Row>, listed: &ListedKey) -> Option<ListedKey> {
+    ListedKey::of(row?, listed.place)
+}
+
+/// A page of one worker's listing.
+#[derive(Clone)]
+struct WorkerPage {
+    keys: Vec<ListedKey>,
+    next: Option<RowId>,
+}
+
+fn worker_page(reply: v1::ScanReply, filter: &KeyFilter) -> Result<WorkerPage, String> {
+    let keys = reply.keys.ok_or("the worker has listed no keys")?;
+    let keys = keys_from_wire(keys, filter.database).map_err(|e| e.to_string())?;
+    Ok(WorkerPage { keys, next: reply.next.map(pages::position).transpose()? })
+}
+
+/// The merged pages of one range.
+struct Merged {
+    keys: Vec<ListedKey>,
+    in_doubt: Vec<ListedKey>,
+    next: Option<RowId>,
+}
+
+/// Keys past the end of the shortest unfinished page are not known yet, so the merged page ends
+/// there.
+fn merge<'a>(pages: Vec<(usize, WorkerPage)>, assignment: impl Fn(PartitionId) -> &'a Assignment) -> Merged {
+    let next = pages.iter().filter_map(|(_, page)| page.next).min();
+    let end = next.map(|next| (next.partition, next.hash));
+    let mut all = Vec::with_capacity(pages.iter().map(|(_, page)| page.keys.len()).sum());
+    for (worker, page) in pages {
+        let here = page.keys.into_iter().take_while(|key| end.is_none_or(|end| key.place < end));
+        all.extend(here.map(|key| (worker, key)));
+    }
+    // The stable sort is fast on presorted runs.
+    all.sort_by_key(|(_, key)| key.place);
+    let mut merged = Merged { keys: Vec::with_capacity(all.len() / 2), in_doubt: Vec::new(), next };
+    let mut all = all.into_iter().peekable();
+    while let Some((worker, mut key)) = all.next() {
+        let mut shown_by = smallvec::SmallVec::<[usize; 4]>::from_slice(&[worker]);
+        let mut agree = true;
+        while let Some((worker, other)) = all.next_if(|(_, other)| other.place == key.place) {
+            shown_by.push(worker);
+            agree &= other.data_type == key.data_type;
+            // Keep the later expiry: listing a key too long is allowed, missing it is not.
+            key.expires_at = key.expires_at.zip(other.expires_at).map(|(one, other)| one.max(other));
+        }
+        let row = assignment(key.place.0);
+        let most = |set: &tercet_common::ring_config::Replicas| {
+            set.iter().filter(|ix| shown_by.contains(&usize::from(**ix))).count() >= majority(set.len())
+        };
+        match agree && (most(&row.replicas) || row.next.as_ref().is_some_and(most)) {
+            true => merged.keys.push(key),
+            false => merged.in_doubt.push(key),
+        }
+    }
+    merged
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_common::{DataType, Database, Epoch, Key};
+
+    use super::*;
+
+    fn key(name: &str) -> ListedKey {
+        let key = Key::new(Database::ZERO, name.to_owned()).unwrap();
+        let place = (key.partition(), key.hash());
+        ListedKey { place, key, data_type: DataType::String, expires_at: None }
+    }
+
+    fn keys(names: &[&str]) -> Vec<ListedKey> {
+        let mut keys: Vec<_> = names.iter().map(|name| key(name)).collect();
+        keys.sort_by_key(|key| key.place);
+        keys
+    }
+
+    fn page(worker: usize, keys: Vec<ListedKey>) -> (usize, WorkerPage) {
+        (worker, WorkerPage { keys, next: None })
+    }
+
+    fn held_by(replicas: &[u16], next: Option<&[u16]>) -> Assignment {
+        let set = |set: &[u16]| set.iter().copied().collect();
+        Assignment { epoch: Epoch(1), replicas: set(replicas), next: next.map(set) }
+    }
+
+    #[test]
+    fn what_most_replicas_show_is_live_and_the_rest_is_in_doubt() {
+        let stable = held_by(&[0, 1, 2], None);
+        let merged = merge(vec![page(0, keys(&["a", "b"])), page(2, keys(&["b", "c"]))], |_| &stable);
+        assert_eq!((merged.keys, merged.in_doubt), (keys(&["b"]), keys(&["a", "c"])));
+        // Worker 3 is no replica: what it shows is a left-over.
+        let merged = merge(vec![page(0, keys(&["a"])), page(3, keys(&["a"]))], |_| &stable);
+        assert_eq!((merged.keys, merged.in_doubt), (keys(&[]), keys(&["a"])));
+    }
+
+    #[test]
+    fn most_of_either_set_will_do_while_replicas_change() {
+        let joint = held_by(&[0, 1, 2], Some(&[1, 2, 3]));
+        let shown_by = |workers: &[usize]| {
+            let pages = workers.iter().map(|ix| page(*ix, keys(&["a"]))).collect();
+            merge(pages, |_| &joint).in_doubt.is_empty()
+        };
+        assert!(shown_by(&[0, 1]) && shown_by(&[2, 3]) && !shown_by(&[0, 3]) && !shown_by(&[1]));
+    }
+
+    #[test]
+    fn a_page_ends_where_the_shortest_unfinished_one_does() {
+        let names: Vec<String> = (0..20).map(|n| format!("k{n}")).collect();
+        let all = keys(&names.iter().map(String::as_str).collect::<Vec<_>>());
+        let cut = |worker, len: usize| {
+            let (partition, hash) = all[len].place;
+            let next = Some(RowId { partition, hash });
+            (worker, WorkerPage { keys: all[..len].to_vec(), next })
+        };
+        let stable = held_by(&[0, 1, 2], None);
+        let merged = merge(vec![cut(0, 12), cut(1, 5)], |_| &stable);
+        assert_eq!((merged.keys, merged.next), (all[..5].to_vec(), cut(1, 5).1.next));
+        assert!(merged.in_doubt.is_empty());
+    }
+
+    #[test]
+    fn replicas_that_differ_are_asked_again_about_the_type_and_trusted_with_the_later_expiry() {
+        let stable = held_by(&[0, 1, 2], None);
+        let with = |data_type, at: Option<i64>| {
+            vec![ListedKey { data_type, expires_at: at.map(UnixMillis), ..key("a") }]
+        };
+        let (string, hash) = (DataType::String, DataType::Hash);
+        let merged = merge(vec![page(0, with(string, None)), page(1, with(hash, None))], |_| &stable);
+        assert_eq!(merged.in_doubt.len(), 1);
+        for (one, other, both) in [(Some(5), Some(9), Some(9)), (None, Some(9), None), (Some(5), None, None)]
+        {
+            let merged = merge(vec![page(0, with(string, one)), page(1, with(string, other))], |_| &stable);
+            assert_eq!(merged.keys, with(string, both));
+        }
+    }
+}

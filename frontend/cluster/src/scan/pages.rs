@@ -1,0 +1,203 @@
+//! Chooses which workers to ask for a page, and decides when enough have answered.
+//!
+//! If the answering workers include a quorum of every partition, their pages show every
+//! acknowledged key at least once.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tercet_common::Partitions;
+use tercet_common::quorum::majority;
+use tercet_coordinator::api::{OpError, RowId};
+use tercet_links::link::Link;
+use tercet_proto::v1;
+
+use crate::Formed;
+use crate::roster::RingState;
+
+/// The deadline for one worker's page. The connection to a worker that hangs ends sooner.
+pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The members of the ring with their links, at one moment.
+pub(super) struct View {
+    pub(super) ring: Arc<RingState>,
+    pub(super) links: Vec<Arc<Link>>,
+}
+
+/// Which workers to ask, and how long to wait.
+pub(super) struct Plan {
+    pub(super) partitions: Partitions,
+    pub(super) asked: Vec<usize>,
+    /// After this long without enough answers, or after a failure, all other available workers are
+    /// asked too.
+    pub(super) hedge_after: Duration,
+    /// How long the rest may take once enough have answered.
+    pub(super) grace: Duration,
+}
+
+impl View {
+    pub(super) fn of(formed: &Formed) -> Self {
+        let ring = formed.ring();
+        let links = (0..ring.workers.len()).filter_map(|member| formed.link(&ring, member)).collect();
+        Self { ring, links }
+    }
+
+    pub(super) fn up(&self) -> Vec<bool> {
+        self.links.iter().map(|link| link.is_available()).collect()
+    }
+
+    /// The available workers, or an error if some partition lacks a quorum.
+    pub(super) fn available(&self, partitions: Partitions) -> Result<Vec<usize>, OpError> {
+        let up = self.up();
+        if !covers(&self.ring, partitions, &up) {
+            return Err(OpError::ReadUnavailable);
+        }
+        Ok((0..up.len()).filter(|ix| up[*ix]).collect())
+    }
+
+    /// Collects pages until they cover every partition.
+    pub(super) async fn gather<T, Page>(
+        &self,
+        plan: Plan,
+        page: impl Fn(Arc<Link>) -> Page,
+    ) -> Result<Vec<(usize, T)>, OpError>
+    where
+        Page: Future<Output = Result<T, String>>,
+    {
+        let Plan { partitions, mut asked, hedge_after, grace } = plan;
+        let ask = |ix: usize| {
+            let page = page(self.links[ix].clone());
+            async move { (ix, page.await) }
+        };
+        let mut calls: FuturesUnordered<_> = asked.iter().copied().map(&ask).collect();
+        let mut answered = vec![false; self.links.len()];
+        let mut pages = Vec::new();
+        let deadline = Instant::now() + PAGE_TIMEOUT;
+        loop {
+            let covered = covers(&self.ring, partitions, &answered);
+            let timeout = match covered {
+                true if grace.is_zero() => return Ok(pages),
+                true => grace,
+                false => hedge_after,
+            };
+            match tokio::time::timeout(timeout, calls.next()).await {
+                Ok(Some((ix, Ok(page)))) => {
+                    answered[ix] = true;
+                    pages.push((ix, page));
+                    continue;
+                }
+                Ok(Some((ix, Err(error)))) => {
+                    tracing::debug!(worker = %self.links[ix].id(), %error, "a worker did not answer a scan");
+                }
+                Ok(None) | Err(_) if covered => return Ok(pages),
+                Ok(None) | Err(_) => {}
+            }
+            // Also those that could not be asked before.
+            let up = self.up();
+            let others: Vec<usize> = (0..up.len()).filter(|ix| up[*ix] && !asked.contains(ix)).collect();
+            calls.extend(others.iter().copied().map(&ask));
+            asked.extend(others);
+            if !covered && (calls.is_empty() || Instant::now() >= deadline) {
+                tracing::warn!("too few workers answered a scan");
+                return Err(OpError::ReadUnavailable);
+            }
+        }
+    }
+}
+
+/// Whether these workers have a quorum of the replicas of each of the partitions among them.
+fn covers(ring: &RingState, partitions: Partitions, workers: &[bool]) -> bool {
+    partitions.iter().all(|id| {
+        let row = ring.config.assignment(id);
+        std::iter::once(&row.replicas)
+            .chain(&row.next)
+            .all(|set| set.iter().filter(|ix| workers[usize::from(**ix)]).count() >= majority(set.len()))
+    })
+}
+
+/// A minimal subset of `workers` that covers the partitions. `turn` rotates the
+/// choice.
+pub(super) fn few(
+    ring: &RingState,
+    partitions: Partitions,
+    mut workers: Vec<usize>,
+    turn: usize,
+) -> Vec<usize> {
+    let among = |workers: &[usize]| {
+        let mut flags = vec![false; ring.workers.len()];
+        workers.iter().for_each(|ix| flags[*ix] = true);
+        flags
+    };
+    let first = turn % workers.len().max(1);
+    workers.rotate_left(first);
+    let mut at = 0;
+    while at < workers.len() {
+        let spared = workers.remove(at);
+        if !covers(ring, partitions, &among(&workers)) {
+            workers.insert(at, spared);
+            at += 1;
+        }
+    }
+    workers
+}
+
+pub(super) async fn ask(link: Arc<Link>, request: v1::ScanRequest) -> Result<v1::ScanReply, String> {
+    let mut client = link.client().ok_or_else(|| "the worker is not connected".to_owned())?;
+    let call = client.scan(link.authorize(request));
+    let reply = tokio::time::timeout(PAGE_TIMEOUT, call).await.map_err(|_| "no answer in time".to_owned())?;
+    Ok(reply.map_err(|status| status.message().to_owned())?.into_inner())
+}
+
+/// The first position of the shard at or after `from`, and its partitions from there on.
+pub(super) fn rest_of(shard: Partitions, from: RowId) -> (RowId, Partitions) {
+    debug_assert!(from.partition <= shard.last);
+    let from = from.max(RowId::start_of(shard.first));
+    (from, Partitions { first: from.partition, ..shard })
+}
+
+/// A request for what is at or after a position, up to the end of `partitions`.
+pub(super) fn request(from: RowId, partitions: Partitions, limit: usize) -> v1::ScanRequest {
+    v1::ScanRequest {
+        first_partition: from.partition.get().into(),
+        last_partition: partitions.last.get().into(),
+        from_hash: from.hash.0.to_vec().into(),
+        limit: u32::try_from(limit.max(1)).unwrap_or(u32::MAX),
+        ..v1::ScanRequest::default()
+    }
+}
+
+pub(super) fn position(wire: v1::ScanPosition) -> Result<RowId, String> {
+    RowId::try_from(wire).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_common::{Epoch, Member, REPLICAS, RingConfig, WorkerId};
+
+    use super::*;
+
+    #[test]
+    fn as_few_are_asked_as_have_a_quorum_of_every_partition() {
+        for members in 3..8 {
+            let member = |n| Member::named(WorkerId::new(&format!("w{n}")).unwrap(), 16, "");
+            let config =
+                RingConfig::new("c", Epoch(1), REPLICAS, (0..members).map(member).collect()).unwrap();
+            let ring = RingState { config: Arc::new(config), workers: (0..members as u16).collect() };
+            let partitions = Partitions::ALL;
+            for turn in 0..members {
+                let asked = few(&ring, partitions, (0..members).collect(), turn);
+                let is_asked = |ix: usize| asked.contains(&ix);
+                assert!(
+                    asked.len() < members
+                        && covers(&ring, partitions, &(0..members).map(is_asked).collect::<Vec<_>>())
+                );
+                for left_out in &asked {
+                    let rest: Vec<_> = (0..members).map(|ix| is_asked(ix) && ix != *left_out).collect();
+                    assert!(!covers(&ring, partitions, &rest));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The chores of every second: applying heartbeats, and measuring the shard's load.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use tercet_common::metrics as m;
+use tercet_coordinator::KeyCount;
+use tercet_coordinator::status::ShardLoad;
+
+use super::Cluster;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Operations on single keys, and transactions.
+#[derive(Default)]
+pub(super) struct Traffic {
+    /// Since the last upkeep.
+    begun: AtomicU64,
+    per_second: AtomicU64,
+    is_stalled: AtomicBool,
+    /// Rises when operations of the recovery succeed.
+    pub(super) recovered: AtomicU64,
+}
+
+impl Traffic {
+    pub(super) fn count(&self) {
+        self.begun.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl Cluster {
+    /// Works for as long as it is polled.
+    pub async fn run_upkeep(&self) {
+        let slots = self.partitions.to_string();
+        let (operations, keys) = (m::SHARD_OPERATIONS.counter(&[&slots]), m::SHARD_KEYS.share(&[&slots]));
+        let (owned, page_bytes) = (m::PARTITIONS_OWNED.share(&[]), m::PAGE_CACHE_BYTES.share(&[]));
+        let stalled = m::SHARD_STALLED.share(&[&slots]);
+        loop {
+            stalled.set(self.is_stalled().into());
+            self.refresh();
+            keys.set(self.shard_load().keys);
+            page_bytes.set(self.pages.pager.cached_bytes() as u64);
+            if let Some(formed) = self.formed() {
+                owned.set(formed.owned() as u64);
+                // The links of a shard that has left were the last to set these gauges.
+                let ring = formed.ring();
+                (0..ring.workers.len())
+                    .filter_map(|member| formed.link(&ring, member))
+                    .for_each(|link| link.export());
+            }
+            let since = Instant::now();
+            tokio::time::sleep(INTERVAL).await;
+            let begun = self.traffic.begun.swap(0, Ordering::Relaxed);
+            operations.increment(begun);
+            let per_second = begun as f64 / since.elapsed().as_secs_f64();
+            self.traffic.per_second.store(per_second.round() as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// See [`tercet_coordinator::status::ClusterStatus::stalls`].
+    pub(super) fn is_stalled(&self) -> bool {
+        self.traffic.is_stalled.load(Ordering::Relaxed)
+    }
+
+    /// Rises while long work goes on that clients wait for: a recovery, or a large value.
+    pub fn steps_taken(&self) -> u64 {
+        self.traffic.recovered.load(Ordering::Relaxed) + self.bodies.pieces_moved() + self.pages.moved()
+    }
+
+    pub fn set_stalled(&self, is_stalled: bool) {
+        if !self.traffic.is_stalled.swap(is_stalled, Ordering::Relaxed) && is_stalled {
+            tracing::warn!(slots = %self.partitions, "commands wait, and none succeeds");
+        }
+    }
+
+    pub(super) fn shard_load(&self) -> ShardLoad {
+        let (mut total, retired) = (KeyCount::default(), self.numbering.layout().retired);
+        let counts = self.census.last().into_iter().flatten();
+        counts.filter(|(stored, _)| !retired.contains(stored)).for_each(|(_, count)| total += count);
+        ShardLoad {
+            first_slot: *self.partitions.slots().start(),
+            keys: total.live,
+            bytes: total.bytes,
+            operations_per_second: self.traffic.per_second.load(Ordering::Relaxed),
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! Writes of one key, which the hub hears of before the writer does.
+
+use tercet_common::{Key, Row, UnixMillis};
+
+use super::api::{Change, Coordinator, Op, OpError, Update, WriteOp, Written};
+use super::databases::locks::Shares;
+use super::memory_budget::Reservation;
+use super::responder::{Answer, Responder};
+use crate::hub::Announcement;
+use crate::snapshot::Ticket;
+
+/// How much a write needs to see of the version that it replaces.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ValueDetail {
+    /// Nothing, which saves a read. The outline is shown anyway if a keyspace event depends on it.
+    Blind,
+    /// A large value may come without its bytes.
+    Outline,
+    Whole,
+}
+
+impl Coordinator {
+    /// Like [`Self::write`], but `decide` chooses the notices. Those of its last run are sent when
+    /// the write is acknowledged, whether or not anybody waits for the answer. Ballots may be
+    /// provisional.
+    pub fn write_announced<T, F>(
+        &self,
+        key: Key,
+        value_detail: ValueDetail,
+        decide: F,
+    ) -> Answer<(Written, T)>
+    where
+        T: Send + 'static,
+        F: FnMut(Option<&Row>, UnixMillis, &mut Announcement) -> (Change, T) + Send + 'static,
+    {
+        self.submit_announced(key, value_detail, false, decide)
+    }
+
+    pub(super) fn submit_announced<T, F>(
+        &self,
+        key: Key,
+        value_detail: ValueDetail,
+        needs_ballots: bool,
+        decide: F,
+    ) -> Answer<(Written, T)>
+    where
+        T: Send + 'static,
+        F: FnMut(Option<&Row>, UnixMillis, &mut Announcement) -> (Change, T) + Send + 'static,
+    {
+        let value_detail = if value_detail == ValueDetail::Blind && self.hub().needs_old_version() {
+            ValueDetail::Outline
+        } else {
+            value_detail
+        };
+        let (responder, answer) = Answer::channel(self.engine.progress.begin(&[key.database()]));
+        let ticket = self.snapshots().ticket();
+        let saving = ticket.needs(&key).then(|| ticket.clone());
+        let mut update = Box::new(Announced {
+            decide,
+            value_detail,
+            needs_ballots,
+            unchanged: Some(key.clone()),
+            announcement: Announcement::new(self.hub().clone()),
+            out: None,
+            responder,
+            _held: (self.reservation(), ticket),
+            shares: Shares::new(),
+        });
+        tercet_links::trace::uses(&key);
+        self.engine.share(&[key.database()], move |engine, shares| {
+            match shares {
+                Ok(shares) => update.shares = shares,
+                Err(error) => return update.finish(Err(error)),
+            }
+            let mut op = WriteOp { key, blind: value_detail == ValueDetail::Blind, update };
+            if let Some(ticket) = saving {
+                op = ticket.saving(op);
+            }
+            engine.submit(Op::Write(op));
+        });
+        answer
+    }
+}
+
+struct Announced<F, T> {
+    decide: F,
+    value_detail: ValueDetail,
+    needs_ballots: bool,
+    /// The key, until a run of `decide` changes it.
+    unchanged: Option<Key>,
+    announcement: Announcement,
+    out: Option<T>,
+    responder: Responder<(Written, T)>,
+    _held: (Option<Reservation>, Ticket),
+    shares: Shares,
+}
+
+impl<F, T> Update for Announced<F, T>
+where
+    F: FnMut(Option<&Row>, UnixMillis, &mut Announcement) -> (Change, T) + Send,
+    T: Send,
+{
+    fn apply(&mut self, current: Option<&Row>, now: UnixMillis) -> Change {
+        self.announcement.begin_run();
+        let (change, out) = (self.decide)(current, now, &mut self.announcement);
+        if let Change::Write(content) = &change {
+            self.responder.may_take_effect();
+            self.announcement.changed.extend(self.unchanged.take());
+            self.announcement.resizes_last(current, content);
+            self.announcement.tell_watchers();
+        }
+        self.out = Some(out);
+        change
+    }
+
+    fn looks_at_bytes(&self) -> bool {
+        self.value_detail != ValueDetail::Outline
+    }
+
+    fn needs_ballots(&self) -> bool {
+        self.needs_ballots
+    }
+
+    fn finish(self: Box<Self>, outcome: Result<Written, OpError>) {
+        let Self { announcement, out, responder, .. } = *self;
+        let answer = outcome.and_then(|written| Ok((written, out.ok_or(OpError::Uncertain)?)));
+        announcement.end(answer.is_ok());
+        responder.respond(answer);
+    }
+}

@@ -1,0 +1,443 @@
+//! The surface between the gateways and the engine below.
+//!
+//! A gateway holds a [`Coordinator`] and thinks in "read this key, compute, put this version". It
+//! never sees ballots being made, quorums being counted or gRPC. The engine is the real one or, in
+//! tests of the gateways, `MemoryEngine`.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+pub use tercet_common::RowId;
+use tercet_common::{Content, DataType, Database, Databases, Key, KeyFilter, ListedKey, Row, UnixMillis};
+use tercet_core::op::is_provisional;
+pub use tercet_core::op::{
+    Busy, Change, Found, Loading, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written,
+};
+
+use super::ahead::ReadAhead;
+use super::announced::ValueDetail;
+use super::engine::Engine;
+use super::memory_budget::{MemoryBudget, Reservation};
+use super::responder::Answer;
+use super::shards::{Router, Shards};
+use super::status::ClusterStatus;
+use crate::databases::locks::Exclusive;
+use crate::databases::numbering::{CurrentNumbering, Numbering};
+use crate::databases::renumbered::Renumbered;
+use crate::hub::{Caller, Hub};
+use crate::snapshot::Snapshots;
+use crate::waiters::Waiters;
+
+/// Selects the keys of a scan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ScanFilter {
+    /// About how many keys a page holds. A page may be empty although more pages follow.
+    pub limit: usize,
+    /// Values too. Without, `Content::Value::data` of the rows is empty.
+    pub with_data: bool,
+    /// Rows at or past their expiry at this time, instead of live ones.
+    pub expired_by: Option<UnixMillis>,
+    pub databases: Databases,
+}
+
+/// Live rows (or expired ones, where asked for) of a page, in scan order.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ScanPage {
+    pub rows: Vec<Row>,
+    /// Where the next page starts; `None` at the end.
+    pub next: Option<RowId>,
+}
+
+/// Live keys in scan order.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct KeyPage {
+    pub keys: Vec<ListedKey>,
+    /// Where the next page starts; `None` at the end.
+    pub next: Option<RowId>,
+    /// The time by which expiry was judged.
+    pub at: UnixMillis,
+}
+
+/// How good a count of keys has to be, from the cheapest to the dearest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Accuracy {
+    /// The last count, however old, or else an estimate.
+    Any,
+    /// A count from the last few seconds, which is ready at once. With few keys, like [`Self::ExactKeys`].
+    Recent,
+    /// The bytes may lack the changes since the last checkpoint.
+    ExactKeys,
+    /// It waits for a checkpoint.
+    ExactKeysAndBytes,
+}
+
+/// Key counts for each client database that has keys. Approximate while clients write.
+pub type KeyCounts = BTreeMap<Database, KeyCount>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct KeyCount {
+    pub live: u64,
+    /// Of those, the ones with an expiry.
+    pub expiring: u64,
+    /// The size of the live keys, as `maxmemory` counts it.
+    pub bytes: u64,
+}
+
+impl std::ops::AddAssign for KeyCount {
+    fn add_assign(&mut self, more: Self) {
+        self.live += more.live;
+        self.expiring += more.expiring;
+        self.bytes += more.bytes;
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum WorkerReadError {
+    #[error("there is no worker `{0}`, or it is offline")]
+    Unknown(String),
+    #[error("worker `{0}` did not answer: {1}")]
+    Failed(String, String),
+}
+
+/// Why a drain could not be started or cancelled.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DrainError {
+    #[error("there is no worker `{0}` in the ring")]
+    Unknown(String),
+    /// Nothing was decided; ask again.
+    #[error("the workers did not decide it in time: {0}")]
+    Undecided(String),
+}
+
+/// The gateways' handle. Cheap to clone. Futures may be dropped at any time: a write that was
+/// submitted goes on.
+#[derive(Clone)]
+pub struct Coordinator {
+    pub(super) engine: Arc<Renumbered>,
+    shared: Arc<Shared>,
+    hub: Hub,
+    /// The reservation that this handle's writes hold until they end.
+    reservation: Option<Reservation>,
+}
+
+/// Behind one pointer, because every read clones the handle.
+#[derive(Default)]
+struct Shared {
+    memory_budget: MemoryBudget,
+    snapshots: Snapshots,
+    ahead: ReadAhead,
+    waiters: Waiters,
+    shards: Option<Arc<Shards>>,
+}
+
+impl Coordinator {
+    pub fn new(engine: impl Into<Engine>) -> Self {
+        let engine = engine.into();
+        Self {
+            hub: engine.properties.hub(),
+            engine: Arc::new(Renumbered::new(engine.properties.numbering(), engine)),
+            shared: Arc::default(),
+            reservation: None,
+        }
+    }
+
+    /// The handle of a frontend in a cluster of several shards: see [`Router`].
+    pub fn sharded(router: Router) -> Self {
+        let shared = Shared { shards: Some(router.shards.clone()), ..Shared::default() };
+        Self { shared: Arc::new(shared), ..Self::new(Arc::new(router)) }
+    }
+
+    /// The handle for one of this frontend's shards. All but the engine is shared with this one.
+    pub fn for_shard(&self, engine: impl Into<Engine>) -> Self {
+        let (engine, locks) = (engine.into(), self.engine.locks.clone());
+        let engine = Renumbered { locks, ..Renumbered::new(engine.properties.numbering(), engine) };
+        Self { engine: Arc::new(engine), ..self.clone() }
+    }
+
+    /// `None` unless the cluster has several shards.
+    pub fn shards(&self) -> Option<&Arc<Shards>> {
+        self.shared.shards.as_ref()
+    }
+
+    /// Where commands with large values wait before they are begun.
+    pub fn memory_budget(&self) -> &MemoryBudget {
+        &self.shared.memory_budget
+    }
+
+    pub fn snapshots(&self) -> &Snapshots {
+        &self.shared.snapshots
+    }
+
+    /// The pages read ahead of scans.
+    pub fn ahead(&self) -> &ReadAhead {
+        &self.shared.ahead
+    }
+
+    /// Clients that wait for keys to be written.
+    pub fn waiters(&self) -> &Waiters {
+        &self.shared.waiters
+    }
+
+    /// Subscribers, client-side caches and monitors.
+    pub fn hub(&self) -> &Hub {
+        &self.hub
+    }
+
+    /// A handle for one command of this client.
+    pub fn for_caller(self, caller: Caller) -> Self {
+        Self { hub: self.hub.for_caller(caller), ..self }
+    }
+
+    /// A handle for one command: its writes keep the reservation until they have ended.
+    pub fn with_reservation(&self, reservation: Option<Reservation>) -> Self {
+        Self { reservation, ..self.clone() }
+    }
+
+    pub(super) fn reservation(&self) -> Option<Reservation> {
+        self.reservation.clone()
+    }
+
+    pub fn numbering(&self) -> Numbering {
+        self.engine.numbering.get()
+    }
+
+    /// A handle that names databases as the workers do, and waits for no flush or swap.
+    pub fn as_stored(&self) -> Self {
+        Self {
+            engine: Arc::new(Renumbered::new(CurrentNumbering::default(), self.engine.stored.clone())),
+            ..self.clone()
+        }
+    }
+
+    /// A handle that holds these databases exclusively, until it and its transactions have ended.
+    /// The caller must hold no transaction.
+    pub async fn excluding(&self, databases: Vec<Databases>) -> Result<Self, OpError> {
+        let is_for_client = !databases.is_empty();
+        let exclusive = self.engine.locks.exclude(databases).await?;
+        if is_for_client && self.shows_retired() {
+            return Err(OpError::Loading(Loading::Flushing));
+        }
+        Ok(self.with_exclusive(Some(exclusive)))
+    }
+
+    pub fn with_exclusive(&self, exclusive: Option<Exclusive>) -> Self {
+        let Renumbered { stored, numbering, locks, progress, .. } = &*self.engine;
+        let engine = Renumbered {
+            stored: stored.clone(),
+            numbering: numbering.clone(),
+            locks: locks.clone(),
+            progress: progress.clone(),
+            exclusive,
+        };
+        Self { engine: Arc::new(engine), ..self.clone() }
+    }
+
+    pub fn exclusive(&self) -> Option<&Exclusive> {
+        self.engine.exclusive.as_ref()
+    }
+
+    pub fn engine(&self) -> &Renumbered {
+        &self.engine
+    }
+
+    /// The live version of a key. The operation is submitted when this is called, not when the
+    /// future is polled.
+    pub fn read(&self, key: Key, level: ReadLevel) -> Answer<Option<Found>> {
+        self.submit_read(key, level, true)
+    }
+
+    /// As [`Self::read`], with the ballot under which the key's replicas hold the version.
+    pub fn read_stored(
+        &self,
+        key: Key,
+        whole: bool,
+    ) -> impl Future<Output = Result<Option<Found>, OpError>> + Send + use<> {
+        let (this, found) = (self.clone(), self.submit_read(key.clone(), ReadLevel::Quorum, whole));
+        async move {
+            let found = found.await?;
+            let Some(Found { source, .. }) = found.clone().filter(|found| is_provisional(found.row.ballot))
+            else {
+                return Ok(found);
+            };
+            let value_detail = if whole { ValueDetail::Whole } else { ValueDetail::Outline };
+            let stored = this.submit_write(key.clone(), value_detail, |row, _| {
+                (Change::Keep, row.map(|row| row.content.clone()))
+            });
+            let (Written { ballot, clock, .. }, content) =
+                stored.await.map_err(|_| OpError::ReadUnavailable)?;
+            Ok(content.map(|content| Found { row: Arc::new(Row { key, ballot, clock, content }), source }))
+        }
+    }
+
+    fn submit_read(&self, key: Key, level: ReadLevel, whole: bool) -> Answer<Option<Found>> {
+        let (responder, answer) = Answer::channel(self.engine.progress.begin(&[key.database()]));
+        tercet_links::trace::uses(&key);
+        self.engine.share(&[key.database()], move |engine, shares| match shares {
+            Ok(shares) => {
+                let done = Box::new(move |result| {
+                    responder.respond(result);
+                    drop(shares);
+                });
+                engine.submit(Op::Read(ReadOp { key, level, whole, done }));
+            }
+            Err(error) => responder.respond(Err(error)),
+        });
+        answer
+    }
+
+    /// The live version of a key; a large value may come without its bytes ([`Content::Large`]),
+    /// which [`Self::bytes`] has. Submitted at once, as [`Self::read`].
+    pub fn outline(&self, key: Key) -> Answer<Option<Found>> {
+        self.submit_read(key, ReadLevel::Quorum, false)
+    }
+
+    /// See [`super::engine::Values::bytes`].
+    pub async fn bytes(&self, row: Arc<Row>, range: Range<usize>) -> Result<Option<Bytes>, OpError> {
+        self.engine.bytes(row, range).await
+    }
+
+    /// As [`Self::write`], for a change that does not depend on the value's bytes: a large value
+    /// may be shown without them.
+    pub fn update_outline<T, F>(&self, key: Key, f: F) -> Answer<(Written, T)>
+    where
+        T: Send + 'static,
+        F: FnMut(Option<&Row>, UnixMillis) -> (Change, T) + Send + 'static,
+    {
+        self.submit_write(key, ValueDetail::Outline, f)
+    }
+
+    /// The live value of a key at the default level.
+    pub fn get(&self, key: Key) -> impl Future<Output = Result<Option<Arc<Row>>, OpError>> + Send + use<> {
+        let found = self.read(key, ReadLevel::Quorum);
+        async move { Ok(found.await?.map(|f| f.row)) }
+    }
+
+    /// Writes without looking at what is there. Submitted at once, as [`Self::read`].
+    pub fn set(
+        &self,
+        key: Key,
+        content: Content,
+    ) -> impl Future<Output = Result<Written, OpError>> + Send + use<> {
+        let answer = self.write(key, true, move |_, _| (Change::Write(content.clone()), ()));
+        async move { answer.await.map(|(written, ())| written) }
+    }
+
+    /// A linearizable read-modify-write for callers that need stored ballots; see [`Update::apply`] for
+    /// the rules of `f`. Submitted at once.
+    pub fn write<T, F>(&self, key: Key, blind: bool, f: F) -> Answer<(Written, T)>
+    where
+        T: Send + 'static,
+        F: FnMut(Option<&Row>, UnixMillis) -> (Change, T) + Send + 'static,
+    {
+        self.submit_write(key, if blind { ValueDetail::Blind } else { ValueDetail::Whole }, f)
+    }
+
+    fn submit_write<T, F>(&self, key: Key, value_detail: ValueDetail, mut f: F) -> Answer<(Written, T)>
+    where
+        T: Send + 'static,
+        F: FnMut(Option<&Row>, UnixMillis) -> (Change, T) + Send + 'static,
+    {
+        self.submit_announced(key.clone(), value_detail, true, move |current, now, announcement| {
+            let (change, out) = f(current.filter(|_| value_detail != ValueDetail::Blind), now);
+            if let Change::Write(content) = &change {
+                announcement.replaced(&key, current.is_some(), content);
+            }
+            (change, out)
+        })
+    }
+
+    pub fn value_bytes_max(&self) -> usize {
+        self.engine.stored.properties.value_bytes_max()
+    }
+
+    pub fn databases(&self) -> u16 {
+        self.engine.stored.properties.databases()
+    }
+
+    pub async fn scan(&self, from: RowId, filter: ScanFilter) -> Result<ScanPage, OpError> {
+        self.engine.scan(from, filter).await
+    }
+
+    pub async fn keys(&self, from: RowId, limit: usize, filter: KeyFilter) -> Result<KeyPage, OpError> {
+        // A client's cursor may lie behind the shard that runs its command.
+        if from.partition > self.partitions().last {
+            return Ok(KeyPage::default());
+        }
+        self.engine.keys(from, limit, filter).await
+    }
+
+    pub async fn count(&self, accuracy: Accuracy) -> Result<KeyCounts, OpError> {
+        self.engine.count(accuracy).await
+    }
+
+    pub async fn worker_page(
+        &self,
+        worker: &str,
+        from: RowId,
+        limit: usize,
+        database: Database,
+    ) -> Result<ScanPage, WorkerReadError> {
+        self.engine.worker_page(worker, from, limit, database).await
+    }
+
+    pub async fn drain(&self, worker: &str, leaving: bool) -> Result<(), DrainError> {
+        self.engine.stored.admin.drain(worker, leaving).await
+    }
+
+    /// See [`super::engine::Admin::copied`].
+    pub async fn copied(&self, timeout: Option<Duration>) -> bool {
+        self.engine.stored.admin.copied(timeout).await
+    }
+
+    pub fn status(&self) -> ClusterStatus {
+        self.engine.stored.admin.status()
+    }
+}
+
+/// Refuses to bring a value into memory whole if that could end the frontend.
+pub fn check_loadable(len: usize) -> Result<(), OpError> {
+    let max = 1024 * 1024 * 1024;
+    if len > max { Err(OpError::ValueTooLarge { len, max }) } else { Ok(()) }
+}
+
+/// The row with its whole value in memory, if that lies in pages.
+pub async fn loaded(row: Arc<Row>) -> Result<Arc<Row>, OpError> {
+    if !row.content.is_paged() {
+        return Ok(row);
+    }
+    check_loadable(row.content.data_len())?;
+    super::with_pages(move || Arc::new(Row { content: row.content.clone().packed(), ..Row::clone(&row) }))
+        .await
+}
+
+/// Like [`loaded`], for listings: a value with a damaged page comes without its bytes.
+pub async fn loaded_if_intact(row: Arc<Row>) -> Result<Arc<Row>, OpError> {
+    match (loaded(row.clone()).await, row.content.data_type()) {
+        (Err(OpError::Damaged), Some(data_type)) => {
+            // It must not pass for an empty string.
+            let data_type = if data_type == DataType::String { DataType::PagedString } else { data_type };
+            let content =
+                Content::Value { data_type, data: Bytes::new(), expires_at: row.content.expires_at() };
+            Ok(Arc::new(Row { content, ..Row::clone(&row) }))
+        }
+        (result, _) => result,
+    }
+}
+
+/// The bytes of a row that holds them; empty for a tombstone.
+pub fn data_of(row: &Row) -> Bytes {
+    match &row.content {
+        Content::Tombstone | Content::Large { .. } => Bytes::new(),
+        Content::Value { data, .. } => data.clone(),
+        Content::Open { open, .. } => open.value().encode(),
+    }
+}
+
+/// The part of [`data_of`] in a range, which may reach past the end.
+pub fn data_within(row: &Row, range: Range<usize>) -> Bytes {
+    let bytes = data_of(row);
+    bytes.slice(range.start.min(bytes.len())..range.end.min(bytes.len()))
+}

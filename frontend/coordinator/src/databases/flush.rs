@@ -1,0 +1,239 @@
+//! Flushing databases. One commit decides a flush, so it is all or nothing.
+//!
+//! The commit deletes the keys of a small database. It *retires* a large one, which is emptied
+//! afterwards, and gives clients a *spare* instead: an empty database that they could not select.
+
+use std::collections::{BTreeSet, HashSet};
+
+use tercet_common::{Database, Databases, Key, PartitionId};
+use tercet_core::op::ReadLevel;
+use tercet_core::rare::Branch;
+
+use super::copies::with_values;
+use super::renaming::Renaming;
+use crate::api::{Accuracy, Coordinator, OpError, RowId};
+use crate::transaction::Transaction;
+
+/// A database is small if a listing of this many pages finds all its keys, and no more than these.
+const SMALL_PAGES_MAX: usize = 8;
+pub(super) const SMALL_KEYS_MAX: usize = 1_000;
+
+/// How to flush a range of stored databases.
+enum Plan {
+    /// These are all its keys.
+    Delete(Vec<Key>),
+    /// Each database, and the spare that takes its place. One without a spare is paired with itself.
+    Retire(Vec<(Database, Database)>),
+}
+
+/// Splits off stored database 0, because workers list the others by an index without its rows.
+fn listed_apart(range: Databases) -> impl Iterator<Item = Databases> {
+    let others = Databases { first: range.first.max(Databases::OTHERS.first), ..range };
+    let zero = range.has(Database::ZERO).then(|| Database::ZERO.into());
+    (others.first <= others.last).then_some(others).into_iter().chain(zero)
+}
+
+impl Renaming {
+    fn is_spare(&self, stored: Database) -> bool {
+        self.layout.numbering.shown(stored).get() >= self.coordinator.databases()
+            && !self.layout.retired.contains(&stored)
+            && self.coordinator.engine.numbering.resharding().is_none()
+    }
+
+    /// The keys of stored databases that are not retired. `None` if a limit is exceeded.
+    async fn list(
+        &self,
+        range: Databases,
+        pages_max: usize,
+        keys_max: usize,
+    ) -> Result<Option<Vec<Key>>, OpError> {
+        let (flushes, mut from) =
+            (&self.coordinator.engine.stored.flushes, RowId::start_of(PartitionId::MIN));
+        let is_flushed = |key: &Key| !self.layout.retired.contains(&key.database());
+        let unapplied = flushes.unapplied(range).await?.rows;
+        let logged: HashSet<&Key> = unapplied.iter().map(|row| &row.key).collect();
+        let mut keys: Vec<Key> = with_values(&unapplied).filter(is_flushed).collect();
+        for _ in 0..pages_max {
+            let page = flushes.copies(from, SMALL_KEYS_MAX + 1, range, ReadLevel::Quorum).await?;
+            let found = page.rows.into_iter().map(|row| row.key);
+            keys.extend(found.filter(|key| is_flushed(key) && !logged.contains(key)));
+            match page.next {
+                _ if keys.len() > keys_max => break,
+                Some(next) => from = next,
+                None => return Ok(Some(keys)),
+            }
+        }
+        Ok(None)
+    }
+
+    async fn plan(&self, range: Databases) -> Result<Plan, OpError> {
+        let (engine, numbering) = (&self.coordinator.engine.stored, &self.layout.numbering);
+        if range.first == range.last && self.spares.contains(&range.first) {
+            return Ok(Plan::Delete(Vec::new()));
+        }
+        if let Some(keys) = self.list(range, SMALL_PAGES_MAX, SMALL_KEYS_MAX).await? {
+            return Ok(Plan::Delete(keys));
+        }
+        // A database out of reach has keys if the setting `databases` was once higher.
+        let occupied = engine.listings.count(Accuracy::Any).await?;
+        let all = || (0..Database::CLIENTS_MAX).rev().filter_map(Database::new);
+        let is_free = |stored: &Database| self.is_spare(*stored) && !occupied.contains_key(stored);
+        let is_flushed = |stored: &Database| {
+            range.has(*stored)
+                && !is_free(stored)
+                && !self.layout.retired.contains(stored)
+                && !self.spares.contains(stored)
+        };
+        let mut spares = all().filter(|stored| stored.get() >= engine.properties.databases()).filter(is_free);
+        let with_spare = |stored| {
+            if self.is_spare(stored) {
+                return (stored, stored);
+            }
+            (
+                stored,
+                Some(numbering.shown(stored)).filter(is_free).or_else(|| spares.next()).unwrap_or(stored),
+            )
+        };
+        Ok(Plan::Retire(all().filter(is_flushed).map(with_spare).collect()))
+    }
+
+    /// The databases in a range that can go back to their own number, because that is a spare.
+    async fn returning(&self, range: Databases) -> Result<Vec<(Database, Database)>, OpError> {
+        let moved = self.layout.numbering.moved().map(|(own, stored)| (stored, own));
+        let mut pairs: Vec<_> = moved
+            .filter(|(stored, own)| {
+                range.has(*stored) && own.get() < self.coordinator.databases() && self.is_spare(*own)
+            })
+            .collect();
+        if !pairs.is_empty() {
+            let occupied = self.coordinator.engine.stored.listings.count(Accuracy::Any).await?;
+            pairs.retain(|(_, own)| !occupied.contains_key(own));
+        }
+        Ok(pairs)
+    }
+
+    /// Retires the first stored database of each pair. Returns the client databases to be swapped.
+    fn retire(&mut self, pairs: &[(Database, Database)]) -> Vec<(Database, Database)> {
+        Branch::DatabaseRetired.reached_if(!pairs.is_empty());
+        self.layout.retired.extend(pairs.iter().map(|(stored, _)| *stored));
+        self.spares.extend(pairs.iter().map(|(_, spare)| *spare));
+        let shown = |stored: &Database| self.layout.numbering.shown(*stored);
+        pairs.iter().map(|(stored, spare)| (shown(stored), shown(spare))).collect()
+    }
+}
+
+impl Transaction {
+    /// Flushes one client database or all, which the transaction must hold exclusively. Returns the
+    /// keys that the caller still has to delete, or `None` if those are more than `keys_max`.
+    pub async fn flush(
+        &mut self,
+        databases: Databases,
+        keys_max: usize,
+    ) -> Result<Option<Vec<Key>>, OpError> {
+        // Even a flush that finds no key must read, to prove that this frontend is still active.
+        self.lock_layout().await?;
+        let renaming = self.renaming()?;
+        renaming.has_flushed = true;
+        let mut keys = Vec::new();
+        for range in listed_apart(renaming.layout.numbering.stored_range(databases)) {
+            let renaming = self.renaming()?;
+            match renaming.plan(range).await? {
+                Plan::Delete(listed) => keys.extend(listed),
+                Plan::Retire(pairs) if pairs.iter().all(|(_, spare)| renaming.is_spare(*spare)) => {
+                    let swaps = renaming.retire(&pairs);
+                    self.renumber(&swaps).await?;
+                }
+                // The transaction may write to the database next, so it cannot retire it in place.
+                Plan::Retire(_) => match renaming.list(range, usize::MAX, keys_max).await? {
+                    Some(listed) => keys.extend(listed),
+                    None => return Ok(None),
+                },
+            }
+        }
+        let numbering = &self.renaming()?.layout.numbering;
+        let mut keys: BTreeSet<Key> = keys.into_iter().map(|key| numbering.shown_key(key)).collect();
+        // No listing shows the keys that the transaction has created.
+        keys.extend(self.keys().iter().filter(|key| databases.has(key.database())).cloned());
+        Ok(Some(keys.into_iter().collect()))
+    }
+}
+
+impl Coordinator {
+    /// Deletes all keys of one client database or of all, at one moment. After an error other than
+    /// [`OpError::Uncertain`], no key was deleted. The future must be polled to its end.
+    ///
+    /// With several shards it flushes those of this handle, each at its own moment.
+    pub async fn flush(&self, databases: Databases) -> Result<(), OpError> {
+        let Some(shards) = self.shards() else { return self.flush_shard(databases).await };
+        if !databases.has(Database::ZERO) {
+            return Err(OpError::OtherShard);
+        }
+        if self.is_of_shard() {
+            return self.flush_shard(Database::ZERO.into()).await;
+        }
+        for (nth, visit) in shards.visit_for_flush().await?.iter().enumerate() {
+            let flushed = visit.coordinator().flush_shard(Database::ZERO.into()).await;
+            flushed.map_err(|error| if nth == 0 { error } else { OpError::Uncertain })?;
+        }
+        Ok(())
+    }
+
+    async fn flush_shard(&self, databases: Databases) -> Result<(), OpError> {
+        let waiting = self.engine.progress.begin(&[databases.first]);
+        // Its listing may need a checkpoint, and other clients need not wait for the bulk of that.
+        self.engine.stored.flushes.unapplied(self.numbering().stored_range(databases)).await?;
+        let this = self.excluding(vec![databases]).await?;
+        let ticket = self.snapshots().ticket();
+        ticket.abort("a database was flushed");
+        let stored = this.numbering().stored_range(databases);
+        let outcome = Box::pin(this.flush_stored(stored)).await;
+        if matches!(outcome, Ok(()) | Err(OpError::Uncertain)) {
+            this.databases_changed();
+        }
+        outcome.inspect(|()| waiting.succeeded())
+    }
+
+    async fn flush_stored(&self, stored: Databases) -> Result<(), OpError> {
+        let (mut renaming, mut keys, mut spare_for_zero) = (Renaming::new(self.clone()), Vec::new(), None);
+        for range in listed_apart(stored) {
+            let pairs = match renaming.plan(range).await? {
+                Plan::Delete(listed) => {
+                    keys.extend(listed);
+                    renaming.returning(range).await?
+                }
+                Plan::Retire(pairs) => {
+                    if let [(Database::ZERO, spare)] = pairs[..] {
+                        spare_for_zero = Some(spare);
+                    }
+                    pairs
+                }
+            };
+            let swaps = renaming.retire(&pairs);
+            renaming.layout.numbering = renaming.layout.numbering.swapped(&swaps);
+        }
+        renaming.commit(keys).await?;
+        self.engine.stored.flushes.emptied(stored);
+        // The flush is durable. The remaining steps only free its rows.
+        if self.shows_retired() {
+            if self.empty_shown().await.is_err() {
+                tokio::spawn(Renaming::new(self.clone()).resolve());
+            }
+        } else if let Some(spare) = spare_for_zero
+            && let Err(error) = self.return_to_zero(spare).await
+        {
+            tracing::debug!(%error, "stored database 0 is left to be emptied in the background");
+        }
+        Ok(())
+    }
+
+    /// Empties stored database 0 by flush ballots, whose cost does not depend on its size, and swaps it
+    /// back for its unused spare. So SQL queries find the next keys under the same number.
+    async fn return_to_zero(&self, spare: Database) -> Result<(), OpError> {
+        self.engine.stored.flushes.flush().await?;
+        let mut renaming = Renaming::new(self.clone());
+        let numbering = &mut renaming.layout.numbering;
+        *numbering = numbering.swapped(&[(numbering.shown(Database::ZERO), numbering.shown(spare))]);
+        renaming.layout.retired.remove(&Database::ZERO);
+        renaming.commit(Vec::new()).await
+    }
+}

@@ -1,0 +1,195 @@
+//! A readers-writer lock on each client database.
+//!
+//! A command shares the locks of its keys' databases until it has ended. A flush or a swap takes
+//! them exclusively, so it meets no command half done. Commands that arrive meanwhile start in
+//! their order afterwards. There is one exclusive holder at a time, so they cannot deadlock.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use hashbrown::HashMap;
+use parking_lot::RwLock;
+use smallvec::SmallVec;
+use tercet_common::mutants::{self, Mutant};
+use tercet_common::{Database, Databases, Key};
+use tokio::sync::{Mutex, OwnedMutexGuard, watch};
+use tokio::time::timeout;
+
+use crate::api::{Busy, OpError};
+
+/// How long an exclusive lock waits for those before it, and then for the commands under way.
+const TURN_TIMEOUT: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The channel carries nothing. It closes with the last holder.
+type Share = Arc<watch::Sender<()>>;
+pub(crate) type Shares = SmallVec<[Share; 1]>;
+pub(crate) type DatabaseSet = SmallVec<[Database; 4]>;
+
+type Start = Box<dyn FnOnce(Result<Shares, OpError>) + Send>;
+
+pub(crate) fn databases_of(keys: &[Key]) -> DatabaseSet {
+    let mut databases = DatabaseSet::new();
+    for database in keys.iter().map(Key::database) {
+        if let Err(at) = databases.binary_search(&database) {
+            databases.insert(at, database);
+        }
+    }
+    databases
+}
+
+#[derive(Default)]
+pub(crate) struct DatabaseLocks {
+    state: RwLock<State>,
+    turn: Arc<Mutex<()>>,
+}
+
+#[derive(Default)]
+struct State {
+    shares: HashMap<Database, Share>,
+    /// Shares that are no longer given out, but may still be held.
+    draining: Vec<(Database, watch::Receiver<()>)>,
+    /// The databases of the exclusive holder.
+    closed: Vec<Databases>,
+    /// The mutex only makes it `Sync`. Clients' limits on commands in flight bound its length.
+    waiting: parking_lot::Mutex<Vec<(DatabaseSet, Start)>>,
+    is_refusing: bool,
+}
+
+fn includes(ranges: &[Databases], database: Database) -> bool {
+    !database.is_hidden() && ranges.iter().any(|range| range.has(database))
+}
+
+impl State {
+    fn is_open(&self, databases: &[Database]) -> bool {
+        !databases.iter().any(|database| includes(&self.closed, *database))
+            || mutants::on(Mutant::DatabaseLeftOpen)
+    }
+
+    fn share(&mut self, databases: &[Database]) -> Shares {
+        databases.iter().map(|database| self.shares.entry(*database).or_default().clone()).collect()
+    }
+
+    /// Ends the exclusive lock if no command waits.
+    fn try_open(&mut self) -> bool {
+        let is_idle = self.waiting.get_mut().is_empty();
+        if is_idle {
+            (self.closed, self.is_refusing) = (Vec::new(), false);
+        }
+        is_idle
+    }
+}
+
+impl DatabaseLocks {
+    pub(crate) fn try_share(&self, databases: &[Database]) -> Option<Shares> {
+        let existing: Option<Shares> = {
+            let state = self.state.read();
+            state
+                .is_open(databases)
+                .then(|| databases.iter().map(|at| state.shares.get(at).cloned()).collect())?
+        };
+        existing.or_else(|| {
+            let mut state = self.state.write();
+            state.is_open(databases).then(|| state.share(databases))
+        })
+    }
+
+    /// Calls `start` as soon as the databases can be shared, after all that waited before it.
+    pub(crate) fn share(&self, databases: &[Database], start: Start) {
+        let mut state = self.state.write();
+        let shares = match state.is_open(databases) {
+            true => Ok(state.share(databases)),
+            false if state.is_refusing => Err(OpError::Busy(Busy::Database)),
+            false => return state.waiting.get_mut().push((databases.into(), start)),
+        };
+        drop(state);
+        start(shares);
+    }
+
+    /// The caller must hold no share.
+    pub(crate) async fn exclude(self: &Arc<Self>, databases: Vec<Databases>) -> Result<Exclusive, OpError> {
+        let turn = match self.turn.clone().try_lock_owned() {
+            Ok(turn) => turn,
+            Err(_) => timeout(TURN_TIMEOUT, self.turn.clone().lock_owned())
+                .await
+                .map_err(|_| OpError::Busy(Busy::Database))?,
+        };
+        let exclusive = Exclusive { locks: self.clone(), turn: Some(turn), is_settled: false.into() };
+        let holders: Vec<_> = {
+            let State { shares, draining, closed, .. } = &mut *self.state.write();
+            *closed = databases;
+            let withdrawn = shares.extract_if(|database, _| includes(closed, *database));
+            draining.extend(withdrawn.map(|(database, share)| (database, share.subscribe())));
+            draining.retain(|(_, holders)| holders.has_changed().is_ok());
+            draining.iter().filter(|(database, _)| includes(closed, *database)).cloned().collect()
+        };
+        if !holders.is_empty() && !mutants::on(Mutant::DatabaseUndrained) {
+            let drained = async {
+                for (_, mut holders) in holders {
+                    let _closed = holders.changed().await;
+                }
+            };
+            timeout(DRAIN_TIMEOUT, drained).await.map_err(|_| OpError::Busy(Busy::EarlierCommands))?;
+        }
+        Ok(exclusive)
+    }
+
+    /// Starts the waiting commands. New ones queue behind them until none is left.
+    fn reopen(&self) {
+        loop {
+            let mut state = self.state.write();
+            if state.try_open() {
+                return;
+            }
+            let waiting = std::mem::take(state.waiting.get_mut()).into_iter();
+            let admitted: Vec<_> =
+                waiting.map(|(databases, start)| (state.share(&databases), start)).collect();
+            drop(state);
+            admitted.into_iter().for_each(|(shares, start)| start(Ok(shares)));
+        }
+    }
+}
+
+/// Exclusive locks on some databases. Nobody else changes the numbering while this lives, so its
+/// holder may use all other databases too.
+pub struct Exclusive {
+    locks: Arc<DatabaseLocks>,
+    turn: Option<OwnedMutexGuard<()>>,
+    /// No earlier write can still take effect in its databases. Set before its holder reads a key.
+    pub(super) is_settled: AtomicBool,
+}
+
+impl Exclusive {
+    pub(super) fn databases(&self) -> Vec<Databases> {
+        self.locks.state.read().closed.clone()
+    }
+
+    pub fn covers(&self, Databases { first, last }: Databases) -> bool {
+        self.locks.state.read().closed.iter().any(|range| range.has(first) && range.has(last))
+    }
+
+    /// Refuses commands instead of keeping them waiting, because the end is not in sight.
+    pub(super) fn refuse_others(&self) {
+        let mut state = self.locks.state.write();
+        state.is_refusing = true;
+        let waiting = std::mem::take(state.waiting.get_mut());
+        drop(state);
+        waiting.into_iter().for_each(|(_, start)| start(Err(OpError::Busy(Busy::Database))));
+    }
+}
+
+impl Drop for Exclusive {
+    fn drop(&mut self) {
+        // This may run in a commit's callback, where no command may start.
+        if !self.locks.state.write().try_open()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let (locks, turn) = (self.locks.clone(), self.turn.take());
+            runtime.spawn(async move {
+                locks.reopen();
+                drop(turn);
+            });
+        }
+    }
+}

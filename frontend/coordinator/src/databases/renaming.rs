@@ -1,0 +1,198 @@
+//! Swapping databases inside a transaction. No key moves: the new [`Layout`] is one more change of
+//! the transaction, so it commits with the others or not at all.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use tercet_common::mutants::{self, Mutant};
+use tercet_common::{Content, Database, Databases, Key};
+use tercet_core::rare::Branch;
+use tokio::sync::oneshot;
+
+use super::locks::Exclusive;
+use super::numbering::{Layout, Numbering};
+use crate::api::{Change, Coordinator, OpError};
+use crate::transaction::{CommitError, Intent, KeyChange, Need, Transaction};
+
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// The state of a transaction that holds databases exclusively.
+pub struct Renaming {
+    /// The handle with the exclusive locks.
+    pub coordinator: Coordinator,
+    /// From the transaction's numbers to those that other clients use until it commits.
+    pub names: Numbering,
+    pub(super) layout: Layout,
+    /// The stored databases that it has put in the place of flushed ones.
+    pub(super) spares: BTreeSet<Database>,
+    pub(super) has_flushed: bool,
+    /// All databases that it holds, once a swap was refused because they are not settled. Otherwise empty.
+    pub unsettled: Vec<Databases>,
+}
+
+impl Renaming {
+    pub(crate) fn new(coordinator: Coordinator) -> Box<Self> {
+        let (names, layout) = (Numbering::default(), coordinator.engine.numbering.layout());
+        Box::new(Self {
+            coordinator,
+            names,
+            layout,
+            spares: BTreeSet::new(),
+            has_flushed: false,
+            unsettled: Vec::new(),
+        })
+    }
+
+    /// Adds the layout to the changes, and leaves out those to databases that were flushed later.
+    pub(crate) fn prepare(&mut self, changes: &mut Vec<(Key, Change)>) {
+        changes
+            .retain(|(key, _)| !self.layout.retired.contains(&self.layout.numbering.stored(key.database())));
+        let layout = self.layout.changes_from(&self.coordinator.engine.numbering);
+        changes.extend(layout.into_iter().map(|(key, content)| (key, Change::Write(content))));
+        if self.has_flushed {
+            self.coordinator.snapshots().ticket().abort("a database was flushed");
+        } else if !self.names.is_identity() {
+            self.coordinator.snapshots().ticket().abort("two databases were swapped");
+        }
+    }
+
+    /// Commits the layout in a transaction of its own, which also deletes these stored keys. Their
+    /// deletions cause no keyspace events.
+    pub(super) async fn commit(self, deleted: Vec<Key>) -> Result<(), OpError> {
+        let outcome = self.store(deleted).await;
+        self.end(&outcome);
+        outcome.map_err(CommitError::refusal)
+    }
+
+    /// Like [`Self::commit`], but the caller has to put the outcome into force.
+    pub(super) async fn store(&self, deleted: Vec<Key>) -> Result<(), CommitError> {
+        let engine = &self.coordinator.engine;
+        // A transaction without changes must read, to prove that this frontend is still active.
+        let need = if deleted.is_empty() { Need::Whole } else { Need::Nothing };
+        let mark = deleted
+            .iter()
+            .any(|key| key.database() == Database::ZERO)
+            .then(|| engine.numbering.names().flushed());
+        let mut changes: Vec<_> = deleted.into_iter().map(|key| (key, Content::Tombstone)).collect();
+        changes.extend(mark.map(|key| (key, Content::string("", None))));
+        let keys = changes.iter().map(|(key, _)| key.clone()).chain(engine.numbering.keys()).collect();
+        changes.extend(self.layout.changes_from(&engine.numbering));
+        let changes = changes.into_iter().map(|(key, content)| KeyChange::new(key, content, None)).collect();
+        let (locked, (tell, told)) =
+            (engine.stored.operations.begin(keys, need, Intent::Write).await?, oneshot::channel());
+        locked.locks.commit(changes, false, Box::new(|outcome| drop(tell.send(outcome))));
+        told.await.unwrap_or(Err(OpError::Uncertain.into()))
+    }
+
+    /// Puts the outcome of the commit into force.
+    pub(crate) fn end(self, outcome: &Result<(), CommitError>) {
+        let is_new = self.layout != self.coordinator.engine.numbering.layout();
+        match outcome {
+            Ok(()) => self.adopt(),
+            Err(CommitError::Failed(OpError::Uncertain))
+                if is_new && !mutants::on(Mutant::LayoutUnresolved) =>
+            {
+                // Without a runtime, the commit was dropped because the process ends.
+                drop(tokio::runtime::Handle::try_current().map(|runtime| runtime.spawn(self.resolve())));
+            }
+            Err(_) => {}
+        }
+    }
+
+    pub(super) fn adopt(self) {
+        self.coordinator.engine.numbering.set(self.layout);
+        if self.has_flushed || !self.names.is_identity() {
+            self.coordinator.databases_changed();
+        }
+    }
+
+    /// Keeps the databases closed until it is known which layout a successor would find, and clients
+    /// can select no retired database in it.
+    pub(super) async fn resolve(self) {
+        let Self { coordinator, .. } = self;
+        Branch::LayoutUncertain.reached();
+        coordinator.exclusive().inspect(|exclusive| exclusive.refuse_others());
+        loop {
+            let resolved = async {
+                coordinator.engine.numbering.set(coordinator.read_layout().await?);
+                coordinator.empty_shown().await
+            };
+            match resolved.await {
+                Ok(()) => return coordinator.databases_changed(),
+                // This frontend is no longer the active one.
+                Err(OpError::MOVING) => return,
+                Err(_) => tokio::time::sleep(RETRY_AFTER).await,
+            }
+        }
+    }
+}
+
+impl Transaction {
+    /// With several shards, no transaction has a whole database.
+    pub(super) async fn lock_layout(&mut self) -> Result<(), OpError> {
+        let coordinator = &self.renaming()?.coordinator;
+        if coordinator.shards().is_some() {
+            return Err(OpError::OtherShard);
+        }
+        let keys = coordinator.engine.numbering.keys();
+        self.extend(keys).await.map_err(CommitError::refusal)
+    }
+
+    /// Swaps each pair of databases, which the transaction must hold through `excluding_for_swap`. Its keys
+    /// take their new names at once.
+    pub async fn swap(&mut self, pairs: &[(Database, Database)]) -> Result<(), OpError> {
+        let Renaming { coordinator, unsettled, .. } = self.renaming()?;
+        if !coordinator.may_swap() && pairs.iter().any(|(one, other)| one != other) {
+            *unsettled = coordinator.exclusive().map(Exclusive::databases).unwrap_or_default();
+            return Err(OpError::Unsettled);
+        }
+        self.renumber(pairs).await
+    }
+
+    /// Like [`Self::swap`], but leftovers move along with their stored databases.
+    pub(super) async fn renumber(&mut self, pairs: &[(Database, Database)]) -> Result<(), OpError> {
+        if !pairs.is_empty() {
+            self.lock_layout().await?;
+            let Renaming { names, layout, .. } = self.renaming()?;
+            (*names, layout.numbering) = (names.swapped(pairs), layout.numbering.swapped(pairs));
+            let swaps = Numbering::default().swapped(pairs);
+            self.rename_keys(|key| swaps.shown_key(key));
+        }
+        Ok(())
+    }
+
+    /// Undoes all swaps and flushes, for another run under the same locks.
+    pub fn undo_swaps(&mut self) {
+        if let Ok(renaming) = self.renaming() {
+            let undone = std::mem::replace(renaming, *Renaming::new(renaming.coordinator.clone()));
+            self.rename_keys(|key| undone.names.stored_key(key));
+        }
+    }
+}
+
+impl Coordinator {
+    /// Swaps two databases at one moment.
+    pub async fn swap(&self, one: Database, other: Database) -> Result<(), OpError> {
+        let mut transaction = self
+            .excluding_for_swap(vec![one.into(), other.into()])
+            .await?
+            .begin(self.engine.numbering.keys())
+            .await?;
+        transaction.swap(&[(one, other)]).await?;
+        transaction.commit(Vec::new()).await.map_err(CommitError::refusal)
+    }
+
+    async fn read_layout(&self) -> Result<Layout, OpError> {
+        let transaction = self.begin(self.engine.numbering.keys()).await?;
+        let layout = self.engine.numbering.decode(transaction.rows())?;
+        transaction.commit(Vec::new()).await.map(|()| layout).map_err(CommitError::refusal)
+    }
+
+    /// Tells scans, client-side caches, blocked clients and eviction that any key may have changed.
+    pub(super) fn databases_changed(&self) {
+        self.ahead().forget(Instant::now());
+        self.hub().tracking().invalidate_all();
+        self.waiters().recheck_all();
+        self.hub().size_limit().flushed();
+    }
+}

@@ -1,0 +1,220 @@
+//! An engine as clients see it: translates database numbers on the way down and back.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::TryFutureExt;
+use futures_util::future::BoxFuture;
+use tercet_common::{Database, Key, KeyFilter, Row};
+
+use crate::api::{
+    Accuracy, Found, KeyCounts, KeyPage, Loading, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage,
+    WorkerReadError, WriteOp,
+};
+use crate::databases::locks::{DatabaseLocks, Exclusive, Shares};
+use crate::databases::numbering::{CurrentNumbering, Layout, Numbering};
+use crate::engine::Engine;
+use crate::inspect::Inspect;
+use crate::progress::Progress;
+use crate::transaction::{CommitError, Committed, Intent, KeyChange, Locked, Locks, Need, Versions};
+
+/// Rows that updates and transactions are shown keep their stored keys.
+pub struct Renumbered {
+    pub(crate) stored: Engine,
+    pub numbering: CurrentNumbering,
+    pub(crate) locks: Arc<DatabaseLocks>,
+    pub progress: Arc<Progress>,
+    /// Set in the handle of a flush or a swap, whose commands need no shares.
+    pub(crate) exclusive: Option<Exclusive>,
+}
+
+impl Renumbered {
+    pub(crate) fn new(numbering: CurrentNumbering, stored: Engine) -> Self {
+        Self { stored, numbering, locks: Arc::default(), progress: Arc::default(), exclusive: None }
+    }
+
+    pub(crate) fn try_share(&self, databases: &[Database]) -> Option<Shares> {
+        if self.exclusive.is_some() {
+            Some(Shares::new())
+        } else {
+            self.locks.try_share(databases).filter(|_| !self.numbering.is_any_retired(databases))
+        }
+    }
+
+    /// Calls `start` once no flush or swap holds these databases, which is usually at once. Their
+    /// numbers stay the same while the shares are held.
+    pub(crate) fn share(
+        self: &Arc<Self>,
+        databases: &[Database],
+        start: impl FnOnce(&Self, Result<Shares, OpError>) + Send + 'static,
+    ) {
+        if let Some(shares) = self.try_share(databases) {
+            return start(self, Ok(shares));
+        }
+        let (this, wanted) = (self.clone(), databases.to_vec());
+        let start = move |shares: Result<Shares, OpError>| {
+            // A new frontend may find a flushed database that it has yet to empty.
+            let is_retired = shares.is_ok() && this.numbering.is_any_retired(&wanted);
+            start(&this, if is_retired { Err(OpError::Loading(Loading::Flushing)) } else { shares });
+        };
+        self.locks.share(databases, Box::new(start));
+    }
+}
+
+fn shown_counts(Layout { numbering, retired }: &Layout, counts: KeyCounts) -> KeyCounts {
+    let counts = counts.into_iter().filter(|(stored, _)| !retired.contains(stored));
+    counts.map(|(stored, count)| (numbering.shown(stored), count)).collect()
+}
+
+fn within(mut row: Arc<Row>, database: Database) -> Arc<Row> {
+    if row.key.database() != database {
+        Arc::make_mut(&mut row).key = row.key.clone().within(database);
+    }
+    row
+}
+
+fn shown_page(numbering: &Numbering, mut page: ScanPage) -> ScanPage {
+    page.rows.iter_mut().for_each(|row| row.key = numbering.shown_key(row.key.clone()));
+    page
+}
+
+fn stored_keys(numbering: &Numbering, keys: Vec<Key>) -> Vec<Key> {
+    keys.into_iter().map(|key| numbering.stored_key(key)).collect()
+}
+
+/// The methods of [`Engine`]'s parts, in the numbers of clients.
+impl Renumbered {
+    pub(crate) fn submit(&self, op: Op) {
+        let numbering = self.numbering.get();
+        self.stored.operations.submit(match op {
+            op if numbering.is_identity() => op,
+            Op::Write(op) => Op::Write(WriteOp { key: numbering.stored_key(op.key), ..op }),
+            Op::Read(ReadOp { key, level, whole, done }) => {
+                let database = key.database();
+                let shown = move |found: Found| Found { row: within(found.row, database), ..found };
+                let done = Box::new(move |result: Result<Option<Found>, _>| {
+                    done(result.map(|found| found.map(shown)))
+                });
+                Op::Read(ReadOp { key: numbering.stored_key(key), level, whole, done })
+            }
+        });
+    }
+
+    pub(crate) fn bytes(
+        &self,
+        row: Arc<Row>,
+        range: Range<usize>,
+    ) -> BoxFuture<'static, Result<Option<Bytes>, OpError>> {
+        let database = self.numbering.get().stored(row.key.database());
+        self.stored.values.bytes(within(row, database), range)
+    }
+
+    pub fn pieces_moved(&self) -> u64 {
+        self.stored.operations.pieces_moved()
+    }
+
+    pub fn remembers_absence(&self, key: &Key) -> bool {
+        self.stored.values.remembers_absence(&self.numbering.get().stored_key(key.clone()))
+    }
+
+    pub(crate) fn begin(
+        &self,
+        keys: Vec<Key>,
+        need: Need,
+        intent: Intent,
+    ) -> BoxFuture<'static, Result<Locked, OpError>> {
+        let current = self.numbering.clone();
+        let locked = self.stored.operations.begin(stored_keys(&current.get(), keys), need, intent);
+        Box::pin(locked.map_ok(|Locked { versions, locks }| Locked {
+            versions,
+            locks: Box::new(RenumberedLocks { locks, current }),
+        }))
+    }
+
+    pub(crate) fn scan(
+        &self,
+        from: RowId,
+        filter: ScanFilter,
+    ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+        let Layout { numbering, retired } = self.numbering.layout();
+        let filter = ScanFilter { databases: numbering.stored_range(filter.databases), ..filter };
+        Box::pin(self.stored.listings.scan(from, filter).map_ok(move |mut page| {
+            page.rows.retain(|row| !retired.contains(&row.key.database()));
+            shown_page(&numbering, page)
+        }))
+    }
+
+    pub(crate) fn keys(
+        &self,
+        from: RowId,
+        limit: usize,
+        filter: KeyFilter,
+    ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
+        let Layout { numbering, retired } = self.numbering.layout();
+        let (shown, database) = (filter.database, numbering.stored(filter.database));
+        if retired.contains(&database) {
+            return Box::pin(std::future::ready(Ok(KeyPage::default())));
+        }
+        Box::pin(self.stored.listings.keys(from, limit, KeyFilter { database, ..filter }).map_ok(
+            move |mut page| {
+                if shown != database {
+                    page.keys.iter_mut().for_each(|listed| listed.key = listed.key.clone().within(shown));
+                }
+                page
+            },
+        ))
+    }
+
+    pub fn count(&self, accuracy: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
+        let layout = self.numbering.layout();
+        Box::pin(self.stored.listings.count(accuracy).map_ok(move |counts| shown_counts(&layout, counts)))
+    }
+
+    pub(crate) fn reclaim_pages(&self, key: Key) {
+        self.stored.values.reclaim_pages(self.numbering.get().stored_key(key));
+    }
+
+    pub fn suspect(&self, key: Key) {
+        self.stored.values.suspect(self.numbering.get().stored_key(key));
+    }
+
+    pub(crate) fn worker_page(
+        &self,
+        worker: &str,
+        from: RowId,
+        limit: usize,
+        database: Database,
+    ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>> {
+        let numbering = self.numbering.get();
+        let page = self.stored.admin.worker_page(worker, from, limit, numbering.stored(database));
+        Box::pin(page.map_ok(move |page| shown_page(&numbering, page)))
+    }
+
+    pub fn numbering(&self) -> CurrentNumbering {
+        self.numbering.clone()
+    }
+
+    pub fn inspect(&self) -> Option<Arc<dyn Inspect>> {
+        self.stored.admin.inspect()
+    }
+}
+
+struct RenumberedLocks {
+    locks: Box<dyn Locks>,
+    current: CurrentNumbering,
+}
+
+impl Locks for RenumberedLocks {
+    fn extend(&mut self, keys: Vec<Key>) -> BoxFuture<'static, Result<Versions, CommitError>> {
+        self.locks.extend(stored_keys(&self.current.get(), keys))
+    }
+
+    fn commit(self: Box<Self>, mut changes: Vec<KeyChange>, keeps_order: bool, done: Committed) {
+        let numbering = self.current.get();
+        if !numbering.is_identity() {
+            changes.iter_mut().for_each(|change| change.key = numbering.stored_key(change.key.clone()));
+        }
+        self.locks.commit(changes, keeps_order, done);
+    }
+}

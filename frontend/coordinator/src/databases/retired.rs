@@ -1,0 +1,171 @@
+//! Empties the stored databases that flushes have retired, and makes them spares again.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use tercet_common::mutants::{self, Mutant};
+use tercet_common::{Content, Database, Databases, Key, PartitionId, Row, UnixMillis};
+use tercet_core::op::ReadLevel;
+use tercet_core::rare::Branch;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::copies::with_values;
+use super::renaming::Renaming;
+use crate::api::{Accuracy, Change, Coordinator, Op, OpError, RowId, Update, WriteOp, Written};
+use crate::engine::Settling;
+use crate::transaction::CommitError;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const PAGE_KEYS: usize = 2_000;
+/// Deletions under way at once.
+const AT_ONCE: usize = 500;
+/// The pause after each page in the background, as a multiple of its duration.
+const PAUSE_FACTOR: u32 = 2;
+
+/// A deletion that causes no keyspace event, and that no snapshot saves.
+struct Delete(oneshot::Sender<Result<(), OpError>>);
+
+impl Update for Delete {
+    fn apply(&mut self, _: Option<&Row>, _: UnixMillis) -> Change {
+        Change::Write(Content::Tombstone)
+    }
+
+    fn finish(self: Box<Self>, outcome: Result<Written, OpError>) {
+        // The caller may be gone.
+        let _ = self.0.send(outcome.map(drop));
+    }
+}
+
+impl Coordinator {
+    /// Deletes keys by their stored names. It returns only when no deletion is under way.
+    async fn delete_stored(&self, keys: Vec<Key>) -> Result<(), OpError> {
+        let delete = |key| {
+            let (tell, told) = oneshot::channel();
+            self.engine.stored.operations.submit(Op::Write(WriteOp {
+                key,
+                blind: true,
+                update: Box::new(Delete(tell)),
+            }));
+            async { told.await.unwrap_or(Err(OpError::Uncertain)) }
+        };
+        let outcomes: Vec<_> = stream::iter(keys).map(delete).buffer_unordered(AT_ONCE).collect().await;
+        outcomes.into_iter().collect()
+    }
+
+    async fn empty(
+        &self,
+        retired: &BTreeSet<Database>,
+        pause_factor: u32,
+        level: ReadLevel,
+    ) -> Result<(), OpError> {
+        if mutants::on(Mutant::SpareNotEmptied) {
+            return Ok(());
+        }
+        if retired.contains(&Database::ZERO) {
+            self.engine.stored.flushes.flush().await?;
+        }
+        let Some((&first, &last)) = retired.range(Databases::OTHERS.first..).next().zip(retired.last())
+        else {
+            return Ok(());
+        };
+        let unapplied = self.engine.stored.flushes.unapplied(Databases { first, last }).await?.rows;
+        self.delete_stored(with_values(&unapplied).filter(|key| retired.contains(&key.database())).collect())
+            .await?;
+        let mut from = Some(RowId::start_of(PartitionId::MIN));
+        while let Some(at) = from {
+            let began = Instant::now();
+            let page =
+                self.engine.stored.flushes.copies(at, PAGE_KEYS, Databases { first, last }, level).await?;
+            let keys =
+                page.rows.into_iter().map(|row| row.key).filter(|key| retired.contains(&key.database()));
+            self.delete_stored(keys.collect()).await?;
+            // Clients may be waiting for this database, but the shard is not stuck.
+            self.engine.progress.begin(&[first]).succeeded();
+            from = page.next;
+            if from.is_some() && pause_factor > 0 {
+                tokio::time::sleep(began.elapsed() * pause_factor).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether clients could select a retired database, because it had no spare or the setting
+    /// `databases` was raised. They must not use it until it is empty.
+    pub fn shows_retired(&self) -> bool {
+        !self.shown_retired().is_empty()
+    }
+
+    fn shown_retired(&self) -> BTreeSet<Database> {
+        self.engine.numbering.layout().shown_retired(self.databases())
+    }
+
+    /// Empties the retired databases that clients could select, which this handle holds exclusively.
+    /// After an error the stored layout is unknown: see [`Renaming::resolve`].
+    pub(super) async fn empty_shown(&self) -> Result<(), OpError> {
+        let shown = self.shown_retired();
+        if !shown.is_empty() {
+            self.empty(&shown, 0, ReadLevel::Quorum).await?;
+            let mut renaming = Renaming::new(self.clone());
+            renaming.layout.retired.retain(|stored| !shown.contains(stored));
+            renaming.store(Vec::new()).await.map_err(CommitError::refusal)?;
+            renaming.adopt();
+        }
+        Ok(())
+    }
+
+    /// Works for as long as it is polled.
+    pub async fn keep_reclaiming(&self) {
+        let mut emptied = BTreeSet::new();
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            if let Err(error) = self.reclaim(&mut emptied).await {
+                tracing::debug!(%error, "flushed databases could not be emptied; will try again");
+            }
+        }
+    }
+
+    /// Settles the leftovers of retired databases, since any client database may get a spare.
+    async fn try_settle(&self, retired: &BTreeSet<Database>) -> bool {
+        let job = Settling {
+            databases: retired.iter().map(|stored| (*stored).into()).collect(),
+            may_compare: false,
+        };
+        mutants::on(Mutant::SpareUnsettled) || self.engine.stored.flushes.settle(job).await.is_ok()
+    }
+
+    /// `emptied` keeps the databases that were emptied while a worker was away. It may hold the only
+    /// copy of an uncertain write, so they are gone through again before they become spares.
+    pub(super) async fn reclaim(&self, emptied: &mut BTreeSet<Database>) -> Result<(), OpError> {
+        if self.engine.numbering.layout().retired.is_empty() {
+            return Ok(());
+        }
+        // A flush may be emptying them itself, or an earlier attempt may not have its outcome yet.
+        let turn = self.excluding(Vec::new()).await?;
+        // Those that clients wait for come first, and only they are freed without all workers.
+        let (awaited, all) = (turn.shown_retired(), turn.engine.numbering.layout().retired);
+        drop(turn);
+        let is_awaited = !awaited.is_empty();
+        let mut retired = if is_awaited { awaited } else { all };
+        if retired.is_empty() {
+            return Ok(());
+        }
+        let may_free = || self.status().partitions.under_replicated == 0 || is_awaited;
+        let could_free = may_free() && (is_awaited || self.try_settle(&retired).await);
+        retired.retain(|stored| could_free || !emptied.contains(stored));
+        let level = if could_free && !is_awaited { ReadLevel::All } else { ReadLevel::Quorum };
+        self.empty(&retired, if is_awaited { 0 } else { PAUSE_FACTOR }, level).await?;
+        if !(could_free && may_free()) {
+            emptied.append(&mut retired);
+            return Ok(());
+        }
+        Branch::SpareFreed.reached();
+        emptied.retain(|stored| !retired.contains(stored));
+        // The last count must not show their keys any more.
+        self.count(Accuracy::ExactKeysAndBytes).await?;
+        let mut renaming = Renaming::new(self.excluding(Vec::new()).await?);
+        renaming.layout.retired.retain(|stored| !retired.contains(stored));
+        renaming.commit(Vec::new()).await
+    }
+}

@@ -1,0 +1,190 @@
+//! Chooses the keys to evict, in bounded memory.
+//!
+//! A cursor goes round each database, and lists `maxmemory-samples` keys for each that is evicted.
+//! They join a pool, which keeps the least used ones. Victims are the lowest in the pool, by their
+//! use at that moment. The pool is large, so that it lasts through a stretch of keys that are all
+//! in use, as those with one hash tag may be.
+
+use std::sync::atomic::Ordering;
+
+use hashbrown::HashMap;
+use tercet_common::{Database, Key, KeyFilter, PartitionId, UnixMillis};
+use tercet_config::{EvictionOrder, EvictionPolicy};
+
+use crate::api::{Coordinator, KeyCount, KeyCounts, OpError, RowId, ScanFilter};
+use crate::hub::Hub;
+
+const POOL_KEYS_MAX: usize = 16_384;
+/// Limits the pool where keys are long.
+const POOL_KEY_BYTES_MAX: usize = 16 * 1024 * 1024;
+const PAGE_KEYS: usize = 4_096;
+/// More samples than this change little, and would make batches small.
+const SAMPLES_MAX: usize = 32;
+/// Keys with an expiry are listed through their index if they are fewer than one in this many.
+const SPARSE_SHARE: u64 = 8;
+
+/// Keys with their expiries.
+type Listed = Vec<(Key, Option<UnixMillis>)>;
+
+pub(super) struct Candidate {
+    pub(super) key: Key,
+    expires_at: Option<UnixMillis>,
+    rank: u64,
+}
+
+impl Candidate {
+    /// Whether the policy still allows its eviction, and it has not been used since it was chosen.
+    pub(super) fn is_still_due(
+        &self,
+        hub: &Hub,
+        policy: EvictionPolicy,
+        expires_at: Option<UnixMillis>,
+        now: UnixMillis,
+    ) -> bool {
+        match policy {
+            EvictionPolicy::Volatile(_) if expires_at.is_none() => false,
+            _ if policy.order() == Some(EvictionOrder::Random) => true,
+            _ => rank(hub, policy, &self.key, expires_at, now) <= self.rank,
+        }
+    }
+}
+
+/// The lowest go first.
+fn rank(
+    hub: &Hub,
+    policy: EvictionPolicy,
+    key: &Key,
+    expires_at: Option<UnixMillis>,
+    now: UnixMillis,
+) -> u64 {
+    match policy.order() {
+        Some(EvictionOrder::Random) => rand::random(),
+        Some(EvictionOrder::EarliestExpiry) => expires_at.map_or(u64::MAX, |at| at.0.cast_unsigned()),
+        _ => hub.usage_table().rank(key, now),
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Candidates {
+    /// The lowest first, as of the last [`Self::add`].
+    pool: Vec<Candidate>,
+    cursors: HashMap<Database, RowId>,
+    /// Keys that were listed, less the samples of the victims so far.
+    credit: usize,
+}
+
+impl Candidates {
+    /// Empties the pool. The cursors stay, or the first partitions would lose more keys than others.
+    pub(super) fn clear(&mut self) {
+        (self.pool, self.credit) = (Vec::new(), 0);
+    }
+
+    /// Up to `wanted` keys to evict. None if the policy allows none.
+    pub(super) async fn take(
+        &mut self,
+        coordinator: &Coordinator,
+        policy: EvictionPolicy,
+        counts: &KeyCounts,
+        wanted: usize,
+    ) -> Result<Vec<Candidate>, OpError> {
+        let hub = coordinator.hub();
+        let samples = (hub.size_limit().samples.load(Ordering::Relaxed) as usize).clamp(1, SAMPLES_MAX);
+        if self.pool.is_empty() {
+            self.sample(coordinator, policy, counts, POOL_KEYS_MAX).await?;
+        } else if self.credit < wanted * samples {
+            self.sample(coordinator, policy, counts, PAGE_KEYS.max(wanted * samples)).await?;
+        } else {
+            self.add(hub, policy, Listed::new());
+        }
+        let count = wanted.min(self.pool.len().div_ceil(samples));
+        self.credit = self.credit.saturating_sub(count * samples);
+        Ok(self.pool.drain(..count).collect())
+    }
+
+    /// Lists about this many keys, from each database in proportion, and at most all of them.
+    async fn sample(
+        &mut self,
+        coordinator: &Coordinator,
+        policy: EvictionPolicy,
+        counts: &KeyCounts,
+        wanted: usize,
+    ) -> Result<(), OpError> {
+        let total: u64 = counts.values().map(|count| eligible(policy, count)).sum();
+        let (start, mut listed) = (RowId::start_of(PartitionId::MIN), Listed::new());
+        self.credit = 0;
+        for (database, count) in counts {
+            let share = eligible(policy, count);
+            let mut missing = (share * wanted as u64).div_ceil(total.max(1)).min(share) as usize;
+            // The count may be outdated, so the walk also ends after a whole round.
+            let mut is_from_start = false;
+            while missing > 0 {
+                let from = *self.cursors.entry(*database).or_insert(start);
+                is_from_start |= from == start;
+                let (page, next) = page(coordinator, policy, *database, count, from, missing).await?;
+                self.cursors.insert(*database, next.unwrap_or(start));
+                self.credit += page.len();
+                missing =
+                    if next.is_none() && is_from_start { 0 } else { missing.saturating_sub(page.len()) };
+                listed.extend(page);
+                if listed.len() >= PAGE_KEYS {
+                    self.add(coordinator.hub(), policy, std::mem::take(&mut listed));
+                }
+            }
+        }
+        self.add(coordinator.hub(), policy, listed);
+        Ok(())
+    }
+
+    /// Ranks the pool and these keys afresh, and keeps the lowest.
+    fn add(&mut self, hub: &Hub, policy: EvictionPolicy, listed: Listed) {
+        let mut keys: HashMap<_, _> = self.pool.drain(..).map(|old| (old.key, old.expires_at)).collect();
+        keys.extend(listed.into_iter().map(|(key, expires_at)| (key.detached(), expires_at)));
+        let now = UnixMillis::now();
+        self.pool.extend(keys.into_iter().map(|(key, expires_at)| Candidate {
+            rank: rank(hub, policy, &key, expires_at, now),
+            key,
+            expires_at,
+        }));
+        self.pool.sort_unstable_by_key(|candidate| candidate.rank);
+        self.pool.truncate(POOL_KEYS_MAX);
+        let mut bytes = 0;
+        self.pool.retain(|candidate| {
+            bytes += candidate.key.as_bytes().len();
+            bytes <= POOL_KEY_BYTES_MAX
+        });
+    }
+}
+
+fn eligible(policy: EvictionPolicy, count: &KeyCount) -> u64 {
+    match policy {
+        EvictionPolicy::NoEviction => 0,
+        EvictionPolicy::AllKeys(_) => count.live,
+        EvictionPolicy::Volatile(_) => count.expiring,
+    }
+}
+
+/// Keys that the policy allows to evict, and where the next page begins.
+async fn page(
+    coordinator: &Coordinator,
+    policy: EvictionPolicy,
+    database: Database,
+    count: &KeyCount,
+    from: RowId,
+    wanted: usize,
+) -> Result<(Listed, Option<RowId>), OpError> {
+    // Short pages would be many where most rows are unwanted.
+    let limit = wanted.clamp(PAGE_KEYS / 16, PAGE_KEYS);
+    if eligible(policy, count) < count.live / SPARSE_SHARE {
+        let (expired_by, databases) = (Some(UnixMillis(i64::MAX)), database.into());
+        let page =
+            coordinator.scan(from, ScanFilter { limit, with_data: false, expired_by, databases }).await?;
+        return Ok((
+            page.rows.into_iter().map(|row| (row.key, row.content.expires_at())).collect(),
+            page.next,
+        ));
+    }
+    let page = coordinator.keys(from, limit, KeyFilter { database, ..KeyFilter::default() }).await?;
+    let keys = page.keys.into_iter().map(|listed| (listed.key, listed.expires_at));
+    let is_volatile = matches!(policy, EvictionPolicy::Volatile(_));
+    Ok((keys.filter(|(_, expires_at)| !is_volatile || expires_at.is_some()).collect(), page.next))
+}

@@ -1,0 +1,60 @@
+//! Hashes by the time at which their expired fields are to be removed.
+//!
+//! Workers do not look into values, so the sweeper cannot find these keys. Every command that meets
+//! such a hash reports it here, for `tercet_runner::reaper`. A hash is due when its last field
+//! expires, or with each field while clients may be waiting for an event or an invalidation.
+
+use std::collections::BTreeSet;
+
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use tercet_common::{Key, UnixMillis};
+
+/// About a million short keys. Beyond it, a hash is deleted once a command meets it again.
+const BYTES_MAX: usize = 256 << 20;
+
+#[derive(Default)]
+pub struct EndingHashes(Mutex<Schedule>);
+
+#[derive(Default)]
+struct Schedule {
+    by_key: HashMap<Key, UnixMillis>,
+    by_time: BTreeSet<(UnixMillis, Key)>,
+    bytes: usize,
+}
+
+fn weight(key: &Key) -> usize {
+    200 + key.as_bytes().len()
+}
+
+impl EndingHashes {
+    /// The earliest time for a key counts, because the write that set a later one may yet fail.
+    /// Returns `false` if there is no room.
+    pub fn note(&self, key: &Key, end: UnixMillis) -> bool {
+        let mut schedule = self.0.lock();
+        match schedule.by_key.get(key).copied() {
+            Some(noted) if noted <= end => return true,
+            Some(noted) => drop(schedule.by_time.remove(&(noted, key.clone()))),
+            None if schedule.bytes >= BYTES_MAX => return false,
+            None => schedule.bytes += weight(key),
+        }
+        let key = key.detached();
+        schedule.by_key.insert(key.clone(), end);
+        schedule.by_time.insert((end, key));
+        true
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.lock().by_key.is_empty()
+    }
+
+    /// Takes out a key whose time is over.
+    pub fn pop_due(&self, now: UnixMillis) -> Option<Key> {
+        let mut schedule = self.0.lock();
+        schedule.by_time.first().filter(|(end, _)| end.is_over(now))?;
+        let (_, key) = schedule.by_time.pop_first()?;
+        schedule.by_key.remove(&key);
+        schedule.bytes -= weight(&key);
+        Some(key)
+    }
+}

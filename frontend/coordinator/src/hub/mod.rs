@@ -1,0 +1,261 @@
+//! Everything that clients are told without asking: Pub/Sub messages, keyspace events,
+//! invalidations of client-side caches, and the lines of MONITOR.
+//!
+//! ```text
+//! command ─▶ notices ─▶ Announcement ─ write has ended ─┬─▶ channels ─┐
+//!                                                       └─▶ tracking ─┼─▶ Inbox ─▶ connection
+//! started command ────────────────────────────────────────▶ monitors ─┘
+//! ```
+//!
+//! All of it lives in the memory of one frontend. A sender never waits for a receiver: it appends
+//! to the receiver's bounded [`Inbox`]. See `docs/messaging.md` for the guarantees.
+
+mod announcement;
+pub mod channels;
+pub mod ending;
+pub mod inbox;
+pub mod monitors;
+pub mod outboxes;
+mod raw;
+pub mod size_limit;
+pub mod tracking;
+pub mod usage;
+pub mod watches;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tercet_commands::{Call, EncodingLimits, Event, EventClasses, Lookup, Message, Notice, Server, Usage};
+use tercet_common::{Key, UnixMillis};
+use tercet_config::EvictionOrder;
+
+pub use self::announcement::{Announcement, Unblocked};
+use self::channels::Channels;
+use self::ending::EndingHashes;
+use self::inbox::{Inbox, InboxLimits};
+use self::monitors::Monitors;
+use self::outboxes::Outboxes;
+use self::raw::RawStrings;
+use self::size_limit::{Settings, SizeLimit};
+use self::tracking::Tracking;
+use self::usage::UsageTable;
+use self::watches::Watches;
+
+/// A handle to the frontend's hub. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Hub {
+    shared: Arc<Shared>,
+    caller: Caller,
+}
+
+#[derive(Default)]
+struct Shared {
+    channels: Channels,
+    outboxes: Outboxes,
+    tracking: Tracking,
+    monitors: Monitors,
+    usage: UsageTable,
+    size_limit: SizeLimit,
+    raw_strings: RawStrings,
+    ending_hashes: EndingHashes,
+    watches: Watches,
+    inbox_limits: Arc<InboxLimits>,
+    event_classes: AtomicU16,
+    encoding_limits: Mutex<EncodingLimits>,
+}
+
+/// The client whose command runs with a handle. The default suits all clients without tracking.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Caller {
+    /// The client's id, if it has tracking on.
+    pub tracker: Option<u64>,
+    /// Whether the client may cache what this command reads.
+    pub caches: bool,
+    /// CLIENT NO-TOUCH.
+    pub no_touch: bool,
+}
+
+impl Hub {
+    pub fn for_caller(self, caller: Caller) -> Self {
+        Self { caller, ..self }
+    }
+
+    pub fn channels(&self) -> &Channels {
+        &self.shared.channels
+    }
+
+    pub(crate) fn watches(&self) -> &Watches {
+        &self.shared.watches
+    }
+
+    pub fn outboxes(&self) -> &Outboxes {
+        &self.shared.outboxes
+    }
+
+    pub fn caller(&self) -> Caller {
+        self.caller
+    }
+
+    pub fn tracking(&self) -> &Tracking {
+        &self.shared.tracking
+    }
+
+    pub fn monitors(&self) -> &Monitors {
+        &self.shared.monitors
+    }
+
+    pub fn usage_table(&self) -> &UsageTable {
+        &self.shared.usage
+    }
+
+    pub fn size_limit(&self) -> &SizeLimit {
+        &self.shared.size_limit
+    }
+
+    /// Changes `maxmemory` or its policy.
+    pub fn change_size_limit(&self, change: impl FnOnce(&mut Settings)) {
+        let Settings { bytes_max, policy, .. } = self.shared.size_limit.change(change);
+        let UsageTable { counts_frequency, ignores_reads, .. } = &self.shared.usage;
+        counts_frequency.store(policy.order() == Some(EvictionOrder::LeastFrequentlyUsed), Ordering::Relaxed);
+        // Writes are reported only while there is a limit.
+        let is_by_writes = policy.order() == Some(EvictionOrder::LeastRecentlyModified) && bytes_max > 0;
+        ignores_reads.store(is_by_writes, Ordering::Relaxed);
+    }
+
+    /// Records an access that is no command, such as a GET over REST.
+    pub fn accessed(&self, key: &Key) {
+        self.touch(key, Lookup::Normal, UnixMillis::now());
+    }
+
+    pub fn ending_hashes(&self) -> &EndingHashes {
+        &self.shared.ending_hashes
+    }
+
+    pub fn inbox_limits(&self) -> &Arc<InboxLimits> {
+        &self.shared.inbox_limits
+    }
+
+    pub fn set_event_classes(&self, classes: EventClasses) {
+        self.shared.event_classes.store(classes.0, Ordering::Relaxed);
+    }
+
+    pub fn change_encoding_limits(&self, change: impl FnOnce(&mut EncodingLimits)) {
+        change(&mut self.shared.encoding_limits.lock());
+    }
+
+    /// Whether a write that replaces a key has to read it first, because an event depends on it.
+    pub fn needs_old_version(&self) -> bool {
+        let classes = self.event_classes();
+        classes.selects(Event::NEW) || classes.selects(Event::EXPIRED)
+    }
+
+    /// Whether the caller may cache what it reads.
+    pub fn is_caching(&self) -> bool {
+        self.caller.caches
+    }
+
+    /// Remembers that the caller may cache what a call reads. Call it before the keys are read, or
+    /// while they are locked: a write in between would go unnoticed.
+    pub fn track(&self, call: &Call) {
+        if let Caller { tracker: Some(id), caches: true, .. } = self.caller
+            && call.only_reads()
+        {
+            self.tracking().remember(id, call.keys.iter().map(|used| &used.key));
+        }
+    }
+
+    /// Sends notices at once. Those of a write go through an [`Announcement`].
+    pub fn send(&self, notices: Vec<Notice>) {
+        for notice in notices {
+            match notice {
+                Notice::Message(message) => {
+                    self.channels().publish(&message);
+                    if !message.is_sharded {
+                        self.outboxes().send(&message);
+                    }
+                }
+                Notice::ScriptCommand(database, words) => self.monitors().show(database, "lua", &words),
+                Notice::Event(key, event) => self.notify(&key, event),
+            }
+        }
+    }
+
+    /// Reports keys whose expiry a quorum has committed.
+    pub fn expired(&self, keys: &[Key]) {
+        self.tracking().invalidate(keys, None);
+        keys.iter().for_each(|key| self.notify(key, Event::EXPIRED));
+    }
+
+    fn notify(&self, key: &Key, event: Event) {
+        let (classes, database) = (self.event_classes(), key.database());
+        if !classes.selects(event) || database.is_hidden() {
+            return;
+        }
+        let publish = |space: &str, subject: &[u8], payload: Bytes| {
+            let channel = [format!("__{space}@{database}__:").as_bytes(), subject].concat().into();
+            self.channels().publish(&Message { channel, payload, is_sharded: false });
+        };
+        if classes.contains(EventClasses::KEYSPACE) {
+            publish("keyspace", key.as_bytes(), event.name.into());
+        }
+        if classes.contains(EventClasses::KEYEVENT) {
+            publish("keyevent", event.name.as_bytes(), key.bytes());
+        }
+    }
+
+    /// Ends a client's subscriptions, tracking and monitoring, and drops what it has not read.
+    pub fn forget(&self, inbox: &Inbox) {
+        self.channels().forget(inbox);
+        self.tracking().stop(inbox.id);
+        self.monitors().remove(inbox.id);
+        inbox.clear();
+    }
+}
+
+impl Server for Hub {
+    fn event_classes(&self) -> EventClasses {
+        EventClasses(self.shared.event_classes.load(Ordering::Relaxed))
+    }
+
+    fn receivers(&self, message: &Message) -> usize {
+        self.channels().receivers(message)
+    }
+
+    fn encoding_limits(&self) -> EncodingLimits {
+        *self.shared.encoding_limits.lock()
+    }
+
+    fn touch(&self, key: &Key, lookup: Lookup, now: UnixMillis) {
+        let is_access = lookup == Lookup::Touch || lookup == Lookup::Normal && !self.caller.no_touch;
+        if is_access && !self.shared.usage.ignores_reads.load(Ordering::Relaxed) {
+            self.shared.usage.touch(key, now);
+        }
+    }
+
+    fn fields_expire(&self, key: &Key, next: UnixMillis, last: Option<UnixMillis>) {
+        let is_awaited = self.tracking().is_active() || self.event_classes().selects(Event::FIELDS_EXPIRED);
+        let due = if is_awaited { Some(next) } else { last };
+        if due.is_some_and(|due| !self.ending_hashes().note(key, due)) {
+            // The expiry will go unnoticed, so nobody may cache the hash.
+            self.tracking().invalidate(std::slice::from_ref(key), None);
+        }
+    }
+
+    fn usage(&self, key: &Key, now: UnixMillis) -> Usage {
+        self.shared.usage.get(key, now)
+    }
+
+    fn set_usage(&self, key: &Key, usage: Usage, now: UnixMillis) {
+        self.shared.usage.set(key, usage, now);
+    }
+
+    fn is_raw(&self, key: &Key) -> bool {
+        self.shared.raw_strings.contains(key)
+    }
+
+    fn set_raw(&self, key: &Key, is_raw: bool) {
+        self.shared.raw_strings.set(key, is_raw);
+    }
+}

@@ -1,0 +1,352 @@
+//! `maxmemory`: the limit, the size of the data, and what follows from them for a write.
+//!
+//! The workers know the size, and [`crate::eviction`] asks them. In between, every write
+//! adds what it has changed. A blind write cannot subtract what it replaces, so this estimate errs
+//! on the high side. It only decides when to ask again and when writers wait: keys are evicted, and
+//! writes refused, only after the workers have confirmed that the limit is exceeded.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
+
+use serde::{Deserialize, Serialize};
+use tercet_common::{Content, Key, Row};
+use tercet_config::EvictionPolicy;
+use tokio::sync::watch;
+
+/// Writers may be ahead of eviction by one part in this many of the limit, or by [`SLACK_BYTES_MIN`].
+const SLACK_SHARE: i64 = 16;
+const SLACK_BYTES_MIN: i64 = 256 * 1024;
+
+pub struct SizeLimit {
+    state: watch::Sender<State>,
+    /// A copy of the limit, which commands read without a lock.
+    bytes_max: AtomicI64,
+    /// Of this frontend's shards.
+    size: AtomicI64,
+    /// The size of the other shards: the part that counts against the limit here, and the rest.
+    elsewhere: AtomicI64,
+    excused: AtomicI64,
+    /// Writers wait for news of the other shards while `size` is at least this.
+    own_ceiling: AtomicI64,
+    /// Writers wait while the size is at least this.
+    ceiling: AtomicI64,
+    /// The last count was above the limit, and found nothing to evict.
+    is_stuck: AtomicBool,
+    pub evicted_keys: AtomicU64,
+    /// `maxmemory-samples`: how many keys are looked at for each that is evicted.
+    pub samples: AtomicU32,
+}
+
+#[derive(Default)]
+struct State {
+    settings: Settings,
+    /// The last [`Settings::version`] whose limit has been met, or found out of reach.
+    enforced: u64,
+    /// The last count of this frontend's shards under these settings, unless something has failed since.
+    counted: Option<i64>,
+    /// It had to evict, and found nothing.
+    is_exhausted: bool,
+}
+
+/// What a frontend that enforces a limit tells the others about its shards.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Holding {
+    pub(crate) bytes_max: i64,
+    pub(crate) policy: String,
+    pub(crate) estimate: i64,
+    /// The part of the estimate that the workers have confirmed.
+    pub(crate) confirmed: i64,
+    pub(crate) can_evict: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Settings {
+    /// 0: no limit.
+    pub bytes_max: i64,
+    pub policy: EvictionPolicy,
+    /// Rises with each change, and with each flush. Both void a count that is under way.
+    pub version: u64,
+}
+
+impl Settings {
+    pub(crate) fn slack(self) -> i64 {
+        SLACK_BYTES_MIN.max(self.bytes_max / SLACK_SHARE)
+    }
+
+    fn ceiling(self) -> i64 {
+        self.bytes_max.saturating_add(self.slack())
+    }
+}
+
+/// The verdict on a command that may add data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    Proceed,
+    /// Counting or eviction has to catch up first.
+    Wait,
+    Refuse,
+}
+
+/// How a round of counting and eviction has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// This frontend has done its part.
+    Done,
+    /// It has nothing to evict, but another one may have.
+    Exhausted,
+    /// None has.
+    Stuck,
+}
+
+/// A key's size towards the limit: the same as MEMORY USAGE.
+pub fn size_of_key(key: &Key, content: &Content) -> i64 {
+    match content {
+        Content::Tombstone => 0,
+        _ if key.database().is_hidden() => 0,
+        _ => Row::weight_of(key, content.data_len()) as i64,
+    }
+}
+
+impl Default for SizeLimit {
+    fn default() -> Self {
+        Self {
+            state: watch::Sender::default(),
+            bytes_max: 0.into(),
+            size: 0.into(),
+            elsewhere: 0.into(),
+            excused: 0.into(),
+            own_ceiling: i64::MAX.into(),
+            ceiling: i64::MAX.into(),
+            is_stuck: false.into(),
+            evicted_keys: 0.into(),
+            samples: 5.into(),
+        }
+    }
+}
+
+impl SizeLimit {
+    pub fn is_set(&self) -> bool {
+        self.bytes_max.load(Relaxed) > 0
+    }
+
+    pub fn settings(&self) -> Settings {
+        self.state.borrow().settings
+    }
+
+    /// The estimate for the whole cluster; `None` without a limit, when none is kept.
+    pub fn size(&self) -> Option<i64> {
+        self.is_set().then(|| (self.limited_size() + self.excused.load(Relaxed)).max(0))
+    }
+
+    pub(crate) fn own_size(&self) -> i64 {
+        self.size.load(Relaxed)
+    }
+
+    /// The estimate that is compared with the limit.
+    pub(crate) fn limited_size(&self) -> i64 {
+        self.own_size() + self.elsewhere.load(Relaxed)
+    }
+
+    pub(crate) fn holding(&self) -> Option<Holding> {
+        let State { settings: Settings { bytes_max, policy, .. }, counted, is_exhausted, .. } =
+            *self.state.borrow();
+        let estimate = self.own_size().max(0);
+        let confirmed = counted?.min(estimate);
+        let can_evict = policy.order().is_some() && confirmed > 0 && !is_exhausted;
+        Some(Holding { bytes_max, policy: policy.to_string(), estimate, confirmed, can_evict })
+    }
+
+    /// Takes news of the other shards. Writers may add `allowance` before the next.
+    pub(crate) fn hear(&self, settings: Settings, elsewhere: i64, excused: i64, allowance: i64) {
+        self.if_current(settings, |_| {
+            self.lower_ceiling(settings, (self.elsewhere.load(Relaxed) - elsewhere).max(0));
+            self.elsewhere.store(elsewhere, Relaxed);
+            self.excused.store(excused, Relaxed);
+            self.own_ceiling.store(self.own_size().saturating_add(allowance), Relaxed);
+        });
+    }
+
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.is_stuck.load(Relaxed)
+    }
+
+    pub fn verdict(&self) -> Verdict {
+        let bytes_max = self.bytes_max.load(Relaxed);
+        if bytes_max == 0 {
+            return Verdict::Proceed;
+        }
+        let size = self.limited_size();
+        match self.is_stuck() {
+            true if size > bytes_max => Verdict::Refuse,
+            false if size >= self.ceiling.load(Relaxed) => Verdict::Wait,
+            _ if self.own_size() >= self.own_ceiling.load(Relaxed) => Verdict::Wait,
+            _ => Verdict::Proceed,
+        }
+    }
+
+    /// No write is refused, or waits for eviction, until the next count.
+    pub(super) fn change(&self, change: impl FnOnce(&mut Settings)) -> Settings {
+        let mut changed = Settings::default();
+        self.state.send_modify(|State { settings, counted, is_exhausted, .. }| {
+            (*counted, *is_exhausted) = (None, false);
+            change(settings);
+            settings.version += 1;
+            self.bytes_max.store(settings.bytes_max, Relaxed);
+            self.ceiling.store(i64::MAX, Relaxed);
+            self.is_stuck.store(false, Relaxed);
+            changed = *settings;
+        });
+        changed
+    }
+
+    /// Call it when any number of keys may be gone.
+    pub fn flushed(&self) {
+        self.change(|_| {});
+    }
+
+    pub(super) fn grow(&self, bytes: i64) {
+        if bytes != 0 {
+            self.size.fetch_add(bytes, Relaxed);
+        }
+    }
+
+    /// Waits until there is a limit.
+    pub(crate) async fn until_set(&self) {
+        _ = self.state.subscribe().wait_for(|state| state.settings.bytes_max > 0).await;
+    }
+
+    /// Waits until the present limit has been met, or writes are refused for it.
+    pub async fn until_enforced(&self) {
+        let version = self.settings().version;
+        let is_done = |state: &State| state.enforced >= version || state.settings.bytes_max == 0;
+        _ = self.state.subscribe().wait_for(is_done).await;
+    }
+
+    /// Call it before the workers are asked, and the result with their answer. The answer may include
+    /// any part of the writes in between. The estimate stays if that explains the difference. Otherwise
+    /// it becomes the answer plus those writes.
+    pub(crate) fn begin_count(&self, settings: Settings) -> impl FnOnce(i64) {
+        let before = self.size.load(Relaxed);
+        move |counted| {
+            let after = self.size.load(Relaxed);
+            let is_explained = (before.min(after)..=before.max(after)).contains(&counted);
+            let error = if is_explained { 0 } else { counted - before };
+            self.size.fetch_add(error, Relaxed);
+            self.if_current(settings, |state| {
+                state.counted = Some(counted);
+                self.ceiling.store(settings.ceiling().max(self.limited_size()), Relaxed);
+            });
+        }
+    }
+
+    /// Far above the limit, as after it was lowered, writers get half of what eviction frees. So they
+    /// go on, and the size falls all the same.
+    fn lower_ceiling(&self, settings: Settings, freed: i64) {
+        self.ceiling.store(settings.ceiling().max(self.ceiling.load(Relaxed) - freed / 2), Relaxed);
+    }
+
+    pub(crate) fn freed(&self, settings: Settings, bytes: i64) {
+        self.if_current(settings, |state| {
+            (state.counted, state.is_exhausted) = (state.counted.map(|counted| counted - bytes), false);
+            self.is_stuck.store(false, Relaxed);
+            self.lower_ceiling(settings, bytes);
+        });
+    }
+
+    pub(crate) fn conclude(&self, settings: Settings, outcome: Outcome) {
+        self.if_current(settings, |state| {
+            self.is_stuck.store(outcome == Outcome::Stuck, Relaxed);
+            state.is_exhausted = outcome != Outcome::Done;
+            state.enforced = settings.version;
+        });
+    }
+
+    /// Lets writers go on while counts or evictions fail. Keys that have a quorum stay available.
+    pub(crate) fn suspend(&self) {
+        self.state.send_modify(|state| state.counted = None);
+        self.ceiling.store(i64::MAX, Relaxed);
+    }
+
+    fn if_current(&self, settings: Settings, update: impl FnOnce(&mut State)) {
+        self.state.send_modify(|state| {
+            if state.settings == settings {
+                update(state);
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: i64 = 1 << 20;
+
+    fn counted(bytes_max: i64, size: i64) -> (SizeLimit, Settings) {
+        let limit = SizeLimit::default();
+        let settings = limit.change(|settings| settings.bytes_max = bytes_max);
+        limit.begin_count(settings)(size);
+        (limit, settings)
+    }
+
+    fn after(limit: &SizeLimit, bytes: i64) -> Verdict {
+        limit.grow(bytes);
+        limit.verdict()
+    }
+
+    #[test]
+    fn an_estimate_makes_writers_wait_and_only_a_count_refuses_them() {
+        let (limit, settings) = counted(16 * MIB, 15 * MIB);
+        assert_eq!(after(&limit, 2 * MIB - 1), Verdict::Proceed);
+        assert_eq!(after(&limit, 1), Verdict::Wait);
+        limit.conclude(settings, Outcome::Stuck);
+        assert_eq!(limit.verdict(), Verdict::Refuse);
+        assert_eq!(after(&limit, -MIB), Verdict::Proceed, "a deletion helps at once");
+        assert_eq!(after(&limit, 1), Verdict::Refuse);
+    }
+
+    #[test]
+    fn writers_cannot_outrun_the_news_of_other_shards() {
+        let (limit, settings) = counted(16 * MIB, 0);
+        limit.hear(settings, 0, 0, MIB);
+        assert_eq!(after(&limit, MIB), Verdict::Wait);
+        limit.hear(settings, 16 * MIB, 0, MIB);
+        assert_eq!((limit.size(), limit.verdict()), (Some(17 * MIB), Verdict::Wait));
+        limit.hear(settings, 10 * MIB, 6 * MIB, MIB);
+        assert_eq!((limit.size(), limit.verdict()), (Some(17 * MIB), Verdict::Proceed));
+        assert_eq!(limit.holding().map(|own| (own.estimate, own.confirmed)), Some((MIB, 0)));
+    }
+
+    #[test]
+    fn far_above_the_limit_writers_get_half_of_what_is_freed() {
+        let (limit, settings) = counted(16 * MIB, 100 * MIB);
+        assert_eq!(limit.verdict(), Verdict::Wait);
+        limit.freed(settings, 2 * MIB);
+        assert_eq!(after(&limit, -2 * MIB), Verdict::Proceed);
+        assert_eq!(after(&limit, MIB), Verdict::Wait);
+        limit.suspend();
+        assert_eq!(limit.verdict(), Verdict::Proceed);
+    }
+
+    #[test]
+    fn a_count_keeps_the_writes_during_it_and_is_void_after_a_flush() {
+        let (limit, settings) = counted(MIB, 500);
+        let end_count = limit.begin_count(settings);
+        after(&limit, 30);
+        limit.flushed();
+        end_count(9 * MIB);
+        limit.conclude(settings, Outcome::Stuck);
+        assert_eq!((limit.size(), limit.verdict()), (Some(9 * MIB + 30), Verdict::Proceed));
+    }
+
+    #[test]
+    fn a_write_that_a_count_has_seen_is_not_added_twice() {
+        for (written, seen) in [(4, 0), (4, 1), (4, 4), (-4, 0), (-4, -4)] {
+            let (limit, settings) = counted(16 * MIB, 7 * MIB);
+            let end_count = limit.begin_count(settings);
+            limit.grow(written * MIB);
+            end_count((7 + seen) * MIB);
+            assert_eq!(limit.size(), Some((7 + written) * MIB), "{seen} of {written}");
+        }
+    }
+}

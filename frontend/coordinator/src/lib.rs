@@ -1,0 +1,39 @@
+//! The coordinator: what RESP and REST call to read and write keys.
+
+pub mod activity;
+pub mod ahead;
+pub mod announced;
+pub mod api;
+pub mod databases;
+pub mod engine;
+pub mod eviction;
+pub mod feed;
+#[cfg(any(test, feature = "testing"))]
+pub mod gated;
+pub mod hedge;
+pub mod hub;
+pub mod inspect;
+pub mod locking;
+#[cfg(any(test, feature = "testing"))]
+pub mod memory;
+pub mod memory_budget;
+mod pages;
+pub(crate) mod progress;
+pub mod receipts;
+mod responder;
+pub mod shards;
+pub mod snapshot;
+pub mod stall;
+pub mod status;
+pub mod sweeper;
+pub mod transaction;
+pub mod waiters;
+
+pub use api::{
+    Accuracy, Busy, Change, Coordinator, DrainError, Found, KeyCount, KeyCounts, KeyPage, Loading, Op,
+    OpError, ReadLevel, ReadOp, RowId, ScanFilter, ScanPage, Update, WorkerReadError, WriteOp, Written,
+    check_loadable, loaded,
+};
+pub use pages::with_pages;
+pub use responder::Answer;
+pub use transaction::{CommitError, Need, Transaction};

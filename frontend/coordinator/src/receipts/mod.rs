@@ -1,0 +1,98 @@
+//! Makes a write safe to send again: `docs/protocol.md#receipts`.
+//!
+//! A *receipt* is the reply of a write, stored in a hidden list by the write's own transaction. So
+//! there is a receipt if and only if the write was applied (RIFL: Lee et al., SOSP 2015). This module
+//! holds only functions of that list, and the runner calls them.
+
+mod connection;
+mod format;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tercet_commands::{Call, CommandError, Entry, Lookup, Reply, View};
+use tercet_common::value::Value;
+use tercet_common::{Key, UnixMillis};
+
+pub use self::connection::{CommandOutcome, Origin, ReceiptLog};
+use self::format::Receipt;
+pub use self::format::{NOT_KEPT, decode as decode_reply, encode as encode_reply};
+
+/// How long a list is kept after its last receipt.
+pub const LIFETIME_MS: i64 = 24 * 60 * 60 * 1_000;
+/// A larger reply is not kept. The receipt then only says that the command was applied.
+const REPLY_BYTES_MAX: usize = 1024 * 1024;
+pub const KEY_REUSED: &str = "ERR this Idempotency-Key was used for another request";
+
+/// Identifies a command across all attempts to run it.
+#[derive(Clone)]
+pub enum CommandId {
+    /// The command that ends at this position in the input of a relayed connection.
+    Relayed { log: Arc<ReceiptLog>, position: u64, may_write: bool },
+    /// An HTTP request with an `Idempotency-Key`. `earlier` is a reply that was found under another name.
+    Request { key: Key, fingerprint: Bytes, earlier: Option<Arc<Reply>> },
+}
+
+impl CommandId {
+    pub fn request(key: Key, fingerprint: Bytes) -> Self {
+        Self::Request { key, fingerprint, earlier: None }
+    }
+
+    /// The list that the command's transaction has to lock. A read has none.
+    pub fn key(&self) -> Option<&Key> {
+        match self {
+            Self::Relayed { log, may_write, .. } => may_write.then_some(&log.key),
+            Self::Request { key, .. } => Some(key),
+        }
+    }
+
+    /// The reply of an earlier attempt, given the list. Fails if the command must not run.
+    pub fn find_receipt(&self, stored: Option<&Entry>) -> Result<Option<Reply>, CommandError> {
+        if let Self::Request { earlier: Some(reply), .. } = self {
+            return Ok(Some(Reply::clone(reply)));
+        }
+        let Some(last) = last_receipt(stored)? else { return Ok(None) };
+        match self {
+            Self::Relayed { log, .. } => log.check_generation(&last).map(|()| None),
+            Self::Request { fingerprint, .. } if *fingerprint == last.fingerprint => Ok(Some(last.reply())),
+            Self::Request { .. } => Err(CommandError::text(KEY_REUSED)),
+        }
+    }
+
+    /// The call that stores the command's receipt, if it needs one now.
+    pub fn record(&self, reply: &Reply, has_effect: bool) -> Option<Call> {
+        match self {
+            Self::Relayed { log, position, may_write: true } if has_effect => {
+                Some(log.record(*position, reply))
+            }
+            Self::Relayed { log, position, .. } => {
+                log.remember(*position, reply);
+                None
+            }
+            Self::Request { key, fingerprint, .. } => {
+                let reply = format::encode(reply, REPLY_BYTES_MAX).unwrap_or_default();
+                let receipt = Receipt { fingerprint: fingerprint.clone(), reply, ..Receipt::default() };
+                Some(change_list(key, move |view| append(view, &receipt).map(|()| Reply::OK)))
+            }
+        }
+    }
+}
+
+fn change_list(
+    key: &Key,
+    change: impl FnMut(&mut View<'_>) -> Result<Reply, CommandError> + Send + 'static,
+) -> Call {
+    Call::update(key.clone(), change).with_lookup(Lookup::Silent)
+}
+
+fn last_receipt(stored: Option<&Entry>) -> Result<Option<Receipt>, CommandError> {
+    let Some(Entry { value: Value::List(list), .. }) = stored else { return Ok(None) };
+    list.get(list.len().saturating_sub(1)).map(Receipt::from_bytes).transpose()
+}
+
+fn append(view: &mut View<'_>, receipt: &Receipt) -> Result<(), CommandError> {
+    let list = view.list_mut(0)?;
+    list.insert(list.len(), receipt.to_bytes());
+    view.set_expiry(0, Some(UnixMillis(view.now().0 + LIFETIME_MS)));
+    Ok(())
+}

@@ -1,0 +1,102 @@
+//! The status of all shards together. It is gathered when somebody asks, so an idle cluster sends none.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tercet_proto::frontends::{StatusReply, StatusRequest};
+use tonic::Status;
+
+use super::{Neighbour, Shards};
+use crate::Coordinator;
+use crate::hub::size_limit::Holding;
+use crate::status::ClusterStatus;
+
+/// A frontend that takes longer is left out.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Coordinator {
+    /// Like [`Self::status`], for all shards of this frontend.
+    pub fn frontend_status(&self) -> ClusterStatus {
+        self.shards().and_then(|shards| shards.own_status()).unwrap_or_else(|| self.status())
+    }
+
+    /// Like [`Self::status`], for the shards of all frontends.
+    pub async fn cluster_status(&self) -> ClusterStatus {
+        let Some(shards) = self.shards() else { return self.status() };
+        let all = shards.own_status().into_iter().chain(shards.others_status().await);
+        let mut status = all.reduce(merge).unwrap_or_else(|| self.status());
+        if !shards.map().is_served() {
+            status.ready = false;
+            status.start_obstacles.push("a shard is on its way to a frontend".to_owned());
+        }
+        status.loads.sort_by_key(|load| load.first_slot);
+        status
+    }
+}
+
+impl Shards {
+    fn own_status(&self) -> Option<ClusterStatus> {
+        self.map().own().map(|(_, shard)| shard.coordinator.status()).reduce(merge)
+    }
+
+    /// One for each other frontend that has a shard and answers. They list no workers.
+    async fn others_status(&self) -> Vec<ClusterStatus> {
+        let map = self.map();
+        let answers = join_all(map.neighbours.iter().map(|neighbour| ask(neighbour))).await;
+        answers.into_iter().flatten().map(|answer| answer.status).collect()
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Answer {
+    #[serde(flatten)]
+    pub(crate) status: ClusterStatus,
+    /// Absent from 0.3.0.
+    pub(crate) holding: Option<Holding>,
+}
+
+pub(crate) async fn ask(Neighbour { peer, .. }: &Neighbour) -> Option<Answer> {
+    let reply = tokio::time::timeout(TIMEOUT, peer.client().status(peer.request(StatusRequest {}))).await;
+    serde_json::from_slice(&reply.ok()?.ok()?.into_inner().json).ok()
+}
+
+/// The other end of [`ask`].
+pub async fn serve(shards: Option<Arc<Shards>>) -> Result<StatusReply, Status> {
+    let holding = shards
+        .as_ref()
+        .and_then(|shards| shards.map().own().next()?.1.coordinator.hub().size_limit().holding());
+    let own = shards.and_then(|shards| shards.own_status());
+    let own = own.ok_or_else(|| Status::not_found("this frontend has no shard"))?;
+    let json = serde_json::to_vec(&Answer { status: ClusterStatus { workers: Vec::new(), ..own }, holding });
+    Ok(StatusReply { json: json.map_err(|error| Status::internal(error.to_string()))?.into() })
+}
+
+/// The workers and the ring are shown as `all` sees them.
+fn merge(mut all: ClusterStatus, more: ClusterStatus) -> ClusterStatus {
+    all.ready &= more.ready;
+    all.expired_keys += more.expired_keys;
+    all.loads.extend(more.loads);
+    all.partitions.owned += more.partitions.owned;
+    all.partitions.unavailable = all.partitions.unavailable.max(more.partitions.unavailable);
+    all.partitions.under_replicated = all.partitions.under_replicated.max(more.partitions.under_replicated);
+    if let (Some(change), Some(more)) = (&mut all.ring.change, more.ring.change) {
+        change.copies += more.copies;
+        change.copied += more.copied;
+        change.rows += more.rows;
+        change.bytes += more.bytes;
+    }
+    all.healing.missed_keys += more.healing.missed_keys;
+    all.healing.suspect_partitions += more.healing.suspect_partitions;
+    let ages = all.healing.oldest_compare_seconds.zip(more.healing.oldest_compare_seconds);
+    all.healing.oldest_compare_seconds = ages.map(|(one, other)| one.max(other));
+    all.damaged.count += more.damaged.count;
+    all.damaged.names.extend(more.damaged.names);
+    all.archive = all.archive.into_iter().chain(more.archive).reduce(tercet_archive::shipper::Status::worst);
+    all.stalls.extend(more.stalls);
+    all.start_obstacles.extend(more.start_obstacles);
+    all.start_obstacles.sort();
+    all.start_obstacles.dedup();
+    all
+}

@@ -1,0 +1,163 @@
+//! Reads that see the whole cluster, however many shards it has. They serve listings over REST and the
+//! change feed.
+//!
+//! A resharding waits for all visits while the shards are closed, so a caller that holds one has to stop
+//! waiting when its shard is leaving.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use tercet_common::{Key, KeyFilter, KeyHash, PartitionId, UnixMillis};
+use tercet_proto::convert::{database_from_wire, partition_from_wire};
+use tercet_proto::frontends::{NameKeysReply, NameKeysRequest, StoredKey};
+use tercet_proto::listing::{filter_of, keys_from_wire, keys_to_wire, with_filter};
+use tercet_proto::v1::{ScanPosition, ScanReply, ScanRequest};
+use tonic::{Code, Status};
+
+use super::{RETRY_AFTER, failed, malformed, read, visit};
+use crate::api::loaded_if_intact;
+use crate::shards::{Destination, Neighbour, Shards};
+use crate::{Coordinator, Found, KeyPage, OpError, RowId};
+
+const PAGE_KEYS_MAX: usize = 10_000;
+const NAMES_BYTES_MAX: usize = 1 << 20;
+
+impl Coordinator {
+    /// Whether this is the handle of one shard among several.
+    pub fn is_of_shard(&self) -> bool {
+        self.engine.numbering.resharding().is_some()
+    }
+
+    /// Where a listing goes on after this handle's partitions.
+    pub fn next_shard(&self) -> Option<RowId> {
+        PartitionId::new(self.partitions().last.get() + 1).map(RowId::start_of)
+    }
+
+    /// Runs `here` on the partition's shard if this frontend has it, or else `there` until it succeeds.
+    async fn anywhere<T, H: Future<Output = Result<T, OpError>>, R: Future<Output = Result<T, Status>>>(
+        &self,
+        id: PartitionId,
+        here: impl FnOnce(Self) -> H,
+        there: impl Fn(Arc<Neighbour>) -> R,
+    ) -> Result<T, OpError> {
+        let Some(shards) = self.shards() else { return here(self.clone()).await };
+        let deadline = Instant::now() + shards.patience;
+        while Instant::now() < deadline {
+            let neighbour = match shards.find(id).await? {
+                Destination::Here(visit) => {
+                    // A move must not wait for this read: a feed only polls it while its client takes events.
+                    let shard = visit.coordinator().clone();
+                    drop(visit);
+                    return here(shard).await;
+                }
+                Destination::There(neighbour) => neighbour,
+            };
+            match Box::pin(shards.unless_moved(id, &neighbour, there(neighbour.clone()))).await {
+                Ok(answer) => return Ok(answer),
+                Err(status) if status.code() == Code::DataLoss => return Err(OpError::Damaged),
+                Err(_) => tokio::time::sleep(RETRY_AFTER).await,
+            }
+        }
+        Err(OpError::ReadUnavailable)
+    }
+
+    /// As [`Self::keys`] on a shard's handle, whose last page leads to the next shard.
+    pub async fn keys_onward(
+        &self,
+        from: RowId,
+        limit: usize,
+        filter: KeyFilter,
+    ) -> Result<KeyPage, OpError> {
+        let page = self.keys(from, limit, filter).await?;
+        Ok(KeyPage { next: page.next.or(self.next_shard()), ..page })
+    }
+
+    /// As [`Self::keys`], over all shards.
+    pub async fn keys_anywhere(
+        &self,
+        from: RowId,
+        limit: usize,
+        filter: &KeyFilter,
+    ) -> Result<KeyPage, OpError> {
+        let here = |shard: Self| async move { shard.keys_onward(from, limit, filter.clone()).await };
+        let there = |neighbour: Arc<Neighbour>| async move {
+            let (ScanPosition { partition, hash }, limit) = (from.into(), limit.min(PAGE_KEYS_MAX) as u32);
+            let request =
+                ScanRequest { first_partition: partition, from_hash: hash, limit, ..ScanRequest::default() };
+            let (peer, at) = (&neighbour.peer, UnixMillis::now());
+            let reply =
+                peer.client().list_keys(peer.request(with_filter(request, filter))).await?.into_inner();
+            let keys = keys_from_wire(reply.keys.unwrap_or_default(), filter.database).map_err(malformed)?;
+            Ok(KeyPage { keys, next: reply.next.map(RowId::try_from).transpose().map_err(malformed)?, at })
+        };
+        self.anywhere(from.partition, here, there).await
+    }
+
+    /// As [`Self::read_stored`], in any shard. A value above `bytes_max` may come without its bytes.
+    pub async fn read_anywhere(&self, key: &Key, bytes_max: usize) -> Result<Option<Found>, OpError> {
+        let here = |shard: Self| async move {
+            let mut found = shard.read_stored(key.clone(), false).await?;
+            if let Some(found) = found.as_mut().filter(|found| found.row.content.data_len() <= bytes_max) {
+                found.row = loaded_if_intact(found.row.clone()).await?;
+            }
+            Ok(found)
+        };
+        let there =
+            |neighbour: Arc<Neighbour>| async move { read(&neighbour, key, false, bytes_max as u32).await };
+        self.anywhere(key.partition(), here, there).await
+    }
+
+    /// Those of these keys whose stored names the partition's shard has kept.
+    pub(crate) async fn names_anywhere(
+        &self,
+        id: PartitionId,
+        hashes: &[KeyHash],
+    ) -> Result<Vec<Key>, OpError> {
+        let here = |shard: Self| async move { Ok(kept_names(&shard, hashes.iter().copied()).collect()) };
+        let there = |neighbour: Arc<Neighbour>| async move {
+            let hashes = hashes.iter().flat_map(|hash| hash.0).collect();
+            let request = neighbour.peer.request(NameKeysRequest { partition: id.get().into(), hashes });
+            let key = |StoredKey { database, name }| {
+                Key::new(database_from_wire(database).map_err(malformed)?, name).map_err(malformed)
+            };
+            neighbour.peer.client().name_keys(request).await?.into_inner().keys.into_iter().map(key).collect()
+        };
+        self.anywhere(id, here, there).await
+    }
+}
+
+fn kept_names(shard: &Coordinator, hashes: impl Iterator<Item = KeyHash>) -> impl Iterator<Item = Key> {
+    let workers = shard.engine.inspect();
+    hashes.filter_map(move |hash| workers.as_ref()?.names().get(hash))
+}
+
+/// The other end of [`Coordinator::keys_anywhere`].
+pub async fn serve_keys(shards: Option<Arc<Shards>>, request: ScanRequest) -> Result<ScanReply, Status> {
+    let (filter, limit) =
+        (filter_of(&request).map_err(malformed)?, PAGE_KEYS_MAX.min(request.limit as usize));
+    let from = ScanPosition { partition: request.first_partition, hash: request.from_hash };
+    let from = RowId::try_from(from).map_err(malformed)?;
+    let visit = visit(shards, from.partition).ok_or_else(|| failed(OpError::OtherShard))?;
+    let page = visit.coordinator().keys_onward(from, limit, filter).await.map_err(failed)?;
+    Ok(ScanReply {
+        keys: Some(keys_to_wire(page.keys.iter())),
+        next: page.next.map(Into::into),
+        rows: Vec::new(),
+    })
+}
+
+/// The other end of [`Coordinator::names_anywhere`].
+pub async fn serve_names(
+    shards: Option<Arc<Shards>>,
+    request: NameKeysRequest,
+) -> Result<NameKeysReply, Status> {
+    let id = partition_from_wire(request.partition).map_err(malformed)?;
+    let visit = visit(shards, id).ok_or_else(|| failed(OpError::OtherShard))?;
+    let (hashes, mut bytes) = (request.hashes.as_chunks().0.iter().copied().map(KeyHash), 0);
+    let keys = kept_names(visit.coordinator(), hashes).map_while(|key| {
+        bytes += key.as_bytes().len();
+        (bytes <= NAMES_BYTES_MAX)
+            .then(|| StoredKey { database: key.database().get().into(), name: key.bytes() })
+    });
+    Ok(NameKeysReply { keys: keys.collect() })
+}

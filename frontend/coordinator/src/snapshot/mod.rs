@@ -1,0 +1,156 @@
+//! Snapshots: all keys as they were at one moment, read page by page while clients write.
+//!
+//! A snapshot is copy-on-write. After its moment, the **cut**, the first write to a key that has
+//! not been read yet saves the old value. The reader walks the live keys, skips those that were
+//! overwritten, and gets the saved values in their place.
+//!
+//! Every write holds a [`Ticket`] from submission to completion, so a snapshot can wait for writes
+//! without ever holding one up:
+//!
+//! 1. Register, and wait for older tickets. From here on every write knows the value it replaces.
+//! 2. Cut, and wait for older tickets. From here on reads see all that was decided before the cut.
+//!
+//! A snapshot lives in one frontend's memory. Whatever changes keys without showing their old
+//! values, such as a flush, must abort it. With several shards it has those of its frontend, and
+//! ends when one of them comes or goes.
+
+mod ledger;
+pub mod media_types;
+mod read;
+#[cfg(test)]
+mod tests;
+mod ticket;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use tercet_common::{Partitions, UnixMillis};
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use self::ledger::Ledger;
+pub use self::ledger::{PART_BYTES, Page};
+pub use self::ticket::Ticket;
+use crate::databases::numbering::Numbering;
+use crate::{Busy, OpError};
+
+const SNAPSHOTS_MAX: usize = 8;
+/// A snapshot that nobody reads for this long is closed.
+const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
+/// How long a new snapshot waits for writes in flight.
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SnapshotError {
+    #[error("the snapshot is gone: {0}")]
+    Gone(&'static str),
+    #[error("{SNAPSHOTS_MAX} snapshots are open already")]
+    TooMany,
+    #[error("the next page of the snapshot is {next}")]
+    WrongPage { next: u64 },
+    /// The same request may be repeated.
+    #[error(transparent)]
+    Op(#[from] OpError),
+}
+
+/// The keys of a frontend. If it has another scope later, it has missed writes in between.
+#[derive(Clone, PartialEq, Eq)]
+enum Scope {
+    All {
+        incarnation: String,
+    },
+    /// `arrivals` shows a shard that has left and come back.
+    Shards {
+        own: Vec<Partitions>,
+        arrivals: u64,
+    },
+}
+
+impl Scope {
+    fn partitions(&self) -> Vec<Partitions> {
+        match self {
+            Self::All { .. } => vec![Partitions::ALL],
+            Self::Shards { own, .. } => own.clone(),
+        }
+    }
+}
+
+struct Snapshot {
+    id: String,
+    scope: Scope,
+    ledger: Mutex<Ledger>,
+    /// The page that was read last, kept in case its reply is lost.
+    last: tokio::sync::Mutex<Option<(u64, Arc<Page>)>>,
+    activity: Notify,
+}
+
+/// The open snapshots of a frontend. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Snapshots(Arc<RwLock<Ticket>>);
+
+impl Snapshots {
+    /// To be taken before a write is submitted, and held until it has ended.
+    pub fn ticket(&self) -> Ticket {
+        self.0.read().clone()
+    }
+
+    async fn begin(
+        &self,
+        scope: Scope,
+        numbering: impl FnOnce() -> Numbering,
+    ) -> Result<(String, UnixMillis), SnapshotError> {
+        let snapshot = Arc::new(Snapshot {
+            id: format!("{:032x}", rand::random::<u128>()),
+            ledger: Mutex::new(Ledger::new(scope.partitions())),
+            scope,
+            last: tokio::sync::Mutex::default(),
+            activity: Notify::new(),
+        });
+        let older_writes = {
+            let mut ticket = self.0.write();
+            if ticket.snapshots().len() >= SNAPSHOTS_MAX {
+                return Err(SnapshotError::TooMany);
+            }
+            ticket.renew(|open| open.push(snapshot.clone()))
+        };
+        tokio::spawn(self.clone().end_when_idle(snapshot.clone()));
+        let cut = async {
+            older_writes.ended().await;
+            snapshot.ledger.lock().cut(numbering());
+            let moment = UnixMillis::now();
+            let older_writes = self.0.write().renew(|_| {});
+            older_writes.ended().await;
+            moment
+        };
+        match timeout(BEGIN_TIMEOUT, cut).await {
+            Ok(moment) => Ok((snapshot.id.clone(), moment)),
+            Err(_) => {
+                self.end(&snapshot.id);
+                Err(OpError::Busy(Busy::EarlierCommands).into())
+            }
+        }
+    }
+
+    /// Closes a snapshot, if it is open.
+    pub fn end(&self, id: &str) {
+        if let Some(snapshot) = self.find(id) {
+            // Later writes save nothing, so a read that is under way must not complete.
+            snapshot.ledger.lock().abort("it was closed");
+            self.0.write().renew(|open| open.retain(|other| other.id != id));
+            snapshot.activity.notify_one();
+        }
+    }
+
+    fn find(&self, id: &str) -> Option<Arc<Snapshot>> {
+        self.0.read().snapshots().iter().find(|snapshot| snapshot.id == id).cloned()
+    }
+
+    async fn end_when_idle(self, snapshot: Arc<Snapshot>) {
+        while self.find(&snapshot.id).is_some() {
+            if timeout(IDLE_MAX, snapshot.activity.notified()).await.is_err() {
+                self.end(&snapshot.id);
+            }
+        }
+    }
+}

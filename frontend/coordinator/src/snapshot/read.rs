@@ -1,0 +1,108 @@
+//! Reads the pages of a snapshot.
+
+use std::sync::Arc;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tercet_common::{Database, KeyFilter, Partitions, Row, UnixMillis};
+use tercet_core::transactions::names::Names;
+
+use super::ledger::{Place, place_of, start_of};
+use super::{Page, Scope, SnapshotError};
+use crate::databases::numbering::Numbering;
+use crate::{Coordinator, OpError};
+
+const PAGE_KEYS: usize = 5_000;
+/// A page takes no further live value once it has this much.
+const PAGE_BYTES: usize = 32 * 1024 * 1024;
+/// Each of these reads brings at most a megabyte: larger values are fetched one at a time.
+const READS_AT_ONCE: usize = 128;
+
+impl Coordinator {
+    /// Opens a snapshot. Returns its id, its moment, and the partitions that it covers.
+    pub async fn begin_snapshot(&self) -> Result<(String, UnixMillis, Vec<Partitions>), SnapshotError> {
+        if let Some(shards) = self.shards() {
+            shards.visit_own().await?;
+        }
+        let scope = self.scope();
+        let (id, moment) = self.snapshots().begin(scope.clone(), || self.listing_numbering()).await?;
+        Ok((id, moment, scope.partitions()))
+    }
+
+    fn scope(&self) -> Scope {
+        match self.shards().map(|shards| shards.map()) {
+            Some(map) => {
+                Scope::Shards { own: map.own().map(|(range, _)| range).collect(), arrivals: map.arrivals }
+            }
+            None => Scope::All { incarnation: self.status().incarnation },
+        }
+    }
+
+    /// Keys are listed in the order of their stored names. All shards have the same numbering.
+    fn listing_numbering(&self) -> Numbering {
+        let of_shard =
+            self.shards().and_then(|shards| Some(shards.map().own().next()?.1.coordinator.numbering()));
+        of_shard.unwrap_or_else(|| self.numbering())
+    }
+
+    /// The page with this number, counted from 0: either the next one, or the last one again.
+    /// Cancel-safe.
+    pub async fn snapshot_page(&self, id: &str, number: u64) -> Result<Arc<Page>, SnapshotError> {
+        let unknown = SnapshotError::Gone("it was closed, or its frontend has stopped");
+        let snapshot = self.snapshots().find(id).ok_or(unknown)?;
+        snapshot.activity.notify_one();
+        let mut last = snapshot.last.lock().await;
+        let next = match &*last {
+            Some((read, page)) if *read == number => return Ok(page.clone()),
+            Some((read, _)) => read + 1,
+            None => 0,
+        };
+        if number != next {
+            return Err(SnapshotError::WrongPage { next });
+        }
+        let unread = snapshot.ledger.lock().unread()?;
+        let (rows, next) = match unread {
+            Some(from) => live_rows(self, from).await?,
+            None => (Vec::new(), None),
+        };
+        // A listing may lack keys that a successor has deleted. A read beside the log proves that there is none.
+        if let (None, Scope::Shards { own, .. }) = (next, &snapshot.scope) {
+            for &partitions in own {
+                self.outline(Names { partitions }.flushed()).await?;
+            }
+        }
+        if self.scope() != snapshot.scope {
+            snapshot.ledger.lock().abort("another frontend was active meanwhile");
+        }
+        let page = Arc::new(snapshot.ledger.lock().page(rows, next)?);
+        *last = Some((number, page.clone()));
+        Ok(page)
+    }
+}
+
+/// Live rows from a place on, and where the following ones start. Values come from linearizable
+/// reads, because a scan may show a version that only one replica has.
+async fn live_rows(
+    coordinator: &Coordinator,
+    (database, from): Place,
+) -> Result<(Vec<Arc<Row>>, Option<Place>), OpError> {
+    let listed = coordinator.keys(from, PAGE_KEYS, KeyFilter { database, ..KeyFilter::default() }).await?;
+    let reads = stream::iter(listed.keys).map(|listed| coordinator.outline(listed.key));
+    let mut reads = reads.buffered(READS_AT_ONCE);
+    let (mut rows, mut bytes) = (Vec::new(), 0);
+    while let Some(found) = reads.try_next().await? {
+        let Some(found) = found else { continue };
+        if bytes >= PAGE_BYTES {
+            return Ok((rows, Some(place_of(&coordinator.listing_numbering(), &found.row.key))));
+        }
+        bytes += found.row.content.data_len();
+        match found.row.content.body() {
+            Some(_) => rows.extend(coordinator.get(found.row.key.clone()).await?),
+            None => rows.push(found.row),
+        }
+    }
+    let next_database = match database.get() + 1 {
+        next if next < coordinator.databases() && coordinator.shards().is_none() => Database::new(next),
+        _ => (database != Database::MEDIA_TYPES).then_some(Database::MEDIA_TYPES),
+    };
+    Ok((rows, listed.next.map(|next| (database, next)).or(next_database.map(start_of))))
+}

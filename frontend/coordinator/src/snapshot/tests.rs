@@ -1,0 +1,126 @@
+use std::collections::BTreeMap;
+use std::pin::pin;
+
+use bytes::Bytes;
+use futures_util::poll;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tercet_common::{Content, Database, Databases, Key};
+
+use super::*;
+use crate::api::data_of;
+use crate::memory::MemoryEngine;
+use crate::{Change, Coordinator};
+
+fn key(number: u16) -> Key {
+    Key::new(Database::new(number % 16).unwrap(), number.to_string()).unwrap()
+}
+
+/// Sets or deletes random keys, alone or in transactions, and does the same to `model`.
+async fn write(coordinator: &Coordinator, random: &mut StdRng, model: &mut BTreeMap<Key, Bytes>) {
+    for _ in 0..30 {
+        let keys: Vec<Key> =
+            (0..random.random_range(1..3)).map(|_| key(random.random_range(0..64))).collect();
+        let value = random.random_bool(0.7).then(|| Bytes::from(random.random::<u32>().to_string()));
+        for key in &keys {
+            model.remove(key);
+            model.extend(value.clone().map(|value| (key.clone(), value)));
+        }
+        let content = value.map_or(Content::Tombstone, |value| Content::string(value, None));
+        if let [key] = &keys[..] {
+            coordinator.set(key.clone(), content).await.unwrap();
+        } else {
+            let changes = keys.iter().map(|key| (key.clone(), Change::Write(content.clone()))).collect();
+            coordinator
+                .lock(keys, crate::Need::Outline, crate::transaction::Intent::Write)
+                .await
+                .unwrap()
+                .commit(changes)
+                .await
+                .unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn overlapping_snapshots_each_show_their_own_moment() {
+    for seed in 0..10 {
+        let coordinator = Coordinator::new(MemoryEngine::new());
+        let (mut random, mut model, mut open) = (StdRng::seed_from_u64(seed), BTreeMap::new(), Vec::new());
+        for _ in 0..2 {
+            write(&coordinator, &mut random, &mut model).await;
+            open.push((coordinator.begin_snapshot().await.unwrap().0, model.clone()));
+        }
+        for (id, expected) in open {
+            let mut seen = Vec::new();
+            for number in 0.. {
+                write(&coordinator, &mut random, &mut model).await;
+                let page = coordinator.snapshot_page(&id, number).await.unwrap();
+                assert_eq!(coordinator.snapshot_page(&id, number).await.unwrap().rows, page.rows);
+                seen.extend(page.rows.iter().map(|row| (row.key.clone(), data_of(row))));
+                if page.is_last {
+                    break;
+                }
+            }
+            seen.sort();
+            assert_eq!(seen, Vec::from_iter(expected), "seed {seed}");
+        }
+    }
+}
+
+fn earlier() -> super::Scope {
+    super::Scope::All { incarnation: "earlier".to_owned() }
+}
+
+#[tokio::test]
+async fn a_snapshot_waits_for_writes_in_flight_before_and_after_its_cut() {
+    let snapshots = Snapshots::default();
+    let (other, _) = snapshots.begin(earlier(), Default::default).await.unwrap();
+    let first = snapshots.ticket();
+    snapshots.end(&other);
+    let mut begin = pin!(snapshots.begin(earlier(), Default::default));
+    assert!(poll!(&mut begin).is_pending());
+    let second = snapshots.ticket();
+    assert!(!second.snapshots()[0].ledger.lock().is_cut());
+    drop(first);
+    assert!(poll!(&mut begin).is_pending());
+    let _third = snapshots.ticket();
+    drop(second);
+    begin.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_cannot_be_served_is_refused() {
+    let coordinator = Coordinator::new(MemoryEngine::new());
+    let snapshots = coordinator.snapshots();
+    let (id, ..) = coordinator.begin_snapshot().await.unwrap();
+    assert_eq!(coordinator.snapshot_page(&id, 1).await.unwrap_err(), SnapshotError::WrongPage { next: 0 });
+    coordinator.flush(Databases::CLIENTS).await.unwrap();
+    assert!(matches!(coordinator.snapshot_page(&id, 0).await, Err(SnapshotError::Gone(_))));
+    for _ in 1..SNAPSHOTS_MAX {
+        coordinator.begin_snapshot().await.unwrap();
+    }
+    assert_eq!(coordinator.begin_snapshot().await, Err(SnapshotError::TooMany));
+    tokio::time::sleep(2 * IDLE_MAX).await;
+    assert!(snapshots.ticket().snapshots().is_empty());
+}
+
+#[tokio::test]
+async fn a_failed_transaction_before_the_cut_or_a_takeover_aborts_the_snapshot() {
+    let engine = MemoryEngine::new();
+    let coordinator = Coordinator::new(engine.clone());
+    let older_write = coordinator.snapshots().ticket();
+    let mut begin = pin!(coordinator.begin_snapshot());
+    assert!(poll!(&mut begin).is_pending());
+    let transaction = coordinator.begin(vec![key(1)]).await.unwrap();
+    engine.fail_with(Some(OpError::Uncertain));
+    transaction.commit(vec![(key(1), Change::Write(Content::Tombstone))]).await.unwrap_err();
+    engine.fail_with(None);
+    drop(older_write);
+    for begun in [
+        begin.await.map(|(id, moment, _)| (id, moment)),
+        coordinator.snapshots().begin(earlier(), Default::default).await,
+    ] {
+        assert!(matches!(coordinator.snapshot_page(&begun.unwrap().0, 0).await, Err(SnapshotError::Gone(_))));
+    }
+}

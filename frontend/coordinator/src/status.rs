@@ -1,0 +1,363 @@
+//! The cluster status for `tercet status`, `/readyz` and INFO.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use tercet_common::WorkerId;
+use tercet_common::key::SLOTS;
+pub use tercet_membership::Health;
+
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct ClusterStatus {
+    pub cluster_id: String,
+    /// Every partition has a quorum of reachable replicas, and no shard is stalled.
+    pub ready: bool,
+    /// The ring's configuration number; 0 before the cluster has formed.
+    pub epoch: u64,
+    /// This frontend's incarnation, in hexadecimal.
+    pub incarnation: String,
+    pub uptime_seconds: u64,
+    /// Keys that this frontend has found expired and removed since it started.
+    #[serde(default)]
+    pub expired_keys: u64,
+    pub replicas: usize,
+    pub workers: Vec<WorkerStatus>,
+    pub partitions: PartitionStatus,
+    #[serde(default)]
+    pub ring: RingStatus,
+    #[serde(default)]
+    pub healing: HealingStatus,
+    #[serde(default)]
+    pub next_failure: NextFailure,
+    /// The active frontends, then the standbys that are in touch with them. The gateway fills it in.
+    #[serde(default)]
+    pub frontends: Vec<FrontendStatus>,
+    /// Of each shard that is served.
+    #[serde(default)]
+    pub loads: Vec<ShardLoad>,
+    #[serde(default)]
+    pub damaged: DamagedKeys,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<tercet_archive::shipper::Status>,
+    /// Why a frontend that starts or takes over answers LOADING, one sentence each.
+    #[serde(default)]
+    pub start_obstacles: Vec<String>,
+    /// The shards on which commands have waited for `slow-timeout` while none has succeeded, one sentence each.
+    #[serde(default)]
+    pub stalls: Vec<String>,
+    /// The gateway fills it in.
+    #[serde(default)]
+    pub pressure: Vec<Pressure>,
+}
+
+impl ClusterStatus {
+    pub fn is_sharded(&self) -> bool {
+        self.frontends.iter().any(|frontend| !frontend.shards.is_empty())
+    }
+
+    pub fn load_of(&self, shard: &ShardStatus) -> Option<&ShardLoad> {
+        self.loads.iter().find(|load| shard.served && load.first_slot == shard.first_slot)
+    }
+
+    /// The shards in order, or the only one. Those of a frontend that has failed are missing.
+    pub fn shards(&self) -> Vec<(ShardStatus, &FrontendStatus)> {
+        let only = [ShardStatus { first_slot: 0, last_slot: SLOTS - 1, served: true }];
+        let mut all = Vec::new();
+        for frontend in self.frontends.iter().filter(|frontend| frontend.active) {
+            let shards = if frontend.shards.is_empty() { &only[..] } else { &frontend.shards };
+            all.extend(shards.iter().map(|shard| (shard.clone(), frontend)));
+        }
+        all.sort_by_key(|(shard, _)| shard.first_slot);
+        all
+    }
+
+    /// The number of shards, if every slot is served.
+    pub fn served_shards(&self) -> Option<usize> {
+        let shards = self.shards();
+        let served = shards.iter().filter(|(shard, _)| shard.served);
+        let slots: usize = served.map(|(shard, _)| (shard.first_slot..=shard.last_slot).len()).sum();
+        (slots == usize::from(SLOTS)).then_some(shards.len())
+    }
+
+    pub fn versions(&self) -> Versions<'_> {
+        let mut parts = BTreeMap::<_, Vec<_>>::new();
+        for frontend in &self.frontends {
+            parts.entry(frontend.version.as_deref().unwrap_or("0.1.0")).or_default().push(&*frontend.name);
+        }
+        for worker in self.workers.iter().filter(|worker| worker.health != Health::Dead) {
+            if let Some(version) = &worker.version {
+                parts.entry(version.as_str()).or_default().push(worker.id.as_str());
+            }
+        }
+        Versions(parts)
+    }
+}
+
+/// The names of the running frontends and workers, by version.
+pub struct Versions<'a>(BTreeMap<&'a str, Vec<&'a str>>);
+
+impl Versions<'_> {
+    pub fn are_mixed(&self) -> bool {
+        self.0.len() > 1
+    }
+}
+
+impl std::fmt::Display for Versions<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if !self.are_mixed() {
+            return f.write_str(self.0.keys().next().unwrap_or(&"unknown"));
+        }
+        let each = self.0.iter().map(|(version, parts)| format!("{version} on {}", parts.join(", ")));
+        write!(f, "MIXED: {}", each.collect::<Vec<_>>().join("; "))
+    }
+}
+
+/// The admission of one kind of work.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Pressure {
+    /// `reads` or `writes`.
+    pub work: String,
+    pub limit_bytes: usize,
+    pub waiting_clients: usize,
+    /// How long the last of them has waited for its turn.
+    pub wait_ms: u64,
+    /// `None` while no client waits.
+    pub limited_by: Option<Resource>,
+}
+
+impl std::fmt::Display for Pressure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { work, limit_bytes, waiting_clients, wait_ms, limited_by } = self;
+        write!(f, "{work}: limit {} KiB, ", limit_bytes / 1024)?;
+        match limited_by.map(Resource::name) {
+            Some(resource) => write!(f, "set by the {resource}; {waiting_clients} waiting, for {wait_ms} ms"),
+            None => f.write_str("nobody waits"),
+        }
+    }
+}
+
+/// The resource that sets the admission limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Resource {
+    /// Its processor.
+    Frontend,
+    /// Their processors, disks and network.
+    Workers,
+    /// The transaction log grows faster than its keys are put.
+    Checkpoints,
+}
+
+impl Resource {
+    pub const ALL: [Self; 3] = [Self::Frontend, Self::Workers, Self::Checkpoints];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Frontend => "frontend",
+            Self::Workers => "workers",
+            Self::Checkpoints => "checkpoints",
+        }
+    }
+}
+
+/// The keys whose stored values are known to be unreadable.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct DamagedKeys {
+    pub count: usize,
+    /// From [`describe_key`]. Empty for a user who may not list keys.
+    pub names: Vec<String>,
+}
+
+impl std::fmt::Display for DamagedKeys {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        const NAMES_MAX: usize = 10;
+        write!(f, "{} damaged {}", self.count, if self.count == 1 { "key" } else { "keys" })?;
+        for (nth, name) in self.names.iter().take(NAMES_MAX).enumerate() {
+            write!(f, "{} {name}", if nth == 0 { ':' } else { ',' })?;
+        }
+        f.write_str(if self.names.len() > NAMES_MAX { ", …" } else { "" })
+    }
+}
+
+/// Names a key for people, quoted as redis-cli takes it. A very long one is cut.
+pub fn describe_key(database: u64, key: &[u8]) -> String {
+    const BYTES_MAX: usize = 512;
+    let (shown, rest) = key.split_at(key.len().min(BYTES_MAX));
+    format!("\"{}\"{} in database {database}", shown.escape_ascii(), if rest.is_empty() { "" } else { "…" })
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct FrontendStatus {
+    pub name: String,
+    /// Where Redis clients reach it.
+    pub address: String,
+    /// Where other frontends reach it.
+    #[serde(skip)]
+    pub peer_address: String,
+    /// On the same host, if it has a separate one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sentinel_port: Option<u16>,
+    pub incarnation: String,
+    pub active: bool,
+    /// It is in touch with most workers, and is not stopping.
+    pub ready: bool,
+    /// `None` from 0.1.0, whose frontends do not report it.
+    pub version: Option<String>,
+    /// Empty unless the cluster has several.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shards: Vec<ShardStatus>,
+}
+
+/// Whether clients reach the same frontend at both, as far as their spelling tells.
+pub fn is_same_address(one: &str, other: &str) -> bool {
+    let plain = |address: &str| address.to_ascii_lowercase().replace("localhost:", "127.0.0.1:");
+    plain(one) == plain(other)
+}
+
+/// Names two frontends that cluster clients cannot tell apart.
+pub fn shared_address(frontends: &[FrontendStatus]) -> Option<String> {
+    frontends.iter().find_map(|one| {
+        let other =
+            frontends.iter().find(|it| it.name != one.name && is_same_address(&it.address, &one.address))?;
+        Some(format!("{} and {} both announce {}", one.name, other.name, one.address))
+    })
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct ShardStatus {
+    pub first_slot: u16,
+    pub last_slot: u16,
+    /// It is not on its way to or from its frontend.
+    pub served: bool,
+}
+
+impl std::fmt::Display for ShardStatus {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.pad(&format!("{}-{}", self.first_slot, self.last_slot))
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ShardLoad {
+    pub first_slot: u16,
+    /// As of the last count, a few seconds ago.
+    pub keys: u64,
+    pub bytes: u64,
+    /// Transactions, and operations on single keys.
+    pub operations_per_second: u64,
+}
+
+/// The ring's current activity.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct RingStatus {
+    /// The change under way.
+    pub change: Option<ChangeStatus>,
+    /// Why a needed change has not begun.
+    pub waiting: Option<String>,
+}
+
+/// A ring change.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ChangeStatus {
+    /// `w4 goes out`
+    pub what: String,
+    /// Partition copies: the total, and those finished.
+    pub copies: usize,
+    pub copied: usize,
+    /// Sent for them so far.
+    pub rows: u64,
+    pub bytes: u64,
+    pub since_seconds: u64,
+}
+
+/// Pending repairs and comparisons.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct HealingStatus {
+    /// Keys that a worker missed and that wait to be sent.
+    pub missed_keys: usize,
+    /// Partitions that wait to be compared because of a fault.
+    pub suspect_partitions: usize,
+    /// Age of the oldest comparison of all partitions; `None`: some was not compared since this
+    /// frontend started, or since one of its replicas did.
+    pub oldest_compare_seconds: Option<u64>,
+}
+
+/// The worst-case cost if one more worker died now.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct NextFailure {
+    /// The worker whose loss would cost most; `None` if any one can be lost.
+    pub worker: Option<WorkerId>,
+    /// Partitions that would have no quorum then and have one now.
+    pub partitions: usize,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct WorkerStatus {
+    pub id: WorkerId,
+    /// Where its Replica service is; `None` before it registered.
+    pub address: Option<String>,
+    pub zone: String,
+    pub health: Health,
+    pub breaker: Breaker,
+    /// Milliseconds since the last heartbeat.
+    pub heartbeat_age_ms: Option<u64>,
+    /// The last heartbeat's Unix time in milliseconds (the original API shows it).
+    pub last_heartbeat_ms: Option<i64>,
+    /// As reported in the worker's last heartbeat.
+    pub database_commits: Option<bool>,
+    pub commit_micros: Option<u64>,
+    pub write_backlog: Option<u64>,
+    /// `None` also where the worker cannot see its database's disk.
+    pub disk_free_bytes: Option<u64>,
+    pub keys: Option<u64>,
+    pub version: Option<String>,
+    #[serde(default)]
+    pub role: Role,
+    /// Partitions of which it is a replica, and of those the ones where it comes first.
+    pub partitions: usize,
+    pub primary_partitions: usize,
+}
+
+/// A worker's role in the ring.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    /// It holds partitions and votes.
+    #[default]
+    Member,
+    /// A member that may not vote yet: its data is not verified, or it lacks the configuration.
+    Joining,
+    /// It is being drained, or has been.
+    Leaving,
+    /// In no configuration: it waits for a ring change.
+    Spare,
+    /// It has different data than the ring expects, or has lost some, and must not vote.
+    Replaced,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Breaker {
+    /// Requests flow.
+    Closed,
+    /// Requests are not sent.
+    Open,
+    /// One probe is under way.
+    HalfOpen,
+    /// There is no connection.
+    Disconnected,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct PartitionStatus {
+    pub total: usize,
+    /// Partitions that the active frontends have taken over.
+    pub owned: usize,
+    /// Partitions with at least one unreachable replica.
+    pub under_replicated: usize,
+    /// Partitions in a ring change.
+    #[serde(default)]
+    pub moving: usize,
+    /// Partitions without a reachable quorum: their keys cannot be read or written now.
+    pub unavailable: usize,
+}

@@ -1,0 +1,373 @@
+//! Lock keys, look, decide, and change all or none.
+//!
+//! ```text
+//! lock(keys) ─▶ Transaction ─▶ commit(changes): the locks pass on at once ─▶ Commit: it is durable
+//! ```
+//!
+//! Where the keys are free and in memory, only the last step waits.
+
+use std::hash::BuildHasher;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures_util::future::{BoxFuture, Either, ready};
+use hashbrown::{DefaultHashBuilder, HashSet, HashTable};
+use tercet_commands::Notice;
+use tercet_common::{Key, Row, UnixMillis};
+pub use tercet_core::op::{CommitError, Need, Versions};
+pub use tercet_core::transactions::{Committed, KeyChange};
+use tercet_links::trace;
+use tokio::sync::oneshot;
+
+use super::api::{Busy, Change, Coordinator, OpError};
+use super::databases::locks::{DatabaseSet, Shares, databases_of};
+use super::databases::renaming::Renaming;
+use super::databases::renumbered::Renumbered;
+use super::memory_budget::Reservation;
+use super::progress::Waiting;
+use super::responder::Responder;
+use super::snapshot::Ticket;
+use crate::hub::{Announcement, Hub, Unblocked};
+
+/// An engine's reply when it has locked keys.
+pub struct Locked {
+    pub versions: Versions,
+    pub locks: Box<dyn Locks>,
+}
+
+/// Locks of keys. Dropping them frees the keys.
+pub trait Locks: Send {
+    /// Locks more keys and reads them whole. After an error the transaction cannot be committed.
+    fn extend(&mut self, keys: Vec<Key>) -> BoxFuture<'static, Result<Versions, CommitError>>;
+
+    /// Makes all changes or none, each to one of the locked keys and to none twice, then frees
+    /// them. Without changes it proves that what was read stood at one moment.
+    ///
+    /// `done` is called in the order of commits, for a transaction without changes only with
+    /// `keeps_order`. It must not begin another transaction.
+    fn commit(self: Box<Self>, changes: Vec<KeyChange>, keeps_order: bool, done: Committed);
+}
+
+/// Keys without duplicates, in the order in which they were added.
+#[derive(Default)]
+struct KeyList {
+    keys: Vec<Key>,
+    /// The places of all but the first few keys, which are quicker to compare than to hash.
+    places: HashTable<usize>,
+    hasher: DefaultHashBuilder,
+}
+
+impl KeyList {
+    const UNHASHED: usize = 4;
+
+    fn place_of(&self, key: &Key) -> Option<usize> {
+        let hashed = || self.places.find(self.hasher.hash_one(key), |at| self.keys[*at] == *key).copied();
+        self.keys.iter().take(Self::UNHASHED).position(|other| other == key).or_else(hashed)
+    }
+
+    /// Returns those that are new.
+    fn add(&mut self, mut keys: Vec<Key>) -> Vec<Key> {
+        self.keys.reserve(keys.len());
+        let hashed = (self.keys.len() + keys.len()).saturating_sub(Self::UNHASHED) - self.places.len();
+        self.places.reserve(hashed, |at| self.hasher.hash_one(&self.keys[*at]));
+        keys.retain(|key| {
+            if self.place_of(key).is_some() {
+                return false;
+            }
+            if self.keys.len() >= Self::UNHASHED {
+                self.places.insert_unique(self.hasher.hash_one(key), self.keys.len(), |at| {
+                    self.hasher.hash_one(&self.keys[*at])
+                });
+            }
+            trace::uses(key);
+            self.keys.push(key.clone());
+            true
+        });
+        keys
+    }
+}
+
+/// Keys that are locked for one command, and their versions. Other commands on them wait. Dropping
+/// it without a commit changes nothing and frees the keys.
+pub struct Transaction {
+    now: UnixMillis,
+    keys: KeyList,
+    /// By the places of the keys. Those of `requested` keys are missing.
+    rows: Vec<Option<Arc<Row>>>,
+    requested: Option<BoxFuture<'static, Result<Versions, CommitError>>>,
+    locks: Box<dyn Locks>,
+    reservation: Option<Reservation>,
+    ticket: Ticket,
+    announcement: Announcement,
+    /// See [`Self::hide_from_watchers`].
+    unwatched: HashSet<usize>,
+    engine: Arc<Renumbered>,
+    /// The databases of `shares`.
+    databases: DatabaseSet,
+    shares: Shares,
+    waiting: Waiting,
+    /// Set if it holds databases exclusively.
+    pub renaming: Option<Box<Renaming>>,
+}
+
+impl Transaction {
+    /// The time by which the command decides: rows that are over by now are not shown.
+    pub fn now(&self) -> UnixMillis {
+        self.now
+    }
+
+    pub fn hub(&self) -> &Hub {
+        self.announcement.hub()
+    }
+
+    /// The locked keys.
+    pub fn keys(&self) -> &[Key] {
+        &self.keys.keys[..self.rows.len()]
+    }
+
+    /// The live versions of [`Self::keys`].
+    pub fn rows(&self) -> &[Option<Arc<Row>>] {
+        &self.rows
+    }
+
+    /// The place of a key among [`Self::keys`].
+    pub fn place_of(&self, key: &Key) -> Option<usize> {
+        self.keys.place_of(key).filter(|at| *at < self.rows.len())
+    }
+
+    /// The live version of a locked key; `None` for any other one.
+    pub fn get(&self, key: &Key) -> Option<&Arc<Row>> {
+        self.rows[self.place_of(key)?].as_ref()
+    }
+
+    /// Locks more keys and reads them whole. After [`CommitError::Again`] the caller has to drop
+    /// this transaction and begin again with all its keys. If the future is dropped, the next call
+    /// finishes its work.
+    pub async fn extend(&mut self, keys: Vec<Key>) -> Result<(), CommitError> {
+        self.await_requested().await?;
+        for database in databases_of(&keys) {
+            if !self.databases.contains(&database) {
+                // The flush that holds it may be waiting for this transaction.
+                self.shares.extend(self.engine.try_share(&[database]).ok_or(CommitError::Again)?);
+                self.databases.push(database);
+            }
+        }
+        let mut keys = self.keys.add(keys);
+        if let Some(renaming) = &self.renaming {
+            keys.iter_mut().for_each(|key| *key = renaming.names.stored_key(key.clone()));
+        }
+        self.requested = (!keys.is_empty()).then(|| self.locks.extend(keys));
+        self.await_requested().await
+    }
+
+    async fn await_requested(&mut self) -> Result<(), CommitError> {
+        if let Some(requested) = &mut self.requested {
+            let versions = requested.await;
+            self.requested = None;
+            self.rows.extend(versions?.rows);
+        }
+        Ok(())
+    }
+
+    /// The change to the key at this place will not abort the transactions that watch it.
+    pub fn hide_from_watchers(&mut self, at: usize) {
+        self.unwatched.insert(at);
+    }
+
+    /// Has the open values among its keys checked, because one of them is damaged.
+    pub fn suspect_collections(&self) {
+        let open = self.rows.iter().flatten().filter(|row| row.content.open().is_some());
+        open.for_each(|row| self.engine.stored.values.suspect(row.key.clone()));
+    }
+
+    pub(super) fn renaming(&mut self) -> Result<&mut Renaming, OpError> {
+        self.renaming.as_deref_mut().ok_or(OpError::Busy(Busy::Database))
+    }
+
+    /// The keys keep their places.
+    pub(super) fn rename_keys(&mut self, rename: impl FnMut(Key) -> Key) {
+        let renamed = std::mem::take(&mut self.keys).keys.into_iter().map(rename).collect();
+        self.keys.add(renamed);
+    }
+
+    /// Has these sent if the commit succeeds.
+    pub fn with_notices(mut self, notices: Vec<Notice>) -> Self {
+        self.announcement.notices = notices;
+        self
+    }
+
+    /// The blocked commands that have run last, in order.
+    pub fn with_unblocked(mut self, unblocked: Vec<Unblocked>) -> Self {
+        self.announcement.unblocked = unblocked;
+        self
+    }
+
+    /// Makes all changes or none, each to a different key. [`Change::Keep`] only tells the key's
+    /// watchers. Without any change it proves that what was read stood at one moment; only then may
+    /// it be answered.
+    ///
+    /// # Panics
+    ///
+    /// If a key is to be changed that is not locked.
+    pub fn commit(self, changes: Vec<(Key, Change)>) -> Commit {
+        self.commit_then(changes, |_| ())
+    }
+
+    /// As [`Self::commit`]. `then` is told the outcome whether or not anybody waits for it, and even if the
+    /// engine drops the commit.
+    pub fn commit_then(
+        mut self,
+        mut changes: Vec<(Key, Change)>,
+        then: impl FnOnce(&Result<(), CommitError>) + Send + 'static,
+    ) -> Commit {
+        if let Some(renaming) = &mut self.renaming {
+            renaming.prepare(&mut changes);
+        }
+        let mut written = Vec::with_capacity(changes.len());
+        for (key, change) in changes {
+            let at = self.place_of(&key).expect("only locked keys are changed");
+            let before = self.rows[at].as_deref();
+            match before.filter(|_| self.unwatched.contains(&at)) {
+                Some(before) => self.hub().watches().carry_over(&key, before.ballot),
+                None => self.hub().watches().written(std::slice::from_ref(&key)),
+            }
+            self.announcement.changed.push(key.clone());
+            if let Change::Write(content) = change {
+                self.announcement.resizes_last(before, &content);
+                written.push(KeyChange::new(key, content, before));
+            }
+        }
+        let inclusion = self
+            .ticket
+            .save(written.iter().map(|change| (&change.key, self.get(&change.key).map(Arc::as_ref))));
+        let Self { locks, announcement, reservation, ticket, shares, renaming, waiting, .. } = self;
+        if let Some(renaming) = &renaming {
+            written.iter_mut().for_each(|change| change.key = renaming.names.stored_key(change.key.clone()));
+        }
+        trace::commits();
+        let keeps_order = !announcement.unblocked.is_empty()
+            || announcement.notices.iter().any(|notice| matches!(notice, Notice::Message(_)));
+        let (tell, told) = oneshot::channel();
+        let done = move |outcome: Result<(), CommitError>| {
+            if outcome.is_err() {
+                inclusion.write_failed();
+            }
+            if let Some(renaming) = renaming {
+                renaming.end(&outcome);
+            }
+            announcement.end(outcome.is_ok());
+            drop((reservation, ticket, shares));
+            then(&outcome);
+            // The caller may be gone.
+            let _ = tell.send(outcome);
+        };
+        let bytes = written.iter().map(KeyChange::bytes).sum();
+        let mut responder = Responder::new(waiting, done);
+        if !written.is_empty() {
+            responder.may_take_effect();
+        }
+        locks.commit(written, keeps_order, Box::new(|outcome| responder.respond(outcome)));
+        Commit { told, early: None, bytes }
+    }
+}
+
+/// The future outcome of a commit, which goes on if this is dropped.
+pub struct Commit {
+    /// About how many bytes it writes.
+    pub bytes: usize,
+    told: oneshot::Receiver<Result<(), CommitError>>,
+    early: Option<Result<(), CommitError>>,
+}
+
+impl Commit {
+    /// Whether it was refused on the spot with [`CommitError::Again`].
+    pub fn must_begin_again(&mut self) -> bool {
+        self.early = match self.told.try_recv() {
+            Err(oneshot::error::TryRecvError::Empty) => None,
+            told => Some(told.unwrap_or(Err(OpError::Uncertain.into()))),
+        };
+        self.early == Some(Err(CommitError::Again))
+    }
+}
+
+impl Future for Commit {
+    type Output = Result<(), CommitError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        match self.early.take() {
+            Some(outcome) => Poll::Ready(outcome),
+            None => {
+                Pin::new(&mut self.told).poll(cx).map(|told| told.unwrap_or(Err(OpError::Uncertain.into())))
+            }
+        }
+    }
+}
+
+/// The access that a transaction has to its keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Intent {
+    /// It neither changes them nor asks for more. They may not be locked at all.
+    Read,
+    Write,
+}
+
+impl Coordinator {
+    /// Locks these keys for one command and reads their live versions at one moment. A caller that
+    /// holds a transaction must not begin another one: the two could wait for each other.
+    pub fn begin(&self, keys: Vec<Key>) -> impl Future<Output = Result<Transaction, OpError>> + Send + use<> {
+        self.lock(keys, Need::Whole, Intent::Write)
+    }
+
+    /// As [`Self::begin`], doing only what is needed.
+    pub fn lock(
+        &self,
+        names: Vec<Key>,
+        need: Need,
+        intent: Intent,
+    ) -> impl Future<Output = Result<Transaction, OpError>> + Send + use<> {
+        let mut keys = KeyList::default();
+        let names = keys.add(names);
+        let ticket = self.snapshots().ticket();
+        let need = if intent == Intent::Write && names.iter().any(|key| ticket.needs(key)) {
+            Need::Whole
+        } else {
+            need
+        };
+        let (engine, databases) = (self.engine.clone(), databases_of(&names));
+        let waiting = engine.progress.begin(&databases);
+        let begun = match engine.try_share(&databases) {
+            Some(shares) => Either::Left(ready(Ok(Ok((shares, engine.begin(names, need, intent)))))),
+            None => {
+                let (tell, told) = oneshot::channel();
+                engine.share(&databases, move |engine, shares| {
+                    // If the caller is gone, this drops the locks.
+                    let _ = tell.send(shares.map(|shares| (shares, engine.begin(names, need, intent))));
+                });
+                Either::Right(told)
+            }
+        };
+        let renaming = self.exclusive().map(|_| Renaming::new(self.clone()));
+        let (reservation, announcement) = (self.reservation(), Announcement::new(self.hub().clone()));
+        async move {
+            let (shares, locked) = begun.await.unwrap_or(Err(OpError::MOVING))?;
+            let Locked { versions: Versions { now, rows }, locks } = locked.await?;
+            Ok(Transaction {
+                now,
+                keys,
+                rows,
+                requested: None,
+                locks,
+                reservation,
+                ticket,
+                announcement,
+                unwatched: HashSet::new(),
+                engine,
+                databases,
+                shares,
+                waiting,
+                renaming,
+            })
+        }
+    }
+}

@@ -1,0 +1,341 @@
+//! Copies one partition to a newcomer. See `docs/protocol.md#copies`.
+//!
+//! The worker may be empty, or hold what it had when it was a replica before: rows that were
+//! replaced or deleted since, rows that were never chosen, and mostly rows that are still right.
+//! Afterwards it holds exactly
+//!
+//! - for each key, the highest version among a **majority** of the old replicas. Each is read after
+//!   its fence, so every chosen version is found even if one source lacks it; and
+//! - what it accepted itself in the joint epoch, where that is higher.
+//!
+//! ```text
+//! Begin (flush of the sources)       all of its own from before is hidden
+//! digests, side by side              w1 w2 │ newcomer        the same stretch of hashes
+//!   evict   what it has and the sources have not, or at a lower ballot
+//!   install what it has not, fetched from the source that has it; shown up to the end of the stretch
+//! Finish (floor, vector, highest)    all is shown
+//! ```
+//!
+//! A flush in the joint epoch can arrive at any time and hide rows at the sources. Continuing would
+//! leave the newcomer with neither the rows nor the flush, so the copy restarts under the higher
+//! flush. Installed rows are not sent again. Beginning a copy never lowers a flush of the joint
+//! epoch.
+//!
+//! Two copies may run at once, from a frontend that is presumed dead and from its successor. The
+//! one that began last continues. Once either has finished, the newcomer tells any new copy that
+//! nothing is left to do.
+
+use tercet_common::mutants::{self, Mutant};
+use tercet_common::quorum::majority;
+use tercet_common::sync::{PartitionState, SYNC_ENTRIES_MAX, SyncReply};
+use tercet_common::{Ballot, Epoch, KeyHash, PartitionId, Row, SyncRequest};
+use tercet_core::WorkerIx;
+
+use super::stretch::{START, Stretch};
+use super::{HealError, Peers, Scope, fetch, look, order};
+
+/// A copy's progress.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Copied {
+    /// Rows sent to the newcomer, and their bytes.
+    pub rows: u64,
+    pub bytes: u64,
+    /// Rows that it had already.
+    pub kept: u64,
+    /// Stale rows that it had to delete.
+    pub evicted: u64,
+    pub stretches: u64,
+}
+
+/// Limits of one message to the newcomer. A single row may exceed the byte limit.
+pub const INSTALL_ROWS_MAX: usize = 1_024;
+pub const INSTALL_BYTES_MAX: usize = 1024 * 1024;
+/// How many times flushes may restart a copy before it fails and is rescheduled.
+const PASSES_MAX: u32 = 4;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CopyJob {
+    pub partition: PartitionId,
+    /// The joint epoch.
+    pub epoch: Epoch,
+    /// All old replicas, in order of preference. A majority of them is read.
+    pub old: Vec<WorkerIx>,
+    pub newcomer: WorkerIx,
+    /// A random id that tells this copy from others of the same partition, across frontends.
+    pub name: u64,
+}
+
+/// Runs the copy. `done` records progress even after an error, and `progress` is called whenever it
+/// changes.
+///
+/// Replaces a source that fails by another old replica, as long as a majority is left. May be
+/// dropped at any time and run again: what the newcomer has by then is not sent again.
+pub async fn copy<P: Peers>(
+    peers: &P,
+    job: &CopyJob,
+    done: &mut Copied,
+    progress: &mut (dyn FnMut(&Copied) + Send),
+) -> Result<(), HealError> {
+    let needed = if mutants::on(Mutant::CopyFromOne) { 1 } else { majority(job.old.len()) };
+    let (sources, spare) = job.old.split_at(needed.min(job.old.len()));
+    let mut run = Run {
+        peers,
+        scope: Scope { partition: job.partition, epoch: job.epoch },
+        copy: job.name,
+        newcomer: job.newcomer,
+        sources: sources.to_vec(),
+        spare: spare.to_vec(),
+        merged: PartitionState::default(),
+        done,
+        progress,
+    };
+    for _ in 0..PASSES_MAX {
+        if run.pass().await? {
+            return Ok(());
+        }
+    }
+    Err(HealError::Unsteady)
+}
+
+/// Each worker's partition state, in the order of `workers`. They answer from memory.
+async fn states<P: Peers>(
+    peers: &P,
+    scope: Scope,
+    workers: &[WorkerIx],
+) -> Result<Vec<PartitionState>, HealError> {
+    Ok(look(peers, scope, workers, &[]).await?.into_iter().map(|part| part.state).collect())
+}
+
+struct Run<'a, P> {
+    peers: &'a P,
+    scope: Scope,
+    copy: u64,
+    newcomer: WorkerIx,
+    /// The majority of old replicas being read, and the rest as fallbacks.
+    sources: Vec<WorkerIx>,
+    spare: Vec<WorkerIx>,
+    /// The merged partition state of all sources.
+    merged: PartitionState,
+    done: &'a mut Copied,
+    progress: &'a mut (dyn FnMut(&Copied) + Send),
+}
+
+/// The plan for one stretch.
+#[derive(Default)]
+struct Plan {
+    evict: Vec<(KeyHash, Ballot)>,
+    /// Rows to fetch, each with the index of its source.
+    wanted: Vec<(usize, KeyHash, Ballot)>,
+    kept: u64,
+}
+
+/// How a stretch ended.
+enum Step {
+    Done,
+    /// A newer flush has appeared, so the copy must restart.
+    Flushed,
+}
+
+impl<P: Peers> Run<'_, P> {
+    /// Makes one pass over the partition. Returns `false` if a flush interfered.
+    async fn pass(&mut self) -> Result<bool, HealError> {
+        if !self.begin().await? {
+            return Ok(true);
+        }
+        let mut from = START;
+        loop {
+            let mut workers = self.sources.clone();
+            workers.push(self.newcomer);
+            let stretch = match Stretch::read(self.peers, self.scope, &workers, from).await {
+                Ok(stretch) => stretch,
+                Err(error) => {
+                    self.replace_source(error)?;
+                    continue;
+                }
+            };
+            match self.stretch(&stretch).await {
+                Ok(Step::Done) => {}
+                Ok(Step::Flushed) => return Ok(false),
+                Err(error) => {
+                    self.replace_source(error)?;
+                    continue;
+                }
+            }
+            self.done.stretches += 1;
+            (self.progress)(self.done);
+            match stretch.next {
+                Some(next) => from = next,
+                None => break,
+            }
+        }
+        if !self.is_steady().await? {
+            return Ok(false);
+        }
+        let (Scope { partition, epoch }, copy) = (self.scope, self.copy);
+        let PartitionState { floor, vector, highest, .. } = self.merged.clone();
+        order(
+            self.peers,
+            self.newcomer,
+            SyncRequest::Finish { partition, epoch, copy, floor, vector, highest },
+        )
+        .await?;
+        Ok(true)
+    }
+
+    /// Whether no source was flushed since the pass began. A digest may already omit rows because
+    /// of a flush that its worker has not reported yet. This request is ordered after such a flush.
+    async fn is_steady(&mut self) -> Result<bool, HealError> {
+        let under = self.merged.flush;
+        let states = states(self.peers, self.scope, &self.sources).await?;
+        states.iter().for_each(|state| self.learn(state));
+        Ok(self.merged.flush == under)
+    }
+
+    /// Replaces the source that caused `error` with a fallback, or returns the error.
+    fn replace_source(&mut self, error: HealError) -> Result<(), HealError> {
+        let Some(at) = error.worker().and_then(|worker| self.sources.iter().position(|w| *w == worker))
+        else {
+            return Err(error);
+        };
+        if self.spare.is_empty() {
+            return Err(HealError::TooFewSources);
+        }
+        self.sources[at] = self.spare.remove(0);
+        Ok(())
+    }
+
+    /// Begins the copy at the newcomer. Returns `false` if another copy has already finished.
+    async fn begin(&mut self) -> Result<bool, HealError> {
+        let own = loop {
+            let mut workers = self.sources.clone();
+            workers.push(self.newcomer);
+            match states(self.peers, self.scope, &workers).await {
+                Ok(mut states) => {
+                    let own = states.pop().unwrap_or_default();
+                    states.iter().for_each(|state| self.learn(state));
+                    break own;
+                }
+                Err(error) => self.replace_source(error)?,
+            }
+        };
+        // The newcomer keeps a flush that it accepted in the joint epoch.
+        if own.flush.epoch >= self.scope.epoch && own.flush > self.merged.flush {
+            (self.merged.flush, self.merged.flush_clock) = (own.flush, own.flush_clock);
+        }
+        let (Scope { partition, epoch }, copy) = (self.scope, self.copy);
+        let (flush, flush_clock) = (self.merged.flush, self.merged.flush_clock.clone());
+        let request = SyncRequest::Begin { partition, epoch, copy, flush, flush_clock };
+        let worker = self.newcomer;
+        match self.peers.ask(worker, request).await {
+            Ok(SyncReply::Done) => Ok(true),
+            Ok(SyncReply::Whole) => Ok(false),
+            Ok(_) => Err(HealError::Malformed { worker }),
+            Err(why) => Err(HealError::of(worker, why)),
+        }
+    }
+
+    fn learn(&mut self, state: &PartitionState) {
+        let merged = &mut self.merged;
+        if state.flush > merged.flush {
+            (merged.flush, merged.flush_clock) = (state.flush, state.flush_clock.clone());
+        }
+        merged.floor = merged.floor.max(state.floor);
+        merged.vector.follow(&mut merged.highest, state.highest, &state.vector);
+    }
+
+    async fn stretch(&mut self, stretch: &Stretch) -> Result<Step, HealError> {
+        let begun_under = self.merged.flush;
+        let newcomer = self.newcomer;
+        for part in stretch.parts.iter().filter(|part| part.worker != newcomer) {
+            self.learn(&part.state);
+        }
+        if self.merged.flush > begun_under {
+            return Ok(Step::Flushed);
+        }
+        let plan = self.plan(stretch);
+        for evict in plan.evict.chunks(SYNC_ENTRIES_MAX) {
+            self.install(Vec::new(), evict.to_vec(), None).await?;
+            self.done.evicted += evict.len() as u64;
+        }
+        let Some(rest) = self.send(plan.wanted).await? else { return Ok(Step::Flushed) };
+        if !rest.is_empty() || stretch.next.is_some() {
+            self.install(rest, Vec::new(), stretch.next).await?;
+        }
+        self.done.kept += plan.kept;
+        Ok(Step::Done)
+    }
+
+    fn plan(&self, stretch: &Stretch) -> Plan {
+        let mut plan = Plan::default();
+        for (hash, mut across) in stretch.hashes() {
+            // The newcomer is the last part.
+            let own = across.pop().flatten().map(|entry| entry.ballot);
+            let shown =
+                across.iter().enumerate().filter_map(|(source, entry)| Some((source, entry.as_ref()?)));
+            let shown = shown.filter(|(_, entry)| !entry.flushable || entry.ballot > self.merged.flush);
+            let highest =
+                shown.map(|(source, entry)| (source, entry.ballot)).max_by_key(|(_, ballot)| *ballot);
+            let merged = highest.map_or(Ballot::ZERO, |(_, ballot)| ballot);
+            let stale = |own: &Ballot| *own > merged && own.epoch < self.scope.epoch;
+            if let Some(own) = own.filter(stale).filter(|_| !mutants::on(Mutant::StaleRowsKept)) {
+                plan.evict.push((hash, own));
+            } else if own.is_some_and(|own| own >= merged) {
+                plan.kept += 1;
+                continue;
+            }
+            plan.wanted.extend(highest.map(|(source, ballot)| (source, hash, ballot)));
+        }
+        plan
+    }
+
+    /// Sends the rows, except those of the last message, which it returns. Returns `None` if a
+    /// flush has removed a row.
+    async fn send(&mut self, wanted: Vec<(usize, KeyHash, Ballot)>) -> Result<Option<Vec<Row>>, HealError> {
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        for source in 0..self.sources.len() {
+            let of_it = wanted.iter().filter(|(of, ..)| *of == source);
+            let (hashes, ballots): (Vec<_>, Vec<_>) = of_it.map(|(_, hash, ballot)| (*hash, *ballot)).unzip();
+            let mut at = 0;
+            while at < hashes.len() {
+                let worker = self.sources[source];
+                let fetched = fetch(self.peers, self.scope, worker, &hashes[at..]).await?;
+                for row in fetched {
+                    let Some(row) = row else { return Ok(None) };
+                    // The row may have been overwritten in the joint epoch, but can never be older
+                    // than its digest.
+                    if row.ballot < ballots[at] {
+                        return Err(HealError::Malformed { worker });
+                    }
+                    at += 1;
+                    // Bodies count too. They are sent first, and not kept for long without their rows.
+                    let weight = row.weight() + row.content.body().map_or(0, |body| body.len as usize);
+                    if !rows.is_empty()
+                        && (rows.len() >= INSTALL_ROWS_MAX || bytes + weight > INSTALL_BYTES_MAX)
+                    {
+                        self.install(std::mem::take(&mut rows), Vec::new(), None).await?;
+                        bytes = 0;
+                    }
+                    bytes += weight;
+                    rows.push(row);
+                }
+            }
+        }
+        Ok(Some(rows))
+    }
+
+    async fn install(
+        &mut self,
+        rows: Vec<Row>,
+        evict: Vec<(KeyHash, Ballot)>,
+        copied_to: Option<KeyHash>,
+    ) -> Result<(), HealError> {
+        let (count, bytes) = (rows.len() as u64, rows.iter().map(Row::weight).sum::<usize>() as u64);
+        let (Scope { partition, epoch }, copy) = (self.scope, self.copy);
+        let request = SyncRequest::Install { partition, epoch, copy, rows, evict, copied_to };
+        order(self.peers, self.newcomer, request).await?;
+        self.done.rows += count;
+        self.done.bytes += bytes;
+        (self.progress)(self.done);
+        Ok(())
+    }
+}

@@ -1,0 +1,100 @@
+//! Settles leftovers: afterwards each has taken effect, or never will. See `docs/protocol.md#leftovers`.
+
+use futures_util::future::{join_all, try_join_all};
+use futures_util::{StreamExt, stream};
+use tercet_common::{Ballot, PartitionId, Promise, ReplicaReply, ReplicaRequest};
+use tercet_coordinator::OpError;
+use tercet_coordinator::engine::Settling;
+use tercet_core::{Core, WorkerIx};
+
+use super::compare::{Compared, compare};
+use super::{CALLS_AT_ONCE, HealError, Peers, Unanswered};
+
+/// Enough for the requests to a worker to share batches.
+const PARTITIONS_AT_ONCE: usize = 32;
+
+/// The frontend whose cores know the leftovers.
+pub trait Owner: Peers {
+    /// Runs `event` on a partition's core. Fails once the frontend has stopped serving.
+    fn in_core<T: Send + 'static>(
+        &self,
+        partition: PartitionId,
+        event: impl FnOnce(&mut Core) -> T + Send + 'static,
+    ) -> impl Future<Output = Result<T, OpError>> + Send;
+    /// Like [`Peers::ask`], for any request.
+    fn request(
+        &self,
+        worker: WorkerIx,
+        request: ReplicaRequest,
+    ) -> impl Future<Output = Result<ReplicaReply, Unanswered>> + Send;
+}
+
+/// Makes one attempt in every partition, even if some fail. Where nothing is to be settled, no worker is asked.
+pub async fn settle<O: Owner>(
+    owner: &O,
+    partitions: Vec<PartitionId>,
+    job: &Settling,
+) -> Result<(), OpError> {
+    let attempts = stream::iter(partitions).map(|partition| settle_partition(owner, partition, job));
+    attempts.buffer_unordered(PARTITIONS_AT_ONCE).collect::<Vec<_>>().await.into_iter().collect()
+}
+
+async fn settle_partition<O: Owner>(
+    owner: &O,
+    partition: PartitionId,
+    job: &Settling,
+) -> Result<(), OpError> {
+    if job.may_compare {
+        settle_unknown(owner, partition, &mut Compared::default()).await?;
+    }
+    let mut keys =
+        owner.in_core(partition, move |core| core.leftovers(partition)).await?.ok_or(OpError::Unsettled)?;
+    keys.retain(|key| job.databases.iter().any(|range| range.has(key.database())));
+    for keys in keys.chunks(CALLS_AT_ONCE) {
+        if join_all(keys.iter().map(|key| owner.rewrite(key.clone()))).await.iter().any(Result::is_err) {
+            return Err(OpError::Unsettled);
+        }
+    }
+    Ok(())
+}
+
+/// Settles the leftovers whose keys the owner does not know, if there can be any. That needs all replicas.
+/// `done` records progress even after an error.
+pub async fn settle_unknown<O: Owner>(
+    owner: &O,
+    partition: PartitionId,
+    done: &mut Compared,
+) -> Result<(), OpError> {
+    let begin =
+        move |core: &mut Core| core.leftovers(partition).is_none().then(|| core.fence_leftovers(partition));
+    let Some(fence) = owner.in_core(partition, begin).await? else { return Ok(()) };
+    let fence = fence.ok_or(OpError::Unsettled)?;
+    if let Err(error) = compare_behind(owner, partition, fence, done).await {
+        tracing::debug!(?partition, %error, "the replicas could not be searched for uncertain writes");
+        return Err(OpError::Unsettled);
+    }
+    owner.in_core(partition, move |core| core.leftovers_compared(partition, fence)).await
+}
+
+async fn compare_behind<O: Owner>(
+    owner: &O,
+    partition: PartitionId,
+    promise: Promise,
+    done: &mut Compared,
+) -> Result<(), HealError> {
+    let group =
+        owner.stable(partition).filter(|group| group.epoch == promise.epoch).ok_or(HealError::Moved)?;
+    let prepare = |worker: WorkerIx| async move {
+        match owner.request(worker, ReplicaRequest::Prepare { partition, promise }).await {
+            Ok(ReplicaReply::Prepared { highest, .. }) => Ok(highest),
+            Ok(_) => Err(HealError::of(worker, Unanswered::Lost)),
+            Err(why) => Err(HealError::of(worker, why)),
+        }
+    };
+    let highest = try_join_all(group.replicas.iter().copied().map(prepare)).await?;
+    if highest.iter().all(|ballot| *ballot == Ballot::ZERO) {
+        Ok(())
+    } else {
+        compare(owner, &group, done).await
+    }
+}

@@ -1,0 +1,269 @@
+//! Moves workers' positions in their peers' journals without reading a journal.
+//!
+//! A put is sent to all replicas at once. So when the frontend sees a peer's journal at seq `s`,
+//! every put up to `s` has been sent to the target as well. After the longest time that a put may
+//! take, the target has either stored it or is known to have missed it. Once everything it missed
+//! is repaired, the target has all that the journal says up to `s`.
+//!
+//! ```text
+//!  t: w1 is at 4711      t + life      the repair queue is worked off → the target's position for w1 is 4711
+//! ```
+//!
+//! The repair queue knows most of the keys that a target has missed, and repairs them once the
+//! target can be asked. That is far cheaper than reading journals, which name millions of keys
+//! under load. A delta sync reads them only for what the queue cannot know: writes that earlier
+//! frontends had under way, puts with an unknown outcome, and keys that the queue had no room for.
+//! It waits until all of these are in the journals, and reads those of the peers that can be asked.
+//! A peer that comes back later is compared as a whole, at low priority (see [`super::absences`]).
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use tercet_common::sync::Position;
+use tercet_core::WorkerIx;
+
+/// The state of one worker's repairs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Standing {
+    /// No known miss is queued or being repaired.
+    pub is_done: bool,
+    /// Running totals of misses that need a comparison, and of those that need a delta sync.
+    pub forgotten: u64,
+    pub unrepaired: u64,
+}
+
+/// How often a position moves within the life of a put. After a failover, a delta sync compares all
+/// keys behind it.
+const STEPS_PER_LIFE: u32 = 8;
+
+/// One worker's missed writes, and its positions in its peers' journals.
+#[derive(Default)]
+struct Target {
+    /// When everything it missed had last been repaired; `None`: it has missed something since.
+    whole: Option<Duration>,
+    /// How many keys it may have missed that the queue does not know, since this frontend started.
+    unknown: u64,
+    /// From this time on, all of these are in the journals, as far as heartbeats tell.
+    shown: Duration,
+    /// When a delta sync is to begin; `None`: none is needed.
+    due: Option<Duration>,
+    /// By peer: the seqs that are waiting to be confirmed, and when they were seen.
+    seen: BTreeMap<String, VecDeque<(u64, Duration)>>,
+    /// By peer: the confirmed seq that the target has not been told yet.
+    confirmed: BTreeMap<String, u64>,
+}
+
+/// The positions of all workers. All times come from one monotonic clock.
+pub struct Positions {
+    put_life: Duration,
+    report_age: Duration,
+    targets: BTreeMap<WorkerIx, Target>,
+}
+
+impl Positions {
+    /// `put_life`: the longest time from the start of a put until each replica has committed it or
+    /// is known to have missed it. `report_age`: the greatest age of a live worker's last
+    /// heartbeat.
+    pub fn new(put_life: Duration, report_age: Duration) -> Self {
+        Self { put_life, report_age, targets: BTreeMap::new() }
+    }
+
+    /// Starts tracking a worker that has missed nothing yet.
+    pub fn add(&mut self, target: WorkerIx) {
+        self.targets.entry(target).or_default();
+    }
+
+    pub fn remove(&mut self, target: WorkerIx) {
+        self.targets.remove(&target);
+    }
+
+    /// Records a peer's journal seq from a heartbeat. Report earlier misses with [`Self::missed`]
+    /// first.
+    pub fn observe(&mut self, peer: WorkerIx, uuid: &str, seq: u64, now: Duration) {
+        let put_life = self.put_life;
+        for (_, target) in self.targets.iter_mut().filter(|(worker, _)| **worker != peer) {
+            if target.due.is_some() {
+                continue;
+            }
+            let seen = target.seen.entry(uuid.to_owned()).or_default();
+            let is_safe = |at: Duration| target.whole.is_some_and(|whole| whole >= at + put_life);
+            while let Some((seq, _)) = seen.pop_front_if(|(_, at)| is_safe(*at)) {
+                target.confirmed.insert(uuid.to_owned(), seq);
+            }
+            let is_new = |(last, at): &(u64, Duration)| seq > *last && now >= *at + put_life / STEPS_PER_LIFE;
+            if seen.len() <= STEPS_PER_LIFE as usize && seen.back().is_none_or(is_new) {
+                seen.push_back((seq, now));
+            }
+        }
+    }
+
+    /// A put or flush did not reach the target, or may not have.
+    pub fn missed(&mut self, target: WorkerIx) {
+        if let Some(target) = self.targets.get_mut(&target) {
+            target.whole = None;
+        }
+    }
+
+    /// The target may have missed writes that the queue does not know. Its peers commit them by
+    /// `ended`, if at all.
+    pub fn lost_track(&mut self, target: WorkerIx, ended: Duration) {
+        if let Some(target) = self.targets.get_mut(&target) {
+            target.shown = target.shown.max(ended + self.report_age);
+            // A sync that is due already is not put off by later ones.
+            target.due.get_or_insert(target.shown);
+            target.seen.clear();
+        }
+    }
+
+    /// Records the state of the worker's repair queue.
+    pub fn repairs(&mut self, worker: WorkerIx, standing: Standing, now: Duration) {
+        let Some(target) = self.targets.get_mut(&worker) else { return };
+        target.whole = standing.is_done.then_some(now);
+        let unknown = standing.forgotten + standing.unrepaired;
+        if std::mem::replace(&mut target.unknown, unknown) != unknown {
+            self.lost_track(worker, now + self.put_life);
+        }
+    }
+
+    /// Whether the target is known to lack nothing.
+    pub fn is_whole(&self, target: WorkerIx) -> bool {
+        self.targets.get(&target).is_some_and(|target| target.whole.is_some() && target.due.is_none())
+    }
+
+    /// Whether a delta sync of the target should begin now.
+    pub fn is_due(&self, target: WorkerIx, now: Duration) -> bool {
+        self.targets.get(&target).and_then(|target| target.due).is_some_and(|due| due <= now)
+    }
+
+    /// A delta sync with all peers, begun at `began`, has ended. If something was not in the
+    /// journals by then, another one is due.
+    pub fn synced(&mut self, target: WorkerIx, began: Duration) {
+        if let Some(target) = self.targets.get_mut(&target) {
+            target.due = (began < target.shown).then_some(target.shown);
+        }
+    }
+
+    /// Positions that were confirmed since the last call, for the targets to store. One that gets
+    /// lost does no harm: later ones replace it.
+    pub fn take_confirmed(&mut self) -> Vec<(WorkerIx, Vec<Position>)> {
+        let positions = |(worker, target): (&WorkerIx, &mut Target)| {
+            let confirmed = std::mem::take(&mut target.confirmed).into_iter();
+            (*worker, confirmed.map(|(peer, seq)| Position { peer, seq }).collect::<Vec<_>>())
+        };
+        self.targets.iter_mut().map(positions).filter(|(_, positions)| !positions.is_empty()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIFE: Duration = Duration::from_secs(2);
+    const REPORT_AGE: Duration = Duration::from_secs(1);
+
+    fn at(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    fn confirmed(positions: &mut Positions) -> Vec<u64> {
+        positions.take_confirmed().into_iter().flat_map(|(_, p)| p.into_iter().map(|p| p.seq)).collect()
+    }
+
+    /// Worker 1, whose peer is worker 2.
+    fn positions() -> Positions {
+        let mut positions = Positions::new(LIFE, REPORT_AGE);
+        positions.add(1);
+        positions
+    }
+
+    const WAITS: Standing = Standing { is_done: false, forgotten: 0, unrepaired: 0 };
+    const DONE: Standing = Standing { is_done: true, ..WAITS };
+
+    /// Observes worker 2's journal, then worker 1's repairs.
+    fn look(positions: &mut Positions, second: u64, seq: u64, standing: Standing) {
+        positions.observe(2, "w2", seq, at(second));
+        positions.repairs(1, standing, at(second));
+    }
+
+    #[test]
+    fn a_seq_is_confirmed_once_every_put_of_its_time_has_ended() {
+        let mut positions = positions();
+        look(&mut positions, 11, 100, DONE);
+        look(&mut positions, 12, 150, DONE);
+        look(&mut positions, 13, 200, DONE);
+        assert!(confirmed(&mut positions).is_empty(), "puts from second 11 may have failed just now");
+        look(&mut positions, 14, 250, DONE);
+        assert_eq!(confirmed(&mut positions), [100]);
+        look(&mut positions, 15, 300, DONE);
+        assert_eq!(confirmed(&mut positions), [150], "the position keeps up");
+        look(&mut positions, 16, 350, DONE);
+        look(&mut positions, 17, 400, DONE);
+        assert_eq!(confirmed(&mut positions), [250]);
+    }
+
+    #[test]
+    fn nothing_is_confirmed_while_something_is_to_be_repaired() {
+        let mut positions = positions();
+        look(&mut positions, 11, 100, DONE);
+        positions.missed(1);
+        (12..40).for_each(|second| look(&mut positions, second, 1_000 + second, WAITS));
+        assert!(confirmed(&mut positions).is_empty());
+    }
+
+    /// Under bulk load, workers are briefly unreachable all the time. Reading journals each time
+    /// would be far too expensive.
+    #[test]
+    fn what_the_repair_queue_has_mended_takes_no_journal() {
+        let mut positions = positions();
+        for second in 11..40 {
+            positions.missed(1);
+            look(&mut positions, second, second, DONE);
+            assert!(!positions.is_due(1, at(second)));
+        }
+        assert!(confirmed(&mut positions).is_empty(), "each time, something was missed after the last look");
+        look(&mut positions, 40, 40, DONE);
+        assert_eq!(confirmed(&mut positions), [19], "a moment without is enough");
+    }
+
+    /// A late sync would have to read everything that clients wrote while it waited.
+    #[test]
+    fn a_sync_begins_as_soon_as_journals_show_what_is_unknown_and_no_earlier() {
+        let mut positions = positions();
+        positions.lost_track(1, at(20));
+        assert!(!positions.is_due(1, at(20)), "a heartbeat may be from before");
+        assert!(positions.is_due(1, at(21)));
+        (20..30).for_each(|second| look(&mut positions, second, 100, DONE));
+        positions.synced(1, at(21));
+        assert!(!positions.is_due(1, at(30)), "one is enough");
+        assert!(confirmed(&mut positions).is_empty(), "not before it had ended");
+        (31..35).for_each(|second| look(&mut positions, second, 200, DONE));
+        assert_eq!(confirmed(&mut positions), [200]);
+    }
+
+    #[test]
+    fn what_the_queue_cannot_know_takes_a_sync_when_its_puts_have_ended() {
+        let mut positions = positions();
+        let unknown = Standing { forgotten: 1, unrepaired: 1, ..DONE };
+        positions.repairs(1, Standing { forgotten: 1, ..DONE }, at(20));
+        positions.repairs(1, unknown, at(22));
+        assert!(
+            !positions.is_due(1, at(22)) && positions.is_due(1, at(23)),
+            "the second does not put it off"
+        );
+        positions.synced(1, at(23));
+        assert!(!positions.is_due(1, at(24)) && positions.is_due(1, at(25)), "the second may show only now");
+        positions.synced(1, at(25));
+        positions.repairs(1, unknown, at(26));
+        assert!(!positions.is_due(1, at(40)), "it is told once");
+    }
+
+    #[test]
+    fn a_worker_has_no_position_in_its_own_journal() {
+        let mut positions = positions();
+        for second in 11..20 {
+            positions.observe(1, "w1", 100, at(second));
+            positions.repairs(1, DONE, at(second));
+        }
+        assert!(confirmed(&mut positions).is_empty());
+    }
+}

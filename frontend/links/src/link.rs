@@ -1,0 +1,576 @@
+//! A link to one worker: bidirectional streams that carry batches, kept up for as long as the
+//! frontend lives.
+//!
+//! ```text
+//! core ── push ──▶ lane ─── everything that may go, one batch ──▶ stream ──▶ worker
+//!      ◀────────────────── replies, one lock per batch ───────────────────┘
+//! ```
+//!
+//! A batch holds whatever was queued while the previous one was being sent, and puts are grouped
+//! further ([`super::lane`]). So a lone request is never delayed, and batches grow with the load.
+//! Large values have their own lane, so that small requests do not wait behind them. Nothing is
+//! retried here: a broken stream loses its requests, and the core decides what to do.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use metrics::{Gauge, Histogram};
+use parking_lot::Mutex;
+use tercet_common::backoff::BackoffPolicy;
+use tercet_common::breaker::{Breaker, BreakerConfig, BreakerState, FailureKind};
+use tercet_common::sync::JournalMark;
+use tercet_common::{
+    Database, Epoch, Key, Refusal, ReplicaReply, ReplicaRequest, WorkerId, WorkerIx, metrics as m,
+};
+use tercet_config::Secret;
+use tercet_proto::trace::{Span, Table};
+use tercet_proto::v1::replica_client::ReplicaClient;
+use tercet_proto::v1::{self, RequestBatch};
+use tercet_proto::{MESSAGE_BYTES_MAX, convert, life};
+use tercet_tls::{Tls, grpc};
+use tokio::sync::{Notify, mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::{Channel, Endpoint};
+
+use super::lane::{Batch, Due, Full, Waiting};
+
+/// Requests larger than this travel on the bulk lane.
+const BULK_BYTES: usize = 128 * 1024;
+/// Batches buffered ahead of the stream.
+const BATCHES_AHEAD: usize = 2;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A connection that answers no ping for interval + timeout is dead.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
+const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
+const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
+/// Waits between attempts to connect.
+const RECONNECT_MIN: Duration = Duration::from_millis(20);
+const RECONNECT_MAX: Duration = Duration::from_millis(500);
+/// Consecutive unanswered calls that open the breaker.
+const FAILURES_TO_OPEN: u32 = 3;
+/// How long the breaker stays open before a probe.
+const BREAKER_OPEN_MIN: Duration = Duration::from_millis(100);
+const BREAKER_OPEN_MAX: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The id of requests that the link itself sends, to see whether a worker answers again.
+const PROBE: u64 = u64::MAX;
+
+/// A worker's address, uuid and boot generation. Any other boot refuses the streams, because it
+/// must not serve requests until the frontend lets it vote.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Target {
+    pub address: String,
+    pub uuid: String,
+    pub boot_generation: u64,
+}
+
+/// A link's callbacks. Called from the link's tasks, never under its locks.
+pub trait Events: Send + Sync + 'static {
+    /// Replies of one batch, in the order of arrival. Ids are those given to [`Link::push`].
+    fn replies(&self, worker: WorkerIx, replies: Vec<(u64, ReplicaReply)>);
+    /// The worker is still working on requests.
+    fn sign_of_life(&self, worker: WorkerIx);
+    /// Everything that was pushed and not answered is lost.
+    fn lost(&self, worker: WorkerIx);
+    /// Whether the worker may be asked.
+    fn available(&self, worker: WorkerIx, available: bool);
+    /// Reports the worker's last journal mark when the link ends.
+    fn left(&self, last: JournalMark);
+}
+
+#[derive(Default)]
+struct Lane {
+    waiting: Mutex<Waiting>,
+    /// Wakes the sender.
+    stirred: Notify,
+}
+
+impl Lane {
+    fn clear(&self) {
+        *self.waiting.lock() = Waiting::default();
+    }
+
+    /// Wakes the sender if a push has made something due earlier.
+    fn wake(&self) {
+        if self.waiting.lock().is_news(Instant::now()) {
+            self.stirred.notify_one();
+        }
+    }
+
+    /// Waits for the next batch that may be sent.
+    async fn next_batch(&self) -> Batch {
+        loop {
+            let due = self.waiting.lock().next(Instant::now());
+            match due {
+                Due::Now => {}
+                Due::Never => {
+                    self.stirred.notified().await;
+                    continue;
+                }
+                Due::At(at) => {
+                    // Check again after a wake-up or the timeout.
+                    let _ = tokio::time::timeout_at(at.into(), self.stirred.notified()).await;
+                    continue;
+                }
+            }
+            // The first push woke this task. Yield, so that other ready tasks can add their
+            // requests to the same batch.
+            tokio::task::yield_now().await;
+            let batch = self.waiting.lock().take(Instant::now());
+            if !batch.is_empty() {
+                return batch;
+            }
+        }
+    }
+
+    fn answered(&self, replies: &[(u64, ReplicaReply)]) {
+        if self.waiting.lock().answered(replies.iter().map(|(id, _)| *id)) {
+            self.stirred.notify_one();
+        }
+    }
+}
+
+/// The availability that was last reported to [`Events`].
+#[derive(Default)]
+struct ReportedState {
+    available: bool,
+    /// A report is in progress. Its thread also reports any change that happens meanwhile.
+    telling: bool,
+}
+
+/// The connection to one worker, with its queues and circuit breaker.
+pub struct Link {
+    worker: WorkerIx,
+    id: WorkerId,
+    lanes: [Lane; 2],
+    connected: AtomicBool,
+    /// The durable journal seq in the worker's last reply; 0 if there was none on this connection.
+    journal_seq: AtomicU64,
+    /// Whether the worker's database is worth asking, by its heartbeats.
+    healthy: AtomicBool,
+    /// Nothing has arrived since a call timed out.
+    silent: AtomicBool,
+    told: Mutex<ReportedState>,
+    breaker: Mutex<Breaker>,
+    breaker_changed: Notify,
+    origin: Instant,
+    channel: Mutex<Option<Channel>>,
+    secret: Option<Secret>,
+    /// The spans of unanswered requests that are traced, by request id.
+    spans: Table<u64, Vec<Span>>,
+    batch_sizes: Histogram,
+    connected_gauge: Gauge,
+    breaker_gauge: Gauge,
+}
+
+impl Link {
+    /// `seed` spreads retries.
+    pub fn new(worker: WorkerIx, id: WorkerId, secret: Option<Secret>, seed: u64) -> Arc<Self> {
+        let breaker = BreakerConfig {
+            failures_to_open: FAILURES_TO_OPEN,
+            backoff: backoff(BREAKER_OPEN_MIN, BREAKER_OPEN_MAX),
+            probe_timeout: PROBE_TIMEOUT,
+        };
+        let name = id.as_str().to_owned();
+        Arc::new(Self {
+            worker,
+            id,
+            lanes: Default::default(),
+            connected: AtomicBool::new(false),
+            journal_seq: AtomicU64::new(0),
+            healthy: AtomicBool::new(true),
+            silent: AtomicBool::new(false),
+            told: Mutex::default(),
+            breaker: Mutex::new(Breaker::new(breaker, seed)),
+            breaker_changed: Notify::new(),
+            origin: Instant::now(),
+            channel: Mutex::new(None),
+            secret,
+            spans: Table::default(),
+            batch_sizes: m::REPLICA_BATCH.histogram(&[&name]),
+            connected_gauge: m::REPLICA_CONNECTED.gauge(&[&name]),
+            breaker_gauge: m::BREAKER_OPEN.gauge(&[&name]),
+        })
+    }
+
+    pub fn id(&self) -> &WorkerId {
+        &self.id
+    }
+
+    /// Queues a request. Call [`Link::wake`] after a round of pushes. A `deferred` put may be held
+    /// longer.
+    pub fn push(&self, id: u64, request: ReplicaRequest, deferred: bool) -> Result<(), Full> {
+        // Healing is never urgent, and its replies are large.
+        let bulk = request.weight() > BULK_BYTES || matches!(request, ReplicaRequest::Sync(_));
+        let spans = crate::trace::call(&request);
+        if !spans.is_empty() {
+            spans.iter().for_each(|span| span.set("tercet.worker", self.id.to_string()));
+            self.spans.with(|open| open.insert(id, spans));
+        }
+        let pushed = self.lanes[usize::from(bulk)].waiting.lock().push(id, request, deferred, Instant::now());
+        if pushed.is_err() {
+            self.end_spans(&[(id, ReplicaReply::Refused(Refusal::Busy))]);
+        }
+        pushed
+    }
+
+    fn end_spans(&self, replies: &[(u64, ReplicaReply)]) {
+        let ended: Vec<_> = self.spans.if_any(|open| {
+            replies.iter().filter_map(|(id, reply)| Some((open.remove(id)?, reply))).collect()
+        });
+        for (spans, reply) in ended {
+            spans.iter().for_each(|span| span.replied(reply));
+        }
+    }
+
+    /// Sends what was pushed.
+    pub fn wake(&self) {
+        self.lanes.iter().for_each(Lane::wake);
+    }
+
+    /// Records that a call timed out.
+    pub fn timed_out(&self, events: &dyn Events) {
+        self.silent.store(true, Ordering::Relaxed);
+        self.breaker.lock().on_failure(self.origin.elapsed(), FailureKind::Timeout);
+        self.breaker_changed.notify_one();
+        self.tell(events);
+    }
+
+    /// Records whether the worker's database is worth asking.
+    pub fn set_healthy(&self, healthy: bool, events: &dyn Events) {
+        self.healthy.store(healthy, Ordering::SeqCst);
+        self.tell(events);
+    }
+
+    pub fn breaker_state(&self) -> BreakerState {
+        self.breaker.lock().state(self.origin.elapsed())
+    }
+
+    pub fn is_connected(&self) -> bool {
+        self.connected.load(Ordering::SeqCst)
+    }
+
+    /// Whether replies arrive, however late. That tells an overloaded worker from a broken network.
+    pub fn is_heard(&self) -> bool {
+        self.is_connected() && !self.silent.load(Ordering::Relaxed)
+    }
+
+    pub fn is_available(&self) -> bool {
+        self.is_connected()
+            && self.healthy.load(Ordering::SeqCst)
+            && self.breaker_state() == BreakerState::Closed
+    }
+
+    /// A client for the unary calls, while the link is up.
+    pub fn client(&self) -> Option<ReplicaClient<Channel>> {
+        self.channel.lock().clone().map(client)
+    }
+
+    /// Puts the cluster secret on a request.
+    pub fn authorize<T>(&self, message: T) -> tonic::Request<T> {
+        authorize(message, self.secret.as_ref())
+    }
+
+    /// Sets the worker's gauges.
+    pub fn export(&self) {
+        self.connected_gauge.set(f64::from(self.is_connected()));
+        self.breaker_gauge.set(match self.breaker_state() {
+            BreakerState::Closed => 0.0,
+            BreakerState::HalfOpen => 0.5,
+            BreakerState::Open => 1.0,
+        });
+    }
+
+    fn tell(&self, events: &dyn Events) {
+        self.export();
+        let state = self.breaker_state();
+        // Only one thread reports at a time, or reports could arrive out of order. The lock is
+        // released first, because the callback may change the state again.
+        loop {
+            let available = {
+                let mut told = self.told.lock();
+                let available = self.is_available();
+                if told.telling || told.available == available {
+                    return;
+                }
+                *told = ReportedState { available, telling: true };
+                available
+            };
+            tracing::info!(worker = %self.id, available, ?state, "worker availability changed");
+            events.available(self.worker, available);
+            self.told.lock().telling = false;
+        }
+    }
+
+    /// Keeps the link up until `shutdown`. `address` is where the worker says it is.
+    pub async fn run(
+        self: Arc<Self>,
+        mut address: watch::Receiver<Option<Target>>,
+        tls: Option<Tls>,
+        events: Arc<dyn Events>,
+        shutdown: CancellationToken,
+    ) {
+        let mut backoff =
+            backoff(RECONNECT_MIN, RECONNECT_MAX).start(self.origin.elapsed().as_nanos() as u64 | 1);
+        loop {
+            let target = tokio::select! {
+                () = shutdown.cancelled() => return,
+                target = wait_for_address(&mut address) => target,
+            };
+            let Some(target) = target else { return };
+            let started = Instant::now();
+            tokio::select! {
+                // Shutdown also closes `address`, which must not be logged as a lost link.
+                biased;
+                () = shutdown.cancelled() => return,
+                // The worker has restarted or moved.
+                _ = address.changed() => {}
+                end = self.connect_and_serve(&target, tls.as_ref(), &*events) => {
+                    if let Err(error) = end {
+                        tracing::debug!(worker = %self.id, address = target.address, %error, "link ended");
+                    }
+                }
+            }
+            self.disconnected(&target, &*events);
+            if started.elapsed() > Duration::from_secs(5) {
+                backoff.reset();
+            }
+            tokio::select! {
+                () = shutdown.cancelled() => return,
+                _ = address.changed() => backoff.reset(),
+                () = tokio::time::sleep(backoff.next_wait()) => {}
+            }
+        }
+    }
+
+    /// How far the worker's journal was durable at its last answer; 0 if it has not answered yet.
+    pub fn journal_seq(&self) -> u64 {
+        self.journal_seq.load(Ordering::Relaxed)
+    }
+
+    fn disconnected(&self, target: &Target, events: &dyn Events) {
+        let journal_seq = self.journal_seq.swap(0, Ordering::Relaxed);
+        if journal_seq > 0 {
+            let (worker, uuid) = (self.id.clone(), target.uuid.clone());
+            events.left(JournalMark { worker, uuid, boot_generation: target.boot_generation, journal_seq });
+        }
+        *self.channel.lock() = None;
+        if self.connected.swap(false, Ordering::SeqCst) {
+            tracing::warn!(worker = %self.id, "link to worker lost");
+        }
+        self.tell(events);
+        for lane in &self.lanes {
+            lane.clear();
+        }
+        self.spans.if_any(std::mem::take).values().flatten().for_each(|span| span.fail("link lost"));
+        events.lost(self.worker);
+    }
+
+    async fn connect_and_serve(
+        &self,
+        target: &Target,
+        tls: Option<&Tls>,
+        events: &dyn Events,
+    ) -> Result<(), LinkError> {
+        let endpoint = Endpoint::from_shared(format!("http://{}", target.address))?
+            .connect_timeout(CONNECT_TIMEOUT)
+            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+            .keep_alive_while_idle(true)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW);
+        // A connection per lane: a large value must not hold up the small ones in the socket
+        // either.
+        let small = endpoint.connect_with_connector(grpc::connector(tls.cloned())).await?;
+        let bulk = endpoint.connect_with_connector(grpc::connector(tls.cloned())).await?;
+        *self.channel.lock() = Some(bulk.clone());
+        let [small_lane, bulk_lane] = &self.lanes;
+        for lane in &self.lanes {
+            lane.clear();
+        }
+        let mut small_stream = self.open(small, target).await?;
+        let mut bulk_stream = self.open(bulk, target).await?;
+        self.breaker.lock().reset();
+        self.connected.store(true, Ordering::SeqCst);
+        tracing::info!(worker = %self.id, address = target.address, "link to worker up");
+        self.tell(events);
+        tokio::select! {
+            end = self.send(small_lane, &small_stream.0) => end,
+            end = self.send(bulk_lane, &bulk_stream.0) => end,
+            end = self.receive(small_lane, &mut small_stream.1, events) => end,
+            end = self.receive(bulk_lane, &mut bulk_stream.1, events) => end,
+            end = self.probe(small_lane) => end,
+        }
+    }
+
+    async fn open(
+        &self,
+        channel: Channel,
+        target: &Target,
+    ) -> Result<(mpsc::Sender<RequestBatch>, tonic::Streaming<v1::ReplyBatch>), LinkError> {
+        let (tx, rx) = mpsc::channel(BATCHES_AHEAD);
+        let mut request = self.authorize(ReceiverStream::new(rx));
+        life::name_life(request.metadata_mut(), &target.uuid, target.boot_generation);
+        let mut client = client(channel);
+        let stream = tokio::time::timeout(CONNECT_TIMEOUT, client.exchange(request)).await;
+        Ok((tx, stream.map_err(|_| LinkError::Silent)??.into_inner()))
+    }
+
+    async fn send(&self, lane: &Lane, stream: &mpsc::Sender<RequestBatch>) -> Result<(), LinkError> {
+        loop {
+            // Reserve first, so that all requests queued during the wait go into one batch.
+            let permit = stream.reserve().await.map_err(|_| LinkError::Closed)?;
+            let batch = lane.next_batch().await;
+            self.batch_sizes.record(batch.len() as f64);
+            let traces = self.spans.if_any(|open| {
+                let traced = batch.iter().filter_map(|(id, _)| Some((*id, open.get(id)?)));
+                let to_wire = |(id, spans): (u64, &Vec<Span>)| v1::RequestTrace {
+                    id,
+                    traceparents: spans.iter().map(Span::traceparent).collect(),
+                };
+                traced.map(to_wire).collect::<Vec<_>>()
+            });
+            let requests = batch.into_iter().map(|(id, request)| convert::request_to_wire(id, request));
+            permit.send(RequestBatch { requests: requests.collect(), traces });
+        }
+    }
+
+    async fn receive(
+        &self,
+        lane: &Lane,
+        stream: &mut tonic::Streaming<v1::ReplyBatch>,
+        events: &dyn Events,
+    ) -> Result<(), LinkError> {
+        while let Some(batch) = stream.message().await? {
+            self.silent.store(false, Ordering::Relaxed);
+            self.journal_seq.fetch_max(batch.journal_seq, Ordering::Relaxed);
+            if batch.replies.is_empty() {
+                events.sign_of_life(self.worker);
+                continue;
+            }
+            let mut replies = Vec::with_capacity(batch.replies.len());
+            for reply in batch.replies {
+                match convert::reply_from_wire(reply) {
+                    (PROBE, Ok(ReplicaReply::Refused(Refusal::Unavailable | Refusal::Busy))) => {}
+                    (PROBE, _) => {
+                        self.breaker.lock().on_success(self.origin.elapsed());
+                        self.tell(events);
+                    }
+                    (id, Ok(reply)) => replies.push((id, reply)),
+                    (id, Err(error)) => {
+                        tracing::warn!(worker = %self.id, id, %error, "reply not understood");
+                    }
+                }
+            }
+            {
+                let mut breaker = self.breaker.lock();
+                if breaker.state(self.origin.elapsed()) == BreakerState::Closed {
+                    breaker.on_success(self.origin.elapsed());
+                }
+            }
+            if !replies.is_empty() {
+                lane.answered(&replies);
+                self.end_spans(&replies);
+                events.replies(self.worker, replies);
+            }
+        }
+        Err(LinkError::Closed)
+    }
+
+    /// While the breaker is not closed, probes the worker with a dummy read, so that no client
+    /// request is put at risk.
+    async fn probe(&self, lane: &Lane) -> Result<(), LinkError> {
+        const POLL_INTERVAL: Duration = Duration::from_millis(50);
+        loop {
+            if self.breaker_state() == BreakerState::Closed {
+                self.breaker_changed.notified().await;
+                continue;
+            }
+            if self.breaker.lock().allow(self.origin.elapsed()) {
+                let Ok(key) = Key::new(Database::ZERO, &b""[..]) else { return Err(LinkError::Closed) };
+                // The worker refuses epoch 0, which is enough to show that it responds.
+                let request = ReplicaRequest::Get { epoch: Epoch(0), key, digest: true };
+                // If the queue is full, the queued requests test the worker just as well.
+                let _ = lane.waiting.lock().push(PROBE, request, false, Instant::now());
+                lane.wake();
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+fn client(channel: Channel) -> ReplicaClient<Channel> {
+    ReplicaClient::new(channel)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+pub(crate) fn authorize<T>(message: T, secret: Option<&Secret>) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    if let Some(value) = secret.and_then(|s| format!("Bearer {}", s.expose()).parse().ok()) {
+        request.metadata_mut().insert("authorization", value);
+    }
+    request
+}
+
+fn backoff(min: Duration, max: Duration) -> BackoffPolicy {
+    BackoffPolicy::new(min, max, 0.3).expect("constants in range")
+}
+
+/// Waits for an address. Returns `None` if the sender is gone.
+async fn wait_for_address(address: &mut watch::Receiver<Option<Target>>) -> Option<Target> {
+    let known = address.wait_for(Option::is_some).await.ok()?;
+    known.clone()
+}
+
+#[derive(Debug, thiserror::Error)]
+enum LinkError {
+    #[error("cannot connect: {0}")]
+    Transport(#[from] tonic::transport::Error),
+    #[error("the worker ended the stream: {0}")]
+    Status(#[from] tonic::Status),
+    #[error("the worker accepted the connection but not the stream")]
+    Silent,
+    #[error("the stream was closed")]
+    Closed,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A listener during whose callback the worker becomes unhealthy.
+    struct Slow {
+        link: Arc<Link>,
+        believes: Mutex<Vec<bool>>,
+    }
+
+    impl Events for Slow {
+        fn sign_of_life(&self, _: WorkerIx) {}
+        fn replies(&self, _: WorkerIx, _: Vec<(u64, ReplicaReply)>) {}
+
+        fn lost(&self, _: WorkerIx) {}
+
+        fn left(&self, _: JournalMark) {}
+
+        fn available(&self, _: WorkerIx, available: bool) {
+            if available {
+                self.link.set_healthy(false, self);
+            }
+            self.believes.lock().push(available);
+        }
+    }
+
+    #[test]
+    fn the_last_thing_told_is_what_is_so() {
+        let link = Link::new(0, WorkerId::new("w1").unwrap(), None, 1);
+        let events = Slow { link: link.clone(), believes: Mutex::default() };
+        link.connected.store(true, Ordering::SeqCst);
+        link.tell(&events);
+        assert!(!link.is_available());
+        assert_eq!(*events.believes.lock(), [true, false]);
+    }
+}

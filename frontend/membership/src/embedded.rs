@@ -1,0 +1,259 @@
+//! The shell around [`RingManager`]: one task feeds it registrations, makes its calls and publishes its
+//! results. "Embedded" means that the workers store the ring configuration, without an outside
+//! service.
+
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use tercet_common::backoff::BackoffPolicy;
+use tercet_common::ring_proposer::Progress;
+use tercet_common::sync::JournalMark;
+use tercet_common::{Epoch, RingConfig, metrics};
+use tokio::sync::{Notify, watch};
+use tokio::time::MissedTickBehavior;
+use tonic::{Code, Status};
+
+use super::beat::described;
+use super::ring_manager::{CALLS_MAX, Call, Kind, Reply, RingManager, Taken, Waits, WorkerCall};
+use super::shared::Shared;
+use super::{Formation, MembershipError, Timing};
+
+/// Runs the ring manager and accepts proposals for new configurations.
+pub struct Embedded {
+    shared: Arc<Shared>,
+    /// The configuration from the settings, kept to log how the workers' one differs.
+    bootstrap: Arc<RingConfig>,
+    ring_manager: Mutex<RingManager>,
+    proposed: Notify,
+    formation: watch::Sender<Formation>,
+}
+
+/// Withdraws a proposal when its caller stops waiting, unless a worker may have voted for it.
+struct Withdrawal<'a> {
+    ring_manager: &'a Mutex<RingManager>,
+    config: &'a Arc<RingConfig>,
+}
+
+impl Drop for Withdrawal<'_> {
+    fn drop(&mut self) {
+        self.ring_manager.lock().withdraw(self.config);
+    }
+}
+
+impl Embedded {
+    pub(super) fn new(shared: Arc<Shared>, bootstrap: Arc<RingConfig>, retry: BackoffPolicy) -> Self {
+        let Timing { form_grace, witness_grace, .. } = shared.timing;
+        let waits = Waits { form: form_grace, witness: witness_grace, retry };
+        let ring_manager = RingManager::new(shared.incarnation, bootstrap.clone(), waits);
+        let formation = watch::Sender::new(Formation::Forming { confirmed: 0, needed: 0 });
+        Self { shared, bootstrap, ring_manager: Mutex::new(ring_manager), proposed: Notify::new(), formation }
+    }
+
+    pub(super) fn formation(&self) -> watch::Receiver<Formation> {
+        self.formation.subscribe()
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_idle(&self) -> bool {
+        self.ring_manager.lock().is_idle()
+    }
+
+    /// Asks the workers for the newest configuration now, rather than at the next reminder.
+    pub fn reread(&self) {
+        self.ring_manager.lock().reread();
+        self.proposed.notify_one();
+    }
+
+    /// Proposes `next` as the successor of configuration `expected`, and returns once it is in
+    /// force. There is no deadline.
+    ///
+    /// If the future is dropped, or fails with anything but [`MembershipError::Stale`], `next` is
+    /// withdrawn. It may still be decided later if a worker was already asked to vote for it.
+    pub async fn compare_and_swap(&self, expected: Epoch, next: RingConfig) -> Result<(), MembershipError> {
+        if expected == Epoch(0) {
+            return Err(MembershipError::NotFormed);
+        }
+        if next.epoch.0 != expected.0 + 1 {
+            return Err(MembershipError::NotNext { expected, next: next.epoch });
+        }
+        let next = Arc::new(next);
+        let mut ring = self.shared.ring.subscribe();
+        let proposed = self.ring_manager.lock().propose(next.clone(), self.shared.now());
+        proposed.map_err(|stale| MembershipError::Stale { expected, current: stale.current })?;
+        let _withdrawal = Withdrawal { ring_manager: &self.ring_manager, config: &next };
+        self.proposed.notify_one();
+        let is_later =
+            |ring: &Option<Arc<RingConfig>>| ring.as_ref().is_some_and(|ring| ring.epoch > expected);
+        let decided = tokio::select! {
+            decided = ring.wait_for(is_later) => decided.map_err(|_| MembershipError::Stopped)?.clone(),
+            () = self.shared.stop.cancelled() => return Err(MembershipError::Stopped),
+        };
+        match decided {
+            Some(decided) if decided == next => Ok(()),
+            decided => {
+                let current = tercet_common::ring_register::number(decided.as_ref());
+                Err(MembershipError::Stale { expected, current })
+            }
+        }
+    }
+
+    /// Runs until the frontend stops.
+    pub(super) async fn tend(self: Arc<Self>) {
+        let mut members = self.shared.view.subscribe();
+        let mut calls = FuturesUnordered::new();
+        let mut reminders = tokio::time::interval(self.shared.timing.remind_interval);
+        reminders.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            members.borrow_and_update();
+            let due = self.step(CALLS_MAX.saturating_sub(calls.len()));
+            calls.extend(due.into_iter().map(|worker_call| self.call(worker_call)));
+            let wake = self.ring_manager.lock().wakes_at(calls.len() < CALLS_MAX);
+            let wake = wake.map(|at| self.shared.instant(at));
+            tokio::select! {
+                Some((worker_call, reply)) = calls.next() => self.take(&worker_call, reply),
+                changed = members.changed() => if changed.is_err() { return },
+                () = self.proposed.notified() => {}
+                _ = reminders.tick() => self.ring_manager.lock().remind(),
+                () = async { tokio::time::sleep_until(wake.unwrap_or_else(tokio::time::Instant::now)).await },
+                    if wake.is_some() => {}
+                () = self.shared.stop.cancelled() => return,
+            }
+        }
+    }
+
+    /// Steps the ring manager and publishes its findings. Returns up to `room` calls to make.
+    fn step(&self, capacity: usize) -> Vec<WorkerCall> {
+        let workers = self.shared.read(|members, _| members.registered());
+        self.shared.peers.keep(workers.iter().map(|worker| worker.address.as_str()));
+        let findings = self.ring_manager.lock().step(&workers, self.shared.now());
+        for (worker, found) in &findings {
+            if found.is_trusted_early && !worker.findings.is_trusted_early {
+                tracing::warn!(worker = %worker.id(),
+                    "worker may vote although a member is down that could detect a rollback of its disk; \
+                    the other members found none");
+            }
+        }
+        self.shared.change_if(|members| {
+            let news = findings.into_iter().filter(|(worker, found)| members.found(&worker.mark, *found));
+            news.count() > 0
+        });
+        self.publish();
+        self.ring_manager.lock().due(&workers, capacity, self.shared.now())
+    }
+
+    fn call(
+        &self,
+        worker_call: WorkerCall,
+    ) -> impl Future<Output = (WorkerCall, Result<Reply, Status>)> + use<> {
+        let shared = self.shared.clone();
+        async move {
+            let (peers, to) = (&shared.peers, &worker_call.to);
+            let reply = match &worker_call.call {
+                Call::Decide(ask) => peers.decide(to, ask).await.map(Reply::State),
+                Call::Recall => peers.recall(to).await.map(Reply::Marks),
+                Call::Renew => peers.renew(to).await.map(Reply::NewUuid),
+                Call::Remember(witnesses) => {
+                    peers.remember(to, witnesses.clone()).await.map(|()| Reply::Remembered)
+                }
+            };
+            (worker_call, reply)
+        }
+    }
+
+    fn take(&self, worker_call: &WorkerCall, reply: Result<Reply, Status>) {
+        let (reply, error) = match reply {
+            Ok(reply) => (Some(reply), None),
+            Err(status) => (None, Some(status)),
+        };
+        let taken = self.ring_manager.lock().answered(worker_call, reply, self.shared.now());
+        let (worker, call) = (&worker_call.to.mark, worker_call.call.kind());
+        let id = &worker.worker;
+        match (taken, error) {
+            (Taken::Void, _) | (Taken::Noted, None) => {}
+            (Taken::Renewed(uuid), _) => {
+                let JournalMark { uuid: was, boot_generation, journal_seq, .. } = worker;
+                tracing::warn!(worker = %id, was, uuid, boot_generation, journal_seq,
+                    "worker has lost acknowledged data and has taken a new identity");
+                self.shared.change(|members, _, _| members.renewed(worker));
+            }
+            // Heartbeats and the breaker already report a worker that is down or restarting, and
+            // reminders are retried anyway. Other errors need an operator.
+            (Taken::Noted, Some(status))
+                if call == Kind::Remember
+                    || matches!(
+                        status.code(),
+                        Code::Unavailable | Code::DeadlineExceeded | Code::Aborted
+                    ) =>
+            {
+                tracing::debug!(worker = %id, ?call, error = %status, "worker did not answer");
+            }
+            (Taken::Noted, Some(status)) => {
+                tracing::warn!(worker = %id, ?call, error = %status, "worker refused a call");
+            }
+        }
+    }
+
+    /// Publishes the configuration in force and the progress of forming.
+    fn publish(&self) {
+        let (in_force, progress) = {
+            let ring_manager = self.ring_manager.lock();
+            (ring_manager.in_force().cloned(), ring_manager.progress())
+        };
+        let formation = match &in_force {
+            Some(_) => Formation::Formed,
+            None => {
+                let Progress { confirmed, needed, .. } = progress;
+                Formation::Forming { confirmed, needed }
+            }
+        };
+        if let Some(config) = in_force.filter(|config| config.epoch > self.shared.epoch()) {
+            if self.shared.epoch() == Epoch(0) {
+                self.compare_with_settings(&config);
+            }
+            tracing::info!(
+                number = config.epoch.0,
+                members = config.member_list(),
+                "ring configuration in force"
+            );
+            report_ring(&config);
+            self.shared.change(|members, _, _| members.set_ring(config.clone()));
+            self.shared.ring.send_replace(Some(config));
+        }
+        self.formation.send_if_modified(|shown| {
+            let changed = *shown != formation;
+            *shown = formation;
+            changed
+        });
+    }
+
+    fn compare_with_settings(&self, config: &RingConfig) {
+        let (held, given) = (described(config), described(&self.bootstrap));
+        if held == given {
+            return;
+        }
+        if config.epoch == self.bootstrap.epoch {
+            tracing::warn!(
+                held,
+                given,
+                "the stored ring differs from the `workers` setting, which only applies at the first start"
+            );
+        } else {
+            tracing::info!(
+                number = config.epoch.0,
+                held,
+                given,
+                "using the stored ring, which has changed since the first start"
+            );
+        }
+    }
+}
+
+/// Updates the gauges for the ring's epoch and each member's share.
+fn report_ring(config: &RingConfig) {
+    metrics::RING_EPOCH.gauge(&[]).set(config.epoch.0 as f64);
+    for (member, owned) in config.members.iter().zip(config.ownership()) {
+        metrics::RING_OWNERSHIP.gauge(&[member.id.as_str()]).set(owned.replica_share);
+    }
+}

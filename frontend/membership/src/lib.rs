@@ -1,0 +1,296 @@
+//! Membership: how the frontend learns of its workers, and how they become a cluster.
+//!
+//! ```text
+//!  worker ──Heartbeat stream──▶ service ──▶ members (registry, failure detector) ──watch──▶ replica links, status
+//!                                              │ who registered      ▲ sound? what does it know?
+//!                                              ▼                     │
+//!  worker ◀──Decide, Recall, Renew, Remember── embedded: ring manager┴──watch──▶ ring ──▶ coordinator
+//!                                                        (proposer, witnesses)
+//! ```
+//!
+//! `members`, `ring_manager`, `witnesses`, `beat`, `sightings` and the proposer
+//! (`tercet_common::ring_proposer`) are pure, and the simulation (`deploy/testing/sim`) runs them
+//! unchanged. Configuration number 1 comes from the frontend's settings. From then on the workers'
+//! copy is authoritative. The frontend stores nothing: after a restart it asks each worker once.
+//!
+//! **Guarantees.** Each number has at most one configuration, even with several proposers. A ring
+//! is published only after a majority of its members has stored it. A worker that returns with
+//! different data, or with older data than the others have on record, may not vote. If workers are
+//! missing at startup, a majority serves without them after a short wait.
+
+pub mod beat;
+mod embedded;
+pub mod members;
+mod peers;
+pub mod reconciler;
+pub mod ring_manager;
+mod service;
+mod shared;
+pub mod sightings;
+mod ticker;
+pub mod witnesses;
+
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+pub use embedded::Embedded;
+use members::Members;
+pub use members::{Health, MembersView, Seen, Standing, WorkerView};
+use service::ControllerService;
+pub use service::check_secret;
+use shared::Shared;
+use tercet_common::backoff::BackoffPolicy;
+use tercet_common::detector::{DetectorConfig, DetectorError};
+use tercet_common::sync::JournalMark;
+use tercet_common::{Epoch, Incarnation, Member, REPLICAS, RingConfig, RingError};
+use tercet_config::Config;
+use tercet_os::net::TcpListener;
+use tercet_proto::v1::controller_server::ControllerServer;
+use tercet_tls::{Tls, grpc};
+use tokio::sync::watch;
+use tokio_util::task::TaskTracker;
+use tonic::service::Routes;
+use tonic::transport::Server;
+pub use witnesses::Soundness;
+
+/// The largest heartbeat, in bytes. A real one has about 200.
+const HEARTBEAT_BYTES_MAX: usize = 4 * 1024;
+/// The limit on a call's headers, which carry little besides the secret.
+const HEADER_BYTES_MAX: u32 = 8 * 1024;
+/// Calls at a time on one connection. A worker makes one, and a standby one per HTTP request.
+const CALLS_PER_CONNECTION_MAX: u32 = 16 * 1024;
+/// HTTP/2 windows between frontends. Many streams may stall without stalling their connection.
+pub const STREAM_WINDOW: u32 = 512 * 1024;
+pub const CONNECTION_WINDOW: u32 = i32::MAX as u32;
+/// How long [`MembershipHandle::shutdown`] waits for streams to end.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum MembershipError {
+    /// Also when someone else's configuration was decided instead.
+    #[error("configuration {} is in force or decided, {} was expected", current.0, expected.0)]
+    Stale { expected: Epoch, current: Epoch },
+    #[error("configuration {} cannot follow {}", next.0, expected.0)]
+    NotNext { expected: Epoch, next: Epoch },
+    /// The first configuration comes from the settings.
+    #[error("the cluster has not formed yet")]
+    NotFormed,
+    #[error("membership has stopped")]
+    Stopped,
+}
+
+/// Whether the cluster can be used.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Formation {
+    /// Too few members are present or know the configuration.
+    Forming {
+        confirmed: usize,
+        needed: usize,
+    },
+    Formed,
+}
+
+/// Why membership could not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error("the ring cannot be built: {0}")]
+    Ring(#[from] RingError),
+    #[error("the heartbeat timeout cannot be used: {0}")]
+    Detector(#[from] DetectorError),
+    #[error("the gRPC listener {0} is not loopback, so a cluster secret has to be set")]
+    SecretMissing(SocketAddr),
+    #[error("the gRPC listener {address} cannot be opened: {source}")]
+    Listen { address: SocketAddr, source: io::Error },
+}
+
+/// The timeouts and intervals of membership.
+#[derive(Clone, Copy, Debug)]
+pub struct Timing {
+    /// A worker is dead, and its stream is cut, after this long without a heartbeat.
+    pub heartbeat_timeout: Duration,
+    /// A stream that does not register is cut after this long.
+    pub first_beat: Duration,
+    /// How long a majority of members waits for the others before the cluster forms.
+    pub form_grace: Duration,
+    /// How long a worker that is likely sound waits for a missing witness.
+    pub witness_grace: Duration,
+    /// The deadline of one call to a worker, connection included.
+    pub call_timeout: Duration,
+    /// How often workers are sent each other's journal marks.
+    pub remind_interval: Duration,
+    /// How often the failure detector is polled.
+    pub tick: Duration,
+}
+
+impl Timing {
+    /// The documented defaults.
+    pub const fn new(heartbeat_timeout: Duration) -> Self {
+        Self {
+            heartbeat_timeout,
+            first_beat: Duration::from_secs(5),
+            form_grace: Duration::from_secs(1),
+            witness_grace: heartbeat_timeout,
+            call_timeout: Duration::from_secs(3),
+            remind_interval: Duration::from_secs(2),
+            tick: Duration::from_millis(250),
+        }
+    }
+}
+
+/// The running membership tasks. They stop when this is dropped.
+pub struct MembershipHandle {
+    shared: Arc<Shared>,
+    embedded: Arc<Embedded>,
+    local_addr: SocketAddr,
+    tasks: TaskTracker,
+}
+
+/// Opens the gRPC listener and begins to form the cluster of `config.workers`. Returns at once: see
+/// [`MembershipHandle::ring`] and [`MembershipHandle::formation`]. The listener serves `routes`
+/// too.
+pub async fn start(
+    config: &Config,
+    incarnation: Incarnation,
+    routes: Routes,
+) -> Result<MembershipHandle, StartError> {
+    start_with(config, incarnation, Timing::new(config.heartbeat_timeout), routes).await
+}
+
+pub(crate) async fn start_with(
+    config: &Config,
+    incarnation: Incarnation,
+    timing: Timing,
+    routes: Routes,
+) -> Result<MembershipHandle, StartError> {
+    let member = |w: &tercet_config::RingWorker| Member::named(w.id.clone(), w.virtual_nodes, w.zone.clone());
+    let members = config.workers.iter().map(member).collect();
+    let bootstrap = Arc::new(RingConfig::new(config.cluster_id.clone(), Epoch(1), REPLICAS, members)?);
+    // Three beats fit the timeout, as with the defaults of 2 s and 6 s.
+    let detector = DetectorConfig::new(timing.heartbeat_timeout / 3, timing.heartbeat_timeout)?;
+    let address = config.grpc_listen;
+    if !address.ip().is_loopback() && config.cluster_secret.is_none() {
+        return Err(StartError::SecretMissing(address));
+    }
+    let listen_error = |source| StartError::Listen { address, source };
+    let listener = TcpListener::bind(address).await.map_err(listen_error)?;
+    let local_addr = listener.local_addr().map_err(listen_error)?;
+
+    let members = Members::new(detector, bootstrap.clone());
+    let (cluster_id, secret) = (config.cluster_id.clone(), config.cluster_secret.clone());
+    let shared =
+        Arc::new(Shared::new(cluster_id, secret, config.cluster_tls.clone(), incarnation, timing, members));
+    let embedded = Arc::new(Embedded::new(shared.clone(), bootstrap, retry_policy()));
+    let tasks = TaskTracker::new();
+    tasks.spawn(serve(shared.clone(), listener, config.cluster_tls.clone(), routes));
+    tasks.spawn(ticker::run(shared.clone()));
+    tasks.spawn(embedded.clone().tend());
+    tasks.close();
+    Ok(MembershipHandle { shared, embedded, local_addr, tasks })
+}
+
+fn retry_policy() -> BackoffPolicy {
+    let (min, max) = (Duration::from_millis(200), Duration::from_secs(5));
+    BackoffPolicy::new(min, max, 0.3).expect("constants in range")
+}
+
+async fn serve(shared: Arc<Shared>, listener: TcpListener, tls: Option<Tls>, routes: Routes) {
+    let service = ControllerServer::new(ControllerService::new(shared.clone()))
+        .max_decoding_message_size(HEARTBEAT_BYTES_MAX);
+    let served = Server::builder()
+        .max_concurrent_streams(CALLS_PER_CONNECTION_MAX)
+        .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .http2_keepalive_interval(Some(shared.timing.heartbeat_timeout))
+        .http2_keepalive_timeout(Some(shared.timing.heartbeat_timeout))
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .add_routes(routes)
+        .add_service(service)
+        .serve_with_incoming_shutdown(grpc::incoming(listener, tls), shared.stop.clone().cancelled_owned());
+    if let Err(error) = served.await {
+        tracing::error!(%error, "the gRPC server has ended");
+    }
+}
+
+impl MembershipHandle {
+    /// Decides ring changes.
+    pub fn membership(&self) -> Arc<Embedded> {
+        self.embedded.clone()
+    }
+
+    /// The configuration in force; `None` until the cluster has formed.
+    pub fn ring(&self) -> watch::Receiver<Option<Arc<RingConfig>>> {
+        self.shared.ring.subscribe()
+    }
+
+    /// Whether the cluster has formed, and if not, why.
+    pub fn formation(&self) -> watch::Receiver<Formation> {
+        self.embedded.formation()
+    }
+
+    /// All workers, with a new view after every beat, registration and change of a verdict. Ages
+    /// are those of the moment the view was taken; for current ones see
+    /// [`MembershipHandle::members_now`].
+    pub fn subscribe(&self) -> watch::Receiver<Arc<MembersView>> {
+        self.shared.view.subscribe()
+    }
+
+    /// All workers as of now.
+    pub fn members_now(&self) -> MembersView {
+        self.shared.read(|members, now| members.view(now))
+    }
+
+    /// A link to a worker has ended: see [`Members::answered`].
+    pub fn answered(&self, last: JournalMark) {
+        self.shared.change(|members, _, _| members.answered(last));
+    }
+
+    /// The address of the heartbeat listener, with the real port if 0 was configured.
+    pub fn local_addr(&self) -> SocketAddr {
+        self.local_addr
+    }
+
+    /// The address at which workers reach the listener, even if it listens on all interfaces.
+    pub fn reached_at(&self) -> SocketAddr {
+        match self.shared.reached_at.get() {
+            Some(address) => *address,
+            None if self.local_addr.ip().is_unspecified() => {
+                (Ipv4Addr::LOCALHOST, self.local_addr.port()).into()
+            }
+            None => self.local_addr,
+        }
+    }
+
+    /// Sets what heartbeat replies say. The workers pass it on to the other frontends.
+    pub fn set_active(&self, is_active: bool) {
+        self.shared.is_active.store(is_active, Ordering::Relaxed);
+    }
+
+    /// Sets which workers are told that they have caught up.
+    pub fn set_caught_up(&self, workers: Vec<beat::Identity>) {
+        *self.shared.caught_up.lock() = workers;
+    }
+
+    /// A frontend that is stuck does not tell the workers that it is active.
+    pub fn set_stuck(&self, is_stuck: bool) {
+        self.shared.is_stuck.store(is_stuck, Ordering::Relaxed);
+    }
+
+    /// Stops all streams and tasks, and waits briefly for them to end.
+    pub async fn shutdown(&self) {
+        self.shared.stop.cancel();
+        // Any connection still open then ends with the process.
+        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await;
+    }
+}
+
+impl Drop for MembershipHandle {
+    fn drop(&mut self) {
+        self.shared.stop.cancel();
+    }
+}

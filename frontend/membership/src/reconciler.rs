@@ -1,0 +1,335 @@
+//! What a frontend does about the shards, be there one or many. Pure: the configuration, the other
+//! frontends' reports and the time go in, actions come out.
+//!
+//! The frontend of the first shard is the *leader*. It tells tenures when to end, and proposes where their
+//! shards go. The others do as it says, and claim the first shard when it fails.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tercet_common::ring_config::Active;
+use tercet_common::shards::plan::{Host, Offer, Stage, Step, plan, stage_of};
+use tercet_common::shards::{Shard, Tenure};
+use tercet_common::{Database, Epoch, Incarnation, Partitions, RingConfig};
+
+/// Clients wait while the logs close, so a resharding is given up after this long.
+pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// When the leader fails, each frontend gives this long to each one that has fewer shards, so that they
+/// seldom outbid each other.
+const CLAIM_STAGGER: Duration = Duration::from_millis(100);
+const CLAIM_DELAY_MAX: Duration = Duration::from_millis(400);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Ending {
+    /// See [`Stage::Released`].
+    Release,
+    /// See [`Stage::Closed`].
+    Close,
+}
+
+/// What a frontend says of itself.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Report {
+    pub name: String,
+    /// The newest configuration that it knows of.
+    pub epoch: u64,
+    pub has_workers: bool,
+    /// How many it would use.
+    pub workers: u32,
+    pub is_stopping: bool,
+    pub stages: BTreeMap<Tenure, Stage>,
+    /// From the leader: see [`Reconciler::endings`] and [`Reconciler::ordered_count`].
+    pub endings: BTreeMap<Tenure, Ending>,
+    pub ordered_count: Option<usize>,
+}
+
+/// Another frontend, as this one sees it.
+pub struct Peer {
+    pub active: Active,
+    /// The last one of this very incarnation.
+    pub report: Option<Report>,
+    /// Why it counts as failed, and since when.
+    pub failure: Option<(&'static str, Duration)>,
+    /// It has not failed lately.
+    pub is_trusted: bool,
+}
+
+/// A tenure that this frontend has begun and not dropped, even if it has ended: none may begin twice.
+pub struct Held {
+    pub shard: Shard,
+    /// It serves nothing, although the workers are well.
+    pub is_stuck: bool,
+    /// The number under which it stores database 0.
+    pub database: Database,
+}
+
+pub struct Situation<'a> {
+    pub now: Duration,
+    pub ring: &'a RingConfig,
+    /// Another frontend may have told of a newer one than the ring's. Its word is enough to stop leading, but
+    /// not to begin serving.
+    pub leader: Option<Active>,
+    pub me: Active,
+    pub own: Report,
+    pub held: Vec<Held>,
+    pub peers: Vec<Peer>,
+    /// The other ready frontends, as the leader of several shards has listed them last.
+    pub listed: Vec<Active>,
+    pub workers_hear_leader: bool,
+    /// The setting `shards`.
+    pub setting: Option<u16>,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+pub enum Action {
+    Begin(Shard),
+    /// End a tenure once its commands have. The last ending before then counts.
+    End(Tenure, Ending),
+    /// End a tenure at once, and forget it.
+    Drop(Tenure),
+    /// Go on as a new incarnation, because nothing else tells two tenures of the only shard apart. `successor`
+    /// is asked to claim that shard; this frontend's old incarnation stands for its new one.
+    Renew {
+        successor: Option<Incarnation>,
+    },
+    /// Poll these frontends.
+    Watch(Vec<Active>),
+    /// Keep proposing this configuration, for as long as every round of actions has it.
+    Propose(Box<RingConfig>, &'static str),
+    /// Ask the workers for a newer configuration.
+    Reread,
+    /// Tell the operator that the order for a number of shards has expired.
+    GiveUp,
+}
+
+impl Action {
+    /// Whether [`Reconciler::next`] has to be asked again at once.
+    pub fn changes_situation(&self) -> bool {
+        matches!(self, Self::Begin(_) | Self::Drop(_) | Self::Renew { .. })
+    }
+}
+
+/// An operator's order for a number of shards.
+#[derive(Debug)]
+struct Order {
+    count: usize,
+    /// It ends with the next resharding after this one.
+    period: Epoch,
+    until: Duration,
+}
+
+/// The little that is not in the [`Situation`].
+#[derive(Default, Debug)]
+pub struct Reconciler {
+    /// Followers keep a copy of the leader's, to carry it out if that fails.
+    order: Option<Order>,
+    /// The name of the frontend that an operator wants to lead. Only the leader has one.
+    successor: Option<String>,
+    /// The last ones of any leader of several shards, or this frontend's own.
+    endings: BTreeMap<Tenure, Ending>,
+}
+
+/// The configuration of the last resharding.
+pub fn period(ring: &RingConfig) -> Epoch {
+    ring.resharding.map_or(Epoch(0), |last| last.epoch)
+}
+
+impl Situation<'_> {
+    fn is_me(&self, active: &Active) -> bool {
+        active.incarnation == self.me.incarnation
+    }
+
+    fn is_named(&self) -> bool {
+        self.leader.as_ref().is_some_and(|leader| self.is_me(leader))
+    }
+
+    fn peer(&self, active: &Active) -> Option<&Peer> {
+        self.peers.iter().find(|peer| peer.active.incarnation == active.incarnation)
+    }
+}
+
+impl Reconciler {
+    /// Takes an order, unless one is open. Returns the number of the one that counts.
+    pub fn order_shards(&mut self, count: usize, ring: &RingConfig, until: Duration) -> usize {
+        self.order.get_or_insert(Order { count, period: period(ring), until }).count
+    }
+
+    pub fn order_successor(&mut self, name: String) {
+        self.successor = Some(name);
+    }
+
+    pub fn ordered_count(&self) -> Option<usize> {
+        self.order.as_ref().map(|order| order.count)
+    }
+
+    /// The tenures that are to end.
+    pub fn endings(&self) -> &BTreeMap<Tenure, Ending> {
+        &self.endings
+    }
+
+    /// Call it whenever the situation has changed, and several times a second.
+    pub fn next(&mut self, it: &Situation<'_>) -> Vec<Action> {
+        let mut actions = follow_configuration(it);
+        if !actions.is_empty() {
+            return actions;
+        }
+        self.order.take_if(|order| order.period != period(it.ring) || order.count == it.ring.shards.len());
+        match it.is_named() && it.ring.leader().is_some_and(|leader| it.is_me(leader)) {
+            true => self.lead(it, &mut actions),
+            false => self.follow(it, &mut actions),
+        }
+        for Held { shard, is_stuck, .. } in &it.held {
+            let ending = is_stuck.then_some(Ending::Release).or(self.endings.get(&shard.tenure()).copied());
+            actions.extend(ending.map(|ending| Action::End(shard.tenure(), ending)));
+        }
+        if it.own.epoch > it.ring.epoch.0 {
+            actions.retain(|action| !matches!(action, Action::Propose(..)));
+            actions.push(Action::Reread);
+        }
+        actions
+    }
+
+    fn follow(&mut self, it: &Situation<'_>, actions: &mut Vec<Action>) {
+        let leader = it.leader.as_ref().and_then(|leader| it.peer(leader));
+        self.successor = None;
+        self.order.take_if(|order| it.now >= order.until);
+        if let Some(Peer { report: Some(report), failure: None, .. }) = leader {
+            let (period, until) = (period(it.ring), it.now + CLOSE_TIMEOUT);
+            self.endings.clone_from(&report.endings);
+            self.order = report.ordered_count.filter(|_| report.epoch >= period.0).map(|count| Order {
+                count,
+                period,
+                until,
+            });
+        }
+        let failure = match it.leader {
+            Some(_) => leader.and_then(|leader| leader.failure),
+            None => Some(("no frontend is active", it.now)),
+        };
+        let others = it.listed.iter().filter(|other| failure.is_some() && Some(*other) != it.leader.as_ref());
+        actions.push(Action::Watch(
+            it.leader.iter().chain(others.clone()).filter(|other| !it.is_me(other)).cloned().collect(),
+        ));
+        let Some((reason, since)) = failure else { return };
+
+        let rank =
+            |of: &Active| (it.ring.shards.iter().filter(|shard| shard.active == *of).count(), of.incarnation);
+        let ahead = others.clone().filter(|other| rank(other) < rank(&it.me)).count() as u32;
+        let is_due = it.now >= since + CLAIM_DELAY_MAX.min(CLAIM_STAGGER * ahead);
+        // If none of the others answers either, the fault is probably here. As the leader it would take all their shards.
+        let answers =
+            |other| it.peer(other).is_some_and(|peer| peer.failure.is_none() && peer.report.is_some());
+        let is_alone = it.workers_hear_leader && others.map(answers).max() == Some(false);
+        if is_due && !is_alone && !it.own.is_stopping {
+            actions.push(Action::Propose(it.ring.claimed_by(it.me.clone()).into(), reason));
+        }
+    }
+
+    fn lead(&mut self, it: &Situation<'_>, actions: &mut Vec<Action>) {
+        let (ring, hosts) = (it.ring, self.hosts(it));
+        actions.push(Action::Watch(
+            ring.shards.iter().map(|shard| shard.active.clone()).filter(|other| !it.is_me(other)).collect(),
+        ));
+        let stages = || ring.shards.iter().map(|shard| stage_of(shard, &hosts));
+        // Once all logs are closed, going back needs a decision of the workers just as going on does.
+        let grace =
+            if stages().all(|stage| stage == Some(Stage::Closed)) { CLOSE_TIMEOUT } else { Duration::ZERO };
+        if self.order.take_if(|order| it.now >= order.until + grace).is_some() {
+            actions.push(Action::GiveUp);
+        }
+        // Nobody closes a log only to wait for a shard that cannot recover.
+        let is_closing = stages().all(|stage| stage == Some(Stage::Serving))
+            || stages().any(|stage| stage == Some(Stage::Closed))
+            || ring.shards.iter().any(|shard| self.endings.get(&shard.tenure()) == Some(&Ending::Close));
+        let step = plan(ring, &hosts, self.ordered_count().filter(|_| is_closing));
+        self.endings = match &step {
+            Step::Release(tenures) => tenures.iter().map(|tenure| (*tenure, Ending::Release)).collect(),
+            Step::Close => ring.shards.iter().map(|shard| (shard.tenure(), Ending::Close)).collect(),
+            Step::Move(_) | Step::Reshard(_) => BTreeMap::new(),
+        };
+        match step {
+            Step::Reshard(actives) => {
+                let setting = it.setting.or(ring.resharding.map(|last| last.setting)).unwrap_or(0);
+                actions.push(Action::Propose(
+                    ring.resharded(actives, it.held[0].database, setting).into(),
+                    "resharding",
+                ));
+            }
+            Step::Move(moves) if ring.is_sharded() => {
+                actions.push(Action::Propose(ring.moved(moves).into(), "moving shards"))
+            }
+            // The successor claims the only shard itself, once it has what this frontend leaves to it.
+            step if !ring.is_sharded() && stages().all(|stage| stage >= Some(Stage::Released)) => {
+                let successor = if let Step::Move(moves) = &step { &moves[0].1 } else { &it.me };
+                actions.extend([
+                    Action::Drop(Tenure::ONLY),
+                    Action::Renew { successor: Some(successor.incarnation) },
+                ]);
+                *self = Self::default();
+            }
+            _ => {}
+        }
+    }
+
+    /// The frontends that have not failed: the chosen successor first, then this one, then the others by name.
+    fn hosts(&mut self, it: &Situation<'_>) -> Vec<Host> {
+        let is_one_of_several = it.ring.is_sharded() || self.order.is_some();
+        let can_take = |report: &Report| {
+            // One that has only just started knows a majority of the workers, but not a quorum of every partition.
+            let knows_workers =
+                report.has_workers && (!is_one_of_several || report.workers >= it.own.workers);
+            // One that may still hold the only shard would take a merge for its old tenure.
+            let is_free = report.epoch >= period(it.ring).0 && !report.stages.contains_key(&Tenure::ONLY);
+            knows_workers && is_free && !report.is_stopping
+        };
+        let mut others: Vec<_> = it
+            .peers
+            .iter()
+            .filter(|peer| peer.failure.is_none())
+            .filter_map(|peer| {
+                peer.report.as_ref().map(|report| (&peer.active, report, peer.is_trusted && can_take(report)))
+            })
+            .collect();
+        self.successor
+            .take_if(|name| !others.iter().any(|(_, report, _)| report.name == *name && can_take(report)));
+        let successor = self.successor.as_ref();
+        others.push((&it.me, &it.own, it.own.has_workers));
+        others.sort_by_key(|(active, report, _)| {
+            (Some(&report.name) != successor, !it.is_me(active), &report.name)
+        });
+        let host = |(active, report, takes): (&Active, &Report, bool)| {
+            let offer = match takes {
+                _ if report.is_stopping || it.is_me(active) && successor.is_some() => Offer::Leaves,
+                true => Offer::Takes,
+                false => Offer::Keeps,
+            };
+            Host { active: active.clone(), offer, stages: report.stages.clone() }
+        };
+        let is_unheard = |active: &&Active| {
+            !it.is_me(active)
+                && it.peer(active).is_none_or(|peer| peer.failure.is_none() && peer.report.is_none())
+        };
+        let unheard = it.ring.shards.iter().map(|shard| &shard.active).filter(is_unheard);
+        others
+            .into_iter()
+            .map(host)
+            .chain(unheard.map(|active| host((active, &Report::default(), false))))
+            .collect()
+    }
+}
+
+/// Drops the tenures that the configuration has ended, and then begins those that it gives to this frontend.
+fn follow_configuration(it: &Situation<'_>) -> Vec<Action> {
+    let held = || it.held.iter().map(|held| &held.shard);
+    let is_deposed = !it.is_named()
+        && (it.ring.is_active(it.me.incarnation) || held().any(|shard| shard.partitions == Partitions::ALL));
+    let ended = held().filter(|shard| is_deposed || !it.ring.holds(shard));
+    let mut actions: Vec<_> = ended.map(|shard| Action::Drop(shard.tenure())).collect();
+    actions.extend(is_deposed.then_some(Action::Renew { successor: None }));
+    if actions.is_empty() {
+        let is_new =
+            |shard: &&Shard| it.is_me(&shard.active) && held().all(|own| own.tenure() != shard.tenure());
+        actions.extend(it.ring.shards.iter().filter(is_new).cloned().map(Action::Begin));
+    }
+    actions
+}

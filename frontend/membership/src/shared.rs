@@ -1,0 +1,115 @@
+//! The registry with a clock, a lock and watchers around it.
+
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tercet_common::{Epoch, Incarnation, RingConfig, UnixMillis};
+use tercet_config::Secret;
+use tercet_tls::Tls;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::Timing;
+use super::beat::Identity;
+use super::members::{Members, MembersView};
+use super::peers::Peers;
+
+/// State shared by the membership tasks.
+pub(super) struct Shared {
+    pub(super) cluster_id: String,
+    pub(super) secret: Option<Secret>,
+    pub(super) incarnation: Incarnation,
+    pub(super) timing: Timing,
+    pub(super) stop: CancellationToken,
+    pub(super) peers: Peers,
+    pub(super) ring: watch::Sender<Option<Arc<RingConfig>>>,
+    pub(super) view: watch::Sender<Arc<MembersView>>,
+    pub(super) is_active: AtomicBool,
+    pub(super) is_stuck: AtomicBool,
+    /// The starts of workers that vote and hold all their rows.
+    pub(super) caught_up: Mutex<Vec<Identity>>,
+    /// The local address of the first heartbeat stream that is not on loopback.
+    pub(super) reached_at: OnceLock<SocketAddr>,
+    members: Mutex<Members>,
+    origin: Instant,
+}
+
+impl Shared {
+    pub(super) fn new(
+        cluster_id: String,
+        secret: Option<Secret>,
+        tls: Option<Tls>,
+        incarnation: Incarnation,
+        timing: Timing,
+        members: Members,
+    ) -> Self {
+        let view = watch::Sender::new(Arc::new(members.view(Duration::ZERO)));
+        Self {
+            peers: Peers::new(cluster_id.clone(), secret.clone(), tls, timing.call_timeout),
+            cluster_id,
+            secret,
+            incarnation,
+            timing,
+            stop: CancellationToken::new(),
+            ring: watch::Sender::new(None),
+            view,
+            is_active: AtomicBool::new(false),
+            is_stuck: AtomicBool::new(false),
+            caught_up: Mutex::default(),
+            reached_at: OnceLock::new(),
+            members: Mutex::new(members),
+            origin: Instant::now(),
+        }
+    }
+
+    /// The current time, as the pure code takes it.
+    pub(super) fn now(&self) -> Duration {
+        self.origin.elapsed()
+    }
+
+    /// The inverse of [`Self::now`].
+    pub(super) fn instant(&self, at: Duration) -> Instant {
+        self.origin + at
+    }
+
+    /// Changes the registry and publishes a new view.
+    pub(super) fn change<T>(&self, f: impl FnOnce(&mut Members, Duration, UnixMillis) -> T) -> T {
+        let mut members = self.members.lock();
+        let now = self.now();
+        let result = f(&mut members, now, UnixMillis::now());
+        // Under the lock, so that views come in the order of changes.
+        self.view.send_replace(Arc::new(members.view(now)));
+        result
+    }
+
+    /// Changes the registry, and publishes a new view if `f` returns true.
+    pub(super) fn change_if(&self, f: impl FnOnce(&mut Members) -> bool) {
+        let mut members = self.members.lock();
+        if f(&mut members) {
+            self.view.send_replace(Arc::new(members.view(self.now())));
+        }
+    }
+
+    /// Changes state that views do not show, such as which verdicts were logged.
+    pub(super) fn change_unseen<T>(&self, f: impl FnOnce(&mut Members, Duration) -> T) -> T {
+        f(&mut self.members.lock(), self.now())
+    }
+
+    /// Publishes the current view.
+    pub(super) fn publish(&self) {
+        self.change(|_, _, _| ());
+    }
+
+    pub(super) fn read<T>(&self, f: impl FnOnce(&Members, Duration) -> T) -> T {
+        f(&self.members.lock(), self.now())
+    }
+
+    /// The number of the configuration in force; 0 before the first.
+    pub(super) fn epoch(&self) -> Epoch {
+        self.ring.borrow().as_ref().map_or(Epoch(0), |ring| ring.epoch)
+    }
+}

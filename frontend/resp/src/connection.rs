@@ -1,0 +1,586 @@
+//! One connection: bytes in, commands started, replies in order, bytes out.
+//!
+//! The connection is one future that is polled by hand rather than a `select!` of halves: a step
+//! reads only when there is nothing to start, starts only when the pipeline has room, and writes
+//! only when no more replies are ready, so a batch of replies costs one system call. Between polls
+//! an idle connection owns no buffers: input is read into a buffer of the thread and only what is
+//! incomplete is kept.
+//!
+//! Bounds: what may be in flight (the pipeline), what all large values together may take
+//! (the dispatcher), what may wait to be sent and for how long ([`Output`]), what all clients together
+//! may have sent of commands that are not complete or wait for room ([`PARTIAL_BYTES_MAX`]). Where
+//! a bound is reached the next stage back stops, down to the socket, and TCP slows the client; only
+//! the last bound ends connections, for commands that wait for their own rest would wait for ever.
+
+mod moving;
+
+use std::cell::RefCell;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use bytes::{Bytes, BytesMut};
+use tercet_commands::{CommandError, Reply};
+use tercet_runner::Failure;
+use tercet_session::Session;
+use tercet_session::budget::{Reserved, reply_bytes};
+use tercet_session::clients::{Buffers, Registration};
+use tercet_session::dispatch::{Command, Dispatcher};
+use tercet_session::encode::{Slices, encode};
+use tercet_session::gateway::{Gateway, PARTIAL_BYTES_FREE, PARTIAL_BYTES_MAX};
+use tercet_session::intake::{CROWDED_BYTES, Intake};
+use tercet_session::multi::Queue;
+use tercet_session::pipeline::Call;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Sleep;
+
+use self::moving::Moving;
+use super::output::{Output, SLOW_READER_DEADLINE};
+use super::push::{Pusher, send_before_reply};
+use super::scanner::{Limits, Scanner};
+
+/// Bytes read at a time.
+const READ_BYTES: usize = 32 * 1024;
+/// About what RESP adds to each word of a command.
+const WORD_FRAME_BYTES: usize = 7;
+/// Output from this size on is sent though more replies are ready.
+const FLUSH_BYTES: usize = 64 * 1024;
+/// Longer replies are encoded in slices of this size, one in each step.
+const SLICE_BYTES: usize = 128 * 1024;
+/// Steps without a pause; then other connections of the thread have their turn.
+const STEPS_MAX: usize = 8;
+/// They also have their turn once this connection's commands have computed for this long.
+const TURN_MAX: Duration = Duration::from_millis(1);
+/// After a protocol error the connection is closed for writing, and what still arrives is thrown
+/// away for this long: closing at once would reset the connection, and the error might never be
+/// read.
+const LINGER: Duration = Duration::from_secs(1);
+
+const TOO_MUCH: &str = "BUSY too many bytes of incomplete commands are held; nothing was done";
+
+thread_local! {
+    static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into());
+}
+
+/// Why a connection ended.
+#[derive(Debug)]
+pub enum End {
+    /// By the client, by QUIT, or by the server's shutdown.
+    Closed,
+    /// CLIENT KILL, or the end of the time to drain.
+    Killed,
+    Protocol,
+    /// Spoke HTTP.
+    CrossProtocol,
+    SlowReader,
+    /// The gateway has left service, and the client goes on at the next one.
+    Moved,
+    Io(io::Error),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Input {
+    Open,
+    /// No further command is read; the rest is answered.
+    Closed,
+    /// As `Closed`, and the end is [`End::Protocol`].
+    Broken,
+}
+
+/// See the module.
+pub struct Connection<S> {
+    stream: S,
+    registration: Registration,
+    dispatcher: Dispatcher,
+    scanner: Scanner,
+    input: BytesMut,
+    input_state: Input,
+    held: Option<Command>,
+    /// Every command has started, and the socket had no more.
+    has_caught_up: bool,
+    output: Output,
+    /// A reply that is partly encoded. Nothing else is read, started or answered meanwhile.
+    long_reply: Option<Box<(Slices, Reserved)>>,
+    output_peak: usize,
+    pusher: Pusher,
+    /// This connection's share of [`Gateway::partial_bytes`].
+    partial_bytes: usize,
+    intake: Intake,
+    timer: Option<Pin<Box<Sleep>>>,
+    cross_protocol: bool,
+    shut_down: Option<Instant>,
+    moving: Moving<S>,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    pub fn new(stream: S, gateway: Arc<Gateway>, registration: Registration) -> Self {
+        let session = Session::new(registration.client.clone(), &gateway);
+        Self {
+            stream,
+            dispatcher: Dispatcher::new(gateway, session),
+            registration,
+            scanner: Scanner::default(),
+            input: BytesMut::new(),
+            input_state: Input::Open,
+            held: None,
+            has_caught_up: false,
+            output: Output::new(SLOW_READER_DEADLINE),
+            long_reply: None,
+            output_peak: 0,
+            pusher: Pusher::default(),
+            partial_bytes: 0,
+            intake: Intake::default(),
+            timer: None,
+            cross_protocol: false,
+            shut_down: None,
+            moving: Moving::default(),
+        }
+    }
+
+    /// Instead of [`SLOW_READER_DEADLINE`].
+    #[cfg(test)]
+    pub(super) fn with_slow_reader_deadline(mut self, timeout: Duration) -> Self {
+        self.output = Output::new(timeout);
+        self
+    }
+
+    /// Serves the connection until it ends. Dropping the future abandons it: what was started goes
+    /// on, unanswered.
+    pub async fn run(mut self) -> End {
+        std::future::poll_fn(|cx| self.poll(cx)).await
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<End> {
+        self.registration.client.register(cx.waker());
+        self.dispatcher.follow_channels();
+        let turn_ends_at = Instant::now() + TURN_MAX;
+        for _ in 0..STEPS_MAX {
+            if self.registration.client.is_killed() {
+                return Poll::Ready(End::Killed);
+            }
+            if self.registration.client.inbox.is_closed() {
+                return Poll::Ready(End::SlowReader);
+            }
+            if self.dispatcher.gateway.is_draining() && self.input_state == Input::Open {
+                self.close_input(Input::Closed);
+            }
+            if self.shut_down.is_some() {
+                return self.poll_linger(cx);
+            }
+            let mut progress = self.continue_reply();
+            // This loop ends when the buffered input does, which is little more than one read.
+            while self.take_replies(cx) | self.start_commands(turn_ends_at, cx) {
+                progress = true;
+            }
+            if self.cross_protocol {
+                return Poll::Ready(End::CrossProtocol);
+            }
+            if self.dispatcher.gateway.failover.is_leaving()
+                && let Some(end) = self.leave()
+            {
+                return Poll::Ready(end);
+            }
+            if !progress {
+                match self.poll_read(cx) {
+                    Ok(read) => progress = read,
+                    Err(e) => return Poll::Ready(End::Io(e)),
+                }
+            }
+            // A reply that fits the buffer is written whole, so that a crash cannot leave half of it
+            // with a standby.
+            let is_due = self.output.len() >= FLUSH_BYTES && self.long_reply.is_none();
+            if !progress && !self.output_can_wait() || is_due || self.output.is_full() {
+                match self.poll_write(cx) {
+                    Ok(wrote) => progress |= wrote,
+                    Err(e) => return Poll::Ready(End::Io(e)),
+                }
+            }
+            if self.is_done() {
+                ready!(self.poll_shutdown(cx));
+                if self.input_state == Input::Broken {
+                    self.shut_down = Some(Instant::now() + LINGER);
+                    continue;
+                }
+                return Poll::Ready(End::Closed);
+            }
+            if self.dispatcher.started_at > turn_ends_at {
+                break;
+            }
+            if !progress {
+                self.publish_sizes();
+                ready!(self.poll_timer(cx));
+                if self.output.deadline().is_some_and(|deadline| deadline <= Instant::now()) {
+                    return Poll::Ready(End::SlowReader);
+                }
+            }
+        }
+        self.publish_sizes();
+        // A task that wakes itself runs dozens of times before the runtime looks at sockets again.
+        if pin!(tokio::task::yield_now()).poll(cx).is_ready() {
+            cx.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+
+    /// A client that has sent a whole transaction has no use for its QUEUEDs before the result.
+    /// Sending them together saves a system call at both ends.
+    fn output_can_wait(&self) -> bool {
+        const QUEUED: &[u8] = b"+QUEUED\r\n";
+        let is_queued = |rest: &[u8]| rest.chunks(QUEUED.len()).all(|reply| reply == QUEUED);
+        self.dispatcher.pipeline.awaits_exec()
+            && self.output.deadline().is_none()
+            && self.output.buf.strip_prefix(b"+OK\r\n").is_some_and(is_queued)
+    }
+
+    fn is_done(&self) -> bool {
+        // A blocked command ends with its client.
+        let is_answered = || self.dispatcher.pipeline.is_empty() || self.registration.client.is_blocked();
+        let is_idle = || self.output.is_empty() && self.held.is_none() && is_answered();
+        self.input_state != Input::Open
+            && self.long_reply.is_none()
+            && is_idle()
+            && self.dispatcher.session.download.is_none()
+    }
+
+    fn close_input(&mut self, state: Input) {
+        self.input_state = state;
+        self.intake.release();
+        self.held = None;
+        self.input = BytesMut::new();
+    }
+
+    // Replies.
+
+    fn take_replies(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut progress = false;
+        while self.long_reply.is_none() && self.may_add_output() {
+            let Poll::Ready(Some((call, answer))) = self.dispatcher.pipeline.poll_front(cx) else { break };
+            if !self.take_back(&call, &answer) {
+                if self.dispatcher.pipeline.is_empty() {
+                    send_before_reply(&self.dispatcher.session, &mut self.output.buf);
+                }
+                self.finish(&call, answer);
+            }
+            progress = true;
+        }
+        while let Some(download) = &mut self.dispatcher.session.download
+            && !self.output.is_full()
+            && let Poll::Ready(chunk) = download.poll_recv(cx)
+        {
+            match chunk {
+                Some(chunk) => self.output.buf.extend_from_slice(&chunk),
+                None => self.dispatcher.session.download = None,
+            }
+            self.registration.client.was_active(Instant::now());
+            progress = true;
+        }
+        progress
+    }
+
+    fn finish(&mut self, call: &Call, answer: Result<Reply, Failure>) {
+        if let Some(relay) = &mut self.moving.relay {
+            relay.ledger.answered();
+        }
+        self.dispatcher.finish(call, &answer);
+        let reply = answer.unwrap_or_else(|error| Reply::Error(error.line()));
+        if call.muted {
+            return;
+        }
+        let (bytes, version) = (reply_bytes(&reply), self.dispatcher.session.version());
+        self.dispatcher.replied(bytes);
+        if bytes <= SLICE_BYTES {
+            encode(&reply, version, &mut self.output.buf);
+        } else {
+            let memory = self.dispatcher.gateway.memory.charge(bytes);
+            self.long_reply = Some(Box::new((Slices::new(reply, version), memory)));
+        }
+    }
+
+    /// Neither a hand-over nor the move of a shard waits for a slow reader.
+    fn may_add_output(&self) -> bool {
+        !self.output.is_full() || self.is_leaving() || self.dispatcher.gateway.has_leaving_shard()
+    }
+
+    /// Encodes a slice of the long reply. Returns whether it did.
+    fn continue_reply(&mut self) -> bool {
+        let proceeds = self.long_reply.is_some() && self.may_add_output();
+        self.long_reply.take_if(|long| proceeds && long.0.encode(SLICE_BYTES, &mut self.output.buf));
+        proceeds
+    }
+
+    /// Moves pushes to the output. Returns whether further commands may start.
+    ///
+    /// A push waits for the replies that are on their way, and new commands wait for the push. So
+    /// an invalidation never overtakes the value that it is about, and a client that sends a
+    /// command after a write was acknowledged hears of that write before it gets the reply.
+    fn take_pushes(&mut self) -> bool {
+        if self.registration.client.inbox.is_empty() || self.input_state != Input::Open {
+            return true;
+        }
+        let awaits_reply = !self.dispatcher.pipeline.is_empty();
+        (!awaits_reply || self.registration.client.is_blocked())
+            && self.pusher.send(&self.dispatcher.session, awaits_reply, &mut self.output.buf)
+    }
+
+    // Commands.
+
+    fn start_commands(&mut self, turn_ends_at: Instant, cx: &mut Context<'_>) -> bool {
+        if self.long_reply.is_some() {
+            self.held.as_mut().map(Command::resume);
+            self.dispatcher.stop_waiting();
+            return false;
+        }
+        let mut progress = false;
+        let mut in_line = false;
+        let has_pushed_all = self.take_pushes();
+        self.mark_resume_point(has_pushed_all);
+        let may_start = has_pushed_all && !self.is_leaving();
+        while self.input_state == Input::Open
+            && !self.output.is_full()
+            && self.dispatcher.started_at <= turn_ends_at
+        {
+            let mut held = match self.held.take() {
+                Some(held) => held,
+                None => match self.scan() {
+                    Some(words) => match self.scanned(words) {
+                        Some(words) => Command::new(words),
+                        None => continue,
+                    },
+                    None => {
+                        // A protocol error left a reply.
+                        progress |= self.input_state == Input::Broken;
+                        break;
+                    }
+                },
+            };
+            if !may_start || self.awaits_resume_point() {
+                self.held = Some(Command::new(held.words));
+                break;
+            }
+            if speaks_http(&held.words[0]) {
+                self.cross_protocol = true;
+                self.close_input(Input::Closed);
+                break;
+            }
+            // CLIENT INFO and CLIENT LIST show the buffers as they are at this moment.
+            if held.words[0].eq_ignore_ascii_case(b"client") {
+                self.publish_sizes();
+            }
+            held.behind =
+                self.input.len() / held.words.iter().map(|word| word.len() + WORD_FRAME_BYTES).sum::<usize>();
+            match self.dispatcher.start(held, &mut self.moving, cx) {
+                None => {
+                    self.intake.release();
+                    progress = true;
+                }
+                Some(held) => {
+                    in_line = held.waiting_bytes > 0;
+                    self.held = Some(held);
+                    break;
+                }
+            }
+            if self.dispatcher.session.close {
+                self.close_input(Input::Closed);
+            }
+        }
+        if self.output.is_full() {
+            // Its timer would fire again and again while it cannot be offered.
+            self.held.as_mut().map(Command::resume);
+        }
+        self.dispatcher.pause();
+        if !in_line {
+            self.dispatcher.stop_waiting();
+        }
+        progress
+    }
+
+    /// The next whole command of the input. A protocol error becomes the last reply.
+    fn scan(&mut self) -> Option<Vec<Bytes>> {
+        if self.input.is_empty() {
+            return None;
+        }
+        let Dispatcher { gateway, session, .. } = &self.dispatcher;
+        let limits = Limits {
+            authenticated: session.authenticated,
+            bulk_bytes_max: gateway.config.value_bytes_max,
+            command_bytes_max: gateway.command_bytes_max(),
+        };
+        match self.scanner.next(&mut self.input, &limits) {
+            Ok(words) => words,
+            Err(error) => {
+                self.dispatcher.reject(None, &mut self.moving, CommandError::text(error.to_string()));
+                self.close_input(Input::Broken);
+                None
+            }
+        }
+    }
+
+    // Bytes.
+
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
+        // While a command is blocked, reading tells whether the client is still there.
+        let client = &self.registration.client;
+        let has_time = || self.input.len() < READ_BYTES && (client.is_paused() || client.is_blocked());
+        let wanted = self.input_state == Input::Open && self.long_reply.is_none() && !self.output.is_full();
+        if !wanted || self.held.is_some() && !has_time() {
+            self.intake.stop_waiting();
+            return Ok(false);
+        }
+        if self.sends_too_much() {
+            self.dispatcher.reject(None, &mut self.moving, CommandError::text(TOO_MUCH));
+            self.close_input(Input::Broken);
+            return Ok(true);
+        }
+        let gateway = &self.dispatcher.gateway;
+        if self.intake.poll_read(cx, &gateway.passes, gateway.partial_bytes() > CROWDED_BYTES).is_pending() {
+            return Ok(false);
+        }
+        match read_into(&mut self.stream, &mut self.input, cx) {
+            Poll::Pending => {
+                self.has_caught_up = self.held.is_none() && self.input.is_empty();
+                Ok(false)
+            }
+            Poll::Ready(Err(e)) => Err(e),
+            Poll::Ready(Ok(0)) => {
+                self.close_input(Input::Closed);
+                Ok(true)
+            }
+            Poll::Ready(Ok(n)) => {
+                if std::mem::take(&mut self.has_caught_up) {
+                    self.dispatcher.routing.sent_since = Some(Instant::now());
+                }
+                self.intake.read(n);
+                self.dispatcher.gateway.stats.count_read(n);
+                if let Some(relay) = &mut self.moving.relay {
+                    relay.ledger.read(n);
+                }
+                Ok(true)
+            }
+        }
+    }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
+        self.output_peak = self.output_peak.max(self.output.len());
+        let sent = self.output.poll_write(&mut self.stream, cx)?;
+        self.dispatcher.gateway.stats.count_written(sent);
+        self.relay_written(sent);
+        Ok(sent > 0)
+    }
+
+    fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        // The client may be gone already; then there is nothing to close.
+        Pin::new(&mut self.stream).poll_shutdown(cx).map(|_| ())
+    }
+
+    fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<End> {
+        loop {
+            let stream = Pin::new(&mut self.stream);
+            let polled = READ_BUFFER.with_borrow_mut(|scratch| {
+                let mut buf = ReadBuf::new(scratch);
+                stream.poll_read(cx, &mut buf).map_ok(|()| buf.filled().len())
+            });
+            match polled {
+                Poll::Ready(Ok(0) | Err(_)) => return Poll::Ready(End::Protocol),
+                Poll::Ready(Ok(_)) if self.shut_down.is_some_and(|until| until <= Instant::now()) => {
+                    return Poll::Ready(End::Protocol);
+                }
+                Poll::Ready(Ok(_)) => {}
+                Poll::Pending => {
+                    ready!(self.poll_timer(cx));
+                    return Poll::Ready(End::Protocol);
+                }
+            }
+        }
+    }
+
+    // Waiting.
+
+    /// Ready when a deadline has passed; gives idle memory back otherwise.
+    fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let paused = self.held.as_ref().and_then(|held| held.retry_at);
+        let is_in_line = self.held.as_ref().is_some_and(|held| held.waiting_bytes > 0);
+        let lease = if is_in_line { None } else { self.intake.check_lease() };
+        let deadlines = [paused, lease, self.output.deadline(), self.shut_down];
+        let Some(next) = deadlines.into_iter().flatten().min() else {
+            self.timer = None;
+            self.release_memory();
+            return Poll::Pending;
+        };
+        let next = tokio::time::Instant::from_std(next);
+        let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(next)));
+        if timer.deadline() != next {
+            timer.as_mut().reset(next);
+        }
+        pin!(timer).as_mut().poll(cx)
+    }
+
+    fn release_memory(&mut self) {
+        if self.input.is_empty() {
+            self.input = BytesMut::new();
+        }
+        self.output.shrink();
+        self.dispatcher.pipeline.shrink();
+    }
+
+    fn publish_sizes(&mut self) {
+        let client = &self.registration.client;
+        let waiting = self.held.as_ref().map_or(0, |held| held.waiting_bytes);
+        let queue = self.dispatcher.session.multi.as_ref();
+        client.queued.store(queue.map_or(-1, |queue| queue.commands.len() as i64), Ordering::Relaxed);
+        let queued = queue.map_or(0, Queue::bytes);
+        let partial = self.input.len() + self.scanner.held_bytes() + waiting + queued;
+        // Empty buffers are about to be released.
+        let capacity = |buffer: &BytesMut| if buffer.is_empty() { 0 } else { buffer.capacity() };
+        let held = self.held.as_ref().map_or(0, |held| held.words.len() * size_of::<Bytes>());
+        *client.buffers.lock() = Buffers {
+            input: partial - queued,
+            input_free: capacity(&self.input) - self.input.len(),
+            arguments: self.dispatcher.pipeline.bytes() + held,
+            multi: queued,
+            output: self.output.len(),
+            output_capacity: capacity(&self.output.buf),
+            output_peak: self.output_peak,
+            fixed: size_of::<Self>(),
+        };
+        let before = std::mem::replace(&mut self.partial_bytes, partial);
+        if partial != before {
+            self.dispatcher.gateway.change_partial_bytes(before, partial);
+        }
+    }
+
+    /// Whether incomplete commands take too much memory, and this client holds a large one.
+    fn sends_too_much(&self) -> bool {
+        let queued = self.dispatcher.session.multi.as_ref().map_or(0, Queue::bytes);
+        self.input.len() + self.scanner.held_bytes() + queued > PARTIAL_BYTES_FREE
+            && self.dispatcher.gateway.partial_bytes() > PARTIAL_BYTES_MAX
+    }
+}
+
+impl<S> Drop for Connection<S> {
+    fn drop(&mut self) {
+        self.dispatcher.gateway.change_partial_bytes(self.partial_bytes, 0);
+    }
+}
+
+/// Appends what one read gives, without keeping spare capacity for it. Returns the number of bytes.
+pub fn read_into<S: AsyncRead + Unpin>(
+    stream: &mut S,
+    input: &mut BytesMut,
+    cx: &mut Context<'_>,
+) -> Poll<io::Result<usize>> {
+    READ_BUFFER.with_borrow_mut(|scratch| {
+        let mut buf = ReadBuf::new(scratch);
+        let polled = Pin::new(stream).poll_read(cx, &mut buf);
+        input.extend_from_slice(buf.filled());
+        polled.map_ok(|()| buf.filled().len())
+    })
+}
+
+/// The start of an HTTP request, or its second line: somebody makes a browser speak to a store
+/// (cross-protocol scripting). As in Redis it is not answered.
+fn speaks_http(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
+}

@@ -1,0 +1,314 @@
+//! How a connection arrives from another gateway and leaves for the next: see
+//! [`crate::handover`].
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use bytes::{Bytes, BytesMut};
+use tercet_commands::Reply;
+use tercet_coordinator::OpError;
+use tercet_coordinator::receipts::{CommandId, CommandOutcome, ReceiptLog};
+use tercet_runner::Failure;
+use tercet_session::clients::{Peer, Unblock};
+use tercet_session::command::table::Entry;
+use tercet_session::dispatch::{Hooks, Replay};
+use tercet_session::gateway::Gateway;
+use tercet_session::pipeline::{Call, Disposition};
+use tercet_session::{ReplyMode, Session};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::{Connection, End, Input};
+use crate::handover::{self, Arrival, Handover, Ledger, Relayed, ResumePoint, SavedSession, Verdict};
+use crate::output::Output;
+use crate::scanner::write_command;
+
+pub(super) struct Moving<S> {
+    /// False for the connections of REST requests, which end where they began.
+    is_movable: bool,
+    verdicts: VecDeque<(Verdict, Option<CommandOutcome>)>,
+    /// For the command that was scanned last.
+    verdict: Option<(Verdict, Option<CommandOutcome>)>,
+    /// A command that was started here and had no effect. It runs again at the next gateway.
+    taken_back: Option<Vec<Bytes>>,
+    /// What a local connection came with, for as long as its commands have verdicts.
+    arrived_with: Option<Box<Handover>>,
+    /// Set if the client is connected to a standby.
+    pub(super) relay: Option<Box<Relay<S>>>,
+}
+
+impl<S> Default for Moving<S> {
+    fn default() -> Self {
+        Self {
+            is_movable: false,
+            verdicts: VecDeque::new(),
+            verdict: None,
+            taken_back: None,
+            arrived_with: None,
+            relay: None,
+        }
+    }
+}
+
+impl<S> Hooks for Moving<S> {
+    fn replay(&self, session: &Session, entry: &Entry) -> Option<Replay> {
+        let (verdict, outcome) = self.verdict.as_ref()?;
+        Some(match verdict.reply(outcome.as_ref(), session, entry) {
+            Some(reply) => Replay::Answer(reply),
+            None => Replay::Repeat {
+                is_passed: matches!(outcome, Some(CommandOutcome::Passed)),
+                if_not_queued: Verdict::uncertain(),
+            },
+        })
+    }
+
+    fn id(&self, session: &Session, entry: &Entry) -> Option<CommandId> {
+        let relay = self.relay.as_ref()?;
+        handover::command_id(relay.receipts.as_ref()?, relay.ledger.scanned, session, entry)
+    }
+
+    fn is_movable(&self) -> bool {
+        self.is_movable
+    }
+
+    fn is_relayed(&self) -> bool {
+        self.relay.is_some()
+    }
+
+    fn before_run(&mut self, session: &Session, entry: &Entry, words: &[Bytes]) {
+        if let Some(relay) = &mut self.relay {
+            relay.ledger.runs(session, entry, words);
+        }
+    }
+
+    fn rejected(&mut self) {
+        if let Some(relay) = &mut self.relay {
+            relay.ledger.session_changed();
+        }
+    }
+}
+
+/// Runs [`ReceiptLog::fence`]. A failure makes the client's writes uncertain, so it tries again where that
+/// can help.
+async fn fence(receipts: &Arc<ReceiptLog>, gateway: &Gateway) -> Option<Reply> {
+    const RETRY_AFTER: Duration = Duration::from_millis(20);
+    let deadline = Instant::now() + gateway.config.slow_timeout;
+    loop {
+        match tercet_runner::start(&gateway.coordinator, receipts.fence()).ok()?.await {
+            Err(Failure::Op(OpError::Busy(_) | OpError::NotTaken | OpError::Uncertain))
+                if Instant::now() < deadline && !gateway.failover.is_leaving() =>
+            {
+                tokio::time::sleep(RETRY_AFTER).await
+            }
+            fenced => return fenced.ok(),
+        }
+    }
+}
+
+pub(super) struct Relay<S> {
+    pub(super) ledger: Ledger,
+    receipts: Option<Arc<ReceiptLog>>,
+    send: fn(&mut S, Option<ResumePoint>),
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    /// A connection that may end with [`End::Moved`]. `None` if its session cannot be continued.
+    pub async fn arrive(stream: S, gateway: Arc<Gateway>, peer: Peer, arrival: Arrival) -> Option<Self> {
+        let mut this = match arrival.session {
+            None => Self::new(stream, gateway.clone(), gateway.clients.enter(peer)),
+            Some(saved) => {
+                let saved = SavedSession::from_bytes(&saved)?;
+                let mut this = Self::new(stream, gateway.clone(), gateway.clients.reenter(peer, saved.id));
+                saved.restore(&mut this.dispatcher.session, arrival.subscriptions, &gateway).await?;
+                this
+            }
+        };
+        let mut verdicts: VecDeque<_> = arrival.verdicts.into_iter().map(|verdict| (verdict, None)).collect();
+        if let Some(receipts) = arrival.receipts.filter(|_| !arrival.ends.is_empty()) {
+            let fenced = fence(&receipts, &gateway).await;
+            let command_outcomes = fenced
+                .and_then(|fenced| receipts.command_outcomes(fenced, &arrival.ends))
+                .unwrap_or_default();
+            verdicts
+                .iter_mut()
+                .rev()
+                .zip(command_outcomes.into_iter().rev())
+                .for_each(|((_, slot), command_outcome)| *slot = Some(command_outcome));
+        }
+        this.moving = Moving { is_movable: true, verdicts, ..Moving::default() };
+        Some(this)
+    }
+
+    /// Serves a local client, beginning with bytes that were already read or are still to be
+    /// written. After [`End::Moved`], both arguments hold what the next gateway has to begin with.
+    pub fn run_local(mut self, handover: &mut Handover, output: &mut Output) -> impl Future<Output = End> {
+        self.moving.arrived_with = (!self.moving.verdicts.is_empty()).then(|| Box::new(handover.clone()));
+        self.dispatcher.routing.sent_since.take_if(|_| handover.has_unanswered_input());
+        self.input = std::mem::take(handover).input;
+        std::mem::swap(&mut self.output, output);
+        // An async function would hold two copies of the connection.
+        std::future::poll_fn(move |cx| {
+            self.poll(cx).map(|end| {
+                if let End::Moved = end {
+                    *handover = self.handover();
+                    std::mem::swap(&mut self.output, output);
+                }
+                end
+            })
+        })
+    }
+
+    /// Serves a client of a standby. After [`End::Moved`], the returned output and resume point are
+    /// still to be sent.
+    pub async fn run_relayed(mut self, receipts: Option<Arc<ReceiptLog>>) -> (End, Bytes, Option<ResumePoint>)
+    where
+        S: Relayed,
+    {
+        self.moving.relay =
+            Some(Box::new(Relay { ledger: Ledger::new(&self.dispatcher.session), receipts, send: S::send }));
+        let end = std::future::poll_fn(|cx| self.poll(cx)).await;
+        let output = self.output.buf.split().freeze();
+        let resume_point = self.moving.relay.as_mut().and_then(|relay| relay.ledger.wrote(output.len()));
+        (end, output, resume_point)
+    }
+
+    fn handover(&self) -> Handover {
+        let mut input = BytesMut::new();
+        for queued in self.dispatcher.session.multi.iter().flat_map(|queue| &queue.commands) {
+            write_command(&queued.words, &mut input);
+        }
+        let mut next = Handover {
+            session: Some(SavedSession::of(&self.dispatcher.session, &self.dispatcher.gateway).to_bytes()),
+            subscriptions: handover::subscriptions(&self.dispatcher.session),
+            queued: input.len(),
+            input,
+            ..Handover::default()
+        };
+        let Moving { taken_back, verdicts, verdict, arrived_with, .. } = &self.moving;
+        let scanned = taken_back.iter().chain(self.held.as_ref().map(|held| &held.words));
+        let has_doubt = !verdicts.is_empty() || self.held.is_some() && verdict.is_some();
+        match arrived_with.as_ref().filter(|_| has_doubt) {
+            Some(earlier) => next.keep_doubts(earlier, scanned.count(), verdicts.len()),
+            None => scanned.for_each(|words| write_command(words, &mut next.input)),
+        }
+        self.scanner.write_unfinished(&mut next.input);
+        next.input.extend_from_slice(&self.input);
+        next
+    }
+
+    pub(super) fn is_leaving(&self) -> bool {
+        self.moving.is_movable && self.dispatcher.gateway.failover.is_leaving()
+            || self.moving.taken_back.is_some()
+    }
+
+    /// One step on the way out of a gateway that is leaving service.
+    pub(super) fn leave(&mut self) -> Option<End> {
+        if self.dispatcher.session.download.is_some() {
+            return Some(End::Killed);
+        }
+        if !self.dispatcher.pipeline.is_empty() || self.long_reply.is_some() {
+            self.registration.client.unblock(Unblock::Moving);
+            return None;
+        }
+        self.registration.client.is_settled.store(true, Ordering::Release);
+        // Subscribers stay until the others have finished, which may still publish.
+        if !(self.moving.is_movable
+            && self.dispatcher.gateway.failover.has_left()
+            && self.input_state == Input::Open)
+        {
+            return None;
+        }
+        while !self.registration.client.inbox.is_empty() {
+            let mut pushes = BytesMut::new();
+            self.pusher.send(&self.dispatcher.session, false, &mut pushes);
+            self.output.buf.unsplit(pushes);
+        }
+        self.mark_resume_point(true);
+        Some(End::Moved)
+    }
+
+    /// Keeps a command for the next gateway if it has failed without effect and nothing was
+    /// started after it. Returns whether it did.
+    pub(super) fn take_back(&mut self, call: &Call, answer: &Result<Reply, Failure>) -> bool {
+        let blocked = self.dispatcher.session.blocked.take_if(|_| call.disposition == Disposition::Waited);
+        if let Some(relay) = self.moving.relay.as_mut().filter(|_| blocked.is_some()) {
+            // The saved session gains an interrupted wait, or may lose one.
+            relay.ledger.session_changed();
+        }
+        if !answer.as_ref().is_err_and(Failure::is_unserved) {
+            return false;
+        }
+        // EXEC has used up its queue.
+        let is_whole = call.entry.is_some_and(|entry| entry.name != "exec");
+        let is_repeatable =
+            call.disposition == Disposition::Waited || call.disposition == Disposition::Ran && is_whole;
+        if !(is_repeatable
+            && self.is_leaving()
+            && self.dispatcher.pipeline.is_empty()
+            && self.input_state == Input::Open)
+        {
+            return false;
+        }
+        let Some(words) = call.words.whole() else { return false };
+        if self.dispatcher.session.reply_mode == ReplyMode::Skip {
+            self.dispatcher.session.reply_mode = ReplyMode::SkipNext;
+        }
+        self.moving.taken_back = Some(words.to_vec());
+        self.dispatcher.session.interrupted = blocked.map(|blocked| blocked.interrupt(Instant::now()));
+        true
+    }
+
+    /// Notes a scanned command, and returns it unless it only had to be queued again.
+    pub(super) fn scanned(&mut self, words: Vec<Bytes>) -> Option<Vec<Bytes>> {
+        if let Some(relay) = &mut self.moving.relay {
+            relay.ledger.scanned(self.input.len());
+        }
+        self.moving.verdict = self.moving.verdicts.pop_front();
+        self.moving.arrived_with.take_if(|_| self.moving.verdict.is_none());
+        if !matches!(self.moving.verdict, Some((Verdict::Queued, _))) {
+            return Some(words);
+        }
+        let entry = self.dispatcher.gateway.table.resolve(&words).ok();
+        let queues = entry.is_some_and(|entry| self.dispatcher.session.queues(entry));
+        match (&mut self.dispatcher.session.multi, entry) {
+            (Some(queue), Some(entry)) if queues => queue.push(entry, words),
+            (Some(queue), None) => queue.is_broken = true,
+            _ => {}
+        }
+        if let Some(relay) = &mut self.moving.relay {
+            relay.ledger.answered();
+        }
+        None
+    }
+
+    /// Call it whenever replies or pushes were added to the output. `has_pushed_all`: no push is
+    /// left that could be the answer to a command.
+    pub(super) fn mark_resume_point(&mut self, has_pushed_all: bool) {
+        let Some(Relay { ledger, .. }) = self.moving.relay.as_deref_mut() else { return };
+        if self.input_state != Input::Open || self.dispatcher.session.download.is_some() {
+            return;
+        }
+        if self.input.is_empty() && self.scanner.is_between_commands() {
+            ledger.scanned_all();
+        }
+        ledger.follow_login(&self.dispatcher.session, &self.dispatcher.gateway);
+        if ledger.is_dirty() && has_pushed_all && self.dispatcher.pipeline.is_empty() {
+            ledger.save(&self.dispatcher.session, &self.dispatcher.gateway);
+        }
+        // The saved session still holds for the replies before that of the command which changes it.
+        if !ledger.is_dirty() || !self.dispatcher.pipeline.is_empty() {
+            ledger.mark(self.output.len());
+        }
+    }
+
+    pub(super) fn awaits_resume_point(&self) -> bool {
+        self.moving.relay.as_ref().is_some_and(|relay| relay.ledger.is_dirty())
+    }
+
+    pub(super) fn relay_written(&mut self, bytes: usize) {
+        if let Some(relay) = &mut self.moving.relay {
+            (relay.send)(&mut self.stream, relay.ledger.wrote(bytes));
+        }
+    }
+}

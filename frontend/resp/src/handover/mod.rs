@@ -1,0 +1,144 @@
+//! Moving a client's connection from one gateway to another, without the client noticing.
+//!
+//! It needs only a [`Handover`]: the session as of the last answered command, and the input
+//! since. A local connection makes one when its gateway leaves service. A standby keeps one for
+//! each of its clients, and updates it with the [`ResumePoint`]s that come with the replies, so it
+//! needs nothing from an active frontend that has crashed.
+
+mod ledger;
+mod saved;
+mod verdict;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes, BytesMut};
+use tercet_coordinator::receipts::{Origin, ReceiptLog};
+use tercet_session::command::table::TABLE;
+
+pub(super) use self::ledger::Ledger;
+pub(super) use self::saved::{SavedSession, subscriptions};
+pub use self::verdict::Verdict;
+pub(super) use self::verdict::command_id;
+
+/// Names, each with one bit for every [`tercet_coordinator::hub::channels::Kind`] that it is subscribed as.
+pub type Subscriptions = BTreeMap<Bytes, u32>;
+
+/// A connection between two gateways. The default is that of a new client.
+#[derive(Clone, Default)]
+pub struct Handover {
+    /// An encoded [`SavedSession`].
+    pub session: Option<Bytes>,
+    pub(crate) subscriptions: Subscriptions,
+    /// The commands queued since MULTI, followed by all input that is not answered.
+    pub input: BytesMut,
+    /// Where the queued commands end in `input`.
+    pub queued: usize,
+    /// A frontend that was lost may have started the commands up to here in `input`.
+    pub doubtful: usize,
+    /// Up to here it may have done so without receipts. Not beyond `doubtful`.
+    pub(crate) waived: usize,
+    /// Its confirmed position is the start of `input`.
+    pub origin: Origin,
+}
+
+/// The changes since the previous resume point, consistent with the output up to this one.
+#[derive(Default)]
+pub struct ResumePoint {
+    /// This many more bytes of input are answered, and are not needed again.
+    pub done: usize,
+    /// This many bytes after those are answered too, but wait for EXEC.
+    pub queued: usize,
+    pub session: Option<Bytes>,
+    /// Whether `subscriptions` has all of them, or only those that may have changed.
+    pub replaces_subscriptions: bool,
+    pub subscriptions: Subscriptions,
+}
+
+/// The state that a gateway needs besides the input to continue a connection.
+pub struct Arrival {
+    pub session: Option<Bytes>,
+    pub subscriptions: Subscriptions,
+    /// For the first commands of the input; the rest just run.
+    pub verdicts: Vec<Verdict>,
+    /// `None` from a standby of a release without receipts.
+    pub receipts: Option<Arc<ReceiptLog>>,
+    /// Where the commands of the last verdicts end in the input, as far as receipts can tell their fates.
+    pub ends: Vec<usize>,
+}
+
+/// The stream of a client that a standby relays.
+pub trait Relayed {
+    /// Sends what has been written since the last call, and the resume point, in one frame.
+    fn send(&mut self, resume_point: Option<ResumePoint>);
+}
+
+impl Handover {
+    /// The caller has checked that the resume point lies within the input.
+    pub fn advance(&mut self, resume_point: ResumePoint) {
+        self.input.advance(resume_point.done);
+        if self.input.is_empty() {
+            self.input = BytesMut::new();
+        }
+        // A gateway that is still reading the queue reports only a part of it.
+        self.queued = self.queued.saturating_sub(resume_point.done).max(resume_point.queued);
+        self.doubtful = self.doubtful.saturating_sub(resume_point.done);
+        self.waived = self.waived.saturating_sub(resume_point.done);
+        self.origin.confirmed += resume_point.done as u64;
+        // Copies, because the originals share the buffer of a whole batch.
+        if let Some(session) = resume_point.session {
+            self.session = Some(Bytes::copy_from_slice(&session));
+        }
+        if resume_point.replaces_subscriptions {
+            self.subscriptions.clear();
+        }
+        for (name, kinds) in resume_point.subscriptions {
+            match kinds {
+                0 => self.subscriptions.remove(&name),
+                _ => self.subscriptions.insert(Bytes::copy_from_slice(&name), kinds),
+            };
+        }
+    }
+
+    /// Records the loss of a frontend that was sent this much of the input.
+    pub fn lose(&mut self, sent: usize, waived: usize) {
+        (self.doubtful, self.waived) = (self.doubtful.max(sent), self.waived.max(waived));
+        self.origin.generation += u64::from(self.doubtful > 0);
+    }
+
+    /// The input that another frontend has seen.
+    fn seen(&self) -> &[u8] {
+        &self.input[..self.doubtful.max(self.queued)]
+    }
+
+    /// For a connection that moves on before it has answered all that `earlier` had seen: the last `unscanned`
+    /// commands of that are still in its buffer, which the caller appends, and `scanned` more come before them.
+    /// They keep their positions, so that the next gateway finds their receipts.
+    pub(crate) fn keep_doubts(&mut self, earlier: &Self, scanned: usize, unscanned: usize) {
+        let ends: Vec<_> = verdict::commands(earlier.seen()).map(|(_, end)| end).collect();
+        let start_of_last = |count| ends.iter().rev().nth(count).copied().unwrap_or(0);
+        let (start, base) = (start_of_last(unscanned + scanned), self.input.len());
+        self.input.extend_from_slice(&earlier.input[start..start_of_last(unscanned)]);
+        [self.queued, self.doubtful, self.waived] =
+            [earlier.queued, earlier.doubtful, earlier.waived].map(|end| base + end.saturating_sub(start));
+        match (earlier.origin.confirmed + start as u64).checked_sub(base as u64) {
+            Some(confirmed) => self.origin = Origin { confirmed, ..earlier.origin },
+            None => self.waived = self.doubtful,
+        }
+    }
+
+    pub fn has_unanswered_input(&self) -> bool {
+        self.input.len() > self.queued
+    }
+
+    pub fn arrival(&self) -> Arrival {
+        let (verdicts, ends) = verdict::judge(&TABLE, self.seen(), self.queued, self.waived.max(self.queued));
+        Arrival {
+            session: self.session.clone(),
+            subscriptions: self.subscriptions.clone(),
+            verdicts,
+            receipts: Some(ReceiptLog::new(self.origin)),
+            ends,
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! A session as bytes. Frontends of different releases exchange them, so tags never change meaning.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use prost::Message;
+use tercet_common::Database;
+use tercet_coordinator::hub::channels::Kind;
+use tercet_coordinator::hub::inbox::{Inbox, Push};
+use tercet_coordinator::hub::tracking::{Mode, Prefixes, Tracker};
+use tercet_session::blocked::Interrupted;
+use tercet_session::gateway::Gateway;
+use tercet_session::multi::Queue;
+use tercet_session::routing::habits::Habits;
+use tercet_session::{ReplyMode, Session, Version};
+
+use super::Subscriptions;
+
+/// Both are saved as an index into these.
+const REPLY_MODES: [ReplyMode; 4] = [ReplyMode::On, ReplyMode::Off, ReplyMode::SkipNext, ReplyMode::Skip];
+const TRACKING_MODES: [Mode; 4] = [Mode::Default, Mode::OptIn, Mode::OptOut, Mode::Broadcast];
+
+/// How long a client waits for the one that receives its invalidations, which is moving too.
+const REDIRECT_TIMEOUT: Duration = Duration::from_millis(500);
+const REDIRECT_POLL: Duration = Duration::from_millis(2);
+
+/// All of a session but its subscriptions and queued commands, which can be large.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct SavedSession {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Absent until it has logged in.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    user: Option<Bytes>,
+    /// Its login has not been checked against the stored users yet.
+    #[prost(bool, tag = "3")]
+    pub(super) is_provisional: bool,
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    provisional_password: Option<Bytes>,
+    #[prost(uint32, tag = "5")]
+    database: u32,
+    #[prost(bool, tag = "6")]
+    is_resp3: bool,
+    #[prost(string, tag = "7")]
+    name: String,
+    #[prost(string, tag = "8")]
+    lib_name: String,
+    #[prost(string, tag = "9")]
+    lib_ver: String,
+    #[prost(uint32, tag = "10")]
+    reply_mode: u32,
+    #[prost(bool, tag = "11")]
+    no_evict: bool,
+    #[prost(bool, tag = "12")]
+    no_touch: bool,
+    #[prost(bool, tag = "13")]
+    is_monitor: bool,
+    #[prost(bool, tag = "14")]
+    pub(super) is_watching: bool,
+    /// Present since MULTI.
+    #[prost(bool, optional, tag = "15")]
+    pub(super) is_multi_broken: Option<bool>,
+    #[prost(message, optional, tag = "16")]
+    tracking: Option<SavedTracking>,
+    #[prost(message, optional, tag = "17")]
+    interrupted: Option<Interrupted>,
+    #[prost(message, optional, tag = "18")]
+    habits: Option<Habits>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct SavedTracking {
+    #[prost(uint32, tag = "1")]
+    mode: u32,
+    #[prost(uint64, optional, tag = "2")]
+    redirect: Option<u64>,
+    #[prost(bool, tag = "3")]
+    no_loop: bool,
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    prefixes: Vec<Bytes>,
+    #[prost(bool, tag = "5")]
+    caching: bool,
+}
+
+impl SavedSession {
+    pub(crate) fn of(session: &Session, gateway: &Gateway) -> Self {
+        let (client, hub) = (&session.client, gateway.hub());
+        let labels = client.labels.lock().clone();
+        let tracker = session.tracking.and_then(|_| hub.tracking().tracker(client.id));
+        Self {
+            id: client.id,
+            user: session.authenticated.then_some(labels.user),
+            is_provisional: session.is_provisional(gateway),
+            provisional_password: session.provisional.as_ref().and_then(|login| login.password.clone()),
+            database: session.database().get().into(),
+            is_resp3: session.version() == Version::Resp3,
+            name: labels.name,
+            lib_name: labels.lib_name,
+            lib_ver: labels.lib_ver,
+            reply_mode: index(&REPLY_MODES, session.reply_mode),
+            no_evict: client.no_evict.load(Relaxed),
+            no_touch: client.no_touch.load(Relaxed),
+            is_monitor: hub.monitors().contains(client.id),
+            is_watching: session.watching.is_active(),
+            is_multi_broken: session.multi.as_ref().map(|queue| queue.is_broken),
+            interrupted: session.interrupted.clone(),
+            habits: Some(session.habits).filter(|habits| *habits != Habits::default()),
+            tracking: tracker.map(|tracker| SavedTracking {
+                mode: index(&TRACKING_MODES, tracker.mode),
+                redirect: tracker.redirect.as_ref().map(|target| target.id),
+                no_loop: tracker.no_loop,
+                prefixes: tracker.prefixes.iter().cloned().collect(),
+                caching: session.caching,
+            }),
+        }
+    }
+
+    pub(crate) fn to_bytes(&self) -> Bytes {
+        self.encode_to_vec().into()
+    }
+
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        Self::decode(bytes).ok()
+    }
+
+    /// Makes a new session continue this one. `None` if it is malformed, or if its user has been
+    /// deleted or has lost one of the channels.
+    pub(crate) async fn restore(
+        self,
+        session: &mut Session,
+        subscriptions: Subscriptions,
+        gateway: &Gateway,
+    ) -> Option<()> {
+        match (self.is_provisional, self.user) {
+            (true, _) => session.provisional.get_or_insert_default().password = self.provisional_password,
+            (false, Some(user)) => session.act_as(gateway.users.get(&user)?, true),
+            (false, None) => session.authenticated = false,
+        }
+        session.select(Database::new(self.database.try_into().ok()?)?);
+        session.set_version(if self.is_resp3 { Version::Resp3 } else { Version::Resp2 });
+        session.reply_mode = *REPLY_MODES.get(self.reply_mode as usize)?;
+        if let Some(is_broken) = self.is_multi_broken {
+            session.multi.insert(Queue::default()).is_broken = is_broken;
+        }
+        session.interrupted = self.interrupted;
+        session.habits = self.habits.unwrap_or_default();
+        if self.is_watching {
+            session.watching.assume_changed();
+        }
+        let client = session.client.clone();
+        client.no_evict.store(self.no_evict, Relaxed);
+        client.no_touch.store(self.no_touch, Relaxed);
+        {
+            let mut labels = client.labels.lock();
+            (labels.name, labels.lib_name, labels.lib_ver) = (self.name, self.lib_name, self.lib_ver);
+        }
+        if !subscriptions.is_empty() {
+            let mut names = Vec::new();
+            for (name, kinds) in &subscriptions {
+                for kind in Kind::ALL.into_iter().filter(|kind| kinds & bit(*kind) != 0) {
+                    session.account.user().allows_channel(name, kind == Kind::Pattern).then_some(())?;
+                    names.push((kind, name));
+                }
+            }
+            let announced = gateway.failover.announced.lock();
+            gateway.hub().channels().arrive(&client.inbox, &client.peer.remote, &names, &announced);
+        }
+        session.is_subscribed = client.is_subscribed();
+        if self.is_monitor {
+            gateway.hub().monitors().add(client.inbox.clone());
+        }
+        if session.is_subscribed || self.is_monitor {
+            gateway.failover.listener_arrived();
+        }
+        match self.tracking {
+            Some(tracking) => tracking.restore(session, gateway).await,
+            None => Some(()),
+        }
+    }
+}
+
+impl SavedTracking {
+    /// The new gateway does not know what the client has cached, so all of it is invalidated.
+    async fn restore(self, session: &mut Session, gateway: &Gateway) -> Option<()> {
+        let mode = *TRACKING_MODES.get(self.mode as usize)?;
+        let mut prefixes = Prefixes::default();
+        self.prefixes.iter().try_for_each(|prefix| prefixes.insert(prefix)).ok()?;
+        let redirect = match self.redirect {
+            Some(id) => Some(redirect_target(id, gateway).await),
+            None => None,
+        };
+        let inbox = session.client.inbox.clone();
+        let tracker = Tracker { inbox, redirect, mode, no_loop: self.no_loop, prefixes };
+        gateway.hub().tracking().start(tracker.clone());
+        tracker.send(Arc::new(Push::InvalidateAll));
+        (session.tracking, session.caching) = (Some(mode), self.caching);
+        Some(())
+    }
+}
+
+/// The inbox of that client, or a closed one if it does not arrive.
+async fn redirect_target(id: u64, gateway: &Gateway) -> Arc<Inbox> {
+    let deadline = Instant::now() + REDIRECT_TIMEOUT;
+    while Instant::now() < deadline {
+        if let Some(target) = gateway.clients.get(id) {
+            return target.inbox.clone();
+        }
+        tokio::time::sleep(REDIRECT_POLL).await;
+    }
+    let gone = Inbox::new(id, gateway.hub().inbox_limits().clone());
+    gone.close();
+    Arc::new(gone)
+}
+
+fn index<T: PartialEq>(all: &[T], one: T) -> u32 {
+    all.iter().position(|other| *other == one).unwrap_or_default() as u32
+}
+
+fn bit(kind: Kind) -> u32 {
+    1 << kind as u32
+}
+
+pub(super) fn kinds(session: &Session, name: &[u8]) -> u32 {
+    let own = &session.client.inbox.subscriptions;
+    Kind::ALL.into_iter().filter(|kind| own.contains(*kind, name)).map(bit).sum()
+}
+
+pub(crate) fn subscriptions(session: &Session) -> Subscriptions {
+    let names = Kind::ALL.into_iter().flat_map(|kind| session.client.inbox.subscriptions.names(kind));
+    names.map(|name| (name.clone(), kinds(session, &name))).collect()
+}

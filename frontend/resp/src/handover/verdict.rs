@@ -1,0 +1,189 @@
+//! The handling of commands that another frontend has seen already.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use tercet_commands::{CommandError, Flag, Reply};
+use tercet_coordinator::receipts::{CommandId, CommandOutcome, ReceiptLog};
+use tercet_session::Session;
+use tercet_session::command::table::{CommandTable, Entry};
+
+use crate::scanner::{Limits, Scanner};
+
+const UNCERTAIN: &str =
+    "UNCERTAIN the write may or may not have been applied: the active frontend was lost before it answered";
+const OVERTAKEN: &str =
+    "CLUSTERDOWN the active frontend was lost, and a later write of this pipeline may have been applied";
+
+const PASSED: &str = "NOREPLICAS the active frontend was lost; the write was not applied, but a later one of this pipeline was";
+
+/// The numbers travel between frontends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// It was answered with QUEUED, and goes back into the queue silently.
+    Queued = 0,
+    /// It may have run, so it runs again only if it changes nothing.
+    Doubtful = 1,
+    /// As `Doubtful`, but a read fails too: it might see a write that was sent after it.
+    Overtaken = 2,
+}
+
+impl Verdict {
+    pub fn from_byte(byte: u8) -> Self {
+        match byte {
+            0 => Self::Queued,
+            1 => Self::Doubtful,
+            _ => Self::Overtaken,
+        }
+    }
+
+    pub(crate) fn uncertain() -> CommandError {
+        CommandError::text(UNCERTAIN)
+    }
+
+    /// The reply that the command gets instead of running. `command_outcome` comes from the receipts.
+    pub(crate) fn reply(
+        self,
+        command_outcome: Option<&CommandOutcome>,
+        session: &Session,
+        entry: &Entry,
+    ) -> Option<Result<Reply, CommandError>> {
+        let error = match command_outcome {
+            _ if session.queues(entry) => return None,
+            Some(CommandOutcome::Answered(reply)) => return Some(Ok(reply.clone())),
+            _ if (command_outcome.is_none() || !takes_receipt(session, entry))
+                && parts(session, entry).any(has_effect) =>
+            {
+                UNCERTAIN
+            }
+            _ if lacks_commands(session, entry) => UNCERTAIN,
+            Some(CommandOutcome::Unapplied) => return None,
+            Some(CommandOutcome::Passed) if session.writes(entry) => PASSED,
+            _ if self == Self::Overtaken => OVERTAKEN,
+            _ => return None,
+        };
+        Some(Err(CommandError::text(error)))
+    }
+}
+
+/// Whether it is an EXEC after a refusal. The lost frontend may have accepted what was refused here,
+/// and only the whole transaction would tell whether it leaves a receipt.
+fn lacks_commands(session: &Session, entry: &Entry) -> bool {
+    entry.name == "exec" && session.multi.as_ref().is_none_or(|queue| queue.is_broken)
+}
+
+/// The command itself, or those that it runs if it is an EXEC.
+fn parts<'a>(session: &'a Session, entry: &'a Entry) -> impl Iterator<Item = &'a Entry> {
+    let itself = session.queue_of(entry).is_none().then_some(entry);
+    session.queued_commands(entry).iter().map(|queued| queued.entry).chain(itself)
+}
+
+/// Whether the command has no effect without a receipt. A successor of another release relies on the
+/// same answer, so it must not change.
+fn takes_receipt(session: &Session, entry: &Entry) -> bool {
+    parts(session, entry).all(Entry::is_transactional)
+        && (session.writes(entry) || !parts(session, entry).any(has_effect))
+}
+
+/// The id of the relayed command that ends at this offset, if it can have a receipt.
+pub(crate) fn command_id(
+    receipts: &Arc<ReceiptLog>,
+    end: usize,
+    session: &Session,
+    entry: &Entry,
+) -> Option<CommandId> {
+    // A message needs the log only if an earlier write might otherwise run again after it.
+    let publishes_behind_write =
+        || parts(session, entry).all(Entry::is_transactional) && receipts.has_unconfirmed_write();
+    match takes_receipt(session, entry) {
+        true => receipts.command(end, session.writes(entry)),
+        false if publishes_behind_write() => receipts.command(end, true),
+        false => None,
+    }
+}
+
+/// Whether running it twice could differ from running it once.
+fn has_effect(entry: &Entry) -> bool {
+    const OTHERS: [&str; 7] = [
+        "publish",
+        "spublish",
+        "acl|setuser",
+        "acl|deluser",
+        "script|flush",
+        "client|kill",
+        "sentinel|failover",
+    ];
+    entry.may_write() || OTHERS.contains(&entry.name)
+}
+
+/// The whole commands in `input`, and where each ends.
+pub(super) fn commands(input: &[u8]) -> impl Iterator<Item = (Vec<Bytes>, usize)> {
+    let limits = Limits { authenticated: true, bulk_bytes_max: input.len(), command_bytes_max: usize::MAX };
+    let (mut scanner, mut rest) = (Scanner::default(), BytesMut::from(input));
+    std::iter::from_fn(move || Some((scanner.next(&mut rest, &limits).ok()??, input.len() - rest.len())))
+}
+
+/// A verdict for each whole command in `input`, of which the first `queued` bytes wait for EXEC.
+///
+/// Also returns where the last commands end whose fates the receipts can tell. They follow the first
+/// `waived` bytes and every write without a receipt, which they would overtake if they ran again.
+pub(super) fn judge(
+    table: &CommandTable,
+    input: &[u8],
+    queued: usize,
+    waived: usize,
+) -> (Vec<Verdict>, Vec<usize>) {
+    let (mut verdicts, mut doubtful) = (Vec::new(), Vec::new());
+    // The input may begin inside a MULTI. `is_mixed`: the commands since then are not one transaction.
+    let (mut ends, mut in_multi, mut is_mixed) = (Vec::new(), false, false);
+    for (words, end) in commands(input) {
+        let mut lacks_receipt = false;
+        match table.resolve(&words).map(|entry| (entry.name, entry)) {
+            Ok(("multi", _)) => (in_multi, is_mixed) = (true, is_mixed && in_multi),
+            Ok(("exec", _)) => (in_multi, lacks_receipt) = (false, is_mixed),
+            Ok(("discard" | "reset", _)) => in_multi = false,
+            Ok((_, entry)) if !entry.is_transactional() => {
+                (is_mixed, lacks_receipt) = (true, entry.may_write())
+            }
+            _ => {}
+        }
+        if lacks_receipt || end <= waived {
+            ends.clear()
+        } else {
+            ends.push(end)
+        }
+        match end <= queued {
+            true => verdicts.push(Verdict::Queued),
+            false => doubtful.push(words),
+        }
+    }
+    let mut later = Writes::default();
+    let backwards: Vec<_> = doubtful.iter().rev().map(|words| later.judge(table, words)).collect();
+    verdicts.extend(backwards.into_iter().rev());
+    (verdicts, ends)
+}
+
+/// The keys that later commands may have written.
+#[derive(Default)]
+struct Writes<'a> {
+    keys: HashSet<&'a Bytes>,
+    any_key: bool,
+}
+
+impl<'a> Writes<'a> {
+    fn judge(&mut self, table: &CommandTable, words: &'a [Bytes]) -> Verdict {
+        let Ok(entry) = table.resolve(words) else { return Verdict::Doubtful };
+        let mut keys = entry.key_places(words.len()).map(|at| &words[at]).peekable();
+        let any_key = keys.peek().is_none() || entry.has(Flag::MovableKeys);
+        if entry.may_write() {
+            self.any_key |= any_key;
+            self.keys.extend(keys);
+            return Verdict::Doubtful;
+        }
+        let reads = entry.has(Flag::ReadOnly) || entry.name == "exec";
+        let meets =
+            self.any_key || any_key && !self.keys.is_empty() || keys.any(|key| self.keys.contains(key));
+        if reads && meets { Verdict::Overtaken } else { Verdict::Doubtful }
+    }
+}

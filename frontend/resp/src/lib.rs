@@ -1,0 +1,21 @@
+//! The RESP gateway: Redis's wire format, in front of [`tercet_session`].
+//!
+//! ```text
+//! socket ─bytes─▶ scanner ─words─▶ dispatcher ─replies, in order─▶ encode ─bytes─▶ socket
+//! ```
+//!
+//! `server` accepts clients, `connection` serves one, and `handover` moves it to another frontend.
+
+pub mod connection;
+pub mod handover;
+mod inline;
+pub mod output;
+mod push;
+pub mod scanner;
+pub mod server;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+
+pub use server::serve;

@@ -1,0 +1,80 @@
+//! From a client's inbox to its output.
+
+use bytes::BytesMut;
+use tercet_commands::Reply;
+use tercet_coordinator::hub::inbox::{Inbox, Push};
+use tercet_session::encode::{encode, encode_push_of_strings, message_words};
+use tercet_session::{Session, Version};
+
+/// Pushes stay in the inbox, where receivers share them, while this much waits to be sent.
+const OUTPUT_BYTES_MAX: usize = 64 * 1024;
+/// The channel on which a RESP2 client receives invalidations.
+const INVALIDATIONS: &str = "__redis__:invalidate";
+
+/// Sends pushes in rounds, so that a steady flow of messages cannot starve a client's commands.
+#[derive(Default)]
+pub(super) struct Pusher {
+    /// Pushes that are left of this round.
+    due: usize,
+}
+
+impl Pusher {
+    /// Moves pushes to the output. Returns whether the round is complete.
+    pub(super) fn send(&mut self, session: &Session, awaits_reply: bool, out: &mut BytesMut) -> bool {
+        let inbox = &session.client.inbox;
+        self.due = if self.due == 0 { inbox.len() } else { self.due.min(inbox.len()) };
+        while self.due > 0 && out.len() < OUTPUT_BYTES_MAX {
+            let take = if awaits_reply { Inbox::take_before_reply } else { Inbox::take };
+            let pushes = take(inbox, self.due, OUTPUT_BYTES_MAX);
+            if pushes.is_empty() {
+                break;
+            }
+            for push in pushes {
+                self.due -= 1;
+                encode_push(&push, session, out);
+            }
+        }
+        self.due == 0 || inbox.is_empty()
+    }
+}
+
+/// Sends the pushes that belong before the reply of a command that was blocked.
+pub(super) fn send_before_reply(session: &Session, out: &mut BytesMut) {
+    let inbox = &session.client.inbox;
+    if session.tracking.is_some() && inbox.has_place_for_reply() {
+        for push in inbox.take_before_reply(usize::MAX, usize::MAX) {
+            encode_push(&push, session, out);
+        }
+    }
+}
+
+fn encode_push(push: &Push, session: &Session, out: &mut BytesMut) {
+    let version = session.version();
+
+    let mut invalidate = |keys| {
+        let items = match version {
+            Version::Resp3 => vec![Reply::bulk("invalidate"), keys],
+            Version::Resp2 if session.is_subscribed => {
+                vec![Reply::bulk("message"), Reply::bulk(INVALIDATIONS), keys]
+            }
+            // The client would take it for a reply.
+            Version::Resp2 => return,
+        };
+        encode(&Reply::Push(items), version, out);
+    };
+    match push {
+        Push::Invalidate(keys) => invalidate(Reply::array(keys.iter().cloned().map(Reply::Bulk))),
+        Push::InvalidateAll => invalidate(Reply::Null),
+        Push::Message(message, pattern) => {
+            encode_push_of_strings(&message_words(message, pattern.as_deref()), version, out);
+        }
+        Push::RedirectBroken(_) if version == Version::Resp2 => {}
+        Push::RedirectBroken(id) => {
+            let items = vec![Reply::bulk("tracking-redir-broken"), Reply::Integer(id.cast_signed())];
+            encode(&Reply::Push(items), version, out);
+        }
+        Push::Unblocked => {}
+        Push::Monitor(line) => encode(&Reply::Simple(line.clone().into()), version, out),
+        Push::Confirmation(reply) => encode(reply, version, out),
+    }
+}

@@ -1,0 +1,219 @@
+//! The listener: accepts connections, refuses what it must, ends in order.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
+
+use tercet_common::metrics;
+use tercet_config::Config;
+use tercet_coordinator::Coordinator;
+use tercet_os::net::TcpListener;
+use tercet_session::access::PROTECTED;
+use tercet_session::clients::{KEEPALIVE, Peer};
+use tercet_session::command::table::{CommandTable, TABLE};
+use tercet_session::gateway::Gateway;
+use tercet_tls::{Listener, Stream};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::connection::{Connection, End};
+
+/// How long commands in flight may take at shutdown, beyond the request's own time-out.
+const DRAIN_EXTRA: Duration = Duration::from_secs(1);
+/// After a failed accept (no file descriptors left) the next try waits.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+const TLS_REQUIRED: &[u8] = b"-ERR this port requires TLS\r\n";
+pub const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
+static DENIED: LazyLock<String> = LazyLock::new(|| format!("-{PROTECTED}\r\n"));
+
+/// Serves RESP until `shutdown`, then lets commands in flight finish, for a bounded time.
+///
+/// Dropping the future leaves the connections running; cancel `shutdown` instead.
+pub async fn serve(
+    listener: impl Into<TcpListener>,
+    config: Arc<Config>,
+    coordinator: Coordinator,
+    shutdown: CancellationToken,
+) -> io::Result<()> {
+    serve_table(listener.into(), config, coordinator, shutdown, &TABLE).await
+}
+
+pub(super) async fn serve_table(
+    listener: TcpListener,
+    config: Arc<Config>,
+    coordinator: Coordinator,
+    shutdown: CancellationToken,
+    table: &'static CommandTable,
+) -> io::Result<()> {
+    let port = listener.local_addr()?.port();
+    let gateway = Arc::new(Gateway::new(config, coordinator, table, port));
+    let tasks = TaskTracker::new();
+    let sampler = tokio::spawn(sample(gateway.clone()));
+    let accepting = accept(listener, &gateway.config, |stream, peer| {
+        if let Err(refusal) = admit(&gateway, &peer) {
+            return stream.refuse(refusal);
+        }
+        let (remote, gateway) = (peer.remote.clone(), gateway.clone());
+        let connection = Connection::new(stream, gateway.clone(), gateway.clients.enter(peer));
+        tasks.spawn(async move {
+            let _counted = Connected::count();
+            report(connection.run().await, &remote, &gateway);
+        });
+    });
+    shutdown.run_until_cancelled(accepting).await;
+    gateway.drain();
+    tasks.close();
+    if tokio::time::timeout(drain_timeout(&gateway.config), tasks.wait()).await.is_err() {
+        tracing::warn!(clients = gateway.clients.len(), "clients still busy at shutdown are cut off");
+        gateway.clients.kill_all();
+        tasks.wait().await;
+    }
+    sampler.abort();
+    Ok(())
+}
+
+/// How long commands in flight may take when their gateway stops.
+pub fn drain_timeout(config: &Config) -> Duration {
+    config.request_timeout + DRAIN_EXTRA
+}
+
+/// Samples statistics and disconnects idle clients, for as long as it is polled.
+pub async fn sample(gateway: Arc<Gateway>) {
+    let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
+    loop {
+        ticks.tick().await;
+        gateway.stats.sample(Instant::now());
+        if let seconds @ 1.. = gateway.idle_seconds_max.load(Ordering::Relaxed) {
+            gateway.clients.kill_idle(Duration::from_secs(seconds));
+        }
+    }
+}
+
+/// Passes new connections to `serve`. Dropping the future closes the listener.
+pub async fn accept(listener: TcpListener, config: &Config, mut serve: impl FnMut(Stream, Peer)) {
+    let refused = metrics::CLIENTS_REFUSED.counter(&["tls"]);
+    let mut listener = Listener::new(listener, config.tls.clone()).refusing(TLS_REQUIRED, refused);
+    let accepted = metrics::CLIENTS_ACCEPTED.counter(&["resp"]);
+    let mut failing = false;
+    loop {
+        match listener.accept().await {
+            Ok((stream, remote)) => {
+                failing = false;
+                accepted.increment(1);
+                match stream.tcp().set_keepalive(KEEPALIVE).and_then(|()| stream.tcp().local_addr()) {
+                    Ok(local) => {
+                        let fd = stream.tcp().descriptor();
+                        serve(
+                            stream,
+                            Peer {
+                                remote: remote.to_string(),
+                                local: tercet_tls::canonical(local).to_string(),
+                                fd,
+                                ..Peer::default()
+                            },
+                        );
+                    }
+                    Err(error) => tracing::debug!(%error, "client was gone before it was served"),
+                }
+            }
+            Err(error) => {
+                if !std::mem::replace(&mut failing, true) {
+                    tracing::warn!(%error, "cannot accept clients; trying again until it works");
+                }
+                tokio::time::sleep(ACCEPT_RETRY).await;
+            }
+        }
+    }
+}
+
+/// Counts a new client. The error is the reply that it gets before it is closed.
+pub fn admit(gateway: &Gateway, peer: &Peer) -> Result<(), &'static [u8]> {
+    gateway.stats.connections.fetch_add(1, Ordering::Relaxed);
+    let remote = peer.ip().unwrap_or(IpAddr::from([0; 4]));
+    let Some((text, reason)) = refusal(gateway, remote) else { return Ok(()) };
+    gateway.stats.connections_rejected.fetch_add(1, Ordering::Relaxed);
+    metrics::CLIENTS_REFUSED.counter(&[reason]).increment(1);
+    Err(text)
+}
+
+/// Why a client is not let in: the text for it and the label for the metric. Protected mode looks
+/// at where the client comes from, as Redis does, so the host itself is served on any bind.
+fn refusal(gateway: &Gateway, remote: IpAddr) -> Option<(&'static [u8], &'static str)> {
+    if gateway.clients.len() >= gateway.clients_max.load(Ordering::Relaxed) {
+        return Some((TOO_MANY_CLIENTS, "limit"));
+    }
+    // Until the users have been read, the connection decides this at its first command.
+    (gateway.users.is_loaded() && gateway.is_protected_from(remote)).then(|| (DENIED.as_bytes(), "protected"))
+}
+
+pub fn report(end: End, remote: &str, gateway: &Gateway) {
+    let refused = |reason| metrics::CLIENTS_REFUSED.counter(&[reason]).increment(1);
+    match end {
+        End::Closed | End::Killed | End::Moved => {}
+        End::Io(error) => tracing::debug!(%error, %remote, "client connection lost"),
+        End::Protocol => {
+            tracing::debug!(%remote, "client broke the protocol");
+            refused("protocol");
+        }
+        End::CrossProtocol => {
+            if gateway.may_warn_of_http() {
+                tracing::warn!(%remote, "possible attack: a client sent an HTTP request to the RESP port");
+            }
+            refused("protocol");
+        }
+        End::SlowReader => {
+            tracing::warn!(%remote, "client cut off: it does not keep up with its replies or messages");
+            refused("slow_reader");
+        }
+    }
+}
+
+/// Counts a connection while it lives.
+pub struct Connected(::metrics::Gauge);
+
+impl Connected {
+    pub fn count() -> Self {
+        let gauge = metrics::CLIENTS.gauge(&["resp"]);
+        gauge.increment(1.0);
+        Self(gauge)
+    }
+}
+
+impl Drop for Connected {
+    fn drop(&mut self) {
+        self.0.decrement(1.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_config::Secret;
+    use tercet_coordinator::memory::MemoryEngine;
+
+    use super::*;
+
+    #[test]
+    fn protected_mode_lets_only_this_host_in() {
+        let refused = |change: fn(&mut Config), remote: &str| {
+            let mut config = Config::new(Vec::new());
+            change(&mut config);
+            let coordinator = Coordinator::new(MemoryEngine::new());
+            let gateway = Gateway::new(Arc::new(config), coordinator, &TABLE, 0);
+            gateway.users.assume_none_are_stored();
+            refusal(&gateway, remote.parse().unwrap()).map(|(_, reason)| reason)
+        };
+        for local in ["127.0.0.1", "127.8.8.8", "::1", "::ffff:127.0.0.1"] {
+            assert_eq!(refused(|_| {}, local), None, "{local}");
+        }
+        for remote in ["10.0.0.1", "::ffff:10.0.0.1", "2001:db8::1"] {
+            assert_eq!(refused(|_| {}, remote), Some("protected"), "{remote}");
+            assert_eq!(refused(|config| config.protected_mode = false, remote), None);
+            assert_eq!(refused(|config| config.password = Some(Secret::new("x")), remote), None);
+            assert_eq!(refused(|config| config.clients_max = 0, remote), Some("limit"));
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Relayed commands that have all run, and whose replies are lost.
+
+use tercet_session::clients::Peer;
+use tokio::io::DuplexStream;
+
+use super::support::TestServer;
+use crate::connection::Connection;
+use crate::handover::{Handover, Relayed, ResumePoint};
+use crate::testing::TestClient;
+
+impl Relayed for DuplexStream {
+    fn send(&mut self, _: Option<ResumePoint>) {}
+}
+
+async fn relay(server: &TestServer, handover: &Handover) -> TestClient {
+    let ((ours, theirs), arrival) = (tokio::io::duplex(64 * 1024), handover.arrival());
+    let receipts = arrival.receipts.clone();
+    let connection =
+        Connection::arrive(theirs, server.gateway.clone(), Peer::default(), arrival).await.unwrap();
+    let mut client = TestClient::over(ours, async { drop(connection.run_relayed(receipts).await) });
+    client.send(&handover.input).await;
+    client
+}
+
+/// Runs the commands, lets another client set `k`, and checks that two successors repeat the replies.
+async fn lose_replies(server: &TestServer, commands: &[&str]) -> TestClient {
+    let input = commands.join("\r\n") + "\r\n";
+    let mut handover = Handover { input: input.as_str().into(), ..Handover::default() };
+    let (mut client, mut replies) = (relay(server, &handover).await, Vec::new());
+    for _ in commands {
+        replies.push(client.next_answer().await);
+    }
+    server.connect().ok("SET k newer").await;
+    for _ in 0..2 {
+        handover.lose(input.len(), 0);
+        let mut lost = std::mem::replace(&mut client, relay(server, &handover).await);
+        for reply in &replies {
+            assert_eq!(client.next_answer().await, *reply, "{commands:?}");
+        }
+        lost.play("SET k late => -ERR the connection has moved on").await;
+    }
+    client
+}
+
+#[tokio::test]
+async fn no_write_runs_again_after_a_later_effect() {
+    for commands in [
+        &["SET k 1"][..],
+        &["DEL k", "INCR n"],
+        &["DEL k", "PUBLISH c m"],
+        &["DEL k", "EVAL \"return redis.call('publish', 'c', 'm')\" 0"],
+        &["MULTI", "PING", "DISCARD", "MULTI", "INCR k", "EXEC"],
+        &["MULTI", "INCR n", "EXEC", "MULTI", "INCR k", "EXEC", "INCR n"],
+        &["SADD s a b c d e f", "SPOP s", "SPOP s", "RENAME s k"],
+    ] {
+        lose_replies(&TestServer::new(), commands).await.play("GET k => newer").await;
+    }
+}
+
+#[tokio::test]
+async fn a_repeated_reply_cancels_a_watch() {
+    let mut client = lose_replies(&TestServer::new(), &["WATCH k", "MGET k x", "INCR n"]).await;
+    client.play("MULTI => OK\nSET k stale => QUEUED\nEXEC => nil").await;
+}
+
+#[tokio::test]
+async fn a_successor_refuses_no_part_of_a_committed_transaction() {
+    let (server, input) = (TestServer::new(), "MULTI\r\nINCR n\r\nEXEC\r\n");
+    let (mut handover, mut replies) = (Handover { input: input.into(), ..Handover::default() }, Vec::new());
+    for _ in 0..2 {
+        let mut client = relay(&server, &handover).await;
+        replies.push([client.next_answer().await, client.next_answer().await, client.next_answer().await]);
+        server.connect().ok("ACL SETUSER default -incr").await;
+        handover.lose(input.len(), 0);
+    }
+    assert_eq!(replies[0], replies[1]);
+}

@@ -1,0 +1,97 @@
+//! SAVE, BGSAVE and LASTSAVE. The end-to-end tests load the file into Redis.
+
+use std::fs::{self, File};
+use std::path::Path;
+
+use tercet_session::gateway::unix_seconds;
+
+use super::support::TestServer;
+use crate::testing::TestClient;
+
+fn saving_to(dir: &Path) -> TestServer {
+    TestServer::with(|config| config.snapshot_dir = Some(dir.to_owned()))
+}
+
+async fn last_save(client: &mut TestClient) -> i64 {
+    client.answer("LASTSAVE").await.parse().unwrap()
+}
+
+fn holds(dir: &Path, text: &str) -> bool {
+    String::from_utf8_lossy(&fs::read(dir.join("dump.rdb")).unwrap()).contains(text)
+}
+
+#[tokio::test]
+async fn without_a_directory_everything_counts_as_saved() {
+    let (mut client, before) = (TestServer::new().connect(), unix_seconds());
+    client
+        .play(
+            "SAVE => OK
+            BGSAVE SCHEDULE => Background saving started
+            BGSAVE /tmp/x => -ERR syntax error
+            CONFIG GET dir => [dir ]",
+        )
+        .await;
+    assert!((before..=unix_seconds() + 1).contains(&last_save(&mut client).await));
+}
+
+#[tokio::test]
+async fn a_background_save_has_the_data_as_of_its_reply() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = saving_to(dir.path());
+    let (mut client, mut other) = (server.connect(), server.connect());
+    client.play("LASTSAVE => 0\nSET k first => OK\nSAVE => OK\nSET k second => OK").await;
+    let first = last_save(&mut client).await;
+
+    server.engine.hold();
+    client.play("BGSAVE => Background saving started").await;
+    other.play("SAVE => -ERR Background save already in progress").await;
+    assert!(other.answer("INFO persistence").await.contains("rdb_bgsave_in_progress:1"));
+    assert!(holds(dir.path(), "first"));
+    let finish = server.engine.set_aside();
+    client.ok("SET k third").await;
+    finish();
+    while last_save(&mut client).await == first {}
+    assert!(holds(dir.path(), "second") && !holds(dir.path(), "third"));
+    assert!(client.answer("INFO persistence").await.contains("rdb_saves:2"));
+    assert!(last_save(&mut server.restarted().connect()).await > 0, "the time of the file");
+}
+
+#[tokio::test]
+async fn a_save_that_fails_leaves_the_last_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = saving_to(dir.path());
+    let mut client = server.connect();
+    client.play("SET k kept => OK\nSAVE => OK").await;
+    let saved_at = last_save(&mut client).await;
+
+    let lock = File::open(dir.path()).unwrap();
+    lock.lock().unwrap();
+    client.play("BGSAVE => -ERR the snapshot was not saved: another frontend…").await;
+    lock.unlock().unwrap();
+
+    server.engine.hold();
+    client.play("BGSAVE => Background saving started").await;
+    server.gateway.coordinator.snapshots().ticket().abort("a database was flushed");
+    server.engine.release();
+    while client.answer("INFO persistence").await.contains("rdb_bgsave_in_progress:1") {}
+    assert!(client.answer("INFO persistence").await.contains("rdb_last_bgsave_status:err"));
+    assert_eq!(last_save(&mut client).await, saved_at);
+    assert!(holds(dir.path(), "kept") && dir.path().read_dir().unwrap().count() == 1);
+}
+
+#[tokio::test]
+async fn scripts_that_rewrite_the_log_or_promote_a_replica_come_to_an_end() {
+    let mut client = TestServer::new().connect();
+    client
+        .play(
+            "BGREWRITEAOF => Background append only file rewriting started
+            REPLICAOF no one => OK
+            SLAVEOF NO ONE => OK
+            REPLICAOF no 6379 => -ERR Tercet cannot be a replica…",
+        )
+        .await;
+    let info = client.answer("INFO persistence").await;
+    for field in ["rewrite_in_progress:0", "rewrite_scheduled:0", "last_bgrewrite_status:ok", "rewrites:1"] {
+        assert!(info.contains(&format!("aof_{field}\r\n")), "{info}");
+    }
+}

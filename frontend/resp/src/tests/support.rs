@@ -1,0 +1,79 @@
+//! A gateway over an engine in memory, whose operations can be held back, and a client of raw
+//! bytes.
+
+use std::sync::Arc;
+
+use tercet_config::{Config, Secret};
+use tercet_coordinator::gated::{GatedEngine, engine};
+use tercet_session::clients::Peer;
+use tercet_session::command::table::TABLE;
+use tercet_session::gateway::Gateway;
+use tokio::io::DuplexStream;
+
+use crate::connection::Connection;
+use crate::testing::TestClient;
+
+/// A gateway to which clients connect by pipes.
+pub(super) struct TestServer {
+    pub(super) engine: Arc<GatedEngine>,
+    pub(super) gateway: Arc<Gateway>,
+}
+
+impl TestServer {
+    pub(super) fn new() -> Self {
+        Self::with(|_| {})
+    }
+
+    pub(super) fn with_password(password: &str) -> Self {
+        Self::with(|config| config.password = Some(Secret::new(password)))
+    }
+
+    pub(super) fn with(change: impl FnOnce(&mut Config)) -> Self {
+        let (engine, coordinator) = engine();
+        let mut config = Config::new(Vec::new());
+        change(&mut config);
+        let gateway = Arc::new(Gateway::new(Arc::new(config), coordinator, &TABLE, 6379));
+        gateway.users.assume_none_are_stored();
+        Self { engine, gateway }
+    }
+
+    pub(super) fn connect(&self) -> TestClient {
+        let (connection, stream) = self.connection();
+        TestClient { stream, task: tokio::spawn(connection.run()) }
+    }
+
+    pub(super) async fn connect_resp3(&self) -> TestClient {
+        let mut client = self.connect();
+        client.ask("CLIENT REPLY SKIP\r\nHELLO 3\r\nPING", "+PONG\r\n").await;
+        client
+    }
+
+    /// Over a pipe like all others, but labelled with this address.
+    pub(super) fn connect_from(&self, remote: &str) -> TestClient {
+        let (stream, theirs) = tokio::io::duplex(64 * 1024);
+        let registration = self.gateway.clients.enter(Peer { remote: remote.into(), ..Peer::default() });
+        TestClient {
+            stream,
+            task: tokio::spawn(Connection::new(theirs, self.gateway.clone(), registration).run()),
+        }
+    }
+
+    pub(super) fn connection(&self) -> (Connection<DuplexStream>, DuplexStream) {
+        let (ours, theirs) = tokio::io::duplex(64 * 1024);
+        let peer = Peer {
+            remote: "127.0.0.1:5000".into(),
+            local: "127.0.0.1:6379".into(),
+            fd: 8,
+            ..Peer::default()
+        };
+        let registration = self.gateway.clients.enter(peer);
+        (Connection::new(theirs, self.gateway.clone(), registration), ours)
+    }
+
+    /// A new gateway over the same data.
+    pub(super) fn restarted(&self) -> Self {
+        let old = &self.gateway;
+        let gateway = Gateway::new(old.config.clone(), old.coordinator.clone(), old.table, old.port);
+        Self { engine: self.engine.clone(), gateway: Arc::new(gateway) }
+    }
+}

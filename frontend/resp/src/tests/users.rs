@@ -1,0 +1,161 @@
+//! ACL: logins, and every way in which a command can reach a key or channel.
+
+use tercet_coordinator::OpError;
+
+use super::support::TestServer;
+use crate::testing::TestClient;
+
+/// An administrator, and a client of the user `app` with these rules.
+async fn clients(server: &TestServer, rules: &str) -> (TestClient, TestClient) {
+    let (mut admin, mut app) = (server.connect(), server.connect());
+    admin.play(&format!("ACL SETUSER app on >secret {rules} => OK")).await;
+    app.play("AUTH app secret => OK").await;
+    (admin, app)
+}
+
+#[tokio::test]
+async fn the_example_of_the_manual_works() {
+    let server = TestServer::new();
+    let mut lines = include_str!("../../../../docs/users.md").lines();
+    let (mut client, mut commands) = (server.connect(), 0);
+    while let Some(command) = lines.find_map(|line| line.strip_prefix("127.0.0.1:6379> ")) {
+        assert_eq!(client.answer(command).await, lines.next().unwrap().replace("(error) ", "-"));
+        commands += 1;
+    }
+    assert!(commands > 3);
+}
+
+#[tokio::test]
+async fn keys_are_checked_by_what_a_command_does_with_them() {
+    let rules = "+@all -del -select +select|0 ~my* %R~r* %W~w* (+del ~tmp*)";
+    let (_, mut app) = clients(&TestServer::new(), rules).await;
+    let dialogue = "
+        SET w 1 => OK
+        STRLEN w => 1
+        SET w 2 GET => -NOPERM No permissions to access a key
+        HGETDEL w FIELDS 1 f => -NOPERM …
+        HGETEX w FIELDS 1 f => -NOPERM …
+        COPY r w => 0
+        COPY w my => -NOPERM …
+        ZUNIONSTORE w 1 r => 0
+        ZUNIONSTORE w 1 w => -NOPERM …
+        SORT my STORE r => -NOPERM …
+        SORT my GET other* => -ERR GET option of SORT denied …
+        SORT my STORE my BY other* => -ERR BY option of SORT denied …
+        SNAPSHOT BEGIN => -NOPERM …
+        DEL tmp => 0
+        DEL tmp my => -NOPERM …
+        SELECT 0 => OK
+        SELECT 1 => -NOPERM User app has no permissions to run the 'select' command
+    ";
+    app.play(dialogue).await;
+}
+
+#[tokio::test]
+async fn scripts_have_the_permissions_of_their_caller() {
+    let (mut admin, mut app) = clients(&TestServer::new(), "+@all -del ~my*").await;
+    let dialogue = r#"
+        EVAL "return 1" 1 other => -NOPERM No permissions to access a key
+        EVAL "return redis.call('incr', 'my')" 0 => 1
+        EVAL "return {redis.acl_check_cmd('get', 'my'), redis.acl_check_cmd('get', 'x')}" 0 => [1 nil]
+        EVAL "redis.call('del', 'my')" 0 => -ERR ACL failure in script: User app has no permissions …
+        EVAL "redis.call('publish', 'c', 1)" 0 => -ERR ACL failure in script: No permissions …
+        EVAL "redis.call('get', 'other')" 0 => -ERR ACL failure in script: No permissions …
+    "#;
+    app.play(dialogue).await;
+    assert!(admin.answer("ACL LOG 1").await.contains("reason key context lua object other username app"));
+}
+
+#[tokio::test]
+async fn queued_and_blocked_commands_are_checked_again() {
+    let server = TestServer::new();
+    let (mut admin, mut app) = clients(&server, "+@all ~a ~b").await;
+    app.play("MULTI => OK \n GET c => -NOPERM … \n EXEC => -EXECABORT …").await;
+    app.play("MULTI => OK \n GET a => QUEUED \n GET b => QUEUED").await;
+    admin.play("ACL SETUSER app resetkeys ~a => OK").await;
+    app.play("EXEC => [nil -NOPERM ACLs rules changed …").await;
+
+    let submitted = server.engine.submitted();
+    app.send("BLPOP a 0\r\n").await;
+    server.engine.until_submitted(submitted + 1).await;
+    admin.play("ACL SETUSER app resetkeys => OK \n RPUSH a x => 1").await;
+    app.expect("-NOPERM").await;
+    admin.play("LLEN a => 1").await;
+}
+
+#[tokio::test]
+async fn a_client_is_disconnected_when_it_loses_its_channel_or_its_user() {
+    let server = TestServer::new();
+    for revoke in ["ACL SETUSER app resetchannels => OK", "ACL DELUSER app => 1", "CLIENT KILL USER app => 1"]
+    {
+        let (mut admin, mut app) = clients(&server, "+@pubsub &news:*").await;
+        let dialogue = "
+            PUBLISH other x => -NOPERM No permissions to access a channel
+            SPUBLISH news:1 x => 0
+            PSUBSCRIBE news:1* => -NOPERM …
+            PSUBSCRIBE news:* => [psubscribe news:* 1]
+        ";
+        app.play(dialogue).await;
+        admin.play(revoke).await;
+        assert_eq!(app.closed().await.0, "");
+    }
+}
+
+#[tokio::test]
+async fn a_wrong_rule_changes_nothing_and_passwords_are_never_shown() {
+    let server = TestServer::new();
+    server.gateway.slowlog.set_slower_than_us(0);
+    let (mut admin, mut app) = clients(&server, "+acl|whoami").await;
+    admin.play("ACL SETUSER app off +nope => -ERR Error in ACL SETUSER modifier '+nope': …").await;
+    app.play("AUTH app secret => OK \n AUTH app secret2 => -WRONGPASS … \n ACL WHOAMI => app").await;
+    for command in ["ACL LIST", "ACL GETUSER app", "ACL LOG", "SLOWLOG GET"] {
+        assert!(!admin.answer(command).await.contains("secret"), "{command}");
+    }
+}
+
+#[tokio::test]
+async fn a_new_frontend_serves_no_data_before_it_has_read_the_users() {
+    let server = TestServer::new();
+    let (mut admin, _) = clients(&server, "+get ~*").await;
+    admin.play("ACL SETUSER default >root => OK \n FLUSHALL => OK").await;
+
+    let server = server.restarted();
+    server.engine.inner.fail_with(Some(OpError::ReadUnavailable));
+    let mut early = server.connect();
+    early.play("PING => PONG \n MONITOR => -LOADING … \n AUTH app secret => -LOADING …").await;
+    early.play("AUTH default guess => OK").await;
+    server.engine.inner.fail_with(None);
+    early.play("GET k => -NOAUTH … \n AUTH app secret => OK \n GET k => nil").await;
+    early.play("RESET => RESET \n GET k => -NOAUTH … \n AUTH root => OK").await;
+}
+
+#[tokio::test]
+async fn a_stored_password_lifts_protected_mode() {
+    let server = TestServer::new();
+    let stranger = || server.restarted().connect_from("192.0.2.1:5000");
+    stranger().play("PING => -DENIED Redis is running in protected mode …").await;
+    server.connect().play("ACL SETUSER default >root => OK").await;
+    stranger().play("PING => -NOAUTH … \n AUTH root => OK").await;
+}
+
+#[tokio::test]
+async fn requirepass_replaces_the_password_of_default_for_good() {
+    let server = TestServer::with_password("old");
+    let mut admin = server.connect();
+    admin
+        .play(
+            "AUTH old => OK
+            CONFIG SET requirepass new hz x => -ERR CONFIG SET failed…
+            CONFIG SET requirepass new requirepass other => -ERR CONFIG SET failed…
+            AUTH old => OK
+            CONFIG SET requirepass \"new one\" hz 20 => OK
+            CONFIG GET requirepass hz => [hz 20]",
+        )
+        .await;
+    assert_eq!(server.gateway.parameters.lock().len(), 1, "the password is not passed to standbys");
+    let dialogue = "GET k => -NOAUTH…\nAUTH old => -WRONGPASS…\nAUTH \"new one\" => OK";
+    server.connect().play(dialogue).await;
+    server.restarted().connect().play(dialogue).await;
+    admin.ok("CONFIG SET requirepass \"\"").await;
+    server.restarted().connect().play("GET k => nil").await;
+}

@@ -1,0 +1,347 @@
+//! Access control: protected mode, logins, and protection against forged browser requests.
+//!
+//! A store on `127.0.0.1` without a password is still within reach of every web page that its user
+//! opens. Three things keep pages out: there are no CORS headers, so a page cannot read answers of
+//! another origin; writes that a browser sends for another site are refused (Fetch Metadata, or
+//! else `Origin`); and `Host` must be an address, a local name or one of `allowed-hosts`, so that a
+//! hostile name that resolves to this server gains nothing (DNS rebinding). A Bearer token
+//! needs none of that, because no browser adds it by itself. Browsers do repeat Basic credentials,
+//! so only our own pages may write with them.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use http::{HeaderMap, Method, Request, header};
+use tercet_config::Config;
+use tercet_coordinator::{Loading, OpError};
+use tercet_session::acl::{Account, DEFAULT_USER, Users};
+
+use super::api::Forwarded;
+use super::caller::{CLIENT_INFO, Identity};
+use super::observe::Endpoint;
+use super::path;
+use super::problem::{Kind, Problem};
+
+/// Upstash's protocol takes the password in the query, too.
+pub(super) const TOKEN_PARAMETER: &str = "_token";
+
+/// The rules of one listener.
+pub(super) struct Access {
+    users: Arc<Users>,
+    protected_mode: bool,
+    allowed_hosts: Vec<String>,
+    /// The listener's address is loopback.
+    loopback: bool,
+}
+
+impl Access {
+    pub(super) fn new(config: &Config, users: Arc<Users>, listener: Option<IpAddr>) -> Self {
+        Self {
+            users,
+            protected_mode: config.protected_mode,
+            allowed_hosts: config.allowed_hosts.clone(),
+            loopback: listener.is_some_and(|ip| ip.to_canonical().is_loopback()),
+        }
+    }
+
+    /// Tries to read the stored users, unless that has been done. [`Self::admit`] copes with a
+    /// failure.
+    pub(super) async fn prepare(&self, endpoint: Endpoint) {
+        if !self.users.is_loaded() && !endpoint.is_open() {
+            let _ = Box::pin(self.users.load_for(is_diagnostic(endpoint))).await;
+        }
+    }
+
+    pub(super) fn admit<B>(&self, endpoint: Endpoint, request: &Request<B>) -> Result<Identity, Problem> {
+        let (method, headers) = (request.method(), request.headers());
+        if endpoint.is_open() {
+            return Ok(Identity { account: self.users.default.clone(), is_provisional: true });
+        }
+        let is_provisional = !self.users.is_loaded();
+        if is_provisional && !is_diagnostic(endpoint) {
+            return Err(OpError::Loading(Loading::Users).into());
+        }
+        if self.protected_mode
+            && !self.is_loopback(request)
+            && self.users.authenticate(DEFAULT_USER, None).is_some()
+        {
+            return Err(Problem::new(
+                Kind::ProtectedMode,
+                "this server listens on an address that is not loopback and has no password: set a password, \
+                 listen on 127.0.0.1, or turn protected_mode off",
+            ));
+        }
+        let token = token(endpoint, request);
+        let account = self.log_in(token.clone(), basic(headers)).ok_or_else(|| {
+            let detail = "send the header `Authorization: Bearer <password>` with the right password, or a \
+                          user's name and password with Basic";
+            Problem::new(Kind::Unauthorized, detail)
+        })?;
+        if account.user().takes_any_password {
+            self.admit_browser(endpoint, request)?;
+        } else if token.is_none() && may_be_forged(endpoint, method, headers) {
+            return Err(Problem::new(
+                Kind::CrossSite,
+                "a browser has to send a Bearer token for this request",
+            ));
+        }
+        Ok(Identity { account, is_provisional })
+    }
+
+    /// A token is `user:password`, or else the password of `default`.
+    fn log_in(&self, token: Option<Bytes>, basic: Option<Bytes>) -> Option<Arc<Account>> {
+        let attempt =
+            |name: &[u8], password: Option<Bytes>| self.users.authenticate(name, password.as_deref());
+        let Some(credentials) = token.clone().or(basic) else { return attempt(DEFAULT_USER, None) };
+        let named = memchr::memchr(b':', &credentials).map(|colon| {
+            (if colon == 0 { DEFAULT_USER } else { &credentials[..colon] }, credentials.slice(colon + 1..))
+        });
+        // Until the users are read, any name may be right, and only the cluster's state is shown.
+        let named = named.filter(|(name, _)| self.users.is_loaded() || self.users.get(name).is_some());
+        let login = match &named {
+            // A wrong name or password must not end up as a `default` that takes any.
+            Some((name, password)) => attempt(name, Some(password.clone())).or_else(|| {
+                attempt(DEFAULT_USER, token).filter(|default| !default.user().takes_any_password)
+            }),
+            None => attempt(DEFAULT_USER, token),
+        };
+        if login.is_none() {
+            // An unknown name may be the start of a mistyped password.
+            let name = named.map(|(name, _)| name).filter(|name| self.users.get(name).is_some());
+            let name = name.unwrap_or(DEFAULT_USER);
+            self.users.log.login_failed(name, CLIENT_INFO.to_owned());
+        }
+        login
+    }
+
+    /// Whether the listener that received the request is on loopback. It may be a standby's.
+    fn is_loopback<B>(&self, request: &Request<B>) -> bool {
+        request
+            .extensions()
+            .get::<Forwarded>()
+            .map_or(self.loopback, |forwarded| forwarded.is_listener_loopback)
+    }
+
+    fn answers_to(&self, host: &str, is_loopback: bool) -> bool {
+        let name = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
+        let matches =
+            |allowed: &str| allowed.strip_prefix('*').map_or(name == allowed, |end| name.ends_with(end));
+        // Containers call each other by names without a dot, which nobody can register.
+        host.parse::<IpAddr>().is_ok()
+            || !is_loopback && !host.contains('.')
+            || self.allowed_hosts.iter().map(String::as_str).chain(["localhost", "*.localhost"]).any(matches)
+    }
+
+    fn admit_browser<B>(&self, endpoint: Endpoint, request: &Request<B>) -> Result<(), Problem> {
+        let (method, headers) = (request.method(), request.headers());
+        let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).map(host_of);
+        if host.is_some_and(|host| !self.answers_to(host, self.is_loopback(request))) {
+            return Err(Problem::new(
+                Kind::CrossSite,
+                "without a password, `Host` must be an address, localhost, or in the setting `allowed-hosts`",
+            ));
+        }
+        if endpoint == Endpoint::Upstash && method.is_safe() && may_be_a_link(headers) {
+            return Err(Problem::new(
+                Kind::CrossSite,
+                "without a password, a browser may not run a command by following a link",
+            ));
+        }
+        if !method.is_safe() && is_cross_site(headers, host) {
+            return Err(Problem::new(
+                Kind::CrossSite,
+                "a web page of another site may not write here without a password",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Whether it is served while the stored users cannot be read.
+pub(super) fn is_diagnostic(endpoint: Endpoint) -> bool {
+    matches!(
+        endpoint,
+        Endpoint::Metrics | Endpoint::AdminStatus | Endpoint::Workers | Endpoint::Help | Endpoint::Unknown
+    )
+}
+
+/// Whether another page may have made a browser send a request that changes something.
+fn may_be_forged(endpoint: Endpoint, method: &Method, headers: &HeaderMap) -> bool {
+    match (method.is_safe(), headers.get("sec-fetch-site")) {
+        (true, _) => endpoint == Endpoint::Upstash && may_be_a_link(headers),
+        (false, Some(site)) => site != "same-origin",
+        (false, None) => headers.get(header::ORIGIN).is_some_and(|origin| {
+            let authority = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
+            authority.zip(headers.get(header::HOST)).is_none_or(|((_, authority), host)| host != authority)
+        }),
+    }
+}
+
+/// `user:password` from Basic authentication.
+fn basic(headers: &HeaderMap) -> Option<Bytes> {
+    BASE64_STANDARD.decode(authorization(headers, b"basic ")?).ok().map(Bytes::from)
+}
+
+/// The Bearer token of a request.
+fn token<B>(endpoint: Endpoint, request: &Request<B>) -> Option<Bytes> {
+    match (authorization(request.headers(), b"bearer "), endpoint) {
+        (Some(token), _) => Some(Bytes::copy_from_slice(token)),
+        (None, Endpoint::Upstash) => path::parameter(request.uri(), TOKEN_PARAMETER).ok()?,
+        (None, _) => None,
+    }
+}
+
+/// The credentials after the scheme, which is compared without case (RFC 9110, 11.1).
+fn authorization<'a>(headers: &'a HeaderMap, scheme: &[u8]) -> Option<&'a [u8]> {
+    let (sent, token) = headers.get(header::AUTHORIZATION)?.as_bytes().split_at_checked(scheme.len())?;
+    sent.eq_ignore_ascii_case(scheme).then(|| token.trim_ascii())
+}
+
+/// Whether a browser may have sent a GET for a link or an image. Such a request has no `Origin`,
+/// and it may come from a stored page, which is of our own site.
+fn may_be_a_link(headers: &HeaderMap) -> bool {
+    let is_browser =
+        headers.get(header::USER_AGENT).is_some_and(|name| name.as_bytes().starts_with(b"Mozilla/"));
+    (is_browser || headers.contains_key("sec-fetch-site")) && authorization(headers, b"bearer ").is_none()
+}
+
+/// Browsers send `Sec-Fetch-Site` to loopback addresses and `Origin` with every write; other
+/// clients send neither.
+fn is_cross_site(headers: &HeaderMap, host: Option<&str>) -> bool {
+    if let Some(site) = headers.get("sec-fetch-site") {
+        return site == "cross-site";
+    }
+    let Some(origin) = headers.get(header::ORIGIN) else { return false };
+    let origin_host = origin.to_str().ok().and_then(|o| o.split_once("://")).map(|(_, rest)| host_of(rest));
+    // `Origin: null`, of sandboxed pages and local files, has no host.
+    match (origin_host, host) {
+        (Some(origin), Some(host)) => !origin.eq_ignore_ascii_case(host),
+        _ => true,
+    }
+}
+
+/// `host[:port]` without the port.
+fn host_of(authority: &str) -> &str {
+    match authority.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+        Some((v6, _)) => v6,
+        None => authority.split_once(':').map_or(authority, |(host, _)| host),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::{HeaderName, HeaderValue};
+    use tercet_config::Secret;
+    use tercet_coordinator::Coordinator;
+    use tercet_coordinator::memory::MemoryEngine;
+
+    use super::*;
+
+    fn access(password: Option<&str>, ip: &str) -> Access {
+        let config = Config { password: password.map(Secret::new), ..Config::new(Vec::new()) };
+        let users = Users::new(&config, Coordinator::new(MemoryEngine::new()));
+        users.assume_none_are_stored();
+        Access::new(&config, Arc::new(users), ip.parse().ok())
+    }
+
+    fn admit(access: &Access, method: Method, headers: &[(&'static str, &'static str)]) -> Option<Kind> {
+        let headers = headers
+            .iter()
+            .map(|(k, v)| (HeaderName::from_static(k), HeaderValue::from_static(v)))
+            .collect::<HeaderMap>();
+        let mut request = Request::new(());
+        (*request.method_mut(), *request.headers_mut()) = (method, headers);
+        access.admit(Endpoint::KvGet, &request).err().map(|problem| problem.kind)
+    }
+
+    #[test]
+    fn a_password_is_asked_of_everyone() {
+        for ip in ["127.0.0.1", "0.0.0.0"] {
+            let access = access(Some("hunter2"), ip);
+            let with = |value| admit(&access, Method::GET, &[("authorization", value)]);
+            assert_eq!(with("Bearer hunter2"), None);
+            assert_eq!(with("bearer  hunter2"), None);
+            for wrong in ["Bearer hunter", "Bearer hunter22", "Bearer ", "Bearer", "Basic hunter2", "hunter2"]
+            {
+                assert_eq!(with(wrong), Some(Kind::Unauthorized), "{wrong}");
+            }
+            assert_eq!(admit(&access, Method::GET, &[]), Some(Kind::Unauthorized));
+        }
+    }
+
+    #[test]
+    fn an_open_cluster_takes_any_token_but_no_unknown_user() {
+        let (open, locked) = (access(None, "127.0.0.1"), access(Some("app:pw"), "127.0.0.1"));
+        let with = |access, value| admit(access, Method::GET, &[("authorization", value)]);
+        for right in ["Bearer anything", "Bearer default:x", "Bearer :x", "Basic ZGVmYXVsdDp4"] {
+            assert_eq!(with(&open, right), None, "{right}");
+        }
+        for wrong in ["Bearer app:pw", "Bearer app:", "Basic YXBwOnB3"] {
+            assert_eq!(with(&open, wrong), Some(Kind::Unauthorized), "{wrong}");
+        }
+        assert_eq!(with(&locked, "Bearer app:pw"), None, "a password may have a colon");
+    }
+
+    #[test]
+    fn protected_mode_is_for_binds_that_are_not_loopback() {
+        assert_eq!(admit(&access(None, "0.0.0.0"), Method::GET, &[]), Some(Kind::ProtectedMode));
+        assert_eq!(admit(&access(None, "192.0.2.1"), Method::GET, &[]), Some(Kind::ProtectedMode));
+        assert_eq!(admit(&access(None, "127.0.0.1"), Method::GET, &[]), None);
+        assert_eq!(admit(&access(None, "::1"), Method::GET, &[]), None);
+        assert_eq!(admit(&access(None, "::ffff:127.0.0.1"), Method::GET, &[]), None);
+        let open = Access { protected_mode: false, ..access(None, "0.0.0.0") };
+        assert_eq!(admit(&open, Method::GET, &[]), None);
+    }
+
+    #[test]
+    fn a_page_of_another_site_cannot_write() {
+        let access = access(None, "127.0.0.1");
+        let post = |headers: &[_]| admit(&access, Method::POST, headers);
+        let host = ("host", "127.0.0.1:8080");
+        assert_eq!(post(&[host]), None);
+        assert_eq!(post(&[host, ("origin", "http://127.0.0.1:3000")]), None);
+        assert_eq!(post(&[host, ("sec-fetch-site", "same-origin")]), None);
+        for headers in [
+            [host, ("sec-fetch-site", "cross-site")],
+            [host, ("origin", "https://example.com")],
+            [host, ("origin", "null")],
+        ] {
+            assert_eq!(post(&headers), Some(Kind::CrossSite), "{headers:?}");
+            assert_eq!(admit(&access, Method::GET, &headers), None, "{headers:?}");
+        }
+    }
+
+    #[test]
+    fn an_open_listener_answers_only_to_local_and_allowed_names() {
+        let allowed_hosts = vec!["kv.example".to_owned(), "*.svc.example".to_owned()];
+        let open = Access { protected_mode: false, allowed_hosts, ..access(None, "0.0.0.0") };
+        for host in ["localhost", "192.0.2.1:80", "kv-controller:8080", "KV.example.:80", "a.svc.example"] {
+            assert_eq!(admit(&open, Method::GET, &[("host", host)]), None, "{host}");
+        }
+        for host in ["evil.example", "example.", "xkv.example", "kv.example.evil.example", "xsvc.example"] {
+            assert_eq!(admit(&open, Method::GET, &[("host", host)]), Some(Kind::CrossSite), "{host}");
+        }
+    }
+
+    #[test]
+    fn a_foreign_name_at_a_loopback_address_is_refused() {
+        let local = access(None, "127.0.0.1");
+        for host in ["localhost", "localhost:8080", "db.localhost", "127.0.0.1", "[::1]:8080", "LOCALHOST."] {
+            assert_eq!(admit(&local, Method::GET, &[("host", host)]), None, "{host}");
+        }
+        for host in ["evil.example", "evil.example:8080", "localhost.evil.example"] {
+            assert_eq!(admit(&local, Method::GET, &[("host", host)]), Some(Kind::CrossSite), "{host}");
+        }
+        assert_eq!(
+            admit(
+                &access(Some("x"), "127.0.0.1"),
+                Method::GET,
+                &[("host", "kv.example"), ("authorization", "Bearer x")]
+            ),
+            None
+        );
+    }
+}

@@ -1,0 +1,214 @@
+//! Identifies and authorizes the caller.
+//!
+//! Routes that run commands ([`super::channel`]) are checked by the dispatcher. The others name the
+//! Redis command that does the same: to [`Caller::admit`] if they use keys, and to
+//! [`Caller::permit`] if they are about the cluster, and must work during a pause or an overload.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::FromRequestParts;
+use bytes::Bytes;
+use http::request::Parts;
+use smallvec::SmallVec;
+use tercet_common::{DataType, Database, Key, Row};
+use tercet_coordinator::receipts::CommandId;
+use tercet_coordinator::shards::Visit;
+use tercet_coordinator::{Coordinator, Loading, OpError};
+use tercet_session::acl::{Account, Denial, log};
+use tercet_session::clients::Peer;
+use tercet_session::dispatch::Permit;
+use tercet_session::exchange::Exchange;
+use tokio::sync::Semaphore;
+
+use super::App;
+use super::body::{self, Received};
+use super::errand::Arrival;
+use super::idempotency::{Idempotency, digest};
+use super::problem::{Kind, Problem};
+
+/// Stands for every HTTP client in ACL LOG.
+pub(super) const CLIENT_INFO: &str = "addr=rest:0";
+
+/// The identity under which the gate admitted a request.
+#[derive(Clone)]
+pub(super) struct Identity {
+    pub(super) account: Arc<Account>,
+    /// It was not checked against the stored users, and may only see the state of the cluster.
+    pub(super) is_provisional: bool,
+}
+
+/// The sender of an admitted request.
+#[derive(Clone)]
+pub(super) struct Caller {
+    pub(super) app: Arc<App>,
+    pub(super) identity: Identity,
+    pub(super) idempotency: Option<Idempotency>,
+    /// Present if the request is an errand. Its shard cannot move while a clone of this lives.
+    pub(super) arrival: Option<Arc<Arrival>>,
+}
+
+impl FromRequestParts<Arc<App>> for Caller {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, Problem> {
+        let identity = parts.extensions.remove::<Identity>();
+        let identity =
+            identity.ok_or_else(|| Problem::new(Kind::Unauthorized, "the request was not admitted"))?;
+        let idempotency = Idempotency::of(parts, &identity.account.name)?;
+        let caller = Self { app: app.clone(), identity, idempotency, arrival: parts.extensions.remove() };
+        // A malformed `db` is refused by the route that reads it.
+        if !caller.identity.account.is_unrestricted()
+            && let Some(database) =
+                app.database(&parts.uri).ok().filter(|database| *database != Database::ZERO)
+        {
+            caller
+                .check("select", Some(database.to_string().into()))
+                .map_err(|denial| caller.refuse(&denial))?;
+        }
+        Ok(caller)
+    }
+}
+
+impl Caller {
+    pub(super) fn visit(&self) -> Option<&Visit> {
+        self.arrival.as_ref()?.visit.as_ref()
+    }
+
+    /// That of the request's shard.
+    pub(super) fn coordinator(&self) -> &Coordinator {
+        self.visit().map_or(&self.app.coordinator, Visit::coordinator)
+    }
+
+    pub(super) fn is_shard_leaving(&self) -> bool {
+        self.visit().is_some_and(|visit| visit.shard.leaving.is_cancelled())
+    }
+
+    /// Lets the shard move, for an answer without end. The future is ready when it does.
+    pub(super) fn end_visit(&mut self) -> impl Future<Output = ()> + use<> {
+        let leaving = self.visit().map(|visit| visit.shard.leaving.clone()).unwrap_or_default();
+        self.arrival = None;
+        leaving.cancelled_owned()
+    }
+
+    /// Waits for work in another shard, which may be closed until this request's shard has left too.
+    /// The request must have done nothing that it cannot repeat.
+    pub(super) async fn elsewhere<T>(
+        &self,
+        work: impl Future<Output = Result<T, OpError>>,
+    ) -> Result<T, OpError> {
+        let Some(visit) = self.visit() else { return work.await };
+        visit.shard.leaving.run_until_cancelled(work).await.unwrap_or(Err(OpError::MOVING))
+    }
+
+    /// A body that is one value.
+    pub(super) async fn receive(&self, body: Body) -> Result<Received, Problem> {
+        self.receive_up_to(body, self.app.coordinator.value_bytes_max()).await
+    }
+
+    /// A JSON body, which may be as long as a Redis command. Memory is reserved for its parsed
+    /// form too: many short strings take far more room than their text.
+    pub(super) async fn receive_json(&self, body: Body) -> Result<Received, Problem> {
+        const ELEMENT_BYTES: usize = 96;
+        let mut received = self.receive_up_to(body, self.app.gateway.command_bytes_max()).await?;
+        let elements = memchr::memchr_iter(b',', &received.value).count();
+        received.reserved.add(&self.app.gateway.memory, received.value.len() + elements * ELEMENT_BYTES)?;
+        Ok(received)
+    }
+
+    pub(super) async fn receive_up_to(&self, body: Body, bytes_max: usize) -> Result<Received, Problem> {
+        let passes = match self.arrival.as_ref().map(|arrival| &arrival.body) {
+            None => &self.app.passes,
+            Some(Some(lent)) => return Received::lent(lent.clone(), bytes_max),
+            // Its sender holds a pass. If it needed another, two frontends could wait for each other.
+            Some(None) => &Arc::new(Semaphore::new(1)),
+        };
+        body::receive(body, bytes_max, self.app.body_time, &self.app.gateway.memory, passes).await
+    }
+
+    /// The id of a request that is one transaction on `key`, if it has an `Idempotency-Key`.
+    pub(super) async fn command_id(
+        &self,
+        key: &Key,
+        content: &[Bytes],
+    ) -> Result<Option<CommandId>, Problem> {
+        let Some(request) = self.idempotency else { return Ok(None) };
+        Box::pin(request.with(digest(content)).id(self, 0, key)).await.map(Some)
+    }
+
+    pub(super) fn exchange(&self, database: Database) -> Exchange {
+        let peer =
+            Peer { remote: "rest:0".to_owned(), local: "rest:0".to_owned(), fd: -1, ..Peer::default() };
+        Exchange::new(&self.app.gateway, peer, self.identity.account.clone(), database)
+            .within(self.visit().cloned())
+    }
+
+    /// Waits until the dispatcher would start `command` with a value of this size.
+    pub(super) async fn admit(
+        &self,
+        command: &'static str,
+        key: Option<&Key>,
+        value_bytes: usize,
+    ) -> Result<Permit, Problem> {
+        // The dispatcher would refuse it too, but without naming the key.
+        self.permit(command, key)?;
+        let entry = self.app.gateway.table.find(command.as_bytes()).expect("it has been permitted");
+        let words = [command.into()].into_iter().chain(key.map(Key::bytes)).collect();
+        let exchange = self.exchange(key.map(Key::database).unwrap_or_default());
+        Ok(Box::pin(exchange.permit(entry, words, value_bytes)).await?)
+    }
+
+    /// Fails unless the caller may read the whole value of a key of this type.
+    pub(super) fn permit_value(&self, key: &Key, data_type: Option<DataType>) -> Result<(), Problem> {
+        self.permit(read_command(data_type), Some(key))
+    }
+
+    /// Whether a listing or a feed may show this row.
+    pub(super) fn may_see(&self, row: &Row) -> bool {
+        ["get", read_command(row.content.data_type())].iter().all(|command| self.may(command, Some(&row.key)))
+    }
+
+    /// Fails unless the caller may run `command` (as the command table names it), on `key` if it
+    /// has one.
+    pub(super) fn permit(&self, command: &'static str, key: Option<&Key>) -> Result<(), Problem> {
+        if key.is_some_and(|key| key.database().is_hidden()) {
+            return Err(Problem::new(Kind::Forbidden, "this key is Tercet's own"));
+        }
+        self.check(command, key.map(Key::bytes)).map_err(|denial| self.refuse(&denial))
+    }
+
+    /// As [`Self::permit`], for leaving something out of an answer: nothing is logged.
+    pub(super) fn may(&self, command: &'static str, key: Option<&Key>) -> bool {
+        key.is_none_or(|key| !key.database().is_hidden()) && self.check(command, key.map(Key::bytes)).is_ok()
+    }
+
+    fn check(&self, command: &'static str, argument: Option<Bytes>) -> Result<(), Denial> {
+        let Identity { account, is_provisional } = &self.identity;
+        let entry =
+            self.app.gateway.table.find(command.as_bytes()).filter(|_| !is_provisional || command == "info");
+        let words: SmallVec<[Bytes; 3]> = command.split('|').map(Bytes::from).chain(argument).collect();
+        account.check(entry.ok_or(Denial::Command(command))?, &words)
+    }
+
+    fn refuse(&self, denial: &Denial) -> Problem {
+        if self.identity.is_provisional {
+            return OpError::Loading(Loading::Users).into();
+        }
+        let user = &self.identity.account.name;
+        self.app.gateway.users.log.denied(denial, log::Context::TopLevel, user, CLIENT_INFO.to_owned());
+        Problem::new(Kind::Forbidden, denial.detailed(user))
+    }
+}
+
+/// The command that returns a whole value of this type.
+fn read_command(data_type: Option<DataType>) -> &'static str {
+    match data_type {
+        None | Some(DataType::String | DataType::PagedString) => "get",
+        Some(DataType::Hash) => "hgetall",
+        Some(DataType::List) => "lrange",
+        Some(DataType::Set) => "smembers",
+        Some(DataType::SortedSet) => "zrange",
+        Some(DataType::Stream) => "xrange",
+        Some(DataType::Json) => "json.get",
+    }
+}

@@ -1,0 +1,120 @@
+//! Collections as JSON.
+//!
+//! | Type | JSON |
+//! |---|---|
+//! | hash | `{"field":"value",…}` |
+//! | list, set | `["item",…]` |
+//! | sorted set | `{"member":1.5,…}`, the lowest score first; an infinite one is `"inf"` or `"-inf"` |
+//! | stream | `[{"id":"1-0","fields":[["field","value"],…]},…]` |
+//! | JSON | the document |
+//!
+//! Bytes that are not UTF-8 are written as [`Text`] says.
+
+use bytes::Bytes;
+use serde::ser::{Error, Serialize, SerializeMap, SerializeSeq, Serializer};
+use serde_json::value::RawValue;
+use tercet_commands::double;
+use tercet_common::value::{StreamEntry, StreamId};
+use tercet_common::{Content, Row, UnixMillis, Value};
+use tercet_coordinator::api::{OpError, data_of};
+
+use super::json::{Text, as_text};
+
+/// Renders a live row for a client: a string as it is, a collection as JSON.
+pub(super) fn shown(row: &Row, now: UnixMillis) -> Result<Bytes, OpError> {
+    let value = match &row.content {
+        Content::Value { data_type, data, .. } => Some(Value::decode(*data_type, data)?),
+        Content::Open { open, .. } => Some(open.value().clone()),
+        Content::Tombstone | Content::Large { .. } => None,
+    };
+    Ok(match value {
+        None | Some(Value::String(_) | Value::Rope(_)) => data_of(row),
+        Some(value) => serde_json::to_vec(&Json(&value, now)).map_or_else(|_| data_of(row), Bytes::from),
+    })
+}
+
+/// A value, without the fields that have expired by this time.
+pub(super) struct Json<'a>(pub(super) &'a Value, pub(super) UnixMillis);
+
+impl Serialize for Json<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        match self.0 {
+            Value::String(bytes) => out.serialize_str(&as_text(bytes)),
+            Value::Rope(rope) => Text(rope.to_bytes()).serialize(out),
+            Value::Hash(hash) => {
+                out.collect_map(hash.iter(self.1).map(|(name, field)| (Text(name), Text(field.value))))
+            }
+            Value::List(list) => out.collect_seq(list.iter().map(Text)),
+            Value::Set(set) => out.collect_seq(set.iter().map(Text)),
+            Value::SortedSet(set) => {
+                let mut map = out.serialize_map(Some(set.len()))?;
+                for (member, score) in set.iter() {
+                    match score.get() {
+                        score if score.is_finite() => map.serialize_entry(&Text(member), &score)?,
+                        score => map.serialize_entry(&Text(member), &double::format(score))?,
+                    }
+                }
+                map.end()
+            }
+            Value::Stream(stream) => {
+                let mut seq = out.serialize_seq(Some(stream.len()))?;
+                for entry in stream.range(StreamId::MIN..=StreamId::MAX) {
+                    seq.serialize_element(&Entry::new(&entry))?;
+                }
+                seq.end()
+            }
+            Value::Json(json) => {
+                let text = json.to_text();
+                serde_json::from_slice::<&RawValue>(text.as_bytes()).map_err(S::Error::custom)?.serialize(out)
+            }
+        }
+    }
+}
+
+#[derive(serde::Serialize)]
+struct Entry {
+    id: String,
+    fields: Vec<[String; 2]>,
+}
+
+impl Entry {
+    fn new(entry: &StreamEntry) -> Self {
+        let mut words = entry.words().map(|word| as_text(&word).into_owned());
+        let fields = std::iter::from_fn(|| Some([words.next()?, words.next()?])).collect();
+        Self { id: entry.id.to_string(), fields }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_commands::testing::{Store, words};
+    use tercet_common::{Ballot, Key, VectorClock};
+
+    use super::*;
+
+    /// The rendering of `k` after a command.
+    fn after(command: &str) -> String {
+        let mut store = Store::default();
+        store.run(&words(command));
+        let key = Key::new(Store::DATABASE, "k").unwrap();
+        let value = &store.entries[&key].value;
+        let content = Content::Value { data_type: value.data_type(), data: value.encode(), expires_at: None };
+        let row = Row { key, ballot: Ballot::ZERO, clock: VectorClock::new(), content };
+        String::from_utf8(shown(&row, store.now).unwrap().to_vec()).unwrap()
+    }
+
+    #[test]
+    fn each_type_has_its_json() {
+        for (command, json) in [
+            ("set k [1]", "[1]"),
+            (r#"hset k a 1 b "\xff""#, r#"{"a":"1","b":"data:;base64,/w=="}"#),
+            ("rpush k b a b", r#"["b","a","b"]"#),
+            (r#"json.set k $ {"b":1.0,"a":[]}"#, r#"{"b":1.0,"a":[]}"#),
+            ("sadd k a", r#"["a"]"#),
+            ("zadd k 2 b 1.5 a inf c", r#"{"a":1.5,"b":2.0,"c":"inf"}"#),
+            ("xadd k 1-2 a 1 a 2", r#"[{"id":"1-2","fields":[["a","1"],["a","2"]]}]"#),
+        ] {
+            assert_eq!(after(command), json, "{command}");
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! An *errand* is the part of a request that one shard does. [`super::spread`] makes errands, and the
+//! ordinary handlers run them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::StatusCode;
+use http::request::Parts;
+use tercet_common::PartitionId;
+use tercet_coordinator::OpError;
+use tercet_coordinator::shards::Visit;
+use tokio_util::sync::CancellationToken;
+
+/// Nothing was done, because the shard is elsewhere or leaving. Clients never see it.
+pub const MISDIRECTED: StatusCode = StatusCode::MISDIRECTED_REQUEST;
+
+/// It travels beside the request's head, where no client can put it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Errand {
+    /// Absent if any frontend will do.
+    #[prost(uint32, optional, tag = "1")]
+    pub(super) partition: Option<u32>,
+    /// The body holds Redis commands, whatever the path is.
+    #[prost(bool, tag = "2")]
+    pub(super) has_commands: bool,
+    /// For a part of a batch: the digest of the whole body, and the places of its operations there.
+    #[prost(bytes = "vec", tag = "3")]
+    pub(super) digest: Vec<u8>,
+    #[prost(uint32, repeated, tag = "4")]
+    pub(super) places: Vec<u32>,
+}
+
+impl Errand {
+    pub fn destination(&self) -> Option<PartitionId> {
+        PartitionId::new(self.partition?.try_into().ok()?)
+    }
+}
+
+/// An errand that is ready to be sent, as often as it takes.
+#[derive(Clone)]
+pub struct Parcel {
+    pub errand: Errand,
+    pub head: Parts,
+    pub body: Bytes,
+    /// With either of these, it may be repeated after its answer was lost.
+    pub only_reads: bool,
+    pub has_receipt: bool,
+    /// How long it waits for its shard.
+    pub patience: Duration,
+    /// Set once a write of the same request has lost its answer.
+    pub may_have_written: Arc<AtomicBool>,
+}
+
+impl Parcel {
+    /// Whether this status would tell the client that nothing was done, although that is not known.
+    pub fn would_mislead(&self, status: u16) -> bool {
+        matches!(status, 401 | 403 | 429 | 503 | 507) && self.may_have_written.load(Ordering::Relaxed)
+    }
+}
+
+/// Comes with a client's request while there are several shards. It still works once they are merged.
+pub trait Courier: Send + Sync {
+    fn deliver<'a>(&'a self, parcel: &'a Parcel) -> BoxFuture<'a, Result<Response, OpError>>;
+    /// Cancelled when the process stops.
+    fn closing(&self) -> CancellationToken;
+}
+
+/// An errand at the frontend that runs it.
+pub struct Arrival {
+    pub errand: Errand,
+    /// Absent if the errand has no partition, or the cluster has one shard.
+    pub visit: Option<Visit>,
+    /// Present if this frontend has sent the errand itself, and so has reserved its memory.
+    pub body: Option<Bytes>,
+    /// A command has run and given an error of its own. It may have written, whatever the error says.
+    pub has_run: AtomicBool,
+}

@@ -1,0 +1,30 @@
+//! Gauges that are read when Prometheus asks, so that commands need not keep them up to date.
+
+use std::sync::LazyLock;
+
+use tercet_common::metrics as m;
+use tercet_coordinator::activity::ACTIVITY;
+use tercet_coordinator::hub::channels::Kind;
+
+use crate::App;
+use crate::v1::changes::FEEDS_MAX;
+
+pub(super) fn collect(app: &App) {
+    app.process.collect();
+    // A rate misses the first events of a counter that was not exported at zero.
+    LazyLock::force(&ACTIVITY);
+    for entry in app.gateway.table.entries() {
+        if app.gateway.stats.command(entry.id).histogram().is_some() {
+            m::COMMAND_INFO.gauge(&[entry.name, entry.spec.group]).set(1.0);
+        }
+    }
+    let hub = app.gateway.hub();
+    for (label, kind) in [("channel", Kind::Channel), ("pattern", Kind::Pattern), ("shard", Kind::Shard)] {
+        m::PUBSUB_CHANNELS.gauge(&[label]).set(hub.channels().count(kind) as f64);
+    }
+    m::TRACKED_KEYS.gauge(&[]).set(hub.tracking().totals().keys as f64);
+    m::DATASET_BYTES.gauge(&[]).set(hub.size_limit().size().unwrap_or(0) as f64);
+    m::MAXMEMORY_BYTES.gauge(&[]).set(hub.size_limit().settings().bytes_max as f64);
+    m::BLOCKED_CLIENTS.gauge(&[]).set(app.coordinator.waiters().len() as f64);
+    m::CHANGE_FEEDS.gauge(&[]).set((FEEDS_MAX - app.feeds.available_permits()) as f64);
+}

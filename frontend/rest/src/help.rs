@@ -1,0 +1,265 @@
+//! The routes for health, metrics, status and help.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::response::{IntoResponse, Response};
+use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
+use serde::{Deserialize, Serialize};
+use tercet_coordinator::status::ClusterStatus;
+use utoipa::{IntoParams, ToSchema};
+
+use super::caller::Caller;
+use super::headers::accepts;
+use super::kv::TEXT;
+use super::problem::{Kind, Problem};
+use super::{App, gauges, page, path};
+
+const INDEX: &str = "\
+Tercet: a distributed, fault-tolerant key-value store. Redis clients: port 6379. This is the REST gateway.
+
+  POST   /api/kv/{key}         store the body (PUT does the same; ?ttl=SECONDS lets it expire)
+  GET    /api/kv/{key}         read
+  DELETE /api/kv/{key}         delete
+  GET    /api/kv/workers       active workers
+  GET    /api/kv/worker/{id}   every pair that a worker holds (?limit=, ?cursor=, ?format=ndjson)
+         ?db=1 behind any of these paths names a numbered database, as SELECT does
+
+  GET    /v1/kv/{key}          the value alone, with its Content-Type (also HEAD, PUT, DELETE)
+  GET    /v1/kv?prefix=        list keys
+  POST   /v1/batch             several operations, atomic on request
+  GET    /v1/changes?prefix=   follow changes as server-sent events
+  POST   /                     any Redis command as a JSON array, as Upstash's clients send it
+  GET    /docs, /openapi.json  all routes, for people and for programs
+
+  GET    /                     in a browser: the state of the cluster
+  GET    /healthz              this process lives
+  GET    /readyz               every key can be read and written (?scope=frontend: some can)
+  GET    /metrics              for Prometheus
+  GET    /admin/status         the cluster as JSON
+  POST   /admin/workers/{id}/drain   have a worker hand over what it holds (DELETE: let it stay)
+  POST   /admin/failover       have the active frontend hand over to a standby
+  GET    /problems             the errors, explained
+
+  curl -X POST http://127.0.0.1:8080/api/kv/greeting -d 'Hello Distributed World'
+  curl http://127.0.0.1:8080/api/kv/greeting
+";
+
+fn text(text: impl IntoResponse) -> Response {
+    ([(header::CONTENT_TYPE, TEXT)], text).into_response()
+}
+
+/// Show the status page
+///
+/// Clients that do not ask for HTML get a list of the routes.
+#[utoipa::path(get, path = "/", tag = "Cluster",
+    responses((status = 200, description = "The page", content(("text/html"), ("text/plain")))))]
+pub(super) async fn index(caller: Caller, target: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    let page = match accepts(&headers, "text/html") {
+        true => page::status::serve(&caller, &target).await?,
+        false => text(INDEX),
+    };
+    Ok(([(header::VARY, "accept")], page).into_response())
+}
+
+pub(super) async fn problems() -> Response {
+    let mut page = String::new();
+    for kind in Kind::ALL {
+        explain(kind, &mut page);
+    }
+    text(page)
+}
+
+/// The page that a problem document's `type` points to.
+pub(super) async fn problem(Path(name): Path<String>) -> Result<Response, Problem> {
+    let kind = Kind::ALL.into_iter().find(|kind| kind.facts().name == name);
+    let kind = kind.ok_or_else(|| Problem::new(Kind::UnknownPath, "`GET /problems` lists the problems"))?;
+    let mut page = String::new();
+    explain(kind, &mut page);
+    Ok(text(page))
+}
+
+fn explain(kind: Kind, page: &mut String) {
+    let facts = kind.facts();
+    // Writing to a string cannot fail.
+    let _ = writeln!(page, "{} ({})\n{}\n{}\n", facts.name, facts.status, facts.title, facts.meaning);
+}
+
+/// Check that the process lives
+#[utoipa::path(get, path = "/healthz", tag = "Cluster",
+    responses((status = 200, description = "It does", body = String),
+        (status = 503, description = "Its command threads are stuck", body = String)))]
+pub(super) async fn healthz() -> Response {
+    text("ok\n")
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct ReadyQuery {
+    /// With `frontend`, it is enough that this frontend can serve some keys. For load balancers.
+    scope: Option<String>,
+}
+
+/// Whether keys can be read and written.
+#[derive(Serialize, ToSchema)]
+struct Readiness {
+    ready: bool,
+    /// Why some keys are unavailable.
+    reasons: Vec<String>,
+}
+
+/// Check that every key can be read and written
+#[utoipa::path(get, path = "/readyz", tag = "Cluster", params(ReadyQuery),
+    responses((status = 200, description = "Ready", body = Readiness),
+        (status = 503, description = "Not ready", body = Readiness)))]
+pub(super) async fn readyz(State(app): State<Arc<App>>, target: Uri) -> Response {
+    let is_about_frontend =
+        path::query(&target).is_ok_and(|query: ReadyQuery| query.scope.as_deref() == Some("frontend"));
+    // A probe of this frontend must not wait for another one.
+    let cluster = if is_about_frontend {
+        app.coordinator.frontend_status()
+    } else {
+        app.coordinator.cluster_status().await
+    };
+    let mut readiness = Readiness::of(&cluster);
+    if is_about_frontend {
+        // Where some keys have no quorum, clients may just not have asked for the others.
+        let is_stalled = !cluster.stalls.is_empty() && cluster.partitions.unavailable == 0;
+        let reaches_keys =
+            cluster.epoch > 0 && cluster.partitions.unavailable < cluster.partitions.total && !is_stalled;
+        let redirects = app.gateway.failover.is_standby()
+            && app.coordinator.shards().is_some_and(|shards| shards.map().leads_elsewhere());
+        readiness.ready |= (reaches_keys || redirects) && app.gateway.users.is_loaded();
+        readiness.reasons.retain(|_| !(redirects && readiness.ready));
+    }
+    let status = if readiness.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, Json(readiness)).into_response()
+}
+
+impl Readiness {
+    fn of(status: &ClusterStatus) -> Self {
+        let partitions = status.partitions;
+        let mut reasons = Vec::new();
+        if !status.ready {
+            if status.epoch == 0 {
+                reasons.push(
+                    "the cluster has not formed: workers have yet to register, or the active frontend \
+                    cannot be reached"
+                        .to_owned(),
+                );
+            }
+            if partitions.unavailable > 0 {
+                reasons.push(format!(
+                    "{} of {} partitions have no reachable quorum",
+                    partitions.unavailable, partitions.total
+                ));
+            }
+            reasons.extend(status.start_obstacles.iter().chain(&status.stalls).cloned());
+            if reasons.is_empty() {
+                reasons.push("not every partition has a reachable quorum".to_owned());
+            }
+        }
+        Self { ready: status.ready, reasons }
+    }
+}
+
+/// Read the metrics
+#[utoipa::path(get, path = "/metrics", tag = "Cluster",
+    responses((status = 200, description = "In Prometheus's text format", body = String)))]
+pub(super) async fn metrics(caller: Caller) -> Result<Response, Problem> {
+    caller.permit("info", None)?;
+    render_metrics(&caller.app)
+}
+
+pub(super) fn render_metrics(app: &App) -> Result<Response, Problem> {
+    const EXPOSITION: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+    let Some(prometheus) = &app.prometheus else {
+        return Err(Problem::new(Kind::UnknownPath, "this process exports no metrics"));
+    };
+    gauges::collect(app);
+    let mut text = prometheus.render();
+    if app.gateway.failover.is_standby() {
+        text = without_cluster_gauges(&text);
+    }
+    Ok(([(header::CONTENT_TYPE, EXPOSITION)], text).into_response())
+}
+
+/// A standby's gauges about the cluster would repeat those of the active frontend, or be left over
+/// from when it was active itself.
+fn without_cluster_gauges(text: &str) -> String {
+    const OWN: [&str; 3] = ["tercet_build_info", "tercet_clients", "tercet_frontend_active"];
+    let is_about_cluster = |line: &str| {
+        let gauge = line.strip_prefix("# TYPE ").and_then(|rest| rest.strip_suffix(" gauge"));
+        gauge.is_some_and(|name| name.starts_with("tercet_") && !OWN.iter().any(|own| name.starts_with(own)))
+    };
+    text.split_inclusive("\n\n").filter(|family| !family.lines().any(is_about_cluster)).collect()
+}
+
+/// Read the state of the cluster
+#[utoipa::path(get, path = "/admin/status", tag = "Cluster",
+    responses((status = 200, description = "What `tercet status` shows", body = Object)))]
+pub(super) async fn admin_status(caller: Caller) -> Result<Response, Problem> {
+    caller.permit("info", None)?;
+    let status = caller.app.coordinator.cluster_status().await;
+    let frontends = caller.app.gateway.failover.frontends();
+    let pressure = caller.app.gateway.admission.pressure();
+    Ok(Json(shown_to(&caller, ClusterStatus { frontends, pressure, ..status })).into_response())
+}
+
+/// Leaves out the names of keys, unless the caller may list them.
+pub(super) fn shown_to(caller: &Caller, mut status: ClusterStatus) -> ClusterStatus {
+    if caller.identity.is_provisional || !caller.may("scan", None) {
+        status.damaged.names.clear();
+    }
+    status
+}
+
+pub(super) async fn unknown_path() -> Problem {
+    Problem::new(Kind::UnknownPath, "`GET /` lists what there is")
+}
+
+/// The router adds `Allow`.
+pub(super) async fn method_not_allowed() -> Problem {
+    Problem::new(Kind::MethodNotAllowed, "the `Allow` header lists the methods that this resource knows")
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_coordinator::status::{DamagedKeys, HealingStatus, NextFailure, PartitionStatus, RingStatus};
+
+    use super::*;
+
+    #[test]
+    fn readiness_says_why_not() {
+        let mut status = ClusterStatus {
+            cluster_id: "t".to_owned(),
+            loads: Vec::new(),
+            ready: true,
+            epoch: 1,
+            incarnation: "1".to_owned(),
+            uptime_seconds: 1,
+            expired_keys: 0,
+            replicas: 3,
+            workers: Vec::new(),
+            partitions: PartitionStatus { total: 1024, under_replicated: 9, ..PartitionStatus::default() },
+            ring: RingStatus::default(),
+            healing: HealingStatus::default(),
+            next_failure: NextFailure::default(),
+            pressure: Vec::new(),
+            frontends: Vec::new(),
+            damaged: DamagedKeys::default(),
+            archive: None,
+            start_obstacles: Vec::new(),
+            stalls: Vec::new(),
+        };
+        assert!(Readiness::of(&status).ready && Readiness::of(&status).reasons.is_empty());
+        status.ready = false;
+        assert_eq!(Readiness::of(&status).reasons.len(), 1);
+        status.epoch = 0;
+        status.partitions.unavailable = 7;
+        let reasons = Readiness::of(&status).reasons;
+        assert!(reasons[0].contains("not formed") && reasons[1].starts_with("7 of 1024"), "{reasons:?}");
+    }
+}

@@ -1,0 +1,169 @@
+//! The REST gateway: HTTP/1.1 in front of [`tercet_session`].
+//!
+//! `docs/rest.md` describes the API. The texts of `/api/kv` are those of an older service, and must
+//! not change.
+//!
+//! # The way of a request
+//!
+//! ```text
+//! server (connections, limits) ─▶ socket ─▶ hyper ─▶ router ─▶ gate (measure, admit) ─▶ handler ─▶ session
+//! ```
+
+mod access;
+pub mod api;
+mod body;
+mod caller;
+mod channel;
+mod collection;
+mod condition;
+pub mod errand;
+mod frontends;
+#[doc(hidden)]
+pub mod fuzzing;
+mod gauges;
+mod headers;
+mod help;
+mod idempotency;
+mod json;
+mod kv;
+mod listing;
+mod observe;
+mod old_records;
+mod openapi;
+mod page;
+mod path;
+mod problem;
+mod routes;
+mod server;
+mod socket;
+mod spread;
+mod sse;
+mod traced;
+mod upstash;
+mod v1;
+mod workers;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Uri;
+use metrics_exporter_prometheus::PrometheusHandle;
+use tercet_common::{Database, Key};
+use tercet_coordinator::Coordinator;
+use tercet_coordinator::stall::unless_stalled;
+use tercet_session::gateway::Gateway;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use self::access::Access;
+use self::observe::RequestMetrics;
+use self::old_records::OldRecords;
+use self::page::rates::{self, Rates};
+use self::problem::Problem;
+use self::routes::router;
+pub use self::server::serve;
+pub use self::server::serve_with;
+use self::v1::media_types::{self, RecordWrites};
+
+/// How much longer than the coordinator a request waits, so that the coordinator's own, better
+/// informed answer at its deadline is the one that clients see.
+const ANSWER_MARGIN: Duration = Duration::from_secs(1);
+/// Clients' lines are slower than the cluster: how much longer than an operation a body may take,
+/// its length apart.
+const BODY_TIMEOUT_FACTOR: u32 = 2;
+
+/// State shared by the handlers.
+struct App {
+    /// Shared with Redis clients.
+    gateway: Arc<Gateway>,
+    coordinator: Coordinator,
+    prometheus: Option<PrometheusHandle>,
+    process: metrics_process::Collector,
+    access: Access,
+    requests: RequestMetrics,
+    /// Listings that may start.
+    listings: Arc<Semaphore>,
+    /// Change feeds that may start.
+    feeds: Arc<Semaphore>,
+    /// For large bodies. Redis clients have their own, because they keep a pass while they wait for the
+    /// memory that bodies hold.
+    passes: Arc<Semaphore>,
+    record_writes: RecordWrites,
+    old_records: OldRecords,
+    rates: Rates,
+    shutdown: CancellationToken,
+    /// The time allowed for a body, on top of the time for its size.
+    body_time: Duration,
+    /// The time allowed for the coordinator.
+    answer_time: Duration,
+}
+
+impl App {
+    fn new(
+        gateway: Arc<Gateway>,
+        listener: Option<IpAddr>,
+        prometheus: Option<PrometheusHandle>,
+        shutdown: CancellationToken,
+    ) -> Self {
+        let config = gateway.config.clone();
+        let process = metrics_process::Collector::default();
+        process.describe();
+        Self {
+            coordinator: gateway.coordinator.clone(),
+            access: Access::new(&config, gateway.users.clone(), listener),
+            gateway,
+            prometheus,
+            process,
+            requests: RequestMetrics::new(),
+            listings: Arc::new(Semaphore::new(listing::LISTINGS_MAX)),
+            feeds: Arc::new(Semaphore::new(v1::changes::FEEDS_MAX)),
+            passes: Arc::new(Semaphore::new(tercet_session::intake::PASSES)),
+            record_writes: RecordWrites::default(),
+            old_records: OldRecords::default(),
+            rates: Rates::default(),
+            shutdown,
+            body_time: config.request_timeout * BODY_TIMEOUT_FACTOR,
+            answer_time: config.slow_timeout.saturating_add(ANSWER_MARGIN),
+        }
+    }
+
+    /// An app whose background work runs until `shutdown`.
+    fn start(
+        gateway: Arc<Gateway>,
+        listener: Option<IpAddr>,
+        prometheus: Option<PrometheusHandle>,
+        shutdown: CancellationToken,
+    ) -> Arc<Self> {
+        let app = Arc::new(Self::new(gateway, listener, prometheus, shutdown.clone()));
+        let shared = app.clone();
+        tokio::spawn(shutdown.run_until_cancelled_owned(async move {
+            tokio::join!(
+                rates::keep_sampling(&shared),
+                media_types::keep_sweeping(&shared.coordinator),
+                shared.old_records.list(&shared.coordinator)
+            )
+        }));
+        app
+    }
+
+    fn database(&self, target: &Uri) -> Result<Database, Problem> {
+        match path::database_of(target, self.coordinator.databases())? {
+            database if database == Database::ZERO || self.coordinator.shards().is_none() => Ok(database),
+            _ => Err(Problem::bad_request("a cluster of several shards has only `db` 0")),
+        }
+    }
+
+    /// The key that a target names after `prefix`, in the database that it names.
+    fn key(&self, prefix: &str, target: &Uri) -> Result<Key, Problem> {
+        let database = self.database(target)?;
+        path::key_of(database, prefix, target)
+    }
+
+    /// Waits for the coordinator, which has its own deadline. Only large values may take longer.
+    async fn in_time<T, E>(&self, answer: impl Future<Output = Result<T, E>>, late: E) -> Result<T, E> {
+        unless_stalled(self.answer_time, || self.coordinator.engine().pieces_moved(), answer)
+            .await
+            .unwrap_or(Err(late))
+    }
+}

@@ -1,0 +1,256 @@
+//! `/api/kv/worker/{id}`: every pair that one worker itself holds.
+//!
+//! ```text
+//! worker ──page──▶ rows ──encode──▶ chunk ──▶ socket
+//!    ▲                                │
+//!    └──── the next page, once the chunks of this one are taken
+//! ```
+//!
+//! The listing is a stream pulled by the client's socket: no more than one page and one chunk are
+//! in memory, however many keys there are and however slowly the client reads. It is weak, as every
+//! scan: a pair that is there all the time is listed once; one that comes or goes meanwhile may or
+//! may not be.
+//!
+//! The first page is fetched before the answer begins, so an unknown worker is a 404. A failure
+//! later breaks the connection off: the last chunk never comes, the object is not closed, and the
+//! socket is reset, which is all that a client of HTTP/1.0 has to go by.
+
+mod encode;
+pub(super) mod sharded;
+
+use axum::BoxError;
+use axum::body::Body;
+use axum::extract::Path;
+use axum::extract::rejection::PathRejection;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::stream;
+use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
+use serde::Deserialize;
+use tercet_common::{Database, KeyHash, PartitionId, Row};
+use tercet_coordinator::{RowId, ScanPage, WorkerReadError};
+use tokio::sync::OwnedSemaphorePermit;
+use utoipa::IntoParams;
+
+use self::encode::Format;
+use super::caller::Caller;
+use super::problem::{Kind, Problem};
+use super::{App, path};
+
+/// Listings that may run at once. Each holds a page of at most the size that a worker sends.
+pub(super) const LISTINGS_MAX: usize = 4;
+/// Rows asked of a worker at a time while streaming. The worker stops earlier where values are
+/// large.
+const PAGE_ROWS: usize = 500;
+/// Rows that a client may ask for in one page.
+const LIMIT_MAX: usize = 10_000;
+/// Encoded bytes handed to the socket at a time; a single larger row makes a larger chunk.
+const CHUNK_BYTES: usize = 64 * 1024;
+
+const FIRST_PARTITION: PartitionId = PartitionId::new(0).expect("there are partitions");
+const NEXT_CURSOR: HeaderName = HeaderName::from_static("x-tercet-next-cursor");
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+struct ListQuery {
+    /// Answer with one page of about so many pairs, instead of all.
+    #[param(minimum = 1, maximum = 10_000)]
+    limit: Option<usize>,
+    /// The header `X-Tercet-Next-Cursor` of the page before.
+    cursor: Option<String>,
+    /// `json` for one object, `ndjson` for a line for each pair with its version.
+    #[param(pattern = "^(nd)?json$")]
+    format: Option<String>,
+    /// The number of the database, 0 by default.
+    db: Option<u16>,
+}
+
+/// List what one worker holds
+#[utoipa::path(get, path = "/api/kv/worker/{id}", tag = "Text", operation_id = "list_worker", params(ListQuery),
+    responses(
+        (status = 200, description = "Keys and values", content((Object = "application/json"), ("application/x-ndjson"))),
+        (status = 404), (status = 429)))]
+pub(super) async fn list(
+    caller: Caller,
+    id: Result<Path<String>, PathRejection>,
+    target: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let _admitted = caller.admit("scan", None, 0).await?;
+    let app = &caller.app;
+    let Path(id) = id.map_err(|e| Problem::bad_request(e.body_text()))?;
+    let ListQuery { limit, cursor, format, db } = path::query(&target)?;
+    let database = path::database(db, app.coordinator.databases())?;
+    if limit.is_some_and(|limit| !(1..=LIMIT_MAX).contains(&limit)) {
+        return Err(Problem::bad_request(format!("`limit` is a number from 1 to {LIMIT_MAX}")));
+    }
+    let from = match cursor {
+        None => RowId::start_of(FIRST_PARTITION),
+        Some(text) => {
+            parse_cursor(&text).ok_or_else(|| Problem::bad_request("`cursor` is not one of ours"))?
+        }
+    };
+    let format = Format::choose(format.as_deref(), &headers)
+        .ok_or_else(|| Problem::bad_request("`format` is `json` or `ndjson`"))?;
+    // The sender of an errand holds the permit.
+    let permit = caller.arrival.is_none().then(|| begin(app)).transpose()?;
+
+    let source = Source { caller: caller.clone(), id, database };
+    let first = source.page(from, limit.unwrap_or(PAGE_ROWS)).await?;
+    let mut response = match limit {
+        Some(limit) => one_page(first, limit, &source, format)?,
+        None => Body::from_stream(Listing::start(source, first, format, permit).stream()).into_response(),
+    };
+    response.headers_mut().insert(header::CONTENT_TYPE, format.content_type());
+    Ok(response)
+}
+
+fn begin(app: &App) -> Result<OwnedSemaphorePermit, Problem> {
+    app.listings.clone().try_acquire_owned().map_err(|_| {
+        Problem::new(Kind::TooManyListings, format!("{LISTINGS_MAX} listings are running already"))
+    })
+}
+
+fn one_page(page: ScanPage, limit: usize, source: &Source, format: Format) -> Result<Response, Problem> {
+    let mut body = Vec::new();
+    format
+        .whole(&page.rows, &mut body)
+        .map_err(|e| Problem::new(Kind::WorkerFailed, format!("a row could not be written: {e}")))?;
+    let mut response = body.into_response();
+    if let Some(next) = page.next {
+        let (cursor, id, name) = (cursor_text(next), path::encode_segment(&source.id), format.name());
+        let database = match source.database {
+            Database::ZERO => String::new(),
+            database => format!("&db={database}"),
+        };
+        let link = format!(
+            "<{}worker/{id}?limit={limit}&format={name}{database}&cursor={cursor}>; rel=\"next\"",
+            path::KV
+        );
+        let texts = [(header::LINK, link), (NEXT_CURSOR, cursor)];
+        for (name, text) in texts {
+            if let Ok(value) = HeaderValue::try_from(text) {
+                response.headers_mut().insert(name, value);
+            }
+        }
+    }
+    Ok(response)
+}
+
+/// `partition-hash`, the hash in 32 hexadecimal digits. Opaque to clients.
+pub(super) fn cursor_text(at: RowId) -> String {
+    format!("{}-{:032x}", at.partition, u128::from_be_bytes(at.hash.0))
+}
+
+pub(super) fn parse_cursor(text: &str) -> Option<RowId> {
+    let (partition, hash) = text.split_once('-')?;
+    let digits = hash.len() == 32 && hash.bytes().all(|b| b.is_ascii_hexdigit());
+    let hash = u128::from_str_radix(hash, 16).ok().filter(|_| digits)?;
+    let partition = PartitionId::new(partition.parse().ok()?)?;
+    Some(RowId { partition, hash: KeyHash(hash.to_be_bytes()) })
+}
+
+/// Where a listing begins. A malformed cursor is refused by the route that reads it.
+pub(super) fn partition_of_cursor(target: &Uri) -> PartitionId {
+    let text = path::parameter(target, "cursor").ok().flatten().unwrap_or_default();
+    parse_cursor(&String::from_utf8_lossy(&text)).map_or(FIRST_PARTITION, |at| at.partition)
+}
+
+/// Where pages come from.
+struct Source {
+    caller: Caller,
+    id: String,
+    database: Database,
+}
+
+impl Source {
+    async fn page(&self, from: RowId, limit: usize) -> Result<ScanPage, WorkerReadError> {
+        let page = self.caller.coordinator().worker_page(&self.id, from, limit, self.database);
+        let late = WorkerReadError::Failed(self.id.clone(), "no page came in time".to_owned());
+        let mut page = self.caller.app.in_time(page, late).await?;
+        page.rows.retain(|row| self.caller.may_see(row));
+        page.next = page.next.or(self.caller.coordinator().next_shard());
+        Ok(page)
+    }
+}
+
+/// A listing under way.
+struct Listing {
+    source: Source,
+    format: Format,
+    rows: std::vec::IntoIter<Row>,
+    next: Option<RowId>,
+    /// Rows written so far.
+    written: u64,
+    opened: bool,
+    closed: bool,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Listing {
+    fn start(source: Source, first: ScanPage, format: Format, permit: Option<OwnedSemaphorePermit>) -> Self {
+        let (rows, next) = (first.rows.into_iter(), first.next);
+        Self { source, format, rows, next, written: 0, opened: false, closed: false, _permit: permit }
+    }
+
+    fn stream(self) -> impl futures_util::Stream<Item = Result<Bytes, BoxError>> + Send {
+        stream::try_unfold(self, |mut listing| async move {
+            let chunk = listing.chunk().await.inspect_err(|error| {
+                let worker = listing.source.id.as_str();
+                tracing::warn!(%error, worker, "listing of a worker broke off");
+            })?;
+            Ok(chunk.map(|chunk| (chunk, listing)))
+        })
+    }
+
+    /// The next chunk; `None` after the one that closes the listing.
+    async fn chunk(&mut self) -> Result<Option<Bytes>, BoxError> {
+        if self.closed {
+            return Ok(None);
+        }
+        let mut out = Vec::new();
+        if !std::mem::replace(&mut self.opened, true) {
+            self.format.open(&mut out);
+        }
+        loop {
+            while out.len() < CHUNK_BYTES
+                && let Some(row) = self.rows.next()
+            {
+                self.format.row(&row, self.written == 0, &mut out)?;
+                self.written += 1;
+            }
+            if out.len() >= CHUNK_BYTES {
+                return Ok(Some(out.into()));
+            }
+            let Some(from) = self.next.take() else { break };
+            let page = self.source.page(from, PAGE_ROWS).await?;
+            (self.rows, self.next) = (page.rows.into_iter(), page.next);
+        }
+        self.format.close(&mut out);
+        self.closed = true;
+        Ok(Some(out.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cursor_comes_back_as_it_went() {
+        for (partition, hash) in [(0, [0; 16]), (1023, [0xff; 16]), (7, [1; 16])] {
+            let at = RowId { partition: PartitionId::new(partition).unwrap(), hash: KeyHash(hash) };
+            assert_eq!(parse_cursor(&cursor_text(at)), Some(at));
+        }
+    }
+
+    #[test]
+    fn a_foreign_cursor_is_refused() {
+        let zeros = "0".repeat(32);
+        let bad = ["", "-", "0", "0-", "0-00", &format!("1024-{zeros}"), &format!("0-+{}", &zeros[1..])];
+        for text in bad {
+            assert_eq!(parse_cursor(text), None, "{text}");
+        }
+    }
+}

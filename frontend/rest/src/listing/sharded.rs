@@ -1,0 +1,73 @@
+//! Joins a worker's listing from the pages of several shards. Only a key's own shard can load a large value.
+
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use http::{Method, header};
+use tercet_coordinator::RowId;
+use tercet_session::budget::Reserved;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::encode::Format;
+use super::{
+    FIRST_PARTITION, ListQuery, NEXT_CURSOR, PAGE_ROWS, begin, cursor_text, parse_cursor, partition_of_cursor,
+};
+use crate::path;
+use crate::problem::Problem;
+use crate::spread::Spread;
+
+pub(crate) async fn serve(spread: Spread) -> Result<Response, Problem> {
+    let (app, head) = (&spread.caller.app, &spread.whole.head);
+    app.database(&head.uri)?;
+    let (query, _permit) = (path::query::<ListQuery>(&head.uri)?, begin(app)?);
+    let from = query.cursor.as_deref().map_or(Some(RowId::start_of(FIRST_PARTITION)), parse_cursor);
+    let (None, Some(from), Some(format)) =
+        (query.limit, from, Format::choose(query.format.as_deref(), &head.headers))
+    else {
+        // It asks for one page, or is malformed.
+        return spread.pass_to(Some(partition_of_cursor(&head.uri))).await;
+    };
+    let (mut pages, mut first) = (Pages { spread, format, has_rows: false, _permit }, Vec::new());
+    format.open(&mut first);
+    let next = pages.append(from, &mut first).await?;
+    let later = stream::try_unfold((pages, next), |(mut pages, next)| async move {
+        let (Some(from), mut chunk) = (next, Vec::new()) else { return Ok::<_, String>(None) };
+        let next = pages.append(from, &mut chunk).await.map_err(|problem| problem.detail)?;
+        Ok(Some((Bytes::from(chunk), (pages, next))))
+    });
+    let body = Body::from_stream(stream::iter([Ok(first.into())]).chain(later));
+    Ok(([(header::CONTENT_TYPE, format.content_type())], body).into_response())
+}
+
+struct Pages {
+    spread: Spread,
+    format: Format,
+    has_rows: bool,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Pages {
+    /// Writes the rows of a page, and the end of the listing after the last. Returns where the next begins.
+    async fn append(&mut self, from: RowId, out: &mut Vec<u8>) -> Result<Option<RowId>, Problem> {
+        let mut parcel = self.spread.parcel(Some(from.partition));
+        let (path, format, cursor) = (parcel.head.uri.path(), self.format.name(), cursor_text(from));
+        let target = format!("{path}?limit={PAGE_ROWS}&format={format}&cursor={cursor}").parse();
+        parcel.head.uri = target.map_err(|_| Problem::bad_request("the worker's name is too long"))?;
+        parcel.head.method = Method::GET;
+        let page = self.spread.fetch(&parcel, &mut Reserved::default()).await?;
+        match (self.format, &page.body()[..]) {
+            (Format::Object, b"{}") => {}
+            (Format::Object, [b'{', rows @ .., b'}']) => {
+                out.extend(std::mem::replace(&mut self.has_rows, true).then_some(b','));
+                out.extend_from_slice(rows);
+            }
+            (_, lines) => out.extend_from_slice(lines),
+        }
+        let next = page.headers().get(NEXT_CURSOR).and_then(|cursor| parse_cursor(cursor.to_str().ok()?));
+        if next.is_none() {
+            self.format.close(out);
+        }
+        Ok(next)
+    }
+}

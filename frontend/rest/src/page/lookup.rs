@@ -1,0 +1,103 @@
+//! A key's copies side by side, as each replica has it.
+
+use http::Uri;
+use tercet_common::{Key, Row, UnixMillis};
+use tercet_coordinator::inspect::{Held, copies};
+
+use super::{Html, duration, grouped, html, preview};
+use crate::caller::Caller;
+use crate::problem::Problem;
+use crate::{collection, path};
+
+const PREVIEW_BYTES: usize = 400;
+
+/// The key that the form has asked for, if any.
+pub(super) fn wanted(caller: &Caller, target: &Uri) -> Result<Option<Key>, Problem> {
+    let Some(name) = path::parameter(target, "key")? else { return Ok(None) };
+    let key = path::key(caller.app.database(target)?, name)?;
+    caller.permit("get", Some(&key))?;
+    Ok(Some(key))
+}
+
+pub(super) async fn render(out: &mut Html, caller: &Caller, wanted: &Result<Option<Key>, Problem>) {
+    let key = wanted.as_ref().ok().and_then(Option::as_ref);
+    html!(
+        out,
+        "<section class='card' id='lookup'><h2>Look up a key</h2><form action='#lookup'>\
+         <label><small>Key</small><input name='key' value='{}' autocapitalize='off' spellcheck='false'></label>\
+         <label><small>Database</small><input name='db' type='number' min='0' max='{}' value='{}' required></label>\
+         <button>Look up</button></form><div id='copies' data-live>",
+        String::from_utf8_lossy(key.map_or(&[], Key::as_bytes)),
+        caller.app.coordinator.databases() - 1,
+        key.map(Key::database).unwrap_or_default(),
+    );
+    if let Err(problem) = wanted {
+        html!(out, "<p>{}</p>", problem.detail);
+    }
+    if key.is_some() && caller.app.coordinator.shards().is_some() && caller.visit().is_none() {
+        html!(out, "<p>Keys cannot be looked up until the first shard is served again.</p>");
+    } else if let (Some(key), Some(workers)) = (key, caller.coordinator().engine().inspect()) {
+        let copies = copies(&*workers, &caller.coordinator().numbering().stored_key(key.clone())).await;
+        let ballot = |held: &Held| if let Held::Row(row) = held { Some(row.ballot) } else { None };
+        let newest = copies.iter().filter_map(|(_, held)| ballot(held)).max();
+        let name = preview(key.as_bytes(), PREVIEW_BYTES);
+        html!(
+            out,
+            "<p><code>{}</code> belongs to partition {}.</p><div class='copies'>",
+            name,
+            key.partition()
+        );
+        for (worker, held) in &copies {
+            let (tone, state) = match held {
+                Held::NoAnswer => ("bad", "no answer"),
+                _ if ballot(held) < newest => ("warn", "behind"),
+                Held::Nothing => ("", "no such key"),
+                Held::Row(_) => ("good", "newest"),
+            };
+            html!(
+                out,
+                "<article class='card'><h3>{} <span class='badge {}'>{}</span></h3>",
+                worker,
+                tone,
+                state
+            );
+            if let Held::Row(row) = held {
+                match caller.permit_value(key, row.content.data_type()) {
+                    Ok(()) => version(out, row),
+                    Err(problem) => html!(out, "<p>{}</p>", problem.detail),
+                }
+            }
+            html!(out, "</article>");
+        }
+        html!(out, "</div>");
+    }
+    html!(out, "</div></section>");
+}
+
+fn version(out: &mut Html, row: &Row) {
+    let now = UnixMillis::now();
+    match (row.content.data_type(), row.content.body().is_some() || row.content.root().is_some()) {
+        (None, _) => html!(out, "<p>Deleted.</p>"),
+        (_, true) => html!(out, "<p>Too large to show.</p>"),
+        _ => match collection::shown(row, now) {
+            Ok(value) => html!(out, "<pre>{}</pre>", preview(&value, PREVIEW_BYTES)),
+            Err(_) => html!(
+                out,
+                "<p>Damaged. It is stored as:</p><pre>{}</pre>",
+                preview(row.content.inline_data(), PREVIEW_BYTES)
+            ),
+        },
+    }
+    html!(out, "<dl>");
+    if let (Some(data_type), Some(_)) = (row.content.data_type(), row.content.root()) {
+        html!(out, "<dt>Type<dd>{}, in pages", data_type.name());
+    } else if let Some(data_type) = row.content.data_type() {
+        html!(out, "<dt>Type<dd>{}, {} bytes", data_type.name(), grouped(row.content.data_len()));
+    }
+    match row.content.expires_at() {
+        Some(at) if at > now => html!(out, "<dt>Expires<dd>in {}", duration(at.0.abs_diff(now.0))),
+        Some(at) => html!(out, "<dt>Expired<dd>{} ago", duration(at.0.abs_diff(now.0))),
+        None => {}
+    }
+    html!(out, "<dt>Version<dd><code>{}</code></dl>", row.ballot);
+}

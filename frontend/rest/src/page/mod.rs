@@ -1,0 +1,120 @@
+//! Pages for browsers. Each is one self-contained document that works without script.
+
+pub(super) mod docs;
+mod lookup;
+pub(super) mod rates;
+mod ring;
+mod shards;
+pub(super) mod status;
+
+use std::fmt::{self, Display, Write};
+use std::sync::LazyLock;
+
+use axum::response::{IntoResponse, Response};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use http::header;
+use sha2::{Digest, Sha256};
+
+const STYLE: &str = include_str!("style.css");
+const SCRIPT: &str = include_str!("refresh.js");
+
+/// Allows our style and script by their hashes. `'self'` would allow stored values as scripts.
+static POLICY: LazyLock<String> = LazyLock::new(|| {
+    let [style, script] = [STYLE, SCRIPT].map(|text| BASE64_STANDARD.encode(Sha256::digest(text)));
+    format!(
+        "default-src 'none'; style-src 'sha256-{style}'; script-src 'sha256-{script}'; connect-src 'self'; \
+         img-src data:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+    )
+});
+
+/// Markup. Text gets into it only through [`html!`], which escapes it.
+#[derive(Default)]
+struct Html(String);
+
+/// Appends to an [`Html`] like `write!`, and escapes every argument.
+macro_rules! html {
+    ($out:expr, $markup:literal $(, $text:expr)* $(,)?) => {
+        // `concat!` keeps the markup from capturing variables, which would not be escaped.
+        $out.append(format_args!(concat!($markup) $(, $crate::page::Escaped(&$text))*))
+    };
+}
+use html;
+
+impl Html {
+    fn append(&mut self, markup: fmt::Arguments<'_>) {
+        // Writing to a string cannot fail.
+        let _ = self.0.write_fmt(markup);
+    }
+
+    /// A whole page around this content.
+    fn into_page(self, title: &str) -> Response {
+        let (title, main) = (Escaped(&title), self.0);
+        let page =
+            format!(include_str!("frame.html"), title = title, style = STYLE, main = main, script = SCRIPT);
+        let headers = [
+            (header::CONTENT_TYPE, "text/html; charset=utf-8"),
+            (header::CONTENT_SECURITY_POLICY, POLICY.as_str()),
+            (header::CACHE_CONTROL, "no-store"),
+        ];
+        (headers, page).into_response()
+    }
+}
+
+struct Escaped<'a>(&'a dyn Display);
+
+impl Display for Escaped<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.to_string().chars().try_for_each(|c| match c {
+            '&' | '<' | '>' | '"' | '\'' => write!(f, "&#{};", u32::from(c)),
+            _ => f.write_char(c),
+        })
+    }
+}
+
+/// The beginning of some bytes, with `\xNN` for those that are not text.
+fn preview(bytes: &[u8], bytes_max: usize) -> String {
+    let mut text = String::new();
+    for chunk in bytes[..bytes.len().min(bytes_max)].utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if c.is_control() { text.extend(c.escape_debug()) } else { text.push(c) }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text.extend((bytes.len() > bytes_max).then_some('…'));
+    text
+}
+
+/// `12,345`
+fn grouped(number: impl Display) -> String {
+    let mut digits = number.to_string();
+    for at in (1..digits.len().saturating_sub(2)).rev().step_by(3) {
+        digits.insert(at, ',');
+    }
+    digits
+}
+
+fn duration(millis: u64) -> String {
+    match millis / 1000 {
+        0 => format!("{millis} ms"),
+        1..10 => format!("{:.1} s", millis as f64 / 1e3),
+        seconds @ 10..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_and_bytes_are_readable() {
+        assert_eq!(
+            [0, 999, 1000, 123_456, 1_234_567].map(grouped),
+            ["0", "999", "1,000", "123,456", "1,234,567"]
+        );
+        assert_eq!(preview(b"\xc3\xa4\xff\nabc", 5), r"ä\xff\na…");
+    }
+}

@@ -1,0 +1,260 @@
+//! The page at `/`: the state of the cluster.
+
+use std::time::Instant;
+
+use axum::response::Response;
+use http::Uri;
+use tercet_common::{Key, UnixMillis, WorkerId};
+use tercet_coordinator::status::{Breaker, ClusterStatus, Health, Pressure, Role, WorkerStatus};
+use tercet_session::slowlog::Slowlog;
+
+use super::{Html, duration, grouped, html, lookup, preview, ring, shards};
+use crate::caller::Caller;
+use crate::problem::Problem;
+
+const SLOW_COMMANDS_SHOWN: usize = 8;
+const COMMAND_PREVIEW_BYTES: usize = 120;
+/// The classes `c0` to `c7` of the style sheet.
+const COLORS: usize = 8;
+
+pub(crate) async fn serve(caller: &Caller, target: &Uri) -> Result<Response, Problem> {
+    caller.permit("info", None)?;
+    let app = &caller.app;
+    let status = match app.coordinator.shards() {
+        Some(_) => app.coordinator.cluster_status().await,
+        None => ClusterStatus::clone(&app.gateway.recent_status(Instant::now())),
+    };
+    let status = crate::help::shown_to(
+        caller,
+        ClusterStatus { frontends: app.gateway.failover.frontends(), ..status },
+    );
+    let wanted = lookup::wanted(caller, target);
+    let mut out = Html::default();
+    html!(
+        out,
+        "<p id='stale' class='card banner bad' role='alert' hidden>\
+         The frontend does not answer. This is the last state that it reported.</p>"
+    );
+    let headline = summary(&mut out, &status, &app.gateway.admission.pressure());
+
+    html!(out, "<section id='tiles' class='tiles' data-live>");
+    // Another active frontend takes over as well as a standby does.
+    let has_standby = status.frontends.iter().skip(1).any(|frontend| frontend.ready);
+    safety(&mut out, &status, has_standby);
+    app.rates.render(&mut out);
+    html!(out, "</section><div class='split'><section id='ring' class='card' data-live><h2>Ring</h2>");
+    match app.coordinator.engine().inspect().and_then(|workers| workers.ring()) {
+        Some(config) => {
+            ring::render(&mut out, &config, &status, wanted.iter().flatten().next().map(Key::partition))
+        }
+        None => html!(out, "<p>There is no ring yet.</p>"),
+    }
+    html!(out, "</section>");
+    workers(&mut out, &status);
+    html!(out, "</div>");
+    shards::render(&mut out, &status);
+    lookup::render(&mut out, caller, &wanted).await;
+    if caller.may("slowlog|get", None) {
+        slow_commands(&mut out, &app.gateway.slowlog);
+    }
+    html!(
+        out,
+        "<small id='about' data-live>Cluster {} · ring epoch {} · frontend up for {} · Tercet {}</small>\
+         <noscript><small>Reload the page to update it.</small></noscript>",
+        status.cluster_id,
+        status.epoch,
+        duration(status.uptime_seconds * 1000),
+        env!("CARGO_PKG_VERSION"),
+    );
+    Ok(out.into_page(headline))
+}
+
+/// Returns the headline.
+fn summary(out: &mut Html, status: &ClusterStatus, pressure: &[Pressure]) -> &'static str {
+    let partitions = status.partitions;
+    let down: Vec<_> = status.workers.iter().filter(|w| !is_up(w)).map(|w| w.id.as_str()).collect();
+    let (tone, headline) = match status.ready {
+        false if status.epoch == 0 => ("warn", "Waiting for workers"),
+        false => ("bad", "Keys are unavailable"),
+        true if status.damaged.count > 0 => ("bad", "Keys are damaged"),
+        true if partitions.under_replicated > 0 => ("warn", "Copies are missing"),
+        true if !down.is_empty() => ("warn", "Serving with fewer workers"),
+        true if status.archive.iter().any(|archive| archive.problem.is_some()) => {
+            ("warn", "The archive is failing")
+        }
+        true => ("good", "Healthy"),
+    };
+    html!(out, "<section id='summary' aria-live='polite' data-live>");
+    html!(out, "<div class='card banner {}'><h1>{}</h1><p>", tone, headline);
+    match status.ready {
+        true if status.damaged.count > 0 => html!(out, "Every other key can be read and written."),
+        true => html!(out, "Every key can be read and written."),
+        false => html!(
+            out,
+            "{} of {} partitions have no quorum.",
+            grouped(partitions.unavailable),
+            grouped(partitions.total)
+        ),
+    }
+    if !down.is_empty() {
+        html!(out, " Out of service: {}.", down.join(", "));
+    }
+    html!(out, "</p>");
+    if status.damaged.count > 0 {
+        html!(out, "<p>{}. DEL or SET makes a damaged key usable again.</p>", status.damaged);
+    }
+    for pressure in pressure.iter().filter(|pressure| pressure.limited_by.is_some()) {
+        html!(out, "<p>Clients queue for {}.</p>", pressure);
+    }
+    if let Some(archive) = &status.archive {
+        html!(out, "<p>Archive: {}.</p>", archive);
+    }
+    for obstacle in status.start_obstacles.iter().chain(&status.stalls) {
+        html!(out, "<p>At present {}.</p>", obstacle);
+    }
+    if let Some(change) = &status.ring.change {
+        html!(
+            out,
+            "<p>The ring is changing: {0}. <progress value='{1}' max='{2}'></progress> {1} of {2} copies made.</p>",
+            change.what,
+            change.copied,
+            change.copies,
+        );
+    }
+    if let Some(reason) = &status.ring.waiting {
+        html!(out, "<p>The ring cannot change yet ({}).</p>", reason);
+    }
+    html!(out, "</div></section>");
+    headline
+}
+
+fn safety(out: &mut Html, status: &ClusterStatus, has_standby: bool) {
+    let mut tile = |title: &str, is_fine: bool, value: String, note: String| {
+        let tone = if is_fine { "" } else { "warn" };
+        html!(
+            out,
+            "<div class='card {}'><h2>{}</h2><b>{}</b><small>{}</small></div>",
+            tone,
+            title,
+            value,
+            note
+        );
+    };
+    let partitions = |count: usize, zero: &str| match count {
+        0 => zero.to_owned(),
+        1 => "1 partition".to_owned(),
+        _ => format!("{} partitions", grouped(count)),
+    };
+    let (up, all) = (status.workers.iter().filter(|worker| is_up(worker)).count(), status.workers.len());
+    tile(
+        "Workers alive",
+        up == all,
+        format!("{up} of {all}"),
+        format!("copies per key: {}", status.replicas),
+    );
+
+    let missing = status.partitions.under_replicated;
+    let repairs = format!("keys waiting for repair: {}", grouped(status.healing.missed_keys));
+    tile("Copies missing", missing == 0, partitions(missing, "None"), repairs);
+
+    let next = &status.next_failure;
+    let note = match &next.worker {
+        Some(worker) => format!("would be unavailable if {worker} failed"),
+        None => "no partition would lose its quorum".to_owned(),
+    };
+    let (cost, note) = match (has_standby, next.partitions) {
+        (true, count) => (partitions(count, "Nothing"), note),
+        (false, 0) => (
+            "All access".to_owned(),
+            "if the frontend fails: no standby is ready. Any one worker may fail".to_owned(),
+        ),
+        (false, count) => {
+            (partitions(count, ""), format!("{note}, and all if the frontend did: no standby is ready"))
+        }
+    };
+    tile("One more failure costs", has_standby && next.partitions == 0, cost, note);
+}
+
+fn is_up(worker: &WorkerStatus) -> bool {
+    state(worker).0 != "bad"
+}
+
+/// The tone and the text of a worker's badge.
+fn state(worker: &WorkerStatus) -> (&'static str, &'static str) {
+    match (worker.health, worker.role) {
+        (Health::Dead, _) => ("bad", "dead"),
+        (Health::Unknown, _) => ("bad", "not seen"),
+        _ if worker.database_commits == Some(false) => ("bad", "database down"),
+        (_, Role::Member) if worker.breaker != Breaker::Closed => ("bad", "unreachable"),
+        (_, Role::Replaced) => ("bad", "lost its data"),
+        (Health::Suspect, _) => ("warn", "suspect"),
+        (_, Role::Joining) => ("warn", "joining"),
+        (_, Role::Leaving) => ("warn", "leaving"),
+        (_, Role::Spare) => ("good", "spare"),
+        (_, Role::Member) => ("good", "alive"),
+    }
+}
+
+/// The class that gives a worker its color.
+pub(super) fn color(status: &ClusterStatus, id: &WorkerId) -> String {
+    let rank = status.workers.iter().filter(|worker| worker.id < *id).count();
+    match status.workers.iter().any(|worker| worker.id == *id && is_up(worker)) {
+        true => format!("c{}", rank % COLORS),
+        false => "down".to_owned(),
+    }
+}
+
+fn workers(out: &mut Html, status: &ClusterStatus) {
+    const COLUMNS: [&str; 5] = ["Partitions", "Rows", "Commit", "Disk free", "Heartbeat"];
+    html!(out, "<section id='workers' class='card' data-live><h2>Workers</h2><table><thead><tr><th>Worker");
+    COLUMNS.iter().for_each(|column| html!(out, "<th>{}", column));
+    html!(out, "<tbody>");
+    for worker in &status.workers {
+        let (tone, text) = state(worker);
+        html!(
+            out,
+            "<tr><td><span class='dot {}'></span><b>{}</b> <span class='badge {}'>{}</span><br><small>{} {}</small>",
+            color(status, &worker.id),
+            worker.id,
+            tone,
+            text,
+            worker.address.as_deref().unwrap_or_default(),
+            worker.zone,
+        );
+        let cells = [
+            Some(grouped(worker.partitions)),
+            worker.keys.map(|rows| format!("≈ {}", grouped(rows))),
+            worker
+                .commit_micros
+                .filter(|_| is_up(worker))
+                .map(|micros| format!("{:.1} ms", micros as f64 / 1e3)),
+            worker.disk_free_bytes.map(|bytes| format!("{:.1} GB", bytes as f64 / 1e9)),
+            worker.heartbeat_age_ms.map(|age| format!("{} ago", duration(age))),
+        ];
+        for (column, cell) in COLUMNS.iter().zip(cells) {
+            html!(out, "<td data-label='{}'>{}", column, cell.as_deref().unwrap_or("–"));
+        }
+    }
+    html!(out, "</table></section>");
+}
+
+fn slow_commands(out: &mut Html, slowlog: &Slowlog) {
+    html!(out, "<section id='slow' class='card' data-live><h2>Slow commands</h2>");
+    let entries = slowlog.newest(SLOW_COMMANDS_SHOWN);
+    if entries.is_empty() {
+        return html!(out, "<p>The slow log is empty.</p></section>");
+    }
+    html!(out, "<table><thead><tr><th>Command<th>Took<th>When<th>Client<tbody>");
+    for entry in entries {
+        html!(
+            out,
+            "<tr><td><code>{}</code><td data-label='Took'>{}<td data-label='When'>{} ago<td><small>{} {}</small>",
+            preview(&entry.words.join(&b' '), COMMAND_PREVIEW_BYTES),
+            duration(entry.took.as_millis() as u64),
+            duration(UnixMillis::now().0.abs_diff(entry.at.0)),
+            entry.client,
+            entry.client_name,
+        );
+    }
+    html!(out, "</table></section>");
+}

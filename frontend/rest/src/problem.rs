@@ -1,0 +1,509 @@
+//! Errors as RFC 9457 problem documents: one table of kinds, one mapping from the coordinator's
+//! errors.
+
+use axum::response::{IntoResponse, Response};
+use http::{HeaderValue, StatusCode, Uri, header};
+use problem_details::ProblemDetails;
+use serde::Serialize;
+use tercet_commands::CommandError;
+use tercet_coordinator::receipts::{KEY_REUSED, NOT_KEPT};
+use tercet_coordinator::{DrainError, OpError, WorkerReadError};
+use tercet_runner::Failure;
+use utoipa::ToSchema;
+
+use super::observe::Outcome;
+
+/// How long a client should wait after a refusal for load.
+const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
+
+/// A problem's `type`, and all that follows from it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    BadRequest,
+    Unauthorized,
+    ProtectedMode,
+    CrossSite,
+    KeyNotFound,
+    WorkerNotFound,
+    UnknownPath,
+    MethodNotAllowed,
+    BodyTimeout,
+    PreconditionFailed,
+    IdempotencyKeyReused,
+    AnswerNotKept,
+    ValueTooLarge,
+    ContentEncoding,
+    KeyTooLong,
+    TooManyListings,
+    Forbidden,
+    ElementNotFound,
+    WrongType,
+    TooManyFeeds,
+    NoStandby,
+    ReshardingRefused,
+    NoQuorum,
+    ReadUnavailable,
+    Loading,
+    Busy,
+    WorkerFailed,
+    Uncertain,
+    Full,
+    Damaged,
+}
+
+/// The fixed properties of a kind of problem.
+pub(super) struct Facts {
+    pub(super) status: StatusCode,
+    /// The last segment of the `type`, which `GET /problems/{name}` explains.
+    pub(super) name: &'static str,
+    pub(super) title: &'static str,
+    /// For a person: what it means and what to do.
+    pub(super) meaning: &'static str,
+    pub(super) outcome: Outcome,
+}
+
+impl Kind {
+    pub(super) const ALL: [Self; 30] = [
+        Self::BadRequest,
+        Self::Unauthorized,
+        Self::ProtectedMode,
+        Self::CrossSite,
+        Self::KeyNotFound,
+        Self::WorkerNotFound,
+        Self::UnknownPath,
+        Self::MethodNotAllowed,
+        Self::BodyTimeout,
+        Self::PreconditionFailed,
+        Self::IdempotencyKeyReused,
+        Self::AnswerNotKept,
+        Self::ValueTooLarge,
+        Self::ContentEncoding,
+        Self::KeyTooLong,
+        Self::TooManyListings,
+        Self::Forbidden,
+        Self::ElementNotFound,
+        Self::WrongType,
+        Self::TooManyFeeds,
+        Self::NoStandby,
+        Self::ReshardingRefused,
+        Self::NoQuorum,
+        Self::ReadUnavailable,
+        Self::Loading,
+        Self::Busy,
+        Self::WorkerFailed,
+        Self::Uncertain,
+        Self::Full,
+        Self::Damaged,
+    ];
+
+    pub(super) fn facts(self) -> Facts {
+        use StatusCode as S;
+        let (status, name, title, outcome, meaning) = match self {
+            Self::BadRequest => (
+                S::BAD_REQUEST,
+                "bad-request",
+                "The request is malformed",
+                Outcome::Refused,
+                "The detail names what could not be understood. Nothing was done.",
+            ),
+            Self::Unauthorized => (
+                S::UNAUTHORIZED,
+                "unauthorized",
+                "A password is needed",
+                Outcome::Unauthorized,
+                "Send `Authorization: Bearer <password>` with the cluster's password.",
+            ),
+            Self::ProtectedMode => (
+                S::FORBIDDEN,
+                "protected-mode",
+                "Protected mode refuses clients",
+                Outcome::Unauthorized,
+                "This server listens on an address that is not loopback, and has no password. Set a password \
+                 (TERCET_PASSWORD or `password` in the configuration file), listen on 127.0.0.1, or, on a \
+                 network that is private beyond doubt, turn `protected_mode` off.",
+            ),
+            Self::CrossSite => (
+                S::FORBIDDEN,
+                "cross-site",
+                "A browser sent this on behalf of another site",
+                Outcome::Unauthorized,
+                "Without a password, writes that a web page of another site makes a browser send are refused, \
+                 and so is every request for a foreign host name (DNS rebinding). Set a \
+                 password to serve browsers, name the server by its address, or add its name to `allowed-hosts`.",
+            ),
+            Self::KeyNotFound => (
+                S::NOT_FOUND,
+                "key-not-found",
+                "There is no such key",
+                Outcome::NotFound,
+                "A quorum of the key's replicas agrees that it has no value. Never sent for a failed read.",
+            ),
+            Self::WorkerNotFound => (
+                S::NOT_FOUND,
+                "worker-not-found",
+                "There is no such worker, or it is offline",
+                Outcome::NotFound,
+                "`GET /api/kv/workers` lists the active workers.",
+            ),
+            Self::UnknownPath => (
+                S::NOT_FOUND,
+                "unknown-path",
+                "There is nothing at this path",
+                Outcome::Refused,
+                "`GET /` lists what there is.",
+            ),
+            Self::MethodNotAllowed => (
+                S::METHOD_NOT_ALLOWED,
+                "method-not-allowed",
+                "This resource does not know the method",
+                Outcome::Refused,
+                "The `Allow` header lists the methods that it knows.",
+            ),
+            Self::BodyTimeout => (
+                S::REQUEST_TIMEOUT,
+                "body-timeout",
+                "The body arrived too slowly",
+                Outcome::Refused,
+                "The value was not received in time. Nothing was stored.",
+            ),
+            Self::IdempotencyKeyReused => (
+                S::UNPROCESSABLE_ENTITY,
+                "idempotency-key-reused",
+                "The key belongs to another request",
+                Outcome::Refused,
+                "This `Idempotency-Key` came with a different request in the last 24 hours. Nothing was \
+                 done. Use a new key for each new request.",
+            ),
+            Self::AnswerNotKept => (
+                S::GONE,
+                "answer-not-kept",
+                "The request was applied earlier",
+                Outcome::Refused,
+                "The first request with this `Idempotency-Key` was applied. Its answer was larger than \
+                 1 MiB, and was not kept. Do not send it again.",
+            ),
+            Self::PreconditionFailed => (
+                S::PRECONDITION_FAILED,
+                "precondition-failed",
+                "The key's version is not the one named",
+                Outcome::Refused,
+                "`If-Match` or `If-None-Match` did not hold when the change was to be applied. Nothing was \
+                 done. Read the key again, and decide anew.",
+            ),
+            Self::ValueTooLarge => (
+                S::PAYLOAD_TOO_LARGE,
+                "value-too-large",
+                "The value is too large",
+                Outcome::Refused,
+                "The value is larger than the setting `value_bytes_max`. Nothing was stored.",
+            ),
+            Self::ContentEncoding => (
+                S::UNSUPPORTED_MEDIA_TYPE,
+                "content-encoding",
+                "The body is compressed",
+                Outcome::Refused,
+                "Send the value as it is, without `Content-Encoding`. Nothing was stored.",
+            ),
+            Self::KeyTooLong => (
+                S::URI_TOO_LONG,
+                "key-too-long",
+                "The key is too long",
+                Outcome::Refused,
+                "Keys are at most 64 KiB long.",
+            ),
+            Self::TooManyListings => (
+                S::TOO_MANY_REQUESTS,
+                "too-many-listings",
+                "Too many listings run at once",
+                Outcome::Busy,
+                "Listing a worker is heavy, so only a few run at once. Try again when one has ended.",
+            ),
+            Self::Forbidden => (
+                S::FORBIDDEN,
+                "forbidden",
+                "The user may not do this",
+                Outcome::Unauthorized,
+                "The user has no right to this command or key. Nothing was done.",
+            ),
+            Self::ElementNotFound => (
+                S::NOT_FOUND,
+                "element-not-found",
+                "There is no such element",
+                Outcome::NotFound,
+                "The collection does not exist, or has no such field, item, member or entry.",
+            ),
+            Self::WrongType => (
+                S::CONFLICT,
+                "wrong-type",
+                "The key holds another type",
+                Outcome::Refused,
+                "The route is for another type of value than the key holds. Nothing was done.",
+            ),
+            Self::TooManyFeeds => (
+                S::TOO_MANY_REQUESTS,
+                "too-many-feeds",
+                "Too many change feeds are open",
+                Outcome::Busy,
+                "Try again when one has ended, or share one feed with a shorter prefix.",
+            ),
+            Self::NoStandby => (
+                S::CONFLICT,
+                "no-standby",
+                "No standby can take over",
+                Outcome::Refused,
+                "A hand-over needs a second frontend that is in touch with the workers. Nothing was done.",
+            ),
+            Self::ReshardingRefused => (
+                S::CONFLICT,
+                "resharding-refused",
+                "The number of shards cannot be changed",
+                Outcome::Refused,
+                "The detail says what stands in the way. Nothing was done.",
+            ),
+            Self::NoQuorum => (
+                S::SERVICE_UNAVAILABLE,
+                "no-quorum",
+                "Too few replicas took the write",
+                Outcome::NoQuorum,
+                "The write was not applied and never will be. Safe to try again.",
+            ),
+            Self::ReadUnavailable => (
+                S::SERVICE_UNAVAILABLE,
+                "read-unavailable",
+                "Too few replicas answered the read",
+                Outcome::Unavailable,
+                "Whether the key has a value is unknown. Safe to try again.",
+            ),
+            Self::Loading => (
+                S::SERVICE_UNAVAILABLE,
+                "loading",
+                "The cluster is starting",
+                Outcome::Loading,
+                "Not enough workers have registered yet. Nothing was done. Safe to try again.",
+            ),
+            Self::Busy => (
+                S::SERVICE_UNAVAILABLE,
+                "busy",
+                "Too much is in flight",
+                Outcome::Busy,
+                "The request was shed before any effect. Safe to try again after a moment.",
+            ),
+            Self::WorkerFailed => (
+                S::SERVICE_UNAVAILABLE,
+                "worker-failed",
+                "The worker did not answer",
+                Outcome::Unavailable,
+                "The worker is known, and did not send its keys. Safe to try again.",
+            ),
+            Self::Uncertain => (
+                S::GATEWAY_TIMEOUT,
+                "uncertain",
+                "The outcome is unknown",
+                Outcome::Uncertain,
+                "The write may have been applied, or may be applied later. Read the key, or repeat the write \
+                 if repeating does no harm.",
+            ),
+            Self::Full => (
+                S::INSUFFICIENT_STORAGE,
+                "full",
+                "The data has reached its limit",
+                Outcome::Refused,
+                "The data is larger than `maxmemory`, and the policy allows no further eviction. Nothing was \
+                 done. Delete keys, or raise the limit.",
+            ),
+            Self::Damaged => (
+                S::INTERNAL_SERVER_ERROR,
+                "damaged",
+                "The stored value is damaged",
+                Outcome::Unavailable,
+                "The key's value cannot be decoded. Nothing was done, and trying again does not help. Delete \
+                 the key, or store a new value.",
+            ),
+        };
+        Facts { status, name, title, meaning, outcome }
+    }
+
+    /// Gives a response the status and the headers of this kind.
+    pub(super) fn mark(self, mut response: Response) -> Response {
+        let Facts { status, outcome, .. } = self.facts();
+        *response.status_mut() = status;
+        if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
+            response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER_SECONDS);
+        }
+        if status == StatusCode::UNAUTHORIZED {
+            let challenge = HeaderValue::from_static("Bearer realm=\"tercet\"");
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+        }
+        response.extensions_mut().insert(outcome);
+        response
+    }
+}
+
+/// Why a request has no result.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Problem {
+    pub(super) kind: Kind,
+    /// For a person, about this very request.
+    pub(super) detail: String,
+}
+
+impl Problem {
+    pub(super) fn new(kind: Kind, detail: impl Into<String>) -> Self {
+        Self { kind, detail: detail.into() }
+    }
+
+    pub(super) fn bad_request(detail: impl Into<String>) -> Self {
+        Self::new(Kind::BadRequest, detail)
+    }
+
+    pub(super) fn key_not_found() -> Self {
+        Self::new(Kind::KeyNotFound, "no value is stored under this key")
+    }
+
+    pub(super) fn precondition_failed() -> Self {
+        Self::new(
+            Kind::PreconditionFailed,
+            "the key's version is not the one that the request wants; nothing was done",
+        )
+    }
+
+    /// Reads a [`ProblemDocument`] of another frontend.
+    pub(super) fn of_document(json: &[u8]) -> Option<Self> {
+        let document: serde_json::Value = serde_json::from_slice(json).ok()?;
+        let name = document["type"].as_str()?.strip_prefix("/problems/")?;
+        Some(Self::new(
+            Kind::ALL.into_iter().find(|kind| kind.facts().name == name)?,
+            document["detail"].as_str()?,
+        ))
+    }
+
+    /// The problem that a command's error reply stands for.
+    pub(super) fn of_error_line(line: &str) -> Self {
+        let kind = match line.split_once(' ').unwrap_or_default() {
+            ("WRONGTYPE", _) | ("Existing", "key has wrong Redis type") => Kind::WrongType,
+            ("NOAUTH" | "WRONGPASS", _) => Kind::Unauthorized,
+            ("NOPERM", _) => Kind::Forbidden,
+            ("NOREPLICAS", _) => Kind::NoQuorum,
+            ("CLUSTERDOWN", _) => Kind::ReadUnavailable,
+            ("LOADING", _) => Kind::Loading,
+            ("BUSY", _) => Kind::Busy,
+            ("UNCERTAIN", _) => Kind::Uncertain,
+            ("OOM" | "EXECABORT", reason) if reason.contains("'maxmemory'") => Kind::Full,
+            (
+                "ERR",
+                "no such key"
+                | "index out of range"
+                | "Path does not exist"
+                | "array index out of range"
+                | "new objects must be created at the root",
+            ) => Kind::ElementNotFound,
+            ("ERR", reason) if reason == OpError::Damaged.to_string() => Kind::Damaged,
+            _ if line == NOT_KEPT => Kind::AnswerNotKept,
+            _ if line == KEY_REUSED => Kind::IdempotencyKeyReused,
+            _ => Kind::BadRequest,
+        };
+        Self::new(kind, line)
+    }
+}
+
+impl From<CommandError> for Problem {
+    fn from(error: CommandError) -> Self {
+        Self::of_error_line(&error.line())
+    }
+}
+
+impl From<Failure> for Problem {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Command(error) => error.into(),
+            Failure::Op(error) => error.into(),
+        }
+    }
+}
+
+impl From<OpError> for Problem {
+    fn from(error: OpError) -> Self {
+        let kind = match error {
+            OpError::NoQuorum { .. } | OpError::NotTaken | OpError::Unsettled => Kind::NoQuorum,
+            OpError::Uncertain => Kind::Uncertain,
+            OpError::Busy(_) | OpError::OtherShard => Kind::Busy,
+            OpError::ReadUnavailable => Kind::ReadUnavailable,
+            OpError::Damaged => Kind::Damaged,
+            OpError::Loading(_) => Kind::Loading,
+            OpError::ValueTooLarge { .. } | OpError::TooManyElements { .. } => Kind::ValueTooLarge,
+        };
+        Self::new(kind, error.to_string())
+    }
+}
+
+impl From<WorkerReadError> for Problem {
+    fn from(error: WorkerReadError) -> Self {
+        match &error {
+            // The words of the API that this one replaces.
+            WorkerReadError::Unknown(id) => {
+                Self::new(Kind::WorkerNotFound, format!("Worker not found or offline: {id}"))
+            }
+            WorkerReadError::Failed(..) => Self::new(Kind::WorkerFailed, error.to_string()),
+        }
+    }
+}
+
+impl From<DrainError> for Problem {
+    fn from(error: DrainError) -> Self {
+        let kind = match &error {
+            DrainError::Unknown(_) => Kind::WorkerNotFound,
+            DrainError::Undecided(_) => Kind::Uncertain,
+        };
+        Self::new(kind, error.to_string())
+    }
+}
+
+/// A problem as it is sent. Its schema is in [`super::openapi`].
+#[derive(Serialize, ToSchema)]
+#[schema(as = Problem, value_type = Object)]
+pub(super) struct ProblemDocument(ProblemDetails);
+
+impl From<Problem> for ProblemDocument {
+    fn from(Problem { kind, detail }: Problem) -> Self {
+        let Facts { status, name, title, .. } = kind.facts();
+        let page = Uri::try_from(format!("/problems/{name}")).unwrap_or_default();
+        Self(ProblemDetails::new().with_type(page).with_status(status).with_title(title).with_detail(detail))
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        self.kind.mark(ProblemDocument::from(self).0.into_response())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    #[test]
+    fn every_kind_has_a_type_of_its_own_and_is_an_error() {
+        let names: HashSet<_> = Kind::ALL.iter().map(|kind| kind.facts().name).collect();
+        assert_eq!(names.len(), Kind::ALL.len());
+        for kind in Kind::ALL {
+            let facts = kind.facts();
+            assert!(facts.status.is_client_error() || facts.status.is_server_error(), "{kind:?}");
+            assert_ne!(facts.outcome, Outcome::Ok, "{kind:?}");
+            assert!(Uri::try_from(format!("/problems/{}", facts.name)).is_ok(), "{kind:?}");
+        }
+    }
+
+    #[test]
+    fn a_failed_read_is_never_not_found() {
+        for error in [
+            OpError::ReadUnavailable,
+            OpError::STARTING,
+            OpError::Busy(tercet_coordinator::Busy::Operations),
+            OpError::Uncertain,
+        ] {
+            assert!(Problem::from(error).kind.facts().status.is_server_error());
+        }
+    }
+}

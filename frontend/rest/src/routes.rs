@@ -1,0 +1,204 @@
+//! Which handler serves which path, and the gate in front of them all.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::handler::Handler;
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, delete, get, post, put};
+use http::{HeaderValue, header};
+use tercet_coordinator::shards::Visit;
+use tercet_coordinator::{Loading, OpError};
+use tercet_session::acl::DIAGNOSTIC_WAIT;
+use tercet_session::freshness::{Cached, LEASE};
+use tercet_session::gateway::Gateway;
+
+use super::access::is_diagnostic;
+use super::errand::{Arrival, Courier};
+use super::observe::{Endpoint, Outcome};
+use super::problem::{Kind, Problem};
+use super::v1::elements::{documents, hashes, lists, sets, streams, zsets};
+use super::v1::{batch, changes, keys, list};
+use super::{App, frontends, help, kv, listing, openapi, page, spread, upstash, workers};
+
+#[rustfmt::skip] // A table.
+fn routes() -> Vec<(&'static str, Endpoint, MethodRouter<Arc<App>>)> {
+    use Endpoint as E;
+    let mut routes = vec![
+        ("/v1/kv", E::List, get(list::list_keys)),
+        ("/v1/kv/{*key}", E::Get, get(keys::get_value)),
+        ("/v1/kv/{*key}", E::Put, put(keys::put_value)),
+        ("/v1/kv/{*key}", E::Delete, delete(keys::delete_value)),
+        ("/v1/batch", E::Batch, post(batch::run_batch)),
+        ("/v1/changes", E::Changes, get(changes::follow_changes)),
+
+        ("/v1/hashes/{key}/fields", E::Elements, get(hashes::list_fields)),
+        ("/v1/hashes/{key}/fields/{field}", E::Elements,
+            get(hashes::get_field).put(hashes::put_field).delete(hashes::delete_field)),
+        ("/v1/lists/{key}/items", E::Elements, get(lists::list_items).post(lists::push_items)),
+        ("/v1/lists/{key}/items/{index}", E::Elements, get(lists::get_item).put(lists::put_item)),
+        ("/v1/lists/{key}/pop", E::Elements, post(lists::pop_item)),
+        ("/v1/sets/{key}/members", E::Elements, get(sets::list_members)),
+        ("/v1/sets/{key}/members/{member}", E::Elements,
+            get(sets::has_member).put(sets::put_member).delete(sets::delete_member)),
+        ("/v1/zsets/{key}/members", E::Elements, get(zsets::list_scores)),
+        ("/v1/zsets/{key}/members/{member}", E::Elements,
+            get(zsets::get_score).put(zsets::put_score).delete(zsets::delete_score)),
+        ("/v1/streams/{key}/entries", E::Elements, get(streams::list_entries).post(streams::add_entry)),
+        ("/v1/streams/{key}/entries/{entry}", E::Elements,
+            get(streams::get_entry).delete(streams::delete_entry)),
+        ("/v1/json/{key}", E::Elements, get(documents::get_json).put(documents::put_json)
+            .patch(documents::patch_json).delete(documents::delete_json)),
+
+        ("/", E::Upstash, post(upstash::command)),
+        ("/pipeline", E::Upstash, post(upstash::pipeline)),
+        ("/multi-exec", E::Upstash, post(upstash::multi_exec)),
+
+        ("/api/kv/{*key}", E::KvGet, get(kv::read)),
+        ("/api/kv/workers", E::Workers, get(workers::list)),
+        ("/api/kv/worker/{id}", E::Worker, get(listing::list)),
+
+        ("/healthz", E::Healthz, get(help::healthz)),
+        ("/readyz", E::Readyz, get(help::readyz)),
+        ("/metrics", E::Metrics, get(help::metrics)),
+        ("/admin/status", E::AdminStatus, get(help::admin_status)),
+        ("/admin/failover", E::AdminFailover, post(frontends::failover)),
+        ("/admin/shards", E::AdminShards, post(frontends::reshard)),
+        ("/admin/workers/{id}/drain", E::AdminDrain, post(workers::drain).delete(workers::stay)),
+
+        ("/", E::Help, get(help::index)),
+        ("/docs", E::Help, get(page::docs::serve)),
+        ("/openapi.json", E::Help, get(openapi::serve)),
+        ("/problems", E::Help, get(help::problems)),
+        ("/problems/{name}", E::Help, get(help::problem)),
+    ];
+    // For all methods but GET, `workers` and `worker/…` are keys like any other.
+    for path in ["/api/kv/{*key}", "/api/kv/workers", "/api/kv/worker/{id}"] {
+        routes.push((path, E::KvPut, post(kv::write).put(kv::write)));
+        routes.push((path, E::KvDelete, delete(kv::delete)));
+    }
+    routes
+}
+
+pub(super) fn router(app: Arc<App>) -> Router {
+    let gated = |endpoint| from_fn_with_state((app.clone(), endpoint), gate);
+    let mut router = Router::new();
+    for (path, endpoint, methods) in routes() {
+        router = router.route(path, methods.route_layer(gated(endpoint)));
+    }
+    let command = upstash::path_command.layer(gated(Endpoint::Upstash));
+    let unknown = help::unknown_path.layer(gated(Endpoint::Unknown));
+    let fallback = |State(app): State<Arc<App>>, request: Request| async move {
+        match upstash::is_path_command(&app, request.method(), request.uri()) {
+            true => command.call(request, app).await,
+            false => unknown.call(request, app).await,
+        }
+    };
+    router
+        .fallback(fallback)
+        .method_not_allowed_fallback(help::method_not_allowed.layer(gated(Endpoint::Unknown)))
+        .with_state(app)
+}
+
+/// For errands that hold Redis commands.
+pub(super) fn commands_router(app: Arc<App>) -> Router {
+    let gated = from_fn_with_state((app.clone(), Endpoint::Upstash), gate);
+    Router::new().fallback(upstash::errand::run.layer(gated)).with_state(app)
+}
+
+/// The one place that every request goes through: it is measured, and admitted or not.
+async fn gate(
+    State((app, endpoint)): State<(Arc<App>, Endpoint)>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let mut observation = app.requests.start(endpoint);
+    app.access.prepare(endpoint).await;
+    let visit = request.extensions().get::<Arc<Arrival>>().and_then(|arrival| arrival.visit.clone());
+    let is_passed_on = request.extensions().get::<Arc<dyn Courier>>().is_some();
+    let confirmed = match confirm_users(&app.gateway, endpoint, visit).await {
+        // The shards have been merged, and their successor admits the request's errands.
+        Err(_) if is_passed_on && app.gateway.failover.is_leaving() => Ok(()),
+        confirmed => confirmed.map_err(Problem::from),
+    };
+    let mut response = match confirmed.and_then(|()| app.access.admit(endpoint, &request)) {
+        Ok(identity) => {
+            request.extensions_mut().insert(identity);
+            match request.extensions_mut().remove::<Arc<dyn Courier>>() {
+                Some(courier) if spread::takes(endpoint, &request) => {
+                    let served = Box::pin(spread::serve(&app, courier, endpoint, request, next)).await;
+                    // Errands are counted where they run.
+                    observation.is_counted = served.is_err();
+                    served.unwrap_or_else(|problem| refuse(endpoint, problem))
+                }
+                _ => super::traced::run(app.gateway.config.trace_sample, endpoint, request, next).await,
+            }
+        }
+        Err(problem) => refuse(endpoint, problem),
+    };
+    // Values are whatever clients stored, so browsers must not guess that one is a page.
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    observation.finish(response.extensions().get::<Outcome>().copied().unwrap_or(Outcome::Ok));
+    response
+}
+
+/// Each request logs in, so it needs current users: see [`tercet_session::freshness`].
+async fn confirm_users(
+    gateway: &Arc<Gateway>,
+    endpoint: Endpoint,
+    visit: Option<Visit>,
+) -> Result<(), OpError> {
+    use Endpoint as E;
+    if !gateway.freshness.is_shared() || !gateway.users.is_loaded() || endpoint.is_open() {
+        return Ok(());
+    }
+    let confirm = |since| gateway.confirm(Cached::Users, since);
+    let confirmed = match (endpoint, visit) {
+        _ if is_diagnostic(endpoint) => {
+            let _ = tokio::time::timeout(DIAGNOSTIC_WAIT, confirm(Instant::now() - LEASE)).await;
+            return Ok(());
+        }
+        (_, Some(visit)) => visit
+            .shard
+            .leaving
+            .run_until_cancelled(confirm(visit.shard.serving_since))
+            .await
+            .ok_or(OpError::MOVING)?,
+        (E::Get | E::Put | E::Delete | E::Batch | E::Elements | E::KvGet | E::KvPut | E::KvDelete, None) => {
+            return Ok(());
+        }
+        (_, None) => confirm(Instant::now() - LEASE).await,
+    };
+    confirmed.map(drop).map_err(|_| OpError::Loading(Loading::Users))
+}
+
+fn refuse(endpoint: Endpoint, problem: Problem) -> Response {
+    match (endpoint, problem.kind) {
+        (Endpoint::Upstash, _) => upstash::Failure::from(problem).into_response(),
+        (Endpoint::Help, Kind::Unauthorized) => {
+            // Makes a browser ask for the password.
+            let basic = HeaderValue::from_static("Basic realm=\"tercet\", charset=\"UTF-8\"");
+            let mut response = problem.into_response();
+            response.headers_mut().append(header::WWW_AUTHENTICATE, basic);
+            response
+        }
+        _ => problem.into_response(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_openapi_document_has_every_route_but_the_pages() {
+        let routes = routes().into_iter().filter(|(_, endpoint, _)| *endpoint != Endpoint::Help);
+        let served: BTreeSet<_> = routes.map(|(path, ..)| path.replace('*', "")).collect();
+        assert_eq!(served, openapi::DOCUMENT["paths"].as_object().unwrap().keys().cloned().collect());
+    }
+}

@@ -1,0 +1,172 @@
+//! Serves a client's request in a cluster of several shards, by errands to the shards that it concerns.
+//!
+//! The body is received first. So a slow client holds up no move, and an errand can follow its shard.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{FromRequestParts, Request};
+use axum::middleware::Next;
+use axum::response::Response;
+use bytes::Bytes;
+use http::request::Parts;
+use http_body_util::BodyExt;
+use tercet_common::{Database, PartitionId, Partitions};
+use tercet_coordinator::OpError;
+use tercet_session::budget::Reserved;
+
+use super::api::{self, Forwarded};
+use super::caller::Caller;
+use super::errand::{Courier, Errand, Parcel};
+use super::headers::accepts;
+use super::observe::Endpoint;
+use super::problem::{Kind, Problem};
+use super::v1::{batch, keys, resume};
+use super::{App, listing, path, upstash};
+
+/// After this long without a leader, a frontend shows the cluster as it sees it.
+const STATUS_PATIENCE: Duration = Duration::from_secs(1);
+/// The leader has this partition.
+const LEADER: PartitionId = PartitionId::MIN;
+
+/// A request at the frontend that has received it.
+pub(super) struct Spread {
+    pub(super) caller: Caller,
+    pub(super) courier: Arc<dyn Courier>,
+    /// The request as one errand without a partition.
+    pub(super) whole: Parcel,
+}
+
+/// Whether a request needs a shard.
+pub(super) fn takes(endpoint: Endpoint, request: &Request) -> bool {
+    match endpoint {
+        Endpoint::Healthz | Endpoint::Readyz | Endpoint::Metrics | Endpoint::Unknown => false,
+        Endpoint::Help => request.uri().path() == "/" && accepts(request.headers(), "text/html"),
+        _ => true,
+    }
+}
+
+/// `next` is this frontend's own handler.
+pub(super) async fn serve(
+    app: &Arc<App>,
+    courier: Arc<dyn Courier>,
+    endpoint: Endpoint,
+    request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    use Endpoint as E;
+    let (head, body) = request.into_parts();
+    let mut spread = Spread::new(app, courier, head.clone()).await?;
+    if matches!(endpoint, E::AdminStatus | E::Workers | E::Help) {
+        spread.whole.patience = STATUS_PATIENCE;
+        return Ok(match spread.pass_to(Some(LEADER)).await {
+            Ok(response) => response,
+            Err(_) => next.run(Request::from_parts(head, body)).await,
+        });
+    }
+    let received = match endpoint {
+        E::Put if keys::is_typed(&head.headers) => {
+            spread.caller.receive_up_to(body, app.gateway.command_bytes_max()).await?
+        }
+        E::Elements => spread.caller.receive_up_to(body, app.gateway.command_bytes_max()).await?,
+        E::Batch | E::Upstash if api::path_command(&head).is_none() => {
+            spread.caller.receive_json(body).await?
+        }
+        _ => spread.caller.receive(body).await?,
+    };
+    spread.whole.body = received.value.clone();
+    let target = &head.uri;
+    let partition = match endpoint {
+        E::Get | E::Put | E::Delete => app.key(keys::PREFIX, target)?.partition(),
+        E::KvGet | E::KvPut | E::KvDelete => app.key(path::KV, target)?.partition(),
+        E::Elements => path::key(Database::ZERO, path::segment(target, 3)?)?.partition(),
+        E::List => listing::partition_of_cursor(target),
+        E::Worker => return listing::sharded::serve(spread).await,
+        E::Batch => return batch::sharded::serve(&spread).await,
+        E::Upstash => return upstash::sharded::serve(spread).await,
+        E::Changes => return resume::serve(spread).await,
+        _ => LEADER,
+    };
+    spread.pass_to(Some(partition)).await
+}
+
+impl Spread {
+    async fn new(app: &Arc<App>, courier: Arc<dyn Courier>, mut head: Parts) -> Result<Self, Problem> {
+        let caller = Caller::from_request_parts(&mut head, app).await?;
+        // The errand passes a router again, which would add to the extensions of this one.
+        if let Some(forwarded) = std::mem::take(&mut head.extensions).remove::<Forwarded>() {
+            head.extensions.insert(forwarded);
+        }
+        let whole = Parcel {
+            errand: Errand::default(),
+            body: Bytes::new(),
+            only_reads: api::only_reads(&head),
+            may_have_written: Arc::default(),
+            has_receipt: caller.idempotency.is_some(),
+            patience: app.coordinator.shards().map(|shards| shards.patience).unwrap_or_default(),
+            head,
+        };
+        Ok(Self { caller, courier, whole })
+    }
+
+    pub(super) fn parcel(&self, partition: Option<PartitionId>) -> Parcel {
+        let errand = Errand { partition: partition.map(|id| id.get().into()), ..Errand::default() };
+        Parcel { errand, ..self.whole.clone() }
+    }
+
+    /// Sends the whole request.
+    pub(super) async fn pass_to(&self, partition: Option<PartitionId>) -> Result<Response, Problem> {
+        self.send(&self.parcel(partition)).await
+    }
+
+    pub(super) async fn send(&self, parcel: &Parcel) -> Result<Response, Problem> {
+        self.courier.deliver(parcel).await.map_err(|error| match error {
+            OpError::Loading(_) => {
+                Problem::new(Kind::Loading, "no frontend serves the shard at the moment; nothing was done")
+            }
+            _ => lost(parcel),
+        })
+    }
+
+    /// Sends an errand and reads its answer, whose memory is added to `held`.
+    pub(super) async fn fetch(
+        &self,
+        parcel: &Parcel,
+        held: &mut Reserved,
+    ) -> Result<http::Response<Bytes>, Problem> {
+        let (head, mut body) = self.send(parcel).await?.into_parts();
+        let mut bytes = Vec::new();
+        while let Some(frame) = body.frame().await {
+            let data = frame.map_err(|_| lost(parcel))?.into_data().unwrap_or_default();
+            let kind = if parcel.only_reads { Kind::Busy } else { Kind::Uncertain };
+            held.add(&self.caller.app.gateway.memory, data.len())
+                .map_err(|_| Problem::new(kind, "the answer is too large"))?;
+            bytes.extend_from_slice(&data);
+        }
+        match head.status.is_success() {
+            true => Ok(http::Response::from_parts(head, bytes.into())),
+            false => Err(Problem::of_document(&bytes).unwrap_or_else(|| lost(parcel))),
+        }
+    }
+
+    /// Sorts items by their present shards, and keeps their order within each. No group is empty.
+    pub(super) fn by_shard<T>(
+        &self,
+        items: impl IntoIterator<Item = T>,
+        partition: impl Fn(&T) -> PartitionId,
+    ) -> Vec<Vec<T>> {
+        let count = self.caller.app.coordinator.shards().map_or(0, |shards| shards.map().places.len());
+        let mut groups: Vec<_> = Partitions::split(count.max(1)).map(|range| (range, Vec::new())).collect();
+        for item in items {
+            let nth = groups.partition_point(|(range, _)| range.last < partition(&item));
+            groups[nth].1.push(item);
+        }
+        groups.into_iter().map(|(_, items)| items).filter(|items| !items.is_empty()).collect()
+    }
+}
+
+/// The problem of an errand without a usable answer.
+pub(super) fn lost(parcel: &Parcel) -> Problem {
+    let kind = if parcel.only_reads { Kind::ReadUnavailable } else { Kind::Uncertain };
+    Problem::new(kind, "the shard's frontend was lost before it answered")
+}

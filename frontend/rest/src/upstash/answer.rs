@@ -1,0 +1,146 @@
+//! Replies and errors as Upstash's clients expect them.
+
+use axum::response::{IntoResponse, Response};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::BytesMut;
+use http::{HeaderMap, StatusCode};
+use serde::{Serialize, Serializer};
+use tercet_commands::Reply;
+use tercet_coordinator::hub::inbox::Push;
+use tercet_session::Version;
+use tercet_session::budget::Reserved;
+use tercet_session::encode::{encode, message_words};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::body::{OCTET_STREAM, respond};
+use crate::json;
+use crate::problem::Problem;
+
+/// How a request wants its replies.
+#[derive(Clone, Copy, IntoParams)]
+#[into_params(parameter_in = Header)]
+pub(super) struct Format {
+    /// With `base64`, all strings but a plain `OK` are encoded, so that any bytes survive.
+    #[param(rename = "Upstash-Encoding", value_type = Option<String>, nullable = false)]
+    base64: bool,
+    /// With `resp2`, the answer is in the Redis protocol instead of JSON.
+    #[param(rename = "Upstash-Response-Format", value_type = Option<String>, nullable = false)]
+    resp2: bool,
+}
+
+impl Format {
+    pub(super) fn of(headers: &HeaderMap) -> Result<Self, Problem> {
+        let is =
+            |name, value| headers.get(name).is_some_and(|sent| sent.as_bytes().eq_ignore_ascii_case(value));
+        match (is("upstash-encoding", b"base64"), is("upstash-response-format", b"resp2")) {
+            (true, true) => Err(Problem::bad_request("ERR base64 is only for answers in JSON")),
+            (base64, resp2) => Ok(Self { base64, resp2 }),
+        }
+    }
+
+    pub(super) fn one(self, reply: &Reply, held: Reserved) -> Response {
+        match self.resp2 {
+            true => self.many(std::slice::from_ref(reply), held),
+            false => json::answer(&self.answer(reply), held),
+        }
+    }
+
+    pub(super) fn many(self, replies: &[Reply], held: Reserved) -> Response {
+        if !self.resp2 {
+            return json::answer(&replies.iter().map(|reply| self.answer(reply)).collect::<Vec<_>>(), held);
+        }
+        let mut out = BytesMut::new();
+        replies.iter().for_each(|reply| encode(reply, Version::default(), &mut out));
+        respond(OCTET_STREAM, out.freeze(), held)
+    }
+
+    fn answer(self, reply: &Reply) -> Answer<'_> {
+        match reply {
+            Reply::Error(line) => Answer { result: None, error: Some(line) },
+            // Clients know a plain OK only at the top: inside an array they would decode it.
+            _ => Answer {
+                result: Some(Json { reply, base64: self.base64 && *reply != Reply::OK }),
+                error: None,
+            },
+        }
+    }
+}
+
+/// The outcome of a Redis command.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Answer<'a> {
+    /// A string, an integer, null, or an array of these.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Value, required = false)]
+    result: Option<Json<'a>>,
+    /// Redis's error text, if there is no result.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a str>,
+}
+
+struct Json<'a> {
+    reply: &'a Reply,
+    base64: bool,
+}
+
+impl Serialize for Json<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        let bytes = match self.reply {
+            Reply::Simple(text) | Reply::Error(text) => text.as_bytes(),
+            Reply::Bulk(bytes) => bytes,
+            Reply::Integer(number) => return out.serialize_i64(*number),
+            Reply::Array(items) => return out.collect_seq(items.iter().map(|reply| Json { reply, ..*self })),
+            // RESP2 has nothing else but nulls.
+            _ => return out.serialize_none(),
+        };
+        match self.base64 {
+            true => out.serialize_str(&BASE64_STANDARD.encode(bytes)),
+            false => out.serialize_str(&String::from_utf8_lossy(bytes)),
+        }
+    }
+}
+
+/// The event for a push, such as `message,channel,text`. Invalidations have none.
+pub(super) fn push_line(push: &Push) -> Option<String> {
+    match push {
+        Push::Message(message, pattern) => {
+            let words = message_words(message, pattern.as_deref());
+            Some(String::from_utf8_lossy(&words.join(&b',')).into_owned())
+        }
+        Push::Monitor(text) => Some(text.clone()),
+        Push::Confirmation(reply) => Some(line(reply)),
+        Push::Invalidate(_) | Push::InvalidateAll | Push::RedirectBroken(_) | Push::Unblocked => None,
+    }
+}
+
+pub(super) fn line(reply: &Reply) -> String {
+    match reply {
+        Reply::Array(items) | Reply::Push(items) => items.iter().map(line).collect::<Vec<_>>().join(","),
+        Reply::Simple(text) | Reply::Error(text) => text.to_string(),
+        Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Reply::Integer(number) => number.to_string(),
+        _ => String::new(),
+    }
+}
+
+/// A problem that is sent as `{"error": …}`.
+pub(crate) struct Failure(Problem);
+
+impl From<Problem> for Failure {
+    fn from(problem: Problem) -> Self {
+        Self(problem)
+    }
+}
+
+impl IntoResponse for Failure {
+    fn into_response(self) -> Response {
+        let body = json::answer(&Answer { result: None, error: Some(&self.0.detail) }, Reserved::default());
+        let mut response = self.0.kind.mark(body);
+        // Upstash answers 400 for whatever a command refuses.
+        if matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
+            *response.status_mut() = StatusCode::BAD_REQUEST;
+        }
+        response
+    }
+}

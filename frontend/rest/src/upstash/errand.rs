@@ -1,0 +1,88 @@
+//! Redis commands on their way to a shard, and their replies.
+
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use prost::Message;
+use tercet_commands::Reply;
+use tercet_common::Database;
+use tercet_coordinator::OpError;
+use tercet_coordinator::receipts::encode_reply;
+use tercet_session::blocked::Interrupted;
+
+use crate::body::{OCTET_STREAM, respond};
+use crate::caller::Caller;
+use crate::channel::{Channel, convert};
+use crate::problem::Problem;
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Commands {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) all: Vec<Command>,
+    /// From the last [`Replies`].
+    #[prost(message, optional, tag = "2")]
+    pub(super) interrupted: Option<Interrupted>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Command {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub(super) words: Vec<Bytes>,
+    #[prost(uint32, tag = "2")]
+    pub(super) partition: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Replies {
+    /// One for each command that the shard [has](Self::has), or for the first few if it is leaving.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub(super) all: Vec<Bytes>,
+    /// The only command was blocked when its shard left. Its reply does not count.
+    #[prost(message, optional, tag = "2")]
+    pub(super) interrupted: Option<Interrupted>,
+    /// The partitions of the shard that has answered.
+    #[prost(uint32, tag = "3")]
+    pub(super) first: u32,
+    #[prost(uint32, tag = "4")]
+    pub(super) last: u32,
+}
+
+impl Replies {
+    pub(super) fn has(&self, command: &Command) -> bool {
+        (self.first..=self.last).contains(&command.partition)
+    }
+}
+
+/// Runs those of the commands that are for this shard. Others come if the number of shards has changed.
+pub(crate) async fn run(caller: Caller, body: Body) -> Result<Response, Problem> {
+    // Short words take more room here than as JSON.
+    let body = caller.receive_up_to(body, caller.app.gateway.command_bytes_max().saturating_mul(2)).await?;
+    let commands =
+        Commands::decode(body.value.clone()).ok().filter(|it| it.all.iter().all(|it| !it.words.is_empty()));
+    let Commands { all, interrupted } =
+        commands.ok_or_else(|| Problem::bad_request("ERR malformed commands"))?;
+    let shard = caller.coordinator().partitions();
+    let mut answer =
+        Replies { first: shard.first.get().into(), last: shard.last.get().into(), ..Replies::default() };
+    let own = all.into_iter().filter(|command| answer.has(command)).map(|command| command.words).collect();
+    let mut channel = Channel::open(&caller, Database::ZERO);
+    channel.exchange.resume(interrupted);
+    let mut replies = channel.pipeline(own).await?;
+    replies.truncate(replies.len() - channel.exchange.withheld);
+    // A command without keys holds no shard, so the shards may be merged while it waits.
+    let is_left_behind = caller.visit().is_none()
+        && caller.app.gateway.failover.is_leaving()
+        && !channel.exchange.has_run
+        && matches!(&replies[..], [Reply::Error(line)] if line.starts_with("LOADING "));
+    if replies.is_empty() || is_left_behind {
+        return Err(OpError::MOVING.into());
+    }
+    answer.interrupted = channel.exchange.interrupted.take();
+    let held = channel.close();
+    convert(held.amount(), move || {
+        answer.all =
+            replies.iter().map(|reply| encode_reply(reply, usize::MAX).unwrap_or_default()).collect();
+        respond(OCTET_STREAM, answer.encode_to_vec().into(), held)
+    })
+    .await
+}

@@ -1,0 +1,303 @@
+//! Upstash's protocol over several shards. Its clients know of one server, so the frontend that has received
+//! a request does what a client of Redis Cluster would.
+
+use std::collections::VecDeque;
+
+use axum::response::Response;
+use futures_util::future::join_all;
+use prost::Message;
+use tercet_commands::{Flag, Reply};
+use tercet_common::PartitionId;
+use tercet_coordinator::receipts::decode_reply;
+use tercet_session::budget::Reserved;
+use tercet_session::command::generic::scan;
+use tercet_session::command::table::Entry;
+use tercet_session::routing::{slot_of, slot_of_all};
+
+use super::answer::Format;
+use super::errand::{Command, Commands, Replies};
+use super::{check, commands, is_streaming, path_words, words};
+use crate::channel::{Words, convert};
+use crate::problem::{Kind, Problem};
+use crate::spread::{Spread, lost};
+use crate::{App, json};
+
+/// The commands of one errand. A move waits for them.
+const COMMANDS_MAX: usize = 1_000;
+
+/// Where a command runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    /// It has no keys.
+    Frontend,
+    Keys(PartitionId),
+    /// As `Keys`, and it may block.
+    Waits(PartitionId),
+    Scan,
+    AllShards,
+}
+
+fn partition_of(entry: &Entry, command: &Words) -> Result<Option<PartitionId>, Problem> {
+    Ok(slot_of(entry, command)?.map(PartitionId::of_slot))
+}
+
+fn reach(app: &App, command: &Words) -> Result<Reach, Problem> {
+    check(app, command)?;
+    let entry = app.gateway.table.resolve(command)?;
+    match (entry.name, partition_of(entry, command)?) {
+        ("scan", _) => Ok(Reach::Scan),
+        ("dbsize" | "keys" | "randomkey" | "flushall" | "flushdb", _) => Ok(Reach::AllShards),
+        ("select", _) if command[1] != "0" => {
+            Err(Problem::bad_request("ERR SELECT is not allowed in cluster mode"))
+        }
+        (name, _)
+            if matches!(name, "save" | "bgsave" | "wait" | "waitaof") || name.starts_with("pubsub|") =>
+        {
+            Err(Problem::bad_request(format!(
+                "ERR '{name}' would cover only some shards: send it to each frontend's Redis port"
+            )))
+        }
+        (_, Some(id)) if entry.has(Flag::Blocking) => Ok(Reach::Waits(id)),
+        // A script needs a shard even without keys.
+        (_, None) if entry.has(Flag::NoMandatoryKeys) => Ok(Reach::Keys(PartitionId::MIN)),
+        (_, id) => Ok(id.map_or(Reach::Frontend, Reach::Keys)),
+    }
+}
+
+/// Whether a command may run again after its reply was lost. One that blocks would miss what came meanwhile.
+fn only_reads(app: &App, command: &Words) -> bool {
+    app.gateway
+        .table
+        .resolve(command)
+        .is_ok_and(|entry| entry.has(Flag::ReadOnly) && !entry.has(Flag::Blocking))
+}
+
+pub(crate) async fn serve(mut spread: Spread) -> Result<Response, Problem> {
+    let (app, head, body) = (&spread.caller.app, &spread.whole.head, &spread.whole.body);
+    let format = Format::of(&head.headers)?;
+    let command = match head.uri.path() {
+        "/multi-exec" => return spread.pass_to(partition_of_transaction(app, commands(body)?)?).await,
+        "/pipeline" => {
+            let mut run = Run::new(&spread);
+            let (replies, held) = (run.pipeline(commands(body)?).await, run.held);
+            return convert(held.amount(), move || format.many(&replies, held)).await;
+        }
+        "/" => words(json::parse(body)?)?,
+        _ => path_words(&head.uri, body)?,
+    };
+    if is_streaming(&command) {
+        return spread.pass_to(partition_of(app.gateway.table.resolve(&command)?, &command)?).await;
+    }
+    spread.whole.only_reads = only_reads(app, &command);
+    let mut run = Run::new(&spread);
+    let reply = match reach(app, &command)? {
+        Reach::Frontend => return spread.pass_to(None).await,
+        Reach::Keys(id) => return spread.pass_to(Some(id)).await,
+        reach => run.alone(reach, command).await?,
+    };
+    match (reply, run.held) {
+        (Reply::Error(line), _) => Err(Problem::of_error_line(&line)),
+        (reply, held) => convert(held.amount(), move || format.one(&reply, held)).await,
+    }
+}
+
+fn partition_of_transaction(app: &App, commands: Vec<Words>) -> Result<Option<PartitionId>, Problem> {
+    let (mut all, mut any) = (Vec::new(), None);
+    for command in &commands {
+        match reach(app, command)? {
+            Reach::Frontend => {}
+            Reach::Keys(id) | Reach::Waits(id) => any = Some(id),
+            Reach::Scan | Reach::AllShards => {
+                return Err(Problem::bad_request(
+                    "ERR a transaction cannot list, count or flush the keys of several shards",
+                ));
+            }
+        }
+        all.push((app.gateway.table.resolve(command)?, &command[..]));
+    }
+    Ok(slot_of_all(all)?.map(PartitionId::of_slot).or(any))
+}
+
+/// The reply of a command in a pipeline whose errand has failed.
+fn error(Problem { kind, detail }: Problem) -> Reply {
+    let code = match kind {
+        Kind::Uncertain => "UNCERTAIN ",
+        Kind::Loading | Kind::ReadUnavailable => "CLUSTERDOWN ",
+        Kind::Busy => "BUSY ",
+        _ => "",
+    };
+    Reply::Error(format!("{code}{detail}").into())
+}
+
+/// A command with its place in the pipeline, and its partition.
+type Placed = (usize, PartitionId, Command);
+
+/// Sends errands one after the other.
+struct Run<'a> {
+    spread: &'a Spread,
+    /// For their replies.
+    held: Reserved,
+}
+
+impl<'a> Run<'a> {
+    fn new(spread: &'a Spread) -> Self {
+        Self { spread, held: Reserved::default() }
+    }
+
+    /// Commands on keys run side by side in their shards. Any other runs alone, after all earlier ones.
+    async fn pipeline(&mut self, commands: Vec<Words>) -> Vec<Reply> {
+        let (mut replies, mut gathered) = (vec![Reply::Null; commands.len()], Vec::new());
+        for (place, words) in commands.into_iter().enumerate() {
+            match reach(&self.spread.caller.app, &words) {
+                Ok(Reach::Keys(id)) => {
+                    gathered.push((place, id, Command { words, partition: id.get().into() }))
+                }
+                Ok(reach) => {
+                    self.side_by_side(std::mem::take(&mut gathered), &mut replies).await;
+                    replies[place] = self.alone(reach, words).await.unwrap_or_else(error);
+                }
+                Err(problem) => replies[place] = error(problem),
+            }
+        }
+        self.side_by_side(gathered, &mut replies).await;
+        replies
+    }
+
+    async fn side_by_side(&mut self, commands: Vec<Placed>, replies: &mut [Reply]) {
+        let spread = self.spread;
+        let groups = spread.by_shard(commands, |(_, id, _)| *id);
+        for (answered, held) in
+            join_all(groups.into_iter().map(|group| Self::new(spread).in_order(group.into()))).await
+        {
+            self.held = spread.caller.app.gateway.memory.charge(self.held.amount() + held.amount());
+            answered.into_iter().for_each(|(place, reply)| replies[place] = reply);
+        }
+    }
+
+    /// Sends commands until each has met its shard. Returns their places and replies.
+    async fn in_order(mut self, mut left: VecDeque<Placed>) -> (Vec<(usize, Reply)>, Reserved) {
+        let mut answered = Vec::new();
+        while let Some(&(_, id, _)) = left.front() {
+            let sent: Vec<_> = left.drain(..left.len().min(COMMANDS_MAX)).collect();
+            let all = sent.iter().map(|(.., command)| command.clone()).collect();
+            match self.send(Some(id), &Commands { all, interrupted: None }).await {
+                Ok(replies) => {
+                    let (mut given, mut others) = (replies.all.iter(), Vec::new());
+                    for command in sent {
+                        match replies.has(&command.2).then(|| given.next()).flatten() {
+                            Some(reply) => answered.push((command.0, decode(reply.clone()))),
+                            None => others.push(command),
+                        }
+                    }
+                    others.into_iter().rev().for_each(|command| left.push_front(command));
+                }
+                // The later ones are not sent, because they could overtake these.
+                Err(problem) => {
+                    let reply = error(problem);
+                    answered.extend(
+                        sent.into_iter().chain(left.drain(..)).map(|(place, ..)| (place, reply.clone())),
+                    );
+                }
+            }
+        }
+        (answered, self.held)
+    }
+
+    /// The first command must be for `partition`. The answer has a reply for it.
+    async fn send(
+        &mut self,
+        partition: Option<PartitionId>,
+        commands: &Commands,
+    ) -> Result<Replies, Problem> {
+        let mut parcel = self.spread.parcel(partition);
+        parcel.errand.has_commands = true;
+        parcel.body = commands.encode_to_vec().into();
+        parcel.only_reads =
+            commands.all.iter().all(|command| only_reads(&self.spread.caller.app, &command.words));
+        let replies = Replies::decode(self.spread.fetch(&parcel, &mut self.held).await?.into_body()).ok();
+        replies
+            .filter(|replies| replies.has(&commands.all[0]) && !replies.all.is_empty())
+            .ok_or_else(|| lost(&parcel))
+    }
+
+    /// Runs one command, which goes on waiting wherever its shard moves. Also returns that shard's answer.
+    async fn at(
+        &mut self,
+        partition: Option<PartitionId>,
+        words: Words,
+    ) -> Result<(Reply, Replies), Problem> {
+        let all = vec![Command { words, partition: partition.map_or(0, |id| id.get().into()) }];
+        let mut commands = Commands { all, interrupted: None };
+        loop {
+            let mut replies = self.send(partition, &commands).await?;
+            commands.interrupted = replies.interrupted.take();
+            if commands.interrupted.is_none() || self.spread.courier.closing().is_cancelled() {
+                return Ok((decode(replies.all.remove(0)), replies));
+            }
+        }
+    }
+
+    async fn alone(&mut self, reach: Reach, words: Words) -> Result<Reply, Problem> {
+        match reach {
+            Reach::Frontend => Ok(self.at(None, words).await?.0),
+            Reach::Keys(id) | Reach::Waits(id) => Ok(self.at(Some(id), words).await?.0),
+            Reach::Scan => self.scan(words).await,
+            Reach::AllShards => self.everywhere(words).await,
+        }
+    }
+
+    /// A cursor names its partition. After a shard's last page, it leads to the next shard.
+    async fn scan(&mut self, words: Words) -> Result<Reply, Problem> {
+        let (mut reply, shard) =
+            self.at(Some(scan::partition_of(&words[1]).unwrap_or(PartitionId::MAX)), words).await?;
+        if let (Reply::Array(page), Some(next)) = (&mut reply, after(&shard))
+            && let Some(cursor) = page.first_mut().filter(|cursor| **cursor == Reply::bulk("0"))
+        {
+            *cursor = Reply::bulk(scan::cursor_at(next).to_string());
+        }
+        Ok(reply)
+    }
+
+    /// Runs a command in one shard after the other, and joins the replies.
+    async fn everywhere(&mut self, words: Words) -> Result<Reply, Problem> {
+        let (mut replies, mut next, mut has_flushed) = (Vec::new(), Some(PartitionId::MIN), false);
+        while let Some(id) = next {
+            match self.at(Some(id), words.clone()).await {
+                Ok((Reply::Error(_), _)) | Err(_) if has_flushed => {
+                    return Err(Problem::new(Kind::Uncertain, "only some of the shards were flushed"));
+                }
+                Ok((refusal @ Reply::Error(_), _)) => return Ok(refusal),
+                Err(problem) => return Err(problem),
+                // The number of shards has changed, and keys would count twice.
+                Ok((_, shard)) if !has_flushed && shard.first != u32::from(id.get()) => {
+                    (replies, next) = (Vec::new(), Some(PartitionId::MIN));
+                }
+                Ok((reply, shard)) => {
+                    (has_flushed, next) = (reply == Reply::OK, after(&shard));
+                    replies.extend(Some(reply).filter(|reply| *reply != Reply::Null));
+                }
+            }
+        }
+        Ok(join(replies))
+    }
+}
+
+/// Adds counts and lists up. Of other replies, any one will do.
+fn join(replies: Vec<Reply>) -> Reply {
+    replies.into_iter().zip(1..).fold(Reply::Null, |joined, (reply, nth)| match (joined, reply) {
+        (Reply::Integer(sum), Reply::Integer(count)) => Reply::Integer(sum.saturating_add(count)),
+        (Reply::Array(all), Reply::Array(more)) => Reply::array(all.into_iter().chain(more)),
+        (_, reply) if rand::random_ratio(1, nth) => reply,
+        (joined, _) => joined,
+    })
+}
+
+/// The first partition of the next shard.
+fn after(shard: &Replies) -> Option<PartitionId> {
+    PartitionId::new(shard.last.saturating_add(1).try_into().ok()?)
+}
+
+fn decode(reply: bytes::Bytes) -> Reply {
+    decode_reply(reply)
+        .unwrap_or(Reply::Error("ERR the command has run, but its reply is nested too deeply".into()))
+}

@@ -1,0 +1,96 @@
+//! Divides a batch among the shards of its keys.
+
+use axum::response::Response;
+use futures_util::future::try_join_all;
+use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
+use tercet_common::PartitionId;
+use tercet_session::budget::Reserved;
+
+use super::BatchResult;
+use crate::errand::MISDIRECTED;
+use crate::idempotency::digest;
+use crate::json;
+use crate::problem::{Kind, Problem};
+use crate::spread::{Spread, lost};
+
+#[derive(Serialize, Deserialize)]
+struct Operations<'a> {
+    #[serde(borrow)]
+    operations: Vec<&'a RawValue>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Results {
+    results: Vec<Box<RawValue>>,
+}
+
+#[derive(Deserialize)]
+struct Outcome {
+    status: u16,
+}
+
+/// An operation without a result.
+struct Unanswered<'a> {
+    place: u32,
+    partition: PartitionId,
+    text: &'a RawValue,
+}
+
+pub(crate) async fn serve(spread: &Spread) -> Result<Response, Problem> {
+    let (caller, body) = (&spread.caller, &spread.whole.body);
+    let (atomic, operations) = super::parse(caller, caller.app.database(&spread.whole.head.uri)?, body)?;
+    let partitions: Vec<_> = operations.into_iter().map(|operation| operation.key().partition()).collect();
+    if atomic || partitions.is_empty() {
+        return spread.pass_to(partitions.first().copied()).await;
+    }
+    let all = json::parse::<Operations<'_>>(body)?.operations.into_iter().zip(partitions).zip(0..);
+    let groups = spread
+        .by_shard(all.map(|((text, partition), place)| Unanswered { place, partition, text }), |it| {
+            it.partition
+        });
+    let digest = caller.idempotency.map_or(0, |_| digest(std::slice::from_ref(body)));
+    let (results, held): (Vec<_>, Vec<_>) =
+        try_join_all(groups.into_iter().map(|group| run(spread, group, digest))).await?.into_iter().unzip();
+    let mut results: Vec<_> = results.into_iter().flatten().collect();
+    results.sort_by_key(|(place, _)| *place);
+    let held = caller.app.gateway.memory.charge(held.into_iter().map(|held| held.amount()).sum());
+    Ok(json::answer(&Results { results: results.into_iter().map(|(_, result)| result).collect() }, held))
+}
+
+/// Sends operations until each has met its shard. Returns their places and results.
+async fn run(
+    spread: &Spread,
+    mut left: Vec<Unanswered<'_>>,
+    digest: u128,
+) -> Result<(Vec<(u32, Box<RawValue>)>, Reserved), Problem> {
+    let (mut answered, mut held) = (Vec::new(), Reserved::default());
+    let failure = |problem: Problem| to_raw_value(&BatchResult::from(problem)).unwrap_or_default();
+    while let Some(first) = left.first() {
+        let mut parcel = spread.parcel(Some(first.partition));
+        parcel.errand.digest = digest.to_be_bytes().to_vec();
+        parcel.errand.places = left.iter().map(|it| it.place).collect();
+        parcel.body =
+            json::to_string(&Operations { operations: left.iter().map(|it| it.text).collect() }).into();
+        let results = spread.fetch(&parcel, &mut held).await.and_then(|answer| {
+            let results = json::parse(answer.body()).ok().map(|Results { results }| results);
+            results.filter(|results| results.len() == left.len()).ok_or_else(|| lost(&parcel))
+        });
+        let results = match results {
+            Ok(results) => results,
+            // Every shard says so.
+            Err(problem) if problem.kind == Kind::IdempotencyKeyReused => return Err(problem),
+            Err(problem) => vec![failure(problem); left.len()],
+        };
+        for (operation, result) in std::mem::take(&mut left).into_iter().zip(results) {
+            match json::parse(result.get().as_bytes()) {
+                Ok(Outcome { status }) if status == MISDIRECTED => left.push(operation),
+                Ok(Outcome { status }) if parcel.would_mislead(status) => {
+                    answered.push((operation.place, failure(lost(&parcel))))
+                }
+                _ => answered.push((operation.place, result)),
+            }
+        }
+    }
+    Ok((answered, held))
+}

@@ -1,0 +1,160 @@
+//! `/v1/kv/{key}`: one whole value.
+
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use serde::Deserialize;
+use tercet_common::{UnixMillis, Value};
+use utoipa::ToSchema;
+
+use super::done::Done;
+use super::item::{Document, JSON_TAG_SUFFIX, quoted};
+use super::store::{self, Operation};
+use super::value::{AnyValue, NewValue, Type};
+use crate::body::{OCTET_STREAM, respond};
+use crate::caller::Caller;
+use crate::condition::{Conditions, Verdict};
+use crate::headers::{accepts, describe_expiry, is_media_type, refuse_encoded};
+use crate::json::{self, JSON};
+use crate::path::{Selection, WriteQuery};
+use crate::problem::Problem;
+
+pub(crate) const PREFIX: &str = "/v1/kv/";
+/// The body is a [`TypedValue`], and not the value's own bytes.
+const TYPED: &str = "application/vnd.tercet+json";
+
+/// A value of any type. A document that `GET` has returned will do.
+#[derive(Deserialize, ToSchema)]
+struct TypedValue {
+    r#type: Type,
+    value: AnyValue,
+    /// The `Content-Type` to keep with a string.
+    content_type: Option<String>,
+}
+
+/// Read a value
+///
+/// A string comes as its bytes, with the `Content-Type` it was stored with. A collection, and with
+/// `Accept: application/json` a string too, comes as a document. `HEAD` gives the headers alone.
+#[utoipa::path(get, path = "/v1/kv/{key}", tag = "Keys", params(Selection, Conditions), responses(
+    (status = 200, description = "The value", content((Document = "application/json"), ("*/*")), headers(
+        ("ETag" = String, description = "Changes with the value, its type and its expiry"),
+        ("X-Tercet-Type" = String, description = "The type of the value"),
+        ("X-Tercet-TTL" = u64, description = "Seconds until the key expires, if it does"))),
+    (status = 304, description = "`If-None-Match` names the current value"),
+    (status = 404), (status = 412)))]
+pub(crate) async fn get_value(caller: Caller, request: Request) -> Result<Response, Problem> {
+    let (request, _) = request.into_parts();
+    let key = caller.app.key(PREFIX, &request.uri)?;
+    let conditions = Conditions::of(&request.headers)?;
+    let get = Operation::get(&caller, key.clone(), Conditions::default())?;
+    let Done::Found(item) = store::one(&caller, get, None).await? else {
+        return Err(Problem::key_not_found());
+    };
+
+    let now = UnixMillis::now();
+    let tag = item.tag(now);
+    let (bytes, sent_tag) = match &item.entry.value {
+        Value::String(_) if accepts(&request.headers, JSON) => (None, format!("{tag}{JSON_TAG_SUFFIX}")),
+        Value::String(bytes) => (Some(bytes), tag.clone()),
+        _ => (None, tag.clone()),
+    };
+    let mut response = match (conditions.judge_tags(std::slice::from_ref(&sent_tag)), bytes) {
+        (Verdict::Changed, _) => return Err(Problem::precondition_failed()),
+        (Verdict::Same, _) => StatusCode::NOT_MODIFIED.into_response(),
+        (Verdict::Proceed, Some(bytes)) => {
+            let media_type = item.media_type.as_ref().and_then(|name| name.parse().ok());
+            respond(
+                media_type.unwrap_or(OCTET_STREAM),
+                bytes.clone(),
+                caller.app.gateway.memory.reserve(bytes.len())?,
+            )
+        }
+        (Verdict::Proceed, None) => {
+            let document = json::to_string(&item.document(&key, &sent_tag, now));
+            let held = caller.app.gateway.memory.reserve(document.len())?;
+            respond(HeaderValue::from_static(JSON), document.into(), held)
+        }
+    };
+    let headers = response.headers_mut();
+    set_tag(headers, &sent_tag);
+    describe_expiry(headers, item.entry.expires_at);
+    headers.insert("x-tercet-type", HeaderValue::from_static(item.entry.value.data_type().name()));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    headers.insert(header::VARY, HeaderValue::from_static("accept"));
+    if item.media_type.is_some() {
+        // A stored page must not run as one of ours, nor a stored script in another site's page.
+        headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+        headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-site"));
+    }
+    Ok(response)
+}
+
+/// Store a value
+///
+/// The body becomes a string, whatever the key held before, and its `Content-Type` is kept. A body
+/// of type `application/vnd.tercet+json` describes a value of any type instead.
+#[utoipa::path(put, path = "/v1/kv/{key}", tag = "Keys", params(WriteQuery, Conditions),
+    request_body(content(("application/octet-stream"),
+        (TypedValue = "application/vnd.tercet+json", example = json!({"type": "hash", "value": {"name": "Ada"}})))),
+    responses(
+        (status = 201, description = "The key was created", headers(("ETag" = String))),
+        (status = 204, description = "The value was replaced", headers(("ETag" = String))),
+        (status = 412), (status = 415)))]
+pub(crate) async fn put_value(caller: Caller, request: Request) -> Result<Response, Problem> {
+    let (request, body) = request.into_parts();
+    let key = caller.app.key(PREFIX, &request.uri)?;
+    let ttl = WriteQuery::ttl_of(&request.uri)?;
+    let conditions = Conditions::of(&request.headers)?;
+    refuse_encoded(&request.headers)?;
+    let media_type = request.headers.get(header::CONTENT_TYPE);
+    let (value, body) = if is_typed(&request.headers) {
+        let body = caller.receive_json(body).await?;
+        let typed: TypedValue = json::parse_object(&body.value)?;
+        (NewValue::parse(typed.r#type, &typed.value, typed.content_type.as_deref())?, body)
+    } else {
+        let body = caller.receive(body).await?;
+        (NewValue::string(body.value.clone(), media_type.map(HeaderValue::as_bytes))?, body)
+    };
+    let put = Operation::put(&caller, key, conditions, value, ttl)?;
+    let id = caller.command_id(put.key(), std::slice::from_ref(&body.value)).await?;
+    acknowledge(store::one(&caller, put, id).await?)
+}
+
+/// Delete a key
+#[utoipa::path(delete, path = "/v1/kv/{key}", tag = "Keys", params(Selection, Conditions),
+    responses((status = 204, description = "The key was deleted"), (status = 404), (status = 412)))]
+pub(crate) async fn delete_value(caller: Caller, request: Request) -> Result<Response, Problem> {
+    let (request, _) = request.into_parts();
+    let key = caller.app.key(PREFIX, &request.uri)?;
+    let delete = Operation::delete(&caller, key, Conditions::of(&request.headers)?)?;
+    let id = caller.command_id(delete.key(), &[]).await?;
+    acknowledge(store::one(&caller, delete, id).await?)
+}
+
+pub(crate) fn is_typed(headers: &HeaderMap) -> bool {
+    headers
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|sent| is_media_type(sent.to_str().unwrap_or_default(), TYPED))
+}
+
+pub(super) fn status(done: &Done) -> Result<StatusCode, Problem> {
+    match done {
+        Done::Found(_) => Ok(StatusCode::OK),
+        Done::Created(_) => Ok(StatusCode::CREATED),
+        Done::Replaced(_) | Done::Deleted => Ok(StatusCode::NO_CONTENT),
+        Done::Absent => Err(Problem::key_not_found()),
+    }
+}
+
+fn acknowledge(done: Done) -> Result<Response, Problem> {
+    let mut response = status(&done)?.into_response();
+    if let Done::Created(tag) | Done::Replaced(tag) = done {
+        set_tag(response.headers_mut(), &tag);
+    }
+    Ok(response)
+}
+
+fn set_tag(headers: &mut HeaderMap, tag: &str) {
+    headers.insert(header::ETAG, quoted(tag).try_into().expect("a tag is ASCII"));
+}

@@ -1,0 +1,82 @@
+//! Keeps a change feed open while shards move. A feed ends with the tenure of the shard that runs it, and is
+//! then opened again after its last id, as a client would do.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use axum::body::{Body, BodyDataStream};
+use axum::response::Response;
+use bytes::{Bytes, BytesMut};
+use futures_util::{StreamExt, stream};
+use http::{HeaderValue, Method};
+use memchr::memmem;
+use tercet_common::PartitionId;
+
+use crate::path;
+use crate::problem::Problem;
+use crate::spread::Spread;
+
+const LAST_ID: &str = "last-event-id";
+const REOPEN_AFTER: Duration = Duration::from_millis(20);
+
+pub(crate) async fn serve(spread: Spread) -> Result<Response, Problem> {
+    let response = open(&spread).await?;
+    if !response.status().is_success() || spread.whole.head.method != Method::GET {
+        return Ok(response);
+    }
+    let closing = spread.courier.closing().cancelled_owned();
+    Ok(response.map(|body| {
+        let relay = Relay { spread, source: body.into_data_stream(), unsent: BytesMut::new() };
+        let events = stream::unfold(relay, |mut relay| async move { Some((relay.next().await?, relay)) });
+        Body::from_stream(events.take_until(closing).map(Ok::<_, Infallible>))
+    }))
+}
+
+/// Any shard can run a feed, and one of this frontend saves a hop.
+async fn open(spread: &Spread) -> Result<Response, Problem> {
+    let own =
+        spread.caller.app.coordinator.shards().and_then(|shards| Some(shards.map().own().next()?.0.first));
+    spread.pass_to(own.or(Some(PartitionId::MIN))).await
+}
+
+struct Relay {
+    spread: Spread,
+    source: BodyDataStream,
+    /// The beginning of an event.
+    unsent: BytesMut,
+}
+
+impl Relay {
+    /// One or more whole events. `None` if the feed cannot go on.
+    async fn next(&mut self) -> Option<Bytes> {
+        loop {
+            let Some(Ok(chunk)) = self.source.next().await else {
+                self.reopen().await?;
+                continue;
+            };
+            self.unsent.extend_from_slice(&chunk);
+            let Some(end) = memmem::rfind(&self.unsent, b"\n\n") else { continue };
+            let events = self.unsent.split_to(end + 2).freeze();
+            if let Some(id) = events.rsplit(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"id: "))
+            {
+                self.spread.whole.head.headers.insert(LAST_ID, HeaderValue::from_bytes(id).ok()?);
+            }
+            return Some(events);
+        }
+    }
+
+    async fn reopen(&mut self) -> Option<()> {
+        // The old feed counts against the limit until it is dropped.
+        self.source = Body::empty().into_data_stream();
+        let head = &self.spread.whole.head;
+        // Without an id it would begin at a later moment, and skip the changes in between.
+        if head.headers.get(LAST_ID).is_none_or(HeaderValue::is_empty) {
+            path::parameter(&head.uri, "since").ok()??;
+        }
+        tokio::time::sleep(REOPEN_AFTER).await;
+        let response = open(&self.spread).await.ok().filter(|response| response.status().is_success())?;
+        self.source = response.into_body().into_data_stream();
+        self.unsent.clear();
+        Some(())
+    }
+}

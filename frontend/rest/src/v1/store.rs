@@ -1,0 +1,374 @@
+//! Gets, puts and deletes of whole values, alone or as one transaction. Writes run the same
+//! functions as the commands of Redis clients.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use tercet_commands::{Args, Call, CommandError, Entry, Part, Reply};
+use tercet_common::{Key, Row};
+use tercet_coordinator::receipts::CommandId;
+use tercet_coordinator::{OpError, check_loadable, with_pages};
+use tercet_core::transactions::names;
+use tercet_runner::atomic::{self, Keys};
+use tercet_runner::draft::Draft;
+use tercet_runner::program::{Program, Scope};
+use tercet_runner::rows;
+use tercet_session::command::Handler;
+use tercet_session::dispatch::Permit;
+
+use super::done::Done;
+use super::item::{Item, JSON_TAG_SUFFIX};
+use super::media_types;
+use super::value::NewValue;
+use crate::App;
+use crate::caller::Caller;
+use crate::channel::Words;
+use crate::condition::{Conditions, Verdict};
+use crate::idempotency::reply_in;
+use crate::problem::{Kind, Problem};
+
+/// An operation that has been parsed and permitted.
+pub(super) struct Operation {
+    key: Key,
+    record: Key,
+    conditions: Conditions,
+    action: Action,
+    /// The command that it is admitted as: the first that may add data, if there is one.
+    write: Option<&'static str>,
+    /// The calls on the key.
+    calls: Vec<Call>,
+    /// The call on the record of the key's content type.
+    record_call: Option<Call>,
+}
+
+enum Action {
+    Get,
+    Put { media_type: Option<String>, bytes: usize },
+    Delete,
+}
+
+impl Operation {
+    fn new(caller: &Caller, key: Key, conditions: Conditions, action: Action) -> Result<Self, Problem> {
+        // A condition tells something about the value.
+        if matches!(action, Action::Get) || !conditions.is_empty() {
+            caller.permit("get", Some(&key))?;
+        }
+        Ok(Self {
+            record: names::media_type(&key, caller.app.gateway.failover.was_resharded()),
+            key,
+            conditions,
+            action,
+            write: None,
+            calls: Vec::new(),
+            record_call: None,
+        })
+    }
+
+    pub(super) fn get(caller: &Caller, key: Key, conditions: Conditions) -> Result<Self, Problem> {
+        Self::new(caller, key, conditions, Action::Get)
+    }
+
+    pub(super) fn delete(caller: &Caller, key: Key, conditions: Conditions) -> Result<Self, Problem> {
+        let mut delete = Self::new(caller, key, conditions, Action::Delete)?;
+        delete.add(caller, "del", Vec::new())?;
+        delete.record_call = Some(call(&caller.app, "del", &delete.record, Vec::new())?);
+        Ok(delete)
+    }
+
+    /// `ttl` is in seconds, and has been checked.
+    pub(super) fn put(
+        caller: &Caller,
+        key: Key,
+        conditions: Conditions,
+        value: NewValue,
+        ttl: Option<i64>,
+    ) -> Result<Self, Problem> {
+        let (media_type, record) = match &value {
+            NewValue::String { bytes, media_type: Some(name) } => {
+                (Some(name.clone()), Some(media_types::record(&key, bytes, name)))
+            }
+            _ => (None, None),
+        };
+        let mut put = Self::new(caller, key, conditions, Action::Put { media_type, bytes: value.bytes() })?;
+        let record_command = if record.is_some() { "set" } else { "del" };
+        put.record_call = Some(call(&caller.app, record_command, &put.record, Vec::from_iter(record))?);
+        let ttl = ttl.map(|seconds| Bytes::from(seconds.to_string()));
+        match (value, ttl) {
+            (NewValue::String { bytes, .. }, None) => put.add(caller, "set", vec![bytes])?,
+            (NewValue::String { bytes, .. }, Some(ttl)) => {
+                put.add(caller, "set", vec![bytes, "ex".into(), ttl])?
+            }
+            (NewValue::Collection { command, calls }, ttl) => put.rebuild(caller, command, calls, ttl)?,
+            (NewValue::Json(text), ttl) => {
+                let max = caller.app.coordinator.value_bytes_max();
+                if text.len() > max {
+                    return Err(OpError::ValueTooLarge { len: text.len(), max }.into());
+                }
+                put.rebuild(caller, "json.set", vec![vec!["$".into(), text]], ttl)?;
+            }
+        }
+        Ok(put)
+    }
+
+    /// Deletes the key and builds it up again, by calls that must not fail.
+    fn rebuild(
+        &mut self,
+        caller: &Caller,
+        command: &'static str,
+        calls: Vec<Words>,
+        ttl: Option<Bytes>,
+    ) -> Result<(), Problem> {
+        self.add(caller, "del", Vec::new())?;
+        calls.into_iter().try_for_each(|arguments| self.add(caller, command, arguments))?;
+        ttl.map_or(Ok(()), |ttl| self.add(caller, "expire", vec![ttl]))
+    }
+
+    fn add(&mut self, caller: &Caller, command: &'static str, arguments: Words) -> Result<(), Problem> {
+        caller.permit(command, Some(&self.key))?;
+        self.write = self.write.filter(|earlier| *earlier != "del").or(Some(command));
+        self.calls.push(call(&caller.app, command, &self.key, arguments)?);
+        Ok(())
+    }
+
+    pub(super) fn key(&self) -> &Key {
+        &self.key
+    }
+
+    fn reads_value(&self) -> bool {
+        matches!(self.action, Action::Get) || !self.conditions.is_empty()
+    }
+
+    fn item(&self, draft: &mut Draft) -> Result<Option<Item>, CommandError> {
+        let Some(entry) = draft.load(&self.key)? else { return Ok(None) };
+        Ok(Some(Item { media_type: media_types::of(&entry.value, draft.look_at(&self.record)?), entry }))
+    }
+
+    fn conditions_hold(&self, draft: &mut Draft) -> Result<bool, CommandError> {
+        if self.conditions.is_empty() {
+            return Ok(true);
+        }
+        let tag = self.item(draft)?.map(|item| item.tag(draft.now()));
+        let tags: Vec<_> = tag.into_iter().flat_map(|tag| [format!("{tag}{JSON_TAG_SUFFIX}"), tag]).collect();
+        Ok(self.conditions.judge_tags(&tags) == Verdict::Proceed)
+    }
+
+    fn apply(&mut self, draft: &mut Draft) -> Result<Done, CommandError> {
+        let exists = Call::update(self.key.clone(), |view| Ok(Reply::Boolean(view.exists(0))));
+        let existed = draft.run(&mut exists.seeing(Part::Outline))? == Reply::Boolean(true);
+        for call in self.calls.iter_mut().chain(&mut self.record_call) {
+            draft.run(call)?;
+        }
+        let done = match &self.action {
+            Action::Get => self.item(draft)?.map(Done::Found),
+            Action::Delete => existed.then_some(Done::Deleted),
+            Action::Put { media_type, .. } => draft
+                .load(&self.key)?
+                .map(|entry| Item { entry, media_type: media_type.clone() }.tag(draft.now()))
+                .map(if existed { Done::Replaced } else { Done::Created }),
+        };
+        Ok(done.unwrap_or(Done::Absent))
+    }
+}
+
+fn call(app: &App, command: &'static str, key: &Key, mut arguments: Words) -> Result<Call, CommandError> {
+    let Some(Handler::Call(parse)) =
+        app.gateway.table.find(command.as_bytes()).and_then(|entry| entry.spec.run)
+    else {
+        unreachable!("`{command}` is a function of its keys");
+    };
+    arguments.insert(0, key.bytes());
+    parse(Args::new(command, key.database(), arguments).within(tercet_runner::limits(&app.coordinator)))
+}
+
+/// Starts reading a record, unless the frontend remembers that there is none. That needs no proof:
+/// a record is written along with its value, and the caller goes on to read or write the value.
+fn read_record(
+    caller: &Caller,
+    record: &Key,
+) -> impl Future<Output = Result<Option<Arc<Row>>, OpError>> + use<> {
+    match caller.coordinator().engine().remembers_absence(record) {
+        true => std::future::ready(Ok(None)).left_future(),
+        false => caller.coordinator().get(record.clone()).right_future(),
+    }
+}
+
+/// Runs one operation, without a transaction over two keys where that gives the same result.
+pub(super) async fn one(
+    caller: &Caller,
+    mut operation: Operation,
+    id: Option<CommandId>,
+) -> Result<Done, Problem> {
+    let app = &caller.app;
+    match &operation.action {
+        _ if !operation.conditions.is_empty() => {}
+        Action::Put { media_type: Some(_), .. } => {}
+        Action::Get => {
+            let _permit = caller.admit("get", Some(&operation.key), 0).await?;
+            app.coordinator.hub().accessed(&operation.key);
+            let overlapped = app.record_writes.watch(&operation.key);
+            let value = caller.coordinator().get(operation.key.clone());
+            // The old record goes first: it is only deleted once the new one is there.
+            let old_record = media_types::old_record(caller, &operation.key).await?;
+            let record = read_record(caller, &operation.record);
+            let (value, record) = (value.await?, record.await?.or(old_record));
+            if !overlapped() {
+                if value.is_some() {
+                    caller.permit_value(
+                        &operation.key,
+                        value.as_ref().and_then(|row| row.content.data_type()),
+                    )?;
+                }
+                check_loadable(value.as_ref().map_or(0, |row| row.content.data_len()))?;
+                let is_paged = value.as_ref().is_some_and(|row| row.content.is_paged());
+                let load = move || rows::entry(value.as_deref()).map(|entry| entry.map(Entry::loaded));
+                let entry = if is_paged { with_pages(load).await? } else { load() };
+                let Some(entry) = entry? else { return Ok(Done::Absent) };
+                let media_type = media_types::of(&entry.value, rows::entry(record.as_deref())?);
+                return Ok(Done::Found(Item { entry, media_type }));
+            }
+        }
+        Action::Put { .. } | Action::Delete => {
+            media_types::adopt(caller, &operation.key).await?;
+            let permit = admit(caller, std::slice::from_ref(&operation)).await?;
+            // A record that appears after this look is for other bytes, or for an equal value that
+            // may as well have been written last.
+            if read_record(caller, &operation.record).await?.is_none() {
+                operation.record_call = None;
+                return Ok(transact(caller.clone(), permit, vec![operation], id).await?.remove(0));
+            }
+        }
+    }
+    Ok(all(caller, vec![operation], id).await?.remove(0))
+}
+
+/// Runs all operations or none. Their conditions are judged before the first of them runs.
+pub(super) async fn all(
+    caller: &Caller,
+    operations: Vec<Operation>,
+    id: Option<CommandId>,
+) -> Result<Vec<Done>, Problem> {
+    if caller.app.coordinator.shards().is_some()
+        && operations.iter().any(|it| it.key.slot() != operations[0].key.slot())
+    {
+        return Box::pin(across_slots(caller, id, operations.len())).await;
+    }
+    let keys: Vec<_> = operations.iter().map(|operation| operation.key.clone()).collect();
+    for key in keys {
+        media_types::adopt(caller, &key).await?;
+    }
+    let permit = admit(caller, &operations).await?;
+    let (app, caller) = (caller.app.clone(), caller.clone());
+    // A task of its own, because the commit goes on when the client leaves.
+    let task = tokio::spawn(tercet_links::trace::carry(Box::pin(async move {
+        let writes = operations.iter().filter(|operation| operation.record_call.is_some());
+        let _writing: Vec<_> = writes.map(|operation| app.record_writes.begin(&operation.key)).collect();
+        transact(caller, permit, operations, id).await
+    })));
+    task.await.map_err(|_| OpError::Uncertain)?
+}
+
+/// Refuses a transaction, unless it repeats one that was applied while the cluster had one shard.
+async fn across_slots(caller: &Caller, id: Option<CommandId>, count: usize) -> Result<Vec<Done>, Problem> {
+    if let Some(id) = id
+        && let Some(key) = id.key()
+        && let Some(receipt) = reply_in(&id, caller.coordinator().get(key.clone()).await?).await?
+    {
+        return from_receipt(receipt, count);
+    }
+    Err(Problem::bad_request(
+        "with several shards, the keys of an atomic batch need one hash slot: give them the same {tag}",
+    ))
+}
+
+/// Admits one or more operations together: as a put if there is one, or else as a write if any writes.
+fn admit<'a>(
+    caller: &'a Caller,
+    operations: &[Operation],
+) -> impl Future<Output = Result<Permit, Problem>> + use<'a> {
+    let put = operations.iter().find(|operation| matches!(operation.action, Action::Put { .. }));
+    let leading =
+        put.or(operations.iter().find(|operation| operation.write.is_some())).unwrap_or(&operations[0]);
+    let bytes =
+        |operation: &Operation| if let Action::Put { bytes, .. } = operation.action { bytes } else { 0 };
+    let (command, key, bytes) =
+        (leading.write.unwrap_or("get"), leading.key.clone(), operations.iter().map(bytes).sum());
+    async move { caller.admit(command, Some(&key), bytes).await }
+}
+
+async fn transact(
+    caller: Caller,
+    permit: Permit,
+    mut operations: Vec<Operation>,
+    id: Option<CommandId>,
+) -> Result<Vec<Done>, Problem> {
+    let mut keys = Keys::default();
+    for operation in &operations {
+        keys.names.push(operation.key.clone());
+        if operation.reads_value() || operation.record_call.is_some() {
+            keys.names.push(operation.record.clone());
+        }
+        keys.whole |= operation.reads_value();
+    }
+    let run = move |scope: &Arc<Scope>| {
+        let draft = &mut *scope.draft();
+        if let Some(id) = &id
+            && let Some(receipt) = draft.find_receipt(id)?
+        {
+            return Ok(from_receipt(receipt, operations.len()));
+        }
+        for (index, operation) in operations.iter().enumerate() {
+            if operation.reads_value()
+                && let Some(entry) = draft.look_at(&operation.key)?
+                && let Err(problem) = caller.permit_value(&operation.key, Some(entry.value.data_type()))
+            {
+                return Ok(Err(problem));
+            }
+            if !operation.conditions_hold(draft)? {
+                id.iter().try_for_each(|id| draft.record(id, &Reply::length(index)))?;
+                return Ok(Err(failed_condition(index, operations.len())));
+            }
+        }
+        let done =
+            operations.iter_mut().map(|operation| operation.apply(draft)).collect::<Result<Vec<_>, _>>()?;
+        id.iter().try_for_each(|id| draft.record(id, &Reply::array(done.iter().map(Done::to_reply))))?;
+        Ok(Ok(done))
+    };
+    Box::pin(atomic::execute(permit.coordinator.clone(), Program { keys, run: Box::new(run) }))
+        .await?
+        .durable()
+        .await?
+}
+
+/// The outcome in a receipt: what was done, or the index of the condition that did not hold.
+fn from_receipt(receipt: Reply, count: usize) -> Result<Vec<Done>, Problem> {
+    let done: Option<Vec<_>> = match receipt {
+        Reply::Integer(index) => return Err(failed_condition(index as usize, count)),
+        Reply::Error(line) => return Err(Problem::of_error_line(&line)),
+        Reply::Array(done) if done.len() == count => done.iter().map(Done::from_reply).collect(),
+        _ => None,
+    };
+    Ok(done.ok_or(OpError::Damaged)?)
+}
+
+/// Binds an `Idempotency-Key` to a request of several transactions, before any of them runs.
+pub(super) async fn bind(app: &App, id: CommandId) -> Result<(), Problem> {
+    if app.gateway.failover.was_resharded() {
+        // Making the id has done it.
+        return Ok(());
+    }
+    let bind = move |draft: &mut Draft| {
+        draft.find_receipt(&id)?.map_or_else(|| draft.record(&id, &Reply::OK), |_| Ok(()))
+    };
+    Ok(atomic::transact(app.coordinator.clone(), Keys::default(), bind).await?)
+}
+
+fn failed_condition(index: usize, count: usize) -> Problem {
+    match count {
+        1 => Problem::precondition_failed(),
+        _ => Problem::new(
+            Kind::PreconditionFailed,
+            format!("the condition of operation {index} does not hold; nothing was done"),
+        ),
+    }
+}

@@ -1,0 +1,388 @@
+//! Executes work on a draft and commits it, all or nothing.
+//!
+//! ```text
+//! lock ─▶ run inline ─▶ serve blocked clients ─▶ commit: executed ┄┄▶ durable: answered
+//!   ▲         │ a key is not in memory: fetch it, run again
+//!   └─────────┤ it takes long: run again on a thread, which may wait for keys
+//! ```
+
+use std::future::ready;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tercet_commands::{Access, Call, CommandError, Part, Reply};
+use tercet_common::pages::Interrupt;
+use tercet_common::{Databases, Key};
+use tercet_coordinator::activity::ACTIVITY;
+use tercet_coordinator::transaction::{Commit, Intent};
+use tercet_coordinator::{Busy, CommitError, Coordinator, Need, OpError, Transaction};
+use tercet_links::trace;
+use tercet_os::thread;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::draft::Draft;
+use super::listed::Listed;
+use super::program::{Halt, Program, Scope};
+use super::{Failure, Pending, blocking, check_key_count, limits};
+
+/// How often a transaction begins again because somebody was in its way.
+const RESTARTS_MAX: usize = 64;
+
+/// How many inline runs may miss keys before the work moves to a thread.
+const MISSES_MAX: usize = 4;
+
+/// Work on more keys than this is never tried inline.
+pub(super) const INLINE_KEYS_MAX: usize = 4_096;
+
+/// Limits the work that runs on threads at a time, and so the memory of their sandboxes.
+static THREADS: Semaphore = Semaphore::const_new(32);
+
+/// The keys of a transaction.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Keys {
+    /// A key may be named more than once.
+    pub names: Vec<Key>,
+    /// Whether anybody looks at more of a value than its type, length and expiry.
+    pub whole: bool,
+    /// Whether all keys are overwritten unseen, so that none has to be read.
+    pub is_blind: bool,
+    pub only_reads: bool,
+    /// Whether it may compute for long.
+    pub is_slow: bool,
+}
+
+impl Keys {
+    pub fn of<'a>(calls: impl IntoIterator<Item = &'a Call>) -> Self {
+        let mut keys = Self { is_blind: true, only_reads: true, ..Self::default() };
+        for call in calls {
+            for used in &call.keys {
+                keys.names.push(used.key.clone());
+                keys.whole |= used.part != Part::Outline;
+                keys.is_blind &= used.access == Access::Overwrite;
+                keys.only_reads &= used.access == Access::Read;
+            }
+            keys.is_slow |= call.is_slow;
+        }
+        keys
+    }
+
+    /// These keys are needed, and nothing is known of what for.
+    pub fn extend(&mut self, names: impl IntoIterator<Item = Key>) {
+        self.names.extend(names);
+        (self.whole, self.is_blind, self.only_reads) = (true, false, false);
+    }
+
+    fn need(&self, coordinator: &Coordinator) -> Need {
+        match (self.is_blind, self.whole) {
+            (true, _) if !coordinator.hub().needs_old_version() => Need::Nothing,
+            (false, true) => Need::Whole,
+            _ => Need::Outline,
+        }
+    }
+
+    /// Brings the keys into memory, and holds none of them afterwards.
+    pub(super) async fn fetch(self, coordinator: &Coordinator) -> Result<(), Failure> {
+        if self.is_blind || self.names.len() > INLINE_KEYS_MAX {
+            return Ok(());
+        }
+        let fetched = coordinator.lock(self.names, Need::Outline, Intent::Read).await;
+        fetched.map(drop).map_err(|error| failure(error, self.only_reads))
+    }
+}
+
+fn failure(error: OpError, only_reads: bool) -> Failure {
+    match error {
+        OpError::NoQuorum { .. } | OpError::NotTaken | OpError::Uncertain if only_reads => {
+            OpError::ReadUnavailable.into()
+        }
+        error => error.into(),
+    }
+}
+
+/// Work whose changes the next commands see. Its output counts once it is durable.
+pub struct Executed<T> {
+    output: T,
+    commit: Commit,
+    only_reads: bool,
+}
+
+impl<T> Executed<T> {
+    pub(super) fn written_bytes(&self) -> usize {
+        self.commit.bytes
+    }
+
+    pub async fn durable(self) -> Result<T, Failure> {
+        match self.commit.await {
+            Ok(()) => Ok(self.output),
+            // Later commands may have executed, so it is too late to begin again.
+            Err(CommitError::Again) => Err(OpError::NotTaken.into()),
+            Err(CommitError::Failed(error)) => Err(failure(error, self.only_reads)),
+        }
+    }
+}
+
+/// A program on its way to a commit.
+struct Execution<T> {
+    coordinator: Coordinator,
+    program: Program<T>,
+    /// The same random numbers in each run.
+    seed: u64,
+    misses: usize,
+    restarts: usize,
+    /// The keys that the last run missed are needed only by blocked clients.
+    has_missed_for_others: bool,
+    serves_others: bool,
+    /// See [`Listed`].
+    locks_ahead: bool,
+    /// Some run has tried to swap databases.
+    swaps: bool,
+}
+
+/// How a run has ended.
+enum Ran<T> {
+    Executed(Executed<T>),
+    Missed(Box<Draft>),
+    NeedsThread(Box<Draft>),
+    Outdated,
+    /// It flushes or swaps these.
+    NeedsDatabases(Vec<Databases>),
+}
+
+/// Runs a program and commits its changes, all or none. This waits only for keys that are locked or
+/// not in memory, and for a program that takes long.
+pub async fn execute<T: Send + 'static>(
+    coordinator: Coordinator,
+    mut program: Program<T>,
+) -> Result<Executed<T>, Failure> {
+    check_key_count(program.keys.names.len())?;
+    let Keys { names, whole, is_blind, only_reads, .. } = &program.keys;
+    if (*is_blind || !whole) && !only_reads && names.iter().any(|key| coordinator.waiters().has(key)) {
+        // The calls of blocked clients need whole values.
+        program.keys.extend([]);
+    }
+    let seed = rand::random();
+    let mut this = Execution {
+        coordinator,
+        program,
+        seed,
+        misses: 0,
+        restarts: 0,
+        has_missed_for_others: false,
+        serves_others: true,
+        locks_ahead: true,
+        swaps: false,
+    };
+    if this.program.keys.names.len() > INLINE_KEYS_MAX {
+        return this.on_thread(None).await;
+    }
+    let transaction = this.lock().await?;
+    match this.run(transaction, None)? {
+        Ran::Executed(executed) => Ok(executed),
+        ran => Box::pin(this.go_on(ran)).await,
+    }
+}
+
+impl<T: Send + 'static> Execution<T> {
+    fn lock(&self) -> impl Future<Output = Result<Transaction, Failure>> + use<T> {
+        let keys @ &Keys { only_reads, .. } = &self.program.keys;
+        // A key is tracked under its lock, or a write in between would go unnoticed.
+        let intent =
+            if only_reads && !self.coordinator.hub().is_caching() { Intent::Read } else { Intent::Write };
+        let locked = self.coordinator.lock(keys.names.clone(), keys.need(&self.coordinator), intent);
+        locked.map(move |locked| locked.map_err(|error| failure(error, only_reads)))
+    }
+
+    /// Runs the program once, and commits if that run counts.
+    fn run(&mut self, transaction: Transaction, runtime: Option<Handle>) -> Result<Ran<T>, Failure> {
+        let Keys { whole, is_blind, only_reads, is_slow, .. } = self.program.keys;
+        // Keys that were not read whole may be needed whole by the calls that need more keys.
+        let may_extend = whole && !is_blind && !only_reads;
+        let mut draft = Draft::new(transaction, is_blind, may_extend, self.seed, limits(&self.coordinator));
+        if runtime.is_none() && (is_slow || self.misses >= MISSES_MAX) {
+            return Ok(Ran::NeedsThread(draft));
+        }
+        draft.runtime = runtime;
+        draft.listed = self.locks_ahead.then(Listed::default);
+        let scope = Scope::new(draft);
+        let output = (self.program.run)(&scope);
+        let mut draft = scope.end();
+        self.has_missed_for_others = draft.missing.is_empty();
+        let output = match output {
+            _ if !draft.missing.is_empty() => return Ok(Ran::Missed(draft)),
+            _ if draft.interrupt == Some(Interrupt::WouldBlock) => return Ok(Ran::NeedsThread(draft)),
+            _ if draft.interrupt.is_some() => return Err(failure(OpError::NotTaken, only_reads)),
+            _ if !draft.wanted_databases.is_empty() => {
+                self.swaps |= !draft.unsettled().is_empty();
+                return Ok(Ran::NeedsDatabases(draft.wanted_databases));
+            }
+            Ok(output) => output,
+            Err(Halt::NeedsThread) => return Ok(Ran::NeedsThread(draft)),
+            Err(Halt::Failed(failure)) => return Err(failure),
+        };
+        let waiters = self.coordinator.waiters();
+        if may_extend && self.serves_others {
+            blocking::serve_changed(waiters, &mut draft);
+        } else {
+            draft.changed().for_each(|(key, _)| waiters.ring(key));
+        }
+        if !draft.missing.is_empty() {
+            return Ok(Ran::Missed(draft));
+        }
+        if let Some(interrupt) = draft.interrupt {
+            self.serves_others = interrupt == Interrupt::WouldBlock;
+            return Ok(Ran::NeedsThread(draft));
+        }
+        let mut commit = commit(*draft);
+        Ok(if commit.must_begin_again() {
+            Ran::Outdated
+        } else {
+            Ran::Executed(Executed { output, commit, only_reads })
+        })
+    }
+
+    /// Repeats inline runs until one counts, or a thread is needed.
+    async fn go_on(mut self, mut ran: Ran<T>) -> Result<Executed<T>, Failure> {
+        loop {
+            let transaction = match ran {
+                Ran::Executed(executed) => return Ok(executed),
+                Ran::NeedsThread(draft) => return self.on_thread(Some(draft.into_transaction())).await,
+                Ran::Missed(draft) => self.supply(draft).await?,
+                Ran::NeedsDatabases(databases) => self.exclude(databases).await?,
+                Ran::Outdated => self.restart()?.await?,
+            };
+            ran = self.run(transaction, None)?;
+        }
+    }
+
+    /// Locks the keys for the next run. The first miss is fetched with no lock held, so that nobody
+    /// waits for it. Later ones keep the locks, or a busy key could name another one each time.
+    async fn supply(&mut self, mut draft: Box<Draft>) -> Result<Transaction, Failure> {
+        let (missing, refusal) = (std::mem::take(&mut draft.missing), draft.refusal.take());
+        let has_locked_ahead = draft.has_locked_ahead();
+        let mut transaction = draft.into_transaction();
+        self.misses += 1;
+        let error = match refusal {
+            Some(error) => error,
+            None if self.misses == 1 && !self.has_missed_for_others => {
+                drop(transaction);
+                Keys { names: missing, ..Keys::default() }.fetch(&self.coordinator).await?;
+                return self.lock().await;
+            }
+            None => match transaction.extend(missing.clone()).await {
+                Ok(()) => return Ok(transaction),
+                Err(error) => error,
+            },
+        };
+        match error {
+            _ if has_locked_ahead => self.locks_ahead = false,
+            CommitError::Again => {
+                self.program.keys.names = transaction.keys().to_vec();
+                self.program.keys.extend(missing);
+            }
+            CommitError::Failed(_) if self.has_missed_for_others => self.serves_others = false,
+            CommitError::Failed(error) => return Err(error.into()),
+        }
+        drop(transaction);
+        self.restart()?.await
+    }
+
+    /// Locks the keys again, with these databases held exclusively.
+    async fn exclude(&mut self, databases: Vec<Databases>) -> Result<Transaction, Failure> {
+        self.coordinator = self.coordinator.with_exclusive(None);
+        self.coordinator = match self.swaps {
+            true => self.coordinator.excluding_for_swap(databases).await?,
+            false => self.coordinator.excluding(databases).await?,
+        };
+        self.program.keys.is_slow = true;
+        self.lock().await
+    }
+
+    fn restart(&mut self) -> Result<impl Future<Output = Result<Transaction, Failure>> + use<T>, OpError> {
+        self.restarts += 1;
+        ACTIVITY.restarted.increment(1);
+        if self.restarts > RESTARTS_MAX { Err(OpError::Busy(Busy::Key)) } else { Ok(self.lock()) }
+    }
+
+    fn on_thread(self, held: Option<Transaction>) -> BoxFuture<'static, Result<Executed<T>, Failure>> {
+        let permit = THREADS.try_acquire().ok();
+        // The programs that have the threads may be waiting for our keys.
+        let held = held.filter(|_| permit.is_some());
+        Box::pin(async move {
+            let permit = if permit.is_some() { permit } else { THREADS.acquire().await.ok() };
+            let runtime = Handle::current();
+            let work = trace::carry_blocking(move || self.run_blocking(held, &runtime, permit));
+            thread::spawn_blocking(work)
+                .await
+                .map_err(|_| CommandError::text("ERR the command was given up"))?
+        })
+    }
+
+    fn run_blocking(
+        mut self,
+        held: Option<Transaction>,
+        runtime: &Handle,
+        _permit: Option<SemaphorePermit<'static>>,
+    ) -> Result<Executed<T>, Failure> {
+        let mut transaction = held.map_or_else(|| thread::block_on(runtime, self.lock()), Ok)?;
+        loop {
+            transaction = match self.run(transaction, Some(runtime.clone()))? {
+                Ran::Executed(executed) => return Ok(executed),
+                Ran::Missed(draft) => thread::block_on(runtime, self.supply(draft))?,
+                Ran::NeedsDatabases(databases) => thread::block_on(runtime, self.exclude(databases))?,
+                ran => {
+                    drop(ran);
+                    thread::block_on(runtime, self.restart()?)?
+                }
+            };
+        }
+    }
+}
+
+fn commit(mut draft: Draft) -> Commit {
+    let changes = draft.take_changes();
+    let Draft { transaction, notices, served, unblocked, .. } = draft;
+    served.iter().for_each(|(claim, _)| claim.waiter().leave_lines());
+    let keys = transaction.keys().len();
+    transaction.with_notices(notices).with_unblocked(unblocked).commit_then(changes, move |outcome| {
+        served.into_iter().for_each(|(claim, reply)| claim.end(reply, outcome));
+        if keys > 1 {
+            ACTIVITY.transaction_keys.record(keys as f64);
+            match outcome {
+                Ok(()) => ACTIVITY.committed.increment(1),
+                Err(CommitError::Failed(_)) => ACTIVITY.failed.increment(1),
+                Err(CommitError::Again) => {}
+            }
+        }
+    })
+}
+
+/// Lets `work` run calls on a draft of these keys, and commits what it did, an error of its own or
+/// not.
+///
+/// It runs again from the start if need be, so it must decide from its arguments and the draft
+/// alone.
+pub async fn transact<T: Send + 'static>(
+    coordinator: Coordinator,
+    keys: Keys,
+    mut work: impl FnMut(&mut Draft) -> Result<T, CommandError> + Send + 'static,
+) -> Result<T, Failure> {
+    let run = Box::new(move |scope: &Arc<Scope>| Ok(work(&mut scope.draft())));
+    Ok(Box::pin(execute(coordinator, Program { keys, run })).await?.durable().await??)
+}
+
+/// Begins at once, and goes on whether or not anybody waits for the reply.
+pub fn start(reply: impl Future<Output = Result<Reply, Failure>> + Send + 'static) -> Pending {
+    let mut reply = Box::pin(reply);
+    match reply.as_mut().now_or_never() {
+        Some(result) => Pending::later(ready(result)),
+        None => spawn(reply),
+    }
+}
+
+pub(super) fn spawn(reply: impl Future<Output = Result<Reply, Failure>> + Send + Unpin + 'static) -> Pending {
+    let task = tokio::spawn(trace::carry(reply));
+    // It ends early only with the runtime.
+    Pending::later(async move { task.await.unwrap_or(Err(OpError::Uncertain.into())) })
+}

@@ -1,0 +1,242 @@
+//! Calls whose client may wait until their keys have something to give: BLPOP, XREAD BLOCK.
+//!
+//! A waiting client is served inside the transaction that gives it something. So it comes before
+//! the next command on that key, and both share one commit.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tercet_commands::{Awaited, Call, Reply, Wait};
+use tercet_common::pages::Interrupt;
+use tercet_common::{DataType, Key, Value};
+use tercet_coordinator::Coordinator;
+use tercet_coordinator::hub::Unblocked;
+use tercet_coordinator::receipts::CommandId;
+use tercet_coordinator::waiters::{Waiter, Waiters, Wakeup};
+use tercet_core::rare::Branch;
+use tokio::time::Instant;
+
+use super::atomic::{self, Keys};
+use super::draft::Draft;
+use super::program::{Program, Scope};
+use super::receipts::Output;
+use super::{Failure, Pending};
+
+/// A client that would wait longer looks in between, so that no sum of times overflows.
+const ALARM_DELAY_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Waits until the call has an answer, its time has passed, or `ended` gives another answer.
+/// Dropping the reply ends the wait.
+pub fn start(
+    coordinator: &Coordinator,
+    call: Call,
+    id: Option<CommandId>,
+    Wait { timeout, awaited, keys, .. }: Wait,
+    ended: impl Future<Output = Result<Reply, Failure>> + Send + 'static,
+) -> Pending {
+    coordinator.hub().track(&call);
+    let waiting = Waiting {
+        waiter: coordinator.waiters().waiter(coordinator.hub().caller(), call, id, keys, awaited),
+        coordinator: coordinator.clone(),
+    };
+    Pending::later(async move {
+        let mut passed = pin!(pass(timeout));
+        let mut ended = pin!(ended);
+        let mut looking = Some(waiting.look(true));
+        let otherwise = loop {
+            // CLIENT UNBLOCK must find the client as soon as it is in line.
+            let is_looking = looking.is_some();
+            tokio::select! {
+                biased;
+                Some(looked) = async { Some(looking.as_mut()?.await) } => match looked {
+                    Ok(_) => looking = None,
+                    Err(failure) => break Err(failure),
+                },
+                wakeup = waiting.waiter.wakeup(), if !is_looking => match wakeup {
+                    Wakeup::Served(served) => return Ok(served??),
+                    Wakeup::Rung | Wakeup::Left => looking = Some(waiting.look(false)),
+                },
+                reply = &mut ended, if !is_looking || waiting.waiter.is_in_line() => break reply,
+                () = &mut passed, if !is_looking => break Ok(Reply::NullArray),
+            }
+        };
+        waiting.waiter.leave();
+        match waiting.waiter.wakeup().await {
+            Wakeup::Served(served) => Ok(served??),
+            Wakeup::Rung | Wakeup::Left => otherwise,
+        }
+    })
+}
+
+async fn pass(timeout: Option<Duration>) {
+    match timeout {
+        Some(timeout) => tokio::time::sleep(timeout).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Nothing is taken for the client once this is dropped.
+struct Waiting {
+    coordinator: Coordinator,
+    waiter: Arc<Waiter>,
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.waiter.leave();
+    }
+}
+
+impl Waiting {
+    /// Locks the client's keys, and serves it or puts it in line. The reply means nothing.
+    fn look(&self, is_first: bool) -> Pending {
+        let (waiter, waiters) = (self.waiter.clone(), self.coordinator.waiters().clone());
+        let mut keys = Keys::default();
+        keys.extend(
+            waiter
+                .keys
+                .iter()
+                .chain(&waiter.destination)
+                .chain(waiter.id.as_ref().and_then(CommandId::key))
+                .cloned(),
+        );
+        let run = move |scope: &Arc<Scope>| {
+            let draft = &mut *scope.draft();
+            if !is_first {
+                waiter.join_lines();
+                serve(&waiters, draft, waiter.keys.iter().cloned().collect());
+            } else if try_serve(&waiter, draft, 0) == Some(false) {
+                waiter.join_lines();
+            }
+            Ok(Reply::Null)
+        };
+        let executed = atomic::execute(self.coordinator.clone(), Program { keys, run: Box::new(run) });
+        super::Sequence::default().follow(
+            &self.coordinator,
+            None,
+            executed.map(|executed| Ok(executed?.durable())),
+        )
+    }
+}
+
+/// Runs a client's call on the draft, and says whether it got an answer. `None` if the client is
+/// not to be served any more.
+fn try_serve(waiter: &Arc<Waiter>, draft: &mut Draft, spared_keys: usize) -> Option<bool> {
+    let claim = waiter.claim()?;
+    if let Some(earlier) = waiter.id.as_ref().and_then(|id| draft.find_receipt(id).transpose()) {
+        draft.served.push((claim, earlier));
+        return Some(true);
+    }
+    let reply = draft.run_sparing(&mut waiter.call.lock(), spared_keys);
+    let is_served = !matches!(reply, Ok(Reply::Null | Reply::NullArray));
+    if let Some(id) = waiter.id.as_ref().filter(|_| is_served)
+        && draft.record(id, &reply.to_reply()).is_err()
+    {
+        // The call must not commit without its receipt.
+        draft.interrupt.get_or_insert(Interrupt::Unavailable);
+    }
+    draft.served.extend(is_served.then_some((claim, reply)));
+    Some(is_served)
+}
+
+/// Serves the clients that wait for the keys which the draft has changed.
+pub(super) fn serve_changed(waiters: &Waiters, draft: &mut Draft) {
+    if waiters.is_empty() {
+        return;
+    }
+    let is_awaited = |key: &&Key| waiters.has(key);
+    let mut keys: VecDeque<Key> = draft.changed().map(|(key, _)| key).filter(is_awaited).cloned().collect();
+    keys.retain(|key| {
+        let is_same = draft.with_pages(|draft| Ok(is_same_stream(draft, key))) == Ok(true);
+        if is_same {
+            set_alarms(waiters, draft, key);
+        }
+        !is_same
+    });
+    serve(waiters, draft, keys);
+}
+
+/// Whether a stream has nothing new for its readers, as after XACK.
+fn is_same_stream(draft: &mut Draft, key: &Key) -> bool {
+    let state = |value: &Value| match value {
+        Value::Stream(stream) => Some((stream.counters().last_id, stream.group_count())),
+        _ => None,
+    };
+    let before = draft.row(key).and_then(|row| state(row.content.open()?.value()));
+    before.is_some() && before == draft.look_at(key).ok().flatten().and_then(|entry| state(&entry.value))
+}
+
+/// Sees to it that the key's clients look again when time alone has given them something.
+fn set_alarms(waiters: &Waiters, draft: &mut Draft, key: &Key) {
+    for awaited in waiters.awaited(key) {
+        if !matches!(awaited, Awaited::GroupEntries { claim_after_ms: Some(_), .. }) {
+            continue;
+        }
+        let due_at =
+            draft.with_pages(|draft| Ok(draft.look_at(key)?.and_then(|entry| awaited.due_at(&entry.value))));
+        let Ok(Some(due_at)) = due_at else { continue };
+        let millis = u64::try_from(due_at.0.saturating_sub(draft.now().0)).unwrap_or(0);
+        waiters.set_alarms(
+            key,
+            &awaited,
+            Instant::now() + Duration::from_millis(millis).min(ALARM_DELAY_MAX),
+        );
+    }
+}
+
+/// Serves each key's clients in the order in which they came, and then those of the keys that this
+/// has changed in turn.
+fn serve(waiters: &Waiters, draft: &mut Draft, mut keys: VecDeque<Key>) {
+    while let Some(key) = keys.pop_front() {
+        let Some(at) = draft.transaction.place_of(&key) else { continue };
+        let (mut from, mut exhausted) = (0, Vec::new());
+        loop {
+            let data_type = draft.entry(at).ok().flatten().map(|entry| entry.value.data_type());
+            let wanted = |awaited: &Awaited| can_serve(data_type, awaited) && !exhausted.contains(awaited);
+            let Some(waiter) = waiters.first(&key, from, wanted) else { break };
+            from = waiter.ticket + 1;
+            // Its other keys have nothing for it, but a consumer group has to exist in all.
+            let is_group = matches!(waiter.awaited, Awaited::GroupEntries { .. });
+            let changed_before = draft.changed().len();
+            match try_serve(&waiter, draft, if is_group { 0 } else { waiter.keys.len() }) {
+                Some(true) => {
+                    Branch::WaiterServed.reached();
+                    note_unblocked(draft, &waiter, changed_before);
+                    keys.extend(waiter.destination.clone());
+                }
+                Some(false) if is_group => exhausted.push(waiter.awaited.clone()),
+                Some(false) | None => {}
+            }
+        }
+        set_alarms(waiters, draft, &key);
+    }
+}
+
+/// Records a served call for tracking clients. Once one is recorded, all later ones must be.
+fn note_unblocked(draft: &mut Draft, waiter: &Waiter, changed_before: usize) {
+    if draft.hub().tracking().is_active() || !draft.unblocked.is_empty() {
+        let call = waiter.call.lock();
+        let only_reads = call.only_reads();
+        let keys = call
+            .keys
+            .iter()
+            .map(|used| &used.key)
+            .filter(|key| only_reads || draft.is_changed(key))
+            .cloned()
+            .collect();
+        draft.unblocked.push(Unblocked { caller: waiter.caller, changed_before, keys, only_reads });
+    }
+}
+
+fn can_serve(data_type: Option<DataType>, awaited: &Awaited) -> bool {
+    match awaited {
+        Awaited::Items => data_type == Some(DataType::List),
+        Awaited::Members => data_type == Some(DataType::SortedSet),
+        Awaited::Entries => data_type == Some(DataType::Stream),
+        // Consumers are told when their stream is gone.
+        Awaited::GroupEntries { .. } => true,
+    }
+}

@@ -1,0 +1,393 @@
+//! The state of locked keys while calls run one after the other, each seeing the changes of
+//! those before it. Every command that reads a key in order to change it runs on a draft.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt;
+use hashbrown::HashMap;
+use smallvec::SmallVec;
+use tercet_commands::{
+    Access, Call, Change, CommandError, Entry, KeyUse, Limits, Notice, Part, Random, Reply, Slot, View,
+};
+use tercet_common::pages::{self, Interrupt};
+use tercet_common::{DataType, Databases, Key, Row, UnixMillis};
+use tercet_coordinator::hub::{Hub, Unblocked};
+use tercet_coordinator::waiters::Claim;
+use tercet_coordinator::{CommitError, Transaction};
+use tokio::runtime::Handle;
+
+use super::listed::Listed;
+use super::{check_key_count, look, rows};
+
+/// See the module.
+pub struct Draft {
+    pub(super) transaction: Transaction,
+    /// The keys were not read, so one that looks absent may exist.
+    is_blind: bool,
+    may_extend: bool,
+    random: Random,
+    limits: Limits,
+    /// By the places of the transaction's keys.
+    cells: Vec<Cell>,
+    /// The places of changed keys, in the order of their first changes.
+    changed: SmallVec<[usize; 4]>,
+    /// `None` if only the keys that calls name may be locked.
+    pub(super) listed: Option<Listed>,
+    /// Keys that calls wanted and that could not be locked without waiting. Calls go on as if these
+    /// did not exist, which finds further missing keys; but nothing of the draft counts.
+    pub(super) missing: Vec<Key>,
+    /// Set if the missing keys cannot be added to this transaction.
+    pub(super) refusal: Option<CommitError>,
+    /// Set if a call has lacked a page or time. Nothing of the draft counts then.
+    pub(super) interrupt: Option<Interrupt>,
+    /// Set if it has to run again with these databases held exclusively.
+    pub(super) wanted_databases: Vec<Databases>,
+    /// Set on a thread that may block.
+    pub(super) runtime: Option<Handle>,
+    pub(super) waited: Duration,
+    pub(super) notices: Vec<Notice>,
+    /// Blocked clients whose calls have run on this draft.
+    pub(super) served: Vec<(Claim, Result<Reply, CommandError>)>,
+    /// The same calls, for tracking clients.
+    pub(super) unblocked: Vec<Unblocked>,
+}
+
+#[derive(Default)]
+struct Cell {
+    /// The key's current entry, once it has been read as a whole, or changed.
+    entry: Option<Option<Entry>>,
+    is_changed: bool,
+    /// One of the changes counts for WATCH.
+    alerts_watchers: bool,
+    /// The entry stands in for a large value of which only the expiry is used.
+    is_stand_in: bool,
+}
+
+impl Draft {
+    /// `seed`: two drafts with the same seed draw the same random numbers.
+    pub(super) fn new(
+        transaction: Transaction,
+        is_blind: bool,
+        may_extend: bool,
+        seed: u64,
+        limits: Limits,
+    ) -> Box<Self> {
+        Box::new(Self {
+            cells: transaction.keys().iter().map(|_| Cell::default()).collect(),
+            transaction,
+            is_blind,
+            may_extend,
+            random: Random::new(seed),
+            limits,
+            changed: SmallVec::new(),
+            listed: None,
+            missing: Vec::new(),
+            refusal: None,
+            interrupt: None,
+            wanted_databases: Vec::new(),
+            runtime: None,
+            waited: Duration::ZERO,
+            notices: Vec::new(),
+            served: Vec::new(),
+            unblocked: Vec::new(),
+        })
+    }
+
+    /// Throws the changes away and keeps the locks.
+    pub(super) fn into_transaction(mut self) -> Transaction {
+        self.transaction.undo_swaps();
+        self.transaction
+    }
+
+    /// The time for all calls.
+    pub fn now(&self) -> UnixMillis {
+        self.transaction.now()
+    }
+
+    /// The limits on arguments and results.
+    pub fn limits(&self) -> Limits {
+        self.limits
+    }
+
+    pub fn hub(&self) -> &Hub {
+        self.transaction.hub()
+    }
+
+    /// The locked keys, in the order in which they were locked.
+    pub fn keys(&self) -> &[Key] {
+        self.transaction.keys()
+    }
+
+    /// A key's row before any call ran. `None` also for a key that is not locked.
+    pub fn row(&self, key: &Key) -> Option<&Arc<Row>> {
+        self.transaction.get(key)
+    }
+
+    /// Runs a call, first locking any of its keys that are not locked yet. After an error it has
+    /// changed nothing.
+    pub fn run(&mut self, call: &mut Call) -> Result<Reply, CommandError> {
+        let reply = self.run_sparing(call, 0);
+        self.hub().track(call);
+        reply
+    }
+
+    /// Runs a call whose first `spared` keys count as absent unless they are locked already.
+    pub(super) fn run_sparing(&mut self, call: &mut Call, spared: usize) -> Result<Reply, CommandError> {
+        let places_in = |transaction: &Transaction| {
+            call.keys.iter().map(|used| transaction.place_of(&used.key)).collect()
+        };
+        let mut places: SmallVec<[Option<usize>; 4]> = places_in(&self.transaction);
+        if places[spared..].contains(&None) {
+            self.lock_if(self.may_extend, call.keys[spared..].iter().map(|used| &used.key))?;
+            places = places_in(&self.transaction);
+        }
+        let mut others = HashMap::new();
+        let (reply, changes) = loop {
+            let turn = if call.is_slow { self.wait(look::SLOW.acquire()) } else { None };
+            match self.with_pages(|draft| draft.attempt(call, &places, &others)) {
+                Err(CommandError::Undeclared(found)) => {
+                    drop(turn);
+                    self.lock_if(self.may_extend, &found)?;
+                    for key in found {
+                        others.insert(key.clone(), self.look_at(&key)?);
+                    }
+                }
+                ran => break ran?,
+            }
+        };
+        for (at, change) in places.into_iter().zip(changes) {
+            let Some(at) = at else { continue };
+            let existed = self.cells[at]
+                .entry
+                .as_ref()
+                .map_or(self.is_blind || self.transaction.rows()[at].is_some(), Option::is_some);
+            self.cells[at].entry = match change {
+                Change::Keep => continue,
+                Change::Delete if !existed => continue,
+                Change::Delete => Some(None),
+                Change::Write(entry) => Some(Some(entry)),
+            };
+            self.cells[at].alerts_watchers |= !call.is_unwatched || !existed;
+            if !std::mem::replace(&mut self.cells[at].is_changed, true) {
+                self.changed.push(at);
+            }
+        }
+        Ok(reply)
+    }
+
+    /// Runs a call once. Returns its reply, and a change for each of its keys.
+    fn attempt(
+        &mut self,
+        call: &mut Call,
+        places: &[Option<usize>],
+        others: &HashMap<Key, Option<Entry>>,
+    ) -> Result<(Reply, SmallVec<[Change; 2]>), CommandError> {
+        let (now, mut slots) = (self.now(), SmallVec::<[Slot; 2]>::new());
+        for (used, place) in call.keys.iter().zip(places) {
+            slots.push(match place {
+                Some(at) => self.slot(*at, used, call.is_expiry_only)?,
+                None => Slot::whole(used.key.clone(), None),
+            });
+        }
+        let view = View::new(&mut slots, now, &mut self.random, self.limits);
+        let mut view = view.with_others(others).with_server(self.transaction.hub());
+        let reply = call.run(&mut view)?;
+        self.notices.extend(view.into_notices());
+        Ok((reply, slots.into_iter().map(|slot| slot.into_change(now)).collect()))
+    }
+
+    /// Runs work that looks into values. It must not lock keys, because an interruption would unwind
+    /// through the engine.
+    pub(super) fn with_pages<T>(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> Result<T, CommandError>,
+    ) -> Result<T, CommandError> {
+        let result = match self.interrupt {
+            Some(earlier) => Err(earlier),
+            None if self.runtime.is_some() => pages::blocking(|| work(self)),
+            None => pages::inline(|| work(self)),
+        };
+        result.unwrap_or_else(|reason| {
+            match reason {
+                Interrupt::Damaged(_) => self.transaction.suspect_collections(),
+                Interrupt::WouldBlock | Interrupt::Unavailable => self.interrupt = Some(reason),
+            }
+            Err(CommandError::text(format!("ERR {reason}")))
+        })
+    }
+
+    /// Like [`Self::look_at`], with the whole value in memory.
+    pub fn load(&mut self, key: &Key) -> Result<Option<Entry>, CommandError> {
+        let Some(entry) = self.look_at(key)? else { return Ok(None) };
+        tercet_coordinator::check_loadable(entry.value.stored_len())
+            .map_err(|error| CommandError::text(format!("ERR {error}")))?;
+        self.with_pages(|_| Ok(Some(entry.loaded())))
+    }
+
+    /// Waits for a future if this runs on a thread of its own. `None` otherwise.
+    pub(super) fn wait<T>(&mut self, future: impl Future<Output = T>) -> Option<T> {
+        self.runtime.as_ref().map(|runtime| block_on(runtime, &mut self.waited, future))
+    }
+
+    /// Lets `change` flush or swap databases. `None` if the run has to be repeated first, on a thread
+    /// and with these databases held exclusively.
+    pub fn change_databases<T>(
+        &mut self,
+        databases: &[Databases],
+        change: impl AsyncFnOnce(&mut Transaction) -> T,
+    ) -> Option<T> {
+        let exclusive =
+            self.transaction.renaming.as_ref().and_then(|renaming| renaming.coordinator.exclusive());
+        match exclusive {
+            Some(held) if databases.iter().all(|range| held.covers(*range)) => {}
+            Some(_) => self.wanted_databases = vec![Databases::CLIENTS],
+            None => self.wanted_databases = databases.to_vec(),
+        }
+        let runtime =
+            self.runtime.as_ref().filter(|_| self.wanted_databases.is_empty() && self.missing.is_empty())?;
+        let output = block_on(runtime, &mut self.waited, change(&mut self.transaction));
+        self.cells.resize_with(self.transaction.keys().len(), Cell::default);
+        self.wanted_databases = self.unsettled().to_vec();
+        self.wanted_databases.is_empty().then_some(output)
+    }
+
+    /// The databases to be held for a swap in the next run, if this one could not swap.
+    pub(super) fn unsettled(&self) -> &[Databases] {
+        self.transaction.renaming.as_ref().map_or(&[], |renaming| &renaming.unsettled)
+    }
+
+    /// The number under which other clients see one of this draft's databases until it commits.
+    pub fn outside_number(&self, database: tercet_common::Database) -> tercet_common::Database {
+        self.transaction.renaming.as_ref().map_or(database, |renaming| renaming.names.stored(database))
+    }
+
+    /// Announces keys that the next calls may use one by one, in this order.
+    pub fn foresee(&mut self, keys: impl IntoIterator<Item = Key>) {
+        if let Some(listed) = &mut self.listed {
+            listed.replace(keys);
+        }
+    }
+
+    pub(super) fn has_locked_ahead(&self) -> bool {
+        self.listed.as_ref().is_some_and(|listed| listed.has_locked_ahead)
+    }
+
+    /// Locks the keys that are not locked yet, or notes them as missing.
+    pub(super) fn lock_if<'a>(
+        &mut self,
+        may_extend: bool,
+        keys: impl IntoIterator<Item = &'a Key>,
+    ) -> Result<(), CommandError> {
+        let is_locked = |key: &Key| self.transaction.place_of(key).is_some();
+        let mut keys: Vec<Key> = keys.into_iter().filter(|key| !is_locked(key)).cloned().collect();
+        if keys.is_empty() {
+            return Ok(());
+        }
+        if let Err(too_many) = check_key_count(self.cells.len() + self.missing.len() + keys.len()) {
+            if !self.has_locked_ahead() {
+                return Err(too_many);
+            }
+            (self.refusal, self.missing) = (Some(CommitError::Again), keys);
+            return Ok(());
+        }
+        if let Some(listed) = self.listed.as_mut().filter(|_| self.missing.is_empty()) {
+            keys.extend(listed.following(&keys, is_locked));
+        }
+        let extended = match &self.runtime {
+            _ if !self.missing.is_empty() => None,
+            _ if !may_extend => Some(Err(CommitError::Again)),
+            Some(runtime) => Some(block_on(runtime, &mut self.waited, self.transaction.extend(keys.clone()))),
+            None => self.transaction.extend(keys.clone()).now_or_never(),
+        };
+        match extended {
+            Some(Ok(())) => {
+                if let Some(listed) = &mut self.listed {
+                    let rows = self.transaction.rows()[self.cells.len()..].iter().flatten();
+                    listed.fetched(rows.map(|row| row.content.data_len()).sum());
+                }
+                self.cells.resize_with(self.transaction.keys().len(), Cell::default);
+            }
+            Some(Err(error)) => (self.refusal, self.missing) = (Some(error), keys),
+            None => self.missing.extend(keys),
+        }
+        Ok(())
+    }
+
+    fn slot(&mut self, at: usize, used: &KeyUse, is_expiry_only: bool) -> Result<Slot, CommandError> {
+        let (row, cell) = (self.transaction.rows()[at].as_deref(), &mut self.cells[at]);
+        if cell.entry.is_none() {
+            if let Some(large) = row.filter(|row| is_expiry_only && row.content.body().is_some()) {
+                (cell.entry, cell.is_stand_in) =
+                    (Some(Some(Entry::string("", large.content.expires_at()))), true);
+            } else if used.part != Part::Whole
+                || used.access == Access::Overwrite
+                || row.is_none_or(rows::is_decoded)
+            {
+                return rows::slot(used, row, None);
+            }
+        }
+        Ok(Slot::whole(used.key.clone(), self.entry(at)?.cloned()))
+    }
+
+    /// The key's value is decoded once for all calls.
+    pub(super) fn entry(&mut self, at: usize) -> Result<Option<&Entry>, CommandError> {
+        Ok(match &mut self.cells[at].entry {
+            Some(entry) => entry.as_ref(),
+            unread => unread.insert(rows::entry(self.transaction.rows()[at].as_deref())?).as_ref(),
+        })
+    }
+
+    /// A locked key's entry after the calls so far.
+    pub fn look_at(&mut self, key: &Key) -> Result<Option<Entry>, CommandError> {
+        self.transaction.place_of(key).map_or(Ok(None), |at| Ok(self.entry(at)?.cloned()))
+    }
+
+    /// The keys that calls have changed so far, each with its type unless it is deleted.
+    pub fn changed(&self) -> impl ExactSizeIterator<Item = (&Key, Option<DataType>)> {
+        let data_type = |at: usize| Some(self.cells[at].entry.as_ref()?.as_ref()?.value.data_type());
+        self.changed.iter().map(move |at| (&self.transaction.keys()[*at], data_type(*at)))
+    }
+
+    pub fn is_changed(&self, key: &Key) -> bool {
+        self.transaction.place_of(key).is_some_and(|at| self.cells[at].is_changed)
+    }
+
+    /// Whether calls have deleted the key.
+    pub fn is_deleted(&self, key: &Key) -> bool {
+        self.transaction.place_of(key).is_some_and(|at| matches!(self.cells[at].entry, Some(None)))
+    }
+
+    /// Has a message or an event sent after the commit.
+    pub fn add_notice(&mut self, notice: Notice) {
+        self.notices.push(notice);
+    }
+
+    /// Takes the changes made to the keys.
+    pub(super) fn take_changes(&mut self) -> Vec<(Key, tercet_coordinator::Change)> {
+        let change = |at: usize| {
+            if !self.cells[at].alerts_watchers {
+                self.transaction.hide_from_watchers(at);
+            }
+            let (Cell { entry, is_stand_in, .. }, row) =
+                (std::mem::take(&mut self.cells[at]), &self.transaction.rows()[at]);
+            let change = match (entry.flatten(), row) {
+                (Some(entry), Some(row)) if is_stand_in => {
+                    tercet_coordinator::Change::Write(row.content.expiring(entry.expires_at))
+                }
+                (Some(entry), _) => rows::change(Change::Write(entry)),
+                (None, None) if !self.is_blind => tercet_coordinator::Change::Keep,
+                (None, _) => rows::change(Change::Delete),
+            };
+            (self.transaction.keys()[at].clone(), change)
+        };
+        self.changed.drain(..).map(change).collect()
+    }
+}
+
+fn block_on<T>(runtime: &Handle, waited: &mut Duration, future: impl Future<Output = T>) -> T {
+    let since = Instant::now();
+    let output = tercet_os::thread::block_on(runtime, future);
+    *waited += since.elapsed();
+    output
+}

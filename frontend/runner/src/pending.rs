@@ -1,0 +1,91 @@
+//! A started command, and how it may end.
+
+use std::borrow::Cow;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use futures_util::future::BoxFuture;
+use tercet_commands::{CommandError, Reply};
+use tercet_coordinator::{Answer, OpError};
+
+use super::{SingleRead, WrittenReply};
+
+/// A command that has been parsed and started.
+pub enum Pending {
+    Ready(Reply),
+    Read(Box<SingleRead>),
+    /// A write of one key, with the reply that its function gave.
+    Written(Answer<WrittenReply>),
+    Later(BoxFuture<'static, Result<Reply, Failure>>),
+}
+
+impl Pending {
+    /// Whether it has gone straight to its key's replicas, so that later commands can overtake it.
+    pub fn is_direct(&self) -> bool {
+        matches!(self, Self::Read(_) | Self::Written(_))
+    }
+
+    pub fn later(future: impl Future<Output = Result<Reply, Failure>> + Send + 'static) -> Self {
+        Self::Later(Box::pin(future))
+    }
+}
+
+/// Yields once.
+impl Future for Pending {
+    type Output = Result<Reply, Failure>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.get_mut();
+        loop {
+            let found = match this {
+                Self::Ready(reply) => return Poll::Ready(Ok(std::mem::replace(reply, Reply::Null))),
+                Self::Written(answer) => return Pin::new(answer).poll(cx).map(|written| Ok(written?.1?)),
+                Self::Later(future) => return future.as_mut().poll(cx),
+                Self::Read(read) => ready!(Pin::new(&mut read.found).poll(cx))?,
+            };
+            if let Self::Read(read) = std::mem::replace(this, Self::Ready(Reply::Null)) {
+                *this = read.proceed(found.map(|found| found.row))?;
+            }
+        }
+    }
+}
+
+/// Why a started command has no reply.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Failure {
+    /// The command itself refused. It changed nothing.
+    #[error(transparent)]
+    Command(#[from] CommandError),
+    /// The cluster could not do it.
+    #[error(transparent)]
+    Op(#[from] OpError),
+}
+
+impl Failure {
+    /// Whether the command had no effect, and another frontend might serve it.
+    pub fn is_unserved(&self) -> bool {
+        use OpError::{Loading, NoQuorum, NotTaken, ReadUnavailable, Unsettled};
+        matches!(self, Self::Op(Loading(_) | NoQuorum { .. } | NotTaken | ReadUnavailable | Unsettled))
+    }
+
+    /// The error line of RESP without its leading `-`.
+    pub fn line(&self) -> Cow<'static, str> {
+        let (prefix, error) = match self {
+            Self::Command(error) => return error.line(),
+            Self::Op(error @ (OpError::NoQuorum { .. } | OpError::NotTaken | OpError::Unsettled)) => {
+                ("NOREPLICAS", error)
+            }
+            Self::Op(error @ OpError::Uncertain) => ("UNCERTAIN", error),
+            Self::Op(error @ OpError::Busy(_)) => ("BUSY", error),
+            Self::Op(error @ OpError::ReadUnavailable) => ("CLUSTERDOWN", error),
+            Self::Op(error @ OpError::Loading(_)) => ("LOADING", error),
+            Self::Op(
+                error @ (OpError::ValueTooLarge { .. }
+                | OpError::TooManyElements { .. }
+                | OpError::Damaged
+                | OpError::OtherShard),
+            ) => ("ERR", error),
+        };
+        Cow::Owned(format!("{prefix} {error}"))
+    }
+}

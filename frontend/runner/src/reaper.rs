@@ -1,0 +1,163 @@
+//! Removes expired hash fields, and hashes that have no others.
+//!
+//! The schedule ([`tercet_coordinator::hub::ending`]) is in memory, so a new frontend rebuilds it by reading every
+//! hash. A hidden key says that field expiry has been used; without it there is no such search.
+
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt, stream};
+use tercet_commands::{Call, KeyUse, Lookup, Reply, hash};
+use tercet_common::{Content, DataType, Database, Key, KeyFilter, PartitionId, UnixMillis};
+use tercet_coordinator::{Accuracy, Coordinator, OpError, RowId};
+use tokio::time::sleep;
+
+use super::Failure;
+
+const REAP_INTERVAL: Duration = Duration::from_millis(100);
+const REAPED_AT_ONCE: usize = 128;
+const RETRY_MILLIS: i64 = 5_000;
+/// The pause before a search, and between attempts at one of its steps.
+const SEARCH_DELAY: Duration = Duration::from_secs(1);
+const PAGE_KEYS: usize = 100;
+/// The pause after a page of the search, as a multiple of its duration.
+const PAUSE_FACTOR: u32 = 4;
+
+fn marker() -> Key {
+    Key::new(Database::SHARED, "field-expiry").expect("a short name")
+}
+
+/// Works for as long as it is polled.
+pub async fn run(coordinator: Coordinator) {
+    tokio::join!(keep_reaping(&coordinator), keep_searching(&coordinator));
+}
+
+async fn keep_reaping(coordinator: &Coordinator) {
+    let mut is_marked = false;
+    loop {
+        sleep(REAP_INTERVAL).await;
+        if !is_marked && !coordinator.hub().ending_hashes().is_empty() {
+            is_marked = coordinator.set(marker(), Content::string("", None)).await.is_ok();
+        }
+        reap(coordinator, UnixMillis::now()).await;
+    }
+}
+
+pub async fn reap(coordinator: &Coordinator, now: UnixMillis) {
+    let ending = coordinator.hub().ending_hashes();
+    let due = stream::iter(std::iter::from_fn(|| ending.pop_due(now)));
+    let deletions = due.for_each_concurrent(REAPED_AT_ONCE, |key| async move {
+        // If the hash lives on, this call reports its new end, as every call does.
+        let removed = async { super::start(coordinator, hash::remove_expired_fields(key.clone()))?.await };
+        if !matches!(removed.await, Ok(_) | Err(Failure::Op(OpError::OtherShard))) {
+            ending.note(&key, UnixMillis(now.0 + RETRY_MILLIS));
+            coordinator.hub().tracking().invalidate(&[key], None);
+        }
+    });
+    deletions.await;
+}
+
+/// Searches at the start, when a shard has arrived, and after SWAPDB, which leaves the schedule with the
+/// wrong databases.
+async fn keep_searching(coordinator: &Coordinator) {
+    let (numbering, mut searched) = (coordinator.engine().numbering(), None);
+    loop {
+        sleep(SEARCH_DELAY).await;
+        let changes = numbering.changes() + coordinator.shards().map_or(0, |shards| shards.map().arrivals);
+        if searched.replace(changes) != Some(changes) {
+            search(coordinator).await;
+        }
+    }
+}
+
+async fn search(coordinator: &Coordinator) {
+    if retry(|| coordinator.get(marker())).await.is_none() {
+        return;
+    }
+    for database in retry(|| coordinator.count(Accuracy::ExactKeysAndBytes)).await.into_keys() {
+        let mut from = Some(RowId::start_of(PartitionId::MIN));
+        while let Some(at) = from {
+            from = retry(|| search_page(coordinator, database, at)).await;
+        }
+    }
+}
+
+/// Returns where the next page begins.
+async fn search_page(
+    coordinator: &Coordinator,
+    database: Database,
+    from: RowId,
+) -> Result<Option<RowId>, OpError> {
+    let began = Instant::now();
+    let filter = KeyFilter { database, data_type: Some(DataType::Hash), ..KeyFilter::default() };
+    let page = coordinator.keys(from, PAGE_KEYS, filter).await?;
+    for listed in page.keys {
+        // Any call puts the hashes that it is shown on the schedule.
+        let look = Call::new([KeyUse::read(listed.key)], |_| Ok(Reply::OK)).with_lookup(Lookup::Silent);
+        if let Err(Failure::Op(error)) = super::read(coordinator, look).await {
+            return Err(error);
+        }
+    }
+    sleep(began.elapsed() * PAUSE_FACTOR).await;
+    Ok(page.next)
+}
+
+async fn retry<T, F: Future<Output = Result<T, OpError>>>(attempt: impl Fn() -> F) -> T {
+    loop {
+        match attempt().await {
+            Ok(result) => return result,
+            Err(_) => sleep(SEARCH_DELAY).await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_coordinator::memory::MemoryEngine;
+
+    use super::*;
+    use crate::tests::{content, run_line as run};
+
+    #[tokio::test]
+    async fn a_hash_vanishes_with_its_last_field() {
+        let engine = MemoryEngine::new();
+        let coordinator = Coordinator::new(engine.clone());
+        engine.set_now(UnixMillis(1));
+        let keys = ["ends", "prolonged", "stays"];
+        for key in keys {
+            run(&coordinator, &format!("hsetex {key} pxat 10 fields 1 f v")).await;
+        }
+        run(&coordinator, "hpexpireat prolonged 20 fields 1 f").await;
+        run(&coordinator, "hset stays g v").await;
+        // Reads go by the real clock. They do not wait for the deletion.
+        assert_eq!(run(&coordinator, "exists ends").await, Reply::Integer(0));
+        assert_eq!(run(&coordinator, "ttl ends").await, Reply::Integer(-2));
+        for (now, gone) in [(10, 0), (11, 1), (21, 2)] {
+            engine.set_now(UnixMillis(now));
+            reap(&coordinator, UnixMillis(now)).await;
+            for (nth, key) in keys.into_iter().enumerate() {
+                assert_eq!(content(&coordinator, key).await.is_none(), nth < gone, "{key} at {now}");
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_next_frontend_finds_hashes_that_nobody_uses() {
+        let engine = MemoryEngine::new();
+        let frontend = || Coordinator::new(engine.clone());
+        let work = |frontend| tokio::time::timeout(3 * SEARCH_DELAY, Box::pin(super::run(frontend)));
+        let (first, end) = (frontend(), UnixMillis::now().0 + 3_600_000);
+        engine.set_now(UnixMillis(1));
+        run(&first, &format!("hsetex later pxat {end} fields 1 f v")).await;
+        work(first.clone()).await.unwrap_err();
+        run(&first, "hsetex over pxat 10 fields 1 f v").await;
+
+        let second = frontend();
+        engine.set_now(UnixMillis::now());
+        work(second.clone()).await.unwrap_err();
+        assert_eq!(content(&second, "over").await, None);
+        assert_eq!(
+            second.hub().ending_hashes().pop_due(UnixMillis(end + 1)),
+            Key::new(Database::ZERO, "later").ok()
+        );
+    }
+}

@@ -1,0 +1,118 @@
+//! Rows, as the coordinator has them, and what commands see of them.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tercet_commands::{Access, CommandError, Entry, KeyUse, Outline, Part, Slot};
+use tercet_common::pages::catch_damage;
+use tercet_common::value::{Damaged, Open};
+use tercet_common::{Content, DataType, Row, UnixMillis, Value};
+use tercet_coordinator::status::describe_key;
+use tercet_coordinator::{Change, Coordinator};
+
+/// A call's view of one of its keys. `bytes`: those of a large string that it needs, see
+/// [`slice`].
+pub(super) fn slot(used: &KeyUse, row: Option<&Row>, bytes: Option<&Bytes>) -> Result<Slot, CommandError> {
+    let key = used.key.clone();
+    let Some((row, outline)) = row.and_then(|row| Some((row, outline(row)?))) else {
+        return Ok(Slot::whole(key, None));
+    };
+    if used.access == Access::Overwrite {
+        // Only its events depend on whether the key exists.
+        return Ok(Slot::outline(key, outline));
+    }
+    // Not even their types and lengths are known. The root of an intact string would be open.
+    if used.access == Access::Read
+        && (row.content.is_quarantined() || outline.data_type == DataType::PagedString)
+    {
+        return Err(damaged(Damaged));
+    }
+    let is_here = row.content.body().is_none();
+    // To decode a collection is the work that the call wants to spare.
+    if is_here && (used.part == Part::Whole || outline.data_type == DataType::String) {
+        return Ok(Slot::whole(key, entry(Some(row))?));
+    }
+    // Only its fields tell whether a hash still exists. If they are damaged it does, so DEL works.
+    if is_here
+        && outline.data_type == DataType::Hash
+        && let Ok(Some(entry)) = entry(Some(row))
+        && matches!(&entry.value, Value::Hash(hash) if catch_damage(|| hash.end().map(|_| hash.is_empty(UnixMillis::now()))).is_ok_and(|end| end.is_some()))
+    {
+        return Ok(Slot::whole(key, Some(entry)));
+    }
+    Ok(match (bytes, slice(used, row)) {
+        (Some(bytes), Some(range)) => Slot::slice(key, outline, range.start, bytes.clone()),
+        _ => Slot::outline(key, outline),
+    })
+}
+
+/// Whether [`entry`] costs next to nothing.
+pub(super) fn is_decoded(row: &Row) -> bool {
+    matches!(row.content, Content::Open { .. } | Content::Value { data_type: DataType::String, .. })
+}
+
+fn outline(row: &Row) -> Option<Outline> {
+    let (len, expires_at) = (row.content.data_len(), row.content.expires_at());
+    row.content.data_type().map(|data_type| Outline { data_type, len, expires_at })
+}
+
+/// Which bytes of a string a call wants to see, if it does not want all.
+pub(super) fn slice(used: &KeyUse, row: &Row) -> Option<Range<usize>> {
+    let outline = outline(row).filter(|outline| outline.data_type == DataType::String)?;
+    match used.part {
+        Part::Slice { start, end } => Some(outline.range(start, end)),
+        Part::Whole | Part::Outline => None,
+    }
+}
+
+pub fn entry(row: Option<&Row>) -> Result<Option<Entry>, CommandError> {
+    let Some(row) = row else { return Ok(None) };
+    match &row.content {
+        Content::Tombstone => Ok(None),
+        Content::Value { data_type, data, expires_at } => {
+            let value = Value::decode(*data_type, data).map_err(damaged)?;
+            Ok(Some(Entry { value, expires_at: *expires_at }))
+        }
+        Content::Open { open, expires_at } => {
+            Ok(Some(Entry { value: open.value().clone(), expires_at: *expires_at }))
+        }
+        // A read of the whole value has fetched its bytes.
+        Content::Large { .. } => Err(CommandError::text("ERR the bytes of a value are missing")),
+    }
+}
+
+pub(super) fn damaged(error: Damaged) -> CommandError {
+    CommandError::text(format!("ERR {error}"))
+}
+
+/// Lets `save` encode a live row of a snapshot, on a thread that may wait for pages. A damaged value
+/// interrupts it and is reported, and the result is `None`.
+pub fn save_if_intact<T>(
+    coordinator: &Coordinator,
+    row: &Row,
+    save: impl FnOnce(Entry) -> T,
+) -> Result<Option<T>, CommandError> {
+    match catch_damage(|| Ok(entry(Some(row))?.map(save))).map_err(damaged).flatten() {
+        Err(error) if error == damaged(Damaged) => {
+            let key = describe_key(row.key.database().get().into(), row.key.as_bytes());
+            tracing::error!(%key, "a damaged key is left out of a snapshot");
+            coordinator.engine().suspect(row.key.clone());
+            Ok(None)
+        }
+        saved => saved,
+    }
+}
+
+pub(super) fn change(change: tercet_commands::Change) -> Change {
+    match change {
+        tercet_commands::Change::Keep => Change::Keep,
+        tercet_commands::Change::Delete => Change::Write(Content::Tombstone),
+        tercet_commands::Change::Write(Entry { value: Value::String(bytes), expires_at }) => {
+            Change::Write(Content::string(bytes, expires_at))
+        }
+        tercet_commands::Change::Write(Entry { value, expires_at }) => {
+            Change::Write(Content::Open { open: Arc::new(Open::made(value)), expires_at })
+        }
+    }
+}

@@ -1,0 +1,284 @@
+use bytes::Bytes;
+use futures_util::FutureExt;
+use tercet_commands::{Access, Entry};
+use tercet_common::value::Score;
+use tercet_common::{Ballot, Body, BodyId, Content, DataType, Database, Incarnation, Key, VectorClock};
+use tercet_coordinator::gated::engine;
+use tercet_coordinator::memory::MemoryEngine;
+use tercet_coordinator::transaction::{Intent, Need};
+
+use super::*;
+
+fn key(name: &'static str) -> Key {
+    Key::new(Database::ZERO, name).unwrap()
+}
+
+/// The reply to a call; the engine in memory answers at once.
+fn run(coordinator: &Coordinator, call: Call) -> Result<Reply, String> {
+    let reply =
+        start(coordinator, call).map_err(Failure::from).and_then(|pending| pending.now_or_never().unwrap());
+    reply.map_err(|failure| failure.line().into_owned())
+}
+
+fn set(name: &'static str, value: &'static str) -> Call {
+    Call::overwrite(key(name), move |view| {
+        view.set(0, Entry::string(value, None));
+        Ok(Reply::OK)
+    })
+}
+
+/// The strings of all keys, in one reply.
+fn get(names: &[&'static str]) -> Call {
+    Call::new(names.iter().map(|name| KeyUse::read(key(name))), |view| {
+        let values: Result<Vec<_>, _> = view.places().map(|at| view.string(at)).collect();
+        Ok(Reply::array(values?.into_iter().map(Reply::bulk_or_null)))
+    })
+}
+
+#[test]
+fn one_key_is_written_read_changed_and_deleted() {
+    let (_, coordinator) = engine();
+    let run = |call| run(&coordinator, call).unwrap();
+    assert_eq!(run(get(&["k"])), Reply::array([Reply::Null]));
+    assert_eq!(run(set("k", "v")), Reply::OK);
+    assert_eq!(run(get(&["k"])), Reply::array([Reply::bulk("v")]));
+    let add_member = || {
+        Call::update(key("z"), |view| {
+            let set = view.sorted_set_mut(0)?;
+            set.insert(Bytes::from_static(b"member"), Score::new(1.0).unwrap());
+            Ok(Reply::length(set.len()))
+        })
+    };
+    assert_eq!(run(add_member()), Reply::Integer(1));
+    let stored = coordinator.get(key("z")).now_or_never().unwrap().unwrap().unwrap();
+    assert!(matches!(&stored.content, Content::Value { data_type: DataType::SortedSet, .. }));
+    let delete = |name| {
+        Call::update(key(name), |view| {
+            view.delete(0);
+            Ok(Reply::OK)
+        })
+    };
+    run(delete("z").seeing(Part::Outline));
+    assert_eq!(coordinator.get(key("z")).now_or_never().unwrap(), Ok(None));
+}
+
+/// Sets the first four of eight foreseen keys. Returns how many were locked, unless it had to wait.
+fn set_foreseen(coordinator: &Coordinator) -> Option<usize> {
+    let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    let keys = atomic::Keys { whole: true, ..atomic::Keys::default() };
+    let locked = atomic::transact(coordinator.clone(), keys, move |draft| {
+        draft.foresee(names.map(key));
+        names[..4].iter().try_for_each(|name| draft.run(&mut set(name, "v")).map(drop))?;
+        Ok(draft.keys().len())
+    });
+    locked.now_or_never()?.ok()
+}
+
+#[test]
+fn a_foreseen_key_that_is_taken_holds_nothing_up() {
+    let (_, coordinator) = engine();
+    let _held = coordinator.lock(vec![key("e")], Need::Whole, Intent::Write).now_or_never().unwrap().unwrap();
+    assert_eq!(set_foreseen(&coordinator), Some(4));
+}
+
+#[test]
+fn foreseen_keys_are_locked_ahead_of_their_use() {
+    let (_, coordinator) = engine();
+    assert_eq!(set_foreseen(&coordinator), Some(7));
+    assert_eq!(run(&coordinator, get(&["d", "e"])), Ok(Reply::array([Reply::bulk("v"), Reply::Null])));
+}
+
+#[test]
+fn an_error_changes_nothing() {
+    let (_, coordinator) = engine();
+    run(&coordinator, set("k", "v")).unwrap();
+    let failing = Call::update(key("k"), |view| {
+        view.delete(0);
+        Err(CommandError::SYNTAX)
+    });
+    assert_eq!(run(&coordinator, failing), Err("ERR syntax error".into()));
+    assert_eq!(run(&coordinator, get(&["k"])), Ok(Reply::array([Reply::bulk("v")])));
+}
+
+#[test]
+fn an_operation_is_submitted_before_anybody_waits() {
+    let (engine, coordinator) = engine();
+    engine.hold();
+    let pending = [set("k", "v"), get(&["k"])].map(|call| start(&coordinator, call).ok());
+    assert_eq!(engine.submitted(), 2);
+    engine.release();
+    let [set, one] = pending.map(|pending| pending.unwrap().now_or_never().unwrap().unwrap());
+    let value = Reply::bulk("v");
+    assert_eq!([set, one], [Reply::OK, Reply::array([value.clone()])]);
+    assert_eq!(
+        run(&coordinator, get(&["k", "other", "k"])),
+        Ok(Reply::array([value.clone(), Reply::Null, value]))
+    );
+}
+
+#[test]
+fn keys_that_a_call_finds_while_it_runs_are_read_for_it() {
+    let (_, coordinator) = engine();
+    for (name, value) in [("list", "a b"), ("a", "b"), ("b", "end")] {
+        run(&coordinator, set(name, value)).unwrap();
+    }
+    let follow = Call::read(key("list"), |view| {
+        let names = view.string(0)?.unwrap_or_default();
+        let keys =
+            names.split(|byte| *byte == b' ').map(|name| Key::new(Database::ZERO, name.to_vec()).unwrap());
+        view.need(keys.clone())?;
+        let first = view.find(&keys.clone().next().unwrap())?.cloned();
+        assert_eq!(first, Some(Entry::string("b", None)));
+        // Asks again for one that nobody has mentioned yet.
+        Ok(Reply::boolean_integer(view.find(&key("nobody"))?.is_none()))
+    });
+    assert_eq!(run(&coordinator, follow), Ok(Reply::Integer(1)));
+}
+
+#[test]
+fn a_damaged_value_is_an_error() {
+    let (_, coordinator) = engine();
+    let data = Bytes::from_static(b"\xff");
+    let content = Content::Value { data_type: DataType::Hash, data, expires_at: None };
+    drop(coordinator.set(key("k"), content));
+    assert_eq!(run(&coordinator, get(&["k"])), Err("ERR a stored value is damaged".into()));
+}
+
+#[test]
+fn of_a_large_string_only_the_part_is_fetched_that_a_call_wants() {
+    let body = Body::new(BodyId::new(Incarnation(1), 1), 5_000_000);
+    let content = Content::Large { data_type: DataType::String, body, expires_at: None };
+    let row = Row { key: key("k"), ballot: Ballot::ZERO, clock: VectorClock::new(), content };
+    let call = Call::read(key("k"), |view| {
+        let length = view.outline(0).map_or(0, |outline| outline.len);
+        Ok(Reply::array([Reply::length(length), Reply::Bulk(view.slice(0, -3, -2)?)]))
+    });
+    let (mut call, rows) = (call.seeing(Part::Slice { start: -3, end: -2 }), [Some(Arc::new(row))]);
+    assert_eq!(look::missing_bytes(&call, &rows).unwrap().1, 4_999_997..4_999_999);
+    assert_eq!(
+        look::run(&engine().1, &mut call, &rows, Some(&Bytes::from_static(b"ab"))),
+        Ok(Reply::array([Reply::Integer(5_000_000), Reply::bulk("ab")]))
+    );
+}
+
+#[test]
+fn the_number_of_keys_is_bounded() {
+    assert!(check_key_count(KEYS_MAX).is_ok());
+    assert!(check_key_count(KEYS_MAX + 1).is_err());
+}
+
+/// Pops from the first list that has something.
+fn pop(names: &[&'static str]) -> Call {
+    Call::new(names.iter().map(|name| KeyUse::update(key(name))), |view| {
+        for at in view.places() {
+            if view.list(at)?.is_some() {
+                return Ok(Reply::bulk_or_null(view.list_mut(at)?.remove(0)));
+            }
+        }
+        Ok(Reply::Null)
+    })
+}
+
+#[test]
+fn of_several_keys_the_one_that_changes_is_changed() {
+    let (_, coordinator) = engine();
+    let run = |call| run(&coordinator, call);
+    let push = |name| {
+        Call::update(key(name), |view| {
+            view.list_mut(0)?.insert(0, Bytes::from_static(b"item"));
+            Ok(Reply::OK)
+        })
+    };
+    assert_eq!(run(pop(&["a", "b"])), Ok(Reply::Null));
+    run(push("b")).unwrap();
+    assert_eq!(run(pop(&["a", "b"])), Ok(Reply::bulk("item")));
+    assert_eq!(run(pop(&["a", "b"])), Ok(Reply::Null), "an empty list is gone");
+    run(set("x", "1")).unwrap();
+    run(set("y", "2")).unwrap();
+    let join = || {
+        let keys = [KeyUse { access: Access::Overwrite, ..KeyUse::read(key("to")) }];
+        let keys = keys.into_iter().chain(["x", "y"].map(|name| KeyUse::read(key(name))));
+        Call::new(keys, |view| {
+            let both = [view.string(1)?.unwrap().clone(), view.string(2)?.unwrap().clone()].concat();
+            view.set(0, Entry::string(both, None));
+            Ok(Reply::OK)
+        })
+    };
+    assert_eq!(run(join()), Ok(Reply::OK));
+    assert_eq!(run(get(&["to"])), Ok(Reply::array([Reply::bulk("12")])));
+}
+
+fn join_into(to: &'static str, from: [&'static str; 2]) -> Call {
+    let keys = std::iter::once(KeyUse::overwrite(key(to))).chain(from.map(|name| KeyUse::update(key(name))));
+    Call::new(keys, |view| {
+        let part = |at| Ok(view.string(at)?.unwrap_or_default());
+        let both = [part(1)?, part(2)?].concat();
+        view.delete(1);
+        view.delete(2);
+        view.set(0, Entry::string(both, None));
+        Ok(Reply::OK)
+    })
+}
+
+#[test]
+fn several_keys_change_together() {
+    let coordinator = Coordinator::new(MemoryEngine::new());
+    for (name, value) in [("a", "1"), ("b", "2")] {
+        run(&coordinator, set(name, value)).unwrap();
+    }
+    assert_eq!(run(&coordinator, join_into("c", ["a", "b"])), Ok(Reply::OK));
+    let values = [Reply::Null, Reply::Null, Reply::bulk("12")];
+    assert_eq!(run(&coordinator, get(&["a", "b", "c"])), Ok(Reply::array(values)));
+}
+
+/// Each call sees what those before it have done, and a key that nobody has named is locked in
+/// another round.
+#[test]
+fn calls_share_a_draft_that_grows_by_what_they_need() {
+    let coordinator = Coordinator::new(MemoryEngine::new());
+    run(&coordinator, set("a", "1")).unwrap();
+    run(&coordinator, set("b", "2")).unwrap();
+    let rounds = Arc::new(std::sync::atomic::AtomicUsize::new(0));
+    let counted = rounds.clone();
+    let work = move |draft: &mut draft::Draft| {
+        counted.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        draft.run(&mut set("a", "3"))?;
+        // Work that ignores the error still begins again.
+        let _ = draft.run(&mut join_into("c", ["a", "b"]));
+        draft.run(&mut get(&["a", "c"]))
+    };
+    let reply = atomic::transact(coordinator.clone(), atomic::Keys::of([&set("a", "")]), work);
+    let expected = Reply::array([Reply::Null, Reply::bulk("32")]);
+    assert_eq!(reply.now_or_never().unwrap(), Ok(expected));
+    assert_eq!(rounds.load(std::sync::atomic::Ordering::Relaxed), 2);
+    assert_eq!(run(&coordinator, get(&["b", "c"])), Ok(Reply::array([Reply::Null, Reply::bulk("32")])));
+}
+
+pub(super) async fn run_line(coordinator: &Coordinator, line: &str) -> Reply {
+    let call = tercet_commands::testing::call(line);
+    crate::start(coordinator, call).unwrap().await.unwrap()
+}
+
+pub(super) async fn content(coordinator: &Coordinator, key: &'static str) -> Option<Content> {
+    coordinator.get(Key::new(Database::ZERO, key).unwrap()).await.unwrap().map(|row| row.content.clone())
+}
+
+/// This engine has no bodies, so a command that needed the bytes would fail.
+#[tokio::test]
+async fn the_expiry_of_a_large_value_changes_without_its_bytes() {
+    for data_type in [DataType::String, DataType::List] {
+        let coordinator = Coordinator::new(MemoryEngine::new());
+        let body = Body::new(BodyId::new(Incarnation(1), 1), 5_000_000);
+        let large = |end: Option<i64>| Content::Large { data_type, body, expires_at: end.map(UnixMillis) };
+        coordinator.set(Key::new(Database::ZERO, "k").unwrap(), large(None)).await.unwrap();
+        for (line, changed, after) in [
+            ("expireat k 9000000000", 1, Some(large(Some(9_000_000_000_000)))),
+            ("expire k 100 gt", 0, Some(large(Some(9_000_000_000_000)))),
+            ("persist k", 1, Some(large(None))),
+            ("pexpire k -1", 1, None),
+        ] {
+            assert_eq!(run_line(&coordinator, line).await, Reply::Integer(changed), "{line}");
+            assert_eq!(content(&coordinator, "k").await, after, "{line}");
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! WATCH: whether a key has changed between two moments at which it was locked.
+
+use std::sync::Arc;
+
+use tercet_common::{Content, Key, Row};
+use tercet_coordinator::hub::watches::Watch;
+use tercet_coordinator::transaction::Intent;
+use tercet_coordinator::{Coordinator, Need, OpError};
+use tercet_core::op::is_provisional;
+
+use super::draft::Draft;
+
+/// Larger values are not compared; they count as changed if their stored form has.
+const COMPARED_BYTES_MAX: usize = 1024 * 1024;
+
+pub struct Watched {
+    pub key: Key,
+    /// Notices the writes of clients.
+    watch: Watch,
+    /// Reveals expiry, flushes, swaps, and uncertain writes that take effect late.
+    version: Option<Arc<Row>>,
+}
+
+/// Begins to watch keys. This needs no proof that the frontend is active, since EXEC gives one.
+pub async fn watch(coordinator: &Coordinator, keys: Vec<Key>) -> Result<Vec<Watched>, OpError> {
+    let locked = coordinator.lock(keys, Need::Outline, Intent::Write).await?;
+    let watched = |(key, row): (&Key, &Option<Arc<Row>>)| Watched {
+        key: key.clone(),
+        watch: Watch::new(coordinator.hub(), key.clone()),
+        version: row.clone(),
+    };
+    Ok(locked.keys().iter().zip(locked.rows()).map(watched).collect())
+}
+
+impl Watched {
+    pub fn was_written(&self) -> bool {
+        self.watch.was_written()
+    }
+
+    pub(super) fn has_changed(&self, draft: &Draft) -> bool {
+        self.was_written()
+            || match (&self.version, draft.row(&self.key)) {
+                (Some(then), Some(now)) if self.watch.is_carried_over(then.ballot) => then.key != now.key,
+                (Some(then), Some(now)) => !is_same(then, now),
+                (then, now) => then.is_some() != now.is_some(),
+            }
+    }
+}
+
+/// Repairs and checkpoints give the same content another ballot. The put of a logged version
+/// outranks every earlier write, so none of those can take its place.
+fn is_same(then: &Row, now: &Row) -> bool {
+    then.key == now.key
+        && (then.ballot == now.ballot
+            || is_provisional(then.ballot)
+            || is_same_content(&then.content, &now.content))
+}
+
+fn is_same_content(then: &Content, now: &Content) -> bool {
+    match (then.body(), now.body()) {
+        (Some(one), Some(other)) => one.is_same(other) && then.expires_at() == now.expires_at(),
+        _ if then.is_paged() || now.is_paged() => {
+            then.open().zip(now.open()).is_some_and(|(then, now)| then.is_same_version(now))
+                && then.expires_at() == now.expires_at()
+        }
+        _ => {
+            then.data_len().max(now.data_len()) <= COMPARED_BYTES_MAX
+                && then.clone().packed() == now.clone().packed()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_common::{Ballot, Database, Epoch, UnixMillis, VectorClock};
+
+    use super::*;
+
+    fn row(epoch: u64, seq: u64, content: Content) -> Row {
+        let ballot = Ballot { epoch: Epoch(epoch), seq, ..Ballot::ZERO };
+        Row { key: Key::new(Database::ZERO, "k").unwrap(), ballot, clock: VectorClock::new(), content }
+    }
+
+    #[test]
+    fn a_repair_is_no_change_but_a_late_write_is() {
+        let watched = row(1, 1, Content::string("v", None));
+        assert!(is_same(&watched, &row(2, 9, Content::string("v", None))));
+        assert!(!is_same(&watched, &row(2, 9, Content::string("w", None))));
+        assert!(!is_same(&watched, &row(2, 9, Content::string("v", Some(UnixMillis(5))))));
+    }
+}

@@ -1,0 +1,217 @@
+//! Logs connections in, and checks their commands against their user's permissions.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tercet_commands::{Call, CommandError, Flag};
+use tercet_coordinator::hub::channels::Kind;
+use tercet_coordinator::{Loading, OpError};
+use tercet_runner::Failure;
+
+use super::Session;
+use super::clients::Client;
+use super::command::connection::describe_client;
+use super::command::table::Entry;
+use super::freshness::{Cached, Confirmation, Demand, uses_functions};
+use super::gateway::Gateway;
+use super::routing::commands_of;
+use crate::acl::{Account, Denial, log};
+
+pub const PROTECTED: &str = "DENIED Redis is running in protected mode because protected mode is enabled and \
+    no password is set for the default user. In this mode connections are only accepted from the loopback \
+    interface. To connect to Tercet from other computers, do one of the following: 1) Set a password, with the \
+    frontend's setting `password` or with 'ACL SETUSER default >PASSWORD' from the loopback interface. \
+    2) Turn the setting `protected-mode` off, but make sure that untrusted networks cannot reach the port.";
+
+const LOADING: Failure = Failure::Op(OpError::Loading(Loading::Users));
+
+/// The state of a connection that was opened before the stored users were read.
+#[derive(Default)]
+pub struct Provisional {
+    /// The password it has logged in with, to be checked again.
+    pub password: Option<Bytes>,
+    loading: Option<BoxFuture<'static, Result<(), Failure>>>,
+}
+
+impl Session {
+    /// AUTH. A failure leaves the connection logged in as it was.
+    pub(super) fn log_in(
+        &mut self,
+        gateway: &Gateway,
+        name: &[u8],
+        password: Bytes,
+    ) -> Result<(), CommandError> {
+        let Some(account) = gateway.users.authenticate(name, Some(&password)) else {
+            if !gateway.users.is_loaded() {
+                return Err(CommandError::text(LOADING.line()));
+            }
+            gateway.users.log.login_failed(name, client_info(gateway, &self.client));
+            return Err(CommandError::text("WRONGPASS invalid username-password pair or user is disabled."));
+        };
+        if let Some(provisional) = &mut self.provisional {
+            provisional.password = Some(password);
+        }
+        self.act_as(account, true);
+        Ok(())
+    }
+
+    /// Makes it what a new connection is: `default`, if that user needs no password.
+    pub(super) fn log_out(&mut self, gateway: &Gateway) {
+        self.provisional = (!gateway.users.is_loaded()).then(Box::default);
+        self.act_as(gateway.users.default.clone(), !gateway.demands_password());
+        self.unconfirmed_since = (self.authenticated && gateway.freshness.is_shared()).then(Instant::now);
+    }
+
+    /// Whether its login has yet to be checked against the stored users.
+    pub fn is_provisional(&self, gateway: &Gateway) -> bool {
+        self.provisional.is_some()
+            || self.unconfirmed_since.is_some_and(|since| !gateway.freshness.was_open(since))
+    }
+
+    pub fn act_as(&mut self, account: Arc<Account>, authenticated: bool) {
+        self.client.labels.lock().user = account.name.clone();
+        (self.account, self.authenticated, self.unconfirmed_since) = (account, authenticated, None);
+    }
+
+    /// Whether the connection may start or queue a command. Pending only while users are read.
+    pub(super) fn poll_admit(
+        &mut self,
+        cx: &mut Context<'_>,
+        gateway: &Arc<Gateway>,
+        (entry, words): (&Entry, &[Bytes]),
+        confirmation: &mut Confirmation,
+    ) -> Poll<Result<(), Failure>> {
+        ready!(confirmation.poll(cx, &gateway.freshness))?;
+        if self.provisional.is_some() {
+            ready!(self.poll_users(cx, gateway, entry))?;
+        }
+        self.unconfirmed_since.take_if(|since| gateway.freshness.was_open(*since));
+        if self.unconfirmed_since.take_if(|_| gateway.demands_password()).is_some() {
+            self.authenticated = false;
+        }
+        let needs_login = !self.authenticated && !entry.has(Flag::NoAuth);
+        let is_allowed = !needs_login && self.account.check(entry, words).is_ok();
+        if gateway.freshness.is_shared() && gateway.users.is_loaded() {
+            match is_allowed {
+                true => ready!(self.poll_demands(cx, gateway, (entry, words), confirmation)),
+                false => ready!(confirmation.demand(cx, gateway, Cached::Users, Demand::IfPossible)),
+            }
+        }
+        if is_allowed {
+            return Poll::Ready(Ok(()));
+        }
+        if needs_login {
+            return Poll::Ready(Err(CommandError::text("NOAUTH Authentication required.").into()));
+        }
+        let context = if self.multi.is_some() { log::Context::Multi } else { log::Context::TopLevel };
+        Poll::Ready(self.permit(gateway, entry, words, context).map_err(|denial| {
+            let error = denial.error(&self.account.name);
+            self.refuse(&words[0], error).into()
+        }))
+    }
+
+    /// Ready if the users and functions are current enough for the command.
+    fn poll_demands(
+        &self,
+        cx: &Context<'_>,
+        gateway: &Arc<Gateway>,
+        (entry, words): (&Entry, &[Bytes]),
+        confirmation: &mut Confirmation,
+    ) -> Poll<()> {
+        for (entry, words) in commands_of(self, entry, words).filter(|_| !self.queues(entry)) {
+            let demand = Demand::of(entry, words);
+            ready!(confirmation.demand(cx, gateway, Cached::Users, demand));
+            // The call of an unknown function never reaches its keys.
+            if uses_functions(entry)
+                && (demand > Demand::Nothing || gateway.scripting.functions.cached(&words[1]).is_none())
+            {
+                ready!(confirmation.demand(cx, gateway, Cached::Functions, Demand::Lease));
+            }
+        }
+        Poll::Ready(())
+    }
+
+    /// Tries to read the users. If that fails, only commands that show nothing stored may run.
+    fn poll_users(
+        &mut self,
+        cx: &mut Context<'_>,
+        gateway: &Gateway,
+        entry: &Entry,
+    ) -> Poll<Result<(), Failure>> {
+        let Some(provisional) = &mut self.provisional else { return Poll::Ready(Ok(())) };
+        let (users, is_probe) = (gateway.users.clone(), matches!(entry.name, "ping" | "info"));
+        let loading = provisional
+            .loading
+            .get_or_insert_with(|| Box::pin(async move { users.load_for(is_probe).await }));
+        let loaded = ready!(loading.as_mut().poll(cx));
+        provisional.loading = None;
+        if self.client.peer.ip().is_some_and(|remote| gateway.is_protected_from(remote)) {
+            self.close = true;
+            return Poll::Ready(Err(CommandError::text(PROTECTED).into()));
+        }
+        let is_diagnostic = entry.spec.group == "connection" && !entry.has(Flag::Admin)
+            || entry.name.starts_with("command")
+            || matches!(entry.name, "info" | "time" | "role");
+        Poll::Ready(match loaded {
+            Ok(()) => {
+                self.authenticated =
+                    gateway.users.authenticate(&self.account.name, provisional.password.as_deref()).is_some();
+                self.provisional = None;
+                Ok(())
+            }
+            // Were MULTI refused, the commands behind it might run one by one.
+            Err(_) if is_diagnostic || matches!(entry.name, "multi" | "exec" | "discard") => Ok(()),
+            Err(Failure::Op(_)) => Err(LOADING),
+            Err(failure) => Err(failure),
+        })
+    }
+
+    /// Checks a command against the user's permissions, and logs a denial.
+    pub(super) fn permit(
+        &self,
+        gateway: &Gateway,
+        entry: &Entry,
+        words: &[Bytes],
+        context: log::Context,
+    ) -> Result<(), Denial> {
+        self.account.check(entry, words).inspect_err(|denial| {
+            gateway.users.log.denied(denial, context, &self.account.name, client_info(gateway, &self.client));
+        })
+    }
+}
+
+/// Makes a blocking call check its permissions again each time it is woken.
+pub(super) fn guard(account: Arc<Account>, entry: &'static Entry, words: Vec<Bytes>, mut call: Call) -> Call {
+    let wait = call.wait.take();
+    let mut guarded = Call::new(call.keys.clone(), move |view| {
+        account.check(entry, &words).map_err(|denial| denial.error(&account.name))?;
+        call.run(view)
+    });
+    guarded.wait = wait;
+    guarded
+}
+
+/// Disconnects the clients of deleted users, and those subscribed to a channel they have lost.
+pub(super) fn disconnect_revoked(gateway: &Gateway) {
+    for client in gateway.clients.all() {
+        let name = client.labels.lock().user.clone();
+        let may_stay = gateway.users.get(&name).is_some_and(|account| {
+            Kind::ALL.into_iter().all(|kind| {
+                let names = client.inbox.subscriptions.names(kind);
+                names.iter().all(|name| account.user().allows_channel(name, kind == Kind::Pattern))
+            })
+        });
+        if !may_stay {
+            client.kill();
+        }
+    }
+}
+
+fn client_info(gateway: &Gateway, client: &Client) -> String {
+    let mut line = String::new();
+    describe_client(client, gateway, &mut line);
+    line.trim_end().to_owned()
+}

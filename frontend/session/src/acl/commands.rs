@@ -1,0 +1,94 @@
+//! The commands that a selector allows: the rules that begin with `+` or `-`.
+
+use std::collections::BTreeSet;
+
+use super::{RuleError, is_word};
+use crate::command::server::commands::{CATEGORIES, categories};
+use crate::command::table::{Entry, TABLE};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Grant {
+    Always,
+    /// Only with one of these first arguments, in lower case (`+select|1`). Usually empty.
+    With(BTreeSet<Vec<u8>>),
+}
+
+impl Grant {
+    fn new(is_allowed: bool) -> Self {
+        if is_allowed { Self::Always } else { Self::With(BTreeSet::new()) }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Commands {
+    /// By [`Entry::id`].
+    grants: Vec<Grant>,
+    /// The rules that led to them, beginning with `+@all` or `-@all`. These are what is stored, so
+    /// a category also covers commands that a later release adds to it.
+    pub(super) rules: Vec<Vec<u8>>,
+}
+
+impl Commands {
+    pub(super) fn all(are_allowed: bool) -> Self {
+        let rule = if are_allowed { "+@all" } else { "-@all" };
+        Self { grants: vec![Grant::new(are_allowed); TABLE.entries().len()], rules: vec![rule.into()] }
+    }
+
+    pub(super) fn allows_all(&self) -> bool {
+        self.grants.iter().all(|grant| *grant == Grant::Always)
+    }
+
+    pub(super) fn allows(&self, entry: &Entry, first_argument: Option<&[u8]>) -> bool {
+        match &self.grants[entry.id] {
+            Grant::Always => true,
+            Grant::With(allowed) => first_argument
+                .is_some_and(|argument| allowed.iter().any(|one| one.eq_ignore_ascii_case(argument))),
+        }
+    }
+
+    /// Applies `+name` or `-name`, given in lower case.
+    pub(super) fn apply(&mut self, sign: u8, name: &[u8]) -> Result<(), RuleError> {
+        let is_allowed = sign == b'+';
+        if name == b"@all" {
+            *self = Self::all(is_allowed);
+            return Ok(());
+        }
+        let set = |entry: &Entry| self.grants[entry.id] = Grant::new(is_allowed);
+        if let Some(category) = name.strip_prefix(b"@") {
+            let category = CATEGORIES
+                .iter()
+                .find(|known| known.as_bytes() == category)
+                .ok_or(RuleError::UnknownCommand)?;
+            TABLE.entries().iter().filter(|entry| categories(entry).contains(category)).for_each(set);
+        } else if let Some(entry) = TABLE.find(name) {
+            entry.subcommands(&TABLE).chain([entry]).for_each(set);
+        } else if is_allowed {
+            self.allow_first_argument(name)?;
+        } else {
+            return Err(RuleError::UnknownCommand);
+        }
+        let is_overridden = |rule: &[u8]| matches!(rule[1..].strip_prefix(name), Some([] | [b'|', ..]));
+        self.rules.retain(|rule| !is_overridden(rule));
+        self.rules.push([&[sign], name].concat());
+        Ok(())
+    }
+
+    fn allow_first_argument(&mut self, name: &[u8]) -> Result<(), RuleError> {
+        let bar = memchr::memrchr(b'|', name).ok_or(RuleError::UnknownCommand)?;
+        let (entry, argument) =
+            (TABLE.find(&name[..bar]).ok_or(RuleError::UnknownCommand)?, &name[bar + 1..]);
+        if entry.words > 1 {
+            return Err(RuleError::ArgumentOfSubcommand);
+        }
+        if argument.is_empty() || !is_word(argument) {
+            return Err(RuleError::Syntax);
+        }
+        if !entry.spec.subcommands.is_empty() {
+            return Err(RuleError::UnknownCommand);
+        }
+        if let Grant::With(allowed) = &mut self.grants[entry.id] {
+            allowed.insert(argument.to_vec());
+        }
+        Ok(())
+    }
+}

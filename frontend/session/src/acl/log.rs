@@ -1,0 +1,122 @@
+//! ACL LOG: recent denials and failed logins at this frontend.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tercet_commands::Reply;
+use tercet_common::UnixMillis;
+
+use super::Denial;
+
+const LEN_DEFAULT: usize = 128;
+/// An event is counted in an equal one if that is among the latest few, and recent.
+const GROUPING_ENTRIES: usize = 10;
+const GROUPING_MS: i64 = 60_000;
+const NAME_BYTES_MAX: usize = 1_024;
+
+/// Where a command came from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Context {
+    TopLevel,
+    Multi,
+    Lua,
+}
+
+#[derive(PartialEq, Eq)]
+struct Event {
+    reason: &'static str,
+    context: Context,
+    object: Bytes,
+    user: Bytes,
+}
+
+struct Record {
+    id: usize,
+    event: Event,
+    count: usize,
+    client: String,
+    first_at: UnixMillis,
+    last_at: UnixMillis,
+}
+
+pub struct Log {
+    /// Latest first.
+    records: Mutex<VecDeque<Record>>,
+    next_id: AtomicUsize,
+    /// `acllog-max-len`.
+    pub(crate) len_max: AtomicUsize,
+}
+
+impl Default for Log {
+    fn default() -> Self {
+        Self { records: Mutex::default(), next_id: 0.into(), len_max: LEN_DEFAULT.into() }
+    }
+}
+
+impl Log {
+    pub fn denied(&self, denial: &Denial, context: Context, user: &[u8], client: String) {
+        let (reason, object) = denial.subject();
+        self.add(Event { reason, context, object: shortened(object), user: shortened(user) }, client);
+    }
+
+    pub fn login_failed(&self, user: &[u8], client: String) {
+        self.add(
+            Event {
+                reason: "auth",
+                context: Context::TopLevel,
+                object: "AUTH".into(),
+                user: shortened(user),
+            },
+            client,
+        );
+    }
+
+    fn add(&self, event: Event, client: String) {
+        let (now, mut records) = (UnixMillis::now(), self.records.lock());
+        let is_same = |record: &Record| record.event == event && now.0 - record.last_at.0 <= GROUPING_MS;
+        let same = records.iter().take(GROUPING_ENTRIES).position(is_same);
+        let (id, count, first_at) = match same.and_then(|at| records.remove(at)) {
+            Some(earlier) => (earlier.id, earlier.count + 1, earlier.first_at),
+            None => (self.next_id.fetch_add(1, Ordering::Relaxed), 1, now),
+        };
+        records.push_front(Record { id, event, count, client, first_at, last_at: now });
+        records.truncate(self.len_max.load(Ordering::Relaxed));
+    }
+
+    pub(crate) fn clear(&self) {
+        self.records.lock().clear();
+    }
+
+    pub(crate) fn latest(&self, count: usize) -> Reply {
+        Reply::array(self.records.lock().iter().take(count).map(Record::describe))
+    }
+}
+
+fn shortened(name: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)])
+}
+
+impl Record {
+    fn describe(&self) -> Reply {
+        let context = match self.event.context {
+            Context::TopLevel => "toplevel",
+            Context::Multi => "multi",
+            Context::Lua => "lua",
+        };
+        let fields = [
+            ("count", Reply::length(self.count)),
+            ("reason", Reply::bulk(self.event.reason)),
+            ("context", Reply::bulk(context)),
+            ("object", Reply::Bulk(self.event.object.clone())),
+            ("username", Reply::Bulk(self.event.user.clone())),
+            ("age-seconds", Reply::Double((UnixMillis::now().0 - self.last_at.0) as f64 / 1e3)),
+            ("client-info", Reply::bulk(self.client.clone())),
+            ("entry-id", Reply::length(self.id)),
+            ("timestamp-created", Reply::Integer(self.first_at.0)),
+            ("timestamp-last-updated", Reply::Integer(self.last_at.0)),
+        ];
+        Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into())
+    }
+}

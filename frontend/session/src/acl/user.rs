@@ -1,0 +1,169 @@
+//! One user: how it logs in and what it may do.
+
+use bytes::Bytes;
+use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
+use tercet_commands::{CommandError, Reply, quoted};
+
+use super::selector::Selector;
+use super::{Denial, Request, RuleError};
+
+/// The default is a new user, which is disabled and may do nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct User {
+    is_enabled: bool,
+    /// `nopass`.
+    pub takes_any_password: bool,
+    /// Only remembered: RESTORE always checks its payload.
+    skips_sanitizing: bool,
+    password_hashes: Vec<String>,
+    root: Selector,
+    pub(super) selectors: Vec<Selector>,
+}
+
+/// SHA-256 in hexadecimal. Redis's rules expose this form, so it cannot be a salted hash.
+pub(super) fn hash(password: &[u8]) -> String {
+    format!("{:x}", Bytes::copy_from_slice(&Sha256::digest(password)))
+}
+
+impl User {
+    /// A user that may do everything.
+    pub(super) fn unrestricted(password_hash: Option<String>) -> Self {
+        Self {
+            is_enabled: true,
+            takes_any_password: password_hash.is_none(),
+            password_hashes: password_hash.into_iter().collect(),
+            root: Selector::unrestricted(),
+            ..Self::default()
+        }
+    }
+
+    /// Applies the arguments of ACL SETUSER. After an error the user is partly changed.
+    pub(crate) fn apply_all(&mut self, args: &[Bytes]) -> Result<(), CommandError> {
+        let mut args = args.iter();
+        while let Some(first) = args.next() {
+            let mut rule = first.to_vec();
+            // A selector may be spread over several arguments.
+            while rule.starts_with(b"(") && !rule.ends_with(b")") {
+                let unmatched = || {
+                    CommandError::text(format!(
+                        "ERR Unmatched parenthesis in acl selector starting at '{}'.",
+                        quoted(first)
+                    ))
+                };
+                rule.push(b' ');
+                rule.extend_from_slice(args.next().ok_or_else(unmatched)?);
+            }
+            self.apply(&rule).map_err(|error| {
+                CommandError::text(format!("ERR Error in ACL SETUSER modifier '{}': {error}", quoted(&rule)))
+            })?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+        match &rule.to_ascii_lowercase()[..] {
+            [] => {}
+            b"on" => self.is_enabled = true,
+            b"off" => self.is_enabled = false,
+            b"sanitize-payload" => self.skips_sanitizing = false,
+            b"skip-sanitize-payload" => self.skips_sanitizing = true,
+            word @ (b"nopass" | b"resetpass") => {
+                self.takes_any_password = word == b"nopass";
+                self.password_hashes.clear();
+            }
+            b"clearselectors" => self.selectors.clear(),
+            b"reset" => *self = Self::default(),
+            [b'>', ..] => self.add_password(hash(&rule[1..])),
+            [b'#', ..] => self.add_password(parse_hash(&rule[1..])?),
+            [b'<', ..] => self.remove_password(&hash(&rule[1..]))?,
+            [b'!', ..] => self.remove_password(&parse_hash(&rule[1..])?)?,
+            [b'(', .., b')'] => {
+                let mut selector = Selector::default();
+                let inner = rule[1..rule.len() - 1].split(u8::is_ascii_whitespace);
+                inner.filter(|rule| !rule.is_empty()).try_for_each(|rule| selector.apply(rule))?;
+                self.selectors.push(selector);
+            }
+            _ => self.root.apply(rule)?,
+        }
+        Ok(())
+    }
+
+    fn add_password(&mut self, hash: String) {
+        self.takes_any_password = false;
+        if !self.password_hashes.contains(&hash) {
+            self.password_hashes.push(hash);
+        }
+    }
+
+    fn remove_password(&mut self, hash: &str) -> Result<(), RuleError> {
+        let at =
+            self.password_hashes.iter().position(|known| known == hash).ok_or(RuleError::NoSuchPassword)?;
+        self.password_hashes.remove(at);
+        Ok(())
+    }
+
+    /// Whether a client may log in with this password, or without one.
+    pub(super) fn admits(&self, password: Option<&[u8]>) -> bool {
+        let is_known = |hash: String| {
+            self.password_hashes.iter().any(|known| known.as_bytes().ct_eq(hash.as_bytes()).into())
+        };
+        self.is_enabled && (self.takes_any_password || password.map(hash).is_some_and(is_known))
+    }
+
+    pub(super) fn is_unrestricted(&self) -> bool {
+        self.root.is_unrestricted()
+    }
+
+    pub(crate) fn check(&self, request: &Request<'_>) -> Result<(), Denial> {
+        let Err(mut closest) = self.root.check(request) else { return Ok(()) };
+        for selector in &self.selectors {
+            let Err(denial) = selector.check(request) else { return Ok(()) };
+            closest = closest.max(denial);
+        }
+        Err(closest)
+    }
+
+    pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.selectors.iter().chain([&self.root]).any(|selector| selector.allows_channel(name, is_pattern))
+    }
+
+    fn flags(&self) -> impl Iterator<Item = &'static str> {
+        let state = if self.is_enabled { "on" } else { "off" };
+        let payload = if self.skips_sanitizing { "skip-sanitize-payload" } else { "sanitize-payload" };
+        [Some(state), self.takes_any_password.then_some("nopass"), Some(payload)].into_iter().flatten()
+    }
+
+    /// Its line in ACL LIST, up to the selectors.
+    pub(super) fn line_without_selectors(&self, name: &[u8]) -> Vec<u8> {
+        let mut words = vec![b"user".to_vec(), name.to_vec()];
+        words.extend(self.flags().map(Vec::from));
+        words.extend(self.password_hashes.iter().map(|hash| format!("#{hash}").into_bytes()));
+        words.push(self.root.rules());
+        words.join(&b' ')
+    }
+
+    /// Its line in ACL LIST.
+    pub(crate) fn line(&self, name: &[u8]) -> Vec<u8> {
+        let selectors =
+            self.selectors.iter().flat_map(|selector| [b" (", &selector.rules()[..], b")"].concat());
+        self.line_without_selectors(name).into_iter().chain(selectors).collect()
+    }
+
+    /// The reply to ACL GETUSER.
+    pub(crate) fn describe(&self) -> Reply {
+        let mut fields = vec![
+            (Reply::bulk("flags"), Reply::Set(self.flags().map(Reply::bulk).collect())),
+            (Reply::bulk("passwords"), Reply::array(self.password_hashes.iter().cloned().map(Reply::bulk))),
+        ];
+        fields.extend(self.root.describe());
+        let selectors = self.selectors.iter().map(|selector| Reply::Map(selector.describe()));
+        fields.push((Reply::bulk("selectors"), Reply::array(selectors)));
+        Reply::Map(fields)
+    }
+}
+
+fn parse_hash(text: &[u8]) -> Result<String, RuleError> {
+    let is_hash = text.len() == 64 && text.iter().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
+    is_hash.then(|| String::from_utf8_lossy(text).into_owned()).ok_or(RuleError::BadHash)
+}

@@ -1,0 +1,210 @@
+//! All users: stored in the key `users` of [`Database::SHARED`], and kept in memory for checks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::{RwLock, RwLockReadGuard};
+use tercet_commands::CommandError;
+use tercet_common::Database;
+use tercet_config::Config;
+use tercet_coordinator::{Coordinator, Loading, OpError};
+use tercet_core::transactions::names;
+use tercet_runner::Failure;
+
+use super::format::{self, Directory};
+use super::log::Log;
+use super::user::hash;
+use super::{DEFAULT_USER, Denial, Request, User};
+use crate::command::table::Entry;
+use crate::document::Document;
+
+/// How long a diagnostic request waits for the stored users.
+pub const DIAGNOSTIC_WAIT: Duration = Duration::from_millis(500);
+
+/// A user as its clients hold it. It always has the latest rules.
+pub struct Account {
+    pub name: Bytes,
+    user: RwLock<User>,
+    /// Spares such a user's commands the lock and the search for their keys.
+    is_unrestricted: AtomicBool,
+}
+
+impl Account {
+    fn new(name: Bytes, user: User) -> Arc<Self> {
+        Arc::new(Self { name, is_unrestricted: user.is_unrestricted().into(), user: user.into() })
+    }
+
+    fn set(&self, user: User) {
+        let mut current = self.user.write();
+        self.is_unrestricted.store(user.is_unrestricted(), Ordering::Release);
+        *current = user;
+    }
+
+    pub fn user(&self) -> RwLockReadGuard<'_, User> {
+        self.user.read()
+    }
+
+    pub fn is_unrestricted(&self) -> bool {
+        self.is_unrestricted.load(Ordering::Acquire)
+    }
+
+    /// Whether it may run the command of these words.
+    pub fn check(&self, entry: &Entry, words: &[Bytes]) -> Result<(), Denial> {
+        if self.is_unrestricted() { Ok(()) } else { self.user().check(&Request::new(entry, words)) }
+    }
+}
+
+/// Until [`Self::load`] has succeeded there is only `default`, as the `password` setting makes it.
+/// The stored one may be stricter, so gateways must serve nothing but diagnostics until then.
+pub struct Users {
+    coordinator: Coordinator,
+    /// The hash of the `password` setting.
+    setting: Option<String>,
+    pub default: Arc<Account>,
+    accounts: RwLock<BTreeMap<Bytes, Arc<Account>>>,
+    is_loaded: AtomicBool,
+    digest: RwLock<String>,
+    /// Makes changes reach memory in the order in which they were stored.
+    changing: tokio::sync::Mutex<()>,
+    pub log: Log,
+}
+
+impl Users {
+    pub fn new(config: &Config, coordinator: Coordinator) -> Self {
+        let setting = config.password.as_ref().map(|password| hash(password.expose().as_bytes()));
+        let default = Account::new(DEFAULT_USER.into(), User::unrestricted(setting.clone()));
+        let accounts = RwLock::new([(default.name.clone(), default.clone())].into());
+        Self {
+            coordinator,
+            setting,
+            default,
+            accounts,
+            is_loaded: false.into(),
+            digest: RwLock::default(),
+            changing: ().into(),
+            log: Log::default(),
+        }
+    }
+
+    pub fn is_loaded(&self) -> bool {
+        self.is_loaded.load(Ordering::Acquire)
+    }
+
+    /// Equal at two frontends if they have the same users.
+    pub fn digest(&self) -> String {
+        self.digest.read().clone()
+    }
+
+    /// Reads the stored users, unless that has been done.
+    pub async fn load(&self) -> Result<(), Failure> {
+        if !self.is_loaded() {
+            let document = self.read().await?;
+            let users = self.decode(&document)?;
+            let _alone = self.changing.lock().await;
+            if !self.is_loaded() {
+                self.install(users, document.bytes);
+            }
+        }
+        Ok(())
+    }
+
+    /// As [`Self::load`]. A diagnostic request is served anyway, so it does not wait long.
+    pub async fn load_for(&self, is_diagnostic: bool) -> Result<(), Failure> {
+        match is_diagnostic {
+            true => tokio::time::timeout(DIAGNOSTIC_WAIT, self.load())
+                .await
+                .map_err(|_| OpError::Loading(Loading::Users))?,
+            false => self.load().await,
+        }
+    }
+
+    /// Puts into force what another frontend has stored.
+    pub(crate) async fn refresh(self: &Arc<Self>) -> Result<(), Failure> {
+        let _alone = self.changing.lock().await;
+        let (document, this) = (self.read().await?, self.clone());
+        let stored = document.bytes.clone();
+        self.install(tercet_runner::aside(move || this.decode(&document)).await??, stored);
+        Ok(())
+    }
+
+    /// Applies `edit` to the stored users, and puts the result into force once it is durable.
+    pub(crate) async fn change<T: Send + 'static>(
+        self: &Arc<Self>,
+        edit: impl FnOnce(&mut Directory) -> Result<T, CommandError> + Clone + Send + 'static,
+    ) -> Result<T, Failure> {
+        let _alone = self.changing.lock().await;
+        loop {
+            let (document, this, edit) = (self.read().await?, self.clone(), edit.clone());
+            // Thousands of users or rules take a while.
+            let edited = tercet_runner::aside(move || {
+                let mut users = this.decode(&document)?;
+                let output = edit(&mut users)?;
+                Ok::<_, CommandError>((
+                    document,
+                    format::encode(&users, this.setting.as_deref()),
+                    users,
+                    output,
+                ))
+            });
+            let (document, text, users, output) = edited.await??;
+            if document.replace(&self.coordinator, text.clone()).await? {
+                self.install(users, Some(text));
+                return Ok(output);
+            }
+        }
+    }
+
+    /// `requirepass`: makes this the only password of `default`, which needs none if it is empty.
+    pub(crate) async fn set_default_password(self: &Arc<Self>, password: Bytes) -> Result<(), Failure> {
+        let rule = if password.is_empty() { "nopass".to_owned() } else { format!("#{}", hash(&password)) };
+        let rules = ["resetpass".into(), rule.into()];
+        self.change(move |users| users.entry(DEFAULT_USER.into()).or_default().apply_all(&rules)).await
+    }
+
+    pub fn get(&self, name: &[u8]) -> Option<Arc<Account>> {
+        self.accounts.read().get(name).cloned()
+    }
+
+    /// Ordered by name.
+    pub(crate) fn all(&self) -> Vec<Arc<Account>> {
+        self.accounts.read().values().cloned().collect()
+    }
+
+    /// `None` if the user does not exist, is disabled, or has other passwords.
+    pub fn authenticate(&self, name: &[u8], password: Option<&[u8]>) -> Option<Arc<Account>> {
+        self.get(name).filter(|account| account.user().admits(password))
+    }
+
+    async fn read(&self) -> Result<Document, Failure> {
+        Ok(Document::read(&self.coordinator, Database::SHARED, names::USERS).await?)
+    }
+
+    fn decode(&self, document: &Document) -> Result<Directory, CommandError> {
+        format::decode(document.bytes.as_deref().unwrap_or(format::EMPTY), self.setting.as_deref())
+            .ok_or(CommandError::text("ERR the stored users are damaged or from a newer release"))
+    }
+
+    fn install(&self, mut users: Directory, stored: Option<Bytes>) {
+        let digest = hash(&stored.unwrap_or_default());
+        let mut accounts = self.accounts.write();
+        accounts.retain(|name, account| {
+            let user = users.remove(name);
+            let exists = user.is_some();
+            // A connection that still holds a deleted account can do nothing with it.
+            account.set(user.unwrap_or_default());
+            exists
+        });
+        accounts.extend(users.into_iter().map(|(name, user)| (name.clone(), Account::new(name, user))));
+        *self.digest.write() = digest;
+        self.is_loaded.store(true, Ordering::Release);
+    }
+
+    /// For tests that count the operations of their engine.
+    #[cfg(feature = "testing")]
+    pub fn assume_none_are_stored(&self) {
+        self.is_loaded.store(true, Ordering::Release);
+    }
+}

@@ -1,0 +1,197 @@
+//! Admits work as fast as the cluster does it, and leaves the rest in the clients' sockets.
+//!
+//! A command that has not started costs nothing and has no doubtful outcome. So this is the one
+//! place where a burst waits, and the queues behind it stay short. Clients take *turns* of a few
+//! commands. Work is counted as a *cost* in bytes: see [`client`].
+
+mod client;
+mod limit;
+mod queue;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use metrics::{Gauge, Histogram};
+use parking_lot::{Mutex, MutexGuard};
+use tercet_common::metrics as m;
+use tercet_coordinator::status::{Pressure, Resource};
+use tokio::sync::oneshot;
+
+pub(crate) use self::client::{Demand, Turns};
+use self::limit::Limit;
+use self::queue::{Queue, Share};
+
+/// The cost of a full turn. A single command may cost more.
+const TURN_COST: usize = 16 * 1024;
+/// How often the limit is adjusted while clients take turns.
+const INTERVAL: Duration = Duration::from_millis(50);
+/// After this long without a turn the limit starts afresh, because the next work may be of another kind.
+const IDLE: Duration = Duration::from_secs(2);
+/// The frontend sets the limit if its threads are busy for this share of the time.
+const BUSY_SHARE: f64 = 0.9;
+
+/// Reads have a limit of their own, so that cached ones neither wait for the disks nor hide their delay.
+pub struct Admission {
+    reads: Arc<Gate>,
+    writes: Arc<Gate>,
+}
+
+impl Admission {
+    pub(crate) fn new() -> Self {
+        Self { reads: Gate::new("reads"), writes: Gate::new("writes") }
+    }
+
+    /// Slows writers down while checkpoints are behind. `debt` is from 0 to 1.
+    pub fn set_debt(&self, debt: f64) {
+        self.writes.state.lock().queue.debt = debt;
+    }
+
+    fn has_debt(&self) -> bool {
+        self.writes.state.lock().queue.debt > 0.0
+    }
+
+    /// Call it when a command has found no quorum. Its delay was no queueing, and the waiting clients
+    /// should get their errors soon.
+    pub(crate) fn open(&self) {
+        for gate in [&self.reads, &self.writes] {
+            gate.state.lock().queue.limit.open();
+        }
+    }
+
+    pub fn pressure(&self) -> Vec<Pressure> {
+        [&self.reads, &self.writes].map(|gate| gate.pressure(&gate.state.lock())).into()
+    }
+}
+
+/// The admission of one kind of work.
+struct Gate {
+    work: &'static str,
+    state: Mutex<State>,
+    wait_seconds: Histogram,
+    limit_bytes: Gauge,
+    clients: Gauge,
+    limited_by: [(Resource, Gauge); 3],
+}
+
+#[derive(Default)]
+struct State {
+    queue: Queue<(Instant, oneshot::Sender<Turn>)>,
+    /// When a turn was last asked for. `None` unless [`Gate::keep_adjusting`] runs.
+    asked_at: Option<Instant>,
+    /// How long the last client has waited.
+    waited: Duration,
+    /// The busy share of the frontend's threads, as a moving average.
+    busy: f64,
+}
+
+/// Commands that were admitted together. It ends when it is dropped.
+pub(crate) struct Turn {
+    gate: Arc<Gate>,
+    share: Share,
+    began_at: Instant,
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let mut state = self.gate.state.lock();
+        state.queue.end(self.share, Some(self.began_at.elapsed()));
+        self.gate.serve(state);
+    }
+}
+
+impl Gate {
+    fn new(work: &'static str) -> Arc<Self> {
+        let gate = Arc::new(Self {
+            work,
+            state: Mutex::default(),
+            wait_seconds: m::ADMISSION_WAIT.histogram(&[work]),
+            limit_bytes: m::ADMISSION_LIMIT.gauge(&[work]),
+            clients: m::ADMISSION_WAITING.gauge(&[work]),
+            limited_by: Resource::ALL.map(|one| (one, m::ADMISSION_LIMITED.gauge(&[work, one.name()]))),
+        });
+        gate.publish(&gate.state.lock());
+        gate
+    }
+
+    /// A turn, or the receiver of a later one.
+    fn ask(self: &Arc<Self>, cost: usize, now: Instant) -> Result<Turn, oneshot::Receiver<Turn>> {
+        let mut state = self.state.lock();
+        if state.asked_at.replace(now).is_none() {
+            tokio::spawn(self.clone().keep_adjusting());
+        }
+        if let Some(share) = state.queue.try_begin(cost) {
+            self.wait_seconds.record(0.0);
+            return Ok(Turn { gate: self.clone(), share, began_at: now });
+        }
+        let (sender, receiver) = oneshot::channel();
+        state.queue.join(cost, (now, sender));
+        Err(receiver)
+    }
+
+    /// Gives turns to as many waiting clients as the limit allows.
+    fn serve(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        let mut served = Vec::new();
+        while let Some((share, (since, client))) = state.queue.begin_next() {
+            if client.is_closed() {
+                state.queue.end(share, None);
+                continue;
+            }
+            state.waited = since.elapsed();
+            self.wait_seconds.record(state.waited);
+            served.push((client, Turn { gate: self.clone(), share, began_at: since + state.waited }));
+        }
+        // A turn whose client has just gone takes the lock to end.
+        drop(state);
+        served.into_iter().for_each(|(client, turn)| drop(client.send(turn)));
+    }
+
+    /// Runs until the gate is idle.
+    async fn keep_adjusting(self: Arc<Self>) {
+        loop {
+            let (began_at, busy_before) = (Instant::now(), busy_time());
+            tokio::time::sleep(INTERVAL).await;
+            let mut state = self.state.lock();
+            state.busy +=
+                ((busy_time() - busy_before).div_duration_f64(began_at.elapsed()) - state.busy) / 8.0;
+            state.queue.end_interval();
+            if state.queue.len() == 0 && state.asked_at.take_if(|at| at.elapsed() > IDLE).is_some() {
+                state.queue.limit = Limit::default();
+                return self.publish(&state);
+            }
+            self.publish(&state);
+            self.serve(state);
+        }
+    }
+
+    fn pressure(&self, State { queue, waited, busy, .. }: &State) -> Pressure {
+        let limited_by = match queue.len() {
+            0 => None,
+            _ if queue.debt > 0.0 => Some(Resource::Checkpoints),
+            _ if *busy > BUSY_SHARE => Some(Resource::Frontend),
+            _ => Some(Resource::Workers),
+        };
+        Pressure {
+            work: self.work.to_owned(),
+            limit_bytes: queue.allowed(),
+            waiting_clients: queue.len(),
+            wait_ms: limited_by.map_or(0, |_| waited.as_millis() as u64),
+            limited_by,
+        }
+    }
+
+    fn publish(&self, state: &State) {
+        let pressure = self.pressure(state);
+        self.limit_bytes.set(pressure.limit_bytes as f64);
+        self.clients.set(pressure.waiting_clients as f64);
+        for (resource, gauge) in &self.limited_by {
+            gauge.set(f64::from(pressure.limited_by == Some(*resource)));
+        }
+    }
+}
+
+/// The mean time for which the command threads have been busy.
+fn busy_time() -> Duration {
+    let runtime = tokio::runtime::Handle::current().metrics();
+    let threads = runtime.num_workers();
+    (0..threads).map(|thread| runtime.worker_total_busy_duration(thread)).sum::<Duration>() / threads as u32
+}

@@ -1,0 +1,63 @@
+//! How far a blocked command has come, so that the next gateway goes on instead of starting over.
+
+use std::time::{Duration, Instant};
+
+use prost::Message;
+use tercet_commands::{Bookmark, Wait};
+use tercet_common::value::StreamId;
+
+/// A command that waits at this gateway.
+#[derive(Clone)]
+pub struct Blocked {
+    since: Instant,
+    waited_elsewhere: Duration,
+    bookmark: Option<Bookmark>,
+}
+
+/// A command that has stopped waiting in order to move. It is part of the saved session.
+#[derive(Clone, PartialEq, Message)]
+pub struct Interrupted {
+    #[prost(uint64, tag = "1")]
+    waited_ms: u64,
+    /// The [`Bookmark`], with two numbers for each id.
+    #[prost(uint64, repeated, tag = "2")]
+    positions: Vec<u64>,
+}
+
+impl Blocked {
+    /// Adjusts `wait` so that it continues `earlier`.
+    pub(crate) fn begin(wait: &mut Wait, earlier: Option<Interrupted>, now: Instant) -> Self {
+        let Interrupted { waited_ms, positions } = earlier.unwrap_or_default();
+        let waited_elsewhere = Duration::from_millis(waited_ms);
+        wait.timeout = wait.timeout.map(|timeout| timeout.saturating_sub(waited_elsewhere));
+        if let Some(bookmark) = wait.bookmark.as_ref().filter(|_| !positions.is_empty()) {
+            bookmark.get_or_init(|| {
+                positions.as_chunks().0.iter().map(|&[ms, seq]| StreamId { ms, seq }).collect()
+            });
+        }
+        Self { since: now, waited_elsewhere, bookmark: wait.bookmark.clone() }
+    }
+
+    pub fn interrupt(self, now: Instant) -> Interrupted {
+        let ids = self.bookmark.iter().filter_map(|bookmark| bookmark.get()).flatten();
+        Interrupted {
+            waited_ms: (self.waited_elsewhere + (now - self.since)).as_millis() as u64,
+            positions: ids.flat_map(|id| [id.ms, id.seq]).collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_timeout_runs_on_from_gateway_to_gateway() {
+        let (now, mut earlier) = (Instant::now(), None);
+        for seconds_left in [10, 6, 2, 0] {
+            let mut wait = tercet_commands::testing::call("blpop q 10").wait.unwrap();
+            earlier = Some(Blocked::begin(&mut wait, earlier, now).interrupt(now + Duration::from_secs(4)));
+            assert_eq!(wait.timeout, Some(Duration::from_secs(seconds_left)));
+        }
+    }
+}

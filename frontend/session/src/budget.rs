@@ -1,0 +1,105 @@
+//! Limits on the bytes and commands that all clients together have in flight.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tercet_commands::Reply;
+use tercet_coordinator::{Busy, OpError};
+
+/// Longer arrays are weighed by a sample of about this many elements.
+const SAMPLE_LEN: usize = 4096;
+
+/// A shared counter with a limit. Cheap to clone.
+#[derive(Clone)]
+pub struct Budget {
+    used: Arc<AtomicUsize>,
+    pub(super) max: usize,
+}
+
+/// A share of one [`Budget`], which is given back when this is dropped.
+#[derive(Default)]
+pub struct Reserved {
+    amount: usize,
+    used: Option<Arc<AtomicUsize>>,
+}
+
+impl Budget {
+    pub fn new(max: usize) -> Self {
+        Self { used: Arc::default(), max }
+    }
+
+    pub(super) fn used(&self) -> usize {
+        self.used.load(Ordering::Relaxed)
+    }
+
+    /// Whether large HTTP bodies need a [pass](super::intake). Those that came without one still have room
+    /// for their parsed form.
+    pub fn is_crowded(&self) -> bool {
+        self.used() > self.max / 4
+    }
+
+    pub fn reserve(&self, amount: usize) -> Result<Reserved, OpError> {
+        let mut reserved = Reserved::default();
+        reserved.add(self, amount)?;
+        Ok(reserved)
+    }
+
+    /// Counts memory that is in use already, even above the limit. Like a command, it counts for at
+    /// most half of the budget.
+    pub fn charge(&self, amount: usize) -> Reserved {
+        let mut reserved = Reserved::default();
+        reserved.grow_to(self, amount.min(self.max / 2), usize::MAX);
+        reserved
+    }
+}
+
+impl Reserved {
+    pub fn amount(&self) -> usize {
+        self.amount
+    }
+
+    pub fn add(&mut self, budget: &Budget, amount: usize) -> Result<(), OpError> {
+        self.grow_to(budget, self.amount.saturating_add(amount), budget.max)
+            .then_some(())
+            .ok_or(OpError::Busy(Busy::Memory))
+    }
+
+    /// Holds at least `amount`, unless all shares together would then exceed `limit`.
+    pub(super) fn grow_to(&mut self, budget: &Budget, amount: usize, limit: usize) -> bool {
+        let more @ 1.. = amount.saturating_sub(self.amount) else { return true };
+        let grow = |used: usize| used.checked_add(more).filter(|used| *used <= limit);
+        let used = self.used.get_or_insert_with(|| budget.used.clone());
+        used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).map(|_| self.amount = amount).is_ok()
+    }
+
+    pub(super) fn shrink_to(&mut self, amount: usize) {
+        if let Some(used) = self.used.as_ref().filter(|_| amount < self.amount) {
+            used.fetch_sub(std::mem::replace(&mut self.amount, amount) - amount, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Reserved {
+    fn drop(&mut self) {
+        self.shrink_to(0);
+    }
+}
+
+/// About how much memory a reply takes.
+pub fn reply_bytes(reply: &Reply) -> usize {
+    fn sampled<T>(items: &[T], bytes: impl Fn(&T) -> usize) -> usize {
+        let step = items.len() / SAMPLE_LEN + 1;
+        items.iter().step_by(step).map(bytes).sum::<usize>() * step
+    }
+    let content = match reply {
+        Reply::Simple(text) | Reply::Error(text) => text.len(),
+        Reply::Number(text) | Reply::BigNumber(text) => text.len(),
+        Reply::Bulk(bytes) | Reply::Verbatim(bytes) => bytes.len(),
+        Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => sampled(items, reply_bytes),
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::MapOrPairs(pairs) => {
+            sampled(pairs, |(first, second)| reply_bytes(first) + reply_bytes(second))
+        }
+        _ => 0,
+    };
+    size_of::<Reply>() + content
+}

@@ -1,0 +1,389 @@
+//! The connected clients: what CLIENT LIST shows, and the way to reach a connection from outside
+//! its task.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tercet_commands::{CommandError, Reply};
+use tercet_coordinator::OpError;
+use tercet_coordinator::hub::Hub;
+use tercet_coordinator::hub::inbox::Inbox;
+use tercet_runner::Failure;
+use tokio::sync::{Notify, oneshot};
+
+use crate::acl::DEFAULT_USER;
+
+/// As Redis's `tcp-keepalive`.
+pub const KEEPALIVE: Duration = Duration::from_secs(300);
+
+/// Where a connection comes from and arrives.
+#[derive(Debug, Clone, Default)]
+pub struct Peer {
+    pub remote: String,
+    pub local: String,
+    /// The socket's file descriptor; -1 where there is none.
+    pub fd: i32,
+    pub port: Port,
+}
+
+/// The commands that a listener offers. The numbers travel between frontends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Port {
+    #[default]
+    Combined = 0,
+    /// All but SENTINEL, which has a port of its own.
+    Data = 1,
+    Sentinel = 2,
+}
+
+impl Port {
+    /// `command` is a name in the command table.
+    pub(super) fn offers(self, command: &str) -> bool {
+        const OF_SENTINELS: [&str; 13] = [
+            "auth",
+            "client",
+            "command",
+            "hello",
+            "info",
+            "ping",
+            "psubscribe",
+            "punsubscribe",
+            "quit",
+            "role",
+            "sentinel",
+            "subscribe",
+            "unsubscribe",
+        ];
+        match self {
+            Self::Combined => true,
+            Self::Data => !command.starts_with("sentinel"),
+            Self::Sentinel => command.split('|').next().is_some_and(|name| OF_SENTINELS.contains(&name)),
+        }
+    }
+
+    /// As INFO and HELLO name it.
+    pub(super) fn mode(self, is_cluster: bool) -> &'static str {
+        match self {
+            Self::Sentinel => "sentinel",
+            _ if is_cluster => "cluster",
+            _ => "standalone",
+        }
+    }
+}
+
+impl Peer {
+    /// `None` for the connection of a REST request.
+    pub fn ip(&self) -> Option<IpAddr> {
+        self.remote.parse().ok().map(|remote: SocketAddr| remote.ip())
+    }
+}
+
+/// The names that a client has given itself.
+#[derive(Debug, Clone, Default)]
+pub struct Labels {
+    pub name: String,
+    pub lib_name: String,
+    pub lib_ver: String,
+    pub user: Bytes,
+}
+
+/// The bytes that a connection held when it last ran out of work.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Buffers {
+    /// Read, but not started yet.
+    pub input: usize,
+    pub input_free: usize,
+    /// The arguments of commands in flight.
+    pub arguments: usize,
+    /// The commands queued since MULTI.
+    pub multi: usize,
+    /// Encoded, but not sent yet.
+    pub output: usize,
+    pub output_capacity: usize,
+    pub output_peak: usize,
+    /// The size of the connection itself.
+    pub fixed: usize,
+}
+
+/// One connection, as others see it. The connection's task writes, everyone reads.
+pub struct Client {
+    pub id: u64,
+    pub peer: Peer,
+    pub connected_at: Instant,
+    pub labels: Mutex<Labels>,
+    /// Milliseconds after `connected_at`.
+    active_after_ms: AtomicU64,
+    /// Entry of the last command plus one; 0: none yet.
+    command: AtomicUsize,
+    pub no_evict: AtomicBool,
+    pub no_touch: AtomicBool,
+    pub resp: AtomicI64,
+    /// The number of its database.
+    pub database: AtomicU16,
+    pub buffers: Mutex<Buffers>,
+    pub inbox: Arc<Inbox>,
+    /// Commands queued since MULTI; -1 without.
+    pub queued: AtomicI64,
+    /// The gateway is leaving service, and all commands of this client have ended.
+    pub is_settled: AtomicBool,
+    killed: AtomicBool,
+    paused: AtomicBool,
+    /// Notified when it has left [`Clients`].
+    left: Notify,
+    /// Set while a command is blocked.
+    unblock: Mutex<Option<oneshot::Sender<Unblock>>>,
+}
+
+/// How a blocked command is ended from outside.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unblock {
+    /// As if its timeout had passed.
+    TimedOut,
+    Failed,
+    /// Without a reply, to run again at the next active frontend.
+    Moving,
+}
+
+impl Client {
+    fn new(id: u64, peer: Peer, inbox: Inbox) -> Self {
+        Self {
+            id,
+            peer,
+            connected_at: Instant::now(),
+            labels: Mutex::new(Labels { user: DEFAULT_USER.into(), ..Labels::default() }),
+            active_after_ms: AtomicU64::new(0),
+            command: AtomicUsize::new(0),
+            no_evict: AtomicBool::new(false),
+            no_touch: AtomicBool::new(false),
+            resp: AtomicI64::new(2),
+            database: AtomicU16::new(0),
+            buffers: Mutex::default(),
+            inbox: Arc::new(inbox),
+            queued: AtomicI64::new(-1),
+            is_settled: AtomicBool::new(false),
+            killed: AtomicBool::new(false),
+            paused: AtomicBool::new(false),
+            left: Notify::new(),
+            unblock: Mutex::default(),
+        }
+    }
+
+    pub fn started(&self, entry: usize, now: Instant) {
+        self.command.store(entry + 1, Ordering::Relaxed);
+        self.was_active(now);
+    }
+
+    pub fn was_active(&self, now: Instant) {
+        let after = now.saturating_duration_since(self.connected_at).as_millis();
+        self.active_after_ms.store(u64::try_from(after).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    pub fn last_command(&self) -> Option<usize> {
+        self.command.load(Ordering::Relaxed).checked_sub(1)
+    }
+
+    /// The bytes that the frontend holds for this client.
+    pub fn memory(&self) -> usize {
+        let Buffers { input, input_free, arguments, multi, output_capacity, fixed, .. } =
+            *self.buffers.lock();
+        let pushes = size_of::<Inbox>() + self.inbox.bytes() + self.inbox.subscriptions.bytes();
+        size_of::<Self>() + fixed + input + input_free + arguments + multi + output_capacity + pushes
+    }
+
+    pub fn is_subscribed(&self) -> bool {
+        !self.inbox.subscriptions.is_empty()
+    }
+
+    pub fn age(&self) -> Duration {
+        self.connected_at.elapsed()
+    }
+
+    pub fn idle(&self) -> Duration {
+        self.age().saturating_sub(Duration::from_millis(self.active_after_ms.load(Ordering::Relaxed)))
+    }
+
+    /// Ends the connection at its next step, without waiting for what is in flight.
+    pub fn kill(&self) {
+        self.killed.store(true, Ordering::Release);
+        self.inbox.waker.wake();
+    }
+
+    pub fn is_killed(&self) -> bool {
+        self.killed.load(Ordering::Acquire)
+    }
+
+    /// The reply to a command that CLIENT UNBLOCK ends. The client counts as blocked from the
+    /// first poll on.
+    pub async fn unblocked(self: Arc<Self>) -> Result<Reply, Failure> {
+        let (tx, rx) = oneshot::channel();
+        *self.unblock.lock() = Some(tx);
+        match rx.await {
+            Ok(Unblock::Failed) => {
+                Err(CommandError::text("UNBLOCKED client unblocked via CLIENT UNBLOCK").into())
+            }
+            Ok(Unblock::Moving) => Err(OpError::MOVING.into()),
+            Ok(Unblock::TimedOut) | Err(_) => Ok(Reply::NullArray),
+        }
+    }
+
+    /// Returns whether the client was blocked.
+    pub fn unblock(&self, how: Unblock) -> bool {
+        self.unblock.lock().take().is_some_and(|waits| waits.send(how).is_ok())
+    }
+
+    pub fn is_blocked(&self) -> bool {
+        self.unblock.lock().as_ref().is_some_and(|waits| !waits.is_closed())
+    }
+
+    /// Whether CLIENT PAUSE holds its next command up.
+    pub fn is_paused(&self) -> bool {
+        self.paused.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_paused(&self, is_paused: bool) {
+        self.paused.store(is_paused, Ordering::Relaxed);
+    }
+
+    /// Makes the connection check for the end of a pause, or a shutdown.
+    pub fn wake(&self) {
+        self.inbox.waker.wake();
+    }
+
+    pub fn register(&self, waker: &std::task::Waker) {
+        self.inbox.waker.register(waker);
+    }
+}
+
+/// All connected clients, oldest first. Ids are never used twice.
+pub struct Clients {
+    hub: Hub,
+    last_id: AtomicU64,
+    by_id: Mutex<BTreeMap<u64, Arc<Client>>>,
+}
+
+impl Clients {
+    pub fn new(hub: Hub) -> Self {
+        Self { hub, last_id: AtomicU64::new(0), by_id: Mutex::default() }
+    }
+
+    /// Enters a client; it leaves when the guard is dropped.
+    pub fn enter(self: &Arc<Self>, peer: Peer) -> Registration {
+        self.reenter(peer, self.last_id.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+
+    /// Enters a client that has an id from another frontend. It keeps it, unless it is taken.
+    pub fn reenter(self: &Arc<Self>, peer: Peer, mut id: u64) -> Registration {
+        let mut by_id = self.by_id.lock();
+        self.skip_ids(id);
+        if let Some(holder) = by_id.get(&id) {
+            if (&holder.peer.remote, &holder.peer.local) == (&peer.remote, &peer.local) {
+                // The same client, over a relay stream that its standby has given up.
+                holder.kill();
+            }
+            id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+        }
+        let client = Arc::new(Client::new(id, peer, Inbox::new(id, self.hub.inbox_limits().clone())));
+        by_id.insert(id, client.clone());
+        Registration { clients: self.clone(), client }
+    }
+
+    pub fn last_id(&self) -> u64 {
+        self.last_id.load(Ordering::Relaxed)
+    }
+
+    /// New clients get ids above `id`.
+    pub fn skip_ids(&self, id: u64) {
+        self.last_id.fetch_max(id.min(i64::MAX as u64), Ordering::Relaxed);
+    }
+
+    pub fn len(&self) -> usize {
+        self.by_id.lock().len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub fn get(&self, id: u64) -> Option<Arc<Client>> {
+        self.by_id.lock().get(&id).cloned()
+    }
+
+    pub fn all(&self) -> Vec<Arc<Client>> {
+        self.by_id.lock().values().cloned().collect()
+    }
+
+    /// Waits until the client's connection is closed and its subscriptions have ended.
+    pub async fn until_gone(&self, client: &Client) {
+        let left = client.left.notified();
+        if self.get(client.id).is_some() {
+            left.await;
+        }
+    }
+
+    pub fn paused(&self) -> usize {
+        self.by_id.lock().values().filter(|client| client.is_paused()).count()
+    }
+
+    pub fn wake_all(&self) {
+        for client in self.all() {
+            client.wake();
+        }
+    }
+
+    pub fn memory(&self) -> usize {
+        self.all().iter().map(|client| client.memory()).sum()
+    }
+
+    /// Disconnects clients that have been idle for longer, except those that wait for something.
+    pub fn kill_idle(&self, idle_max: Duration) {
+        for client in self.all().iter().filter(|client| client.idle() > idle_max) {
+            let buffers = *client.buffers.lock();
+            let is_listening = client.is_subscribed() || self.hub.monitors().contains(client.id);
+            if !is_listening && !client.is_paused() && buffers.arguments == 0 && buffers.output == 0 {
+                client.kill();
+            }
+        }
+    }
+
+    pub fn kill_all(&self) {
+        for client in self.all() {
+            client.kill();
+        }
+    }
+}
+
+/// A client's membership in [`Clients`].
+pub struct Registration {
+    clients: Arc<Clients>,
+    pub client: Arc<Client>,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.client.inbox.close();
+        self.clients.hub.forget(&self.client.inbox);
+        self.clients.by_id.lock().remove(&self.client.id);
+        self.client.left.notify_waiters();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_come_and_go() {
+        let clients = Arc::new(Clients::new(Hub::default()));
+        let first = clients.enter(Peer::default());
+        let second = clients.enter(Peer::default());
+        assert_eq!(clients.all().iter().map(|c| c.id).collect::<Vec<_>>(), [1, 2]);
+        drop(first);
+        assert!(clients.get(1).is_none() && clients.get(second.client.id).is_some());
+        assert_eq!(clients.enter(Peer::default()).client.id, 3);
+    }
+}

@@ -1,0 +1,37 @@
+//! AUTH.
+
+use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_runner::Pending;
+
+use super::ROW;
+use crate::acl::DEFAULT_USER;
+use crate::command::{Handler, SessionContext, Spec};
+
+pub(super) const AUTH: Spec = Spec {
+    name: "auth",
+    arity: -2,
+    flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::NoAuth, Flag::AllowBusy],
+    summary: "Authenticates the connection.",
+    since: "1.0.0",
+    complexity: "O(1)",
+    run: Some(Handler::Session(run)),
+    ..ROW
+};
+
+const NO_PASSWORD_SET: CommandError = CommandError::Text(std::borrow::Cow::Borrowed(
+    "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
+     configuration is correct?",
+));
+
+fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    let first = args.next_bytes()?;
+    let users = &context.gateway.users;
+    let (name, password) = match args.is_empty() {
+        true if users.is_loaded() && users.default.user().takes_any_password => return Err(NO_PASSWORD_SET),
+        true => (DEFAULT_USER.into(), first),
+        false => (first, args.next_bytes()?),
+    };
+    args.finish()?;
+    context.session.log_in(context.gateway, &name, password)?;
+    Ok(Pending::Ready(Reply::OK))
+}

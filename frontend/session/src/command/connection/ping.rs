@@ -1,0 +1,43 @@
+//! PING, ECHO.
+
+use tercet_commands::{Args, CommandError, Flag, Reply, wrong_arity};
+use tercet_runner::Pending;
+
+use super::ROW;
+use crate::command::{Handler, SessionContext, Spec};
+
+pub(super) const PING: Spec = Spec {
+    name: "ping",
+    arity: -1,
+    flags: &[Flag::Fast],
+    summary: "Returns the server's liveliness response.",
+    since: "1.0.0",
+    run: Some(Handler::Session(ping)),
+    ..ROW
+};
+
+pub(super) const ECHO: Spec = Spec {
+    name: "echo",
+    arity: 2,
+    flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
+    summary: "Returns the given string.",
+    since: "1.0.0",
+    run: Some(Handler::Session(echo)),
+    ..ROW
+};
+
+fn ping(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    let reply = match args.len() {
+        0 | 1 if context.session.is_in_subscribed_mode() => {
+            Reply::array([Reply::bulk("pong"), Reply::Bulk(args.next_bytes().unwrap_or_default())])
+        }
+        0 => Reply::Simple("PONG".into()),
+        1 => Reply::Bulk(args.next_bytes()?),
+        _ => return Err(wrong_arity("ping")),
+    };
+    Ok(Pending::Ready(reply))
+}
+
+fn echo(_: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    Ok(Pending::Ready(Reply::Bulk(args.next_bytes()?)))
+}

@@ -1,0 +1,41 @@
+//! QUIT, RESET.
+
+use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_runner::Pending;
+
+use super::ROW;
+use crate::command::{Handler, SessionContext, Spec};
+
+const FLAGS: &[Flag] =
+    &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::NoAuth, Flag::AllowBusy];
+
+pub(super) const QUIT: Spec = Spec {
+    name: "quit",
+    arity: -1,
+    flags: FLAGS,
+    summary: "Closes the connection.",
+    since: "1.0.0",
+    run: Some(Handler::Session(quit)),
+    ..ROW
+};
+
+pub(super) const RESET: Spec = Spec {
+    name: "reset",
+    arity: 1,
+    flags: FLAGS,
+    summary: "Resets the connection.",
+    since: "6.2.0",
+    run: Some(Handler::Session(reset)),
+    ..ROW
+};
+
+fn quit(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    context.session.close = true;
+    Ok(Pending::Ready(Reply::OK))
+}
+
+fn reset(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    context.gateway.hub().forget(&context.session.client.inbox);
+    context.session.reset(context.gateway);
+    Ok(Pending::Ready(Reply::Simple("RESET".into())))
+}

@@ -1,0 +1,22 @@
+//! SELECT.
+
+use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_runner::Pending;
+
+use super::ROW;
+use crate::command::{Handler, SessionContext, Spec};
+
+pub(super) const SELECT: Spec = Spec {
+    name: "select",
+    arity: 2,
+    flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
+    summary: "Changes the selected database.",
+    since: "1.0.0",
+    run: Some(Handler::Session(run)),
+    ..ROW
+};
+
+fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    context.session.select(args.next_database("SELECT")?);
+    Ok(Pending::Ready(Reply::OK))
+}

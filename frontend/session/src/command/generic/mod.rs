@@ -1,0 +1,12 @@
+//! Commands on the whole store.
+
+pub(crate) mod flush;
+pub(super) mod keys;
+pub mod scan;
+pub(crate) mod swapdb;
+
+use super::Spec;
+
+/// The rows of this family.
+pub const COMMANDS: &[Spec] =
+    &[keys::DBSIZE, flush::FLUSHALL, flush::FLUSHDB, keys::KEYS, keys::RANDOMKEY, scan::SCAN, swapdb::SWAPDB];

@@ -1,0 +1,471 @@
+//! `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
+//!
+//! A cursor is a place in the order of the engine's listings, so nothing that a server keeps is
+//! needed between two calls, and a cursor stays good through restarts and ring changes. It also
+//! holds the number of the scan, under which keys may have been read ahead: see
+//! `frontend/coordinator/src/ahead.rs`.
+//!
+//! ```text
+//!  51      42 41                     12 11         0
+//! ┌──────────┬─────────────────────────┬────────────┐
+//! │partition │ first 30 bits of a hash │ scan's no. │   0 is the start, and as an answer the end
+//! └──────────┴─────────────────────────┴────────────┘
+//! ```
+//!
+//! 52 bits, because JavaScript clients keep it in a double. A page therefore ends between two
+//! hashes that differ in their first 30 bits; keys that share them are always on one page. Cursors
+//! of older releases hold 42 bits of the hash and no number: they lead to the same place, or a few
+//! keys before it.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tercet_commands::glob::glob_match;
+use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
+use tercet_common::{DataType, Database, KeyFilter, KeyHash, ListedKey, PARTITIONS, PartitionId};
+use tercet_coordinator::ahead::{self, Ahead, NUMBER_BITS, ScanNumber};
+use tercet_coordinator::{Coordinator, OpError, RowId};
+use tercet_runner::Pending;
+
+use crate::command::{Handler, Spec};
+
+pub(super) const SCAN: Spec = Spec {
+    name: "scan",
+    arity: -2,
+    flags: &[Flag::ReadOnly],
+    keys: Keys::NONE,
+    group: "generic",
+    summary: "Iterates over the key names in the database.",
+    since: "2.8.0",
+    complexity: "O(1) for every call. O(N) for a complete iteration. N is the number of keys inside the database.",
+    notes: "A key that is there from the first call to the last is returned at least once. What others delete may be \
+            returned for two more seconds. COUNT is about how many keys are returned, not how many are looked at; above \
+            10000 it counts as 10000.",
+    subcommands: &[],
+    run: Some(Handler::Data(run)),
+};
+
+/// The largest COUNT for one call.
+const COUNT_MAX: usize = 10_000;
+const COUNT_DEFAULT: usize = 10;
+
+/// A call that has found nothing yet goes on for so long before it answers an empty page.
+const EMPTY_PAGE_TIMEOUT: Duration = Duration::from_millis(100);
+
+const PREFIX_BITS: u32 = 30;
+/// The bits of a hash that a cursor does not hold.
+const TAIL_BITS: u32 = 128 - PREFIX_BITS;
+
+/// A place between two keys, without the number of the scan; see the module.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Place(u64);
+
+impl Place {
+    const START: Self = Self(0);
+
+    /// The place before all keys that share the position's partition and prefix.
+    fn before(position: RowId) -> Self {
+        let prefix = u128::from_be_bytes(position.hash.0) >> TAIL_BITS;
+        // 30 bits are left of it.
+        Self(u64::from(position.partition.get()) << PREFIX_BITS | prefix as u64)
+    }
+
+    fn of(key: &ListedKey) -> Self {
+        Self::before(RowId { partition: key.place.0, hash: key.place.1 })
+    }
+
+    /// `None` behind the last partition, as for cursors that were never given out.
+    fn position(self) -> Option<RowId> {
+        let partition = u16::try_from(self.0 >> PREFIX_BITS).ok().filter(|id| *id < PARTITIONS)?;
+        let prefix = self.0 & ((1 << PREFIX_BITS) - 1);
+        let hash = KeyHash((u128::from(prefix) << TAIL_BITS).to_be_bytes());
+        Some(RowId { partition: PartitionId::new(partition)?, hash })
+    }
+}
+
+/// The cursor as a client sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Cursor {
+    place: Place,
+    number: ScanNumber,
+}
+
+impl Cursor {
+    /// The start; as an answer, the end.
+    const ZERO: Self = Self { place: Place::START, number: 0 };
+
+    fn parse(text: &[u8]) -> Result<Self, CommandError> {
+        let number = std::str::from_utf8(text).ok().and_then(|text| text.parse::<u64>().ok());
+        let number = number.ok_or(CommandError::text("ERR invalid cursor"))?;
+        let mask = (1 << NUMBER_BITS) - 1;
+        Ok(Self { place: Place(number >> NUMBER_BITS), number: (number & mask) as ScanNumber })
+    }
+
+    fn as_number(self) -> u64 {
+        self.place.0 << NUMBER_BITS | u64::from(self.number)
+    }
+}
+
+/// Where a scan goes on. `None` for a cursor that was never given out.
+pub fn partition_of(cursor: &[u8]) -> Option<PartitionId> {
+    Some(Cursor::parse(cursor).ok()?.place.position()?.partition)
+}
+
+/// The cursor before the first key of a partition.
+pub fn cursor_at(id: PartitionId) -> u64 {
+    Cursor { place: Place::before(RowId::start_of(id)), number: 0 }.as_number()
+}
+
+struct Options {
+    pattern: Option<Bytes>,
+    count: usize,
+    type_name: Option<Bytes>,
+}
+
+impl Options {
+    fn parse(args: &mut Args) -> Result<Self, CommandError> {
+        let mut options = Self { pattern: None, count: COUNT_DEFAULT, type_name: None };
+        while args.len() >= 2 {
+            if args.take_keyword("MATCH") {
+                options.pattern = Some(args.next_bytes()?);
+            } else if args.take_keyword("COUNT") {
+                let count = usize::try_from(args.next_i64()?).ok().filter(|count| *count > 0);
+                options.count = count.ok_or(CommandError::SYNTAX)?.min(COUNT_MAX);
+            } else if args.take_keyword("TYPE") {
+                options.type_name = Some(args.next_bytes()?);
+            } else {
+                return Err(CommandError::SYNTAX);
+            }
+        }
+        args.finish()?;
+        Ok(options)
+    }
+
+    /// The filter that workers can apply; `None`: there is no such type.
+    fn filter(&self, database: Database) -> Option<KeyFilter> {
+        let data_type = match &self.type_name {
+            None => None,
+            Some(name) => Some(data_type(name)?),
+        };
+        let prefix = self.pattern.as_ref().map(|pattern| pattern.slice(..literal_prefix(pattern)));
+        Some(KeyFilter { prefix: prefix.unwrap_or_default(), data_type, database })
+    }
+
+    fn wants(&self, key: &ListedKey) -> bool {
+        self.pattern.as_ref().is_none_or(|pattern| glob_match(pattern, key.key.as_bytes(), false))
+    }
+}
+
+fn data_type(name: &[u8]) -> Option<DataType> {
+    let mut all = (0..=u8::MAX).map_while(|code| DataType::from_code(code + 1));
+    all.find(|data_type| name.eq_ignore_ascii_case(data_type.name().as_bytes()))
+}
+
+/// How many bytes at the beginning of a pattern stand for themselves.
+pub(super) fn literal_prefix(pattern: &[u8]) -> usize {
+    pattern.iter().position(|byte| b"*?[\\".contains(byte)).unwrap_or(pattern.len())
+}
+
+fn run(coordinator: &Coordinator, mut args: Args) -> Result<Pending, CommandError> {
+    let cursor = Cursor::parse(&args.next_bytes()?)?;
+    let options = Options::parse(&mut args)?;
+    let (Some(_), Some(filter)) = (cursor.place.position(), options.filter(args.database())) else {
+        return Ok(Pending::Ready(reply(Cursor::ZERO, Vec::new())));
+    };
+    let now = Instant::now();
+    // A scan of one shard ends elsewhere than one of the whole frontend, so they share no pages.
+    let is_here = |at| Place::before(at) == cursor.place && !coordinator.is_of_shard();
+    let ahead = coordinator.ahead().take(cursor.number, &filter, is_here, now);
+    let mut scan = Scan { cursor, began: now, options, filter, ahead, last: cursor.place, found: Vec::new() };
+    if let Some(next) = scan.take(now) {
+        return Ok(Pending::Ready(scan.end(coordinator, next)));
+    }
+    let coordinator = coordinator.clone();
+    Ok(Pending::later(async move {
+        loop {
+            scan.read(&coordinator, Instant::now()).await?;
+            if let Some(next) = scan.take(Instant::now()).or_else(|| scan.give_up(now.elapsed())) {
+                return Ok(scan.end(&coordinator, next));
+            }
+        }
+    }))
+}
+
+fn reply(cursor: Cursor, keys: Vec<Reply>) -> Reply {
+    Reply::Array(vec![Reply::bulk(cursor.as_number().to_string()), Reply::Array(keys)])
+}
+
+/// One call.
+struct Scan {
+    cursor: Cursor,
+    began: Instant,
+    options: Options,
+    filter: KeyFilter,
+    ahead: Option<Ahead>,
+    /// Of the last key that was looked at; before the first one, of the cursor. The answer's cursor
+    /// must be behind it.
+    last: Place,
+    found: Vec<Reply>,
+}
+
+impl Scan {
+    /// Reads the next page, or the first one.
+    async fn read(&mut self, coordinator: &Coordinator, now: Instant) -> Result<(), OpError> {
+        let from = self.ahead.as_ref().map_or(self.cursor.place.position(), |ahead| ahead.next);
+        let Some(from) = from else { return Ok(()) };
+        let limit = ahead::keys_to_read(self.options.count, self.ahead.as_ref(), now);
+        let page = coordinator.keys(from, limit, self.filter.clone()).await?;
+        self.ahead = Some(Ahead::new(page, self.filter.clone(), now));
+        Ok(())
+    }
+
+    /// Takes what the client wants of what was read, and says where it goes on; `None`: it takes
+    /// more reading to know.
+    fn take(&mut self, now: Instant) -> Option<Place> {
+        let ahead = self.ahead.as_mut()?;
+        while let Some(next) = ahead.peek() {
+            let place = Place::of(next);
+            if self.found.len() >= self.options.count && place > self.last {
+                return Some(place);
+            }
+            self.last = place;
+            let (key, live) = ahead.take(now)?;
+            if live && self.options.wants(&key) {
+                self.found.push(Reply::Bulk(key.key.bytes()));
+            }
+        }
+        match ahead.next.map(Place::before) {
+            None => Some(Place::START),
+            Some(next) => (next > self.last && !self.found.is_empty()).then_some(next),
+        }
+    }
+
+    /// An empty page, if it takes too long.
+    fn give_up(&self, elapsed: Duration) -> Option<Place> {
+        let next = Place::before(self.ahead.as_ref()?.next?);
+        (elapsed >= EMPTY_PAGE_TIMEOUT && next > self.last).then_some(next)
+    }
+
+    /// Keeps what is left for the next call.
+    fn end(self, coordinator: &Coordinator, next: Place) -> Reply {
+        let cursor = match self.ahead {
+            _ if coordinator.is_of_shard() => Cursor { place: next, number: 0 },
+            Some(page) if next != Place::START => {
+                let number = match self.cursor {
+                    Cursor::ZERO => coordinator.ahead().begin(self.began),
+                    cursor => cursor.number,
+                };
+                coordinator.ahead().keep(number, page);
+                Cursor { place: next, number }
+            }
+            _ => Cursor::ZERO,
+        };
+        reply(cursor, self.found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use tercet_commands::testing::words;
+    use tercet_common::UnixMillis;
+    use tercet_coordinator::KeyPage;
+
+    use super::*;
+    use crate::command::testing::Gateway;
+
+    fn words_of(reply: Reply) -> (String, Vec<Bytes>) {
+        let Reply::Array(parts) = reply else { panic!("{reply:?}") };
+        let [Reply::Bulk(cursor), Reply::Array(keys)] = &parts[..] else { panic!("{parts:?}") };
+        let keys = keys.iter().map(|key| match key {
+            Reply::Bulk(key) => key.clone(),
+            other => panic!("{other:?}"),
+        });
+        (String::from_utf8(cursor.to_vec()).unwrap(), keys.collect())
+    }
+
+    fn scan_all(gateway: &Gateway, options: &str) -> Vec<Bytes> {
+        let (mut cursor, mut seen) = ("0".to_owned(), Vec::new());
+        for _ in 0..10_000 {
+            let (next, keys) = words_of(gateway.run(&words(&format!("scan {cursor} {options}"))));
+            seen.extend(keys);
+            if next == "0" {
+                return seen;
+            }
+            cursor = next;
+        }
+        panic!("the scan does not end");
+    }
+
+    #[test]
+    fn a_scan_sees_each_key_once() {
+        let gateway = Gateway::new();
+        for i in 0..500 {
+            gateway.run(&words(&format!("set key:{i} v")));
+            // One partition, so that pages end inside it.
+            gateway.run(&words(&format!("set {{tag}}:{i} v")));
+        }
+        for count in [1, 7, 10, 333, 10_000] {
+            let mut seen = scan_all(&gateway, &format!("count {count}"));
+            seen.sort();
+            seen.dedup();
+            assert_eq!(seen.len(), 1_000, "COUNT {count}");
+        }
+        assert_eq!(scan_all(&gateway, "match {tag}:*").len(), 500);
+        assert_eq!(scan_all(&gateway, "count 100 match key:1?? type STRING").len(), 100);
+        assert_eq!(scan_all(&gateway, "type hash"), [] as [Bytes; 0]);
+    }
+
+    #[test]
+    fn options_and_refusals() {
+        Gateway::check(
+            r#"
+            scan 0 => ["0", []]
+            set k v => +OK
+            scan 0 => ["0", ["k"]]
+            scan 0 match K => ["0", []]
+            scan 0 type nosuchtype => ["0", []]
+            scan 9223372036854775807 => ["0", []]
+            scan abc => -ERR invalid cursor
+            scan -1 => -ERR invalid cursor
+            scan 18446744073709551616 => -ERR invalid cursor
+            scan 0 count => -ERR syntax error
+            scan 0 count 0 => -ERR syntax error
+            scan 0 count -5 => -ERR syntax error
+            scan 0 count x => -ERR value is not an integer or out of range
+            scan 0 nonsense 1 => -ERR syntax error
+            scan 0 match => -ERR syntax error
+            scan abc count x => -ERR invalid cursor
+            "#,
+        );
+    }
+
+    #[test]
+    fn cursors_fit_a_double_and_lead_back() {
+        let partition = PartitionId::new(PARTITIONS - 1).unwrap();
+        let place = Place::before(RowId { partition, hash: KeyHash([0xff; 16]) });
+        let last = Cursor { place, number: (1 << NUMBER_BITS) - 1 };
+        assert!(last.as_number() < 1 << 53);
+        assert_eq!(Cursor::parse(last.as_number().to_string().as_bytes()), Ok(last));
+        let position = place.position().unwrap();
+        assert_eq!((position.partition, Place::before(position)), (partition, place));
+        assert_eq!(&position.hash.0[..4], &[0xff, 0xff, 0xff, 0xfc]);
+        assert_eq!(Place(place.0 + 1).position(), None);
+    }
+
+    #[test]
+    fn a_cursor_of_an_older_release_misses_nothing() {
+        let gateway = Gateway::new();
+        let mut places = Vec::new();
+        for i in 0..300 {
+            let key = tercet_common::Key::new(Database::ZERO, format!("key:{i}")).unwrap();
+            places.push((key.partition().get(), u128::from_be_bytes(key.hash().0)));
+            gateway.run(&words(&format!("set key:{i} v")));
+        }
+        places.sort_unstable();
+        // The partition and the first 42 bits of the hash of the key that is to come next.
+        let (partition, hash) = places[100];
+        let mut cursor = (u64::from(partition) << 42 | (hash >> 86) as u64).to_string();
+        let mut seen = HashSet::new();
+        while cursor != "0" {
+            let (next, keys) = words_of(gateway.run(&words(&format!("scan {cursor} count 7"))));
+            seen.extend(keys);
+            cursor = next;
+        }
+        assert_eq!(seen.len(), 200);
+    }
+
+    #[test]
+    fn a_cursor_alone_is_enough() {
+        let gateway = Gateway::new();
+        for i in 0..300 {
+            gateway.run(&words(&format!("set key:{i} v")));
+        }
+        let (mut cursor, mut seen) = ("0".to_owned(), HashSet::new());
+        loop {
+            let (next, keys) = words_of(gateway.run(&words(&format!("scan {cursor} count 7"))));
+            seen.extend(keys);
+            if next == "0" {
+                break;
+            }
+            cursor = next;
+            // As after a restart.
+            gateway.coordinator.ahead().forget(Instant::now());
+        }
+        assert_eq!(seen.len(), 300);
+    }
+
+    #[test]
+    fn a_new_scan_sees_what_was_written_since_the_last_one_began() {
+        let gateway = Gateway::new();
+        for i in 0..50 {
+            gateway.run(&words(&format!("set key:{i} v")));
+            assert!(scan_all(&gateway, "count 5").contains(&Bytes::from(format!("key:{i}"))), "{i}");
+        }
+    }
+
+    #[test]
+    fn a_page_holds_what_count_says_however_few_keys_match() {
+        let gateway = Gateway::new();
+        for i in 0..2_000 {
+            gateway.run(&words(&format!("set key:{i} v")));
+        }
+        for options in ["count 25", "count 25 match key:*7*", "count 25 match *7*"] {
+            let (cursor, keys) = words_of(gateway.run(&words(&format!("scan 0 {options}"))));
+            assert!(cursor != "0" && (1..=25).contains(&keys.len()), "{options}: {}", keys.len());
+        }
+        assert_eq!(scan_all(&gateway, "match key:1999").len(), 1);
+    }
+
+    #[test]
+    fn what_has_expired_or_was_flushed_is_not_shown_from_what_was_read_ahead() {
+        let mut gateway = Gateway::new();
+        for i in 0..50 {
+            gateway.run(&words(&format!("set key:{i} v")));
+        }
+        let (cursor, _) = words_of(gateway.run(&words("scan 0 count 5")));
+        gateway.script("flushall => +OK");
+        let (cursor, keys) = words_of(gateway.run(&words(&format!("scan {cursor} count 5"))));
+        assert_eq!((cursor.as_str(), keys.len()), ("0", 0));
+    }
+
+    fn listed(tail: u128) -> ListedKey {
+        // Real keys with the same 30 bits are rare, so these lie at tails of one prefix.
+        let key = tercet_common::Key::new(Database::ZERO, tail.to_string()).unwrap();
+        let hash = KeyHash((7 << TAIL_BITS | tail).to_be_bytes());
+        ListedKey { place: (PartitionId::MIN, hash), key, data_type: DataType::String, expires_at: None }
+    }
+
+    fn scan_of(ahead: Vec<ListedKey>, next: Option<RowId>, count: usize) -> Scan {
+        let options = Options { pattern: None, count, type_name: None };
+        let (filter, began) = (KeyFilter::default(), Instant::now());
+        let page = KeyPage { keys: ahead, next, at: UnixMillis(0) };
+        let ahead = Some(Ahead::new(page, filter.clone(), began));
+        Scan { cursor: Cursor::ZERO, began, options, filter, ahead, last: Place::START, found: Vec::new() }
+    }
+
+    #[test]
+    fn keys_of_one_prefix_are_on_one_page() {
+        let crowd: Vec<_> = (0..10).map(listed).collect();
+        let position = |key: &ListedKey| RowId { partition: key.place.0, hash: key.place.1 };
+        let mut scan = scan_of(crowd.clone(), None, 3);
+        assert_eq!((scan.take(Instant::now()), scan.found.len()), (Some(Place::START), 10));
+        // The page of the engine ends among them: it takes more reading, whatever the time.
+        let mut scan = scan_of(crowd[..5].to_vec(), Some(position(&crowd[5])), 3);
+        assert_eq!((scan.take(Instant::now()), scan.give_up(EMPTY_PAGE_TIMEOUT)), (None, None));
+        // It ends before them.
+        let mut scan = scan_of(Vec::new(), Some(position(&crowd[0])), 3);
+        assert_eq!(scan.take(Instant::now()), None);
+        assert_eq!(scan.give_up(EMPTY_PAGE_TIMEOUT), Some(Place::of(&crowd[0])));
+    }
+
+    #[test]
+    fn the_literal_beginning_of_a_pattern() {
+        for (pattern, len) in
+            [("", 0), ("user:*", 5), ("*", 0), ("a?c", 1), ("ab[c]", 2), (r"a\*b", 1), ("abc", 3)]
+        {
+            assert_eq!(literal_prefix(pattern.as_bytes()), len, "{pattern}");
+        }
+    }
+}

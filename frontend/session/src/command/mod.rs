@@ -1,0 +1,67 @@
+//! The commands: one file each (or one per family of thin variants), one row each in
+//! [`table::TABLE`].
+//!
+//! Most data commands are functions of the crate `tercet_commands`; here are those that need more
+//! than the values of their keys: the coordinator, the connection or the server.
+//!
+//! A row says what can be said without code: name, arity, flags, where the keys are, the help text.
+//! Arity checks, routing of pipelines, metric labels, COMMAND and the documentation derive from it.
+//! The handler parses its arguments first and acts after, so a bad argument never has a side
+//! effect.
+
+pub mod connection;
+pub mod generic;
+mod help;
+pub mod pubsub;
+pub mod scripting;
+pub mod server;
+pub mod table;
+#[cfg(test)]
+mod testing;
+pub mod transaction;
+
+use std::sync::Arc;
+
+use tercet_commands::{Args, CommandError, Parse};
+use tercet_coordinator::Coordinator;
+use tercet_runner::Pending;
+
+use super::Session;
+use super::gateway::Gateway;
+
+/// A row of the table.
+pub type Spec = tercet_commands::Spec<Handler>;
+
+/// A data command that is no function: parses, submits to the coordinator, and yields what is left
+/// to wait for.
+///
+/// It must have submitted its first coordinator operation when it returns (not only when the future
+/// is polled), so that pipelined commands on one key keep their order.
+pub type DataHandler = fn(&Coordinator, Args) -> Result<Pending, CommandError>;
+
+/// The handler that runs a command.
+#[derive(Debug, Clone, Copy)]
+pub enum Handler {
+    /// A function of its keys' values; [`tercet_runner`] carries it out.
+    Call(Parse),
+    /// Needs the coordinator itself.
+    Data(DataHandler),
+    /// Needs the connection or the server.
+    Session(SessionHandler),
+}
+
+/// A command of the connection or the server.
+pub type SessionHandler = fn(&mut SessionContext<'_>, Args) -> Result<Pending, CommandError>;
+
+/// The state that a [`SessionHandler`] may touch.
+///
+/// Changes to the session hold from the next command on: every command of this kind runs alone in
+/// its connection's pipeline.
+pub struct SessionContext<'a> {
+    pub gateway: &'a Arc<Gateway>,
+    pub session: &'a mut Session,
+    /// Not in a transaction.
+    pub may_wait: bool,
+    /// This command's handle.
+    pub coordinator: &'a Coordinator,
+}

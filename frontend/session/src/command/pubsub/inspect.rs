@@ -1,0 +1,101 @@
+//! PUBSUB and its subcommands.
+
+use tercet_commands::glob::glob_match;
+use tercet_commands::{Args, CommandError, Flag, Reply, wrong_subcommand_arity};
+use tercet_coordinator::Coordinator;
+use tercet_coordinator::hub::channels::Kind;
+use tercet_runner::Pending;
+
+use super::{PUBLISH, check_name};
+use crate::command::help::help;
+use crate::command::{Handler, Spec};
+
+const ROW: Spec = Spec {
+    arity: -2,
+    flags: &[Flag::PubSub, Flag::Loading, Flag::Stale],
+    since: "2.8.0",
+    complexity: "O(N) for N channels",
+    notes: "",
+    run: None,
+    ..PUBLISH
+};
+
+pub(super) const PUBSUB: Spec = Spec {
+    name: "pubsub",
+    flags: &[],
+    summary: "A container for commands that inspect subscriptions.",
+    complexity: "Depends on subcommand.",
+    subcommands: &[
+        Spec {
+            name: "channels",
+            summary: "Lists the channels that have subscribers.",
+            run: Some(Handler::Data(|coordinator, args| list(coordinator, args, Kind::Channel))),
+            ..ROW
+        },
+        Spec {
+            name: "help",
+            arity: 2,
+            flags: &[Flag::Loading, Flag::Stale],
+            summary: "Returns helpful text about the different subcommands.",
+            since: "6.2.0",
+            complexity: "O(1)",
+            run: Some(Handler::Session(|context, _| help(context, "pubsub"))),
+            ..ROW
+        },
+        Spec {
+            name: "numpat",
+            arity: 2,
+            summary: "Counts the patterns that have subscribers.",
+            complexity: "O(1)",
+            run: Some(Handler::Data(count_patterns)),
+            ..ROW
+        },
+        Spec {
+            name: "numsub",
+            summary: "Counts the subscribers of channels.",
+            run: Some(Handler::Data(|coordinator, args| count(coordinator, args, Kind::Channel))),
+            ..ROW
+        },
+        Spec {
+            name: "shardchannels",
+            summary: "Lists the shard channels that have subscribers.",
+            since: "7.0.0",
+            run: Some(Handler::Data(|coordinator, args| list(coordinator, args, Kind::Shard))),
+            ..ROW
+        },
+        Spec {
+            name: "shardnumsub",
+            summary: "Counts the subscribers of shard channels.",
+            since: "7.0.0",
+            run: Some(Handler::Data(|coordinator, args| count(coordinator, args, Kind::Shard))),
+            ..ROW
+        },
+    ],
+    ..ROW
+};
+
+fn list(coordinator: &Coordinator, mut args: Args, kind: Kind) -> Result<Pending, CommandError> {
+    if args.len() > 1 {
+        let subcommand = if kind == Kind::Shard { "SHARDCHANNELS" } else { "CHANNELS" };
+        return Err(wrong_subcommand_arity("PUBSUB", subcommand));
+    }
+    let mut names = coordinator.hub().channels().names(kind);
+    if let Ok(pattern) = args.next_bytes() {
+        check_name(&pattern)?;
+        names.retain(|name| glob_match(&pattern, name, false));
+    }
+    names.sort_unstable();
+    Ok(Pending::Ready(Reply::array(names.into_iter().map(Reply::Bulk))))
+}
+
+fn count(coordinator: &Coordinator, mut args: Args, kind: Kind) -> Result<Pending, CommandError> {
+    let counts = args.rest().into_iter().flat_map(|name| {
+        let subscribers = coordinator.hub().channels().subscribers(kind, &name);
+        [Reply::Bulk(name), Reply::length(subscribers)]
+    });
+    Ok(Pending::Ready(Reply::array(counts)))
+}
+
+fn count_patterns(coordinator: &Coordinator, _: Args) -> Result<Pending, CommandError> {
+    Ok(Pending::Ready(Reply::length(coordinator.hub().channels().count(Kind::Pattern))))
+}

@@ -1,0 +1,153 @@
+//! SUBSCRIBE, PSUBSCRIBE, SSUBSCRIBE and their opposites.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_coordinator::hub::Hub;
+use tercet_coordinator::hub::channels::{Kind, Subscriptions};
+use tercet_coordinator::hub::inbox::{Inbox, Push};
+use tercet_runner::Pending;
+
+use super::{PUBLISH, check_name};
+use crate::command::{Handler, SessionContext, Spec};
+
+/// The memory for the subscriptions of one client: more than a million with usual names.
+const SUBSCRIPTIONS_BYTES_MAX: usize = 512 * 1024 * 1024;
+
+pub(super) const SUBSCRIBE: Spec = Spec {
+    name: "subscribe",
+    arity: -2,
+    flags: &[Flag::PubSub, Flag::NoScript, Flag::Loading, Flag::Stale],
+    summary: "Subscribes to channels.",
+    complexity: "O(N) for N names",
+    notes: "",
+    run: Some(Handler::Session(|context, args| subscribe(context, args, Kind::Channel, "subscribe"))),
+    ..PUBLISH
+};
+
+pub(super) const UNSUBSCRIBE: Spec = Spec {
+    name: "unsubscribe",
+    arity: -1,
+    summary: "Ends subscriptions to channels.",
+    run: Some(Handler::Session(|context, args| unsubscribe(context, args, Kind::Channel, "unsubscribe"))),
+    ..SUBSCRIBE
+};
+
+pub(super) const PSUBSCRIBE: Spec = Spec {
+    name: "psubscribe",
+    summary: "Subscribes to patterns of channels.",
+    run: Some(Handler::Session(|context, args| subscribe(context, args, Kind::Pattern, "psubscribe"))),
+    ..SUBSCRIBE
+};
+
+pub(super) const PUNSUBSCRIBE: Spec = Spec {
+    name: "punsubscribe",
+    arity: -1,
+    summary: "Ends subscriptions to patterns of channels.",
+    run: Some(Handler::Session(|context, args| unsubscribe(context, args, Kind::Pattern, "punsubscribe"))),
+    ..SUBSCRIBE
+};
+
+pub(super) const SSUBSCRIBE: Spec = Spec {
+    name: "ssubscribe",
+    summary: "Subscribes to shard channels.",
+    since: "7.0.0",
+    run: Some(Handler::Session(|context, args| subscribe(context, args, Kind::Shard, "ssubscribe"))),
+    ..SUBSCRIBE
+};
+
+pub(super) const SUNSUBSCRIBE: Spec = Spec {
+    name: "sunsubscribe",
+    arity: -1,
+    summary: "Ends subscriptions to shard channels.",
+    since: "7.0.0",
+    run: Some(Handler::Session(|context, args| unsubscribe(context, args, Kind::Shard, "sunsubscribe"))),
+    ..SUBSCRIBE
+};
+
+fn subscribe(
+    context: &mut SessionContext<'_>,
+    mut args: Args,
+    kind: Kind,
+    command: &'static str,
+) -> Result<Pending, CommandError> {
+    let (names, inbox) = (args.rest(), &context.session.client.inbox);
+    names.iter().try_for_each(|name| check_name(name))?;
+    let added: usize = names.iter().map(|name| Subscriptions::weight(name)).sum();
+    if inbox.subscriptions.bytes() + added > SUBSCRIPTIONS_BYTES_MAX {
+        return Err(CommandError::text("ERR this client has too many subscriptions"));
+    }
+    let mut confirmations = Confirmations::new(context, kind, command);
+    for name in names {
+        let confirm = || confirmations.add(Some(name.clone()));
+        context.coordinator.hub().channels().subscribe(inbox, kind, &name, confirm);
+    }
+    Ok(confirmations.finish(context))
+}
+
+fn unsubscribe(
+    context: &mut SessionContext<'_>,
+    mut args: Args,
+    kind: Kind,
+    command: &'static str,
+) -> Result<Pending, CommandError> {
+    let inbox = &context.session.client.inbox;
+    let names = if args.is_empty() { inbox.subscriptions.names(kind) } else { args.rest() };
+    let mut confirmations = Confirmations::new(context, kind, command);
+    if names.is_empty() {
+        confirmations.add(None);
+    }
+    for name in names {
+        context.coordinator.hub().channels().unsubscribe(inbox, kind, &name);
+        confirmations.add(Some(name));
+    }
+    Ok(confirmations.finish(context))
+}
+
+/// Unsubscribes a client that has not asked for it, and tells it so.
+pub(crate) fn end_shard_subscription(hub: &Hub, inbox: &Arc<Inbox>, name: Bytes) {
+    let (inbox, kind) = (inbox.clone(), Kind::Shard);
+    hub.channels().unsubscribe(&inbox, kind, &name);
+    Confirmations { inbox, kind, command: "sunsubscribe", in_transaction: false, reply: None }
+        .add(Some(name));
+}
+
+/// These commands have no reply. They confirm each name through the inbox, so that no message
+/// comes before its `subscribe` or after its `unsubscribe`.
+struct Confirmations {
+    inbox: Arc<Inbox>,
+    kind: Kind,
+    command: &'static str,
+    in_transaction: bool,
+    /// EXEC needs a reply of each command, and gets the first confirmation.
+    reply: Option<Reply>,
+}
+
+impl Confirmations {
+    fn new(context: &SessionContext<'_>, kind: Kind, command: &'static str) -> Self {
+        let inbox = context.session.client.inbox.clone();
+        Self { inbox, kind, command, in_transaction: !context.may_wait, reply: None }
+    }
+
+    fn add(&mut self, name: Option<Bytes>) {
+        let count = |kind| self.inbox.subscriptions.count(kind);
+        let count = match self.kind {
+            Kind::Shard => count(Kind::Shard),
+            Kind::Channel | Kind::Pattern => count(Kind::Channel) + count(Kind::Pattern),
+        };
+        let reply =
+            Reply::Push(vec![Reply::bulk(self.command), Reply::bulk_or_null(name), Reply::length(count)]);
+        if self.in_transaction && self.reply.is_none() {
+            self.reply = Some(reply);
+        } else {
+            self.inbox.push(Arc::new(Push::Confirmation(reply)));
+        }
+    }
+
+    fn finish(self, context: &mut SessionContext<'_>) -> Pending {
+        context.session.is_subscribed = !self.inbox.subscriptions.is_empty();
+        context.session.has_pushed_reply = self.reply.is_none();
+        Pending::Ready(self.reply.unwrap_or(Reply::OK))
+    }
+}

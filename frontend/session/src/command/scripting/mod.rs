@@ -1,0 +1,63 @@
+//! The commands for Lua scripts and functions.
+
+mod eval;
+mod function;
+mod script;
+
+use std::sync::Arc;
+
+use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
+use tercet_runner::{Failure, Pending, atomic};
+
+use super::{SessionContext, Spec};
+use crate::gateway::Gateway;
+use crate::scripting::running::Kind;
+
+pub const COMMANDS: &[Spec] = &[
+    eval::EVAL,
+    eval::EVAL_RO,
+    eval::EVALSHA,
+    eval::EVALSHA_RO,
+    eval::FCALL,
+    eval::FCALL_RO,
+    function::FUNCTION,
+    script::SCRIPT,
+];
+
+/// Defaults for most rows here.
+const ROW: Spec = Spec {
+    name: "",
+    arity: 2,
+    flags: &[Flag::NoScript],
+    keys: Keys::NONE,
+    group: "scripting",
+    summary: "",
+    since: "7.0.0",
+    complexity: "O(1)",
+    notes: "",
+    subcommands: &[],
+    run: None,
+};
+
+/// Starts work that goes on even if its client leaves.
+fn start<F>(
+    context: &SessionContext<'_>,
+    work: impl FnOnce(Arc<Gateway>) -> F,
+) -> Result<Pending, CommandError>
+where
+    F: Future<Output = Result<Reply, Failure>> + Send + 'static,
+{
+    Ok(atomic::start(work(context.gateway.clone())))
+}
+
+fn kill(context: &SessionContext<'_>, kind: Kind) -> Result<Pending, CommandError> {
+    start(context, |gateway| async move {
+        gateway.scripting.running.kill(kind).await?;
+        Ok(Reply::OK)
+    })
+}
+
+/// Whether the arguments are `[ASYNC | SYNC]`, which mean the same here.
+fn is_flush_mode(mut args: Args) -> bool {
+    args.is_empty() || (args.take_keyword("ASYNC") || args.take_keyword("SYNC")) && args.is_empty()
+}

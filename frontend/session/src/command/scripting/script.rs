@@ -1,0 +1,113 @@
+//! SCRIPT and its subcommands.
+
+use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_runner::Pending;
+
+use super::{ROW, is_flush_mode, kill, start};
+use crate::command::help::help;
+use crate::command::{Handler, SessionContext, Spec};
+use crate::neighbours::documents::flush_scripts;
+use crate::scripting::running::Kind;
+
+pub(super) const SCRIPT: Spec = Spec {
+    name: "script",
+    arity: -2,
+    flags: &[],
+    summary: "A container for the commands that manage Lua scripts.",
+    since: "2.6.0",
+    complexity: "Depends on subcommand.",
+    subcommands: &[
+        Spec {
+            name: "debug",
+            arity: 3,
+            summary: "Accepts NO.",
+            since: "3.2.0",
+            notes: "There is no debugger: YES and SYNC are refused.",
+            run: Some(Handler::Session(debug)),
+            ..ROW
+        },
+        Spec {
+            name: "exists",
+            arity: -3,
+            summary: "Tells for each SHA-1 whether its script is stored.",
+            since: "2.6.0",
+            complexity: "O(N) for N digests",
+            run: Some(Handler::Session(exists)),
+            ..ROW
+        },
+        Spec {
+            name: "flush",
+            arity: -2,
+            summary: "Deletes all stored scripts.",
+            since: "2.6.0",
+            complexity: "O(N) for N scripts",
+            run: Some(Handler::Session(flush)),
+            ..ROW
+        },
+        Spec {
+            name: "help",
+            arity: 2,
+            flags: &[Flag::Loading, Flag::Stale],
+            summary: "Returns helpful text about the different subcommands.",
+            since: "5.0.0",
+            run: Some(Handler::Session(|context, _| help(context, "script"))),
+            ..ROW
+        },
+        Spec {
+            name: "kill",
+            arity: 2,
+            flags: &[Flag::NoScript, Flag::AllowBusy],
+            summary: "Stops scripts that run for too long.",
+            since: "2.6.0",
+            notes: "Also stops a script that has written, and discards its changes.",
+            run: Some(Handler::Session(|context, _| kill(context, Kind::Script))),
+            ..ROW
+        },
+        Spec {
+            name: "load",
+            arity: 3,
+            flags: &[Flag::NoScript, Flag::Stale],
+            summary: "Stores a script and returns its SHA-1.",
+            since: "2.6.0",
+            complexity: "O(N) for N bytes",
+            notes: "The script survives restarts.",
+            run: Some(Handler::Session(load)),
+            ..ROW
+        },
+    ],
+    ..ROW
+};
+
+fn debug(_: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    if args.take_keyword("NO") {
+        Ok(Pending::Ready(Reply::OK))
+    } else if args.take_keyword("YES") || args.take_keyword("SYNC") {
+        Err(CommandError::text("ERR Tercet has no Lua debugger"))
+    } else {
+        Err(CommandError::text("ERR Use SCRIPT DEBUG YES/SYNC/NO"))
+    }
+}
+
+fn exists(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    start(context, |gateway| async move {
+        let mut found = Vec::new();
+        for sha in args.rest() {
+            found.push(Reply::boolean_integer(gateway.scripting.scripts.find(&sha).await?.is_some()));
+        }
+        Ok(Reply::Array(found))
+    })
+}
+
+fn flush(context: &mut SessionContext<'_>, args: Args) -> Result<Pending, CommandError> {
+    if !is_flush_mode(args) {
+        return Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
+    }
+    start(context, |gateway| async move { flush_scripts(&gateway).await.map(|()| Reply::OK) })
+}
+
+fn load(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    let text = args.next_bytes()?;
+    start(context, |gateway| async move {
+        Ok(Reply::bulk(gateway.scripting.scripts.add(text, true).await?.script.sha.clone()))
+    })
+}

@@ -1,0 +1,62 @@
+//! COMMAND LIST.
+
+use bytes::Bytes;
+use tercet_commands::glob::glob_match;
+use tercet_commands::{Args, CommandError, Reply, json};
+use tercet_runner::Pending;
+
+use super::info::categories;
+use super::{FLAGS, ROW};
+use crate::command::table::Entry;
+use crate::command::{Handler, SessionContext, Spec};
+
+pub(super) const LIST: Spec = Spec {
+    name: "list",
+    arity: -2,
+    flags: FLAGS,
+    summary: "Returns a list of command names.",
+    since: "7.0.0",
+    complexity: "O(N) where N is the total number of commands",
+    run: Some(Handler::Session(run)),
+    ..ROW
+};
+
+enum Filter {
+    Module(Bytes),
+    Category(Bytes),
+    Pattern(Bytes),
+}
+
+fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    let filter = (!args.is_empty()).then(|| parse(&mut args)).transpose()?;
+    let entries = context.gateway.table.entries().iter();
+    let listed = entries.filter(|entry| filter.as_ref().is_none_or(|filter| filter.fits(entry)));
+    Ok(Pending::Ready(Reply::array(listed.map(|entry| Reply::bulk(entry.name)))))
+}
+
+fn parse(args: &mut Args) -> Result<Filter, CommandError> {
+    if args.len() != 3 || !args.take_keyword("FILTERBY") {
+        return Err(CommandError::SYNTAX);
+    }
+    if args.take_keyword("MODULE") {
+        Ok(Filter::Module(args.next_bytes()?))
+    } else if args.take_keyword("ACLCAT") {
+        Ok(Filter::Category(args.next_bytes()?))
+    } else if args.take_keyword("PATTERN") {
+        Ok(Filter::Pattern(args.next_bytes()?))
+    } else {
+        Err(CommandError::SYNTAX)
+    }
+}
+
+impl Filter {
+    fn fits(&self, entry: &Entry) -> bool {
+        match self {
+            Self::Module(name) => name == json::MODULE_NAME && entry.spec.group == "json",
+            Self::Category(name) => {
+                categories(entry).iter().any(|category| name.eq_ignore_ascii_case(category.as_bytes()))
+            }
+            Self::Pattern(pattern) => glob_match(pattern, entry.name.as_bytes(), true),
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! CONFIG and its subcommands.
+
+mod parameters;
+mod syntax;
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tercet_commands::glob::glob_match;
+use tercet_commands::{Args, CommandError, Flag, Reply, quoted};
+use tercet_runner::{Pending, atomic};
+use tokio::time::timeout;
+
+use self::parameters::{PARAMETERS, Parameter, Set};
+use super::{HELP, ROW};
+use crate::command::help::help;
+use crate::command::{Handler, SessionContext, Spec};
+use crate::freshness::Cached;
+use crate::gateway::Gateway;
+use crate::neighbours::documents::enforce;
+
+const FLAGS: &[Flag] = &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale];
+
+pub(super) const CONFIG: Spec = Spec {
+    name: "config",
+    arity: -2,
+    flags: &[],
+    summary: "A container for server configuration commands.",
+    since: "2.0.0",
+    complexity: "Depends on subcommand.",
+    subcommands: &[
+        Spec {
+            name: "get",
+            arity: -3,
+            flags: FLAGS,
+            summary: "Returns the effective values of configuration parameters.",
+            since: "2.0.0",
+            complexity: "O(N) when N is the number of configuration parameters provided",
+            notes: "The password is not shown.",
+            run: Some(Handler::Session(get)),
+            ..ROW
+        },
+        Spec { run: Some(Handler::Session(show_help)), ..HELP },
+        Spec {
+            name: "resetstat",
+            arity: 2,
+            flags: FLAGS,
+            summary: "Resets the server's statistics.",
+            since: "2.0.0",
+            run: Some(Handler::Session(reset_stat)),
+            ..ROW
+        },
+        Spec {
+            name: "rewrite",
+            arity: 2,
+            flags: FLAGS,
+            summary: "Is refused: settings are kept outside the server.",
+            since: "2.8.0",
+            notes: "Always an error.",
+            run: Some(Handler::Session(rewrite)),
+            ..ROW
+        },
+        Spec {
+            name: "set",
+            arity: -4,
+            flags: FLAGS,
+            summary: "Sets configuration parameters in-flight.",
+            since: "2.0.0",
+            complexity: "O(N) when N is the number of configuration parameters provided",
+            notes: "Lasts until all frontends have stopped, except `requirepass`, which is stored. See [the parameters](introspection.md#config).",
+            run: Some(Handler::Session(set)),
+            ..ROW
+        },
+    ],
+    ..ROW
+};
+
+/// Stands for the passwords of the user `default`. Only their hashes are kept, with the users.
+const PASSWORD: &str = "requirepass";
+/// The longest value that CONFIG SET takes.
+const VALUE_BYTES_MAX: usize = 4_096;
+/// How long CONFIG SET waits for a new `maxmemory` to be met. Below the timeouts of client libraries.
+const ENFORCEMENT_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// The present value of a parameter; empty for an unknown one.
+pub(super) fn value(gateway: &Gateway, name: &str) -> String {
+    Parameter::find(name.as_bytes()).map(|parameter| parameter.value(gateway)).unwrap_or_default()
+}
+
+/// The parameters that CONFIG SET has changed, for [`restore_parameter`] at the next active frontend.
+pub fn changed_parameters(gateway: &Gateway) -> impl Iterator<Item = (String, String)> {
+    gateway.parameters.lock().clone().into_iter().map(|(name, value)| (name.to_owned(), value))
+}
+
+/// Skips what this release does not accept.
+pub fn restore_parameter(gateway: &Gateway, name: &str, value: &str) {
+    if let Some(parameter) = Parameter::find(name.as_bytes())
+        && let Ok(value) = check(gateway, parameter, value.as_bytes())
+    {
+        parameter.apply(gateway, value);
+    }
+}
+
+fn get(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    let patterns = args.rest();
+    let mut fields = Vec::new();
+    for parameter in PARAMETERS.iter().filter(|parameter| parameter.name != PASSWORD) {
+        let names =
+            parameter.names().filter_map(|name| patterns.iter().find_map(|pattern| matched(name, pattern)));
+        fields.extend(names.map(|name| (Reply::Bulk(name), Reply::bulk(parameter.value(context.gateway)))));
+    }
+    Ok(Pending::Ready(Reply::Map(fields)))
+}
+
+/// The name for the reply, if the pattern matches. A plain name keeps the client's spelling.
+fn matched(name: &'static str, pattern: &Bytes) -> Option<Bytes> {
+    if pattern.eq_ignore_ascii_case(name.as_bytes()) {
+        return Some(pattern.clone());
+    }
+    glob_match(pattern, name.as_bytes(), true).then(|| name.into())
+}
+
+/// All or nothing: every pair is checked before the first one is applied.
+fn set(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    if !args.len().is_multiple_of(2) {
+        return Err(CommandError::SYNTAX);
+    }
+    let (mut changes, mut password) = (Vec::<(&Parameter, String)>::new(), None);
+    while !args.is_empty() {
+        let (name, value) = (args.next_bytes()?, args.next_bytes()?);
+        let Some(parameter) = Parameter::find(&name) else {
+            let name = quoted(&name);
+            return Err(CommandError::text(format!(
+                "ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
+            )));
+        };
+        if parameter.name == PASSWORD && password.replace(value.clone()).is_none() {
+            continue;
+        }
+        if parameter.name == PASSWORD || changes.iter().any(|(earlier, _)| earlier.name == parameter.name) {
+            return Err(failed(parameter, "duplicate parameter"));
+        }
+        let value = check(context.gateway, parameter, &value).map_err(|reason| failed(parameter, &reason))?;
+        changes.push((parameter, value));
+    }
+    let gateway = context.gateway.clone();
+    Ok(atomic::start(async move {
+        // This goes first, because it alone can fail.
+        if let Some(password) = password {
+            gateway.users.set_default_password(password).await?;
+            enforce(&gateway, Cached::Users).await?;
+        }
+        let limit = gateway.hub().size_limit();
+        let before = limit.settings();
+        changes.into_iter().for_each(|(parameter, value)| parameter.apply(&gateway, value));
+        if limit.is_set() && limit.settings() != before {
+            // The client's next command should find the new limit in force.
+            _ = timeout(ENFORCEMENT_TIMEOUT, limit.until_enforced()).await;
+        }
+        Ok(Reply::OK)
+    }))
+}
+
+/// The normalized value, or why the parameter cannot have it.
+fn check(gateway: &Gateway, parameter: &Parameter, value: &[u8]) -> Result<String, String> {
+    if value.len() > VALUE_BYTES_MAX {
+        return Err(format!("argument must be at most {VALUE_BYTES_MAX} bytes long"));
+    }
+    let text = String::from_utf8_lossy(value);
+    match parameter.set {
+        Set::Never => Err("can't set immutable config".to_owned()),
+        Set::Accepted(syntax, _) => syntax.normalize(&text),
+        Set::Refused(syntax, reason) => {
+            let value = syntax.normalize(&text)?;
+            if value == parameter.value(gateway) {
+                Ok(value)
+            } else {
+                Err(format!("can't set immutable config: {reason}"))
+            }
+        }
+    }
+}
+
+fn failed(parameter: &Parameter, reason: &str) -> CommandError {
+    let name = parameter.name;
+    CommandError::text(format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}"))
+}
+
+fn reset_stat(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    context.gateway.stats.clear();
+    context.gateway.hub().size_limit().evicted_keys.store(0, Ordering::Relaxed);
+    Ok(Pending::Ready(Reply::OK))
+}
+
+fn rewrite(_: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    Err(CommandError::text("ERR The server is running without a config file"))
+}
+
+fn show_help(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    help(context, "config")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_are_sorted_and_unique() {
+        assert!(PARAMETERS.is_sorted_by(|a, b| a.name < b.name));
+    }
+}

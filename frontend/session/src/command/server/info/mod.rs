@@ -1,0 +1,101 @@
+//! INFO: `# Section`, then `name:value` lines, all ended by CRLF.
+
+pub(super) mod process;
+mod sections;
+
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt;
+use sections::{Facts, SECTIONS, Section};
+use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_coordinator::Accuracy;
+use tercet_runner::Pending;
+
+use super::ROW;
+use crate::clients::Port;
+use crate::command::{Handler, SessionContext, Spec};
+
+pub(super) const INFO: Spec = Spec {
+    name: "info",
+    arity: -1,
+    flags: &[Flag::Loading, Flag::Stale],
+    summary: "Returns information and statistics about the server.",
+    since: "1.0.0",
+    notes: "Of the active frontend. With 1,000 keys or more, the keyspace section is an estimate until a few seconds \
+        after the last write. It leaves out keys that are only in the transaction log, so it trails a bulk load.",
+    run: Some(Handler::Session(run)),
+    ..ROW
+};
+
+/// INFO answers health checks, so it does not wait long for a count that does not come.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
+
+fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    let mut wanted = choose(&args.rest().iter().map(|name| name.to_ascii_lowercase()).collect::<Vec<_>>());
+    let (gateway, port) = (context.gateway.clone(), context.session.client.peer.port);
+    let mode = port.mode(gateway.is_cluster());
+    wanted.retain(|section| {
+        port != Port::Sentinel || matches!(section.name, "server" | "clients" | "stats" | "cpu")
+    });
+    let shows_keys = wanted.iter().any(|section| matches!(section.name, "keyspace" | "memory"));
+    let reply = move |keys| {
+        let status = gateway.recent_status(Instant::now());
+        Reply::Verbatim(render(&wanted, &Facts { gateway: &gateway, mode, status, keys }).into())
+    };
+    if !shows_keys {
+        return Ok(Pending::Ready(reply(None)));
+    }
+    let mut count = context.gateway.coordinator.engine().count(Accuracy::Recent);
+    if let Some(count) = count.as_mut().now_or_never() {
+        return Ok(Pending::Ready(reply(count.ok())));
+    }
+    Ok(Pending::later(async move {
+        let count = tokio::time::timeout(COUNT_TIMEOUT, count).await;
+        Ok(reply(count.ok().and_then(Result::ok)))
+    }))
+}
+
+/// Sections in the order of the table, whatever the order of the names.
+fn choose(names: &[Vec<u8>]) -> Vec<&'static Section> {
+    let named = |name: &str| names.iter().any(|n| n == name.as_bytes());
+    let (all, everything) = (named("all"), named("everything"));
+    let default = names.is_empty() || named("default");
+    let wanted = |section: &&Section| {
+        everything || all && section.name != "modules" || default && section.by_default || named(section.name)
+    };
+    SECTIONS.iter().filter(wanted).collect()
+}
+
+fn render(wanted: &[&Section], facts: &Facts<'_>) -> String {
+    let mut text = String::new();
+    for section in wanted {
+        if !text.is_empty() {
+            text.push_str("\r\n");
+        }
+        text.push_str(&format!("# {}\r\n", section.title));
+        (section.write)(facts, &mut text);
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chosen(names: &[&str]) -> Vec<&'static str> {
+        let names: Vec<_> = names.iter().map(|name| name.as_bytes().to_vec()).collect();
+        choose(&names).iter().map(|section| section.name).collect()
+    }
+
+    #[test]
+    fn sections_are_chosen_as_in_redis() {
+        assert_eq!(chosen(&["server"]), ["server"]);
+        assert_eq!(chosen(&["cpu", "clients"]), ["clients", "cpu"]);
+        assert_eq!(chosen(&["nonsense"]), [""; 0]);
+        assert_eq!(chosen(&[]), chosen(&["default"]));
+        let (default, all, everything) = (chosen(&[]), chosen(&["all"]), chosen(&["everything"]));
+        assert!(default.contains(&"keyspace") && !default.contains(&"commandstats"));
+        assert!(all.contains(&"commandstats") && !all.contains(&"modules"));
+        assert_eq!(everything.len(), SECTIONS.len());
+    }
+}

@@ -1,0 +1,260 @@
+//! The sections and their fields. Fields are what monitoring tools and client libraries look for,
+//! where there is a true answer; `tercet_*` fields are our own.
+
+use std::fmt::{Display, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tercet_coordinator::KeyCounts;
+use tercet_coordinator::hub::channels::Kind;
+use tercet_coordinator::status::ClusterStatus;
+
+use super::super::config;
+use super::process;
+use crate::gateway::Gateway;
+
+/// The inputs of the sections.
+pub(super) struct Facts<'a> {
+    pub gateway: &'a Gateway,
+    pub mode: &'static str,
+    pub status: Arc<ClusterStatus>,
+    pub keys: Option<KeyCounts>,
+}
+
+pub(super) struct Section {
+    pub name: &'static str,
+    pub title: &'static str,
+    /// Part of a bare INFO.
+    pub by_default: bool,
+    pub write: fn(&Facts<'_>, &mut String),
+}
+
+const fn section(
+    name: &'static str,
+    title: &'static str,
+    by_default: bool,
+    write: fn(&Facts<'_>, &mut String),
+) -> Section {
+    Section { name, title, by_default, write }
+}
+
+pub(super) const SECTIONS: &[Section] = &[
+    section("server", "Server", true, server),
+    section("clients", "Clients", true, clients),
+    section("memory", "Memory", true, memory),
+    section("persistence", "Persistence", true, persistence),
+    section("stats", "Stats", true, stats),
+    section("replication", "Replication", true, replication),
+    section("cpu", "CPU", true, cpu),
+    section("modules", "Modules", true, modules),
+    section("commandstats", "Commandstats", false, command_stats),
+    section("errorstats", "Errorstats", true, error_stats),
+    section("latencystats", "Latencystats", false, latency_stats),
+    section("cluster", "Cluster", true, cluster),
+    section("keyspace", "Keyspace", true, keyspace),
+];
+
+fn modules(_: &Facts<'_>, out: &mut String) {
+    use tercet_commands::json::{MODULE_NAME, MODULE_VERSION};
+    field(
+        out,
+        "module",
+        format!("name={MODULE_NAME},ver={MODULE_VERSION},api=1,filters=0,usedby=[],using=[],options=[]"),
+    );
+}
+
+fn field(out: &mut String, name: &str, value: impl Display) {
+    // Writing to a string does not fail.
+    let _ = write!(out, "{name}:{value}\r\n");
+}
+
+fn load(counter: &AtomicU64) -> u64 {
+    counter.load(Ordering::Relaxed)
+}
+
+fn server(facts: &Facts<'_>, out: &mut String) {
+    let gateway = facts.gateway;
+    let uptime = gateway.started_at.elapsed().as_secs();
+    field(out, "redis_version", &gateway.config.redis_version);
+    field(out, "tercet_version", env!("CARGO_PKG_VERSION"));
+    if let Some(shards) = gateway.coordinator.shards() {
+        field(out, "tercet_shards", shards.map().places.len());
+    }
+    field(out, "redis_mode", facts.mode);
+    field(out, "os", format_args!("{} {}", std::env::consts::OS, std::env::consts::ARCH));
+    field(out, "arch_bits", usize::BITS);
+    field(out, "multiplexing_api", "tokio");
+    field(out, "process_id", std::process::id());
+    field(out, "run_id", &gateway.run_id);
+    field(out, "tcp_port", gateway.port);
+    field(out, "server_time_usec", tercet_common::UnixMillis::now().0 * 1000);
+    field(out, "uptime_in_seconds", uptime);
+    field(out, "uptime_in_days", uptime / 86_400);
+    field(out, "tercet_incarnation", &facts.status.incarnation);
+}
+
+fn clients(facts: &Facts<'_>, out: &mut String) {
+    field(out, "connected_clients", facts.gateway.clients.len());
+    field(out, "cluster_connections", 0);
+    field(out, "maxclients", facts.gateway.clients_max.load(Ordering::Relaxed));
+    field(out, "blocked_clients", facts.gateway.coordinator.waiters().len() + facts.gateway.clients.paused());
+    field(out, "tracking_clients", facts.gateway.hub().tracking().totals().clients);
+}
+
+fn memory(facts: &Facts<'_>, out: &mut String) {
+    let resident = process::resident_bytes();
+    let limit = facts.gateway.hub().size_limit();
+    let (limited, settings) = (limit.size().map(i64::cast_unsigned), limit.settings());
+    // Tools compare this with `maxmemory`. Without a limit they get the frontend's own memory.
+    let used = limited.unwrap_or(resident);
+    field(out, "used_memory", used);
+    field(out, "used_memory_human", human_bytes(used));
+    field(out, "used_memory_rss", resident);
+    field(out, "used_memory_rss_human", human_bytes(resident));
+    let peak = process::peak_bytes();
+    field(out, "used_memory_peak", peak);
+    field(out, "used_memory_peak_human", human_bytes(peak));
+    let counted = facts.keys.as_ref().map(|keys| keys.values().map(|count| count.bytes).sum());
+    if let Some(bytes) = limited.or(counted) {
+        field(out, "used_memory_dataset", bytes);
+    }
+    field(out, "maxmemory", settings.bytes_max);
+    field(out, "maxmemory_human", human_bytes(settings.bytes_max.cast_unsigned()));
+    field(out, "maxmemory_policy", settings.policy);
+}
+
+fn human_bytes(bytes: u64) -> String {
+    if bytes < 1024 {
+        return format!("{bytes}B");
+    }
+    let mut value = bytes as f64 / 1024.0;
+    for unit in ["K", "M", "G"] {
+        if value < 1024.0 {
+            return format!("{value:.2}{unit}");
+        }
+        value /= 1024.0;
+    }
+    format!("{value:.2}T")
+}
+
+fn persistence(facts: &Facts<'_>, out: &mut String) {
+    // Clients that wait for the end of loading wait for the cluster to form. One with shards has formed.
+    field(out, "loading", u8::from(facts.status.epoch == 0 && facts.gateway.coordinator.shards().is_none()));
+    field(out, "async_loading", 0);
+    // Tools read this as what a crash would lose.
+    field(out, "rdb_changes_since_last_save", 0);
+    let saves = facts.gateway.saving.history();
+    let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs().cast_signed());
+    field(out, "rdb_bgsave_in_progress", u8::from(saves.running_since.is_some()));
+    field(out, "rdb_last_save_time", facts.gateway.last_save());
+    field(out, "rdb_last_bgsave_status", if saves.has_failed { "err" } else { "ok" });
+    field(out, "rdb_last_bgsave_time_sec", seconds(saves.last_took));
+    field(out, "rdb_current_bgsave_time_sec", seconds(saves.running_since.map(|since| since.elapsed())));
+    field(out, "rdb_saves", saves.saves);
+    field(out, "aof_enabled", 1);
+    field(out, "aof_rewrite_in_progress", 0);
+    field(out, "aof_rewrite_scheduled", 0);
+    field(out, "aof_last_rewrite_time_sec", seconds((saves.rewrites > 0).then_some(Duration::ZERO)));
+    field(out, "aof_current_rewrite_time_sec", seconds(None));
+    field(out, "aof_last_bgrewrite_status", "ok");
+    field(out, "aof_rewrites", saves.rewrites);
+    field(out, "aof_last_write_status", "ok");
+}
+
+fn stats(facts: &Facts<'_>, out: &mut String) {
+    let stats = &facts.gateway.stats;
+    let rates = stats.rates();
+    field(out, "total_connections_received", load(&stats.connections));
+    field(out, "total_commands_processed", load(&stats.processed));
+    field(out, "instantaneous_ops_per_sec", format_args!("{:.0}", rates.ops));
+    field(out, "total_net_input_bytes", load(&stats.bytes_in));
+    field(out, "total_net_output_bytes", load(&stats.bytes_out));
+    field(out, "instantaneous_input_kbps", format_args!("{:.2}", rates.bytes_in / 1024.0));
+    field(out, "instantaneous_output_kbps", format_args!("{:.2}", rates.bytes_out / 1024.0));
+    field(out, "rejected_connections", load(&stats.connections_rejected));
+    field(out, "expired_keys", facts.status.expired_keys);
+    field(out, "evicted_keys", load(&facts.gateway.hub().size_limit().evicted_keys));
+    field(out, "keyspace_hits", load(&stats.hits));
+    field(out, "keyspace_misses", load(&stats.misses));
+    let (channels, tracking) = (facts.gateway.hub().channels(), facts.gateway.hub().tracking().totals());
+    field(out, "pubsub_channels", channels.count(Kind::Channel));
+    field(out, "pubsub_patterns", channels.count(Kind::Pattern));
+    field(out, "pubsubshard_channels", channels.count(Kind::Shard));
+    field(out, "tracking_total_keys", tracking.keys);
+    field(out, "tracking_total_items", tracking.items);
+    field(out, "tracking_total_prefixes", tracking.prefixes);
+    field(out, "total_error_replies", load(&stats.errors));
+}
+
+fn replication(facts: &Facts<'_>, out: &mut String) {
+    field(out, "role", "master");
+    field(out, "connected_slaves", 0);
+    field(out, "master_failover_state", "no-failover");
+    field(out, "master_replid", &facts.gateway.run_id);
+    field(out, "master_repl_offset", 0);
+    field(out, "second_repl_offset", -1);
+    field(out, "repl_backlog_active", 0);
+    field(out, "tercet_replicas_per_key", facts.status.replicas);
+}
+
+fn cpu(_: &Facts<'_>, out: &mut String) {
+    let (system, user) = process::cpu_times();
+    field(out, "used_cpu_sys", format_args!("{:.6}", system.as_secs_f64()));
+    field(out, "used_cpu_user", format_args!("{:.6}", user.as_secs_f64()));
+}
+
+fn cluster(facts: &Facts<'_>, out: &mut String) {
+    let ClusterStatus { ready, epoch, workers, partitions, .. } = &*facts.status;
+    field(out, "cluster_enabled", u8::from(facts.gateway.is_cluster()));
+    field(out, "tercet_ready", u8::from(*ready));
+    field(out, "tercet_ring_epoch", epoch);
+    field(out, "tercet_workers", workers.len());
+    field(out, "tercet_partitions_under_replicated", partitions.under_replicated);
+    field(out, "tercet_partitions_unavailable", partitions.unavailable);
+}
+
+fn keyspace(facts: &Facts<'_>, out: &mut String) {
+    for (database, keys) in facts.keys.iter().flatten() {
+        let numbers = format_args!("keys={},expires={},avg_ttl=0", keys.live, keys.expiring).to_string();
+        field(out, &format!("db{database}"), numbers);
+    }
+}
+
+fn command_stats(facts: &Facts<'_>, out: &mut String) {
+    for entry in facts.gateway.table.entries() {
+        let stats = facts.gateway.stats.command(entry.id);
+        let (calls, micros) = (load(&stats.calls), load(&stats.micros));
+        let (rejected, failed) = (load(&stats.rejected), load(&stats.failed));
+        if calls + rejected + failed == 0 {
+            continue;
+        }
+        let per_call = if calls == 0 { 0.0 } else { micros as f64 / calls as f64 };
+        let numbers = format_args!(
+            "calls={calls},usec={micros},usec_per_call={per_call:.2},rejected_calls={rejected},failed_calls={failed}"
+        )
+        .to_string();
+        field(out, &format!("cmdstat_{}", entry.name), numbers);
+    }
+}
+
+fn error_stats(facts: &Facts<'_>, out: &mut String) {
+    for (prefix, count) in facts.gateway.stats.errors_by_prefix() {
+        field(out, &format!("errorstat_{prefix}"), format_args!("count={count}"));
+    }
+}
+
+fn latency_stats(facts: &Facts<'_>, out: &mut String) {
+    let wanted = config::value(facts.gateway, "latency-tracking-info-percentiles");
+    let wanted: Vec<f64> = wanted.split(' ').filter_map(|percent| percent.parse().ok()).collect();
+    if wanted.is_empty() || config::value(facts.gateway, "latency-tracking") == "no" {
+        return;
+    }
+    for entry in facts.gateway.table.entries() {
+        let stats = facts.gateway.stats.command(entry.id);
+        let Some(histogram) = stats.histogram().filter(|histogram| histogram.count() > 0) else { continue };
+        let show = |percent: &f64| format!("p{percent}={:.3}", histogram.percentile(percent / 100.0) as f64);
+        let percentiles = wanted.iter().map(show).collect::<Vec<_>>().join(",");
+        field(out, &format!("latency_percentiles_usec_{}", entry.name), percentiles);
+    }
+}

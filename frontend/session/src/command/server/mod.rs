@@ -1,0 +1,86 @@
+//! Commands about the server.
+
+mod acl;
+mod cluster;
+pub(crate) mod commands;
+mod config;
+mod debug;
+mod info;
+mod latency;
+mod lolwut;
+mod memory;
+mod module;
+mod monitor;
+mod role;
+mod save;
+pub(crate) mod sentinel;
+mod shutdown;
+mod slowlog;
+mod snapshot;
+mod sync;
+mod time;
+mod wait;
+
+use tercet_commands::{Flag, Keys};
+
+pub use self::config::{changed_parameters, restore_parameter};
+pub use self::sentinel::announce_switch;
+use super::Spec;
+
+pub const COMMANDS: &[Spec] = &[
+    acl::ACL,
+    cluster::ASKING,
+    save::BGREWRITEAOF,
+    save::BGSAVE,
+    cluster::CLUSTER,
+    commands::COMMAND,
+    config::CONFIG,
+    debug::DEBUG,
+    info::INFO,
+    save::LASTSAVE,
+    latency::LATENCY,
+    lolwut::LOLWUT,
+    memory::MEMORY,
+    module::MODULE,
+    monitor::MONITOR,
+    cluster::READONLY,
+    cluster::READWRITE,
+    sync::REPLCONF,
+    role::REPLICAOF,
+    role::ROLE,
+    save::SAVE,
+    sentinel::SENTINEL,
+    shutdown::SHUTDOWN,
+    role::SLAVEOF,
+    slowlog::SLOWLOG,
+    snapshot::SNAPSHOT,
+    sync::SYNC,
+    time::TIME,
+    wait::WAIT,
+    wait::WAITAOF,
+];
+
+/// Defaults for most rows here.
+const ROW: Spec = Spec {
+    name: "",
+    arity: 1,
+    flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
+    keys: Keys::NONE,
+    group: "server",
+    summary: "",
+    since: "",
+    complexity: "O(1)",
+    notes: "",
+    subcommands: &[],
+    run: None,
+};
+
+/// The row of a container's HELP.
+const HELP: Spec = Spec {
+    name: "help",
+    arity: 2,
+    flags: &[Flag::Loading, Flag::Stale],
+    summary: "Returns helpful text about the different subcommands.",
+    since: "5.0.0",
+    ..ROW
+};

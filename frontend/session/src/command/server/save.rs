@@ -1,0 +1,98 @@
+//! `SAVE`, `BGSAVE [SCHEDULE]`, `BGREWRITEAOF`, `LASTSAVE`
+
+use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_runner::{Pending, atomic};
+use tokio::sync::oneshot;
+
+use super::ROW;
+use crate::command::{Handler, SessionContext, Spec};
+use crate::saving::{Save, SaveError};
+
+pub(super) const SAVE: Spec = Spec {
+    name: "save",
+    flags: &[Flag::Admin, Flag::NoScript, Flag::NoAsyncLoading, Flag::NoMulti],
+    summary: "Writes a snapshot to a file, and waits until it is complete.",
+    since: "1.0.0",
+    complexity: "O(N) for N keys",
+    notes: "Holds up no other client. [Writes no file](backup.md#save-and-bgsave) without `snapshot-dir`.",
+    run: Some(Handler::Session(save)),
+    ..ROW
+};
+
+pub(super) const BGSAVE: Spec = Spec {
+    name: "bgsave",
+    arity: -1,
+    flags: &[Flag::Admin, Flag::NoScript, Flag::NoAsyncLoading],
+    summary: "Writes a snapshot to a file in the background.",
+    since: "1.0.0",
+    notes: "[Writes no file](backup.md#save-and-bgsave) without `snapshot-dir`.",
+    run: Some(Handler::Session(save_in_background)),
+    ..ROW
+};
+
+pub(super) const BGREWRITEAOF: Spec = Spec {
+    name: "bgrewriteaof",
+    arity: 1,
+    summary: "Does nothing: the logs are compacted all the time.",
+    notes: "Succeeds at once and writes no file.",
+    run: Some(Handler::Session(rewrite)),
+    ..BGSAVE
+};
+
+pub(super) const LASTSAVE: Spec = Spec {
+    name: "lastsave",
+    flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
+    summary: "Returns the Unix time of the last successful save.",
+    since: "1.0.0",
+    notes: "Without `snapshot-dir` it is the present time: every acknowledged write is durable.",
+    run: Some(Handler::Session(|context, _| Ok(Pending::Ready(Reply::Integer(context.gateway.last_save()))))),
+    ..ROW
+};
+
+fn save(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    let Some(save) = claim(context)? else { return Ok(Pending::Ready(Reply::OK)) };
+    Ok(atomic::start(async move { Ok(Box::pin(save.run(|| ())).await.map(|()| Reply::OK).map_err(failed)?) }))
+}
+
+fn save_in_background(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    args.take_keyword("SCHEDULE");
+    args.finish()?;
+    let text = if context.may_wait { "Background saving started" } else { "Background saving scheduled" };
+    let reply = Reply::Simple(text.into());
+    let Some(save) = claim(context)? else { return Ok(Pending::Ready(reply)) };
+    let (tell, begun) = oneshot::channel();
+    let task = tokio::spawn(Box::pin(save.run(|| _ = tell.send(()))));
+    // The snapshot waits for the transaction that this command may be a part of.
+    if !context.may_wait {
+        return Ok(Pending::Ready(reply));
+    }
+    // As in Redis, the file has none of the writes that follow the reply.
+    Ok(Pending::later(async move {
+        if begun.await.is_err()
+            && let Ok(Err(error)) = task.await
+        {
+            return Err(failed(error).into());
+        }
+        Ok(reply)
+    }))
+}
+
+fn rewrite(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    context.gateway.saving.count_rewrite();
+    let state = if context.may_wait { "started" } else { "scheduled" };
+    Ok(Pending::Ready(Reply::Simple(format!("Background append only file rewriting {state}").into())))
+}
+
+fn claim(context: &SessionContext<'_>) -> Result<Option<Save>, CommandError> {
+    let save = Save::claim(context.gateway)?;
+    if save.is_none() {
+        tracing::info!(
+            "a client asked for a save: all writes are durable; no file is written without `snapshot-dir`"
+        );
+    }
+    Ok(save)
+}
+
+fn failed(error: SaveError) -> CommandError {
+    CommandError::text(format!("ERR the snapshot was not saved: {error}"))
+}

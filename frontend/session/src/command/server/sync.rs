@@ -1,0 +1,149 @@
+//! REPLCONF and SYNC, as far as `redis-cli --rdb` and `--functions-rdb` need them.
+//!
+//! The RDB file is made from a snapshot while it is sent. Its length is not known in advance, so it
+//! is framed by a random mark: `$EOF:<mark>\r\n<file><mark>`.
+
+use std::sync::Arc;
+
+use tercet_commands::rdb::file;
+use tercet_commands::{Args, CommandError, Flag, Reply, quoted};
+use tercet_coordinator::snapshot::Page;
+use tercet_coordinator::{Coordinator, with_pages};
+use tercet_runner::{Failure, Pending, rows};
+use tokio::sync::mpsc;
+
+use super::ROW;
+use super::snapshot::failure;
+use crate::command::{Handler, SessionContext, Spec};
+use crate::gateway::Gateway;
+
+/// That of Redis 7.0. The header goes out before it is known whether any hash field expires.
+const RDB_VERSION: u16 = 10;
+const NO_REPLICAS: &str = "ERR Tercet cannot feed a replica; use `redis-cli --rdb` or `tercet export`";
+
+pub(super) const REPLCONF: Spec = Spec {
+    name: "replconf",
+    arity: -1,
+    flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale, Flag::AllowBusy],
+    summary: "Says what the next SYNC is to send.",
+    since: "3.0.0",
+    notes: "Only the options that `redis-cli` sends.",
+    run: Some(Handler::Session(configure)),
+    ..ROW
+};
+
+pub(super) const SYNC: Spec = Spec {
+    name: "sync",
+    flags: &[Flag::Admin, Flag::NoScript, Flag::NoAsyncLoading, Flag::NoMulti],
+    summary: "Sends all keys and functions as an RDB file.",
+    since: "1.0.0",
+    complexity: "O(N) for N keys",
+    notes: "Only for `redis-cli --rdb` and `--functions-rdb`. A replica is refused.",
+    run: Some(Handler::Session(sync)),
+    ..ROW
+};
+
+fn configure(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    if !args.len().is_multiple_of(2) {
+        return Err(CommandError::SYNTAX);
+    }
+    let options = &mut context.session.sync;
+    while !args.is_empty() {
+        let (name, value) = (args.next_bytes()?, args.next_bytes()?);
+        match (&name.to_ascii_lowercase()[..], &value.to_ascii_lowercase()[..]) {
+            (b"capa", capability) => options.accepts_mark |= capability == b"eof",
+            (b"rdb-only", b"0" | b"1") => options.file_only = value == "1",
+            (b"rdb-filter-only", b"functions") => options.functions_only = true,
+            (b"rdb-filter-only", b"") => return Err(CommandError::text(NO_REPLICAS)),
+            _ => {
+                return Err(CommandError::text(format!(
+                    "ERR Unrecognized REPLCONF option: {}",
+                    quoted(&name)
+                )));
+            }
+        }
+    }
+    Ok(Pending::Ready(Reply::OK))
+}
+
+fn sync(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    let (options, gateway) = (context.session.sync, context.gateway.clone());
+    if !options.file_only || !options.accepts_mark {
+        return Err(CommandError::text(NO_REPLICAS));
+    }
+    let (chunks, download) = mpsc::channel(1);
+    context.session.download = Some(download);
+    context.session.has_pushed_reply = true;
+    context.session.close = true;
+    tokio::spawn(async move {
+        let mut transfer = Transfer { gateway, chunks, snapshot: None, has_begun: false };
+        match transfer.run(options.functions_only).await {
+            Ok(()) => {}
+            // The client can tell, because the connection ends without the mark.
+            Err(error) if transfer.has_begun => tracing::warn!(%error, "an RDB download was cut short"),
+            Err(error) => drop(transfer.send(format!("-{}\r\n", error.line()).into()).await),
+        }
+        if let Some(id) = &transfer.snapshot {
+            transfer.gateway.coordinator.snapshots().end(id);
+        }
+    });
+    Ok(Pending::Ready(Reply::OK))
+}
+
+struct Transfer {
+    gateway: Arc<Gateway>,
+    chunks: mpsc::Sender<Vec<u8>>,
+    snapshot: Option<String>,
+    has_begun: bool,
+}
+
+impl Transfer {
+    async fn run(&mut self, functions_only: bool) -> Result<(), Failure> {
+        let coordinator = &self.gateway.coordinator;
+        if !functions_only {
+            self.snapshot = Some(coordinator.begin_snapshot().await.map_err(failure)?.0);
+        }
+        let mut head = file::header(RDB_VERSION).into_bytes();
+        for library in self.gateway.scripting.functions.catalog().await?.libraries.iter() {
+            file::push_library(&mut head, &library.text);
+        }
+        let mark = format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>());
+        let mut checksum = file::CHECKSUM.digest();
+        checksum.update(&head);
+        self.has_begun = true;
+        self.send([format!("$EOF:{mark}\r\n").into_bytes(), head].concat()).await?;
+        let mut next = self.snapshot.as_ref().map(|id| (id, 0));
+        while let Some((id, number)) = next {
+            let page = coordinator.snapshot_page(id, number).await.map_err(failure)?;
+            next = (!page.is_last).then_some((id, number + 1));
+            let coordinator = coordinator.clone();
+            let chunk = with_pages(move || encode(&coordinator, &page)).await??;
+            checksum.update(&chunk);
+            self.send(chunk).await?;
+        }
+        checksum.update(&[file::END]);
+        self.send([&[file::END][..], &checksum.finalize().to_le_bytes(), mark.as_bytes()].concat()).await
+    }
+
+    async fn send(&self, chunk: Vec<u8>) -> Result<(), Failure> {
+        self.chunks.send(chunk).await.map_err(|_| CommandError::text("ERR the client has gone").into())
+    }
+}
+
+fn encode(coordinator: &Coordinator, page: &Page) -> Result<Vec<u8>, CommandError> {
+    let (mut out, mut selected) = (Vec::new(), None);
+    for row in page.rows.iter().filter(|row| !row.key.database().is_hidden()) {
+        let database = row.key.database();
+        if selected.replace(database) != Some(database) {
+            file::push_select(&mut out, database.get().into());
+        }
+        let start = out.len();
+        let pushed = rows::save_if_intact(coordinator, row, |entry| {
+            file::push_key(&mut out, row.key.as_bytes(), &entry.value, entry.expires_at)
+        });
+        if pushed?.is_none() {
+            out.truncate(start);
+        }
+    }
+    Ok(out)
+}

@@ -1,0 +1,85 @@
+//! `WAIT numreplicas timeout`, `WAITAOF numlocal numreplicas timeout`: what the words of Redis
+//! replication mean over a quorum.
+//!
+//! A write is acknowledged when a quorum has committed it, so that many copies are there already.
+//! The last one follows soon, or once its worker is back.
+
+use std::time::Duration;
+
+use tercet_commands::{Args, CommandError, Flag, Reply, parse_i64};
+use tercet_runner::{Failure, Pending};
+
+use super::ROW;
+use crate::command::{Handler, SessionContext, Spec};
+
+pub(super) const WAIT: Spec = Spec {
+    name: "wait",
+    arity: 3,
+    flags: &[Flag::NoScript],
+    group: "generic",
+    summary: "Blocks until the asynchronous replication of all preceding write commands sent by the \
+              connection is completed.",
+    since: "3.0.0",
+    notes: "Counts the copies beside the first one. Every acknowledged write has a quorum of them, so WAIT 1 \
+            never waits. Where more are asked for, it waits until no write of any client lacks a copy.",
+    run: Some(Handler::Session(wait)),
+    ..ROW
+};
+
+pub(super) const WAITAOF: Spec = Spec {
+    name: "waitaof",
+    arity: 4,
+    summary: "Blocks until all of the preceding write commands sent by the connection are written to the \
+              append-only file of the master and/or replicas.",
+    since: "7.2.0",
+    notes: "Every copy is on disk when it counts: the first number is always 1, the second one WAIT's.",
+    run: Some(Handler::Session(wait_aof)),
+    ..WAIT
+};
+
+fn wait(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    let wanted = args.next_i64()?;
+    let timeout = next_timeout(&mut args)?;
+    let copies = copies(context, wanted, timeout);
+    Ok(Pending::later(async move { Ok(Reply::Integer(copies.await?)) }))
+}
+
+fn wait_aof(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    let local = args.next_i64().ok().filter(|local| (0..=1).contains(local));
+    local.ok_or(CommandError::text("ERR value is out of range, must be between 0 and 1"))?;
+    let wanted = args.next_at_least(0, "ERR value is out of range, must be positive")?;
+    let timeout = next_timeout(&mut args)?;
+    let copies = copies(context, wanted, timeout);
+    Ok(Pending::later(async move { Ok(Reply::array([Reply::Integer(1), Reply::Integer(copies.await?)])) }))
+}
+
+/// Milliseconds; `None`: for ever.
+fn next_timeout(args: &mut Args) -> Result<Option<Duration>, CommandError> {
+    let millis = parse_i64(&args.next_bytes()?);
+    let millis = millis.ok_or(CommandError::text("ERR timeout is not an integer or out of range"))?;
+    let millis = u64::try_from(millis).map_err(|_| CommandError::text("ERR timeout is negative"))?;
+    Ok((millis > 0).then(|| Duration::from_millis(millis)))
+}
+
+/// Copies beside the first that every write has which was acknowledged before.
+fn copies(
+    context: &SessionContext<'_>,
+    wanted: i64,
+    timeout: Option<Duration>,
+) -> impl Future<Output = Result<i64, Failure>> + Send + use<> {
+    let replicas = context.coordinator.status().replicas;
+    let further = |copies: usize| i64::try_from(copies.saturating_sub(1)).unwrap_or(i64::MAX);
+    let (acknowledged, all) = (further(replicas / 2 + 1), further(replicas));
+    let timeout = if context.may_wait { timeout } else { Some(Duration::ZERO) };
+    let (coordinator, client) = (context.coordinator.clone(), context.session.client.clone());
+    async move {
+        if wanted <= acknowledged {
+            return Ok(acknowledged);
+        }
+        tokio::select! {
+            biased;
+            are_copied = coordinator.copied(timeout) => Ok(if are_copied { all } else { acknowledged }),
+            unblocked = client.unblocked() => unblocked.map(|_| acknowledged),
+        }
+    }
+}

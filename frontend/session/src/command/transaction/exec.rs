@@ -1,0 +1,155 @@
+//! `EXEC`
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tercet_commands::{Args, CommandError, Flag, Reply, wrong_arity};
+use tercet_coordinator::Coordinator;
+use tercet_runner::Pending;
+use tercet_runner::atomic::Keys;
+use tercet_runner::batch::{self, Step, When};
+use tercet_runner::program::{Program, Scope};
+use tercet_runner::watch::Watched;
+
+use super::MULTI;
+use crate::acl::log;
+use crate::command::table::Entry;
+use crate::command::{Handler, SessionContext, Spec};
+use crate::gateway::Gateway;
+use crate::keyspace::Keyspace;
+use crate::multi::{Queue, Queued};
+use crate::scripting::invocation::{Form, Invocation};
+use crate::stats::Outcome;
+
+pub(super) const EXEC: Spec = Spec {
+    name: "exec",
+    flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::SkipSlowlog],
+    summary: "Executes all commands in a transaction.",
+    complexity: "Depends on commands in the transaction",
+    run: Some(Handler::Session(exec)),
+    ..MULTI
+};
+
+fn exec(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    let Some(queue) = context.session.multi.take() else {
+        return Err(CommandError::text("ERR EXEC without MULTI"));
+    };
+    let watched = context.session.watching.take();
+    if queue.is_broken {
+        return Err(CommandError::text("EXECABORT Transaction discarded because of previous errors."));
+    }
+    let Some(watched) = watched else { return Ok(Pending::Ready(Reply::NullArray)) };
+    if !queue.is_long() || !queue.commands.iter().all(|queued| queued.entry.is_data()) {
+        return Ok(start(context, queue, watched));
+    }
+    let (gateway, coordinator, mut session) =
+        (context.gateway.clone(), context.coordinator.clone(), context.session.fork());
+    session.sequence.id = context.session.sequence.id.take();
+    let started = tercet_runner::aside(move || {
+        let (gateway, coordinator, session) = (&gateway, &coordinator, &mut session);
+        start(&mut SessionContext { gateway, session, may_wait: false, coordinator }, queue, watched)
+    });
+    Ok(tercet_runner::atomic::start(async move { started.await?.await }))
+}
+
+fn start(context: &mut SessionContext<'_>, queue: Queue, watched: Vec<Watched>) -> Pending {
+    let started_at = Instant::now();
+    let entries: Vec<&'static Entry> = queue.commands.iter().map(|queued| queued.entry).collect();
+    context.may_wait = false;
+    let (mut session, database) = (context.session.fork(), context.session.database());
+    let first_write = entries.iter().position(|entry| entry.may_write()).unwrap_or(entries.len());
+    let last_script = entries.iter().rposition(|entry| Form::of(entry.name).is_some()).unwrap_or(0);
+    let steps = queue.commands.into_iter().enumerate().map(|(at, queued)| {
+        let place = Place {
+            is_unconditional: watched.is_empty() && at < first_write,
+            precedes_script: at < last_script,
+        };
+        step(context, queued, place)
+    });
+    let steps = steps.collect();
+    let replies = batch::start(&mut context.session.sequence, context.coordinator, watched, steps);
+    let gateway = context.gateway.clone();
+    Pending::later(async move {
+        let replies = replies.await;
+        match &replies {
+            Ok(Reply::Array(replies)) => count(&gateway, &entries, replies, started_at.elapsed()),
+            _ => session.select(database),
+        }
+        replies
+    })
+}
+
+/// A command's context in the queue.
+#[derive(Clone, Copy)]
+struct Place {
+    /// No key is watched, and no earlier command writes.
+    is_unconditional: bool,
+    precedes_script: bool,
+}
+
+fn step(context: &mut SessionContext<'_>, Queued { entry, mut words }: Queued, place: Place) -> Step {
+    if let Err(denial) = context.session.permit(context.gateway, entry, &words, log::Context::Multi) {
+        return Step::Started(Err(denial.error_in_exec()));
+    }
+    words.drain(..entry.words);
+    let args = Args::new(entry.name, context.session.database(), words)
+        .within(tercet_runner::limits(context.coordinator))
+        .in_resp3(context.session.is_resp3());
+    if let Some(form) = Form::of(entry.name) {
+        return Step::Program(Box::pin(Invocation::new(context, form, args).into_program()));
+    }
+    match entry.spec.run {
+        Some(Handler::Call(parse)) => parse(args).map_or_else(|error| Step::Started(Err(error)), Step::Call),
+        Some(Handler::Data(_)) if Keyspace::serves(entry.name) => on_keyspace(context, entry.name, args),
+        Some(Handler::Data(run)) => {
+            let when = if entry.has(Flag::Write) { When::Between } else { When::After };
+            Step::Outside(when, Box::new(move |coordinator| run(coordinator, args)))
+        }
+        Some(Handler::Session(run)) => {
+            let Some(when) = when(entry, place) else { return Step::Started(run(context, args)) };
+            let (gateway, mut session) = (context.gateway.clone(), context.session.fork());
+            let start = move |coordinator: &Coordinator| {
+                let (gateway, session) = (&gateway, &mut session);
+                run(&mut SessionContext { gateway, session, may_wait: false, coordinator }, args)
+            };
+            Step::Outside(when, Box::new(start))
+        }
+        None => Step::Started(Err(wrong_arity(entry.name))),
+    }
+}
+
+/// When a command about the server runs. `None` for one that needs the connection's own session.
+fn when(entry: &Entry, place: Place) -> Option<When> {
+    match (entry.spec.group, entry.name) {
+        ("connection" | "transactions" | "pubsub", _) | (_, "monitor") => None,
+        _ if place.is_unconditional => Some(When::Before),
+        (_, "script|load") if place.precedes_script => Some(When::Before),
+        // The script has to see which code is stored by then.
+        (_, name) if place.precedes_script && (entry.has(Flag::Write) || name == "script|flush") => {
+            Some(When::Between)
+        }
+        _ => Some(When::After),
+    }
+}
+
+fn on_keyspace(context: &SessionContext<'_>, name: &'static str, mut args: Args) -> Step {
+    let (gateway, coordinator) = (context.gateway.clone(), context.coordinator.clone());
+    let (database, args) = (args.database(), args.rest());
+    let run = move |scope: &Arc<Scope>| {
+        Keyspace { gateway: &gateway, coordinator: &coordinator, scope, database }.call(name, args.clone())
+    };
+    let program = Program { keys: Keys::default(), run: Box::new(run) };
+    Step::Program(Box::pin(std::future::ready(Ok(program))))
+}
+
+/// Each command counts for itself, with its share of the time.
+fn count(gateway: &Gateway, entries: &[&'static Entry], replies: &[Reply], took: Duration) {
+    let share = took / u32::try_from(entries.len().max(1)).unwrap_or(u32::MAX);
+    for (entry, reply) in entries.iter().zip(replies) {
+        let outcome = match reply {
+            Reply::Error(line) => Outcome::Failed(line),
+            _ => Outcome::Ok,
+        };
+        gateway.stats.record(Some((entry.id, entry.name)), share, outcome);
+    }
+}

@@ -1,0 +1,51 @@
+//! MULTI, EXEC, DISCARD, WATCH, UNWATCH.
+
+mod exec;
+mod watch;
+
+use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
+use tercet_runner::Pending;
+
+use super::{Handler, SessionContext, Spec};
+use crate::multi::Queue;
+
+pub const COMMANDS: &[Spec] = &[DISCARD, exec::EXEC, MULTI, watch::UNWATCH, watch::WATCH];
+
+const MULTI: Spec = Spec {
+    name: "multi",
+    arity: 1,
+    flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::AllowBusy],
+    keys: Keys::NONE,
+    group: "transactions",
+    summary: "Starts a transaction.",
+    since: "1.2.0",
+    complexity: "O(1)",
+    notes: "",
+    subcommands: &[],
+    run: Some(Handler::Session(multi)),
+};
+
+const DISCARD: Spec = Spec {
+    name: "discard",
+    summary: "Discards a transaction.",
+    since: "2.0.0",
+    complexity: "O(N), when N is the number of queued commands",
+    run: Some(Handler::Session(discard)),
+    ..MULTI
+};
+
+fn multi(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    if context.session.multi.is_some() {
+        return Err(CommandError::text("ERR MULTI calls can not be nested"));
+    }
+    context.session.multi = Some(Queue::default());
+    Ok(Pending::Ready(Reply::OK))
+}
+
+fn discard(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    if context.session.multi.take().is_none() {
+        return Err(CommandError::text("ERR DISCARD without MULTI"));
+    }
+    context.session.watching.take();
+    Ok(Pending::Ready(Reply::OK))
+}

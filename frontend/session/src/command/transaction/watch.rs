@@ -1,0 +1,47 @@
+//! `WATCH key [key …]`, `UNWATCH`
+
+use tercet_commands::{Args, CommandError, Keys, Reply};
+use tercet_runner::{Pending, atomic, check_key_count};
+
+use super::MULTI;
+use crate::command::{Handler, SessionContext, Spec};
+
+pub(super) const WATCH: Spec = Spec {
+    name: "watch",
+    arity: -2,
+    keys: Keys::ALL,
+    summary: "Monitors changes to keys to determine the execution of a transaction.",
+    since: "2.2.0",
+    complexity: "O(1) for every key.",
+    run: Some(Handler::Session(watch)),
+    ..MULTI
+};
+
+pub(super) const UNWATCH: Spec = Spec {
+    name: "unwatch",
+    summary: "Forgets about watched keys of a transaction.",
+    since: "2.2.0",
+    run: Some(Handler::Session(unwatch)),
+    ..MULTI
+};
+
+fn watch(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    if context.session.multi.is_some() {
+        return Err(CommandError::text("ERR WATCH inside MULTI is not allowed"));
+    }
+    let watching = context.session.watching.clone();
+    let mut keys = args.rest_as_keys()?;
+    // The first look counts.
+    keys.retain(|key| !watching.has(key));
+    check_key_count(watching.len() + keys.len())?;
+    let coordinator = context.coordinator.clone();
+    Ok(atomic::start(async move {
+        watching.add(tercet_runner::watch::watch(&coordinator, keys).await?);
+        Ok(Reply::OK)
+    }))
+}
+
+fn unwatch(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    context.session.watching.take();
+    Ok(Pending::Ready(Reply::OK))
+}

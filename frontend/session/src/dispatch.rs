@@ -1,0 +1,506 @@
+//! The one way from a client's words to their reply.
+//!
+//! A command is looked up, checked against the user's permissions and the state of the server, and
+//! then queued for EXEC or started. One that cannot start yet is given back to the gateway, which
+//! offers it again when its task is woken or [`Command::retry_at`] has passed.
+
+mod stages;
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tercet_commands::{Args, CommandError, Flag, Reply, Wait, wrong_arity};
+use tercet_coordinator::hub::Caller;
+use tercet_coordinator::memory_budget::BudgetQueue;
+use tercet_coordinator::receipts::CommandId;
+use tercet_coordinator::{Coordinator, OpError};
+use tercet_links::trace;
+use tercet_runner::{Failure, Pending};
+
+use self::stages::{Admitted, Attempt, Stop};
+use super::access::guard;
+use super::admission::{Turn, Turns};
+use super::blocked::Blocked;
+use super::budget::Reserved;
+use super::command::table::Entry;
+use super::command::{Handler, SessionContext};
+use super::failover::HOLD;
+use super::freshness::Confirmation;
+use super::gateway::{Gateway, unix_seconds};
+use super::pipeline::{Call, Disposition, Footprint, Pipeline, Slot};
+use super::routing::following::Restart;
+use super::routing::{Routing, Search, Stay};
+use super::slowlog::Words;
+use super::stats::Outcome;
+use super::{Session, monitor};
+
+/// Memory is reserved in steps of this size, so most commands of a pipeline need no atomic for it.
+const MEMORY_STEP_BYTES: usize = 4096;
+
+/// A command with more arguments than this runs on a thread of its own.
+const INLINE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// A command that has not started yet.
+pub struct Command {
+    /// The name first. Never empty.
+    pub words: Vec<Bytes>,
+    /// Set once it has been computed.
+    footprint: Option<Footprint>,
+    /// When to offer it again, even without a wake-up.
+    pub retry_at: Option<Instant>,
+    /// Its size, while it waits for its turn or for memory.
+    pub waiting_bytes: usize,
+    /// When it stops waiting for memory or eviction, and is answered BUSY.
+    deadline: Option<Instant>,
+    /// The size of a value that is not among the words.
+    pub(super) value_bytes: usize,
+    /// About how many commands of the client wait behind it.
+    pub behind: usize,
+    /// Kept while it waits for memory.
+    turn: Option<Arc<Turn>>,
+    search: Search,
+    confirmation: Confirmation,
+}
+
+impl Command {
+    pub fn new(words: Vec<Bytes>) -> Self {
+        Self {
+            words,
+            footprint: None,
+            retry_at: None,
+            waiting_bytes: 0,
+            deadline: None,
+            value_bytes: 0,
+            behind: 0,
+            turn: None,
+            search: Search::default(),
+            confirmation: Confirmation::default(),
+        }
+    }
+
+    /// Ends its wait. Returns its deadline, which only holds if it goes on waiting for memory.
+    pub fn resume(&mut self) -> Option<Instant> {
+        (self.retry_at, self.waiting_bytes) = (None, 0);
+        self.deadline.take()
+    }
+}
+
+/// What to do with a command that a lost frontend may have run.
+pub enum Replay {
+    /// Give this instead of running it.
+    Answer(Result<Reply, CommandError>),
+    Repeat {
+        /// A later command of the client has taken effect there.
+        is_passed: bool,
+        /// The error to give if it cannot be queued, since its transaction may have run.
+        if_not_queued: CommandError,
+    },
+}
+
+/// Lets a gateway follow the dispatch of its commands.
+pub trait Hooks {
+    /// `None` unless the command was also sent to a frontend that is lost.
+    fn replay(&self, _: &Session, _: &Entry) -> Option<Replay> {
+        None
+    }
+
+    /// The id of the command that is about to run, if it needs a receipt.
+    fn id(&self, _: &Session, _: &Entry) -> Option<CommandId> {
+        None
+    }
+
+    /// Whether a command that waits goes on at the next gateway.
+    fn is_movable(&self) -> bool {
+        false
+    }
+
+    /// Whether the client is connected to a standby.
+    fn is_relayed(&self) -> bool {
+        false
+    }
+
+    fn before_run(&mut self, _: &Session, _: &Entry, _words: &[Bytes]) {}
+
+    fn rejected(&mut self) {}
+}
+
+impl Hooks for () {}
+
+/// For a session of one command.
+impl Hooks for Option<CommandId> {
+    fn id(&self, _: &Session, _: &Entry) -> Option<CommandId> {
+        self.clone()
+    }
+}
+
+/// Runs one client's commands. Their answers are taken from `pipeline` and passed to
+/// [`Self::finish`].
+pub struct Dispatcher {
+    pub gateway: Arc<Gateway>,
+    pub session: Session,
+    pub pipeline: Pipeline,
+    /// When the latest command was started.
+    pub started_at: Instant,
+    memory_queue: BudgetQueue,
+    turns: Turns,
+    pub routing: Routing,
+    memory: Reserved,
+    operations: Reserved,
+    /// The gateway has reserved the memory of the commands while it received them.
+    pub(super) is_memory_reserved: bool,
+}
+
+/// Lets a gateway do the work of a command itself. It counts as in flight until this is dropped.
+pub struct Permit {
+    pub coordinator: Coordinator,
+    _stay: Option<Stay>,
+    _operation: Reserved,
+    _turn: Option<Arc<Turn>>,
+}
+
+impl Dispatcher {
+    pub fn new(gateway: Arc<Gateway>, session: Session) -> Self {
+        let pipeline = Pipeline::new(gateway.config.pipeline_max);
+        Self {
+            memory_queue: gateway.coordinator.memory_budget().queue(),
+            gateway,
+            session,
+            pipeline,
+            started_at: Instant::now(),
+            turns: Turns::default(),
+            routing: Routing::new(),
+            memory: Reserved::default(),
+            operations: Reserved::default(),
+            is_memory_reserved: false,
+        }
+    }
+
+    /// Puts a command into the pipeline, or gives it back if it must wait.
+    pub fn start(
+        &mut self,
+        mut command: Command,
+        hooks: &mut impl Hooks,
+        cx: &mut Context<'_>,
+    ) -> Option<Command> {
+        let deadline = command.resume();
+        // Not even a refusal may follow a barrier early: the barrier may answer with a push, or be
+        // taken back.
+        if !self.pipeline.has_capacity() || self.pipeline.has_barrier() {
+            return Some(command);
+        }
+        let now = Instant::now();
+        if self.gateway.failover.holds(now) {
+            return Some(Command { retry_at: Some(now + HOLD), ..command });
+        }
+        let entry = match self.gateway.table.resolve(&command.words) {
+            Ok(entry) => entry,
+            Err(error) => {
+                let error = self.session.refuse(&command.words[0], error);
+                self.reject(None, hooks, error);
+                return None;
+            }
+        };
+        let replay = hooks.replay(&self.session, entry);
+        let attempt = Attempt { entry, command: &mut command, replay: replay.as_ref(), deadline, now };
+        match self.decide(attempt, hooks, cx) {
+            Ok(admitted) => {
+                hooks.before_run(&self.session, entry, &command.words);
+                self.session.sequence.id = hooks.id(&self.session, entry);
+                self.launch(entry, command.words, admitted, now);
+            }
+            Err(Stop::Wait) => return Some(command),
+            Err(Stop::Queue) => self.queue(entry, command.words, now),
+            Err(Stop::Answer(reply)) => {
+                hooks.before_run(&self.session, entry, &command.words);
+                self.session.distrust_reads(&self.gateway);
+                self.answer(Some(entry), now, Disposition::Ran, Ok(Pending::Ready(reply)));
+            }
+            Err(Stop::Refuse(error)) => match replay {
+                Some(Replay::Repeat { if_not_queued, .. }) if self.session.queues(entry) => {
+                    self.reject(Some(entry), hooks, if_not_queued)
+                }
+                _ => self.reject(Some(entry), hooks, error),
+            },
+        }
+        None
+    }
+
+    /// Takes a command through the same checks as [`Self::start`], without running it.
+    pub(super) fn poll_permit(
+        &mut self,
+        entry: &'static Entry,
+        command: &mut Command,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Permit, Failure>> {
+        let deadline = command.resume();
+        let attempt = Attempt { entry, command, replay: None, deadline, now: Instant::now() };
+        let admitted = match self.decide(attempt, &(), cx) {
+            Ok(admitted) => admitted,
+            Err(Stop::Refuse(error)) => return Poll::Ready(Err(error)),
+            Err(Stop::Wait | Stop::Queue | Stop::Answer(_)) => return Poll::Pending,
+        };
+        let coordinator =
+            coordinator_of(&self.gateway, admitted.stay.as_ref()).with_reservation(admitted.reservation);
+        Poll::Ready(Ok(Permit {
+            coordinator,
+            _operation: std::mem::take(&mut self.operations),
+            _turn: admitted.turn,
+            _stay: admitted.stay,
+        }))
+    }
+
+    /// Call it whenever the client is woken: its shard channels may have gone to another frontend.
+    pub fn follow_channels(&mut self) {
+        if self.session.is_subscribed {
+            self.routing.follow_channels(&self.gateway, &mut self.session);
+        }
+    }
+
+    /// Gives up the place in the queue for memory. Call it when no command is waiting there.
+    pub fn stop_waiting(&mut self) {
+        self.memory_queue.leave();
+    }
+
+    /// Call it when the gateway has started all the commands that it can for the moment.
+    pub fn pause(&mut self) {
+        self.turns.pause();
+    }
+
+    /// Reports the size of a reply.
+    pub fn replied(&mut self, bytes: usize) {
+        self.pipeline.replied(bytes);
+        self.turns.replied(bytes);
+    }
+
+    /// Gives back the shares that the pipeline no longer needs.
+    fn release(&mut self) {
+        self.memory.shrink_to(self.pipeline.bytes().next_multiple_of(MEMORY_STEP_BYTES));
+        if self.pipeline.len() <= self.operations.amount() / 2 {
+            self.operations.shrink_to(self.pipeline.len());
+        }
+    }
+
+    fn launch(
+        &mut self,
+        entry: &'static Entry,
+        mut words: Vec<Bytes>,
+        Admitted { turn, footprint, weight, reservation, stay }: Admitted,
+        now: Instant,
+    ) {
+        self.started_at = now;
+        self.session.client.started(entry.id, now);
+        if matches!(entry.name, "client|info" | "client|list") {
+            self.session.client.buffers.lock().arguments = weight;
+        }
+        monitor::show(&self.gateway, &self.session, entry, &words);
+
+        let kept = if let Some(redacted) = monitor::redacted(entry, &words) {
+            Words::of_redacted(&redacted, &words)
+        } else if let Some(queue) = self.session.queue_of(entry) {
+            Words::of_transaction(queue)
+        } else if entry.has(Flag::Blocking) {
+            Words::all(&words)
+        } else {
+            Words::of(&words)
+        };
+        let mut keys = entry.key_places(words.len()).count();
+        let blocking_words = if entry.has(Flag::Blocking) { words.clone() } else { Vec::new() };
+        words.drain(..entry.words);
+        self.session.reply_mode.next_command();
+        let caller = self.session.caller(entry);
+        let needs_handle = reservation.is_some() || caller != Caller::default();
+        let is_conditional = stay.is_some() && entry.name == "exec" && self.session.watching.is_active();
+        let coordinator = coordinator_of(&self.gateway, stay.as_ref());
+        let handle = needs_handle.then(|| coordinator.with_reservation(reservation).for_caller(caller));
+        let coordinator = handle.as_ref().unwrap_or(coordinator);
+        let args = Args::new(entry.name, self.session.database(), words)
+            .within(tercet_runner::limits(coordinator))
+            .in_resp3(self.session.is_resp3());
+        let mut disposition = Disposition::Ran;
+        let traced = self
+            .gateway
+            .config
+            .trace_sample
+            .and_then(|share| trace::Command::sample(share, entry.name, None));
+        let _entered = traced.as_ref().map(trace::Command::enter);
+        let mut restart = None;
+        let mut answer = match entry.spec.run {
+            Some(Handler::Call(parse)) => parse(args).and_then(|mut call| {
+                keys = call.keys.len();
+                call.is_slow |= weight > INLINE_BYTES_MAX;
+                if let Some(wait) = call.wait.take() {
+                    let (place, command) = ((coordinator, stay.as_ref()), (entry, blocking_words));
+                    let (pending, again) = block(&mut self.session, place, command, (call, *wait), now);
+                    (disposition, restart) = (Disposition::Waited, again);
+                    return Ok(pending);
+                }
+                self.session.sequence.start(coordinator, call)
+            }),
+            Some(Handler::Data(run)) => run(coordinator, args),
+            Some(Handler::Session(run)) => {
+                if matches!(entry.name, "wait" | "waitaof") {
+                    disposition = Disposition::Waited;
+                }
+                let (gateway, session) = (&self.gateway, &mut self.session);
+                run(&mut SessionContext { gateway, session, may_wait: true, coordinator }, args)
+            }
+            None => Err(wrong_arity(entry.name)),
+        };
+        let footprint = footprint.started(answer.as_ref().ok());
+        if let Some(stay) = stay {
+            answer = answer.map(|pending| match restart {
+                Some(restart) => stay.while_blocked(pending, restart, self.gateway.clone()),
+                None => stay.until_answered(&self.session, entry, is_conditional, pending),
+            });
+        }
+        if let Some(command) = traced {
+            answer = Ok(super::traced::follow(command, &self.session, answer));
+        }
+        let muted = self.session.end_command(Some(entry));
+        let call = Call { entry: Some(entry), started_at: now, words: kept, keys, disposition, muted };
+        self.pipeline.push(Slot {
+            call,
+            answer: answer.map_err(Failure::from),
+            footprint,
+            weight,
+            _turn: turn,
+        });
+        if uses_data(entry) {
+            self.turns.computed(now.elapsed());
+        }
+    }
+
+    /// Keeps a command for EXEC.
+    fn queue(&mut self, entry: &'static Entry, words: Vec<Bytes>, now: Instant) {
+        self.session.client.started(entry.id, now);
+        if let Some(queue) = &mut self.session.multi {
+            queue.push(entry, words);
+        }
+        let queued = Pending::Ready(Reply::Simple("QUEUED".into()));
+        self.answer(Some(entry), now, Disposition::Queued, Ok(queued));
+    }
+
+    pub fn reject(
+        &mut self,
+        entry: Option<&'static Entry>,
+        hooks: &mut impl Hooks,
+        error: impl Into<Failure>,
+    ) {
+        if let Some(queue) = &mut self.session.multi {
+            queue.is_broken = true;
+        }
+        hooks.rejected();
+        self.answer(entry, Instant::now(), Disposition::Rejected, Err(error.into()));
+    }
+
+    /// Queues the reply of a command that does not run.
+    fn answer(
+        &mut self,
+        entry: Option<&'static Entry>,
+        now: Instant,
+        disposition: Disposition,
+        answer: Result<Pending, Failure>,
+    ) {
+        self.session.reply_mode.next_command();
+        let muted = self.session.end_command(entry);
+        let call = Call { entry, started_at: now, words: Words::default(), keys: 0, disposition, muted };
+        let footprint = Footprint::Ordered;
+        self.pipeline.push(Slot { call, answer, footprint, weight: 0, _turn: None });
+    }
+
+    /// Counts a command that has left the pipeline.
+    pub fn finish(&mut self, call: &Call, answer: &Result<Reply, Failure>) {
+        self.release();
+        // A read that was merely too slow gets the same error, and more work would not help it.
+        if let Err(Failure::Op(error @ (OpError::NoQuorum { .. } | OpError::ReadUnavailable))) = answer
+            && (*error != OpError::ReadUnavailable
+                || call.started_at.elapsed() < self.gateway.config.slow_timeout)
+        {
+            self.gateway.admission.open();
+        }
+        let took = match call.disposition {
+            Disposition::Waited => {
+                self.session.client.was_active(Instant::now());
+                Duration::ZERO
+            }
+            _ => call.started_at.elapsed(),
+        };
+        match answer {
+            _ if call.disposition == Disposition::Queued => {}
+            Ok(reply) => self.count(call, reply, took),
+            Err(failure) => self.count(call, &Reply::Error(failure.line()), took),
+        }
+    }
+
+    fn count(&self, call: &Call, reply: &Reply, took: Duration) {
+        let outcome = match reply {
+            Reply::Error(line) if call.disposition == Disposition::Rejected => Outcome::Rejected(line),
+            Reply::Error(line) => Outcome::Failed(line),
+            _ => Outcome::Ok,
+        };
+        self.gateway.stats.record(call.entry.map(|e| (e.id, e.name)), took, outcome);
+        if let (Some(entry), Outcome::Ok) = (call.entry, outcome) {
+            self.gateway.stats.count_lookups(entry, reply, call.keys);
+        }
+        if call.disposition != Disposition::Rejected {
+            self.note_slowness(call, reply, took);
+        }
+    }
+
+    fn note_slowness(&self, call: &Call, reply: &Reply, took: Duration) {
+        let gateway = &self.gateway;
+        if gateway.latency.threshold_ms() > 0 {
+            let fast = call.entry.is_some_and(|entry| entry.has(Flag::Fast));
+            gateway.latency.record(if fast { "fast-command" } else { "command" }, took, unix_seconds());
+        }
+        if gateway.slowlog.is_slow(took) {
+            let name = self.session.client.labels.lock().name.clone();
+            // As in Redis, a transaction is logged as its commands. They share its time.
+            let (commands, took) = match (call.entry.is_some_and(|entry| entry.name == "exec"), reply) {
+                (false, _) => (std::slice::from_ref(&call.words), took),
+                (true, Reply::Array(replies)) => (&*call.words.queued, took / replies.len().max(1) as u32),
+                (true, _) => return,
+            };
+            for words in commands.iter().filter(|_| gateway.slowlog.is_slow(took)) {
+                gateway.slowlog.push(took, words, self.session.client.peer.remote.clone(), name.clone());
+            }
+        }
+    }
+}
+
+fn coordinator_of<'a>(gateway: &'a Gateway, stay: Option<&'a Stay>) -> &'a Coordinator {
+    stay.map_or(&gateway.coordinator, |stay| stay.visit.coordinator())
+}
+
+/// Starts a call that may block. In a shard, it may have to be started again.
+fn block(
+    session: &mut Session,
+    (coordinator, stay): (&Coordinator, Option<&Stay>),
+    (entry, words): (&'static Entry, Vec<Bytes>),
+    (call, mut wait): (tercet_commands::Call, Wait),
+    now: Instant,
+) -> (Pending, Option<Restart>) {
+    let blocked = session.blocked.insert(Blocked::begin(&mut wait, session.interrupted.take(), now));
+    let (account, client) = (session.account.clone(), session.client.clone());
+    let id = session.sequence.id.take().filter(|id| id.key().is_some());
+    let (Some(stay), Some(Handler::Call(parse))) = (stay, entry.spec.run) else {
+        let call = guard(account, entry, words, call);
+        return (tercet_runner::blocking::start(coordinator, call, id, wait, client.unblocked()), None);
+    };
+    let (blocked, call) = (blocked.clone(), guard(account.clone(), entry, words.clone(), call));
+    let pending =
+        tercet_runner::blocking::start(coordinator, call, id.clone(), wait, stay.unblocked(client.clone()));
+    let args = Args::new(entry.name, session.database(), words[entry.words..].to_vec())
+        .within(tercet_runner::limits(coordinator))
+        .in_resp3(session.is_resp3());
+    let parse = Box::new(move || Ok(guard(account.clone(), entry, words.clone(), parse(args.clone())?)));
+    (pending, Some(Restart { parse, blocked, id, client, caller: coordinator.hub().caller() }))
+}
+
+/// Other commands wait for no turn and no budget: operators need PING, INFO and CLIENT KILL most
+/// under overload.
+fn uses_data(entry: &Entry) -> bool {
+    entry.is_data() || entry.has(Flag::NoMandatoryKeys) || entry.name == "exec"
+}

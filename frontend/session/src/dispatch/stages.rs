@@ -1,0 +1,375 @@
+//! The stages that a command passes before it runs. [`Dispatcher::decide`] lists them.
+//!
+//! A command that has had to wait begins at the first stage again, since anything may have changed.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tercet_commands::{CommandError, Flag, Reply};
+use tercet_coordinator::memory_budget::Reservation;
+use tercet_coordinator::{Busy, OpError};
+use tercet_runner::Failure;
+
+use super::{Command, Dispatcher, Hooks, MEMORY_STEP_BYTES, Replay, uses_data};
+use crate::admission::{Demand, Turn, Turns};
+use crate::command::table::{Entry, unknown_command};
+use crate::freshness::{Cached, uses_functions};
+use crate::gateway::{Gateway, PARTIAL_BYTES_MAX};
+use crate::pipeline::Footprint;
+use crate::routing::{Route, Spread, Stay, commands_of};
+
+/// How often a command that waits for a budget or for eviction tries again.
+const BUDGET_RETRY: Duration = Duration::from_millis(10);
+
+/// One try to start a command.
+pub(super) struct Attempt<'a> {
+    pub(super) entry: &'static Entry,
+    pub(super) command: &'a mut Command,
+    pub(super) replay: Option<&'a Replay>,
+    /// From [`Command::resume`].
+    pub(super) deadline: Option<Instant>,
+    pub(super) now: Instant,
+}
+
+/// Why a stage does not pass a command on.
+pub(super) enum Stop {
+    Wait,
+    /// It is kept for EXEC.
+    Queue,
+    /// It has run at another frontend.
+    Answer(Reply),
+    Refuse(Failure),
+}
+
+impl<E: Into<Failure>> From<E> for Stop {
+    fn from(error: E) -> Self {
+        Self::Refuse(error.into())
+    }
+}
+
+/// The resources that were granted to a command.
+pub(super) struct Admitted {
+    pub(super) turn: Option<Arc<Turn>>,
+    pub(super) footprint: Footprint,
+    pub(super) weight: usize,
+    pub(super) reservation: Option<Reservation>,
+    pub(super) stay: Option<Stay>,
+}
+
+impl Dispatcher {
+    /// The order of the stages decides which of several errors a client gets. They are inlined, because
+    /// every command passes all of them.
+    pub(super) fn decide(
+        &mut self,
+        mut attempt: Attempt<'_>,
+        hooks: &impl Hooks,
+        cx: &mut Context<'_>,
+    ) -> Result<Admitted, Stop> {
+        let attempt = &mut attempt;
+        self.session.client.set_paused(false);
+
+        self.check_port(attempt)?;
+        self.check_replay(attempt)?;
+        self.check_permissions(attempt, cx)?;
+        let stay = self.route(attempt, hooks)?;
+        self.await_users_and_functions(attempt, stay.as_ref(), cx)?;
+        self.check_busy_script(attempt)?;
+        self.session.check_subscribed_mode(attempt.entry)?;
+        self.await_unpause(attempt)?;
+        self.await_eviction(attempt)?;
+        self.queue_in_multi(attempt)?;
+        self.fetch_code(attempt, cx)?;
+        let weight = self.weigh(attempt);
+        let spread = self.await_pipeline(attempt, stay.as_ref(), weight)?;
+        self.await_turn(attempt, weight, cx)?;
+        let reservation = self.await_budgets(attempt, weight, cx)?;
+
+        self.routing.spread = spread;
+        let footprint = attempt.command.footprint.take().expect("the pipeline has admitted it");
+        Ok(Admitted { turn: attempt.command.turn.take(), footprint, weight, reservation, stay })
+    }
+
+    #[inline]
+    fn check_port(&self, Attempt { entry, command, .. }: &Attempt<'_>) -> Result<(), Stop> {
+        match self.session.client.peer.port.offers(entry.name) {
+            true => Ok(()),
+            false => Err(unknown_command(&command.words).into()),
+        }
+    }
+
+    #[inline]
+    fn check_replay(&mut self, &Attempt { entry, replay, .. }: &Attempt<'_>) -> Result<(), Stop> {
+        match replay {
+            Some(Replay::Answer(reply)) => {
+                self.session.end_multi(entry);
+                Err(Stop::Answer(reply.clone()?))
+            }
+            // Its EXEC will write nothing, and may repeat a reply that a refusal here would contradict.
+            Some(Replay::Repeat { is_passed: true, .. })
+                if self.session.queues(entry) && !entry.has(Flag::NoMulti) =>
+            {
+                Err(Stop::Queue)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    #[inline]
+    fn check_permissions(&mut self, attempt: &mut Attempt<'_>, cx: &mut Context<'_>) -> Result<(), Stop> {
+        let (entry, Command { words, confirmation, .. }) = (attempt.entry, &mut *attempt.command);
+        if matches!(attempt.replay, Some(Replay::Repeat { is_passed: true, .. })) && entry.name == "multi" {
+            return Ok(());
+        }
+        match or_wait(self.session.poll_admit(cx, &self.gateway, (entry, words), confirmation))? {
+            Err(error @ Failure::Op(_)) => Err(self.abort(entry, error)),
+            admitted => Ok(admitted?),
+        }
+    }
+
+    /// Finds the command's shard. `None` if it runs on the frontend as a whole.
+    #[inline]
+    fn route(&mut self, attempt: &mut Attempt<'_>, hooks: &impl Hooks) -> Result<Option<Stay>, Stop> {
+        let Self { gateway, session, routing, .. } = self;
+        let (entry, command) = (attempt.entry, &mut *attempt.command);
+        let words = &command.words;
+        let route = match gateway.coordinator.shards() {
+            Some(shards) => routing.route(shards, session, (entry, words), &mut command.search, attempt.now),
+            None => {
+                session.check_merge(gateway, (entry, words), hooks.is_relayed()).map(|()| Route::Frontend)
+            }
+        };
+        match route.map_err(|error| self.abort(entry, error))? {
+            Route::Frontend => Ok(None),
+            Route::Shard(stay) => Ok(Some(stay)),
+            Route::Wait { .. } if self.gateway.failover.is_leaving() && !hooks.is_movable() => {
+                Err(self.abort(entry, OpError::MOVING))
+            }
+            Route::Wait { until } => {
+                // The clients of other shards need the turns.
+                (command.retry_at, command.turn, self.turns) = (Some(until), None, Turns::default());
+                Err(Stop::Wait)
+            }
+        }
+    }
+
+    /// The cached ones must have been confirmed since the shard came to this frontend.
+    #[inline]
+    fn await_users_and_functions(
+        &self,
+        attempt: &mut Attempt<'_>,
+        stay: Option<&Stay>,
+        cx: &mut Context<'_>,
+    ) -> Result<(), Stop> {
+        let Some(stay) = stay else { return Ok(()) };
+        let Command { words, confirmation, .. } = &mut *attempt.command;
+        let functions =
+            commands_of(&self.session, attempt.entry, words).any(|(entry, _)| uses_functions(entry));
+        for cached in [Cached::Users].into_iter().chain(functions.then_some(Cached::Functions)) {
+            if confirmation.since(cx, &self.gateway, cached, stay.visit.shard.serving_since).is_pending() {
+                return Err(Stop::Wait);
+            }
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn check_busy_script(&mut self, Attempt { entry, command, .. }: &Attempt<'_>) -> Result<(), Stop> {
+        let Self { gateway, session, .. } = self;
+        match gateway.scripting.running.busy(|locked| session.meets_script(locked, entry, &command.words)) {
+            Some(busy) => Err(session.refuse(&command.words[0], busy).into()),
+            None => Ok(()),
+        }
+    }
+
+    #[inline]
+    fn await_unpause(&self, Attempt { entry, command, now, .. }: &mut Attempt<'_>) -> Result<(), Stop> {
+        let Self { gateway, session, .. } = self;
+        let until = gateway.pause.holds(|| session.pauses_with_writes(gateway, entry, &command.words), *now);
+        // Unlike in Redis, CLIENT UNPAUSE is not held up by the pause that it is meant to end.
+        if until.is_none() || entry.name == "client|unpause" {
+            return Ok(());
+        }
+        session.client.set_paused(true);
+        command.retry_at = until;
+        Err(Stop::Wait)
+    }
+
+    #[inline]
+    fn await_eviction(&mut self, attempt: &mut Attempt<'_>) -> Result<(), Stop> {
+        if !self.session.waits_for_eviction(&self.gateway, attempt.entry, &attempt.command.words)? {
+            return Ok(());
+        }
+        Err(self.wait(attempt, Busy::Eviction, self.gateway.config.slow_timeout, Some(BUDGET_RETRY)))
+    }
+
+    #[inline]
+    fn queue_in_multi(&self, &Attempt { entry, .. }: &Attempt<'_>) -> Result<(), Stop> {
+        match self.session.queues(entry) {
+            false => Ok(()),
+            true if entry.has(Flag::NoMulti) => {
+                Err(CommandError::text("ERR Command not allowed inside a transaction").into())
+            }
+            true => Err(Stop::Queue),
+        }
+    }
+
+    /// The scripts and functions that the command calls may be stored in another shard.
+    #[inline]
+    fn fetch_code(&mut self, attempt: &mut Attempt<'_>, cx: &mut Context<'_>) -> Result<(), Stop> {
+        let Self { gateway, session, .. } = self;
+        if gateway.coordinator.shards().is_none() {
+            return Ok(());
+        }
+        let (entry, Command { words, search, .. }) = (attempt.entry, &mut *attempt.command);
+        or_wait(search.poll_code(cx, gateway, session, (entry, words)))?
+            .map_err(|error| self.abort(entry, error))
+    }
+
+    /// The bytes that the command holds while it runs.
+    #[inline]
+    fn weigh(&self, Attempt { entry, command, .. }: &Attempt<'_>) -> usize {
+        let words = command.words.iter().map(|word| word.len() + size_of::<Bytes>()).sum::<usize>();
+        words + self.session.queued_bytes(entry) + command.value_bytes
+    }
+
+    /// Waits for the client's earlier commands that this one may not overlap. Returns the shards of them all.
+    #[inline]
+    fn await_pipeline(
+        &mut self,
+        attempt: &mut Attempt<'_>,
+        stay: Option<&Stay>,
+        weight: usize,
+    ) -> Result<Spread, Stop> {
+        let Self { session, pipeline, routing, .. } = self;
+        let (entry, Command { words, footprint, .. }) = (attempt.entry, &mut *attempt.command);
+        let footprint = footprint.get_or_insert_with(|| pipeline.footprint(session, entry, words));
+        let spread = if pipeline.is_empty() { Spread::Nowhere } else { routing.spread };
+        let spread = if uses_data(entry) { spread.with(stay) } else { spread };
+        // Only a common log keeps a message behind the client's earlier writes.
+        let may_overtake = spread == Spread::Several && *footprint == Footprint::Any;
+        if !may_overtake && pipeline.admits(footprint, weight) { Ok(spread) } else { Err(Stop::Wait) }
+    }
+
+    /// A command that may block needs no turn: it says nothing about the cluster's delay, and is the only
+    /// one of its client.
+    #[inline]
+    fn await_turn(
+        &mut self,
+        attempt: &mut Attempt<'_>,
+        weight: usize,
+        cx: &mut Context<'_>,
+    ) -> Result<(), Stop> {
+        let (entry, command) = (attempt.entry, &mut *attempt.command);
+        if command.turn.is_some() || !uses_data(entry) || entry.has(Flag::Blocking) {
+            return Ok(());
+        }
+        let queued = self.session.queued_commands(entry).len();
+        let writes = self.session.writes(entry);
+        let demand = Demand {
+            writes,
+            bytes: if writes { weight.max(self.session.sequence.take_written_bytes()) } else { weight },
+            // The replies QUEUED are no work.
+            ahead: self.pipeline.len().saturating_sub(queued),
+            behind: command.behind,
+            in_flight: self.gateway.operations.used(),
+        };
+        if let Poll::Ready(turn) = self.turns.poll_admit(cx, &self.gateway.admission, demand, attempt.now) {
+            command.turn = turn;
+            return Ok(());
+        }
+        command.waiting_bytes = weight;
+        // By default a burst only gets slower. A user who has set `request-timeout` wants an answer by then.
+        let timeout = self.gateway.config.request_timeout;
+        if self.gateway.config.slow_timeout > timeout {
+            return Err(Stop::Wait);
+        }
+        let stop = self.wait(attempt, Busy::Operations, timeout, None);
+        if matches!(stop, Stop::Refuse(_)) {
+            self.turns = Turns::default();
+        }
+        Err(stop)
+    }
+
+    /// Reserves the command's share of the gateway's budgets, and the coordinator's memory for a write.
+    #[inline]
+    fn await_budgets(
+        &mut self,
+        attempt: &mut Attempt<'_>,
+        weight: usize,
+        cx: &mut Context<'_>,
+    ) -> Result<Option<Reservation>, Stop> {
+        let retry = if self.reserve(attempt.entry, weight) {
+            let written = if self.session.writes(attempt.entry) { weight } else { 0 };
+            if let Poll::Ready(reservation) = self.memory_queue.poll_enter(cx, written) {
+                return Ok(reservation);
+            }
+            None
+        } else if self.pipeline.is_empty() {
+            self.memory_queue.leave();
+            Some(BUDGET_RETRY)
+        } else {
+            // A client with commands in flight waits for those instead of for the budgets.
+            return Err(Stop::Wait);
+        };
+        self.release();
+        attempt.command.waiting_bytes = weight;
+        let operations = &self.gateway.operations;
+        let cause = if operations.used() >= operations.max { Busy::Operations } else { Busy::Memory };
+        if self.gateway.partial_bytes() > PARTIAL_BYTES_MAX {
+            return Err(self.abort(attempt.entry, OpError::Busy(cause)));
+        }
+        Err(self.wait(attempt, cause, self.gateway.config.slow_timeout, retry))
+    }
+
+    /// Adds a command to this client's share of the budgets. Returns whether it fits.
+    ///
+    /// A client counts for at most half of the memory, so a command of any size can run beside
+    /// others. Only a client with nothing in flight may use the second half of a budget, so deep
+    /// pipelines and slow readers cannot shut others out.
+    fn reserve(&mut self, entry: &Entry, weight: usize) -> bool {
+        if !uses_data(entry) {
+            return true;
+        }
+        let Gateway { memory, operations, .. } = &*self.gateway;
+        let divisor = if self.pipeline.is_empty() { 1 } else { 2 };
+        let bytes = (self.pipeline.bytes() + weight).next_multiple_of(MEMORY_STEP_BYTES);
+        let bytes = if self.pipeline.is_empty() { bytes.min(memory.max / 2) } else { bytes };
+        // Blocked clients must not keep out the write that they wait for.
+        let count = self.pipeline.len() + usize::from(!entry.has(Flag::Blocking));
+        (self.is_memory_reserved || self.memory.grow_to(memory, bytes, memory.max / divisor))
+            && self.operations.grow_to(operations, count, operations.max / divisor)
+    }
+
+    /// Lets a command wait, or refuses it as BUSY once it has waited for `timeout`. `retry` is for waits
+    /// whose end wakes nobody.
+    fn wait(
+        &mut self,
+        attempt: &mut Attempt<'_>,
+        cause: Busy,
+        timeout: Duration,
+        retry: Option<Duration>,
+    ) -> Stop {
+        let deadline = attempt.deadline.unwrap_or(attempt.now + timeout);
+        if deadline <= attempt.now {
+            return self.abort(attempt.entry, OpError::Busy(cause));
+        }
+        attempt.command.retry_at = Some(retry.map_or(deadline, |retry| attempt.now + retry));
+        attempt.command.deadline = Some(deadline);
+        Stop::Wait
+    }
+
+    /// Refuses a command. If it is an EXEC, its transaction ends.
+    fn abort(&mut self, entry: &Entry, error: impl Into<Failure>) -> Stop {
+        self.session.end_multi(entry);
+        Stop::Refuse(error.into())
+    }
+}
+
+fn or_wait<T>(polled: Poll<T>) -> Result<T, Stop> {
+    match polled {
+        Poll::Ready(value) => Ok(value),
+        Poll::Pending => Err(Stop::Wait),
+    }
+}

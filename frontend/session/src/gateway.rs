@@ -1,0 +1,218 @@
+//! The state that all clients of a frontend share.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tercet_common::UnixMillis;
+use tercet_config::Config;
+use tercet_coordinator::Coordinator;
+use tercet_coordinator::hub::Hub;
+use tercet_coordinator::status::ClusterStatus;
+
+use super::admission::Admission;
+use super::budget::Budget;
+use super::clients::Clients;
+use super::command::table::CommandTable;
+use super::failover::Failover;
+use super::freshness::Freshness;
+use super::latency::Monitor;
+use super::neighbours::messages::Senders;
+use super::pause::Pause;
+use super::resharding::Orders;
+use super::saving::Saving;
+use super::scripting::Scripting;
+use super::slowlog::Slowlog;
+use super::stats::Stats;
+use crate::acl::{DEFAULT_USER, Users};
+
+/// The Redis release whose commands and texts are followed, as INFO and HELLO name it.
+pub const REDIS_VERSION: &str = "7.2.4";
+
+/// How old the cluster's state in INFO may be.
+const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// Limits the commands of all clients that are incomplete or wait for room. Above it, clients with
+/// more than [`PARTIAL_BYTES_FREE`] of them are disconnected, and no command may wait for room.
+pub const PARTIAL_BYTES_MAX: usize = 1024 * 1024 * 1024;
+/// An incomplete command up to this size is always taken.
+pub const PARTIAL_BYTES_FREE: usize = 1024 * 1024;
+
+/// A command of several values (MSET) may be this many times as long as the longest value, and at
+/// most 1 GiB.
+const VALUES_PER_COMMAND: usize = 4;
+
+pub struct Gateway {
+    pub config: Arc<Config>,
+    pub coordinator: Coordinator,
+    pub table: &'static CommandTable,
+    pub clients: Arc<Clients>,
+    pub users: Arc<Users>,
+    pub freshness: Freshness,
+    pub stats: Stats,
+    pub slowlog: Slowlog,
+    pub latency: Monitor,
+    pub pause: Pause,
+    pub failover: Failover,
+    pub reshardings: Orders,
+    pub senders: Senders,
+    pub scripting: Scripting,
+    pub(super) saving: Saving,
+    pub admission: Admission,
+    /// `operation-bytes-max`.
+    pub memory: Budget,
+    /// `operations-max`.
+    pub(super) operations: Budget,
+    /// `maxclients`.
+    pub clients_max: AtomicUsize,
+    /// `timeout`: idle clients are disconnected after this long. 0 means never.
+    pub idle_seconds_max: AtomicU64,
+    /// The values of CONFIG SET.
+    pub parameters: Mutex<BTreeMap<&'static str, String>>,
+    pub started_at: Instant,
+    /// Where clients connect.
+    pub port: u16,
+    /// 40 hexadecimal digits, new at each start.
+    pub run_id: String,
+    status: Mutex<Option<(Instant, Arc<ClusterStatus>)>>,
+    draining: AtomicBool,
+    partial_bytes: AtomicUsize,
+    /// See [`super::intake`].
+    pub passes: Arc<tokio::sync::Semaphore>,
+    http_warned_at: AtomicI64,
+}
+
+impl Gateway {
+    pub fn new(
+        config: Arc<Config>,
+        coordinator: Coordinator,
+        table: &'static CommandTable,
+        port: u16,
+    ) -> Self {
+        if coordinator.shards().is_some() {
+            coordinator.hub().channels().expect_arrivals();
+        }
+        coordinator.hub().set_event_classes(config.keyspace_events);
+        coordinator.hub().change_size_limit(|limit| {
+            limit.bytes_max = i64::try_from(config.dataset_bytes_max).unwrap_or(i64::MAX);
+            limit.policy = config.eviction_policy;
+        });
+        Self {
+            users: Arc::new(Users::new(&config, coordinator.clone())),
+            scripting: Scripting::new(&coordinator),
+            saving: Saving::new(config.snapshot_dir.as_deref().filter(|_| coordinator.shards().is_none())),
+            clients: Arc::new(Clients::new(coordinator.hub().clone())),
+            admission: Admission::new(),
+            memory: Budget::new(config.operation_bytes_max),
+            operations: Budget::new(config.operations_max),
+            clients_max: config.clients_max.into(),
+            idle_seconds_max: AtomicU64::new(0),
+            parameters: Mutex::default(),
+            config,
+            coordinator,
+            table,
+            freshness: Freshness::new(),
+            stats: Stats::new(table),
+            slowlog: Slowlog::default(),
+            latency: Monitor::default(),
+            pause: Pause::default(),
+            failover: Failover::default(),
+            reshardings: Orders::default(),
+            senders: Senders::default(),
+            started_at: Instant::now(),
+            port,
+            run_id: format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>()),
+            status: Mutex::default(),
+            draining: AtomicBool::new(false),
+            partial_bytes: AtomicUsize::new(0),
+            passes: Arc::new(tokio::sync::Semaphore::new(super::intake::PASSES)),
+            http_warned_at: AtomicI64::new(0),
+        }
+    }
+
+    pub fn hub(&self) -> &Hub {
+        self.coordinator.hub()
+    }
+
+    /// Whether it answers as a Redis Cluster. After a merge of the shards, their clients still need that.
+    pub fn is_cluster(&self) -> bool {
+        self.config.cluster_enabled || self.config.shards > Some(1) || self.failover.was_resharded()
+    }
+
+    pub fn command_bytes_max(&self) -> usize {
+        self.config.value_bytes_max.saturating_mul(VALUES_PER_COMMAND).min(2 * Config::VALUE_BYTES_CEILING)
+    }
+
+    /// The cluster as it was at most [`STATUS_AGE_MAX`] ago. To look at it costs a walk over all
+    /// partitions, and many clients begin with INFO.
+    pub fn recent_status(&self, now: Instant) -> Arc<ClusterStatus> {
+        let mut kept = self.status.lock();
+        match &*kept {
+            Some((at, status)) if status.epoch > 0 && now.saturating_duration_since(*at) < STATUS_AGE_MAX => {
+                status.clone()
+            }
+            _ => {
+                let mut status = self.coordinator.status();
+                // A frontend without slots has no view of its own.
+                if let Some(map) = self.coordinator.shards().filter(|_| status.epoch == 0).map(|it| it.map())
+                {
+                    (status.ready, status.epoch) = (map.is_served(), map.ring_epoch);
+                }
+                let status = Arc::new(status);
+                *kept = Some((now, status.clone()));
+                status
+            }
+        }
+    }
+
+    /// Whether a new connection must authenticate.
+    pub fn demands_password(&self) -> bool {
+        self.users.authenticate(DEFAULT_USER, None).is_none()
+    }
+
+    /// Whether protected mode refuses a client from this address.
+    pub fn is_protected_from(&self, remote: IpAddr) -> bool {
+        self.config.protected_mode && !remote.to_canonical().is_loopback() && !self.demands_password()
+    }
+
+    /// From now on connections finish what is in flight and end.
+    pub fn drain(&self) {
+        self.draining.store(true, Ordering::Release);
+        self.clients.wake_all();
+    }
+
+    pub fn is_draining(&self) -> bool {
+        self.draining.load(Ordering::Acquire)
+    }
+
+    /// Bytes of incomplete commands, of all clients.
+    pub fn partial_bytes(&self) -> usize {
+        self.partial_bytes.load(Ordering::Relaxed)
+    }
+
+    /// One client's part of them was `before` and is `after`.
+    pub fn change_partial_bytes(&self, before: usize, after: usize) {
+        if after >= before {
+            self.partial_bytes.fetch_add(after - before, Ordering::Relaxed);
+        } else {
+            self.partial_bytes.fetch_sub(before - after, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether to warn of HTTP on the RESP port now: as in Redis, once a minute, for every page
+    /// load makes many.
+    pub fn may_warn_of_http(&self) -> bool {
+        let (now, last) = (unix_seconds(), self.http_warned_at.load(Ordering::Relaxed));
+        let claim =
+            || self.http_warned_at.compare_exchange(last, now, Ordering::Relaxed, Ordering::Relaxed).is_ok();
+        now - last >= 60 && claim()
+    }
+}
+
+/// Unix time in seconds, for people.
+pub fn unix_seconds() -> i64 {
+    UnixMillis::now().0 / 1000
+}

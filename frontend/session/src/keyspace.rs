@@ -1,0 +1,168 @@
+//! KEYS, SCAN, DBSIZE, RANDOMKEY, flushes and SWAPDB inside a transaction.
+//!
+//! The workers list what is committed, so their answer is corrected by the keys that the
+//! transaction has created and deleted. Keys that it has not locked may come and go meanwhile.
+
+use bytes::Bytes;
+use tercet_commands::glob::glob_match;
+use tercet_commands::{Args, Call, CommandError, KeyUse, Reply};
+use tercet_common::{Database, Databases, Key};
+use tercet_coordinator::Coordinator;
+use tercet_runner::KEYS_MAX;
+use tercet_runner::program::{Halt, Scope};
+
+use super::command::Handler;
+use super::command::generic::{flush, swapdb};
+use super::gateway::Gateway;
+
+pub(super) const NO_FLUSH: &str =
+    "ERR with several shards, a flush cannot be part of a transaction or script; send it by itself";
+
+/// A database as a running transaction sees it.
+#[derive(Clone, Copy)]
+pub(super) struct Keyspace<'a> {
+    pub(super) gateway: &'a Gateway,
+    /// With several shards, listings see what the transaction can reach.
+    pub(super) coordinator: &'a Coordinator,
+    pub(super) scope: &'a Scope,
+    pub(super) database: Database,
+}
+
+impl Keyspace<'_> {
+    /// Whether [`Self::call`] runs this command.
+    pub(super) fn serves(name: &str) -> bool {
+        matches!(name, "keys" | "scan" | "dbsize" | "randomkey" | "flushdb" | "flushall" | "swapdb")
+    }
+
+    pub(super) fn call(self, name: &'static str, words: Vec<Bytes>) -> Result<Reply, Halt> {
+        let mut args = Args::new(name, self.database, words).within(tercet_runner::limits(self.coordinator));
+        let parsed = match name {
+            "flushdb" | "flushall" if args.limits().is_sharded => Err(CommandError::text(NO_FLUSH)),
+            "flushdb" => flush::parse(args).map(|()| self.flush(self.database.into())),
+            "flushall" => flush::parse(args).map(|()| self.flush(Databases::CLIENTS)),
+            "swapdb" => swapdb::parse(self.coordinator, args).map(|pair| self.swap(pair)),
+            _ => Ok(self.list(name, &args.rest())),
+        };
+        parsed.unwrap_or_else(|error| Ok(Reply::Error(error.line())))
+    }
+
+    fn list(self, name: &'static str, args: &[Bytes]) -> Result<Reply, Halt> {
+        let mut reply = self.run(name, args.to_vec())?;
+        match (name, &mut reply) {
+            ("dbsize", Reply::Integer(count)) => *count = (*count + self.growth()).max(0),
+            ("keys", Reply::Array(keys)) => {
+                keys.retain(|key| !self.is_changed(key));
+                keys.extend(self.written(args.first(), None));
+                self.foresee(keys);
+            }
+            ("scan", Reply::Array(page)) => {
+                if let ([_, Reply::Array(keys)], [cursor, options @ ..]) = (&mut page[..], args) {
+                    self.correct_page(keys, cursor == "0", options);
+                    self.foresee(keys);
+                }
+            }
+            ("randomkey", key) if *key == Reply::Null || self.is_changed(key) => {
+                let mut all = self.all()?;
+                let any = (!all.is_empty()).then(|| all.swap_remove(rand::random_range(0..all.len())));
+                *key = Reply::bulk_or_null(any);
+            }
+            _ => {}
+        }
+        Ok(reply)
+    }
+
+    fn foresee(self, names: &[Reply]) {
+        self.scope.draft().foresee(names.iter().filter_map(|name| self.key(name)));
+    }
+
+    fn flush(self, databases: Databases) -> Result<Reply, Halt> {
+        let left = self
+            .scope
+            .draft()
+            .change_databases(&[databases], async |held| held.flush(databases, KEYS_MAX).await);
+        let too_many = || {
+            CommandError::text("ERR too many keys to flush in a transaction; lower the setting `databases`")
+        };
+        let keys = left.ok_or(Halt::NeedsThread)??.ok_or_else(too_many)?;
+        // Unlike DEL, this causes no keyspace events.
+        let mut delete = Call::new(keys.into_iter().map(KeyUse::overwrite), |view| {
+            view.places().for_each(|at| view.delete(at));
+            Ok(Reply::OK)
+        });
+        match self.scope.call(&mut delete)? {
+            Reply::Error(_) => Err(too_many().into()),
+            reply => Ok(reply),
+        }
+    }
+
+    fn swap(self, (one, other): (Database, Database)) -> Result<Reply, Halt> {
+        let swapped = self
+            .scope
+            .draft()
+            .change_databases(&[one.into(), other.into()], async |held| held.swap(&[(one, other)]).await);
+        swapped.ok_or(Halt::NeedsThread)??;
+        Ok(Reply::OK)
+    }
+
+    /// Keys that were written before a scan began are on its first page. A later page may repeat
+    /// them, which SCAN is allowed to do.
+    fn correct_page(self, keys: &mut Vec<Reply>, is_first: bool, options: &[Bytes]) {
+        if !is_first {
+            return keys
+                .retain(|name| !self.key(name).is_some_and(|key| self.scope.draft().is_deleted(&key)));
+        }
+        let option = |name: &[u8]| {
+            options.chunks_exact(2).rfind(|pair| pair[0].eq_ignore_ascii_case(name)).map(|pair| &pair[1])
+        };
+        keys.retain(|key| !self.is_changed(key));
+        keys.extend(self.written(option(b"match"), option(b"type")));
+    }
+
+    fn all(self) -> Result<Vec<Bytes>, Halt> {
+        let Reply::Array(keys) = self.list("keys", &["*".into()])? else { return Ok(Vec::new()) };
+        Ok(keys.iter().filter_map(|name| self.key(name)).map(|key| key.bytes()).collect())
+    }
+
+    fn run(self, name: &'static str, args: Vec<Bytes>) -> Result<Reply, Halt> {
+        let args = Args::new(name, self.scope.draft().outside_number(self.database), args);
+        match self.gateway.table.find(name.as_bytes()).and_then(|entry| entry.spec.run) {
+            Some(Handler::Call(parse)) => self.scope.call(&mut parse(args)?),
+            Some(Handler::Data(start)) => Ok(self.scope.wait(async {
+                match start(self.coordinator, args) {
+                    Ok(pending) => pending.await,
+                    Err(error) => Ok(Reply::Error(error.line())),
+                }
+            })??),
+            _ => Err(CommandError::text(format!("ERR '{name}' cannot run in a transaction")).into()),
+        }
+    }
+
+    fn key(self, name: &Reply) -> Option<Key> {
+        let Reply::Bulk(name) = name else { return None };
+        Key::new(self.database, name.clone()).ok()
+    }
+
+    fn is_changed(self, name: &Reply) -> bool {
+        self.key(name).is_some_and(|key| self.scope.draft().is_changed(&key))
+    }
+
+    /// Keys created minus keys deleted.
+    fn growth(self) -> i64 {
+        let draft = self.scope.draft();
+        let here = draft.changed().filter(|(key, _)| key.database() == self.database);
+        here.map(|(key, now)| i64::from(now.is_some()) - i64::from(draft.row(key).is_some())).sum()
+    }
+
+    /// The keys that the transaction has written and not deleted again.
+    fn written(self, pattern: Option<&Bytes>, type_name: Option<&Bytes>) -> Vec<Reply> {
+        let draft = self.scope.draft();
+        let live = draft.changed().filter_map(|(key, data_type)| Some((key, data_type?)));
+        live.filter(|(key, _)| key.database() == self.database)
+            .filter(|(key, _)| pattern.is_none_or(|pattern| glob_match(pattern, key.as_bytes(), false)))
+            .filter(|(_, data_type)| {
+                type_name.is_none_or(|name| name.eq_ignore_ascii_case(data_type.name().as_bytes()))
+            })
+            .map(|(key, _)| Reply::Bulk(key.bytes()))
+            .collect()
+    }
+}

@@ -1,0 +1,43 @@
+//! Runs the commands of clients, whichever gateway they came through.
+//!
+//! ```text
+//! words ─▶ table ─row─▶ permissions ─▶ MULTI queue, or handler ─▶ pipeline ─▶ replies, in order
+//! ```
+//!
+//! `dispatch` takes one client's commands along this path, and `gateway` is the state that all
+//! clients share. Commands live in `command` and know no wire format.
+
+pub mod access;
+pub mod acl;
+mod admission;
+pub mod blocked;
+pub mod budget;
+pub mod clients;
+pub mod command;
+pub mod dispatch;
+mod document;
+pub mod encode;
+pub mod exchange;
+pub mod failover;
+pub mod freshness;
+pub mod gateway;
+mod growth;
+pub mod intake;
+mod keyspace;
+pub mod latency;
+mod monitor;
+pub mod multi;
+pub mod neighbours;
+pub mod pause;
+pub mod pipeline;
+pub mod rdb_writer;
+pub mod resharding;
+pub mod routing;
+mod saving;
+pub(crate) mod scripting;
+pub mod slowlog;
+mod state;
+pub mod stats;
+mod traced;
+
+pub use state::{ReplyMode, Session, SyncOptions, Version};

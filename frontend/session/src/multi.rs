@@ -1,0 +1,116 @@
+//! The commands that a connection has queued since MULTI, and the keys that it watches.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use tercet_common::Key;
+use tercet_coordinator::shards::{Destination, ShardMap};
+use tercet_runner::watch::Watched;
+
+use super::command::table::Entry;
+
+/// A command that waits for EXEC.
+pub struct Queued {
+    pub entry: &'static Entry,
+    /// The name first.
+    pub words: Vec<Bytes>,
+}
+
+/// Commands between MULTI and EXEC.
+#[derive(Default)]
+pub struct Queue {
+    pub commands: Vec<Queued>,
+    bytes: usize,
+    /// One was refused: EXEC will do nothing.
+    pub is_broken: bool,
+}
+
+impl Queue {
+    pub fn push(&mut self, entry: &'static Entry, words: Vec<Bytes>) {
+        let words_bytes = words.iter().map(|word| word.len() + std::mem::size_of::<Bytes>()).sum::<usize>();
+        self.bytes += words_bytes + std::mem::size_of::<Queued>();
+        self.commands.push(Queued { entry, words });
+    }
+
+    /// Whether parsing it would hold up other clients. Its EXEC does that on a thread, as a barrier.
+    pub fn is_long(&self) -> bool {
+        self.commands.len() > 10_000
+    }
+
+    /// Its size in memory.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn writes(&self) -> bool {
+        self.commands.iter().any(|queued| queued.entry.may_write())
+    }
+}
+
+/// Watched keys with their versions.
+///
+/// Shared with the WATCH that looks them up: the next command of the connection begins when that
+/// has ended.
+#[derive(Clone, Default)]
+pub struct Watching(Arc<Mutex<Watches>>);
+
+#[derive(Default)]
+struct Watches {
+    keys: HashMap<Key, Watched>,
+    has_changed: bool,
+    /// When the first of the keys was added.
+    since: Option<Instant>,
+}
+
+impl Watching {
+    pub(crate) fn len(&self) -> usize {
+        self.0.lock().keys.len()
+    }
+
+    pub fn is_active(&self) -> bool {
+        let watches = self.0.lock();
+        watches.has_changed || !watches.keys.is_empty()
+    }
+
+    /// Makes the next EXEC fail. For keys that were watched at another frontend.
+    pub fn assume_changed(&self) {
+        self.0.lock().has_changed = true;
+    }
+
+    /// Whether the next EXEC is already known to fail.
+    pub fn has_changed(&self) -> bool {
+        let watches = self.0.lock();
+        watches.has_changed || watches.keys.values().any(Watched::was_written)
+    }
+
+    /// Whether the shard of a watched key has left, even if it has come back.
+    pub(super) fn has_moved(&self, map: &ShardMap) -> bool {
+        let watches = self.0.lock();
+        let has_stayed = |key: &Key| matches!(map.find(key.partition()), Some(Destination::Here(visit)) if Some(visit.shard.serving_since) <= watches.since);
+        watches.has_changed || !watches.keys.keys().all(has_stayed)
+    }
+
+    pub fn slots(&self) -> Vec<u16> {
+        self.0.lock().keys.keys().map(Key::slot).collect()
+    }
+
+    pub fn has(&self, key: &Key) -> bool {
+        self.0.lock().keys.contains_key(key)
+    }
+
+    pub fn add(&self, watched: Vec<Watched>) {
+        let mut watches = self.0.lock();
+        watches.since.get_or_insert_with(Instant::now);
+        watches.keys.extend(watched.into_iter().map(|watched| (watched.key.clone(), watched)));
+    }
+
+    /// Ends all watching. `None` if a key is already known to have changed.
+    pub fn take(&self) -> Option<Vec<Watched>> {
+        let Watches { keys, has_changed, .. } = std::mem::take(&mut *self.0.lock());
+        let keys = (!has_changed).then_some(keys)?.into_values();
+        keys.map(|watched| (!watched.was_written()).then_some(watched)).collect()
+    }
+}

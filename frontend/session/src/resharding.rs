@@ -1,0 +1,94 @@
+//! Orders to change the number of shards, on their way from a gateway to `lifecycle`.
+
+use std::time::{Duration, Instant};
+
+use tercet_common::Database;
+use tercet_common::shards::SHARDS_MAX;
+use tercet_coordinator::status::shared_address;
+use tercet_coordinator::{Accuracy, Coordinator};
+use tokio::sync::{Mutex, mpsc, oneshot};
+
+use super::gateway::Gateway;
+
+/// Twice the time between two uploads.
+const ARCHIVE_LAG_MAX_MS: u64 = 4_000;
+/// A frontend that has just begun is behind until its first upload.
+const ARCHIVE_PATIENCE: Duration = Duration::from_secs(2);
+
+pub struct Order {
+    /// From 1 to [`SHARDS_MAX`].
+    pub count: usize,
+    /// Is told that the change has begun, or why not.
+    pub taken: oneshot::Sender<Result<(), String>>,
+}
+
+pub struct Orders(mpsc::Sender<Order>, Mutex<mpsc::Receiver<Order>>);
+
+impl Default for Orders {
+    fn default() -> Self {
+        let (sender, receiver) = mpsc::channel(1);
+        Self(sender, receiver.into())
+    }
+}
+
+impl Orders {
+    /// The next order whose sender still waits. Cancel-safe.
+    pub async fn next(&self) -> Order {
+        loop {
+            let order = self.1.lock().await.recv().await.expect("the sender lives as long");
+            if !order.taken.is_closed() {
+                return order;
+            }
+        }
+    }
+}
+
+impl Gateway {
+    /// Returns once the change has begun.
+    pub async fn reshard(&self, count: usize) -> Result<(), String> {
+        if !(1..=SHARDS_MAX).contains(&count) {
+            return Err(format!("a cluster has 1 to {SHARDS_MAX} shards"));
+        }
+        if self.coordinator.status().partitions.unavailable > 0 {
+            return Err("some partitions have no quorum; see `tercet status`".to_owned());
+        }
+        if count > 1 && self.coordinator.shards().is_none() {
+            if let Some(shared) = shared_address(&self.failover.frontends()) {
+                return Err(format!("{shared}; give each its own `resp-advertise`"));
+            }
+            check_databases(&self.coordinator).await?;
+        }
+        check_archive(&self.coordinator).await?;
+        let (taken, answer) = oneshot::channel();
+        let busy = || "the frontends are busy with another change; try again".to_owned();
+        self.reshardings.0.try_send(Order { count, taken }).map_err(|_| busy())?;
+        let answer = tokio::time::timeout(self.config.request_timeout, answer).await;
+        answer.ok().and_then(Result::ok).ok_or_else(busy)?
+    }
+}
+
+/// Clients would wait in vain: a log closes only once the archive has all of it.
+async fn check_archive(coordinator: &Coordinator) -> Result<(), String> {
+    let began = Instant::now();
+    while let Some(archive) = coordinator.status().archive.filter(|it| it.lag_ms > ARCHIVE_LAG_MAX_MS) {
+        if began.elapsed() >= ARCHIVE_PATIENCE {
+            return Err(format!("the archive has to catch up first: {archive}"));
+        }
+        tokio::time::sleep(ARCHIVE_PATIENCE / 20).await;
+    }
+    Ok(())
+}
+
+/// Refuses to divide a shard whose databases would be out of reach afterwards.
+pub async fn check_databases(coordinator: &Coordinator) -> Result<(), String> {
+    if !coordinator.engine().numbering.layout().retired.is_empty() {
+        return Err("a flushed database is still being emptied; try again".to_owned());
+    }
+    let counts = coordinator.count(Accuracy::ExactKeys).await.map_err(|error| error.to_string())?;
+    match counts.into_keys().find(|database| *database != Database::ZERO) {
+        Some(other) => Err(format!(
+            "database {other} has keys, and a cluster of several shards has only database 0; move or flush them first"
+        )),
+        None => Ok(()),
+    }
+}

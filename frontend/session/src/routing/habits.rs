@@ -1,0 +1,85 @@
+//! Tells cluster clients that the shards are merged.
+//!
+//! A standby relays every command, so a cluster client would go on taking it for a master, and count all keys twice.
+//! Other clients of that standby cannot follow MOVED. No client says which kind it is, but its habits show.
+
+use bytes::Bytes;
+use tercet_commands::CommandError;
+use tercet_coordinator::status::shared_address;
+
+use super::{moved, slot_of};
+use crate::Session;
+use crate::command::table::Entry;
+use crate::gateway::Gateway;
+
+/// A client that has found the right frontend for this many slots in a row knows where the slots are.
+const HITS_MIN: u32 = 8;
+const MERGED: &str = "CLUSTERDOWN the shards have been merged; read CLUSTER SLOTS and send the command again";
+
+/// It is a part of a saved session.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Habits {
+    /// A bit for each slot, modulo 64, that was served since the last MOVED among several shards.
+    #[prost(uint64, tag = "1")]
+    hits: u64,
+    /// Since READONLY.
+    #[prost(bool, tag = "2")]
+    pub(crate) reads_replicas: bool,
+    #[prost(bool, tag = "3")]
+    knows_of_merge: bool,
+    /// It has listed or counted the keys of some shards, which is of no use without those of the others.
+    #[prost(bool, tag = "4")]
+    has_listed: bool,
+}
+
+impl Session {
+    pub(crate) fn is_redis_py(&self) -> bool {
+        let name = &self.client.labels.lock().lib_name;
+        name.starts_with("redis-py") || name.starts_with("valkey-py")
+    }
+
+    /// Notes a command that has come while other frontends have shards too.
+    pub(crate) fn note_habit(&mut self, entry: &Entry, slot: Option<u16>, is_here: bool) {
+        self.habits.knows_of_merge = false;
+        match slot {
+            Some(slot) if is_here => self.habits.hits |= 1 << (slot % 64),
+            Some(_) => self.habits.hits = 0,
+            // Only that library's cluster client begins so.
+            None if entry.name == "command" && self.is_redis_py() => self.habits.hits = u64::MAX,
+            None => self.habits.has_listed |= matches!(entry.name, "dbsize" | "keys" | "scan"),
+        }
+    }
+
+    /// With one shard: refuses a command so that its client reads the slots again.
+    pub(crate) fn check_merge(
+        &mut self,
+        gateway: &Gateway,
+        (entry, words): (&Entry, &[Bytes]),
+        is_relayed: bool,
+    ) -> Result<(), CommandError> {
+        let knows_slots = self.habits.hits.count_ones() >= HITS_MIN;
+        // A client that followed MOVED would lose its WATCH, or its place in a stream.
+        if !(knows_slots || self.habits.has_listed) || self.watching.is_active() || self.interrupted.is_some()
+        {
+            return Ok(());
+        }
+        // These have no slot for a MOVED. After CLUSTERDOWN, redis-py reads the slots and repeats them.
+        let lists = matches!(entry.name, "dbsize" | "keys") || entry.name == "scan" && words[1] == "0";
+        if lists && self.multi.is_none() && self.is_redis_py() && !self.habits.knows_of_merge {
+            self.habits.knows_of_merge = true;
+            return Err(CommandError::text(MERGED));
+        }
+        if is_relayed
+            && knows_slots
+            && entry.spec.group != "pubsub"
+            && (entry.may_write() || entry.name == "watch" || !self.habits.reads_replicas)
+            && let Ok(Some(slot)) = slot_of(entry, words)
+            && let frontends = gateway.failover.frontends()
+            && let Some(active) =
+                frontends.iter().find(|it| it.active && shared_address(&frontends).is_none())
+        {
+            return Err(moved(slot, &active.address));
+        }
+        Ok(())
+    }
+}

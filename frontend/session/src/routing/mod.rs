@@ -1,0 +1,260 @@
+//! Sends each command of a sharded cluster to its shard, or its client to that shard's frontend.
+
+pub(super) mod following;
+pub mod habits;
+mod slots;
+
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use tercet_commands::CommandError;
+use tercet_common::key::hash_slot;
+use tercet_common::{Database, PartitionId, Partitions};
+use tercet_coordinator::hub::channels::Kind;
+use tercet_coordinator::shards::{Destination, Neighbour, ShardMap, Shards, Visit};
+use tercet_runner::{Failure, Pending};
+
+use self::slots::CROSSSLOT;
+pub use self::slots::{slot_of, slot_of_all};
+use super::Session;
+use super::command::pubsub::end_shard_subscription;
+use super::command::server::sentinel::split;
+use super::command::table::Entry;
+use super::gateway::Gateway;
+use super::keyspace::NO_FLUSH;
+use super::scripting::invocation::{self, Form};
+
+const UNSERVED: &str = "CLUSTERDOWN Hash slot not served";
+const OUTDATED_FLUSH: &str =
+    "CLUSTERDOWN slots have left this frontend since the flush was sent; nothing was flushed";
+
+/// The shard in which a command runs.
+pub(super) struct Stay {
+    pub(super) visit: Visit,
+    /// `None` if the command does not follow its shard: a script without keys, or one of an HTTP request.
+    slot: Option<u16>,
+}
+
+pub(super) enum Route {
+    Shard(Stay),
+    /// It needs no particular shard.
+    Frontend,
+    /// Its shard is on its way. The client is woken when the map changes.
+    Wait {
+        until: Instant,
+    },
+}
+
+/// Kept with a command while it waits.
+#[derive(Default)]
+pub(super) struct Search {
+    slot: Option<Option<u16>>,
+    deadline: Option<Instant>,
+    code: Option<Pending>,
+}
+
+impl Search {
+    /// See [`invocation::fetch`].
+    pub(super) fn poll_code(
+        &mut self,
+        cx: &mut Context<'_>,
+        gateway: &Arc<Gateway>,
+        session: &Session,
+        (entry, words): (&Entry, &[Bytes]),
+    ) -> Poll<Result<(), Failure>> {
+        if self.code.is_none() {
+            self.code = invocation::fetch(gateway, commands_of(session, entry, words));
+        }
+        if let Some(code) = &mut self.code {
+            *code = Pending::Ready(ready!(code.poll_unpin(cx))?);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// The command, after those that it runs if it is an EXEC.
+pub(super) fn commands_of<'a>(
+    session: &'a Session,
+    entry: &'a Entry,
+    words: &'a [Bytes],
+) -> impl Iterator<Item = (&'a Entry, &'a [Bytes])> {
+    session.queued_commands(entry).iter().map(|it| (it.entry, &it.words[..])).chain([(entry, words)])
+}
+
+/// Where a client's commands in flight run.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Spread {
+    #[default]
+    Nowhere,
+    /// In this shard, or in none.
+    One(Option<Partitions>),
+    Several,
+}
+
+impl Spread {
+    pub(super) fn with(self, stay: Option<&Stay>) -> Self {
+        let new = Self::One(stay.map(|stay| stay.visit.coordinator().partitions()));
+        if self == Self::Nowhere || self == new { new } else { Self::Several }
+    }
+}
+
+/// One client's state.
+#[derive(Default)]
+pub struct Routing {
+    pub(super) spread: Spread,
+    /// All commands run here, even while the shard is leaving: it waits for this very visit.
+    pub(super) within: Option<Visit>,
+    /// None of the client's unstarted commands came earlier. `None` if they have waited elsewhere.
+    pub sent_since: Option<Instant>,
+    /// A command has waited in vain under this map, so the rest of its pipeline does not wait.
+    given_up: Weak<ShardMap>,
+    /// The shard subscriptions agree with this map.
+    followed: Weak<ShardMap>,
+}
+
+impl Routing {
+    pub(super) fn new() -> Self {
+        Self { sent_since: Some(Instant::now()), ..Self::default() }
+    }
+
+    pub(super) fn route(
+        &mut self,
+        shards: &Shards,
+        session: &mut Session,
+        (entry, words): (&Entry, &[Bytes]),
+        search: &mut Search,
+        now: Instant,
+    ) -> Result<Route, CommandError> {
+        let is_flush = matches!(entry.name, "flushall" | "flushdb");
+        if session.multi.is_some() && is_flush {
+            return Err(CommandError::text(NO_FLUSH));
+        }
+        let queue = session.queue_of(entry);
+        // These answer without looking at a key.
+        if queue.is_some_and(|queue| queue.is_broken || session.watching.has_changed()) {
+            return Ok(Route::Frontend);
+        }
+        let commands = || commands_of(session, entry, words);
+        commands().try_for_each(|(entry, _)| check_database(session, entry))?;
+        let named = match search.slot {
+            Some(known) => known,
+            None if queue.is_some() => slot_of_all(commands())?,
+            None => slot_of(entry, words)?,
+        };
+        search.slot = Some(named);
+        if let Some(visit) = self.within.clone() {
+            return Ok(Route::Shard(Stay { visit, slot: None }));
+        }
+        let watched = queue.map(|_| session.watching.slots()).unwrap_or_default();
+        let (slot, map) = (named.or(watched.first().copied()), shards.map());
+        let place = slot.map(|slot| (slot, map.find(PartitionId::of_slot(slot))));
+        if map.leads_elsewhere() && !matches!(place, Some((_, None))) {
+            session.note_habit(entry, slot, matches!(place, Some((_, Some(Destination::Here(_))))));
+        }
+        let commands = || commands_of(session, entry, words);
+        let found = match place {
+            Some((_, Some(Destination::Here(visit)))) => Some(Some(visit)),
+            // A client that followed MOVED would repeat the transaction without its WATCH.
+            Some((_, Some(Destination::There(_))))
+                if session.multi.is_some() && session.watching.has_moved(&map) =>
+            {
+                session.watching.assume_changed();
+                Some(None)
+            }
+            Some((slot, Some(Destination::There(other)))) => return Err(redirect(slot, &other)),
+            Some((_, None)) => None,
+            // Its client takes an OK for all the slots that were here when it asked.
+            None if is_flush => match map.visit_for_flush() {
+                Some(_) if self.sent_since < map.shrank_at => return Err(CommandError::text(OUTDATED_FLUSH)),
+                visits => visits.map(|_| None),
+            },
+            // CLUSTER SLOTS shows a shard on its way as this frontend's, so a client would take it for scanned.
+            None if entry.name == "scan" && words[1] == "0" => map.is_served().then_some(None),
+            // It may use keys that it has not declared.
+            None if commands().any(|(entry, _)| Form::of(entry.name).is_some()) => {
+                map.visit_own().map(|visits| visits.into_iter().next())
+            }
+            // While the shards are closed, the outboxes drain before their subscribers move.
+            None if commands().any(|(entry, _)| entry.name == "publish") => {
+                map.places.iter().any(|(range, _)| map.find(range.first).is_some()).then_some(None)
+            }
+            None => Some(None),
+        };
+        let Some(found) = found else { return self.wait(shards, &map, search, now) };
+        search.deadline = None;
+        let Some(visit) = found else { return Ok(Route::Frontend) };
+        if watched.iter().any(|slot| !visit.coordinator().partitions().slots().contains(slot)) {
+            return Err(CommandError::text(CROSSSLOT));
+        }
+        Ok(Route::Shard(Stay { visit, slot }))
+    }
+
+    fn wait(
+        &mut self,
+        shards: &Shards,
+        map: &Arc<ShardMap>,
+        search: &mut Search,
+        now: Instant,
+    ) -> Result<Route, CommandError> {
+        let until = *search.deadline.get_or_insert(now + shards.patience);
+        if now < until && self.given_up.as_ptr() != Arc::as_ptr(map) {
+            return Ok(Route::Wait { until });
+        }
+        self.given_up = Arc::downgrade(map);
+        Err(CommandError::text(UNSERVED))
+    }
+
+    /// Ends the subscriptions to shard channels that another frontend serves.
+    pub(super) fn follow_channels(&mut self, gateway: &Gateway, session: &mut Session) {
+        let Some(map) = gateway.coordinator.shards().map(|shards| shards.map()) else { return };
+        if self.followed.as_ptr() == Arc::as_ptr(&map) {
+            return;
+        }
+        self.followed = Arc::downgrade(&map);
+        let inbox = &session.client.inbox;
+        for name in inbox.subscriptions.names(Kind::Shard) {
+            if let Some(Destination::There(_)) = map.find(PartitionId::of_slot(hash_slot(&name))) {
+                end_shard_subscription(gateway.hub(), inbox, name);
+            }
+        }
+        session.is_subscribed = session.client.is_subscribed();
+    }
+}
+
+impl Gateway {
+    /// Whether a shard waits for its commands to end.
+    pub fn has_leaving_shard(&self) -> bool {
+        let shards = self.coordinator.shards();
+        shards.is_some_and(|shards| shards.map().own().any(|(_, shard)| shard.leaving.is_cancelled()))
+    }
+}
+
+/// A session may have selected another database before the cluster was divided.
+fn check_database(session: &Session, entry: &Entry) -> Result<(), CommandError> {
+    let database = session.database();
+    let uses_keys = || entry.is_data() || entry.is_transactional() || entry.name == "watch";
+    if database == Database::ZERO || entry.spec.group == "pubsub" || !uses_keys() {
+        return Ok(());
+    }
+    Err(CommandError::text(format!(
+        "ERR database {database} is selected, but a cluster of several shards has only database 0"
+    )))
+}
+
+fn redirect(slot: u16, Neighbour { resp_address, shares_address, .. }: &Neighbour) -> CommandError {
+    match shares_address {
+        true => CommandError::text(format!(
+            "{UNSERVED}: two frontends announce {resp_address}; give each its own `resp-advertise`"
+        )),
+        false => moved(slot, resp_address),
+    }
+}
+
+/// As in Redis, an IPv6 address has no brackets.
+fn moved(slot: u16, address: &str) -> CommandError {
+    let (host, port) = split(address);
+    CommandError::text(format!("MOVED {slot} {host}:{port}"))
+}

@@ -1,0 +1,39 @@
+//! The hash slot that a command belongs to.
+
+use bytes::Bytes;
+use tercet_commands::{CommandError, Flag};
+use tercet_common::key::hash_slot;
+
+use crate::command::table::Entry;
+use crate::scripting::invocation::Form;
+
+pub(super) const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+
+/// The slot of a command's keys or shard channels, or CROSSSLOT. `None` if it names none, or is too
+/// malformed to tell: any frontend can answer it then.
+pub fn slot_of(entry: &Entry, words: &[Bytes]) -> Result<Option<u16>, CommandError> {
+    let of = |names: &[Bytes]| only(names.iter().map(|name| hash_slot(name)));
+    match (entry.name, Form::of(entry.name)) {
+        ("spublish", _) => of(words.get(1..2).unwrap_or_default()),
+        ("ssubscribe", _) => of(&words[1..]),
+        (_, Some(form)) => of(form.split(words).unwrap_or_default().0),
+        _ if entry.has(Flag::MovableKeys) => {
+            only(entry.parsed_keys(words).unwrap_or_default().iter().map(|used| used.key.slot()))
+        }
+        _ => only(entry.key_places(words.len()).map(|at| hash_slot(&words[at]))),
+    }
+}
+
+/// As [`slot_of`], for the commands of one transaction.
+pub fn slot_of_all<'a>(
+    commands: impl IntoIterator<Item = (&'a Entry, &'a [Bytes])>,
+) -> Result<Option<u16>, CommandError> {
+    commands
+        .into_iter()
+        .try_fold(None, |slot, (entry, words)| only(slot_of(entry, words)?.into_iter().chain(slot)))
+}
+
+fn only(mut slots: impl Iterator<Item = u16>) -> Result<Option<u16>, CommandError> {
+    let first = slots.next();
+    if slots.all(|slot| Some(slot) == first) { Ok(first) } else { Err(CommandError::text(CROSSSLOT)) }
+}

@@ -1,0 +1,226 @@
+//! Writes a snapshot to `dump.rdb` in `snapshot-dir`, for SAVE and BGSAVE.
+//!
+//! The file is replaced whole or not at all. Nothing reads it at a start: the workers hold the data.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tercet_commands::CommandError;
+use tercet_coordinator::snapshot::{Page, SnapshotError};
+use tercet_coordinator::{Coordinator, OpError, check_loadable, with_pages};
+use tercet_runner::{Failure, rows};
+
+use super::gateway::{Gateway, unix_seconds};
+use crate::rdb_writer::Writer;
+
+pub(super) const FILE_NAME: &str = "dump.rdb";
+/// Always the same, so that a save replaces what a crash has left.
+const UNFINISHED_NAME: &str = "dump.rdb.unfinished";
+/// How often, and after which pause, a page that cannot be read is tried again.
+const PAGE_RETRIES: usize = 30;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The saves of one gateway.
+pub(super) struct Saving(Mutex<History>);
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct History {
+    pub(super) running_since: Option<Instant>,
+    /// When the file was written, in Unix seconds; 0 if there is none.
+    saved_at: i64,
+    pub(super) saves: u64,
+    pub(super) last_took: Option<Duration>,
+    pub(super) has_failed: bool,
+    /// Calls of BGREWRITEAOF. Scripts wait for this number to rise.
+    pub(super) rewrites: u64,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SaveError {
+    #[error(transparent)]
+    File(#[from] io::Error),
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+    #[error(transparent)]
+    Read(#[from] Failure),
+    #[error("another frontend is saving to the same directory")]
+    Locked,
+    #[error("this frontend is no longer the active one")]
+    Left,
+    #[error("{0}; `tercet backup` can save it")]
+    TooLarge(OpError),
+}
+
+impl Saving {
+    pub(super) fn new(dir: Option<&Path>) -> Self {
+        Self(Mutex::new(History { saved_at: dir.map_or(0, written_at), ..History::default() }))
+    }
+
+    pub(super) fn count_rewrite(&self) {
+        self.0.lock().rewrites += 1;
+    }
+
+    pub(super) fn history(&self) -> History {
+        *self.0.lock()
+    }
+}
+
+fn written_at(dir: &Path) -> i64 {
+    dir.join(FILE_NAME).metadata().map_or(0, |file| file.mtime())
+}
+
+impl Gateway {
+    /// With several shards, each frontend saves its own into a directory of its name. So in a shared
+    /// `snapshot-dir`, a part of the keys replaces neither another part nor the whole.
+    pub(super) fn save_dir(&self) -> Option<PathBuf> {
+        let mut dir = self.config.snapshot_dir.clone()?;
+        if self.coordinator.shards().is_some() {
+            dir.push(format!("shards-of-{}", self.failover.own_name().replace('/', "_")));
+        }
+        Some(dir)
+    }
+
+    /// LASTSAVE. Without a directory it is the present, since every acknowledged write is durable.
+    pub(super) fn last_save(&self) -> i64 {
+        self.config.snapshot_dir.as_ref().map_or_else(unix_seconds, |_| self.saving.history().saved_at)
+    }
+}
+
+/// A save that is under way. There is at most one. Dropping it records its outcome.
+pub(super) struct Save {
+    gateway: Arc<Gateway>,
+    dir: PathBuf,
+    snapshot: Option<String>,
+    is_written: bool,
+}
+
+impl Save {
+    /// `None` if no directory is configured.
+    pub(super) fn claim(gateway: &Arc<Gateway>) -> Result<Option<Self>, CommandError> {
+        let Some(dir) = gateway.save_dir() else { return Ok(None) };
+        let mut history = gateway.saving.0.lock();
+        if history.running_since.is_some() {
+            return Err(CommandError::text("ERR Background save already in progress"));
+        }
+        history.running_since = Some(Instant::now());
+        Ok(Some(Self { gateway: gateway.clone(), dir, snapshot: None, is_written: false }))
+    }
+
+    /// Writes the file. `begun` is called once the snapshot has its moment.
+    pub(super) async fn run(mut self, begun: impl FnOnce()) -> Result<(), SaveError> {
+        let (result, dir) = (self.write(begun).await, self.dir.display());
+        match &result {
+            Ok(()) => tracing::info!(%dir, "saved a snapshot"),
+            Err(error) => tracing::warn!(%dir, %error, "a snapshot could not be saved"),
+        }
+        self.is_written = result.is_ok();
+        result
+    }
+
+    async fn write(&mut self, begun: impl FnOnce()) -> Result<(), SaveError> {
+        let (gateway, dir) = (self.gateway.clone(), self.dir.clone());
+        let catalog = gateway.scripting.functions.catalog().await?;
+        let (unfinished, mut writer) = on_thread(move || {
+            let (unfinished, file) = Unfinished::create(dir)?;
+            let mut writer = Writer::new(file)?;
+            catalog.libraries.iter().try_for_each(|library| writer.library(&library.text))?;
+            Ok((unfinished, writer))
+        })
+        .await?;
+        let id = &*self.snapshot.insert(gateway.coordinator.begin_snapshot().await?.0);
+        begun();
+        for number in 0.. {
+            let page = read_page(&gateway, id, number).await?;
+            let (is_last, coordinator) = (page.is_last, gateway.coordinator.clone());
+            writer = on_thread(move || write_page(&coordinator, &mut writer, &page).map(|()| writer)).await?;
+            if is_last {
+                break;
+            }
+        }
+        on_thread(move || Ok(writer.finish().and_then(|()| unfinished.publish())?)).await
+    }
+}
+
+impl Drop for Save {
+    fn drop(&mut self) {
+        if let Some(id) = &self.snapshot {
+            self.gateway.coordinator.snapshots().end(id);
+        }
+        let mut history = self.gateway.saving.0.lock();
+        history.last_took = history.running_since.take().map(|since| since.elapsed());
+        history.has_failed = !self.is_written;
+        if self.is_written {
+            // Scripts wait for LASTSAVE to change, so it does even within one second.
+            history.saved_at = unix_seconds().max(history.saved_at + 1);
+            history.saves += 1;
+        }
+    }
+}
+
+async fn on_thread<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, SaveError> + Send + 'static,
+) -> Result<T, SaveError> {
+    with_pages(work).await.map_err(Failure::from)?
+}
+
+async fn read_page(gateway: &Gateway, id: &str, number: u64) -> Result<Arc<Page>, SaveError> {
+    let mut retries = 0;
+    while !gateway.failover.has_left() {
+        match gateway.coordinator.snapshot_page(id, number).await {
+            Err(SnapshotError::Op(_)) if retries < PAGE_RETRIES => tokio::time::sleep(RETRY_PAUSE).await,
+            page => return Ok(page?),
+        }
+        retries += 1;
+    }
+    Err(SaveError::Left)
+}
+
+fn write_page(coordinator: &Coordinator, writer: &mut Writer, page: &Page) -> Result<(), SaveError> {
+    for row in &page.rows {
+        // A value is encoded whole.
+        check_loadable(row.content.data_len()).map_err(SaveError::TooLarge)?;
+        let written = rows::save_if_intact(coordinator, row, |entry| {
+            writer.key(row.key.database().get().into(), row.key.as_bytes(), &entry.value, entry.expires_at)
+        });
+        written.map_err(Failure::from)?.transpose()?;
+    }
+    Ok(page.media_type_records().try_for_each(|record| writer.media_type(&record))?)
+}
+
+/// The file that is being written. It is removed unless it is published.
+struct Unfinished {
+    dir: PathBuf,
+    /// The directory, locked against other frontends.
+    lock: File,
+}
+
+impl Unfinished {
+    fn create(dir: PathBuf) -> Result<(Self, File), SaveError> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        let lock = File::open(&dir)?;
+        // Some network file systems have no locks.
+        if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+            return Err(SaveError::Locked);
+        }
+        let path = dir.join(UNFINISHED_NAME);
+        _ = fs::remove_file(&path);
+        let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(path)?;
+        Ok((Self { dir, lock }, file))
+    }
+
+    fn publish(self) -> io::Result<()> {
+        fs::rename(self.dir.join(UNFINISHED_NAME), self.dir.join(FILE_NAME))?;
+        self.lock.sync_all()
+    }
+}
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        _ = fs::remove_file(self.dir.join(UNFINISHED_NAME));
+    }
+}

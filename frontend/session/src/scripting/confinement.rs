@@ -1,0 +1,49 @@
+//! The keys that a script may use in a cluster of several shards.
+
+use bytes::Bytes;
+use tercet_commands::CommandError;
+use tercet_common::Partitions;
+use tercet_common::key::hash_slot;
+use tercet_coordinator::Coordinator;
+use tercet_scripts::Flags;
+
+use crate::command::table::Entry;
+use crate::routing::slot_of;
+
+/// For one run.
+pub(super) struct Confinement {
+    /// Of the script's shard, or of a frontend without one.
+    pub(super) coordinator: Coordinator,
+    /// That of the declared keys, or else of the first key used.
+    slot: Option<u16>,
+    may_cross_slots: bool,
+}
+
+impl Confinement {
+    pub(super) fn new(coordinator: Coordinator, keys: &[Bytes], flags: Option<Flags>) -> Self {
+        let may_cross_slots = flags.is_none_or(|flags| flags.allow_cross_slot_keys);
+        Self { coordinator, slot: keys.first().map(|key| hash_slot(key)), may_cross_slots }
+    }
+
+    pub(super) fn check(&mut self, entry: &Entry, words: &[Bytes]) -> Result<(), CommandError> {
+        let crosses = |_| {
+            CommandError::text(format!(
+                "ERR Command '{}' in script attempted to access keys that don't hash to the same slot",
+                entry.name
+            ))
+        };
+        let Some(slot) = slot_of(entry, words).map_err(crosses)? else { return Ok(()) };
+        let partitions = self.coordinator.partitions();
+        // No shard has all partitions, but the handle of a whole frontend says so.
+        if partitions == Partitions::ALL || !partitions.slots().contains(&slot) {
+            return Err(CommandError::text(
+                "ERR Script attempted to access a non local key in a cluster node",
+            ));
+        }
+        if self.may_cross_slots || *self.slot.get_or_insert(slot) == slot {
+            Ok(())
+        } else {
+            Err(CommandError::text("ERR Script attempted to access keys that do not hash to the same slot"))
+        }
+    }
+}

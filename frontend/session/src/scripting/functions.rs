@@ -1,0 +1,184 @@
+//! Function libraries. All are stored in the key `functions` of [`Database::SCRIPTS`], in the
+//! format of FUNCTION DUMP, so that every change to them is atomic.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use tercet_commands::rdb::{dump_functions, restore_functions};
+use tercet_commands::{CommandError, Reply};
+use tercet_common::Database;
+use tercet_config::Config;
+use tercet_coordinator::Coordinator;
+use tercet_runner::Failure;
+use tercet_scripts::{Flags, Host, Libraries, Library, LogLevel, Pool, RestorePolicy, Stop};
+
+use super::pace::Pace;
+use super::{compile, host};
+use crate::document::Document;
+
+const DOCUMENT: &str = tercet_core::transactions::names::FUNCTIONS;
+/// How long a new library may take to register its functions, as in Redis.
+const LOAD_TIME_MAX: Duration = Duration::from_millis(500);
+
+pub(crate) struct Function {
+    pub(super) name: String,
+    pub(super) flags: Flags,
+    pub(super) library: Arc<Library>,
+    pub(super) pace: Pace,
+}
+
+/// One version of all libraries.
+pub(crate) struct Catalog {
+    pub(crate) libraries: Libraries,
+    pub(crate) dump: Bytes,
+    /// By name in lower case: FCALL ignores case.
+    functions: HashMap<Vec<u8>, Arc<Function>>,
+}
+
+impl Catalog {
+    fn new(libraries: Libraries) -> Result<Arc<Self>, CommandError> {
+        let mut functions = HashMap::new();
+        for library in libraries.iter() {
+            for info in &library.functions {
+                let (name, library) = (info.name.clone(), library.clone());
+                let function = Function { name, flags: info.flags, library, pace: Pace::default() };
+                if functions.insert(info.name.as_bytes().to_ascii_lowercase(), Arc::new(function)).is_some() {
+                    return Err(CommandError::text(format!("ERR Function {} already exists", info.name)));
+                }
+            }
+        }
+        let dump = dump_functions(libraries.iter().map(|library| &library.text));
+        Ok(Arc::new(Self { libraries, dump, functions }))
+    }
+
+    pub(super) fn find(&self, name: &[u8]) -> Option<Arc<Function>> {
+        self.functions.get(&name.to_ascii_lowercase()).cloned()
+    }
+}
+
+pub(crate) struct Functions {
+    coordinator: Coordinator,
+    sandboxes: Arc<Pool>,
+    /// `None` before the first use. With one shard, also while the outcome of a change is unknown.
+    catalog: Mutex<Option<Arc<Catalog>>>,
+    /// Makes versions reach memory in the order in which they were stored.
+    changing: tokio::sync::Mutex<()>,
+}
+
+impl Functions {
+    pub(super) fn new(coordinator: Coordinator, sandboxes: Arc<Pool>) -> Self {
+        Self { coordinator, sandboxes, catalog: None.into(), changing: ().into() }
+    }
+
+    pub(crate) fn cached(&self, name: &[u8]) -> Option<Arc<Function>> {
+        self.known()?.find(name)
+    }
+
+    pub(super) fn known(&self) -> Option<Arc<Catalog>> {
+        self.catalog.lock().clone()
+    }
+
+    pub(crate) async fn catalog(&self) -> Result<Arc<Catalog>, Failure> {
+        if let Some(catalog) = self.known() {
+            return Ok(catalog);
+        }
+        // The lock is not held while reading: in an outage, clients would time out one by one.
+        drop(self.changing.lock().await);
+        if let Some(catalog) = self.known() {
+            return Ok(catalog);
+        }
+        let document = self.read().await?;
+        let _alone = self.changing.lock().await;
+        match self.known() {
+            Some(catalog) => Ok(catalog),
+            None => self.install(&document).await,
+        }
+    }
+
+    /// Puts into force what another frontend has stored.
+    pub(crate) async fn refresh(&self) -> Result<(), Failure> {
+        let _alone = self.changing.lock().await;
+        self.install(&self.read().await?).await.map(drop)
+    }
+
+    async fn read(&self) -> Result<Document, Failure> {
+        Ok(Document::read(&self.coordinator, Database::SCRIPTS, DOCUMENT).await?)
+    }
+
+    async fn install(&self, document: &Document) -> Result<Arc<Catalog>, Failure> {
+        let catalog = self.open(document).await?;
+        Ok(self.catalog.lock().insert(catalog).clone())
+    }
+
+    /// Applies `edit` to the stored libraries, again if somebody else changes them meanwhile.
+    pub(crate) async fn change(
+        &self,
+        edit: impl Fn(&mut Libraries) -> Result<(), String>,
+    ) -> Result<(), Failure> {
+        let _alone = self.changing.lock().await;
+        loop {
+            let document = self.read().await?;
+            let mut libraries = self.open(&document).await?.libraries.clone();
+            edit(&mut libraries).map_err(CommandError::text)?;
+            let catalog = Catalog::new(libraries)?;
+            // With several shards, calls must not wait for the document's shard, and a refresh ends any doubt.
+            self.catalog.lock().take_if(|_| self.coordinator.shards().is_none());
+            if document.replace(&self.coordinator, catalog.dump.clone()).await? {
+                *self.catalog.lock() = Some(catalog);
+                return Ok(());
+            }
+        }
+    }
+
+    /// Checks a client's library and finds its functions. Stores nothing.
+    pub(crate) async fn compile(&self, text: &[u8]) -> Result<Library, Failure> {
+        self.load(Bytes::copy_from_slice(text), LOAD_TIME_MAX).await
+    }
+
+    async fn load(&self, text: Bytes, time_max: Duration) -> Result<Library, Failure> {
+        let host = move || Arc::new(Mutex::new(Loading { since: Instant::now(), time_max }));
+        compile(&self.sandboxes, move |sandbox| sandbox.load(text, host())).await
+    }
+
+    async fn open(&self, document: &Document) -> Result<Arc<Catalog>, Failure> {
+        if let Some(known) = self.known().filter(|known| document.bytes.as_ref() == Some(&known.dump)) {
+            return Ok(known);
+        }
+        let texts = document.bytes.as_ref().map(|dump| restore_functions(dump, Config::VALUE_BYTES_CEILING));
+        let mut loaded = Vec::new();
+        for text in texts.transpose().map_err(CommandError::text)?.unwrap_or_default() {
+            // It has loaded in time once. A busy machine must not make it disappear.
+            loaded.push(self.load(text, Duration::MAX).await?);
+        }
+        let mut libraries = Libraries::default();
+        libraries.restore(loaded, RestorePolicy::Flush).map_err(CommandError::text)?;
+        Ok(Catalog::new(libraries)?)
+    }
+}
+
+/// The host of a library while it registers its functions, when it cannot call commands.
+struct Loading {
+    since: Instant,
+    time_max: Duration,
+}
+
+impl Host for Loading {
+    fn call(&mut self, _: Vec<Bytes>) -> Result<Reply, Stop> {
+        Err(Stop::Host)
+    }
+
+    fn may_call(&mut self, _: &[Bytes]) -> Option<bool> {
+        None
+    }
+
+    fn log(&mut self, level: LogLevel, text: &[u8]) {
+        host::log(level, text);
+    }
+
+    fn interrupted(&mut self) -> Option<Stop> {
+        (self.since.elapsed() > self.time_max).then_some(Stop::Host)
+    }
+}

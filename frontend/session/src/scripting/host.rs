@@ -1,0 +1,227 @@
+//! `redis.call`: the commands of a running script.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tercet_commands::{Args, CommandError, Flag, Notice, Reply};
+use tercet_common::Database;
+use tercet_runner::Pending;
+use tercet_runner::program::{Halt, Scope};
+use tercet_scripts::{Host, LogLevel, Stop};
+
+use super::confinement::Confinement;
+use super::running::Registration;
+use crate::Session;
+use crate::acl::log;
+use crate::command::table::Entry;
+use crate::command::{Handler, SessionContext};
+use crate::gateway::Gateway;
+use crate::growth::OOM;
+use crate::keyspace::Keyspace;
+
+/// Limits the arguments of all writes and messages of one run, which are in memory until it ends.
+const WRITTEN_BYTES_MAX: usize = 1024 * 1024 * 1024;
+/// MONITOR shows the commands of one run up to this size. They too are in memory until it ends.
+const MONITORED_BYTES_MAX: usize = 16 * 1024 * 1024;
+const LOGGED_BYTES_MAX: usize = 4 * 1024;
+
+const UNKNOWN: &str = "ERR Unknown Redis command called from script";
+const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+
+/// Serves one run.
+pub(super) struct ScriptHost {
+    gateway: Arc<Gateway>,
+    session: Session,
+    /// A script's SELECT does not affect its client.
+    database: Database,
+    scope: Arc<Scope>,
+    /// `None` for an inline run.
+    registration: Option<Registration>,
+    is_read_only: bool,
+    /// Ends at the first write, because a script that has begun to write must be able to finish.
+    refuses_growth: bool,
+    is_resp3: bool,
+    written_bytes: usize,
+    monitored_bytes: usize,
+    pub(super) confinement: Option<Confinement>,
+    /// Why this host stopped the script.
+    pub(super) halt: Option<Halt>,
+}
+
+impl ScriptHost {
+    pub(super) fn new(
+        gateway: Arc<Gateway>,
+        session: Session,
+        database: Database,
+        scope: Arc<Scope>,
+        registration: Option<Registration>,
+        is_read_only: bool,
+        refuses_growth: bool,
+    ) -> Self {
+        Self {
+            gateway,
+            session,
+            database,
+            scope,
+            registration,
+            is_read_only,
+            refuses_growth,
+            is_resp3: false,
+            written_bytes: 0,
+            monitored_bytes: 0,
+            confinement: None,
+            halt: None,
+        }
+    }
+
+    fn check_time(&self) -> Result<(), Halt> {
+        let Some(registration) = &self.registration else { return self.scope.check_time() };
+        if self.gateway.is_draining() && registration.age() > self.gateway.config.request_timeout {
+            return Err(
+                CommandError::text("ERR the server is shutting down; the script changed nothing").into()
+            );
+        }
+        let computed = self.scope.computed();
+        Ok(registration.check(computed, self.scope.draft().keys())?)
+    }
+
+    fn stop(&mut self, halt: Halt) -> Stop {
+        self.halt = Some(halt);
+        Stop::Host
+    }
+
+    fn resolve(&self, words: &[Bytes]) -> Result<&'static Entry, CommandError> {
+        self.gateway.table.resolve(words).map_err(|error| match error.line().starts_with("ERR unknown") {
+            true => CommandError::text(UNKNOWN),
+            false => CommandError::text("ERR Wrong number of args calling Redis command from script"),
+        })
+    }
+
+    /// The command that these words name, if this script may call it.
+    fn admit(&mut self, words: &[Bytes]) -> Result<&'static Entry, CommandError> {
+        let entry = self.resolve(words)?;
+        // Since Redis 7.2 a script may call commands that block. They answer at once.
+        if entry.has(Flag::NoScript) && !entry.has(Flag::Blocking) && entry.name != "wait" {
+            return Err(CommandError::text(NOT_ALLOWED));
+        }
+        if let Err(denial) = self.session.permit(&self.gateway, entry, words, log::Context::Lua) {
+            let reason = denial.brief(&self.session.account.name);
+            return Err(CommandError::text(format!("ERR ACL failure in script: {reason}")));
+        }
+        if self.is_read_only && has_effects(entry) {
+            return Err(CommandError::text("ERR Write commands are not allowed from read-only scripts."));
+        }
+        if self.refuses_growth && entry.has(Flag::DenyOom) {
+            return Err(CommandError::text(OOM));
+        }
+        if let Some(confinement) = &mut self.confinement {
+            confinement.check(entry, words)?;
+        }
+        Ok(entry)
+    }
+
+    fn show_to_monitors(&mut self, words: &[Bytes]) {
+        if self.gateway.hub().monitors().is_active() && self.monitored_bytes < MONITORED_BYTES_MAX {
+            self.monitored_bytes += words.iter().map(|word| word.len() + size_of::<Notice>()).sum::<usize>();
+            self.scope.draft().add_notice(Notice::ScriptCommand(self.database, words.to_vec()));
+        }
+    }
+
+    fn run(&mut self, mut words: Vec<Bytes>) -> Result<Reply, Halt> {
+        self.check_time()?;
+        let entry = match self.admit(&words) {
+            Ok(entry) => entry,
+            Err(error) => return refused(error),
+        };
+        self.refuses_growth &= !entry.has(Flag::Write);
+        if has_effects(entry) {
+            self.written_bytes += words.iter().map(|word| word.len() + size_of::<Bytes>()).sum::<usize>();
+            if self.written_bytes > WRITTEN_BYTES_MAX {
+                let text =
+                    format!("OOM a script may write at most {WRITTEN_BYTES_MAX} bytes; it changed nothing");
+                return Err(CommandError::text(text).into());
+            }
+        }
+        self.show_to_monitors(&words);
+        words.drain(..entry.words);
+        let (gateway, scope) = (&self.gateway, &*self.scope);
+        let limits = scope.draft().limits();
+        let mut args =
+            Args::new(entry.name, self.database, words).within(limits).in_script().in_resp3(self.is_resp3);
+        let coordinator = self.confinement.as_ref().map_or(&gateway.coordinator, |shard| &shard.coordinator);
+        let keyspace = Keyspace { gateway, coordinator, scope, database: self.database };
+        match (entry.name, entry.spec.run) {
+            (_, Some(Handler::Call(parse))) => {
+                parse(args).map_or_else(refused, |mut call| scope.call(&mut call))
+            }
+            ("select", _) => args.next_database("SELECT").map_or_else(refused, |database| {
+                self.database = database;
+                Ok(Reply::OK)
+            }),
+            // An HTTP client cannot know that it would see only one frontend's keys.
+            (name, _)
+                if Keyspace::serves(name)
+                    && gateway.coordinator.shards().is_some()
+                    && self.session.client.peer.ip().is_none() =>
+            {
+                Ok(Reply::Error("ERR a script cannot list, count or flush the keys of several shards".into()))
+            }
+            (name, _) if Keyspace::serves(name) => keyspace.call(name, args.rest()),
+            (_, Some(Handler::Data(run))) if entry.has(Flag::PubSub) => {
+                scope.wait(tercet_runner::batch::finish(run(coordinator, args)))
+            }
+            (_, Some(Handler::Session(run))) if !has_effects(entry) => {
+                // The others may have to wait, and must not be started twice.
+                if scope.is_inline() && !matches!(entry.name, "time" | "ping" | "echo") {
+                    return Err(Halt::NeedsThread);
+                }
+                let session = &mut self.session;
+                match run(&mut SessionContext { gateway, session, may_wait: false, coordinator }, args) {
+                    Ok(Pending::Ready(reply)) => Ok(reply),
+                    started => scope.wait(tercet_runner::batch::finish(started)),
+                }
+            }
+            _ => refused(CommandError::text(NOT_ALLOWED)),
+        }
+    }
+}
+
+fn has_effects(entry: &Entry) -> bool {
+    entry.has(Flag::Write) || matches!(entry.name, "publish" | "spublish")
+}
+
+/// An error that the script sees, and may catch.
+fn refused(error: CommandError) -> Result<Reply, Halt> {
+    Ok(Reply::Error(error.line()))
+}
+
+impl Host for ScriptHost {
+    fn set_resp(&mut self, version: u8) {
+        self.is_resp3 = version == 3;
+    }
+
+    fn call(&mut self, words: Vec<Bytes>) -> Result<Reply, Stop> {
+        self.run(words).map_err(|halt| self.stop(halt))
+    }
+
+    fn may_call(&mut self, words: &[Bytes]) -> Option<bool> {
+        self.resolve(words).ok().map(|entry| self.session.account.check(entry, words).is_ok())
+    }
+
+    fn log(&mut self, level: LogLevel, text: &[u8]) {
+        log(level, text);
+    }
+
+    fn interrupted(&mut self) -> Option<Stop> {
+        self.check_time().err().map(|halt| self.stop(halt))
+    }
+}
+
+pub(super) fn log(level: LogLevel, text: &[u8]) {
+    let text = String::from_utf8_lossy(&text[..text.len().min(LOGGED_BYTES_MAX)]);
+    match level {
+        LogLevel::Debug | LogLevel::Verbose => tracing::debug!(?text, "script log"),
+        LogLevel::Notice => tracing::info!(?text, "script log"),
+        LogLevel::Warning => tracing::warn!(?text, "script log"),
+    }
+}

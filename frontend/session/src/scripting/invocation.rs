@@ -1,0 +1,249 @@
+//! One EVAL, EVALSHA or FCALL: from its arguments to the program that runs it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tercet_commands::{Args, CommandError, Reply, parse_i64};
+use tercet_common::Database;
+use tercet_coordinator::Coordinator;
+use tercet_coordinator::activity::ACTIVITY;
+use tercet_coordinator::hub::size_limit::Verdict;
+use tercet_runner::atomic::Keys;
+use tercet_runner::program::{Halt, Program, Scope};
+use tercet_runner::{Failure, Pending, atomic};
+use tercet_scripts::{Flags, Outcome, Sandbox};
+
+use super::NO_SANDBOX;
+use super::confinement::Confinement;
+use super::functions::Function;
+use super::host::ScriptHost;
+use super::pace::Pace;
+use super::running::Kind;
+use super::scripts::Stored;
+use crate::Session;
+use crate::command::SessionContext;
+use crate::command::table::Entry;
+use crate::gateway::Gateway;
+use crate::growth::{OOM, refuses_code};
+
+/// How a command names its code.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Text,
+    Sha,
+    Function,
+}
+
+/// The differences between the six commands that run code.
+#[derive(Clone, Copy)]
+pub(crate) struct Form {
+    name: &'static str,
+    source: Source,
+    pub(crate) is_read_only: bool,
+}
+
+impl Form {
+    /// `None` for any other command.
+    pub(crate) fn of(name: &'static str) -> Option<Self> {
+        let source = match name {
+            "eval" | "eval_ro" => Source::Text,
+            "evalsha" | "evalsha_ro" => Source::Sha,
+            "fcall" | "fcall_ro" => Source::Function,
+            _ => return None,
+        };
+        Some(Self { name, source, is_read_only: name.ends_with("_ro") })
+    }
+
+    /// Finds KEYS and ARGV in the words of the command, its name first.
+    pub(crate) fn split(self, words: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), CommandError> {
+        let [_, _, count, rest @ ..] = words else { return Err(tercet_commands::wrong_arity(self.name)) };
+        let count = parse_i64(count).ok_or(match self.source {
+            Source::Function => CommandError::text("ERR Bad number of keys provided"),
+            Source::Text | Source::Sha => CommandError::NOT_AN_INTEGER,
+        })?;
+        let count =
+            usize::try_from(count).map_err(|_| CommandError::text("ERR Number of keys can't be negative"))?;
+        rest.split_at_checked(count)
+            .ok_or(CommandError::text("ERR Number of keys can't be greater than number of args"))
+    }
+}
+
+enum Code {
+    Script(Arc<Stored>),
+    Function(Arc<Function>),
+}
+
+impl Code {
+    fn flags(&self) -> Option<Flags> {
+        match self {
+            Self::Script(stored) => stored.script.flags,
+            Self::Function(function) => Some(function.flags),
+        }
+    }
+
+    fn pace(&self) -> &Pace {
+        match self {
+            Self::Script(stored) => &stored.pace,
+            Self::Function(function) => &function.pace,
+        }
+    }
+}
+
+pub(crate) struct Invocation {
+    gateway: Arc<Gateway>,
+    session: Session,
+    database: Database,
+    /// Set if there are several.
+    shard: Option<Box<Coordinator>>,
+    form: Form,
+    words: Vec<Bytes>,
+    /// The same for every run, so that a repeated run asks for the same keys.
+    seed: u64,
+    /// Whether `maxmemory` refused writes when the command started.
+    is_over_limit: bool,
+}
+
+impl Invocation {
+    pub(crate) fn new(context: &SessionContext<'_>, form: Form, mut args: Args) -> Self {
+        let words = [form.name.into()].into_iter().chain(args.rest()).collect();
+        let (gateway, session) = (context.gateway.clone(), context.session.fork());
+        let is_over_limit = gateway.hub().size_limit().verdict() == Verdict::Refuse;
+        let shard = context.coordinator.shards().map(|_| Box::new(context.coordinator.clone()));
+        Self {
+            gateway,
+            session,
+            shard,
+            database: args.database(),
+            form,
+            words,
+            seed: rand::random(),
+            is_over_limit,
+        }
+    }
+
+    /// The keys that the client has declared.
+    pub(crate) fn keys(&self) -> Result<Keys, CommandError> {
+        let key = |name: &Bytes| tercet_commands::key(self.database, name.clone());
+        let names = self.form.split(&self.words)?.0.iter().map(key).collect::<Result<_, _>>()?;
+        Ok(Keys { names, whole: true, ..Keys::default() })
+    }
+
+    /// Looks the code up and checks the arguments. Nothing runs yet.
+    pub(crate) async fn into_program(self) -> Result<Program, Failure> {
+        // Redis looks for a function first, and for a script last.
+        if self.form.source != Source::Function {
+            self.form.split(&self.words)?;
+        }
+        let code = find(&self.gateway, self.form.source, &self.words[1]).await?;
+        let keys = self.keys()?;
+        if self.shard.is_some() && code.flags().is_some_and(|flags| flags.no_cluster) {
+            return Err(
+                CommandError::text("ERR Can not run script on cluster, 'no-cluster' flag is set.").into()
+            );
+        }
+        if self.form.is_read_only && code.flags().is_some_and(|flags| !flags.no_writes) {
+            return Err(CommandError::text(
+                "ERR Can not execute a script with write flag using *_ro command.",
+            )
+            .into());
+        }
+        if self.is_over_limit && code.flags().is_some_and(refuses_code) {
+            return Err(CommandError::text(OOM).into());
+        }
+        let is_slow = code.pace().skips_inline();
+        let run = move |scope: &Arc<Scope>| {
+            ACTIVITY.count_script_run(scope.is_inline());
+            let result = self.run(&code, scope);
+            match result {
+                Err(Halt::NeedsThread) => code.pace().needed_thread(),
+                Ok(_) if scope.is_inline() => code.pace().finished_inline(),
+                _ => {}
+            }
+            result
+        };
+        Ok(Program { keys: Keys { is_slow, ..keys }, run: Box::new(run) })
+    }
+
+    fn run(&self, code: &Code, scope: &Arc<Scope>) -> Result<Reply, Halt> {
+        let scripting = &self.gateway.scripting;
+        let kind = if self.form.source == Source::Function { Kind::Function } else { Kind::Script };
+        let (sandboxes, registration) = match scope.is_inline() {
+            true => (&scripting.trial_sandboxes, None),
+            false => (&*scripting.sandboxes, Some(scripting.running.enter(kind, self.words.clone()))),
+        };
+        let is_read_only = self.form.is_read_only || code.flags().is_some_and(|flags| flags.no_writes);
+        let mut host = ScriptHost::new(
+            self.gateway.clone(),
+            self.session.fork(),
+            self.database,
+            scope.clone(),
+            registration,
+            is_read_only,
+            self.is_over_limit && code.flags().is_none(),
+        );
+        let (keys, args) = self.form.split(&self.words)?;
+        host.confinement =
+            self.shard.as_deref().map(|shard| Confinement::new(shard.clone(), keys, code.flags()));
+        let host = Arc::new(Mutex::new(host));
+        let run = |sandbox: &mut Sandbox| match code {
+            Code::Script(stored) => sandbox.eval(&stored.script, keys, args, self.seed, host.clone()),
+            Code::Function(function) => {
+                sandbox.call(&function.library, &function.name, keys, args, self.seed, host.clone())
+            }
+        };
+        match sandboxes.lend(run).map_err(|_| CommandError::text(NO_SANDBOX))? {
+            Outcome::Replied(reply) => Ok(reply),
+            // If the host did not stop it, it has outgrown its trial.
+            Outcome::Stopped(_) => Err(host.lock().halt.take().unwrap_or(Halt::NeedsThread)),
+        }
+    }
+}
+
+/// Brings the code of these commands into memory. `None` if it is there.
+///
+/// With several shards this comes before a command enters its shard: the shard that stores the code may
+/// be waiting for that one to close.
+pub(crate) fn fetch<'a>(
+    gateway: &Arc<Gateway>,
+    commands: impl Iterator<Item = (&'a Entry, &'a [Bytes])>,
+) -> Option<Pending> {
+    let (mut shas, mut needs_functions) = (Vec::new(), false);
+    for (entry, words) in commands {
+        match Form::of(entry.name).map(|form| form.source) {
+            Some(Source::Sha) if gateway.scripting.scripts.cached_as(&words[1]).is_none() => {
+                shas.push(words[1].clone())
+            }
+            Some(Source::Function) => needs_functions = gateway.scripting.functions.known().is_none(),
+            _ => {}
+        }
+    }
+    let gateway = (needs_functions || !shas.is_empty()).then(|| gateway.clone())?;
+    Some(atomic::start(async move {
+        for sha in shas {
+            gateway.scripting.scripts.find(&sha).await?;
+        }
+        if needs_functions {
+            gateway.scripting.functions.catalog().await?;
+        }
+        Ok(Reply::OK)
+    }))
+}
+
+async fn find(gateway: &Gateway, source: Source, word: &Bytes) -> Result<Code, Failure> {
+    let scripting = &gateway.scripting;
+    Ok(match source {
+        Source::Text => Code::Script(scripting.scripts.add(word.clone(), false).await?),
+        Source::Sha => {
+            let script = match gateway.coordinator.shards() {
+                Some(shards) => scripting.scripts.find_fetched(word, shards).await?,
+                None => scripting.scripts.find(word).await?,
+            };
+            Code::Script(script.ok_or(CommandError::text("NOSCRIPT No matching script. Please use EVAL."))?)
+        }
+        Source::Function => {
+            let function = scripting.functions.catalog().await?.find(word);
+            Code::Function(function.ok_or(CommandError::text("ERR Function not found"))?)
+        }
+    })
+}

@@ -1,0 +1,68 @@
+//! Lua scripts and functions: where they are stored, and how a run reaches the data.
+//!
+//! The interpreter is the crate `tercet_scripts`, the transaction around a run is
+//! [`tercet_runner::program`], and the commands are in `command/scripting`.
+
+mod confinement;
+pub(crate) mod functions;
+pub(crate) mod host;
+pub(crate) mod invocation;
+mod pace;
+pub(crate) mod running;
+pub(crate) mod scripts;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tercet_commands::CommandError;
+use tercet_coordinator::Coordinator;
+use tercet_runner::Failure;
+use tercet_scripts::{Flags, Limits, Pool, Sandbox, Script};
+
+use self::functions::Functions;
+use self::running::Running;
+use self::scripts::Scripts;
+
+const NO_SANDBOX: &str = "ERR not enough memory for a Lua interpreter";
+
+/// A gateway's state for scripting. What is stored in the cluster is read on first use.
+pub struct Scripting {
+    pub(crate) scripts: Arc<Scripts>,
+    pub(crate) functions: Functions,
+    pub running: Arc<Running>,
+    sandboxes: Arc<Pool>,
+    trial_sandboxes: Pool,
+}
+
+impl Scripting {
+    pub(crate) fn new(coordinator: &Coordinator) -> Self {
+        let sandboxes = Arc::new(Pool::new(Limits::default()));
+        Self {
+            scripts: Arc::new(Scripts::new(coordinator.clone(), sandboxes.clone())),
+            functions: Functions::new(coordinator.clone(), sandboxes.clone()),
+            running: Arc::default(),
+            sandboxes,
+            trial_sandboxes: Pool::new(Limits::TRIAL),
+        }
+    }
+
+    /// The flags of the code that a command runs. `None` also if the code is not in memory.
+    pub(super) fn declared_flags(&self, command: &str, words: &[Bytes]) -> Option<Flags> {
+        match command {
+            "eval" => Script::new(words[1].clone()).ok()?.flags,
+            "evalsha" => self.scripts.cached_as(&words[1])?.script.flags,
+            "fcall" => Some(self.functions.cached(&words[1])?.flags),
+            _ => None,
+        }
+    }
+}
+
+/// Compiles on another thread, because a large text takes a while.
+async fn compile<T: Send + 'static>(
+    sandboxes: &Arc<Pool>,
+    work: impl FnOnce(&mut Sandbox) -> Result<T, String> + Send + 'static,
+) -> Result<T, Failure> {
+    let sandboxes = sandboxes.clone();
+    let compiled = tercet_runner::aside(move || sandboxes.lend(work)).await?;
+    Ok(compiled.unwrap_or_else(|_| Err(NO_SANDBOX.to_owned())).map_err(CommandError::text)?)
+}

@@ -1,0 +1,157 @@
+//! The scripts that are running on threads: for BUSY, SCRIPT KILL and FUNCTION STATS.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tercet_commands::CommandError;
+use tercet_common::Key;
+use tokio::sync::watch;
+
+const THRESHOLD_DEFAULT_MS: i64 = 5_000;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Script,
+    Function,
+}
+
+/// One run, as other clients see it.
+pub(crate) struct Run {
+    kind: Kind,
+    /// The command that started it.
+    pub(crate) words: Vec<Bytes>,
+    pub(crate) started_at: Instant,
+    is_busy: AtomicBool,
+    /// The keys that it has locked. Empty until it is busy.
+    keys: Mutex<HashSet<Key>>,
+    is_doomed: AtomicBool,
+    /// Closed when the run ends. Holds whether it was killed.
+    was_killed: watch::Receiver<bool>,
+}
+
+pub struct Running {
+    runs: Mutex<Vec<Arc<Run>>>,
+    /// How many of them are busy. Every command reads this.
+    busy: AtomicUsize,
+    /// `busy-reply-threshold`. With 0, no script counts as busy and each can be killed at once.
+    pub threshold_ms: AtomicI64,
+}
+
+impl Default for Running {
+    fn default() -> Self {
+        Self { runs: Mutex::default(), busy: 0.into(), threshold_ms: THRESHOLD_DEFAULT_MS.into() }
+    }
+}
+
+impl Running {
+    pub(super) fn enter(self: &Arc<Self>, kind: Kind, words: Vec<Bytes>) -> Registration {
+        let (killed, was_killed) = watch::channel(false);
+        let (is_busy, is_doomed) = (false.into(), false.into());
+        let run = Arc::new(Run {
+            kind,
+            words,
+            started_at: Instant::now(),
+            is_busy,
+            keys: Mutex::default(),
+            is_doomed,
+            was_killed,
+        });
+        self.runs.lock().push(run.clone());
+        Registration { running: self.clone(), run, killed }
+    }
+
+    /// The error for a command while a script has computed for longer than the threshold, and has locked
+    /// keys that are `in_the_way`.
+    pub fn busy(&self, in_the_way: impl Fn(&HashSet<Key>) -> bool) -> Option<CommandError> {
+        if self.busy.load(Relaxed) == 0 {
+            return None;
+        }
+        let command = match self
+            .runs
+            .lock()
+            .iter()
+            .find(|run| run.is_busy.load(Relaxed) && in_the_way(&run.keys.lock()))?
+            .kind
+        {
+            Kind::Script => "SCRIPT",
+            Kind::Function => "FUNCTION",
+        };
+        let text = format!(
+            "BUSY Redis is busy running a script. You can only call {command} KILL or SHUTDOWN NOSAVE."
+        );
+        Some(CommandError::text(text))
+    }
+
+    pub(crate) fn oldest(&self, kind: Kind) -> Option<Arc<Run>> {
+        self.runs.lock().iter().find(|run| run.kind == kind).cloned()
+    }
+
+    /// Kills the present runs of this kind once they are older than the threshold. Those that end
+    /// before are left alone, as in Redis, which does not even read the command until then.
+    pub(crate) async fn kill(&self, kind: Kind) -> Result<(), CommandError> {
+        let runs: Vec<_> = self.runs.lock().iter().filter(|run| run.kind == kind).cloned().collect();
+        let ends = runs.into_iter().map(|run| async move {
+            run.is_doomed.store(true, Relaxed);
+            let mut was_killed = run.was_killed.clone();
+            while was_killed.changed().await.is_ok() {}
+            *was_killed.borrow()
+        });
+        match join_all(ends).await.contains(&true) {
+            true => Ok(()),
+            false => Err(self
+                .busy(|_| true)
+                .unwrap_or(CommandError::text("NOTBUSY No scripts in execution right now."))),
+        }
+    }
+}
+
+/// Lists a run in [`Running`] until it is dropped.
+pub(super) struct Registration {
+    running: Arc<Running>,
+    run: Arc<Run>,
+    killed: watch::Sender<bool>,
+}
+
+impl Registration {
+    pub(super) fn age(&self) -> Duration {
+        self.run.started_at.elapsed()
+    }
+
+    /// Reports how long the run has computed, and its keys so far. Fails if it has been killed.
+    pub(super) fn check(&self, computed: Duration, locked: &[Key]) -> Result<(), CommandError> {
+        let threshold = Duration::from_millis(self.running.threshold_ms.load(Relaxed).unsigned_abs());
+        if self.run.is_doomed.load(Relaxed) && self.age() >= threshold {
+            self.killed.send_replace(true);
+            return Err(CommandError::text("ERR Script killed by user with SCRIPT KILL..."));
+        }
+        if threshold.is_zero() || computed < threshold {
+            return Ok(());
+        }
+        let mut keys = self.run.keys.lock();
+        let known = keys.len();
+        keys.extend(locked.iter().skip(known).cloned());
+        if !self.run.is_busy.swap(true, Relaxed) {
+            self.running.busy.fetch_add(1, Relaxed);
+            tracing::warn!(
+                ?computed,
+                "a script is still running; commands on its keys get BUSY until it ends or is killed"
+            );
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.running.runs.lock().retain(|run| !Arc::ptr_eq(run, &self.run));
+        if self.run.is_busy.load(Relaxed) {
+            self.running.busy.fetch_sub(1, Relaxed);
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! A connection's state between commands.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use tercet_commands::{CommandError, Flag};
+use tercet_common::{Database, Key};
+use tercet_coordinator::hub::Caller;
+use tercet_coordinator::hub::inbox::Push;
+use tercet_coordinator::hub::tracking::Mode;
+use tercet_runner::Sequence;
+use tokio::sync::mpsc;
+
+use super::access::Provisional;
+use super::blocked::{Blocked, Interrupted};
+use super::clients::{Client, Labels};
+use super::command::server::commands::keys_of;
+use super::command::table::Entry;
+use super::gateway::Gateway;
+use super::multi::{Queue, Queued, Watching};
+use super::routing::habits::Habits;
+use crate::acl::Account;
+
+/// The protocol version that HELLO chose.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Version {
+    #[default]
+    Resp2,
+    Resp3,
+}
+
+impl Version {
+    pub fn number(self) -> i64 {
+        match self {
+            Self::Resp2 => 2,
+            Self::Resp3 => 3,
+        }
+    }
+}
+
+/// CLIENT REPLY.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum ReplyMode {
+    #[default]
+    On,
+    Off,
+    /// The next command is not answered.
+    SkipNext,
+    /// This command is not answered.
+    Skip,
+}
+
+impl ReplyMode {
+    /// A command begins.
+    pub fn next_command(&mut self) {
+        *self = match *self {
+            Self::SkipNext => Self::Skip,
+            Self::Skip => Self::On,
+            other => other,
+        };
+    }
+
+    /// Whether the command that has just been started goes unanswered.
+    pub fn mutes(self) -> bool {
+        self != Self::On
+    }
+}
+
+/// The options that the client set with REPLCONF.
+#[derive(Clone, Copy, Default)]
+pub struct SyncOptions {
+    /// It can read a file that ends with a mark instead of starting with its length.
+    pub accepts_mark: bool,
+    pub file_only: bool,
+    pub functions_only: bool,
+}
+
+pub struct Session {
+    pub client: Arc<Client>,
+    pub account: Arc<Account>,
+    pub authenticated: bool,
+    pub provisional: Option<Box<Provisional>>,
+    /// When it was let in without a password, until the stored users have confirmed that none was needed.
+    pub(crate) unconfirmed_since: Option<std::time::Instant>,
+    pub reply_mode: ReplyMode,
+    /// The connection ends once what has been answered is sent.
+    pub close: bool,
+    /// Since MULTI.
+    pub multi: Option<Queue>,
+    pub watching: Watching,
+    pub habits: Habits,
+    pub(crate) sequence: Sequence,
+    /// Whether it has any subscription.
+    pub is_subscribed: bool,
+    /// The running command answers through the inbox or a download, so its reply is not sent.
+    pub has_pushed_reply: bool,
+    /// CLIENT TRACKING.
+    pub tracking: Option<Mode>,
+    /// CLIENT CACHING has made the next command, or transaction, the exception from the mode.
+    pub caching: bool,
+    pub sync: SyncOptions,
+    /// The bytes of SYNC, which are sent as they are.
+    pub download: Option<mpsc::Receiver<Vec<u8>>>,
+    /// The next command was blocked at another gateway.
+    pub interrupted: Option<Interrupted>,
+    /// Set while a blocking command runs.
+    pub blocked: Option<Blocked>,
+    version: Version,
+}
+
+impl Session {
+    pub fn new(client: Arc<Client>, gateway: &Gateway) -> Self {
+        let mut session = Self::of(client, gateway.users.default.clone(), false);
+        session.log_out(gateway);
+        session
+    }
+
+    fn of(client: Arc<Client>, account: Arc<Account>, authenticated: bool) -> Self {
+        Self {
+            client,
+            account,
+            authenticated,
+            provisional: None,
+            unconfirmed_since: None,
+            reply_mode: ReplyMode::On,
+            close: false,
+            multi: None,
+            watching: Watching::default(),
+            habits: Habits::default(),
+            sequence: Sequence::default(),
+            is_subscribed: false,
+            has_pushed_reply: false,
+            tracking: None,
+            caching: false,
+            sync: SyncOptions::default(),
+            download: None,
+            interrupted: None,
+            blocked: None,
+            version: Version::default(),
+        }
+    }
+
+    /// A session of the same client, for commands that run outside the connection's task: in a
+    /// script, or after EXEC has committed. Only changes to [`Self::client`] reach the original.
+    pub fn fork(&self) -> Self {
+        Self {
+            version: self.version,
+            ..Self::of(self.client.clone(), self.account.clone(), self.authenticated)
+        }
+    }
+
+    /// A RESP2 subscriber cannot tell replies from messages, so it may send only a few commands.
+    pub fn is_in_subscribed_mode(&self) -> bool {
+        self.is_subscribed && self.version == Version::Resp2
+    }
+
+    pub fn check_subscribed_mode(&self, entry: &Entry) -> Result<(), CommandError> {
+        let name = entry.name;
+        if !self.is_in_subscribed_mode()
+            || name.ends_with("subscribe")
+            || matches!(name, "ping" | "quit" | "reset")
+        {
+            return Ok(());
+        }
+        Err(CommandError::text(format!(
+            "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
+             allowed in this context"
+        )))
+    }
+
+    /// The hub's view of the client while this command runs.
+    pub fn caller(&self, entry: &Entry) -> Caller {
+        let no_touch = self.client.no_touch.load(Ordering::Relaxed);
+        // A transaction may change the mode halfway. Then all that it reads is tracked.
+        let mut queued = self.queued_commands(entry).iter();
+        if queued.any(|queued| matches!(queued.entry.name, "client|tracking" | "client|caching")) {
+            return Caller { tracker: Some(self.client.id), caches: true, no_touch };
+        }
+        let caches = match self.tracking {
+            Some(Mode::Default) => true,
+            Some(Mode::OptIn) => self.caching,
+            Some(Mode::OptOut) => !self.caching,
+            Some(Mode::Broadcast) | None => false,
+        };
+        Caller { tracker: self.tracking.map(|_| self.client.id), caches, no_touch }
+    }
+
+    /// Call it when a command has been started or refused. Returns whether its reply is dropped.
+    pub fn end_command(&mut self, entry: Option<&Entry>) -> bool {
+        self.interrupted = None;
+        if self.caching && self.multi.is_none() {
+            self.caching = entry.is_some_and(|entry| entry.name.starts_with("client|"));
+        }
+        std::mem::take(&mut self.has_pushed_reply) || self.reply_mode.mutes()
+    }
+
+    /// Whether CLIENT PAUSE WRITE holds the command up.
+    pub(super) fn pauses_with_writes(&self, gateway: &Gateway, entry: &Entry, words: &[Bytes]) -> bool {
+        let pauses = |entry: &Entry, words: &[Bytes]| {
+            matches!(entry.name, "publish" | "spublish" | "pfcount")
+                || entry.may_write()
+                    && !gateway
+                        .scripting
+                        .declared_flags(entry.name, words)
+                        .is_some_and(|flags| flags.no_writes)
+        };
+        let mut queued = self.queued_commands(entry).iter();
+        pauses(entry, words) || queued.any(|queued| pauses(queued.entry, &queued.words))
+    }
+
+    /// Whether a command answers BUSY beside a long script that has locked these keys. PING does, as in
+    /// Redis, because that is how watchdogs find such a script.
+    pub(super) fn meets_script(&self, locked: &HashSet<Key>, entry: &Entry, words: &[Bytes]) -> bool {
+        let is_locked = |name| Key::new(self.database(), name).is_ok_and(|key| locked.contains(&key));
+        let meets = |entry: &Entry, words: &[Bytes]| {
+            matches!(entry.name, "ping" | "flushall" | "swapdb")
+                || entry.name == "flushdb" && locked.iter().any(|key| key.database() == self.database())
+                || keys_of(entry, words).into_iter().flatten().any(|(name, _)| is_locked(name))
+        };
+        let mut queued = self.queued_commands(entry).iter();
+        !entry.has(Flag::AllowBusy) && meets(entry, words)
+            || queued.any(|queued| meets(queued.entry, &queued.words))
+    }
+
+    /// Whether a command waits for EXEC.
+    pub fn queues(&self, entry: &Entry) -> bool {
+        const AT_ONCE: [&str; 6] = ["exec", "discard", "multi", "watch", "quit", "reset"];
+        self.multi.is_some() && !AT_ONCE.contains(&entry.name)
+    }
+
+    /// The queue, if `entry` is the EXEC that runs it.
+    pub fn queue_of(&self, entry: &Entry) -> Option<&Queue> {
+        self.multi.as_ref().filter(|_| entry.name == "exec")
+    }
+
+    /// The commands that `entry` runs if it is an EXEC; otherwise none.
+    pub fn queued_commands(&self, entry: &Entry) -> &[Queued] {
+        self.queue_of(entry).map_or(&[], |queue| &queue.commands)
+    }
+
+    pub fn writes(&self, entry: &Entry) -> bool {
+        entry.may_write() || self.queue_of(entry).is_some_and(Queue::writes)
+    }
+
+    pub fn queued_bytes(&self, entry: &Entry) -> usize {
+        self.queue_of(entry).map_or(0, Queue::bytes)
+    }
+
+    /// Call it when the client is given a reply from another frontend. The values in it may be older than
+    /// what this one watches and tracks.
+    pub(super) fn distrust_reads(&mut self, gateway: &Gateway) {
+        if self.watching.is_active() {
+            self.watching.assume_changed();
+        }
+        if let Some(tracker) = gateway.hub().tracking().tracker(self.client.id) {
+            tracker.send(Arc::new(Push::InvalidateAll));
+        }
+    }
+
+    /// An EXEC that is refused has ended the transaction all the same.
+    pub fn end_multi(&mut self, entry: &Entry) {
+        if entry.name == "exec" {
+            self.multi = None;
+            self.watching.take();
+        }
+    }
+
+    /// The error for a command that is refused before it starts. A refused EXEC ends its
+    /// transaction.
+    pub fn refuse(&mut self, name: &[u8], error: CommandError) -> CommandError {
+        if !name.eq_ignore_ascii_case(b"exec") {
+            return error;
+        }
+        self.multi = None;
+        self.watching.take();
+        let line = error.line();
+        let reason = line.strip_prefix("ERR ").unwrap_or(&line);
+        CommandError::text(format!("EXECABORT Transaction discarded because of: {reason}"))
+    }
+
+    pub fn database(&self) -> Database {
+        Database::new(self.client.database.load(Ordering::Relaxed)).unwrap_or_default()
+    }
+
+    pub fn select(&mut self, database: Database) {
+        self.client.database.store(database.get(), Ordering::Relaxed);
+    }
+
+    pub fn version(&self) -> Version {
+        self.version
+    }
+
+    pub fn is_resp3(&self) -> bool {
+        self.version == Version::Resp3
+    }
+
+    pub fn set_version(&mut self, version: Version) {
+        self.version = version;
+        self.client.resp.store(version.number(), Ordering::Relaxed);
+    }
+
+    /// RESET: as a new connection would be. Library name and version stay, as in Redis.
+    pub fn reset(&mut self, gateway: &Gateway) {
+        self.log_out(gateway);
+        self.reply_mode = ReplyMode::On;
+        self.habits = Habits::default();
+        self.multi = None;
+        self.watching.take();
+        (self.is_subscribed, self.tracking, self.caching) = (false, None, false);
+        self.select(Database::ZERO);
+        self.set_version(Version::default());
+        self.client.no_evict.store(false, Ordering::Relaxed);
+        self.client.no_touch.store(false, Ordering::Relaxed);
+        let mut labels = self.client.labels.lock();
+        *labels = Labels { name: String::new(), ..std::mem::take(&mut labels) };
+    }
+}
