@@ -222,7 +222,12 @@ async fn a_running_cluster_may_be_killed_at_any_step() {
     cluster.wait_until_whole().await;
     let drain = tercet(&["drain", "w2", "--no-wait", "--data-dir", data_dir]).await;
     assert!(drain.status.success(), "{drain:?}");
-    cluster.wait_for_status("the ring changes", |status| status.ring.change.is_some()).await;
+    // On a fast machine, the change may fit between two polls.
+    cluster
+        .wait_for_status("the ring changes", |status| {
+            status.ring.change.is_some() || status.workers[1].partitions == 0
+        })
+        .await;
     kill_now(cluster).await;
     let cluster = start().await;
     let drain = tercet(&["drain", "w2", "--data-dir", data_dir]).await;
