@@ -12,6 +12,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".tercet.v1.Reply.result.synced")
         .boxed(".tercet.v1.Reply.result.version")
         .boxed(".tercet.v1.Reply.result.prepared")
+        .boxed(".tercet.v1.Refused.flawed")
         .boxed(".tercet.frontends.v1.Input.open")
         .compile_fds(descriptors)?;
     Ok(())

@@ -67,6 +67,11 @@ impl BodyId {
         Self { incarnation: ballot.term.incarnation, seq: ballot.seq }
     }
 
+    /// Whether formats 1 or 2 stored its bytes in another form than pieces. The next put gives it a new body.
+    pub fn is_obsolete(self) -> bool {
+        self.is_in_row() || self.is_log()
+    }
+
     pub fn is_in_row(self) -> bool {
         self.seq & APART == 0
     }

@@ -8,7 +8,9 @@ pub mod ballot;
 pub mod body;
 pub mod breaker;
 pub mod cache;
+mod checksum;
 pub mod clock;
+pub mod damage;
 pub mod detector;
 mod encoding;
 pub mod key;
@@ -35,6 +37,7 @@ pub mod worker_id;
 
 pub use ballot::{Ballot, Epoch, Incarnation, Promise, Term};
 pub use body::{Body, BodyId};
+pub use checksum::{Checksum, Piece};
 pub use clock::VectorClock;
 pub use key::{Database, Databases, Key, KeyHash, PARTITIONS, PartitionId};
 pub use listing::{KeyFilter, ListedKey};

@@ -1,6 +1,9 @@
 //! The requests and replies between frontend and worker. Their wire form is in `proto`.
 
-use crate::{Ballot, Body, Epoch, Key, PartitionId, Promise, Row, SyncReply, SyncRequest, VectorClock};
+use crate::damage::{Flaw, Vote};
+use crate::{
+    Ballot, Body, Epoch, Key, PartitionId, Promise, Row, SyncReply, SyncRequest, VectorClock, WorkerIx,
+};
 
 /// The feature level of a worker that can leave keys out of a count, up to [`COUNT_EXCEPTIONS_MAX`] of
 /// them. Each level includes the lower ones, and release 0.2.0 has 5.
@@ -53,17 +56,21 @@ impl ReplicaRequest {
         })
     }
 
-    /// The keys and bodies that its rows name: a worker must have these before it takes the rows.
-    pub fn bodies(&self) -> Vec<(&Key, Body)> {
-        let rows = match self {
+    /// The rows that it would store.
+    pub fn rows(&self) -> &[Row] {
+        match self {
             Self::Put { row } | Self::Replicate { row, .. } => std::slice::from_ref(row),
             Self::Sync(request) => match &**request {
-                SyncRequest::Install { rows, .. } => rows.as_slice(),
+                SyncRequest::Install { rows, .. } => rows,
                 _ => &[],
             },
             _ => &[],
-        };
-        rows.iter().filter_map(|row| Some((&row.key, row.content.body()?))).collect()
+        }
+    }
+
+    /// The keys and bodies that its rows name: a worker must have these before it takes the rows.
+    pub fn bodies(&self) -> Vec<(&Key, Body)> {
+        self.rows().iter().filter_map(|row| Some((&row.key, row.content.body()?))).collect()
     }
 
     /// The rows that [`Self::bodies`] looks at.
@@ -104,6 +111,8 @@ pub enum ReplicaReply {
     Stored,
     /// The replica's version of the key: see [`Held`].
     Version(Box<Held>),
+    /// The replica cannot vouch for its version. Only one in a hole comes with its row.
+    Flawed(Flaw, Box<Held>),
     /// See [`Promises`].
     Promises(Promises),
     /// The reply to a sync request.
@@ -131,11 +140,25 @@ pub struct Promises {
 pub struct Held {
     /// The row's ballot, or the partition's flush ballot where that is higher, or zero.
     pub ballot: Ballot,
-    /// The row at `ballot`; absent for a digest, for a key never seen, and for one below the flush.
+    /// The row at `ballot`; absent for a key never seen, for one below the flush, and for a digest
+    /// of a row that has a checksum.
     pub row: Option<Row>,
     /// The partition's floor if there is no row, or else zero. A version at or below it may have
     /// been deleted and its tombstone collected.
     pub floor: Ballot,
+}
+
+impl Held {
+    pub fn vote(&self, worker: WorkerIx, flaw: Option<Flaw>) -> Vote {
+        let unchecked = self.row.as_ref().filter(|row| row.checksum.is_none()).map(Row::sum);
+        Vote {
+            worker,
+            ballot: self.ballot,
+            flaw,
+            unchecked,
+            checksum: self.row.as_ref().and_then(|row| row.checksum),
+        }
+    }
 }
 
 /// Why a replica did not apply a request. Every variant means: no effect.
@@ -162,6 +185,9 @@ pub enum Refusal {
     /// The row names a body that is not here, or not all of it ([`crate::body`]).
     #[error("the value's bytes are not here")]
     NoBody,
+    /// The row that the request would read or replace is damaged.
+    #[error("the stored row is damaged")]
+    Damaged,
     /// A queue is full; try again later.
     #[error("the worker is overloaded")]
     Busy,

@@ -42,6 +42,26 @@ mutants! {
     /// An operation whose put cannot be found is applied again, although the put may have been
     /// deleted and collected.
     RetryOverCollected => "retry-over-collected",
+    /// Nobody checks a row's checksum.
+    RowUnverified => "row-unverified",
+    /// Nobody checks a piece's checksum.
+    PieceUnverified => "piece-unverified",
+    /// A replica answers that it has no row where it has a damaged one.
+    DamagedAsMissing => "damaged-as-missing",
+    /// A damaged value counts towards a quorum for an older version.
+    DamagedValueVotes => "damaged-value-votes",
+    /// Any put replaces a row whose ballot is damaged.
+    DamagedOverwritten => "damaged-overwritten",
+    /// A replica vouches for the keys in its holes.
+    HoleIgnored => "hole-ignored",
+    /// Holes are closed while puts of the term in which they opened may still land.
+    HoleClosedUnfenced => "hole-closed-unfenced",
+    /// A copy takes the highest intact version, however few replicas vouch for it.
+    CopyPastDamage => "copy-past-damage",
+    /// A row without a checksum is taken from one replica.
+    UncheckedFromOne => "unchecked-from-one",
+    /// A worker whose promises are damaged keeps its identity.
+    DamagedPromisesKept => "damaged-promises-kept",
     /// A newcomer copies from one old replica.
     CopyFromOne => "copy-from-one",
     /// The base of a read-modify-write is read without a promise.

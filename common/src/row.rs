@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::body::INLINE_BYTES_MAX;
 use crate::cache::Footprint;
 use crate::value::Open;
-use crate::{Ballot, Body, BodyId, Database, Key, UnixMillis, VectorClock};
+use crate::{Ballot, Body, BodyId, Checksum, Database, Key, UnixMillis, VectorClock};
 
 /// A version of a key as a put carries it, a replica stores it and a read returns it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -17,6 +17,9 @@ pub struct Row {
     /// The partition's context joined with this put's dot. Ballots decide; clocks explain.
     pub clock: VectorClock,
     pub content: Content,
+    /// Computed when the row is put. `None` before that, and if a release before 0.4 has put or stored it. It
+    /// is checked on the way to and from the workers, and says nothing about a row that was derived from this one.
+    pub checksum: Option<Checksum>,
 }
 
 impl Row {
@@ -54,9 +57,15 @@ impl Row {
                 let body = Body::new(BodyId::in_row(self.ballot), data.len() as u64);
                 Content::Large { data_type: *data_type, body, expires_at: *expires_at }
             }
-            content => content.clone(),
+            _ => return self.clone(),
         };
-        Self { key: self.key.clone(), ballot: self.ballot, clock: self.clock.clone(), content }
+        Self {
+            key: self.key.clone(),
+            ballot: self.ballot,
+            clock: self.clock.clone(),
+            content,
+            checksum: None,
+        }
     }
 
     /// The row with its bytes in a buffer of its own. A row from the wire is a slice of the whole
@@ -76,7 +85,7 @@ impl Row {
             }
             bare @ (Content::Tombstone | Content::Large { .. } | Content::Open { .. }) => bare.clone(),
         };
-        Self { key, ballot: self.ballot, clock: self.clock.clone(), content }
+        Self { key, clock: self.clock.clone(), content, ..*self }
     }
 }
 
@@ -328,7 +337,7 @@ mod tests {
         let batch = Bytes::from(vec![b'x'; 1_000]);
         let key = Key::new(Database::ZERO, batch.slice(..3)).unwrap();
         let content = Content::string(batch.slice(3..8), None);
-        let row = Row { key, ballot: Ballot::ZERO, clock: VectorClock::new(), content };
+        let row = Row { key, ballot: Ballot::ZERO, clock: VectorClock::new(), content, checksum: None };
         let own = row.detached();
         assert_eq!(own, row);
         drop(row);
@@ -343,7 +352,8 @@ mod tests {
                 let (key, data) = bytes.split_at(key_len);
                 let content = Content::string(data.to_vec(), Some(UnixMillis(7)));
                 let key = Key::new(Database::HIDDEN, key.to_vec()).unwrap();
-                let row = Row { key, ballot: Ballot::ZERO, clock: VectorClock::new(), content };
+                let row =
+                    Row { key, ballot: Ballot::ZERO, clock: VectorClock::new(), content, checksum: None };
                 assert_eq!(row.detached(), row);
             }
         }

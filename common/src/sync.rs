@@ -11,8 +11,9 @@
 //!   from before that epoch until the copy has passed it: see [`SyncRequest::Begin`]. What it holds
 //!   may be a value that was deleted, and whose tombstone was collected, while it was no replica.
 
+use crate::damage::{Condition, Holes};
 use crate::row::Row;
-use crate::{Ballot, Epoch, KeyHash, PartitionId, Promise, VectorClock, WorkerId};
+use crate::{Ballot, Checksum, Epoch, KeyHash, PartitionId, Promise, VectorClock, WorkerId};
 
 /// The most hashes, rows or entries in one message.
 pub const SYNC_ENTRIES_MAX: usize = 4_096;
@@ -29,6 +30,13 @@ pub enum SyncRequest {
     Summary { partition: PartitionId, epoch: Epoch, from: KeyHash },
     /// The ballots of the rows with these hashes, omitting absent ones. → [`SyncReply::Digested`]
     Look { partition: PartitionId, epoch: Epoch, hashes: Vec<KeyHash> },
+    /// Like `Look` for sorted hashes, but reads the rows and their pieces, and says their condition. It may
+    /// end early, after at least one hash. → [`SyncReply::Digested`]
+    Verify { partition: PartitionId, epoch: Epoch, hashes: Vec<KeyHash> },
+    /// Rereads this partition's share of the worker's files and own records. → [`SyncReply::Done`]
+    CheckFiles { partition: PartitionId, epoch: Epoch },
+    /// Carries out what a scrub has decided. Only in a stable epoch. → [`SyncReply::Done`]
+    Mend { partition: PartitionId, epoch: Epoch, mending: Mending },
     /// The rows of these hashes. → [`SyncReply::Rows`]
     Fetch { partition: PartitionId, epoch: Epoch, hashes: Vec<KeyHash> },
     /// Begins a copy at a newcomer. This flush replaces its own, which may never have been chosen,
@@ -73,6 +81,21 @@ pub enum SyncRequest {
     Recall,
 }
 
+/// The repairs that no put can make.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Mending {
+    /// Checksums for rows that have none, and stand at exactly these ballots.
+    pub checksums: Vec<(KeyHash, Ballot, Checksum)>,
+    /// Damaged rows of keys that the other replicas lack, with ballot zero where the header is damaged. A row
+    /// that may have been put under `fence` or later stays.
+    pub discard: Vec<(KeyHash, Ballot)>,
+    pub fence: Promise,
+    /// Raises the floor: a lost row may have been a tombstone that the others have collected.
+    pub floor: Ballot,
+    /// Closes the partition's holes if they are of this generation.
+    pub closes: Option<u64>,
+}
+
 impl SyncRequest {
     /// The partition that it concerns, and its epoch; `None`: the worker as a whole.
     pub fn scope(&self) -> Option<(PartitionId, Epoch)> {
@@ -81,6 +104,9 @@ impl SyncRequest {
             | Self::Summary { partition, epoch, .. }
             | Self::Look { partition, epoch, .. }
             | Self::Fetch { partition, epoch, .. }
+            | Self::Verify { partition, epoch, .. }
+            | Self::CheckFiles { partition, epoch }
+            | Self::Mend { partition, epoch, .. }
             | Self::Begin { partition, epoch, .. }
             | Self::Install { partition, epoch, .. }
             | Self::Finish { partition, epoch, .. } => Some((*partition, *epoch)),
@@ -95,7 +121,10 @@ impl SyncRequest {
         const ENTRY: usize = 64;
         FIXED
             + match self {
-                Self::Look { hashes, .. } | Self::Fetch { hashes, .. } => hashes.len() * ENTRY,
+                Self::Look { hashes, .. } | Self::Fetch { hashes, .. } | Self::Verify { hashes, .. } => {
+                    hashes.len() * ENTRY
+                }
+                Self::Mend { mending, .. } => (mending.checksums.len() + mending.discard.len()) * ENTRY,
                 Self::Install { rows, evict, .. } => {
                     rows.iter().map(Row::weight).sum::<usize>() + evict.len() * ENTRY
                 }
@@ -129,6 +158,7 @@ pub struct PartitionState {
     pub floor: Ballot,
     pub vector: VectorClock,
     pub highest: Ballot,
+    pub holes: Holes,
 }
 
 /// A stretch of a replica's rows. Rows below the flush are left out.
@@ -148,6 +178,20 @@ pub struct DigestEntry {
     pub tombstone: bool,
     /// Its key is in database 0, which is the only one that flushes concern.
     pub flushable: bool,
+    pub condition: Condition,
+}
+
+impl DigestEntry {
+    /// The entry of a row of which only the place is known.
+    pub fn damaged(hash: KeyHash) -> Self {
+        Self {
+            hash,
+            ballot: Ballot::ZERO,
+            tombstone: false,
+            flushable: true,
+            condition: Condition::DamagedHeader,
+        }
+    }
 }
 
 /// A stretch of a replica's rows as one number. Equal stretches have equal checksums.

@@ -25,7 +25,7 @@ fn puts(len: usize) -> Vec<ReplicaRequest> {
         let clock = VectorClock::new().with_dot(incarnation, seq);
         let content = Content::string(Bytes::from(vec![b'v'; VALUE_BYTES]), None);
         let key = Key::new(Database::ZERO, format!("user:{seq}:session")).expect("a short key");
-        ReplicaRequest::Put { row: Row { key, ballot, clock, content } }
+        ReplicaRequest::Put { row: Row { key, ballot, clock, content, checksum: None } }
     };
     (1..=len as u64).map(put).collect()
 }

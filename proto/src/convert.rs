@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tercet_common::clock::ClockError;
+use tercet_common::damage::Flaw;
 use tercet_common::key::KeyTooLong;
 use tercet_common::message::{Held, Promises};
 use tercet_common::ring::{MEMBERS_MAX, REPLICAS_MAX};
@@ -11,9 +12,9 @@ use tercet_common::ring_config::Replicas;
 use tercet_common::ring_register::{Ask, RegisterState, Vote};
 use tercet_common::worker_id::InvalidWorkerId;
 use tercet_common::{
-    Assignment, Ballot, Body, BodyId, Content, DataType, Database, Epoch, Incarnation, Key, KeyHash, Member,
-    PARTITIONS, PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest, RingConfig, RingError, Row,
-    RowId, Term, UnixMillis, VectorClock, WorkerId,
+    Assignment, Ballot, Body, BodyId, Checksum, Content, DataType, Database, Epoch, Incarnation, Key,
+    KeyHash, Member, PARTITIONS, PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest, RingConfig,
+    RingError, Row, RowId, Term, UnixMillis, VectorClock, WorkerId,
 };
 
 use crate::{clock as wire, v1};
@@ -195,6 +196,7 @@ impl From<Row> for v1::Row {
             expires_at_ms: expires_at.map(|at| at.0),
             body,
             database: row.key.database().get().into(),
+            checksum: row.checksum.map(|checksum| checksum.0),
         }
     }
 }
@@ -224,6 +226,7 @@ impl TryFrom<v1::Row> for Row {
             ballot: row.ballot.ok_or(WireError::Missing("ballot"))?.try_into()?,
             clock: row.clock.unwrap_or_default().try_into()?,
             content,
+            checksum: row.checksum.map(Checksum),
         })
     }
 }
@@ -308,6 +311,18 @@ fn get_for_write_from_wire(promise: Option<v1::Promise>, key: Key) -> Result<Rep
     Ok(ReplicaRequest::GetForWrite { promise, key })
 }
 
+fn held_to_wire(Held { ballot, row, floor }: Held) -> Box<v1::Version> {
+    Box::new(v1::Version { ballot: Some(ballot.into()), row: row.map(Into::into), floor: Some(floor.into()) })
+}
+
+fn held_from_wire(version: v1::Version) -> Result<Box<Held>, WireError> {
+    Ok(Box::new(Held {
+        ballot: version.ballot.unwrap_or_default().try_into()?,
+        row: version.row.map(TryInto::try_into).transpose()?,
+        floor: version.floor.unwrap_or_default().try_into()?,
+    }))
+}
+
 pub fn reply_to_wire(id: u64, reply: ReplicaReply) -> v1::Reply {
     use v1::refused::Reason;
     use v1::reply::Result as R;
@@ -318,15 +333,25 @@ pub fn reply_to_wire(id: u64, reply: ReplicaReply) -> v1::Reply {
             highest: Some(highest.into()),
         })),
         ReplicaReply::Stored => R::Stored(v1::Stored {}),
-        ReplicaReply::Version(held) => R::Version(Box::new(v1::Version {
-            ballot: Some(held.ballot.into()),
-            row: held.row.map(Into::into),
-            floor: Some(held.floor.into()),
-        })),
+        ReplicaReply::Version(held) => R::Version(held_to_wire(*held)),
+        ReplicaReply::Flawed(flaw, held) => {
+            let flaw = match flaw {
+                Flaw::Value => v1::Flaw::Value,
+                Flaw::Header => v1::Flaw::Header,
+                Flaw::Hole => v1::Flaw::Hole,
+            };
+            R::Refused(v1::Refused {
+                reason: Some(Reason::Unavailable(nothing)),
+                flaw: flaw.into(),
+                flawed: Some(held_to_wire(*held)),
+            })
+        }
         ReplicaReply::Promises(promises) => R::Promises(promises.into()),
         ReplicaReply::Unknown => R::Unknown(v1::Unknown {}),
         ReplicaReply::Synced(reply) => R::Synced(Box::new((*reply).into())),
         ReplicaReply::Refused(refusal) => R::Refused(v1::Refused {
+            flaw: if refusal == Refusal::Damaged { v1::Flaw::Header } else { v1::Flaw::None }.into(),
+            flawed: None,
             reason: Some(match refusal {
                 Refusal::Promise { promised } => Reason::Promised(promised.into()),
                 Refusal::Floor { floor } => Reason::Floor(floor.into()),
@@ -335,7 +360,7 @@ pub fn reply_to_wire(id: u64, reply: ReplicaReply) -> v1::Reply {
                 Refusal::NotMember => Reason::NotMember(nothing),
                 Refusal::KeyCollision => Reason::KeyCollision(nothing),
                 Refusal::Busy => Reason::Busy(nothing),
-                Refusal::Unavailable => Reason::Unavailable(nothing),
+                Refusal::Unavailable | Refusal::Damaged => Reason::Unavailable(nothing),
                 Refusal::Invalid => Reason::Invalid(nothing),
                 Refusal::NoBody => Reason::NoBody(nothing),
             }),
@@ -358,11 +383,18 @@ fn result_from_wire(result: v1::reply::Result) -> Result<ReplicaReply, WireError
         },
         R::Promises(promises) => ReplicaReply::Promises(promises.try_into()?),
         R::Stored(_) => ReplicaReply::Stored,
-        R::Version(v) => ReplicaReply::Version(Box::new(Held {
-            ballot: v.ballot.unwrap_or_default().try_into()?,
-            row: v.row.map(TryInto::try_into).transpose()?,
-            floor: v.floor.unwrap_or_default().try_into()?,
-        })),
+        R::Version(version) => ReplicaReply::Version(held_from_wire(*version)?),
+        R::Refused(refused) if refused.flaw() != v1::Flaw::None => {
+            let flaw = match refused.flaw() {
+                v1::Flaw::Value => Flaw::Value,
+                v1::Flaw::Hole => Flaw::Hole,
+                v1::Flaw::Header | v1::Flaw::None => Flaw::Header,
+            };
+            match refused.flawed {
+                Some(version) => ReplicaReply::Flawed(flaw, held_from_wire(*version)?),
+                None => ReplicaReply::Refused(Refusal::Damaged),
+            }
+        }
         R::Unknown(_) => ReplicaReply::Unknown,
         R::Synced(reply) => ReplicaReply::Synced(Box::new((*reply).try_into()?)),
         R::Refused(refused) => {

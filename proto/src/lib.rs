@@ -9,7 +9,7 @@ pub mod convert;
 pub mod life;
 pub mod listing;
 mod shards;
-mod sync;
+pub mod sync;
 pub mod trace;
 
 /// Generated from `tercet.proto`.

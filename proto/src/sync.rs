@@ -1,11 +1,16 @@
 //! Wire ⇄ domain for the messages of healing: see `tercet_common::sync`.
 
+use std::mem::discriminant;
+
 use bytes::{BufMut, Bytes, BytesMut};
+use tercet_common::damage::{Condition, Holes};
 use tercet_common::sync::{
-    Changes, Digest, DigestEntry, JournalMark, PartitionState, Position, RecoveryNotes, SYNC_ENTRIES_MAX,
-    Summary,
+    Changes, Digest, DigestEntry, JournalMark, Mending, PartitionState, Position, RecoveryNotes,
+    SYNC_ENTRIES_MAX, Summary,
 };
-use tercet_common::{Ballot, Epoch, KeyHash, PartitionId, SyncReply, SyncRequest, VectorClock, WorkerId};
+use tercet_common::{
+    Ballot, Checksum, Epoch, KeyHash, PartitionId, SyncReply, SyncRequest, VectorClock, WorkerId,
+};
 
 use crate::convert::{UUID_BYTES_MAX, WireError, bounded, partition_from_wire};
 use crate::v1;
@@ -89,6 +94,33 @@ impl From<SyncRequest> for v1::Sync {
                 let hashes = hashes_to_wire(hashes.iter());
                 Op::Fetch(v1::SyncHashes { partition: p(partition), epoch: epoch.0, hashes })
             }
+            SyncRequest::Verify { partition, epoch, hashes } => {
+                let hashes = hashes_to_wire(hashes.iter());
+                Op::Verify(v1::SyncHashes { partition: p(partition), epoch: epoch.0, hashes })
+            }
+            SyncRequest::CheckFiles { partition, epoch } => Op::CheckFiles(v1::SyncHashes {
+                partition: p(partition),
+                epoch: epoch.0,
+                hashes: Bytes::new(),
+            }),
+            SyncRequest::Mend { partition, epoch, mending } => {
+                let (versions, checksums): (Vec<_>, _) =
+                    mending.checksums.into_iter().map(|(hash, ballot, sum)| ((hash, ballot), sum.0)).unzip();
+                let (checksum_hashes, checksum_ballots) = versions_to_wire(&versions);
+                let (discard_hashes, discard_ballots) = versions_to_wire(&mending.discard);
+                Op::Mend(v1::SyncMend {
+                    partition: p(partition),
+                    epoch: epoch.0,
+                    checksum_hashes,
+                    checksum_ballots,
+                    checksums,
+                    discard_hashes,
+                    discard_ballots,
+                    fence: Some(mending.fence.into()),
+                    floor: Some(mending.floor.into()),
+                    closes: mending.closes,
+                })
+            }
             SyncRequest::Begin { partition, epoch, copy, flush, flush_clock } => Op::Begin(v1::SyncBegin {
                 copy,
                 partition: p(partition),
@@ -159,6 +191,18 @@ impl TryFrom<v1::Sync> for SyncRequest {
                 let (partition, epoch) = scope(h.partition, h.epoch)?;
                 Self::Fetch { partition, epoch, hashes: hashes_from_wire(&h.hashes, SYNC_ENTRIES_MAX)? }
             }
+            Op::Verify(h) => {
+                let (partition, epoch) = scope(h.partition, h.epoch)?;
+                Self::Verify { partition, epoch, hashes: hashes_from_wire(&h.hashes, SYNC_ENTRIES_MAX)? }
+            }
+            Op::CheckFiles(h) => {
+                let (partition, epoch) = scope(h.partition, h.epoch)?;
+                Self::CheckFiles { partition, epoch }
+            }
+            Op::Mend(m) => {
+                let (partition, epoch) = scope(m.partition, m.epoch)?;
+                Self::Mend { partition, epoch, mending: mending(m)? }
+            }
             Op::Begin(b) => {
                 let (partition, epoch) = scope(b.partition, b.epoch)?;
                 let (flush, flush_clock) = (ballot(b.flush)?, clock(b.flush_clock)?);
@@ -190,6 +234,31 @@ impl TryFrom<v1::Sync> for SyncRequest {
             Op::Recall(_) => Self::Recall,
         })
     }
+}
+
+fn mending(wire: v1::SyncMend) -> Result<Mending> {
+    let versions = versions_from_wire(&wire.checksum_hashes, wire.checksum_ballots)?;
+    if versions.len() != wire.checksums.len() {
+        return Err(WireError::Malformed("checksums"));
+    }
+    let checksums = versions.into_iter().zip(wire.checksums);
+    Ok(Mending {
+        checksums: checksums.map(|((hash, ballot), sum)| (hash, ballot, Checksum(sum))).collect(),
+        discard: versions_from_wire(&wire.discard_hashes, wire.discard_ballots)?,
+        fence: wire.fence.unwrap_or_default().try_into()?,
+        floor: ballot(wire.floor)?,
+        closes: wire.closes,
+    })
+}
+
+pub fn holes_to_wire(holes: &Holes) -> Bytes {
+    holes.ranges.iter().flat_map(|range| [range.start().0, range.end().0]).flatten().collect()
+}
+
+pub fn holes_from_wire(bytes: &[u8]) -> Result<Holes> {
+    let hashes = hashes_from_wire(bytes, usize::MAX)?;
+    let (pairs, []) = hashes.as_chunks() else { return Err(WireError::Malformed("holes")) };
+    Ok(Holes { ranges: pairs.iter().map(|&[first, last]| first..=last).collect(), ..Holes::default() })
 }
 
 impl From<RecoveryNotes> for v1::SyncMemory {
@@ -238,6 +307,9 @@ impl From<PartitionState> for v1::SyncState {
             floor: Some(state.floor.into()),
             vector: Some((&state.vector).into()),
             highest: Some(state.highest.into()),
+            holes: holes_to_wire(&state.holes),
+            holes_generation: state.holes.generation,
+            holes_upto: Some(state.holes.upto.into()),
         }
     }
 }
@@ -251,6 +323,11 @@ impl TryFrom<v1::SyncState> for PartitionState {
             floor: ballot(state.floor)?,
             vector: clock(state.vector)?,
             highest: ballot(state.highest)?,
+            holes: Holes {
+                generation: state.holes_generation,
+                upto: ballot(state.holes_upto)?,
+                ..holes_from_wire(&state.holes)?
+            },
         })
     }
 }
@@ -265,6 +342,11 @@ impl From<SyncReply> for v1::Synced {
                 ballots: digest.entries.iter().map(|e| e.ballot.into()).collect(),
                 tombstones: digest.entries.iter().map(kind_of_entry).collect(),
                 next: place_to_wire(digest.next),
+                sums: digest
+                    .entries
+                    .iter()
+                    .filter_map(|entry| Some(entry.condition.unchecked()?.0))
+                    .collect(),
             }),
             SyncReply::Summed(summary) => R::Summed(v1::SyncSummed {
                 state: Some(summary.state.into()),
@@ -321,9 +403,24 @@ impl TryFrom<v1::Synced> for SyncReply {
 /// The bits of a byte of `SyncDigested.tombstones`.
 const TOMBSTONE: u8 = 1;
 const IN_DATABASE: u8 = 2;
+/// The bits from this one on are an index into [`CONDITIONS`].
+const CONDITION_SHIFT: u8 = 2;
+const CONDITIONS: [Condition; 7] = [
+    Condition::Unread,
+    Condition::Intact,
+    Condition::Unchecked(Checksum(0)),
+    Condition::UncheckedPieces,
+    Condition::DamagedPieces,
+    Condition::DamagedValue,
+    Condition::DamagedHeader,
+];
 
 fn kind_of_entry(entry: &DigestEntry) -> u8 {
-    (if entry.tombstone { TOMBSTONE } else { 0 }) | (if entry.flushable { 0 } else { IN_DATABASE })
+    let condition =
+        CONDITIONS.iter().take_while(|other| discriminant(*other) != discriminant(&entry.condition)).count();
+    (if entry.tombstone { TOMBSTONE } else { 0 })
+        | (if entry.flushable { 0 } else { IN_DATABASE })
+        | (condition as u8) << CONDITION_SHIFT
 }
 
 fn digest(wire: v1::SyncDigested) -> Result<Digest> {
@@ -332,14 +429,19 @@ fn digest(wire: v1::SyncDigested) -> Result<Digest> {
     if !sorted || wire.tombstones.len() != versions.len() {
         return Err(WireError::Malformed("digest"));
     }
+    let mut sums = wire.sums.into_iter();
     let entries = versions.into_iter().zip(wire.tombstones.iter());
     let entries = entries.map(|((hash, ballot), kind)| {
         let (tombstone, flushable) = (kind & TOMBSTONE != 0, kind & IN_DATABASE == 0);
-        DigestEntry { hash, ballot, tombstone, flushable }
+        let condition = match CONDITIONS.get(usize::from(kind >> CONDITION_SHIFT))? {
+            Condition::Unchecked(_) => Condition::Unchecked(Checksum(sums.next()?)),
+            other => *other,
+        };
+        Some(DigestEntry { hash, ballot, tombstone, flushable, condition })
     });
     Ok(Digest {
         state: wire.state.unwrap_or_default().try_into()?,
-        entries: entries.collect(),
+        entries: entries.collect::<Option<_>>().ok_or(WireError::Malformed("conditions"))?,
         next: place_from_wire(&wire.next)?,
     })
 }

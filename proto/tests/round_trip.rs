@@ -8,6 +8,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use prost::Message;
 use tercet_common::clock::{CLOCK_ENTRIES_MAX, ClockError};
+use tercet_common::damage::Flaw;
 use tercet_common::key::KEY_BYTES_MAX;
 use tercet_common::message::{Held, Promises};
 use tercet_common::ring::{MEMBERS_MAX, REPLICAS_MAX, VIRTUAL_NODES_MAX};
@@ -79,6 +80,7 @@ fn row() -> impl Strategy<Value = Row> {
         ballot,
         clock,
         content,
+        checksum: (ballot.seq % 2 == 0).then_some(tercet_common::Checksum(ballot.epoch.0)),
     })
 }
 
@@ -121,6 +123,7 @@ fn refusal() -> impl Strategy<Value = Refusal> {
         Just(Refusal::Busy),
         Just(Refusal::Unavailable),
         Just(Refusal::Invalid),
+        Just(Refusal::Damaged),
     ]
 }
 
@@ -135,6 +138,9 @@ fn reply() -> impl Strategy<Value = ReplicaReply> {
         held,
         refusal().prop_map(ReplicaReply::Refused),
         Just(ReplicaReply::Unknown),
+        (proptest::sample::select(vec![Flaw::Value, Flaw::Header, Flaw::Hole]), ballot()).prop_map(
+            |(flaw, ballot)| ReplicaReply::Flawed(flaw, Box::new(Held { ballot, ..Held::default() }))
+        ),
     ]
 }
 
@@ -270,7 +276,7 @@ fn malformed_clocks_are_refused() {
 fn malformed_replies_are_refused() {
     let error = |result| reply_from_wire(v1::Reply { id: 1, result }).1.unwrap_err();
     assert_eq!(error(None), WireError::Missing("result"));
-    let refused = v1::reply::Result::Refused(v1::Refused { reason: None });
+    let refused = v1::reply::Result::Refused(v1::Refused::default());
     assert_eq!(error(Some(refused)), WireError::Missing("reason"));
     let row = v1::Row { ballot: None, ..some_row() };
     let version = v1::Version { ballot: None, row: Some(row), floor: None };

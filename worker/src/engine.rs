@@ -19,16 +19,20 @@ mod register;
 mod replies;
 pub mod scans;
 mod traces;
+pub mod verify;
 
+use std::collections::BTreeMap;
 use std::collections::HashMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use tercet_common::backoff::{Backoff, BackoffPolicy};
+use tercet_common::damage::Holes;
 use tercet_common::ring_register::RegisterState;
-use tercet_common::{PARTITIONS, RingConfig, WorkerId};
+use tercet_common::{PARTITIONS, PartitionId, RingConfig, RowId, WorkerId};
 use tercet_proto::BATCH_BYTES_TARGET;
 use tokio::sync::{Notify, RwLockReadGuard, watch};
 use tokio_util::sync::CancellationToken;
@@ -40,8 +44,10 @@ use self::metrics::EngineMetrics;
 pub(crate) use self::register::Refused;
 pub(crate) use self::replies::ReplyQueue;
 use crate::config::Config;
-use crate::replica::{Answer, Arrival, Limits, Membership, Replica, Stats};
-use crate::store::{CommitOutcome, Counts, Identity, Listing, Loaded, Page, Store, StoreError, Usage};
+use crate::replica::{Answer, Arrival, DamageReport, Limits, Membership, Replica, Stats};
+use crate::store::{
+    CommitOutcome, Counts, DamagedRow, Identity, Listing, Loaded, Page, Place, Store, StoreError, Usage,
+};
 
 /// The most rows of one transaction.
 const COMMIT_ROWS_MAX: usize = 4_096;
@@ -50,6 +56,9 @@ const COMMIT_ROWS_MAX: usize = 4_096;
 /// connections with client traffic.
 const SCANNERS: usize = 2;
 const CHANGERS: usize = 2;
+
+/// Where a page may lack keys.
+pub(crate) type Gaps = BTreeMap<PartitionId, Holes>;
 
 /// A worker's replica over its store.
 pub struct Engine {
@@ -72,6 +81,8 @@ pub struct Engine {
     identity: Mutex<Option<Identity>>,
     /// A change of uuid has an unknown outcome, which the next opening of the store reveals.
     renewing: AtomicBool,
+    /// A rebuild has given the data a new identity. Nothing in memory holds for that, so the worker has to start afresh.
+    pub(crate) replaced: CancellationToken,
     journal_seq: AtomicU64,
     open: watch::Sender<bool>,
     /// The stored ring register. Requests are applied one at a time, so that the membership stays
@@ -110,6 +121,7 @@ impl Engine {
             last_caller: AtomicU64::new(0),
             identity: Mutex::new(None),
             renewing: AtomicBool::new(false),
+            replaced: CancellationToken::new(),
             journal_seq: AtomicU64::new(0),
             open: watch::Sender::new(false),
             register: tokio::sync::Mutex::new(RegisterState::default()),
@@ -153,6 +165,10 @@ impl Engine {
         self.replica.lock().stats()
     }
 
+    pub fn damage(&self) -> DamageReport {
+        self.replica.lock().damage()
+    }
+
     /// The store's resource usage. Also refreshes the journal seq.
     pub fn usage(&self) -> Usage {
         let usage = self.store.usage();
@@ -169,7 +185,7 @@ impl Engine {
         let _alone = self.gate.write().await;
         let loaded = self.store.open().await?;
         let register = self.check(&loaded)?;
-        let Loaded { identity, partitions } = loaded;
+        let Loaded { identity, partitions, .. } = loaded;
         let member =
             |config: &Arc<RingConfig>| Membership::from_config(config, &self.id, &identity.worker_uuid);
         let membership = register.decided.as_ref().map(member);
@@ -201,6 +217,16 @@ impl Engine {
         }
         let new = &loaded.identity;
         if let Some(old) = self.identity.lock().as_ref() {
+            if loaded.was_rebuilt
+                && (old.worker_uuid != new.worker_uuid || new.journal_seq < self.journal_seq())
+            {
+                self.replaced.cancel();
+            }
+            if self.replaced.is_cancelled() {
+                return Err(StoreError::Broken(
+                    "it has lost promises, so the worker starts afresh".to_owned(),
+                ));
+            }
             if old.worker_uuid != new.worker_uuid && !self.renewing.load(Ordering::Relaxed) {
                 let (old, new) = (&old.worker_uuid, &new.worker_uuid);
                 return Err(StoreError::Refused(format!(
@@ -408,7 +434,7 @@ impl Engine {
             let mut next = self.with(Replica::next_read);
             while let Some((id, keys)) = next {
                 let outcome = self.store.read(keys).await;
-                if let Err(error) = &outcome {
+                if let Some(error) = failure(&outcome) {
                     warn!(%error, "a batch of reads failed");
                 }
                 next = self.with(|replica| {
@@ -430,7 +456,7 @@ impl Engine {
             let mut next = self.with(Replica::next_scan);
             while let Some((id, job)) = next {
                 let outcome = scans::run(&*self.store, job).await;
-                if let Err(error) = &outcome {
+                if let Some(error) = failure(&outcome) {
                     warn!(%error, "a scan failed");
                 }
                 next = self.with(|replica| {
@@ -558,7 +584,8 @@ impl Engine {
         let took = began.elapsed();
         self.with(|replica| {
             replica.on_probe(outcome.is_ok());
-            if let Err(StoreError::Unreachable(_) | StoreError::Refused(_)) = outcome {
+            if let Err(StoreError::Unreachable(_) | StoreError::Refused(_) | StoreError::Broken(_)) = outcome
+            {
                 replica.lose();
             }
         });
@@ -567,36 +594,59 @@ impl Engine {
 
     pub(crate) async fn scan(
         &self,
-        from: crate::store::RowId,
+        from: RowId,
         options: crate::store::ScanOptions,
-    ) -> Result<Page, StoreError> {
+    ) -> Result<(Page, Gaps), StoreError> {
         let _gate = self.pass()?;
+        let holes = self.holes(from.partition..=options.last_partition);
         let mut page = self.store.scan(from, options).await?;
         // Hide leftovers of former partitions: those keys may have been deleted since.
         let replica = self.replica.lock();
         page.rows.retain(|row| replica.shows(row.key.partition(), row.key.hash(), row.ballot));
         drop(replica);
-        Ok(page)
+        let gaps = self.gaps(holes, page.next, &page.damaged);
+        Ok((page, gaps))
     }
 
     pub(crate) async fn list(
         &self,
-        from: crate::store::RowId,
+        from: RowId,
         options: crate::store::ListOptions,
-    ) -> Result<Listing, StoreError> {
+    ) -> Result<(Listing, Gaps), StoreError> {
         let _gate = self.pass()?;
+        let holes = self.holes(from.partition..=options.last_partition);
         let mut listing = self.store.list(from, options).await?;
         // As above.
         let replica = self.replica.lock();
         listing.keys.retain(|listed| replica.shows(listed.key.place.0, listed.key.place.1, listed.ballot));
         drop(replica);
-        Ok(listing)
+        let gaps = self.gaps(holes, listing.next, &listing.damaged);
+        Ok((listing, gaps))
+    }
+
+    /// Call it before a page is read, since the holes may be filled and closed meanwhile.
+    fn holes(&self, partitions: RangeInclusive<PartitionId>) -> Gaps {
+        let replica = self.replica.lock();
+        let holed = PartitionId::all().filter(|id| partitions.contains(id) && !replica.holes(*id).is_empty());
+        holed.map(|id| (id, replica.holes(id).clone())).collect()
+    }
+
+    /// Records the damaged rows that a page up to `next` has met, and adds the nameless ones to its holes.
+    fn gaps(&self, mut gaps: Gaps, next: Option<Place>, damaged: &[DamagedRow]) -> Gaps {
+        gaps.retain(|id, _| next.is_none_or(|next| *id <= next.0));
+        for DamagedRow { id, damage, key } in damaged {
+            self.replica.lock().found(*id, *damage);
+            if key.is_none() {
+                gaps.entry(id.partition).or_default().ranges.push(id.hash..=id.hash);
+            }
+        }
+        gaps
     }
 
     pub(crate) async fn count(
         &self,
-        partitions: Vec<tercet_common::PartitionId>,
-        except: std::collections::BTreeSet<tercet_common::RowId>,
+        partitions: Vec<PartitionId>,
+        except: std::collections::BTreeSet<RowId>,
         now: tercet_common::UnixMillis,
         is_estimate: bool,
     ) -> Result<Counts, StoreError> {
@@ -619,6 +669,11 @@ impl Drop for Registration {
     fn drop(&mut self) {
         self.engine.callers.write().remove(&self.caller);
     }
+}
+
+/// The error to log. Damaged rows are summed up once per heartbeat instead.
+fn failure<T>(outcome: &Result<T, StoreError>) -> Option<&StoreError> {
+    outcome.as_ref().err().filter(|error| !matches!(error, StoreError::Damaged(_)))
 }
 
 /// Starts short, since most outages are restarts, then backs off to spare a struggling database.

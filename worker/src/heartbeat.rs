@@ -25,6 +25,7 @@ use tracing::{debug, info, warn};
 use crate::auth::Secret;
 use crate::config::Config;
 use crate::engine::Engine;
+use crate::replica::DamageReport;
 use crate::store::StoreError;
 
 /// Short, because a restarted frontend should serve within 3 s and needs heartbeats for that.
@@ -42,6 +43,37 @@ pub(crate) struct FrontendReports {
     pub(crate) caught_up: AtomicBool,
 }
 
+/// Notices when more damage has been found.
+#[derive(Default)]
+struct DamageWatch {
+    found: u64,
+    rebuilds: u64,
+    grown_at: Option<Instant>,
+}
+
+impl DamageWatch {
+    fn report(
+        &mut self,
+        DamageReport { partitions, copies, found }: DamageReport,
+        rebuilds: u64,
+    ) -> v1::WorkerDamage {
+        if found > self.found {
+            warn!(copies = found - self.found, "found damaged copies: check this worker's disk and memory");
+        }
+        if found > self.found || rebuilds > self.rebuilds {
+            *self = Self { found, rebuilds, grown_at: Some(Instant::now()) };
+        }
+        let partitions = partitions.iter().map(|id| id.get().into()).collect();
+        v1::WorkerDamage {
+            partitions,
+            copies,
+            found,
+            rebuilds,
+            last_found_seconds: self.grown_at.map(|at| at.elapsed().as_secs()),
+        }
+    }
+}
+
 /// Probes once per `interval`, forever, and publishes each result.
 pub(crate) async fn probe(
     engine: Arc<Engine>,
@@ -55,6 +87,7 @@ pub(crate) async fn probe(
     // queue behind it.
     let mut overdue: Option<(Instant, Probe)> = None;
     let mut healthy = true;
+    let mut damage = DamageWatch::default();
     loop {
         let (began, mut probe) = match overdue.take() {
             Some(overdue) => overdue,
@@ -88,6 +121,7 @@ pub(crate) async fn probe(
             }
             beat.journal_seq = journal_seq.max(beat.opened_journal_seq);
             beat.hears_active = heard.active.swap(false, Ordering::Relaxed);
+            beat.damage = Some(damage.report(engine.damage(), usage.rebuilds));
             beat.health = Some(v1::WorkerHealth {
                 database_commits: probed.is_ok(),
                 commit_micros: probed.map_or(0, |took| took.as_micros() as u64),

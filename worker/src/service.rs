@@ -5,14 +5,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::{Stream, stream};
-use tercet_common::body::PIECE_BYTES;
 use tercet_common::message::COUNT_EXCEPTIONS_MAX;
 use tercet_common::ring_register::Ask;
 use tercet_common::{
-    Body, Database, Databases, KeyHash, PartitionId, Refusal, ReplicaReply, ReplicaRequest, UnixMillis,
+    Body, Checksum, Content, Database, Databases, KeyHash, PartitionId, Piece, Refusal, ReplicaReply,
+    ReplicaRequest, Row, UnixMillis,
 };
 use tercet_proto::convert::{WireError, database_from_wire, partition_from_wire, request_from_wire};
 use tercet_proto::listing::{filter_of, keys_to_wire};
+use tercet_proto::sync::holes_to_wire;
 use tercet_proto::v1::replica_server::Replica as ReplicaService;
 use tercet_proto::{BATCH_BYTES_TARGET, BATCH_LEN_MAX, life, v1};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -21,10 +22,10 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::debug;
 
-use crate::engine::{Engine, Refused, Registration, ReplyQueue};
+use crate::engine::{Engine, Gaps, Refused, Registration, ReplyQueue};
 use crate::replica::Arrival;
 use crate::store::{
-    Count, Counts, ListOptions, Listing, Page, PieceOf, Place, RowId, ScanOptions, StoreError,
+    Count, Counts, DamagedRow, ListOptions, Listing, Page, PieceOf, Place, RowId, ScanOptions, StoreError,
 };
 
 /// Rows of one scan page.
@@ -131,24 +132,24 @@ impl ReplicaService for Service {
                 now: UnixMillis(now),
                 filter: filter_of(&request).map_err(invalid)?,
             };
-            let listing = self.engine.list(from, options).await.map_err(store_status)?;
-            return Ok(Response::new(listing_to_wire(&listing)));
+            let (listing, gaps) = self.engine.list(from, options).await.map_err(store_status)?;
+            return Ok(Response::new(listing_to_wire(&listing, &gaps)));
         }
-        let page = self.engine.scan(from, options).await.map_err(store_status)?;
-        Ok(Response::new(page_to_wire(page)))
+        let (page, gaps) = self.engine.scan(from, options).await.map_err(store_status)?;
+        Ok(Response::new(page_to_wire(page, &gaps)))
     }
 
     async fn keep_piece(
         &self,
         request: Request<v1::KeepPieceRequest>,
     ) -> Result<Response<v1::Nothing>, Status> {
-        let v1::KeepPieceRequest { partition, key_hash, body, nth, data } = request.into_inner();
+        let v1::KeepPieceRequest { partition, key_hash, body, nth, data, checksum } = request.into_inner();
         let at = piece_from_wire(partition, &key_hash, body, nth)?;
-        let piece = at.body.piece(nth);
-        if data.len() as u64 != piece.end - piece.start {
-            return Err(Status::invalid_argument("the piece is not as long as it has to be"));
+        let piece = Piece { data, checksum: checksum.map(Checksum) };
+        if !at.fits(&piece) {
+            return Err(Status::invalid_argument("the piece has the wrong length or checksum"));
         }
-        self.engine.keep_piece(at, data).await.map_err(store_status)?;
+        self.engine.keep_piece(at, piece).await.map_err(store_status)?;
         Ok(Response::new(v1::Nothing {}))
     }
 
@@ -158,10 +159,17 @@ impl ReplicaService for Service {
     ) -> Result<Response<v1::ReadPieceReply>, Status> {
         let v1::ReadPieceRequest { partition, key_hash, body, nth, start, end } = request.into_inner();
         let at = piece_from_wire(partition, &key_hash, body, nth)?;
-        let (start, end) = (start as usize, (end as usize).min(PIECE_BYTES));
-        let data = self.engine.read_piece(at, start.min(end)..end).await.map_err(store_status)?;
-        let data = data.ok_or_else(|| Status::not_found("the value's bytes are not here"))?;
-        Ok(Response::new(v1::ReadPieceReply { data }))
+        let piece = self.engine.read_piece(at).await.map_err(store_status)?;
+        let piece = piece.ok_or_else(|| Status::not_found("the value's bytes are not here"))?;
+        let end = piece.data.len().min(end as usize);
+        let data = piece.data.slice(end.min(start as usize)..end);
+        let checksum = match piece.checksum {
+            Some(_) if data.len() < piece.data.len() => {
+                Piece::new(at.place.1, at.body.id, nth, data.clone()).checksum
+            }
+            whole => whole,
+        };
+        Ok(Response::new(v1::ReadPieceReply { data, checksum: checksum.map(|checksum| checksum.0) }))
     }
 
     async fn count(&self, request: Request<v1::CountRequest>) -> Result<Response<v1::CountReply>, Status> {
@@ -343,14 +351,43 @@ fn counts_to_wire(mut counts: Counts) -> v1::CountReply {
     }
 }
 
-fn page_to_wire(page: Page) -> v1::ScanReply {
+fn page_to_wire(page: Page, gaps: &Gaps) -> v1::ScanReply {
     let rows = page.rows.into_iter().map(Into::into).collect();
-    v1::ScanReply { rows, next: page.next.map(place_to_wire), keys: None }
+    v1::ScanReply {
+        rows,
+        next: page.next.map(place_to_wire),
+        keys: None,
+        damaged: damaged_to_wire(&page.damaged),
+        holes: gaps_to_wire(gaps),
+    }
 }
 
-fn listing_to_wire(listing: &Listing) -> v1::ScanReply {
+fn listing_to_wire(listing: &Listing, gaps: &Gaps) -> v1::ScanReply {
     let keys = Some(keys_to_wire(listing.keys.iter().map(|listed| &listed.key)));
-    v1::ScanReply { rows: Vec::new(), next: listing.next.map(place_to_wire), keys }
+    v1::ScanReply {
+        rows: Vec::new(),
+        next: listing.next.map(place_to_wire),
+        keys,
+        damaged: damaged_to_wire(&listing.damaged),
+        holes: gaps_to_wire(gaps),
+    }
+}
+
+fn damaged_to_wire(damaged: &[DamagedRow]) -> Vec<v1::Row> {
+    let row = |key| Row {
+        key,
+        ballot: Default::default(),
+        clock: Default::default(),
+        content: Content::unreadable(),
+        checksum: None,
+    };
+    damaged.iter().filter_map(|damaged| Some(row(damaged.key.clone()?).into())).collect()
+}
+
+fn gaps_to_wire(gaps: &Gaps) -> Vec<v1::ScanHoles> {
+    gaps.iter()
+        .map(|(id, holes)| v1::ScanHoles { partition: id.get().into(), ranges: holes_to_wire(holes) })
+        .collect()
 }
 
 fn place_to_wire((partition, hash): Place) -> v1::ScanPosition {
@@ -373,10 +410,12 @@ fn refused_status(error: Refused) -> Status {
 
 fn store_status(error: StoreError) -> Status {
     match error {
-        StoreError::Unreachable(_) | StoreError::DiskFull(_) | StoreError::Refused(_) => {
-            Status::unavailable(error.to_string())
-        }
+        StoreError::Unreachable(_)
+        | StoreError::DiskFull(_)
+        | StoreError::Refused(_)
+        | StoreError::Broken(_) => Status::unavailable(error.to_string()),
         StoreError::Timeout(_) => Status::deadline_exceeded(error.to_string()),
+        StoreError::Damaged(_) => Status::data_loss(error.to_string()),
         StoreError::Failed(_) => Status::internal(error.to_string()),
     }
 }

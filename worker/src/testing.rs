@@ -145,13 +145,24 @@ impl TestPostgres {
         port
     }
 
-    fn data(&self) -> PathBuf {
+    pub fn data(&self) -> PathBuf {
         self.top.path().join("data")
     }
 
     fn initdb(&self) {
         let mut command = Command::new(self.bin.join("initdb"));
-        command.args(["-U", SUPERUSER, "-A", "trust", "-E", "UTF8", "--locale=C", "--no-sync", "-D"]);
+        command.args([
+            "-U",
+            SUPERUSER,
+            "-A",
+            "trust",
+            "-E",
+            "UTF8",
+            "--locale=C",
+            "--no-sync",
+            "--data-checksums",
+            "-D",
+        ]);
         let output = self.unprivileged(command.arg(self.data())).output().expect("initdb runs");
         assert!(output.status.success(), "initdb: {}", String::from_utf8_lossy(&output.stderr));
     }

@@ -64,7 +64,7 @@ fn key(name: &str) -> Key {
 
 fn row(name: &str, ballot: Ballot) -> Row {
     let clock = VectorClock::new().with_dot(ballot.term.incarnation, ballot.seq);
-    Row { key: key(name), ballot, clock, content: Content::string("value", None) }
+    Row { key: key(name), ballot, clock, content: Content::string("value", None), checksum: None }
 }
 
 fn put(name: &str, seq: u64) -> ReplicaRequest {

@@ -83,19 +83,18 @@ async fn serve(
     metrics: Option<PrometheusHandle>,
     shutdown: CancellationToken,
 ) -> Result<(), RunError> {
-    let mut worker = tokio::select! {
-        worker = Worker::start(config, store, metrics) => worker?,
-        () = shutdown.cancelled() => return Ok(()),
-    };
-    let ended = tokio::select! {
-        ended = &mut worker.server => Some(ended),
-        () = shutdown.cancelled() => None,
-    };
-    match ended {
-        None => worker.stop().await,
-        Some(ended) => {
-            worker.end_store().await;
-            ended.unwrap_or(Err(RunError::Ended)).and(Err(RunError::Ended))
+    loop {
+        let mut worker = tokio::select! {
+            worker = Worker::start(config.clone(), store.clone(), metrics.clone()) => worker?,
+            () = shutdown.cancelled() => return Ok(()),
+        };
+        tokio::select! {
+            ended = &mut worker.server => {
+                worker.end_store().await;
+                return ended.unwrap_or(Err(RunError::Ended)).and(Err(RunError::Ended));
+            }
+            () = shutdown.cancelled() => return worker.stop().await,
+            () = worker.engine.replaced.cancelled() => worker.stop().await?,
         }
     }
 }

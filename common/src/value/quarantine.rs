@@ -21,6 +21,11 @@ impl Content {
         Self::Value { data_type: DataType::List, data: data.into(), expires_at: None }
     }
 
+    /// Stands for a value of which no intact copy is at hand.
+    pub fn unreadable() -> Self {
+        Self::quarantined(DataType::String, b"", b"")
+    }
+
     /// `false` also if the bytes are not here.
     pub fn is_quarantined(&self) -> bool {
         matches!(self, Self::Value { data_type: DataType::List, data, .. } if data.first() == Some(&QUARANTINED))

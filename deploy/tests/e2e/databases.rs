@@ -89,7 +89,10 @@ async fn a_flush_deletes_a_value_that_only_an_absent_worker_shows() {
     assert_eq!(cluster.client().await.command("SET k v").await, Reply::ok());
     for (worker, change) in [
         ("w3", ""),
-        ("w2", "UPDATE tercet.entry SET kind = 0, value = NULL, seq = seq + 1 WHERE key = 'k'"),
+        (
+            "w2",
+            "UPDATE tercet.entry SET kind = 0, value = NULL, seq = seq + 1, checksum = NULL, header_checksum = NULL WHERE key = 'k'",
+        ),
         ("w1", "DELETE FROM tercet.entry WHERE key = 'k'"),
     ] {
         let sql = cluster.sql(worker).await;

@@ -15,8 +15,9 @@ use futures_util::stream::{self, StreamExt};
 use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
 use tercet_common::body::PIECE_BYTES;
+use tercet_common::damage::PieceCopies;
 use tercet_common::value::Open;
-use tercet_common::{Body, BodyId, DataType, Key, Row};
+use tercet_common::{Body, BodyId, Checksum, DataType, Key, Piece, Row};
 use tercet_coordinator::api::{Busy, Found, OpError, ReadLevel, RowId, ScanPage, loaded_if_intact};
 use tercet_coordinator::hedge::first_success;
 use tercet_coordinator::stall::unless_stalled;
@@ -163,9 +164,21 @@ impl AsRef<[u8]> for Held {
 enum Missing {
     /// No replica that answered has the body any more.
     Gone,
+    /// No replica has an intact copy of some piece.
+    Damaged,
     Stalled,
     /// There was no room for them in time.
     Full,
+}
+
+impl From<Missing> for OpError {
+    fn from(missing: Missing) -> Self {
+        match missing {
+            Missing::Gone | Missing::Stalled => Self::ReadUnavailable,
+            Missing::Damaged => Self::Damaged,
+            Missing::Full => Self::Busy(Busy::Memory),
+        }
+    }
 }
 
 /// Retries with backoff, until there has been no progress for the request timeout.
@@ -196,6 +209,7 @@ impl Cluster {
     async fn transfer(self: Arc<Self>, Transfer { id, key, body, group, payload }: Transfer) {
         let missing = |missing| match missing {
             Missing::Gone => Moved::Gone,
+            Missing::Damaged => Moved::Damaged,
             Missing::Stalled | Missing::Full => Moved::Stalled,
         };
         let brought = |all| if all { Moved::Done(Bytes::new()) } else { Moved::Stalled };
@@ -270,10 +284,10 @@ impl Cluster {
         let range = piece_bytes(body, nth);
         // Use a new file, since the original one there may have other bytes appended.
         let root = if data.is_none() && body.id.is_log() { body.id.copy() } else { body.root };
-        let data = match data {
-            Some(data) => data.slice(range),
+        let Piece { data, checksum } = match data {
+            Some(data) => Piece::new(key.hash(), body.id, nth, data.slice(range)),
             None => match self.fetch_piece(key, body, nth, 0..range.len(), source).await {
-                Ok(data) => data,
+                Ok(piece) => piece,
                 Err(_) => return false,
             },
         };
@@ -286,6 +300,7 @@ impl Cluster {
                     body: Some(Body { root, ..body }.into()),
                     nth,
                     data: data.clone(),
+                    checksum: checksum.map(|checksum| checksum.0),
                 });
                 if let Ok(Ok(_)) =
                     tokio::time::timeout(self.config.slow_timeout, client.keep_piece(request)).await
@@ -314,7 +329,7 @@ impl Cluster {
         let mut pieces = std::pin::pin!(pieces.buffered(PIECES_AHEAD));
         let mut bytes = Vec::with_capacity(range.len());
         while let Some(piece) = pieces.next().await {
-            bytes.extend_from_slice(&piece?);
+            bytes.extend_from_slice(&piece?.data);
             self.bodies.pieces_fetched.fetch_add(1, Ordering::Relaxed);
         }
         Ok(Bytes::from_owner(Held { bytes, _memory: memory }))
@@ -327,7 +342,7 @@ impl Cluster {
         nth: u32,
         range: Range<usize>,
         source: &Source,
-    ) -> Result<Bytes, Missing> {
+    ) -> Result<Piece, Missing> {
         let request = v1::ReadPieceRequest {
             partition: key.partition().get().into(),
             key_hash: key.hash().0.to_vec().into(),
@@ -341,27 +356,38 @@ impl Cluster {
             let mut replicas = self.group(key.partition()).map(|group| group.everyone()).unwrap_or_default();
             let fastest = *source.lock();
             replicas.sort_by_key(|worker| Some(*worker) != fastest);
+            let is_complete = replicas.iter().all(|worker| self.client(*worker).is_some());
+            let copies = Mutex::new(PieceCopies::new(key.hash(), body.id, nth));
             let mut calls = Vec::new();
             for worker in replicas {
                 let Some((link, mut client)) = self.client(worker) else { continue };
-                let (request, len) = (link.authorize(request.clone()), range.len());
+                let (request, len, copies) = (link.authorize(request.clone()), range.len(), &copies);
                 calls.push(async move {
                     match tokio::time::timeout(self.config.slow_timeout, client.read_piece(request)).await {
                         Ok(Ok(reply)) if reply.get_ref().data.len() == len => {
-                            Ok((worker, reply.into_inner().data))
+                            let v1::ReadPieceReply { data, checksum } = reply.into_inner();
+                            let piece = copies.lock().add(Piece { data, checksum: checksum.map(Checksum) });
+                            piece.map(|piece| (worker, piece)).ok_or(Missing::Damaged)
                         }
                         Ok(Err(status)) if status.code() == tonic::Code::NotFound => Err(Missing::Gone),
+                        Ok(Err(status)) if status.code() == tonic::Code::DataLoss => Err(Missing::Damaged),
                         Ok(_) | Err(_) => Err(Missing::Stalled),
                     }
                 });
             }
             match first_success(calls, PIECE_HEDGE_AFTER).await {
-                Ok((worker, data)) => {
+                Ok((worker, piece)) => {
                     *source.lock() = Some(worker);
-                    return Ok(data);
+                    return Ok(piece);
                 }
-                Err(all) if !all.is_empty() && !all.contains(&Missing::Stalled) => return Err(Missing::Gone),
-                Err(_) => {}
+                Err(all) if all.is_empty() || all.contains(&Missing::Stalled) => {}
+                Err(all) => match copies.lock().only() {
+                    Some(piece) => return Ok(piece),
+                    // The key is read again, and the replica with the damaged piece then abstains.
+                    None if all.contains(&Missing::Gone) => return Err(Missing::Gone),
+                    None if is_complete => return Err(Missing::Damaged),
+                    None => {}
+                },
             }
             if !tries.again().await {
                 return Err(Missing::Stalled);
@@ -389,8 +415,7 @@ impl Cluster {
                     Ok(Some(newer)) => found = newer,
                     other => return done(other),
                 },
-                Err(Missing::Stalled) => return done(Err(OpError::ReadUnavailable)),
-                Err(Missing::Full) => return done(Err(OpError::Busy(Busy::Memory))),
+                Err(missing) => return done(Err(missing.into())),
             }
         }
         done(Err(OpError::ReadUnavailable));
@@ -467,8 +492,7 @@ impl Cluster {
                     Ok(data) => filled.push(with_bytes(&row, data)),
                     // Replaced meanwhile.
                     Err(Missing::Gone) => {}
-                    Err(Missing::Stalled) => return Err(OpError::ReadUnavailable),
-                    Err(Missing::Full) => return Err(OpError::Busy(Busy::Memory)),
+                    Err(missing) => return Err(missing.into()),
                 }
             } else {
                 filled.push(Arc::unwrap_or_clone(loaded_if_intact(Arc::new(row)).await?));
@@ -488,8 +512,7 @@ impl Cluster {
         match self.fetch(&row.key, body, range).await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(Missing::Gone) => Ok(None),
-            Err(Missing::Stalled) => Err(OpError::ReadUnavailable),
-            Err(Missing::Full) => Err(OpError::Busy(Busy::Memory)),
+            Err(missing) => Err(missing.into()),
         }
     }
 }
@@ -502,7 +525,7 @@ async fn aside<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> O
 /// The row with its value's bytes in it.
 fn with_bytes(row: &Row, data: Bytes) -> Row {
     let content = row.content.with_bytes(data);
-    Row { key: row.key.clone(), ballot: row.ballot, clock: row.clock.clone(), content }
+    Row { key: row.key.clone(), ballot: row.ballot, clock: row.clock.clone(), content, checksum: None }
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tercet_common::sync::{Changes, SYNC_ENTRIES_MAX};
 use tercet_common::{
-    Ballot, KeyHash, Member, PartitionId, ReplicaReply, ReplicaRequest, RingConfig, Row, SyncReply,
+    Ballot, KeyHash, Member, PartitionId, Refusal, ReplicaReply, ReplicaRequest, RingConfig, Row, SyncReply,
     SyncRequest,
 };
 use tercet_coordinator::inspect::{Inspect, KeyNames};
@@ -28,29 +28,43 @@ impl Cluster {
             return;
         }
         let hashes: Vec<_> = tombstones.iter().map(|(hash, _)| *hash).collect();
-        for row in self.rows_of(worker, partition, &hashes).await.iter().flatten().flatten() {
-            self.key_names.keep(&row.key);
+        let mut rest = &hashes[..];
+        while !rest.is_empty()
+            && let Some(rows) = self.rows_of(worker, partition, rest).await
+        {
+            for row in rows.iter().flatten() {
+                self.key_names.keep(&row.key);
+            }
+            rest = &rest[rows.len()..];
         }
     }
 
+    /// The rows of a prefix of these hashes. A damaged one is `None`, since it cannot name its key.
     async fn rows_of(
         &self,
         worker: WorkerIx,
         partition: PartitionId,
         hashes: &[KeyHash],
     ) -> Option<Vec<Option<Row>>> {
-        let hashes: Vec<_> = hashes.iter().copied().take(SYNC_ENTRIES_MAX).collect();
-        let (asked, epoch) = (hashes.len(), self.group(partition)?.epoch);
-        match self.query(worker, SyncRequest::Fetch { partition, epoch, hashes }).await? {
-            SyncReply::Rows(rows) if (1..=asked).contains(&rows.len()) => Some(rows),
-            _ => None,
+        let (mut asked, epoch) = (hashes.len().min(SYNC_ENTRIES_MAX), self.group(partition)?.epoch);
+        loop {
+            match self
+                .query(worker, SyncRequest::Fetch { partition, epoch, hashes: hashes[..asked].to_vec() })
+                .await?
+            {
+                Ok(SyncReply::Rows(rows)) if (1..=asked).contains(&rows.len()) => return Some(rows),
+                Err(Refusal::Damaged) if asked > 1 => asked = asked.div_ceil(8),
+                Err(Refusal::Damaged) => return Some(vec![None]),
+                _ => return None,
+            }
         }
     }
 
-    async fn query(&self, worker: WorkerIx, request: SyncRequest) -> Option<SyncReply> {
+    async fn query(&self, worker: WorkerIx, request: SyncRequest) -> Option<Result<SyncReply, Refusal>> {
         const TIMEOUT: Duration = Duration::from_secs(5);
         match self.ask(worker, ReplicaRequest::Sync(Box::new(request)), TIMEOUT).await? {
-            ReplicaReply::Synced(reply) => Some(*reply),
+            ReplicaReply::Synced(reply) => Some(Ok(*reply)),
+            ReplicaReply::Refused(refusal) => Some(Err(refusal)),
             _ => None,
         }
     }
@@ -72,7 +86,7 @@ impl Inspect for Cluster {
         Box::pin(async move {
             let request = SyncRequest::Changes { since, limit: SYNC_ENTRIES_MAX as u32 };
             match self.query(self.find_worker(&worker.id, &worker.uuid)?, request).await? {
-                SyncReply::Changed(changes) => Some(changes),
+                Ok(SyncReply::Changed(changes)) => Some(changes),
                 _ => None,
             }
         })

@@ -41,7 +41,13 @@ fn outcome(error: Option<&OpError>) -> usize {
         Some(OpError::NoQuorum { .. } | OpError::NotTaken | OpError::Unsettled) => 1,
         Some(OpError::Uncertain) => 2,
         Some(OpError::Busy(_)) => 3,
-        Some(OpError::ReadUnavailable | OpError::Loading(_) | OpError::Damaged | OpError::OtherShard) => 4,
+        Some(
+            OpError::ReadUnavailable
+            | OpError::Abstained
+            | OpError::Loading(_)
+            | OpError::Damaged
+            | OpError::OtherShard,
+        ) => 4,
         Some(OpError::ValueTooLarge { .. } | OpError::TooManyElements { .. }) => 5,
     }
 }

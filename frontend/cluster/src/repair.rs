@@ -14,7 +14,7 @@ use futures_util::{StreamExt, stream};
 use metrics::{Counter, Gauge};
 use parking_lot::{Mutex, RwLock};
 use tercet_common::{Ballot, Key, PartitionId, VectorClock, WorkerId, metrics as m};
-use tercet_coordinator::api::{Coordinator, ReadLevel};
+use tercet_coordinator::api::{Coordinator, OpError, ReadLevel};
 use tercet_core::{Missed, WorkerIx};
 use tercet_healing::positions::Standing;
 
@@ -211,7 +211,11 @@ pub async fn run(cluster: &Cluster, coordinator: Coordinator) {
             let failed: Vec<_> = stream::iter(reads)
                 .buffer_unordered(AT_ONCE)
                 .filter_map(|(key, result)| async move {
-                    result.err().map(|_| (worker as WorkerIx, Missed::Key(key)))
+                    // A scrub deals with damage.
+                    result
+                        .err()
+                        .filter(|error| *error != OpError::Damaged)
+                        .map(|_| (worker as WorkerIx, Missed::Key(key)))
                 })
                 .collect()
                 .await;

@@ -268,7 +268,10 @@ impl Coordinator {
             });
             let (Written { ballot, clock, .. }, content) =
                 stored.await.map_err(|_| OpError::ReadUnavailable)?;
-            Ok(content.map(|content| Found { row: Arc::new(Row { key, ballot, clock, content }), source }))
+            Ok(content.map(|content| Found {
+                row: Arc::new(Row { key, ballot, clock, content, checksum: None }),
+                source,
+            }))
         }
     }
 

@@ -72,7 +72,7 @@ impl State {
         self.seq += 1;
         let ballot = Ballot { seq: self.seq, ..Ballot::ZERO };
         let place = place(&key);
-        self.rows.insert(place, Row { key, ballot, clock: VectorClock::new(), content });
+        self.rows.insert(place, Row { key, ballot, clock: VectorClock::new(), content, checksum: None });
         ballot
     }
 

@@ -1,6 +1,7 @@
 //! The base of a read-modify-write: the highest version of a quorum of get-for-write answers.
 
 use smallvec::SmallVec;
+use tercet_common::damage::{Flaw, Tally, Vote, is_unconfirmed};
 use tercet_common::message::Held;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest};
@@ -19,6 +20,8 @@ pub(super) struct Base {
     pub(super) generation: u64,
     pub(super) asked: SmallVec<[(WorkerIx, Asked); 3]>,
     pub(super) answers: SmallVec<[(WorkerIx, Held); 3]>,
+    /// One for each of the `answers`.
+    pub(super) votes: SmallVec<[Vote; 3]>,
     pub(super) attempts: u32,
 }
 
@@ -27,6 +30,13 @@ pub(super) enum Asked {
     Pending,
     Answered,
     Failed,
+}
+
+impl Base {
+    fn add(&mut self, worker: WorkerIx, flaw: Option<Flaw>, held: Held) {
+        self.votes.push(held.vote(worker, flaw));
+        self.answers.push((worker, held));
+    }
 }
 
 impl Core {
@@ -38,7 +48,15 @@ impl Core {
         let Some(queue) = self.queues.get_mut(id) else { return };
         queue.round += 1;
         let (asked, answers) = (SmallVec::new(), SmallVec::new());
-        queue.phase = Phase::Base(Base { batch, promise, generation, asked, answers, attempts: 0 });
+        queue.phase = Phase::Base(Base {
+            batch,
+            promise,
+            generation,
+            asked,
+            answers,
+            votes: SmallVec::new(),
+            attempts: 0,
+        });
         let quorum = self.quorum_up_to_date(partition);
         self.send_base(id, &quorum);
         self.set_queue_timer(id, self.tuning.hedge_after);
@@ -78,22 +96,25 @@ impl Core {
 
     pub(super) fn base_answer(&mut self, id: Id, worker: WorkerIx, answer: Answer) {
         let Some(queue) = self.queues.get_mut(id) else { return };
-        let partition = queue.partition;
         let Phase::Base(base) = &mut queue.phase else { return };
         let Some((_, state)) = base.asked.iter_mut().find(|(asked, _)| *asked == worker) else { return };
         match answer {
             // Repair gave this replica a version from a higher term that it never promised. This
             // owner is deposed, and its put's clock would wrongly cover that version.
-            Answer::Reply(ReplicaReply::Version(held)) if held.ballot.promise() > base.promise => {
+            Answer::Reply(ReplicaReply::Version(held) | ReplicaReply::Flawed(_, held))
+                if held.ballot.promise() > base.promise =>
+            {
                 self.deposed_in_base(id, held.ballot.promise());
             }
             Answer::Reply(ReplicaReply::Version(held)) => {
                 *state = Asked::Answered;
-                base.answers.push((worker, *held));
-                let answered: Replicas = base.answers.iter().map(|(worker, _)| *worker).collect();
-                if self.is_quorum(partition, |w| answered.contains(&w)) {
-                    self.base_done(id);
-                }
+                base.add(worker, None, *held);
+                self.judge_base(id);
+            }
+            Answer::Reply(ReplicaReply::Flawed(flaw, held)) => {
+                *state = Asked::Answered;
+                base.add(worker, Some(flaw), *held);
+                self.judge_base(id);
             }
             Answer::Reply(ReplicaReply::Refused(Refusal::Promise { promised })) => {
                 self.deposed_in_base(id, promised);
@@ -103,7 +124,36 @@ impl Core {
                 self.out.counts.hedged_failed += 1;
                 // Ask another replica now. The timer retries the failed one.
                 self.ask_base_more(id);
+                self.judge_base(id);
             }
+        }
+    }
+
+    /// Ends the base read if the answers that count are a quorum.
+    fn judge_base(&mut self, id: Id) {
+        let Some(queue) = self.queues.get_mut(id) else { return };
+        let (Phase::Base(base), Some(partition)) =
+            (&mut queue.phase, &self.partitions[queue.partition.index()])
+        else {
+            return;
+        };
+        let is_complete = base.votes.len() == partition.group.everyone().len();
+        let Tally { voters, sources } = Tally::of(&base.votes, is_complete);
+        if partition.group.is_quorum(|worker| voters.contains(&worker)) {
+            // Another replica may have that version with other bytes.
+            let may_answer = |worker: WorkerIx| match base.asked.iter().find(|(asked, _)| *asked == worker) {
+                Some((_, state)) => *state == Asked::Pending,
+                None => self.available[usize::from(worker)],
+            };
+            if is_unconfirmed(&base.votes) && partition.group.everyone().into_iter().any(may_answer) {
+                return self.ask_base_more(id);
+            }
+            base.answers.retain(|(worker, _)| sources.contains(worker));
+            self.base_done(id);
+        } else if is_complete {
+            self.base_damaged(id);
+        } else if sources.len() < base.votes.len() {
+            self.ask_base_more(id);
         }
     }
 
@@ -118,7 +168,7 @@ impl Core {
     }
 
     /// Whether the base's promise and generation still hold.
-    fn is_current(&self, partition: PartitionId, base: &Base) -> bool {
+    pub(super) fn is_current(&self, partition: PartitionId, base: &Base) -> bool {
         let now = self.partition(partition).map(|p| (p.open_promise(), p.generation()));
         now == Some((Some(base.promise), base.generation))
     }
@@ -142,9 +192,18 @@ impl Core {
         base.attempts += 1;
         let Some(Phase::Base(base)) = self.queues.get(id).map(|queue| &queue.phase) else { return };
         let cut_off = !self.is_current(partition, base);
-        if self.is_late(partition, base.batch.deadline()) {
+        // Only replicas that are out of reach could make up for those that abstain.
+        let has_voted = |worker| base.votes.iter().any(|vote| vote.worker == worker);
+        let is_stuck = self.is_quorum(partition, has_voted)
+            && self
+                .replicas(partition)
+                .into_iter()
+                .all(|worker| has_voted(worker) || !self.was_available(worker))
+            && !is_unconfirmed(&base.votes);
+        if is_stuck || self.is_late(partition, base.batch.deadline()) {
             let Some(base) = self.take_base(id) else { return };
-            let error = base.batch.failure(self.no_quorum(partition));
+            let error =
+                base.batch.failure(if is_stuck { OpError::Abstained } else { self.no_quorum(partition) });
             self.fail_batch(id, base.batch, error);
             self.advance(id);
         } else if cut_off {

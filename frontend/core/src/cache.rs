@@ -286,6 +286,7 @@ mod tests {
             ballot: Ballot::ZERO,
             clock: VectorClock::new(),
             content: Content::string(vec![b'v'; len], None),
+            checksum: None,
         };
         cache.keep(&key, 1, Some(&row(100)), Replicas::new());
         assert!(cache.get(&key, 1).is_some() && cache.get(&key, 2).is_none());

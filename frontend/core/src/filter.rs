@@ -251,5 +251,5 @@ impl Core {
 fn digest_of(answer: Answer) -> Option<Digest> {
     let Answer::Reply(ReplicaReply::Synced(reply)) = answer else { return None };
     let SyncReply::Digested(digest) = *reply else { return None };
-    Some(digest)
+    digest.state.holes.is_empty().then_some(digest)
 }

@@ -367,7 +367,7 @@ impl Core {
             Item::Confirm { op: read, seen } => {
                 let result = match outcome {
                     Ok(written) => Ok(found(seen, &written)),
-                    Err(OpError::Busy(cause)) => Err(OpError::Busy(cause)),
+                    Err(error @ (OpError::Busy(_) | OpError::Damaged | OpError::Abstained)) => Err(error),
                     Err(_) => Err(OpError::ReadUnavailable),
                 };
                 Completion::Read { done: read.done, result, whole: read.whole, since: op.since }

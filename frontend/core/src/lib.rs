@@ -38,6 +38,7 @@
 mod arena;
 mod base;
 mod cache;
+mod damage;
 mod deadlines;
 mod filter;
 mod group;
@@ -550,10 +551,11 @@ impl Core {
                 ReplicaReply::Prepared { .. }
                 | ReplicaReply::Stored
                 | ReplicaReply::Version(_)
+                | ReplicaReply::Flawed(..)
                 | ReplicaReply::Promises(_)
                 | ReplicaReply::Synced(_) => CallOutcome::Ok,
             };
-            self.answer(call, Answer::Reply(reply), outcome);
+            self.answer(call, Answer::Reply(damage::verified(reply)), outcome);
         }
     }
 
@@ -674,7 +676,9 @@ impl Core {
                 | Refusal::Epoch { .. }
                 | Refusal::NotMember
                 | Refusal::NoBody => true,
-                Refusal::Superseded { .. } | Refusal::KeyCollision | Refusal::Invalid => false,
+                Refusal::Superseded { .. } | Refusal::KeyCollision | Refusal::Invalid | Refusal::Damaged => {
+                    false
+                }
             },
             Answer::Reply(_) => false,
         };
@@ -704,7 +708,9 @@ impl Core {
                 | Refusal::Floor { .. }
                 | Refusal::Epoch { .. }
                 | Refusal::NotMember => false,
-                Refusal::Superseded { .. } | Refusal::KeyCollision | Refusal::Invalid => return,
+                Refusal::Superseded { .. } | Refusal::KeyCollision | Refusal::Invalid | Refusal::Damaged => {
+                    return;
+                }
             },
             Answer::Reply(_) => return,
         };

@@ -34,9 +34,12 @@ pub enum OpError {
     /// A collection would have more elements than it may.
     #[error("collection of {len} elements is larger than the limit of {max} elements")]
     TooManyElements { len: usize, max: usize },
-    /// A value that the operation needs cannot be decoded. Trying again does not help.
+    /// A value that the operation needs cannot be decoded, or has too few intact copies. Trying again does not help.
     #[error("{}", Damaged)]
     Damaged,
+    /// Too few replicas can vouch for the key until one that is out of reach returns.
+    #[error("one copy of the key is damaged, and another one is out of reach; nothing was done")]
+    Abstained,
     /// A key belongs to another shard than the transaction, or to another frontend.
     #[error("a key belongs to another shard; nothing was done")]
     OtherShard,

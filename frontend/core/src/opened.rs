@@ -83,7 +83,13 @@ impl Opened {
         let footprint = size_of::<Kept>() + size_of::<Row>() + open.footprint();
         let content = Content::Open { open, expires_at: row.content.expires_at() };
         let key = row.key.detached();
-        let shown = Arc::new(Row { key: key.clone(), ballot: row.ballot, clock: row.clock.clone(), content });
+        let shown = Arc::new(Row {
+            key: key.clone(),
+            ballot: row.ballot,
+            clock: row.clock.clone(),
+            content,
+            checksum: None,
+        });
         let kept = Kept { row: shown.clone(), body: row.content.body().map(|body| body.id), footprint };
         let is_newer = |held: &Kept| held.row.ballot > row.ballot;
         if self.huge.as_ref().is_some_and(|held| held.row.key == key && is_newer(held)) {
@@ -138,6 +144,7 @@ mod tests {
             ballot: Promise::ZERO.ballot(seq),
             clock: VectorClock::new(),
             content,
+            checksum: None,
         }
     }
 

@@ -94,6 +94,6 @@ impl Core {
     pub(super) fn provisional_row(&mut self, key: Key, content: Content) -> Row {
         let mut ballot = Ballot { seq: self.next_seq(), ..Ballot::ZERO };
         ballot.term.incarnation = self.me;
-        Row { key, ballot, clock: VectorClock::new(), content }
+        Row { key, ballot, clock: VectorClock::new(), content, checksum: None }
     }
 }

@@ -202,7 +202,7 @@ impl Core {
                             // that earlier ETags no longer match.
                             let Some((ballot, clock)) = self.next_version(id) else { break };
                             op.version = Some((ballot, clock.clone()));
-                            next = Some(Row { key: key.clone(), ballot, clock, content });
+                            next = Some(Row { key: key.clone(), ballot, clock, content, checksum: None });
                             op.sent = true;
                         }
                     }
@@ -265,13 +265,14 @@ impl Core {
                     return self.wait(id, Some(batch));
                 };
                 batch.restamp(ballot, &clock, |_| true);
-                self.start_put(id, batch, Row { key, ballot, clock, content });
+                self.start_put(id, batch, Row { key, ballot, clock, content, checksum: None });
             }
         }
     }
 
     pub(super) fn start_put(&mut self, id: Id, batch: Batch, row: Row) {
         let Ok((mut batch, row)) = self.apart(id, batch, row) else { return };
+        let row = row.with_checksum();
         let Some(queue) = self.queues.get_mut(id) else { return };
         queue.round += 1;
         let (round, partition) = (queue.round, queue.partition);
@@ -322,7 +323,9 @@ impl Core {
             Answer::Reply(ReplicaReply::Refused(refusal)) => {
                 put.only_busy = Some(put.only_busy != Some(false) && refusal == Refusal::Busy);
                 *delivery = match refusal {
-                    Refusal::Busy | Refusal::Unavailable | Refusal::NoBody => Delivery::Again,
+                    Refusal::Busy | Refusal::Unavailable | Refusal::Damaged | Refusal::NoBody => {
+                        Delivery::Again
+                    }
                     Refusal::Promise { promised } => {
                         saw = Some(promised);
                         Delivery::Deposed

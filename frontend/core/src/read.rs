@@ -177,7 +177,12 @@ impl Core {
         let Some(read) = self.reads.get_mut(id).filter(|read| read.round == round) else { return };
         let Some(asked) = read.asked.iter_mut().find(|a| a.worker == worker) else { return };
         match answer {
-            Answer::Reply(ReplicaReply::Version(held)) => asked.state = State::Answered(*held),
+            Answer::Reply(ReplicaReply::Version(held)) => {
+                asked.digest &= held.row.is_none();
+                asked.state = State::Answered(*held);
+            }
+            // The base read knows what such an answer is worth.
+            Answer::Reply(ReplicaReply::Flawed(..)) => return self.confirm(id),
             Answer::Reply(_) | Answer::Lost => {
                 asked.state = State::Failed;
                 self.out.counts.hedged_failed += 1;
@@ -369,6 +374,16 @@ fn verdict(read: &Read, group: &Group) -> Verdict {
     let stale = stale.map(|(worker, _, held)| (*worker, held.ballot)).collect();
     // A whole answer, or nothing to fetch because nobody ever wrote the key.
     let whole = holders().find(|(_, digest, held)| !digest || held.ballot == Ballot::ZERO);
+    let unchecked = whole.and_then(|(_, _, held)| held.row.as_ref()).filter(|row| row.checksum.is_none());
+    if let Some(row) = unchecked.filter(|_| !mutants::on(Mutant::UncheckedFromOne)) {
+        // Only another copy can confirm these bytes.
+        if let Some((holder, ..)) = holders().find(|(_, digest, _)| *digest) {
+            return Verdict::NeedRow { holder: *holder };
+        }
+        if holders().any(|(_, _, held)| held.row.as_ref().map(Row::sum) != Some(row.sum())) {
+            return Verdict::Unequal;
+        }
+    }
     match (whole, holders().next()) {
         (Some((source, _, held)), _) => Verdict::Agreed { row: held.row.clone(), source: *source, stale },
         (None, Some((holder, _, _))) => Verdict::NeedRow { holder: *holder },

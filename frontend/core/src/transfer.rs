@@ -21,6 +21,7 @@ use super::arena::Id;
 use super::key_queue::{Batch, Item, Origin, Phase};
 use super::opened::is_collection;
 use super::{Core, Group, Packing, Waiter, WorkerIx};
+use crate::op::OpError;
 
 /// Names a transfer to the shell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,6 +60,8 @@ pub enum Moved {
     Packed(Content),
     /// No replica has the body any more, because the value was replaced.
     Gone,
+    /// No replica has an intact copy of some piece.
+    Damaged,
     /// No progress for as long as an operation may take.
     Stalled,
 }
@@ -152,8 +155,8 @@ impl Core {
                 };
                 row.content = Content::Large { data_type: *data_type, body, expires_at: *expires_at };
             }
-            // The bytes are inline in the old row, and cannot be shared.
-            Content::Large { body, .. } if body.id.is_in_row() => {
+            // The bytes move to pieces, which have checksums and can be shared.
+            Content::Large { body, .. } if body.id.is_obsolete() => {
                 let body = *body;
                 self.move_bytes(id, batch, row, body, None, Payload::Fetch);
                 return Err(());
@@ -219,7 +222,7 @@ impl Core {
             Moved::Done(fetched) => {
                 row.content = row.content.with_bytes(fetched);
                 if let (Content::Value { data, .. }, Some(body)) = (&row.content, body)
-                    && !body.id.is_in_row()
+                    && !body.id.is_obsolete()
                 {
                     batch.moved = Some((data.clone(), body));
                 }
@@ -227,8 +230,10 @@ impl Core {
             Moved::Opened(open) => batch.opened = Some(self.opened.keep(&row, open)),
             Moved::Packed(content) => row.content = content.expiring(row.content.expires_at()),
             Moved::Gone => return self.resume(id, batch),
-            Moved::Stalled => {
-                let error = batch.failure(self.no_quorum(partition));
+            Moved::Stalled | Moved::Damaged => {
+                let error =
+                    if moved == Moved::Damaged { OpError::Damaged } else { self.no_quorum(partition) };
+                let error = batch.failure(error);
                 self.fail_batch(id, batch, error);
                 return self.advance(id);
             }

@@ -32,7 +32,8 @@ use tercet_core::WorkerIx;
 
 use super::stretch::{START, Stretch, across};
 use super::{
-    CALLS_AT_ONCE, ChosenFlush, HASHES_MAX, HealError, Peers, Scope, Stable, Unanswered, fetch, look,
+    CALLS_AT_ONCE, ChosenFlush, HASHES_MAX, HealError, OpError, Part, Peers, Scope, Stable, Unanswered,
+    fetch, look, verify,
 };
 
 /// How many times a key that is being written is checked before it is reported as unsettled.
@@ -54,12 +55,16 @@ pub struct Compared {
     pub flushes: u64,
     /// Keys that differ and are being written.
     pub unsettled: Vec<KeyHash>,
+    /// Keys that differ and have too few intact copies to be put again.
+    pub damaged: Vec<KeyHash>,
 }
 
 impl Compared {
     /// The replicas were found equal, and nothing had to be done.
     pub fn was_equal(&self) -> bool {
-        self.replicated + self.rewritten + self.flushes == 0 && self.unsettled.is_empty()
+        self.replicated + self.rewritten + self.flushes == 0
+            && self.unsettled.is_empty()
+            && self.damaged.is_empty()
     }
 
     pub fn add(&mut self, other: Self) {
@@ -71,6 +76,7 @@ impl Compared {
         self.rewritten += other.rewritten;
         self.flushes += other.flushes;
         self.unsettled.extend(other.unsettled);
+        self.damaged.extend(other.damaged);
     }
 }
 
@@ -117,7 +123,7 @@ pub async fn compare_keys<P: Peers>(
 ) -> Result<(), HealError> {
     hashes.sort_unstable();
     hashes.dedup();
-    settle(peers, group, hashes, done).await
+    settle(peers, group, hashes, false, done).await
 }
 
 /// Compares only the flush ballots. All replicas must answer. Returns `false` if a minority holds a
@@ -167,7 +173,7 @@ fn same(summaries: &[Summary]) -> bool {
 }
 
 /// Sends the chosen flush to replicas that lack it. Returns whether any did.
-async fn settle_flush<'a, P: Peers>(
+pub(super) async fn settle_flush<'a, P: Peers>(
     peers: &P,
     group: &Stable,
     states: impl Iterator<Item = (WorkerIx, &'a PartitionState)>,
@@ -198,10 +204,9 @@ async fn compare_stretch<P: Peers>(
         let mut stretch = Stretch::read(peers, group.scope(), &group.replicas, from).await?;
         stretch.cut(end);
         done.stretches_read += 1;
-        let states: SmallVec<[&PartitionState; 3]> = stretch.parts.iter().map(|part| &part.state).collect();
-        let differ = stretch.hashes().filter(|(_, across)| judge(across, &states, None) != Verdict::Equal);
+        let differ = stretch.hashes().filter(|(hash, across)| differs(&stretch.parts, *hash, across));
         let differ = differ.map(|(hash, _)| hash).collect();
-        settle(peers, group, differ, done).await?;
+        settle(peers, group, differ, false, done).await?;
         match stretch.next {
             Some(next) if end.is_none_or(|end| next < end) => from = next,
             _ => return Ok(()),
@@ -225,71 +230,100 @@ enum Verdict {
     },
     /// The replicas differ because the owner is writing the key.
     UnderWay,
+    /// No replica can read its row.
+    Damaged,
+}
+
+/// Whether a replica lacks the key's highest version, or cannot read it.
+pub(super) fn differs(parts: &[Part], hash: KeyHash, across: &[Option<DigestEntry>]) -> bool {
+    judge(parts, hash, across, None) != Verdict::Equal
 }
 
 /// Decides how to repair one key. `across` is each part's entry for it, and `in_flight` the owner's
 /// lowest ballot in flight.
-fn judge(across: &[Option<DigestEntry>], states: &[&PartitionState], in_flight: Option<Ballot>) -> Verdict {
+fn judge(all: &[Part], hash: KeyHash, across: &[Option<DigestEntry>], in_flight: Option<Ballot>) -> Verdict {
+    let is_readable = |part: usize| across[part].map(|entry| entry.condition.is_readable());
     let row = |part: usize| across[part].map_or(Ballot::ZERO, |entry| entry.ballot);
     // A key below the flush counts as deleted by it.
     let flushable = across.iter().flatten().all(|entry| entry.flushable);
-    let version = |part: usize| if flushable { row(part).max(states[part].flush) } else { row(part) };
-    let parts = 0..across.len().min(states.len());
+    let version = |part: usize| if flushable { row(part).max(all[part].state.flush) } else { row(part) };
+    let parts = 0..all.len();
     let Some(highest) = parts.clone().map(version).max() else { return Verdict::Equal };
-    let Some(from) = parts.clone().filter(|part| across[*part].is_some()).max_by_key(|part| row(*part))
+    let Some(from) =
+        parts.clone().filter(|part| is_readable(*part) == Some(true)).max_by_key(|part| row(*part))
     else {
-        return Verdict::Equal;
+        return Verdict::Damaged;
     };
     let is_tombstone = across[from].is_some_and(|entry| entry.tombstone && entry.ballot == highest);
-    let collected = |part: usize| is_tombstone && across[part].is_none() && states[part].floor >= highest;
-    let lacking: SmallVec<[usize; 3]> =
-        parts.clone().filter(|part| version(*part) < highest && !collected(*part)).collect();
+    let collected = |part: usize| is_tombstone && across[part].is_none() && all[part].state.floor >= highest;
+    let lacking: SmallVec<[usize; 3]> = parts
+        .clone()
+        .filter(|part| version(*part) < highest && !collected(*part) || is_readable(*part) == Some(false))
+        .collect();
     if lacking.is_empty() {
         return Verdict::Equal;
     }
     if in_flight.is_some_and(|lowest| lowest <= highest) {
         return Verdict::UnderWay;
     }
-    let holders = parts.clone().filter(|part| row(*part) == highest).count();
-    if holders >= majority(across.len()) {
-        Verdict::Replicate { ballot: highest, from, to: lacking }
-    } else {
-        Verdict::Rewrite { from }
+    let mut holders = parts.filter(|part| row(*part) == highest);
+    let is_chosen = holders.clone().count() >= majority(across.len());
+    let sources = verify::tally(all, hash, across, true).sources;
+    // A checksum vouches for its row, also in a hole.
+    let is_source = |part: &usize| {
+        is_readable(*part) == Some(true)
+            && (sources.contains(&all[*part].worker)
+                || across[*part].is_some_and(|entry| entry.condition.unchecked().is_none()))
+    };
+    match holders.rfind(is_source).filter(|_| is_chosen) {
+        Some(from) => Verdict::Replicate { ballot: highest, from, to: lacking },
+        None => Verdict::Rewrite { from },
     }
 }
 
-/// Makes the replicas equal at these hashes (sorted).
-async fn settle<P: Peers>(
+/// Makes the replicas equal at these hashes (sorted). `verifies`: they read their rows first.
+pub(super) async fn settle<P: Peers>(
     peers: &P,
     group: &Stable,
     mut hashes: Vec<KeyHash>,
+    mut verifies: bool,
     done: &mut Compared,
 ) -> Result<(), HealError> {
-    for _ in 0..ATTEMPTS_MAX {
-        if hashes.is_empty() {
-            return Ok(());
-        }
+    let mut attempts = 0;
+    while attempts < ATTEMPTS_MAX && !hashes.is_empty() {
+        attempts += 1;
         let mut under_way = Vec::new();
         for chunk in hashes.chunks(HASHES_MAX) {
             // Ask before and after the lookup: a put that it saw half done was in flight at one of
             // these times.
             let in_flight = || peers.owner_view(group.partition)?.lowest_in_flight;
             let before = in_flight();
-            let parts = look(peers, group.scope(), &group.replicas, chunk).await?;
+            let mut parts = look(peers, group.scope(), &group.replicas, chunk).await?;
+            if verifies {
+                verify::verify(peers, group.scope(), &mut parts).await?;
+            }
             let in_flight = [before, in_flight()].into_iter().flatten().min();
-            let states: SmallVec<[&PartitionState; 3]> = parts.iter().map(|part| &part.state).collect();
-            let mut work = Work { peers, group, chosen: Vec::new(), minority: Vec::new() };
+            let mut work =
+                Work { peers, group, is_verified: verifies, chosen: Vec::new(), minority: Vec::new() };
             for (hash, across) in across(&parts) {
-                match judge(&across, &states, in_flight) {
+                match judge(&parts, hash, &across, in_flight) {
                     Verdict::Equal => {}
                     Verdict::Replicate { ballot, from, to } => work.chosen.push((from, hash, ballot, to)),
                     Verdict::Rewrite { from } => work.minority.push((from, hash)),
                     Verdict::UnderWay => under_way.push(hash),
+                    Verdict::Damaged => done.damaged.push(hash),
                 }
             }
-            work.run(&mut under_way, done).await?;
+            match work.run(&mut under_way, done).await {
+                Err(error) if error.calls_for_verifying() && !verifies => {
+                    (verifies, attempts) = (true, attempts - 1);
+                    under_way.extend(chunk);
+                }
+                outcome => outcome?,
+            }
         }
         under_way.sort_unstable();
+        under_way.dedup();
         hashes = under_way;
     }
     done.unsettled.extend(hashes);
@@ -300,6 +334,7 @@ async fn settle<P: Peers>(
 struct Work<'a, P> {
     peers: &'a P,
     group: &'a Stable,
+    is_verified: bool,
     chosen: Vec<(usize, KeyHash, Ballot, SmallVec<[usize; 3]>)>,
     minority: Vec<(usize, KeyHash)>,
 }
@@ -341,11 +376,11 @@ impl<P: Peers> Work<'_, P> {
     }
 
     async fn fetch(&self, from: usize, hashes: &[KeyHash]) -> Result<Vec<Option<Row>>, HealError> {
-        fetch(self.peers, self.group.scope(), self.group.replicas[from], hashes).await
+        fetch(self.peers, self.group.scope(), self.group.replicas[from], hashes, self.is_verified).await
     }
 
-    /// Sends rows to replicas. Rows below a replica's floor are added to `rewrite`, for the owner
-    /// to put again.
+    /// Sends rows to replicas. Those below a replica's floor, or over a damaged header, are added to
+    /// `rewrite`, for the owner to put again.
     async fn replicate(
         &self,
         calls: Vec<(usize, Row)>,
@@ -363,7 +398,9 @@ impl<P: Peers> Work<'_, P> {
                         done.replicated += 1;
                         done.bytes += row.weight() as u64;
                     }
-                    Err(Unanswered::Refused(Refusal::Floor { .. })) => rewrite.push(row.key.clone()),
+                    Err(Unanswered::Refused(Refusal::Floor { .. } | Refusal::Damaged)) => {
+                        rewrite.push(row.key.clone())
+                    }
                     // It has a higher version by now.
                     Err(Unanswered::Refused(Refusal::Superseded { .. })) => {}
                     Err(why) => return Err(HealError::of(self.group.replicas[*to], why)),
@@ -377,9 +414,14 @@ impl<P: Peers> Work<'_, P> {
         keys.sort_unstable();
         keys.dedup();
         for keys in keys.chunks(CALLS_AT_ONCE) {
-            for answer in join_all(keys.iter().map(|key| self.peers.rewrite(key.clone()))).await {
-                answer?;
-                done.rewritten += 1;
+            for (key, answer) in
+                keys.iter().zip(join_all(keys.iter().map(|key| self.peers.rewrite(key.clone()))).await)
+            {
+                match answer {
+                    Ok(()) => done.rewritten += 1,
+                    Err(OpError::Damaged) => done.damaged.push(key.hash()),
+                    Err(error) => return Err(error.into()),
+                }
             }
         }
         Ok(())

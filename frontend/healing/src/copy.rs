@@ -25,14 +25,15 @@
 //! one that began last continues. Once either has finished, the newcomer tells any new copy that
 //! nothing is left to do.
 
+use tercet_common::damage::Tally;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::quorum::majority;
-use tercet_common::sync::{PartitionState, SYNC_ENTRIES_MAX, SyncReply};
+use tercet_common::sync::{DigestEntry, PartitionState, SYNC_ENTRIES_MAX, SyncReply};
 use tercet_common::{Ballot, Epoch, KeyHash, PartitionId, Row, SyncRequest};
 use tercet_core::WorkerIx;
 
 use super::stretch::{START, Stretch};
-use super::{HealError, Peers, Scope, fetch, look, order};
+use super::{HealError, Part, Peers, Scope, fetch, look, order, verify};
 
 /// A copy's progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -85,6 +86,9 @@ pub async fn copy<P: Peers>(
         newcomer: job.newcomer,
         sources: sources.to_vec(),
         spare: spare.to_vec(),
+        needed,
+        old: job.old.len(),
+        verifies: false,
         merged: PartitionState::default(),
         done,
         progress,
@@ -114,6 +118,11 @@ struct Run<'a, P> {
     /// The majority of old replicas being read, and the rest as fallbacks.
     sources: Vec<WorkerIx>,
     spare: Vec<WorkerIx>,
+    /// How many sources have to vouch for each key, and of how many old replicas.
+    needed: usize,
+    old: usize,
+    /// Damage was met. From then on all old replicas that answer are sources, and verify their rows.
+    verifies: bool,
     /// The merged partition state of all sources.
     merged: PartitionState,
     done: &'a mut Copied,
@@ -144,9 +153,7 @@ impl<P: Peers> Run<'_, P> {
         }
         let mut from = START;
         loop {
-            let mut workers = self.sources.clone();
-            workers.push(self.newcomer);
-            let stretch = match Stretch::read(self.peers, self.scope, &workers, from).await {
+            let stretch = match self.read(from).await {
                 Ok(stretch) => stretch,
                 Err(error) => {
                     self.replace_source(error)?;
@@ -182,6 +189,16 @@ impl<P: Peers> Run<'_, P> {
         Ok(true)
     }
 
+    /// The digests of the sources, and then the newcomer's.
+    async fn read(&mut self, from: KeyHash) -> Result<Stretch, HealError> {
+        let workers = [&self.sources[..], &[self.newcomer]].concat();
+        let mut stretch = Stretch::read(self.peers, self.scope, &workers, from).await?;
+        if self.verifies {
+            verify::verify(self.peers, self.scope, &mut stretch.parts[..self.sources.len()]).await?;
+        }
+        Ok(stretch)
+    }
+
     /// Whether no source was flushed since the pass began. A digest may already omit rows because
     /// of a flush that its worker has not reported yet. This request is ordered after such a flush.
     async fn is_steady(&mut self) -> Result<bool, HealError> {
@@ -193,14 +210,22 @@ impl<P: Peers> Run<'_, P> {
 
     /// Replaces the source that caused `error` with a fallback, or returns the error.
     fn replace_source(&mut self, error: HealError) -> Result<(), HealError> {
+        if !self.verifies && (error.calls_for_verifying() || error == HealError::Damaged) {
+            self.verifies = true;
+            self.sources.append(&mut self.spare);
+            return Ok(());
+        }
         let Some(at) = error.worker().and_then(|worker| self.sources.iter().position(|w| *w == worker))
         else {
             return Err(error);
         };
-        if self.spare.is_empty() {
+        if self.sources.len() > self.needed {
+            self.sources.remove(at);
+        } else if self.spare.is_empty() {
             return Err(HealError::TooFewSources);
+        } else {
+            self.sources[at] = self.spare.remove(0);
         }
-        self.sources[at] = self.spare.remove(0);
         Ok(())
     }
 
@@ -252,7 +277,7 @@ impl<P: Peers> Run<'_, P> {
         if self.merged.flush > begun_under {
             return Ok(Step::Flushed);
         }
-        let plan = self.plan(stretch);
+        let plan = self.plan(stretch)?;
         for evict in plan.evict.chunks(SYNC_ENTRIES_MAX) {
             self.install(Vec::new(), evict.to_vec(), None).await?;
             self.done.evicted += evict.len() as u64;
@@ -265,13 +290,35 @@ impl<P: Peers> Run<'_, P> {
         Ok(Step::Done)
     }
 
-    fn plan(&self, stretch: &Stretch) -> Plan {
+    /// The sources whose copies of a key may be used. Fails unless a majority vouches for the highest of those.
+    fn usable(
+        &self,
+        sources: &[Part],
+        hash: KeyHash,
+        across: &[Option<DigestEntry>],
+    ) -> Result<Tally, HealError> {
+        let tally = verify::tally(sources, hash, across, sources.len() == self.old);
+        if tally.voters.len() >= self.needed || mutants::on(Mutant::CopyPastDamage) {
+            Ok(tally)
+        } else {
+            Err(HealError::Damaged)
+        }
+    }
+
+    fn plan(&self, stretch: &Stretch) -> Result<Plan, HealError> {
+        let sources = &stretch.parts[..self.sources.len()];
+        // Keys that were lost in holes may be in no digest.
+        for hash in sources.iter().flat_map(|part| part.state.holes.starts()) {
+            self.usable(sources, hash, &[])?;
+        }
         let mut plan = Plan::default();
         for (hash, mut across) in stretch.hashes() {
             // The newcomer is the last part.
             let own = across.pop().flatten().map(|entry| entry.ballot);
+            let usable = self.usable(sources, hash, &across)?.sources;
             let shown =
                 across.iter().enumerate().filter_map(|(source, entry)| Some((source, entry.as_ref()?)));
+            let shown = shown.filter(|(source, _)| usable.contains(&self.sources[*source]));
             let shown = shown.filter(|(_, entry)| !entry.flushable || entry.ballot > self.merged.flush);
             let highest =
                 shown.map(|(source, entry)| (source, entry.ballot)).max_by_key(|(_, ballot)| *ballot);
@@ -285,7 +332,7 @@ impl<P: Peers> Run<'_, P> {
             }
             plan.wanted.extend(highest.map(|(source, ballot)| (source, hash, ballot)));
         }
-        plan
+        Ok(plan)
     }
 
     /// Sends the rows, except those of the last message, which it returns. Returns `None` if a
@@ -298,7 +345,7 @@ impl<P: Peers> Run<'_, P> {
             let mut at = 0;
             while at < hashes.len() {
                 let worker = self.sources[source];
-                let fetched = fetch(self.peers, self.scope, worker, &hashes[at..]).await?;
+                let fetched = fetch(self.peers, self.scope, worker, &hashes[at..], self.verifies).await?;
                 for row in fetched {
                     let Some(row) = row else { return Ok(None) };
                     // The row may have been overwritten in the joint epoch, but can never be older

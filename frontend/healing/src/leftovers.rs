@@ -2,13 +2,13 @@
 
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, stream};
-use tercet_common::{Ballot, PartitionId, Promise, ReplicaReply, ReplicaRequest};
+use tercet_common::{Ballot, Body, Key, PartitionId, Promise, ReplicaReply, ReplicaRequest};
 use tercet_coordinator::OpError;
 use tercet_coordinator::engine::Settling;
 use tercet_core::{Core, WorkerIx};
 
 use super::compare::{Compared, compare};
-use super::{CALLS_AT_ONCE, HealError, Peers, Unanswered};
+use super::{CALLS_AT_ONCE, HealError, Peers, Stable, Unanswered};
 
 /// Enough for the requests to a worker to share batches.
 const PARTITIONS_AT_ONCE: usize = 32;
@@ -27,6 +27,9 @@ pub trait Owner: Peers {
         worker: WorkerIx,
         request: ReplicaRequest,
     ) -> impl Future<Output = Result<ReplicaReply, Unanswered>> + Send;
+
+    /// Sends a worker all pieces of a body, from intact copies. Returns whether that succeeded.
+    fn provide(&self, worker: WorkerIx, key: &Key, body: Body) -> impl Future<Output = bool> + Send;
 }
 
 /// Makes one attempt in every partition, even if some fail. Where nothing is to be settled, no worker is asked.
@@ -84,6 +87,19 @@ async fn compare_behind<O: Owner>(
 ) -> Result<(), HealError> {
     let group =
         owner.stable(partition).filter(|group| group.epoch == promise.epoch).ok_or(HealError::Moved)?;
+    match prepare_all(owner, &group, promise).await? {
+        Ballot::ZERO => Ok(()),
+        _ => compare(owner, &group, done).await,
+    }
+}
+
+/// Has every replica promise. Returns the highest ballot that any has stored.
+pub(super) async fn prepare_all<O: Owner>(
+    owner: &O,
+    group: &Stable,
+    promise: Promise,
+) -> Result<Ballot, HealError> {
+    let partition = group.partition;
     let prepare = |worker: WorkerIx| async move {
         match owner.request(worker, ReplicaRequest::Prepare { partition, promise }).await {
             Ok(ReplicaReply::Prepared { highest, .. }) => Ok(highest),
@@ -92,9 +108,5 @@ async fn compare_behind<O: Owner>(
         }
     };
     let highest = try_join_all(group.replicas.iter().copied().map(prepare)).await?;
-    if highest.iter().all(|ballot| *ballot == Ballot::ZERO) {
-        Ok(())
-    } else {
-        compare(owner, &group, done).await
-    }
+    Ok(highest.into_iter().max().unwrap_or_default())
 }

@@ -5,6 +5,7 @@
 //! schedule ── what next? ──▶ copy     a newcomer, from a majority of the old replicas
 //!                            compare  the replicas of a stable partition, or of some keys of it
 //!                            delta    a worker that was away, from its peers' journals
+//!                            scrub    every byte of a stable partition, and what is damaged
 //!                            collect  tombstones that all replicas hold
 //!                               │
 //!                               ▼
@@ -30,9 +31,11 @@ pub mod leftovers;
 pub mod pace;
 pub mod positions;
 pub mod schedule;
+pub mod scrub;
 mod stretch;
 #[cfg(test)]
 mod tests;
+mod verify;
 
 use futures_util::future::join_all;
 use tercet_common::message::Refusal;
@@ -135,6 +138,8 @@ pub enum HealError {
     /// Flushes kept coming while it was copied.
     #[error("the partition was flushed again and again")]
     Unsteady,
+    #[error("too few replicas have an intact copy of some key")]
+    Damaged,
     #[error("this frontend does not own the partition")]
     NotOwned,
     /// A bug. The next run may hit it again.
@@ -150,6 +155,11 @@ impl HealError {
             Unanswered::Refused(Refusal::Epoch { .. } | Refusal::NotMember) => Self::Moved,
             why => Self::Worker { worker, why },
         }
+    }
+
+    /// Whether the procedure has met a copy that cannot be passed on until the replicas have verified theirs.
+    fn calls_for_verifying(&self) -> bool {
+        matches!(self, Self::Worker { why: Unanswered::Refused(Refusal::Damaged | Refusal::NoBody), .. })
     }
 
     /// The worker that caused the error, if any.
@@ -182,12 +192,14 @@ async fn order<P: Peers>(peers: &P, worker: WorkerIx, request: SyncRequest) -> R
     }
 }
 
-/// Fetches the rows for a prefix of `hashes`: at least one, unless the list is empty.
+/// Fetches the rows for a prefix of `hashes`: at least one, unless the list is empty. A row without a
+/// checksum counts as damaged, unless the replicas have verified that this copy is the majority's.
 async fn fetch<P: Peers>(
     peers: &P,
     scope: Scope,
     worker: WorkerIx,
     hashes: &[KeyHash],
+    is_verified: bool,
 ) -> Result<Vec<Option<Row>>, HealError> {
     let Scope { partition, epoch } = scope;
     let hashes = &hashes[..hashes.len().min(HASHES_MAX)];
@@ -197,6 +209,9 @@ async fn fetch<P: Peers>(
         Ok(_) => return Err(HealError::Malformed { worker }),
         Err(why) => return Err(HealError::of(worker, why)),
     };
+    if !is_verified && rows.iter().flatten().any(|row| row.checksum.is_none()) {
+        return Err(HealError::of(worker, Unanswered::Refused(Refusal::Damaged)));
+    }
     let fits = |(row, hash): (&Option<Row>, &KeyHash)| {
         row.as_ref().is_none_or(|row| row.key.hash() == *hash && row.key.partition() == partition)
     };

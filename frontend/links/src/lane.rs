@@ -191,7 +191,7 @@ mod tests {
     fn put(len: usize) -> ReplicaRequest {
         let (key, ballot) = (Key::new(Database::ZERO, "k").unwrap(), Promise::ZERO.ballot(1));
         let content = Content::string(vec![0; len], None);
-        ReplicaRequest::Put { row: Row { key, ballot, clock: VectorClock::new(), content } }
+        ReplicaRequest::Put { row: Row { key, ballot, clock: VectorClock::new(), content, checksum: None } }
     }
 
     fn get() -> ReplicaRequest {

@@ -99,7 +99,7 @@ mod tests {
         let key = Key::new(Store::DATABASE, "k").unwrap();
         let value = &store.entries[&key].value;
         let content = Content::Value { data_type: value.data_type(), data: value.encode(), expires_at: None };
-        let row = Row { key, ballot: Ballot::ZERO, clock: VectorClock::new(), content };
+        let row = Row { key, ballot: Ballot::ZERO, clock: VectorClock::new(), content, checksum: None };
         String::from_utf8(shown(&row, store.now).unwrap().to_vec()).unwrap()
     }
 

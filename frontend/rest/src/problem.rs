@@ -427,7 +427,7 @@ impl From<OpError> for Problem {
             OpError::NoQuorum { .. } | OpError::NotTaken | OpError::Unsettled => Kind::NoQuorum,
             OpError::Uncertain => Kind::Uncertain,
             OpError::Busy(_) | OpError::OtherShard => Kind::Busy,
-            OpError::ReadUnavailable => Kind::ReadUnavailable,
+            OpError::ReadUnavailable | OpError::Abstained => Kind::ReadUnavailable,
             OpError::Damaged => Kind::Damaged,
             OpError::Loading(_) => Kind::Loading,
             OpError::ValueTooLarge { .. } | OpError::TooManyElements { .. } => Kind::ValueTooLarge,

@@ -77,7 +77,7 @@ impl Failure {
             }
             Self::Op(error @ OpError::Uncertain) => ("UNCERTAIN", error),
             Self::Op(error @ OpError::Busy(_)) => ("BUSY", error),
-            Self::Op(error @ OpError::ReadUnavailable) => ("CLUSTERDOWN", error),
+            Self::Op(error @ (OpError::ReadUnavailable | OpError::Abstained)) => ("CLUSTERDOWN", error),
             Self::Op(error @ OpError::Loading(_)) => ("LOADING", error),
             Self::Op(
                 error @ (OpError::ValueTooLarge { .. }

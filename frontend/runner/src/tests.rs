@@ -148,7 +148,7 @@ fn a_damaged_value_is_an_error() {
 fn of_a_large_string_only_the_part_is_fetched_that_a_call_wants() {
     let body = Body::new(BodyId::new(Incarnation(1), 1), 5_000_000);
     let content = Content::Large { data_type: DataType::String, body, expires_at: None };
-    let row = Row { key: key("k"), ballot: Ballot::ZERO, clock: VectorClock::new(), content };
+    let row = Row { key: key("k"), ballot: Ballot::ZERO, clock: VectorClock::new(), content, checksum: None };
     let call = Call::read(key("k"), |view| {
         let length = view.outline(0).map_or(0, |outline| outline.len);
         Ok(Reply::array([Reply::length(length), Reply::Bulk(view.slice(0, -3, -2)?)]))

@@ -78,7 +78,13 @@ mod tests {
 
     fn row(epoch: u64, seq: u64, content: Content) -> Row {
         let ballot = Ballot { epoch: Epoch(epoch), seq, ..Ballot::ZERO };
-        Row { key: Key::new(Database::ZERO, "k").unwrap(), ballot, clock: VectorClock::new(), content }
+        Row {
+            key: Key::new(Database::ZERO, "k").unwrap(),
+            ballot,
+            clock: VectorClock::new(),
+            content,
+            checksum: None,
+        }
     }
 
     #[test]

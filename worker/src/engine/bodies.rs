@@ -4,14 +4,12 @@
 //! An unreferenced body is deleted, unless it is being uploaded or read, or a row that refers to it
 //! is waiting to commit.
 
-use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use tercet_common::{BodyId, Content, PARTITIONS, ReplicaRequest};
+use tercet_common::{BodyId, Content, PARTITIONS, Piece, ReplicaRequest};
 use tokio::sync::{RwLock, RwLockWriteGuard, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -95,25 +93,24 @@ impl Bodies {
 }
 
 impl Engine {
-    pub(crate) async fn keep_piece(&self, at: PieceOf, data: Bytes) -> Result<(), StoreError> {
+    pub(crate) async fn keep_piece(&self, at: PieceOf, piece: Piece) -> Result<(), StoreError> {
         // Never closed.
         let _turn = self.bodies.turns.acquire().await;
         let _gate = self.pass()?;
         self.bodies.see((at.place, at.body.root));
-        let kept = self.store.keep_piece(at, data).await;
+        let kept = self.store.keep_piece(at, piece).await;
         self.bodies.see((at.place, at.body.root));
         kept
     }
 
-    pub(crate) async fn read_piece(
-        &self,
-        at: PieceOf,
-        range: Range<usize>,
-    ) -> Result<Option<Bytes>, StoreError> {
+    pub(crate) async fn read_piece(&self, at: PieceOf) -> Result<Option<Piece>, StoreError> {
         let _turn = self.bodies.turns.acquire().await;
         let _gate = self.pass()?;
         self.bodies.see((at.place, at.body.root));
-        let piece = self.store.read_piece(at, range).await;
+        let piece = super::verify::piece(&*self.store, at).await;
+        if let Err(StoreError::Damaged(damaged)) = &piece {
+            self.with(|replica| damaged.iter().for_each(|(row_id, damage)| replica.found(*row_id, *damage)));
+        }
         self.bodies.see((at.place, at.body.root));
         piece
     }

@@ -32,7 +32,7 @@ impl Outcome {
             | ReplicaReply::Version(_)
             | ReplicaReply::Promises(_)
             | ReplicaReply::Synced(_) => Self::Ok,
-            ReplicaReply::Refused(_) => Self::Refused,
+            ReplicaReply::Refused(_) | ReplicaReply::Flawed(..) => Self::Refused,
             ReplicaReply::Unknown => Self::Unknown,
         }
     }

@@ -179,6 +179,7 @@ mod tests {
             ballot: Promise::ZERO.ballot(1),
             clock: VectorClock::new(),
             content: Content::string(vec![0; bytes], None),
+            checksum: None,
         };
         ReplicaReply::Version(Box::new(Held {
             ballot: row.ballot,

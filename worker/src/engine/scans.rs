@@ -1,5 +1,6 @@
 //! One scan of the replica as calls to the store.
 
+use super::verify;
 use crate::replica::{ScanJob, ScanResult, SummaryFold};
 use crate::store::{Store, StoreError};
 
@@ -20,6 +21,13 @@ pub async fn run(store: &dyn Store, job: ScanJob) -> Result<ScanResult, StoreErr
         ScanJob::Fetch { partition, hashes } => {
             let keys = hashes.into_iter().map(|hash| (partition, hash)).collect();
             ScanResult::Rows(store.read(keys).await?)
+        }
+        ScanJob::Verify { partition, hashes } => {
+            ScanResult::Stretch(verify::rows(store, partition, hashes).await?)
+        }
+        ScanJob::CheckFiles(share) => {
+            store.check_files(share).await?;
+            ScanResult::Checked
         }
         ScanJob::Changes { since, limit } => ScanResult::Changed(store.changes(since, limit).await?),
         ScanJob::Remember { memory } => {

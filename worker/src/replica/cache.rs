@@ -80,6 +80,7 @@ mod tests {
             ballot: Promise::ZERO.ballot(seq),
             clock: VectorClock::new(),
             content: Content::string(vec![b'v'; len], None),
+            checksum: None,
         }
     }
 

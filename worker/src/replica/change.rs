@@ -16,13 +16,15 @@
 
 use std::collections::VecDeque;
 
+use tercet_common::damage::Holes;
+use tercet_common::sync::Mending;
 use tercet_common::{KeyHash, PartitionId, Promise, Refusal, ReplicaReply, SyncReply, VectorClock};
 
 use super::barrier::Generation;
 use super::copying::{Copied, Copying};
 use super::sync_job::Mutation;
 use super::{Replica, RowId, Ticket};
-use crate::store::{CommitOutcome, PartitionChange, RowOutcome, StoreError};
+use crate::store::{CommitOutcome, Damage, PartitionChange, RowOutcome, StoreError};
 
 /// Names a change between [`Replica::next_change`] and [`Replica::on_change`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -188,6 +190,12 @@ impl Replica {
                 (sent.floor, sent.evict) = (floor, tombstones);
                 partition.copying
             }
+            Mutation::Mend(Mending { checksums, mut discard, fence, floor, closes }) => {
+                discard.retain(|(hash, _)| partition.is_damaged_below(*hash, fence.ballot(0)));
+                (sent.checksums, sent.evict, sent.floor) = (checksums, discard, floor);
+                sent.closes_holes = closes == Some(partition.holes.generation);
+                partition.copying
+            }
         };
         Ok((sent, copying))
     }
@@ -203,8 +211,13 @@ impl Replica {
         let reply = match outcome {
             CommitOutcome::Committed { rows, .. } if rows.len() == sent.rows.len() => {
                 let collided = rows.contains(&RowOutcome::KeyCollision);
+                let damaged =
+                    sent.rows.iter().zip(&rows).filter(|(_, outcome)| **outcome == RowOutcome::Damaged);
+                let damaged = Vec::from_iter(damaged.map(|(row, _)| RowId::of(&row.key)));
                 // A row lost to a hash collision was not copied, so the copy does not advance.
                 self.change_committed(sent, copying.filter(|_| !collided));
+                // Such a row may be a put of the joint epoch, so it is not evicted. It abstains until a scrub.
+                damaged.into_iter().for_each(|row_id| self.found(row_id, Damage::Header));
                 match collided {
                     false => ReplicaReply::Synced(Box::new(SyncReply::Done)),
                     true => ReplicaReply::Refused(Refusal::KeyCollision),
@@ -216,8 +229,10 @@ impl Replica {
                         self.read_only = true;
                         self.refuse_waiting_writes();
                     }
-                    StoreError::Unreachable(_) | StoreError::Refused(_) => self.lose(),
-                    StoreError::Timeout(_) | StoreError::Failed(_) => {}
+                    StoreError::Unreachable(_) | StoreError::Refused(_) | StoreError::Broken(_) => {
+                        self.lose()
+                    }
+                    StoreError::Timeout(_) | StoreError::Failed(_) | StoreError::Damaged(_) => {}
                 }
                 ReplicaReply::Refused(Refusal::Unavailable)
             }
@@ -235,7 +250,8 @@ impl Replica {
         let id = sent.partition;
         let touched = sent.rows.iter().map(|row| row.key.hash());
         let touched: Vec<KeyHash> = touched.chain(sent.evict.iter().map(|version| version.0)).collect();
-        for hash in touched {
+        for hash in touched.into_iter().chain(sent.checksums.iter().map(|version| version.0)) {
+            self.partition_mut(id).damaged.remove(&hash);
             self.cache.remove(&RowId { partition: id, hash });
         }
         let partition = self.partition_mut(id);
@@ -244,6 +260,9 @@ impl Replica {
         partition.durable_floor = partition.durable_floor.max(sent.floor);
         partition.copied = partition.copied.max(sent.copied);
         partition.learn(sent.highest, &sent.vector);
+        if sent.closes_holes {
+            partition.holes = Holes::default();
+        }
         // The configuration may have changed meanwhile.
         if let (Some(copying), Some(progress)) = (&mut partition.copying, progress)
             && copying.since == progress.since

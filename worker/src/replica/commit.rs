@@ -8,7 +8,7 @@ use tercet_common::{Ballot, Database, Epoch, PartitionId, Promise, Refusal, Repl
 use super::reads::Asker;
 use super::writes::{FlushWrite, KeyWrite, Taken, Writer};
 use super::{Replica, RowId, Ticket, fence, settled};
-use crate::store::{CommitBatch, CommitOutcome, RowOutcome, StoreError, Write};
+use crate::store::{CommitBatch, CommitOutcome, Damage, RowOutcome, StoreError, Write};
 
 /// Names a batch between [`Replica::next_commit`] and [`Replica::on_commit`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -225,7 +225,8 @@ impl Replica {
         // A ballot above the partition's highest is above any stored row, and concurrent commits
         // never write the same row. So nearly every put is known, even if its key is not cached.
         let known = alone && (row.ballot > partition.highest || self.cache.peek(row_id).is_some_and(lower));
-        Write { place: (row_id.partition, row_id.hash), row: row.clone(), known }
+        let replaces_damage = alone && partition.is_damaged_below(row_id.hash, row.ballot);
+        Write { place: (row_id.partition, row_id.hash), row: row.clone(), known, replaces_damage }
     }
 
     pub fn on_commit(&mut self, id: CommitId, outcome: CommitOutcome) {
@@ -255,8 +256,10 @@ impl Replica {
                         self.read_only = true;
                         self.refuse_waiting_writes();
                     }
-                    StoreError::Unreachable(_) | StoreError::Refused(_) => self.lose(),
-                    StoreError::Timeout(_) | StoreError::Failed(_) => {}
+                    StoreError::Unreachable(_) | StoreError::Refused(_) | StoreError::Broken(_) => {
+                        self.lose()
+                    }
+                    StoreError::Timeout(_) | StoreError::Failed(_) | StoreError::Damaged(_) => {}
                 }
                 self.end_all(taken, ReplicaReply::Refused(Refusal::Unavailable));
             }
@@ -293,12 +296,17 @@ impl Replica {
         let winner = match outcome {
             RowOutcome::Stored => {
                 self.partition_mut(row_id.partition).learn(row.ballot, &row.clock);
-                Some(row.ballot)
+                self.partition_mut(row_id.partition).stored(row_id.hash, &row);
+                Ok(row.ballot)
             }
-            RowOutcome::Superseded { ballot } => Some(ballot),
-            RowOutcome::KeyCollision => None,
+            RowOutcome::Superseded { ballot } => Ok(ballot),
+            RowOutcome::KeyCollision => Err(Refusal::KeyCollision),
+            RowOutcome::Damaged => {
+                self.found(row_id, Damage::Header);
+                Err(Refusal::Damaged)
+            }
         };
-        let is_last = !raced && winner == Some(row.ballot);
+        let is_last = !raced && winner == Ok(row.ballot);
         if !is_last {
             // This is rare, so drop the entry rather than work out what the database holds.
             self.cache.remove(&row_id);
@@ -306,9 +314,9 @@ impl Replica {
             self.cache.insert(row_id, Some(row));
         }
         for writer in writers {
-            let reply = match winner {
-                Some(winner) => settled(writer.ballot, winner),
-                None => ReplicaReply::Refused(Refusal::KeyCollision),
+            let reply = match &winner {
+                Ok(winner) => settled(writer.ballot, *winner),
+                Err(refusal) => ReplicaReply::Refused(refusal.clone()),
             };
             self.end_write(writer, reply);
         }

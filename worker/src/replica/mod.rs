@@ -37,6 +37,7 @@ mod change;
 mod commit;
 mod conflict;
 mod copying;
+mod damage;
 mod membership;
 mod partition;
 mod promise;
@@ -61,6 +62,7 @@ pub use self::change::ChangeId;
 use self::change::{ChangeQueue, Changing};
 pub use self::commit::CommitId;
 use self::conflict::Conflicts;
+pub use self::damage::DamageReport;
 pub use self::membership::{Membership, Place, Role};
 use self::partition::Partition;
 pub use self::read::ReadId;
@@ -180,6 +182,8 @@ enum Body {
     Request(ReplicaRequest),
     /// A sync request, after the stateless checks.
     Sync(Result<SyncJob, Refusal>),
+    /// A row was damaged on its way here. The sender tries again.
+    Damaged,
 }
 
 impl Arrival {
@@ -193,6 +197,7 @@ impl Arrival {
         };
         let partition = scope.map_or(PartitionId::MIN, |(partition, _)| partition);
         let body = match request {
+            _ if request.rows().iter().any(Row::is_damaged) => Body::Damaged,
             ReplicaRequest::Sync(request) => Body::Sync(SyncJob::parse(*request)),
             request => Body::Request(request),
         };
@@ -274,6 +279,8 @@ pub struct Replica {
     /// How many times a promise was raised.
     raised: u64,
     conflicts: Conflicts,
+    /// How many damaged copies were found.
+    damage_found: u64,
     cache: RowCache,
     cache_hits: u64,
     cache_misses: u64,
@@ -311,6 +318,7 @@ impl Replica {
             waiting_promises: 0,
             raised: 0,
             conflicts: Conflicts::default(),
+            damage_found: 0,
             cache: RowCache::new(limits.cache_bytes),
             cache_hits: 0,
             cache_misses: 0,
@@ -462,6 +470,7 @@ impl Replica {
         let request = match body {
             Body::Sync(sync_job) => return self.sync_job(ticket, sync_job?),
             Body::Request(request) => request,
+            Body::Damaged => return Err(Refusal::Unavailable),
         };
         match request {
             ReplicaRequest::Prepare { promise, .. } => self.prepare(ticket, row_id.partition, promise),

@@ -1,11 +1,15 @@
 //! The state of one partition.
 
+use std::collections::BTreeMap;
+
+use tercet_common::damage::Holes;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Ballot, Database, Epoch, KeyHash, Promise, VectorClock};
 
 use super::barrier::{Barrier, Mark};
 use super::change::Change;
 use super::copying::Copying;
+use super::damage::Finding;
 use super::membership::{Place, Role};
 use super::read::Wanted;
 use super::scan::Scan;
@@ -34,6 +38,8 @@ pub(super) struct Partition {
     pub(super) copying: Option<Copying>,
     /// The last epoch in which a copy finished. Durable.
     pub(super) copied: Epoch,
+    pub(super) damaged: BTreeMap<KeyHash, Finding>,
+    pub(super) holes: Holes,
     /// Changes that are accepted and not ended.
     pub(super) changes: usize,
     /// How many of those begin a copy.
@@ -88,6 +94,13 @@ impl Partition {
         self.vector = record.vector;
         self.highest = record.highest;
         self.copied = record.copied;
+        self.holes = if record.holes.is_empty() {
+            Holes::default()
+        } else {
+            Holes { upto: record.highest, ..record.holes }
+        };
+        // A commit without an outcome may have stored any of them.
+        self.damaged.values_mut().for_each(|finding| finding.bound = record.highest);
         // An unfinished copy starts over.
         self.copying = self.copying.map(|copying| Copying::new(copying.since, self.copied));
     }
@@ -122,12 +135,25 @@ impl Partition {
 
     /// Whether the change would have no durable effect.
     pub(super) fn knows(&self, change: &PartitionChange) -> bool {
-        let PartitionChange { partition: _, rows, evict, flush, floor, vector, highest, promise, copied } =
-            change;
+        let PartitionChange {
+            partition: _,
+            rows,
+            evict,
+            flush,
+            floor,
+            vector,
+            highest,
+            promise,
+            copied,
+            checksums,
+            closes_holes,
+        } = change;
         let flushed =
             |(ballot, clock): &(Ballot, VectorClock)| *ballot == self.flush && *clock == self.flush_clock;
         rows.is_empty()
             && evict.is_empty()
+            && checksums.is_empty()
+            && !closes_holes
             && flush.as_ref().is_none_or(flushed)
             && *floor <= self.durable_floor
             && self.vector.covers(vector)

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
+use tercet_common::damage::Flaw;
 use tercet_common::message::Held;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Ballot, Epoch, Key, KeyHash, PartitionId, Refusal, ReplicaReply, Row};
+use tercet_common::{Epoch, Key, KeyHash, PartitionId, Refusal, ReplicaReply, Row};
 
 use super::commit::Floor;
 use super::reads::{Asker, Began, LookUp};
 use super::{Replica, RowId, Ticket};
-use crate::store::StoreError;
+use crate::store::{Damage, StoreError};
 
 /// Names a batch of look-ups between [`Replica::next_read`] and [`Replica::on_read`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -26,10 +27,13 @@ pub(super) struct Wanted {
 
 impl Replica {
     pub(super) fn look_up(&mut self, ticket: Ticket, row_id: RowId, wanted: Wanted) {
-        if let Some(row) = self.cache.get(&row_id) {
-            let row = row.clone();
+        let mut cached = self.cache.get(&row_id).cloned();
+        if cached.take_if(|row| row.as_deref().is_some_and(Row::is_damaged)).is_some() {
+            self.found(row_id, Damage::Header);
+        }
+        if let Some(row) = cached {
             self.cache_hits += 1;
-            self.answer_version(ticket, row_id, &wanted, row.as_deref());
+            self.answer_version(ticket, row_id, &wanted, Ok(row.as_deref()));
         } else if self.reads.len() >= self.limits.queue_len_max {
             self.answer(ticket, ReplicaReply::Refused(Refusal::Busy));
         } else {
@@ -38,28 +42,61 @@ impl Replica {
         }
     }
 
-    fn answer_version(&mut self, ticket: Ticket, row_id: RowId, wanted: &Wanted, row: Option<&Row>) {
-        let partition = self.partition(row_id);
-        let flush = partition.flush_of(wanted.key.database());
-        let reply = match row.filter(|row| !partition.hides(row_id.hash, row.ballot)) {
-            // The read was admitted in an earlier epoch, and the worker has since become a newcomer
-            // that must hide its old rows.
-            _ if partition.copying.is_some_and(|copying| wanted.epoch < copying.since) => {
-                ReplicaReply::Refused(Refusal::Epoch { current: partition.promise.epoch })
-            }
-            Some(row) if row.key != wanted.key => ReplicaReply::Refused(Refusal::KeyCollision),
-            Some(row) if row.ballot > flush => {
-                let ballot = row.ballot;
-                ReplicaReply::Version(Box::new(Held {
-                    ballot,
-                    row: (!wanted.digest).then(|| row.outlined()),
-                    floor: Ballot::ZERO,
-                }))
-            }
-            // Absent, or flushed: a tombstone at the flush.
-            _ => ReplicaReply::Version(Box::new(Held { ballot: flush, row: None, floor: partition.floor })),
-        };
+    fn answer_version(
+        &mut self,
+        ticket: Ticket,
+        row_id: RowId,
+        wanted: &Wanted,
+        stored: Result<Option<&Row>, Damage>,
+    ) {
+        let reply = self.version(row_id, wanted, stored).unwrap_or_else(ReplicaReply::Refused);
         self.answer(ticket, reply);
+    }
+
+    fn version(
+        &self,
+        row_id: RowId,
+        wanted: &Wanted,
+        stored: Result<Option<&Row>, Damage>,
+    ) -> Result<ReplicaReply, Refusal> {
+        let (partition, hash) = (self.partition(row_id), row_id.hash);
+        // The read was admitted in an earlier epoch, and the worker has since become a newcomer
+        // that must hide its old rows.
+        if partition.copying.is_some_and(|copying| wanted.epoch < copying.since) {
+            return Err(Refusal::Epoch { current: partition.promise.epoch });
+        }
+        let flush = partition.flush_of(wanted.key.database());
+        let counts = |ballot| ballot > flush && !partition.hides(hash, ballot);
+        let lacks_pieces =
+            |ballot| partition.damaged.get(&hash).is_some_and(|found| found.pieces_of == Some(ballot));
+        let at = |ballot| Held { ballot, ..Held::default() };
+        let stored = if mutants::on(Mutant::DamagedAsMissing) { stored.or(Ok(None)) } else { stored };
+        let (held, flaw) = match stored {
+            Ok(Some(row)) if row.key != wanted.key && !partition.hides(hash, row.ballot) => {
+                return Err(Refusal::KeyCollision);
+            }
+            Ok(Some(row)) if counts(row.ballot) && lacks_pieces(row.ballot) => {
+                (at(row.ballot), Some(Flaw::Value))
+            }
+            Ok(Some(row)) if counts(row.ballot) => {
+                // The reader compares the bytes of rows without a checksum.
+                let is_wanted = !wanted.digest || row.checksum.is_none();
+                (Held { row: is_wanted.then(|| row.outlined()), ..at(row.ballot) }, None)
+            }
+            Err(Damage::Value(ballot)) if counts(ballot) => (at(ballot), Some(Flaw::Value)),
+            Err(Damage::Header) => (Held::default(), Some(Flaw::Header)),
+            // Absent, or flushed: a tombstone at the flush.
+            _ => (Held { floor: partition.floor, ..at(flush) }, None),
+        };
+        Ok(
+            match Flaw::combined(
+                flaw,
+                partition.holes.may_hide(hash, held.ballot) && !mutants::on(Mutant::HoleIgnored),
+            ) {
+                Some(flaw) => ReplicaReply::Flawed(flaw, Box::new(held)),
+                None => ReplicaReply::Version(Box::new(held)),
+            },
+        )
     }
 
     /// The next batch of keys to read, in any order; `None` when no one waits. Call
@@ -71,7 +108,11 @@ impl Replica {
         let partitions = &self.partitions;
         let look_ups = self.reads.take(|row_id| {
             let partition = &partitions[row_id.partition.index()];
-            Began { commits_ended: partition.commits_ended, copying: partition.copying }
+            Began {
+                commits_ended: partition.commits_ended,
+                copying: partition.copying,
+                has_holes: !partition.holes.is_empty(),
+            }
         });
         let keys = look_ups.iter().map(|look_up| (look_up.row_id.partition, look_up.row_id.hash)).collect();
         let id = ReadId(self.next_id());
@@ -83,8 +124,16 @@ impl Replica {
     /// read again.
     pub fn on_read(&mut self, id: ReadId, outcome: Result<Vec<Option<Row>>, StoreError>) {
         let Some(mut look_ups) = self.looking_up.remove(&id) else { return };
-        if let Err(StoreError::Unreachable(_) | StoreError::Refused(_)) = outcome {
+        if let Err(StoreError::Unreachable(_) | StoreError::Refused(_) | StoreError::Broken(_)) = outcome {
             self.lose();
+        }
+        if let (Err(StoreError::Damaged(damaged)), true) = (&outcome, self.is_open()) {
+            for look_up in
+                Vec::from_iter(look_ups.extract_if(.., |look_up| damaged.contains_key(&look_up.row_id)))
+            {
+                self.read_damaged(damaged[&look_up.row_id], look_up);
+            }
+            return self.reads.put_back(look_ups);
         }
         // Rows read from a store that has been lost since may be out of date.
         let rows = outcome.ok().filter(|rows| self.is_open() && (1..=look_ups.len()).contains(&rows.len()));
@@ -97,7 +146,14 @@ impl Replica {
         self.reads.put_back(look_ups.split_off(rows.len()));
         let bytes = rows.iter().flatten().map(Row::weight).sum();
         self.reads.brought(bytes);
-        for (LookUp { row_id, askers, began }, row) in look_ups.into_iter().zip(rows) {
+        for (look_up, row) in look_ups.into_iter().zip(rows) {
+            if row.as_ref().is_some_and(|row| {
+                row.checksum.is_none() && self.partition(look_up.row_id).is_impossible(row.ballot)
+            }) {
+                self.read_damaged(Damage::Header, look_up);
+                continue;
+            }
+            let Some(LookUp { row_id, askers, began }) = self.unless_refilled(look_up) else { continue };
             // Use the copy's progress from when the read began: the copy may have replaced the row
             // since.
             let hid =
@@ -105,7 +161,9 @@ impl Replica {
             let shown = row.as_ref().filter(|row| !hid(row));
             for asker in askers {
                 match asker {
-                    Asker::Reader { ticket, wanted } => self.answer_version(ticket, row_id, &wanted, shown),
+                    Asker::Reader { ticket, wanted } => {
+                        self.answer_version(ticket, row_id, &wanted, Ok(shown))
+                    }
                     Asker::FloorCheck { writer, row: put } => {
                         match self.check_floor(row_id, &put, row.as_ref()) {
                             Floor::Write => self.queue_write(row_id, put, writer),
@@ -122,6 +180,31 @@ impl Replica {
                 || mutants::on(Mutant::CacheFilledLate)
             {
                 self.cache.insert(row_id, row.map(Arc::new));
+            }
+        }
+    }
+
+    /// A read begins again if its partition's holes were closed meanwhile: it may show what was there before.
+    fn unless_refilled(&mut self, look_up: LookUp) -> Option<LookUp> {
+        if look_up.began.has_holes && self.partition(look_up.row_id).holes.is_empty() {
+            self.reads.put_back(vec![look_up]);
+            return None;
+        }
+        Some(look_up)
+    }
+
+    fn read_damaged(&mut self, damage: Damage, look_up: LookUp) {
+        let Some(LookUp { row_id, askers, .. }) = self.unless_refilled(look_up) else { return };
+        self.found(row_id, damage);
+        for asker in askers {
+            match (asker, damage) {
+                (Asker::Reader { ticket, wanted }, _) => {
+                    self.answer_version(ticket, row_id, &wanted, Err(damage))
+                }
+                (Asker::FloorCheck { writer, row }, Damage::Value(ballot)) if ballot <= row.ballot => {
+                    self.queue_write(row_id, row, writer)
+                }
+                (asker, _) => self.refuse_asker(asker, Refusal::Damaged),
             }
         }
     }

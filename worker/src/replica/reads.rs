@@ -43,6 +43,7 @@ pub(super) struct Began {
     /// Its count of ended commits.
     pub(super) commits_ended: u64,
     pub(super) copying: Option<Copying>,
+    pub(super) has_holes: bool,
 }
 
 pub(super) struct ReadQueue {
@@ -134,7 +135,7 @@ mod tests {
     use super::*;
     use crate::replica::Op;
 
-    const BEGAN: Began = Began { commits_ended: 0, copying: None };
+    const BEGAN: Began = Began { commits_ended: 0, copying: None, has_holes: false };
 
     fn ask(queue: &mut ReadQueue, n: u64) {
         let key = Key::new(Database::ZERO, format!("key{n}")).unwrap();

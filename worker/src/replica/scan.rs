@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 
+use tercet_common::damage::Holes;
 use tercet_common::sync::{Changes, Digest, DigestEntry, PartitionState, RecoveryNotes, Summary};
 use tercet_common::{KeyHash, PartitionId, Refusal, ReplicaReply, Row, SyncReply};
 
 use super::{Replica, Ticket};
-use crate::store::{StoreError, Stretch};
+use crate::store::{Share, StoreError, Stretch};
 
 /// Names a scan between [`Replica::next_scan`] and [`Replica::on_scan`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -23,6 +24,10 @@ pub enum ScanJob {
     Look { partition: PartitionId, hashes: Vec<KeyHash> },
     /// `Store::read` → [`ScanResult::Rows`]
     Fetch { partition: PartitionId, hashes: Vec<KeyHash> },
+    /// `Store::read` and `Store::read_piece` → [`ScanResult::Stretch`]
+    Verify { partition: PartitionId, hashes: Vec<KeyHash> },
+    /// `Store::check_files` → [`ScanResult::Checked`]
+    CheckFiles(Share),
     /// `Store::changes` → [`ScanResult::Changed`]
     Changes { since: u64, limit: usize },
     /// `Store::remember` → [`ScanResult::Remembered`]
@@ -32,6 +37,7 @@ pub enum ScanJob {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(clippy::large_enum_variant, reason = "lives for one call")]
 pub enum ScanResult {
     Stretch(Stretch),
     /// From [`super::SummaryFold::finish`].
@@ -39,6 +45,7 @@ pub enum ScanResult {
     Present(Vec<DigestEntry>),
     /// The rows for a non-empty prefix of the hashes, in order.
     Rows(Vec<Option<Row>>),
+    Checked,
     Changed(Changes),
     Remembered,
     Recalled(RecoveryNotes),
@@ -73,11 +80,16 @@ pub(super) struct Scanning {
     ticket: Ticket,
     weight: usize,
     about: About,
+    /// Of its partition when it began: it may show what was there before they were filled.
+    holes: Holes,
 }
 
 #[derive(Debug)]
 enum About {
-    Digest(PartitionId),
+    /// With its first hash.
+    Digest(PartitionId, KeyHash),
+    Verify(PartitionId),
+    CheckFiles,
     Summary(PartitionId),
     Look(PartitionId),
     /// With the number of hashes.
@@ -96,7 +108,9 @@ impl Replica {
         }
         let Scan { ticket, weight, job } = self.scans.waiting.pop_front()?;
         let about = match &job {
-            ScanJob::Digest { partition, .. } => About::Digest(*partition),
+            ScanJob::Digest { partition, from, .. } => About::Digest(*partition, *from),
+            ScanJob::Verify { partition, .. } => About::Verify(*partition),
+            ScanJob::CheckFiles(_) => About::CheckFiles,
             ScanJob::Summary { partition, .. } => About::Summary(*partition),
             ScanJob::Look { partition, .. } => About::Look(*partition),
             ScanJob::Fetch { partition, hashes } => About::Fetch(*partition, hashes.len()),
@@ -104,20 +118,28 @@ impl Replica {
             ScanJob::Remember { .. } => About::Remember,
             ScanJob::Recall => About::Recall,
         };
+        let holes = match about {
+            About::Digest(id, _) | About::Look(id) | About::Verify(id) => self.holes(id).clone(),
+            _ => Holes::default(),
+        };
         let id = ScanId(self.next_id());
-        self.scanning.insert(id, Scanning { ticket, weight, about });
+        self.scanning.insert(id, Scanning { ticket, weight, about, holes });
         Some((id, job))
     }
 
     pub fn on_scan(&mut self, id: ScanId, outcome: Result<ScanResult, StoreError>) {
-        let Some(Scanning { ticket, weight, about }) = self.scanning.remove(&id) else { return };
-        if let Err(StoreError::Unreachable(_) | StoreError::Refused(_)) = outcome {
+        let Some(Scanning { ticket, weight, about, holes }) = self.scanning.remove(&id) else { return };
+        if let Err(StoreError::Unreachable(_) | StoreError::Refused(_) | StoreError::Broken(_)) = outcome {
             self.lose();
         }
         let reply = match outcome {
             // Results read from a store that has been lost since may be out of date.
-            Ok(result) if self.is_open() => self.scanned(&about, result),
+            Ok(result) if self.is_open() => self.scanned(&about, result, holes),
             Ok(ScanResult::Remembered) if matches!(about, About::Remember) => Some(SyncReply::Done),
+            Err(StoreError::Damaged(damaged)) => {
+                damaged.into_iter().for_each(|(row_id, damage)| self.found(row_id, damage));
+                return self.end_sync_job(ticket, weight, ReplicaReply::Refused(Refusal::Damaged));
+            }
             _ => None,
         };
         match (reply, about) {
@@ -129,14 +151,17 @@ impl Replica {
     }
 
     /// Builds the reply; `None` if the result does not match the job.
-    fn scanned(&self, about: &About, result: ScanResult) -> Option<SyncReply> {
+    fn scanned(&mut self, about: &About, result: ScanResult, holes: Holes) -> Option<SyncReply> {
         Some(match (about, result) {
-            (About::Digest(id), ScanResult::Stretch(Stretch { entries, next })) => {
-                SyncReply::Digested(Digest { state: self.state(*id), entries, next })
+            (About::Digest(id, from), ScanResult::Stretch(Stretch { entries, next })) => {
+                self.forget_deleted(*id, *from, next, &entries);
+                self.digested(*id, entries, next, holes)
             }
-            (About::Look(id), ScanResult::Present(entries)) => {
-                SyncReply::Digested(Digest { state: self.state(*id), entries, next: None })
+            (About::Verify(id), ScanResult::Stretch(Stretch { entries, next })) => {
+                self.digested(*id, entries, next, holes)
             }
+            (About::Look(id), ScanResult::Present(entries)) => self.digested(*id, entries, None, holes),
+            (About::CheckFiles, ScanResult::Checked) => SyncReply::Done,
             (About::Summary(id), ScanResult::Summed(summary)) => {
                 SyncReply::Summed(Summary { state: self.state(*id), ..summary })
             }
@@ -157,6 +182,22 @@ impl Replica {
         })
     }
 
+    fn digested(
+        &mut self,
+        id: PartitionId,
+        mut entries: Vec<DigestEntry>,
+        next: Option<KeyHash>,
+        holes: Holes,
+    ) -> SyncReply {
+        for entry in
+            entries.iter_mut().filter(|entry| self.partitions[id.index()].is_impossible(entry.ballot))
+        {
+            *entry = DigestEntry::damaged(entry.hash);
+        }
+        self.examined(id, &entries);
+        SyncReply::Digested(Digest { state: PartitionState { holes, ..self.state(id) }, entries, next })
+    }
+
     /// Call this after the scan, so that the floor covers any tombstone collected during it.
     fn state(&self, id: PartitionId) -> PartitionState {
         let partition = &self.partitions[id.index()];
@@ -166,6 +207,7 @@ impl Replica {
             floor: partition.durable_floor,
             vector: partition.vector.clone(),
             highest: partition.highest,
+            holes: partition.holes.clone(),
         }
     }
 

@@ -5,7 +5,7 @@
 //! writes have ended. So a digest misses nothing that an older epoch may still acknowledge, and a
 //! tombstone is deleted only after the older puts that it guards against.
 
-use tercet_common::sync::SYNC_ENTRIES_MAX;
+use tercet_common::sync::{Mending, SYNC_ENTRIES_MAX};
 use tercet_common::{
     Ballot, Epoch, KeyHash, PartitionId, Promise, Refusal, ReplicaReply, Row, SyncReply, SyncRequest,
     VectorClock,
@@ -16,6 +16,7 @@ use super::membership::Role;
 use super::partition::Continuation;
 use super::scan::{Scan, ScanJob};
 use super::{Replica, Ticket, fence};
+use crate::store::Share;
 
 /// A sync request that has passed the stateless checks.
 #[derive(Debug)]
@@ -30,6 +31,7 @@ enum Task {
     Worker(ScanJob),
     Scan(PartitionId, Epoch, ScanJob),
     Change(PartitionId, Promise, Mutation),
+    CheckFiles(PartitionId),
 }
 
 /// A change to a partition. Versions are sorted by hash, each hash once.
@@ -39,6 +41,7 @@ pub(super) enum Mutation {
     Install { copy: u64, rows: Vec<Row>, evict: Vec<(KeyHash, Ballot)>, copied_to: Option<KeyHash> },
     Finish { copy: u64, floor: Ballot, vector: VectorClock, highest: Ballot },
     Collect { floor: Ballot, tombstones: Vec<(KeyHash, Ballot)> },
+    Mend(Mending),
 }
 
 /// Sync jobs that are accepted and not ended.
@@ -72,6 +75,16 @@ impl SyncJob {
             SyncRequest::Fetch { partition, epoch, hashes } => {
                 check(hashes.len() <= SYNC_ENTRIES_MAX)?;
                 Task::Scan(partition, epoch, ScanJob::Fetch { partition, hashes })
+            }
+            SyncRequest::Verify { partition, epoch, hashes } => {
+                check(hashes.len() <= SYNC_ENTRIES_MAX && hashes.is_sorted())?;
+                Task::Scan(partition, epoch, ScanJob::Verify { partition, hashes })
+            }
+            SyncRequest::CheckFiles { partition, .. } => Task::CheckFiles(partition),
+            SyncRequest::Mend { partition, epoch, mending } => {
+                check(mending.floor.epoch <= epoch)?;
+                let mending = Mending { discard: sorted(mending.discard)?, ..mending };
+                Task::Change(partition, fence(epoch), Mutation::Mend(mending))
             }
             SyncRequest::Begin { partition, epoch, copy, flush, flush_clock } => {
                 check(flush.epoch <= epoch)?;
@@ -141,6 +154,11 @@ impl Replica {
         }
         match task {
             Task::Worker(job) => self.scans.push(Scan { ticket, weight, job }),
+            Task::CheckFiles(id) => {
+                let nth = self.replicated().position(|other| other == id).ok_or(Refusal::NotMember)?;
+                let job = ScanJob::CheckFiles(Share { nth, of: self.replicated().count() });
+                self.scans.push(Scan { ticket, weight, job });
+            }
             Task::Scan(id, epoch, job) => {
                 let scan = Scan { ticket, weight, job };
                 self.await_promise(ticket, id, fence(epoch), Continuation::Scan(scan))?;
@@ -165,10 +183,12 @@ impl Replica {
         }
         self.check_waiting()?;
         match &mutation {
-            Mutation::Collect { floor, .. } => {
+            Mutation::Collect { floor, .. } | Mutation::Mend(Mending { floor, .. }) => {
                 let place = self.membership.place(id);
                 check(place.is_none_or(|place| place.role == Role::Replica && !place.joint))?;
-                self.check_promise(id, need)?;
+                if matches!(mutation, Mutation::Collect { .. }) {
+                    self.check_promise(id, need)?;
+                }
                 let partition = self.partition_mut(id);
                 // Raise the floor at once, because the tombstones may be deleted at any moment from
                 // here on.

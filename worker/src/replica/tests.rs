@@ -15,6 +15,7 @@ use crate::store::{CommitBatch, CommitOutcome, Conflict, PartitionChange, RowOut
 mod collecting;
 mod conflicts;
 mod copying;
+mod damage;
 mod epochs;
 mod mutants;
 mod promises;
@@ -52,7 +53,7 @@ fn term(n: u64) -> Promise {
 fn row_at(name: &str, ballot: Ballot) -> Row {
     let mut clock = VectorClock::new();
     clock.observe(ballot.term.incarnation, ballot.seq);
-    Row { key: key(name), ballot, clock, content: Content::string(ballot.to_string(), None) }
+    Row { key: key(name), ballot, clock, content: Content::string(ballot.to_string(), None), checksum: None }
 }
 
 fn put_at(name: &str, ballot: Ballot) -> ReplicaRequest {

@@ -8,8 +8,8 @@
 
 use bytes::Bytes;
 use tercet_common::{
-    Ballot, Body, BodyId, Content, DataType, Database, Epoch, Incarnation, Key, KeyHash, PartitionId,
-    Promise, Row, Term, UnixMillis, VectorClock,
+    Ballot, Body, BodyId, Checksum, Content, DataType, Database, Epoch, Incarnation, Key, KeyHash,
+    PartitionId, Promise, Row, Term, UnixMillis, VectorClock,
 };
 
 use super::{Place, StoreError};
@@ -23,6 +23,8 @@ const TOMBSTONE: u8 = 0;
 const APART: u8 = 0x80;
 /// Added to the type of a row whose key is in another database than 0; the number follows.
 const IN_DATABASE: u8 = 0x40;
+/// Added to the type of a row that has a checksum, which follows the database.
+const CHECKED: u8 = 0x20;
 const CLOCK_ENTRY_BYTES: usize = 16;
 const PLACE_BYTES: usize = 18;
 
@@ -85,7 +87,7 @@ pub(super) fn decode_places(bytes: &[u8]) -> Result<Vec<Place>, StoreError> {
 }
 
 fn damaged_journal() -> StoreError {
-    StoreError::Failed("a journal row is damaged".to_owned())
+    StoreError::Broken("a journal row does not decode".to_owned())
 }
 
 /// The incarnations that a record names, each once; numbers point into it.
@@ -194,7 +196,7 @@ fn take_advances(mut bytes: &[u8]) -> Option<Vec<Advance>> {
 
 /// The rows of a commit, for the redo log.
 pub(super) fn encode_rows<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> Vec<u8> {
-    const AROUND: usize = 48;
+    const AROUND: usize = 56;
     let incarnations = Incarnations::new(rows.clone().map(|row| (&row.clock, row.ballot)));
     let bytes = |row: &Row| AROUND + row.key.as_bytes().len() + row.content.inline_data().len();
     let mut out = Vec::with_capacity(AROUND + rows.clone().map(bytes).sum::<usize>());
@@ -207,10 +209,16 @@ pub(super) fn encode_rows<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> Ve
         let code = row.content.data_type().map_or(TOMBSTONE, DataType::code);
         let database = row.key.database();
         let is_numbered = database != Database::ZERO;
-        out.push(code | if body.is_some() { APART } else { 0 } | if is_numbered { IN_DATABASE } else { 0 });
+        let flag = |is_set, flag| if is_set { flag } else { 0 };
+        out.push(
+            code | flag(body.is_some(), APART)
+                | flag(is_numbered, IN_DATABASE)
+                | flag(row.checksum.is_some(), CHECKED),
+        );
         if is_numbered {
             out.extend_from_slice(&database.get().to_be_bytes());
         }
+        row.checksum.iter().for_each(|checksum| out.extend_from_slice(&checksum.0.to_be_bytes()));
         if code == TOMBSTONE {
             continue;
         }
@@ -229,7 +237,7 @@ pub(super) fn encode_rows<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> Ve
 }
 
 pub(super) fn decode_rows(bytes: &[u8]) -> Result<Vec<Row>, StoreError> {
-    take_rows(bytes).ok_or_else(|| StoreError::Failed("a row of the redo log is damaged".to_owned()))
+    take_rows(bytes).ok_or_else(|| StoreError::Broken("a row of the redo log does not decode".to_owned()))
 }
 
 fn take_rows(mut bytes: &[u8]) -> Option<Vec<Row>> {
@@ -243,7 +251,9 @@ fn take_rows(mut bytes: &[u8]) -> Option<Vec<Row>> {
         let code = take_byte(input)?;
         let number = if code & IN_DATABASE == 0 { 0 } else { u16::from_be_bytes(*take_chunk(input)?) };
         let key = Key::new(Database::new(number)?, name).ok()?;
-        let content = match code & !IN_DATABASE {
+        let checksum =
+            if code & CHECKED == 0 { None } else { Some(Checksum(u64::from_be_bytes(*take_chunk(input)?))) };
+        let content = match code & !(IN_DATABASE | CHECKED) {
             TOMBSTONE => Content::Tombstone,
             code => {
                 let data_type = DataType::from_code(code & !APART)?;
@@ -260,7 +270,7 @@ fn take_rows(mut bytes: &[u8]) -> Option<Vec<Row>> {
                 }
             }
         };
-        rows.push(Row { key, ballot, clock, content });
+        rows.push(Row { key, ballot, clock, content, checksum });
     }
     Some(rows)
 }
@@ -345,6 +355,7 @@ mod tests {
                     ballot: promise.ballot(seq),
                     clock,
                     content: content.unwrap_or(Content::Tombstone),
+                    checksum: None,
                 }
             },
         )

@@ -170,6 +170,7 @@ mod tests {
             ballot: promise.ballot(seq),
             clock: VectorClock::new().with_dot(OWNER, seq),
             content: Content::string("v", None),
+            checksum: None,
         };
         CommitBatch { rows: seqs.into_iter().map(|seq| row(seq).into()).collect(), ..CommitBatch::default() }
     }

@@ -5,27 +5,28 @@
 //! them, lose their replies, or apply them long after the worker gave up. It can be wiped or rolled
 //! back. It uses no clock and no randomness, so it is deterministic.
 
+mod damage;
 mod durable;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::{Bound, Range};
+use std::ops::Bound;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::sync::{Changes, DigestEntry, RecoveryNotes};
 use tercet_common::{
-    Ballot, Body, BodyId, Databases, Epoch, KeyHash, PARTITIONS, PartitionId, Promise, Row, Term, UnixMillis,
+    Ballot, Body, BodyId, Databases, Epoch, KeyHash, PARTITIONS, PartitionId, Piece, Promise, Row, Term,
+    UnixMillis,
 };
 use tokio::sync::{Notify, oneshot};
 
 use self::durable::{Durable, Work};
 use super::{
-    CommitBatch, CommitOutcome, Conflict, Counts, Filling, Identity, ListOptions, Lister, Listing, Loaded,
-    Page, PartitionChange, PartitionRecord, PieceOf, Place, RingRegister, RowId, ScanOptions, Store,
-    StoreError, Stretch, Usage,
+    CommitBatch, CommitOutcome, Conflict, Counts, Damage, DamagedRow, Filling, Identity, ListOptions, Lister,
+    Listing, Loaded, Page, PartitionChange, PartitionRecord, PieceOf, Place, RingRegister, RowId,
+    ScanOptions, Share, Store, StoreError, Stretch, Usage,
 };
 
 /// A fault to inject into one commit.
@@ -219,12 +220,12 @@ impl MemoryDisk {
         }
     }
 
-    /// A key's durable state.
+    /// A key's durable state, as it was before any damage.
     pub fn peek(&self, partition: PartitionId, hash: KeyHash) -> Peeked {
         let data = self.0.data.lock();
         let PartitionRecord { flush, floor, .. } = data.durable.partition(partition);
         let is_kept = |row: &&Row| row.ballot > flush || row.key.database() != tercet_common::Database::ZERO;
-        let row = data.durable.rows.get(&(partition, hash)).filter(is_kept);
+        let row = data.durable.undamaged((partition, hash)).filter(is_kept);
         Peeked { ballot: row.map_or(flush, |row| row.ballot), row: row.cloned(), floor }
     }
 
@@ -403,6 +404,7 @@ impl Store for MemoryStore {
             if !mutants::on(Mutant::OrphansNotEnded) {
                 data.orphans.clear();
             }
+            let was_rebuilt = data.rebuild();
             data.durable.boot_generation += 1;
             data.opened += 1;
             data.last_seq = data.durable.journal_seq;
@@ -415,7 +417,7 @@ impl Store for MemoryStore {
                 journal_seq: *journal_seq,
                 register: register.clone(),
             };
-            Ok(Loaded { identity, partitions: data.durable.partition_records(data.partitions) })
+            Ok(Loaded { identity, partitions: data.durable.partition_records(data.partitions), was_rebuilt })
         })
     }
 
@@ -443,9 +445,7 @@ impl Store for MemoryStore {
     }
 
     fn read(&self, keys: Vec<(PartitionId, KeyHash)>) -> BoxFuture<'_, Result<Vec<Option<Row>>, StoreError>> {
-        Box::pin(async move {
-            self.with(|data| Ok(keys.iter().map(|place| data.durable.rows.get(place).cloned()).collect()))
-        })
+        Box::pin(async move { self.with(|data| data.durable.read(&keys)) })
     }
 
     fn scan(&self, from: RowId, options: ScanOptions) -> BoxFuture<'_, Result<Page, StoreError>> {
@@ -456,6 +456,14 @@ impl Store for MemoryStore {
                 for (place, row) in data.durable.rows.range((start, Bound::Unbounded)) {
                     if place.0 > options.last_partition {
                         break;
+                    }
+                    if let Some(damage) = data
+                        .durable
+                        .damage(*place)
+                        .filter(|damage| options.with_data || *damage == Damage::Header)
+                    {
+                        page.page.damaged.push(DamagedRow::new(*place, damage, Some(row.key.clone())));
+                        continue;
                     }
                     let wanted = options.wants(row) && !data.durable.flushed(row);
                     if wanted && !page.push(*place, row.weight(), options.shown(row)) {
@@ -475,6 +483,14 @@ impl Store for MemoryStore {
                 let start = Bound::Included((from.partition, from.hash));
                 let rows = data.durable.rows.range((start, Bound::Unbounded));
                 for (place, row) in rows.take_while(|(place, _)| place.0 <= last) {
+                    if data.durable.has_damaged_header(*place) {
+                        lister.listing.damaged.push(DamagedRow::new(
+                            *place,
+                            Damage::Header,
+                            Some(row.key.clone()),
+                        ));
+                        continue;
+                    }
                     let listed = lister.options.listed(*place, row).filter(|_| !data.durable.flushed(row));
                     if listed.is_some_and(|listed| !lister.push(listed)) {
                         break;
@@ -583,22 +599,23 @@ impl Store for MemoryStore {
         })
     }
 
-    fn keep_piece(&self, at: PieceOf, data: Bytes) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn keep_piece(&self, at: PieceOf, piece: Piece) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
-            self.with(|data_on_disk| {
-                data_on_disk.check_space()?;
-                data_on_disk.durable.keep_piece(at, data);
+            self.with(|data| {
+                data.check_space()?;
+                data.durable.keep_piece(at, piece);
                 Ok(())
             })
         })
     }
 
-    fn read_piece(
-        &self,
-        at: PieceOf,
-        range: Range<usize>,
-    ) -> BoxFuture<'_, Result<Option<Bytes>, StoreError>> {
-        Box::pin(async move { self.with(|data| Ok(data.durable.read_piece(at, range))) })
+    fn read_piece(&self, at: PieceOf) -> BoxFuture<'_, Result<Option<Piece>, StoreError>> {
+        Box::pin(async move { self.with(|data| Ok(data.durable.read_piece(at))) })
+    }
+
+    /// Damage to a memory disk's own records loses the store at once.
+    fn check_files(&self, _: Share) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async { self.with(|_| Ok(())) })
     }
 
     fn find_body(&self, place: Place, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>> {

@@ -14,12 +14,13 @@ pub(super) fn page(
     memtable: View<'_>,
     flush: impl Fn(PartitionId) -> Ballot,
 ) -> Page {
-    let Page { rows, next } = table;
+    let Page { rows, next, damaged } = table;
     let newer =
         |place: &Place, row: &Row| memtable.newest(place).is_some_and(|held| held.ballot >= row.ballot);
     let rows = rows.into_iter().map(|row| (place_of(&row), row));
     let mut rows = rows.filter(|(place, row)| !newer(place, row)).peekable();
     let mut page = Filling::new(options);
+    page.page.damaged = damaged;
     let first = PartitionId::all().skip(from.partition.index());
     for partition in first.take_while(|id| *id <= options.last_partition) {
         if next.is_some_and(|next| partition > next.0) {
@@ -181,16 +182,22 @@ mod tests {
         let all = rows(&[("a", 5), ("b", 9), ("c", 3), ("d", 4), ("e", 5), ("f", 6)]);
         let merged =
             |page: Page, options| super::page(page, START, options, held.since(held.now()), |_| Ballot::ZERO);
-        let whole = Page { rows: table.clone(), next: None };
-        assert_eq!(merged(whole.clone(), EVERYTHING), Page { rows: all.clone(), next: None });
+        let whole = Page { rows: table.clone(), next: None, damaged: Vec::new() };
+        assert_eq!(
+            merged(whole.clone(), EVERYTHING),
+            Page { rows: all.clone(), next: None, damaged: Vec::new() }
+        );
         let short = merged(whole, ScanOptions { limit: 2, ..EVERYTHING });
-        assert_eq!(short, Page { rows: all[..2].to_vec(), next: Some(place_of(&all[2])) });
+        assert_eq!(
+            short,
+            Page { rows: all[..2].to_vec(), next: Some(place_of(&all[2])), damaged: Vec::new() }
+        );
         // Rows after the end of the table's page are left out.
-        let cut = Page { rows: table[..1].to_vec(), next: Some(place_of(&table[1])) };
+        let cut = Page { rows: table[..1].to_vec(), next: Some(place_of(&table[1])), damaged: Vec::new() };
         let part = merged(cut, EVERYTHING);
         let expected: Vec<_> =
             all.iter().filter(|row| place_of(row) < place_of(&table[1])).cloned().collect();
-        assert_eq!(part, Page { rows: expected, next: Some(place_of(&table[1])) });
+        assert_eq!(part, Page { rows: expected, next: Some(place_of(&table[1])), damaged: Vec::new() });
     }
 
     #[test]
@@ -199,7 +206,7 @@ mod tests {
         gone[0].content = Content::Tombstone;
         gone.extend(rows(&[("b", 2)]));
         let held = memtable(gone);
-        let table = Page { rows: rows(&[("a", 1)]), next: None };
+        let table = Page { rows: rows(&[("a", 1)]), next: None, damaged: Vec::new() };
         let live = ScanOptions { with_tombstones: false, ..EVERYTHING };
         let flush = suite::ballot(3);
         assert_eq!(super::page(table, START, live, held.since(held.now()), |_| flush), Page::default());

@@ -20,20 +20,19 @@ mod size;
 mod suite;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 #[cfg(any(test, feature = "testing"))]
 pub use memory::{MemoryDisk, MemoryStore, Snapshot};
 pub use postgres::PostgresStore;
 pub use postgres::inspect::{Inspection, inspect};
 pub use tercet_common::RowId;
+use tercet_common::damage::{Condition, Holes};
 use tercet_common::sync::{Changes, DigestEntry, RecoveryNotes};
 use tercet_common::{
-    Ballot, Body, BodyId, Content, Database, Databases, Epoch, KeyFilter, KeyHash, ListedKey, PartitionId,
-    Promise, Row, Term, UnixMillis, VectorClock,
+    Ballot, Body, BodyId, Checksum, Content, Database, Databases, Epoch, Key, KeyFilter, KeyHash, ListedKey,
+    PartitionId, Piece, Promise, Row, Term, UnixMillis, VectorClock,
 };
 
 /// A partition as it is stored.
@@ -51,6 +50,7 @@ pub struct PartitionRecord {
     pub vector: VectorClock,
     /// The last joint epoch whose copy has finished here.
     pub copied: Epoch,
+    pub holes: Holes,
 }
 
 /// The identity and progress of a database.
@@ -80,6 +80,8 @@ pub struct Loaded {
     pub identity: Identity,
     /// One for each of the 1024 partitions, by index.
     pub partitions: Vec<PartitionRecord>,
+    /// The database was [broken](StoreError::Broken). If it has lost promises or votes, its identity is new.
+    pub was_rebuilt: bool,
 }
 
 /// One transaction: all of it or nothing.
@@ -89,7 +91,8 @@ pub struct CommitBatch {
     pub promises: Vec<(PartitionId, Promise)>,
     /// Flush ballots with their clocks. Never lowered.
     pub flushes: Vec<(PartitionId, Ballot, VectorClock)>,
-    /// Sorted by place, without duplicates. A row is written only over a lower ballot. Concurrent
+    /// Sorted by place, without duplicates. A row is written only over a lower ballot, or over the same
+    /// one if it has a checksum. Concurrent
     /// commits never write the same place.
     pub rows: Vec<Write>,
 }
@@ -106,6 +109,15 @@ pub struct PieceOf {
     pub nth: u32,
 }
 
+impl PieceOf {
+    /// Whether these bytes can be this piece.
+    pub fn fits(self, piece: &Piece) -> bool {
+        let range = self.body.piece(self.nth);
+        piece.data.len() as u64 == range.end - range.start
+            && !piece.is_damaged(self.place.1, self.body.id, self.nth)
+    }
+}
+
 /// A row to write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
@@ -116,6 +128,9 @@ pub struct Write {
     /// caller also guarantees that no [`Store::change`] of the partition overlaps the commit. A
     /// hash collision may then be found only later, and is logged.
     pub known: bool,
+    /// The stored row is damaged, and the caller knows that it was older. No other write replaces a row whose
+    /// header is damaged.
+    pub replaces_damage: bool,
 }
 
 impl CommitBatch {
@@ -128,7 +143,7 @@ impl CommitBatch {
 
 impl From<Row> for Write {
     fn from(row: Row) -> Self {
-        Self { place: place_of(&row), row: Arc::new(row), known: false }
+        Self { place: place_of(&row), row: Arc::new(row), known: false, replaces_damage: false }
     }
 }
 
@@ -138,6 +153,10 @@ fn behind((partition, hash): Place) -> Option<Place> {
         Some(next) => Some((partition, KeyHash(next.to_be_bytes()))),
         None => PartitionId::new(partition.get() + 1).map(|next| (next, KeyHash([0; 16]))),
     }
+}
+
+pub(crate) fn row_id((partition, hash): Place) -> RowId {
+    RowId { partition, hash }
 }
 
 pub(crate) fn place_of(row: &Row) -> Place {
@@ -153,7 +172,8 @@ pub struct PartitionChange {
     /// ballot.
     pub rows: Vec<Row>,
     /// Rows to delete if they have exactly this ballot. That happens before `rows` are written, so
-    /// a lower ballot may replace an evicted one. Sorted by hash, without duplicates.
+    /// a lower ballot may replace an evicted one. Sorted by hash, without duplicates. Ballot zero stands
+    /// for a damaged header.
     pub evict: Vec<(KeyHash, Ballot)>,
     /// The flush becomes exactly this, even a lower one.
     pub flush: Option<(Ballot, VectorClock)>,
@@ -167,6 +187,10 @@ pub struct PartitionChange {
     pub promise: Promise,
     /// Raises the epoch of the last finished copy to at least this.
     pub copied: Epoch,
+    /// For rows that have none, and stand at exactly these ballots. Some may be skipped. Like `closes_holes`,
+    /// this may take effect even if the rest does not.
+    pub checksums: Vec<(KeyHash, Ballot, Checksum)>,
+    pub closes_holes: bool,
 }
 
 impl PartitionChange {
@@ -182,6 +206,8 @@ impl PartitionChange {
             highest: Ballot::ZERO,
             promise: Promise::ZERO,
             copied: Epoch::default(),
+            checksums: Vec::new(),
+            closes_holes: false,
         }
     }
 
@@ -202,6 +228,8 @@ pub enum RowOutcome {
     Superseded { ballot: Ballot },
     /// Another key with the same hash was there.
     KeyCollision,
+    /// A row with a damaged header was there.
+    Damaged,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -243,6 +271,7 @@ impl ScanOptions {
             && !self.with_data
         {
             data.clear();
+            row.checksum = None;
         }
         row
     }
@@ -254,6 +283,8 @@ impl ScanOptions {
 pub struct Page {
     /// Rows below their partition's flush are left out.
     pub rows: Vec<Row>,
+    /// Rows that may belong to the page, and are damaged.
+    pub damaged: Vec<DamagedRow>,
     /// Where the scan goes on; `None` at its end.
     pub next: Option<(PartitionId, KeyHash)>,
 }
@@ -326,6 +357,8 @@ impl Listed {
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Listing {
     pub keys: Vec<Listed>,
+    /// Rows that may belong to the listing, and are damaged.
+    pub damaged: Vec<DamagedRow>,
     /// Where the listing goes on; `None` at its end.
     pub next: Option<Place>,
 }
@@ -361,9 +394,15 @@ impl Lister {
     }
 }
 
-fn digest_entry(hash: KeyHash, row: &Row) -> DigestEntry {
+pub(crate) fn digest_entry(hash: KeyHash, row: &Row) -> DigestEntry {
     let flushable = row.key.database() == Database::ZERO;
-    DigestEntry { hash, ballot: row.ballot, tombstone: row.content == Content::Tombstone, flushable }
+    DigestEntry {
+        hash,
+        ballot: row.ballot,
+        tombstone: row.content == Content::Tombstone,
+        flushable,
+        condition: Condition::Unread,
+    }
 }
 
 /// The ballots of a stretch of a partition. It may come short, even empty, and still have a `next`.
@@ -408,12 +447,47 @@ pub struct Usage {
     pub keys: u64,
     /// The seq of the newest durable transaction, including those whose call returns no seq.
     pub journal_seq: u64,
+    /// How often this store has found its database [broken](StoreError::Broken).
+    pub rebuilds: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Disk {
     pub free_bytes: u64,
     pub total_bytes: u64,
+}
+
+/// What is wrong with a stored row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Damage {
+    /// Its key, ballot, type or expiry. Stores check these apart from the value, since they sort and filter by them.
+    Header,
+    /// Something else; this is its ballot.
+    Value(Ballot),
+    /// The row at this ballot is intact, but its body is not.
+    Pieces(Ballot),
+}
+
+/// A damaged row that a scan or a listing has met.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DamagedRow {
+    pub id: RowId,
+    pub damage: Damage,
+    /// Its key, if that still leads to `id`.
+    pub key: Option<Key>,
+}
+
+impl DamagedRow {
+    fn new(place: Place, damage: Damage, key: Option<Key>) -> Self {
+        Self { id: row_id(place), damage, key: key.filter(|key| RowId::of(key) == row_id(place)) }
+    }
+}
+
+/// One of several equal parts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Share {
+    pub nth: usize,
+    pub of: usize,
 }
 
 /// Why a store could not do something.
@@ -432,6 +506,13 @@ pub enum StoreError {
     /// The database must not be used: settings, schema, another writer. Waiting does not help.
     #[error("{0}")]
     Refused(String),
+    /// These rows, of those that [`Store::read`] was asked for, fail their checksums.
+    #[error("{} stored rows are damaged", .0.len())]
+    Damaged(BTreeMap<RowId, Damage>),
+    /// Files of the database or the worker's own records are damaged. The store is lost, and the next
+    /// [`Store::open`] rebuilds it from what can be read.
+    #[error("the database is damaged: {0}")]
+    Broken(String),
     /// Anything else that the database answered.
     #[error("the database answered: {0}")]
     Failed(String),
@@ -515,16 +596,16 @@ pub trait Store: Send + Sync + 'static {
         partitions: Vec<PartitionId>,
         limit: usize,
     ) -> BoxFuture<'_, Result<u64, StoreError>>;
-    /// Durably stores a piece of a body. Idempotent. [`Store::drop_body`] may delete it until a
+    /// Durably stores a piece of a body. Only one with a checksum replaces a stored one.
+    /// [`Store::drop_body`] may delete it until a
     /// row refers to the body.
-    fn keep_piece(&self, at: PieceOf, data: Bytes) -> BoxFuture<'_, Result<(), StoreError>>;
-    /// Reads part of a piece, or `None` if it is absent. An inline value can be read as the body
+    fn keep_piece(&self, at: PieceOf, piece: Piece) -> BoxFuture<'_, Result<(), StoreError>>;
+    /// Reads a piece without checking it, or `None` if it is absent. An inline value can be read as the body
     /// named after its ballot.
-    fn read_piece(
-        &self,
-        at: PieceOf,
-        range: Range<usize>,
-    ) -> BoxFuture<'_, Result<Option<Bytes>, StoreError>>;
+    fn read_piece(&self, at: PieceOf) -> BoxFuture<'_, Result<Option<Piece>, StoreError>>;
+
+    /// Rereads a share of the database's files, and checks the worker's own records in it.
+    fn check_files(&self, share: Share) -> BoxFuture<'_, Result<(), StoreError>>;
     /// The body with the file that holds all of it here, whichever of the key's files that is. A
     /// row may name it.
     fn find_body(&self, place: Place, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>>;

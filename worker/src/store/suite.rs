@@ -118,6 +118,7 @@ pub(crate) fn row(key: &str, seq: u64, value: &str) -> Row {
         ballot: ballot(seq),
         clock: VectorClock::new().with_dot(OWNER, seq),
         content: Content::string(value.to_owned(), None),
+        checksum: None,
     }
 }
 
@@ -133,6 +134,17 @@ pub(crate) fn batch(rows: impl IntoIterator<Item = Row>) -> CommitBatch {
     let mut rows: Vec<_> = rows.into_iter().map(Write::from).collect();
     rows.sort_by_key(|write| write.place);
     CommitBatch { rows, ..CommitBatch::default() }
+}
+
+pub(crate) async fn read_part(
+    store: &dyn Store,
+    at: PieceOf,
+    range: std::ops::Range<usize>,
+) -> Result<Option<Bytes>, StoreError> {
+    Ok(store
+        .read_piece(at)
+        .await?
+        .map(|piece| piece.data.slice(range.start..range.end.min(piece.data.len()))))
 }
 
 async fn opened(fixture: &dyn Fixture) -> (Arc<dyn Store>, Loaded) {
@@ -364,7 +376,10 @@ pub(crate) async fn pages_follow_the_order_and_miss_nothing(fixture: &dyn Fixtur
     let (first, last) = (rows[0].key.partition(), rows[59].key.partition());
     let inner = ScanOptions { last_partition: first, ..everything() };
     let expected: Vec<_> = rows.iter().filter(|row| row.key.partition() == first).cloned().collect();
-    assert_eq!(page(&*store, (first, START), inner).await, Page { rows: expected, next: None });
+    assert_eq!(
+        page(&*store, (first, START), inner).await,
+        Page { rows: expected, next: None, damaged: Vec::new() }
+    );
     let rest: Vec<_> = rows.iter().filter(|row| row.key.partition() == last).cloned().collect();
     assert_eq!(page(&*store, (last, START), everything()).await.rows, rest);
     assert_eq!(
@@ -382,9 +397,9 @@ pub(crate) async fn a_page_is_bounded_in_bytes(fixture: &dyn Fixture) {
     rows.sort_by_key(place_of);
     let from = (rows[0].key.partition(), START);
     let two = page(&*store, from, ScanOptions { bytes_max: 25_000, ..everything() }).await;
-    assert_eq!(two, Page { rows: rows[..2].to_vec(), next: Some(place_of(&rows[2])) });
+    assert_eq!(two, Page { rows: rows[..2].to_vec(), next: Some(place_of(&rows[2])), damaged: Vec::new() });
     let one = page(&*store, from, ScanOptions { bytes_max: 1, ..everything() }).await;
-    assert_eq!(one, Page { rows: rows[..1].to_vec(), next: Some(place_of(&rows[1])) });
+    assert_eq!(one, Page { rows: rows[..1].to_vec(), next: Some(place_of(&rows[1])), damaged: Vec::new() });
     assert_eq!(all_pages(&*store, ScanOptions { bytes_max: 25_000, ..everything() }).await, rows);
 }
 
@@ -1107,20 +1122,20 @@ pub(crate) async fn bodies_lie_in_pieces_until_no_row_names_them(fixture: &dyn F
     let at = |seq, nth| PieceOf { place, body: body(seq), nth };
     let first = Bytes::from(vec![b'x'; PIECE_BYTES]);
     for seq in [1, 2] {
-        store.keep_piece(at(seq, 0), first.clone()).await.unwrap();
+        store.keep_piece(at(seq, 0), first.clone().into()).await.unwrap();
         assert_eq!(store.find_body(place, body(seq)).await, Ok(None));
-        store.keep_piece(at(seq, 1), Bytes::from_static(b"abc")).await.unwrap();
-        store.keep_piece(at(seq, 1), Bytes::from_static(b"abc")).await.unwrap();
+        store.keep_piece(at(seq, 1), Bytes::from_static(b"abc").into()).await.unwrap();
+        store.keep_piece(at(seq, 1), Bytes::from_static(b"abc").into()).await.unwrap();
         assert_eq!(store.find_body(place, body(seq)).await, Ok(Some(body(seq))));
     }
     put(&*store, [large("k", 5, body(1))]).await;
     assert_eq!(read_one(&*store, "k").await, Some(large("k", 5, body(1))));
-    assert_eq!(store.read_piece(at(1, 1), 1..3).await.unwrap().unwrap(), "bc");
-    assert_eq!(store.read_piece(at(1, 0), 0..PIECE_BYTES).await.unwrap(), Some(first));
+    assert_eq!(read_part(&*store, at(1, 1), 1..3).await.unwrap().unwrap(), "bc");
+    assert_eq!(read_part(&*store, at(1, 0), 0..PIECE_BYTES).await.unwrap(), Some(first));
     store.drop_body(place, body(1).root).await.unwrap();
     assert_eq!(store.find_body(place, body(1)).await, Ok(Some(body(1))), "a row refers to it");
     assert_eq!(drop_loose_bodies(&*store).await, 1);
-    assert_eq!(store.read_piece(at(2, 1), 0..3).await.unwrap(), None);
+    assert_eq!(read_part(&*store, at(2, 1), 0..3).await.unwrap(), None);
     put(&*store, [tombstone("k", 6)]).await;
     // A small row may take a while to its table, and the body lives as long. A change waits for it.
     changed(&*store, PartitionChange::none(place.0)).await;
@@ -1136,7 +1151,7 @@ pub(crate) async fn what_a_row_holds_itself_is_read_in_pieces_too(fixture: &dyn 
     let shown = whole.outlined();
     assert_eq!(read_one(&*store, "k").await.map(|row| row.outlined()), Some(shown.clone()));
     let (body, place) = (shown.content.body().unwrap(), place_of(&whole));
-    let piece = store.read_piece(PieceOf { place, body, nth: 1 }, 10..30).await.unwrap().unwrap();
+    let piece = read_part(&*store, PieceOf { place, body, nth: 1 }, 10..30).await.unwrap().unwrap();
     assert_eq!(piece, &value.as_bytes()[PIECE_BYTES + 10..PIECE_BYTES + 30]);
     assert_eq!(store.find_body(place, body).await, Ok(None), "no other row can name it");
 }

@@ -1,23 +1,21 @@
 //! A store in memory that fails on demand.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tercet_common::sync::{Changes, DigestEntry, RecoveryNotes};
 use tercet_common::{
-    Body, BodyId, Database, KeyHash, ListedKey, PARTITIONS, PartitionId, Promise, Row, UnixMillis,
+    Body, BodyId, Database, KeyHash, ListedKey, PARTITIONS, PartitionId, Piece, Promise, Row, UnixMillis,
 };
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::store::{
     CommitBatch, CommitOutcome, Conflict, Count, Counts, Identity, ListOptions, Listed, Listing, Loaded,
     Page, PartitionChange, PartitionRecord, PieceOf, Place, RingRegister, RowId, RowOutcome, ScanOptions,
-    Store, StoreError, Stretch, Usage, Write,
+    Share, Store, StoreError, Stretch, Usage, Write,
 };
 
 /// The outcome of the next commit.
@@ -115,7 +113,7 @@ impl Store for ScriptedStore {
             journal_seq: state.journal_seq,
             register: state.register.clone(),
         };
-        let loaded = Loaded { identity, partitions: state.partitions.clone() };
+        let loaded = Loaded { identity, partitions: state.partitions.clone(), was_rebuilt: false };
         async { Ok(loaded) }.boxed()
     }
 
@@ -154,7 +152,7 @@ impl Store for ScriptedStore {
             .map(|(slot, row)| (*slot, row.clone()));
         let page = rows.by_ref().take(options.limit).map(|(_, row)| row).collect();
         let next = rows.next().map(|(slot, _)| slot);
-        let page = Page { rows: page, next };
+        let page = Page { rows: page, next, damaged: Vec::new() };
         async { Ok(page) }.boxed()
     }
 
@@ -166,7 +164,7 @@ impl Store for ScriptedStore {
             Some(Listed { key, ballot: row.ballot })
         };
         let keys = rows.filter_map(listed).filter(|listed| options.filter.wants(&listed.key)).collect();
-        async { Ok(Listing { keys, next: None }) }.boxed()
+        async { Ok(Listing { keys, next: None, damaged: Vec::new() }) }.boxed()
     }
 
     fn count(
@@ -242,11 +240,15 @@ impl Store for ScriptedStore {
         async { Err(unscripted()) }.boxed()
     }
 
-    fn keep_piece(&self, _: PieceOf, _: Bytes) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn keep_piece(&self, _: PieceOf, _: Piece) -> BoxFuture<'_, Result<(), StoreError>> {
         async { Err(unscripted()) }.boxed()
     }
 
-    fn read_piece(&self, _: PieceOf, _: Range<usize>) -> BoxFuture<'_, Result<Option<Bytes>, StoreError>> {
+    fn check_files(&self, _: Share) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn read_piece(&self, _: PieceOf) -> BoxFuture<'_, Result<Option<Piece>, StoreError>> {
         async { Err(unscripted()) }.boxed()
     }
 

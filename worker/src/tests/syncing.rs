@@ -25,6 +25,7 @@ fn entry(row: &Row) -> DigestEntry {
         ballot: row.ballot,
         tombstone: matches!(row.content, Content::Tombstone),
         flushable: true,
+        condition: Default::default(),
     }
 }
 

@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use tercet_common::body::PIECE_BYTES;
+use tercet_common::damage::PieceCopies;
 use tercet_common::value::Open;
-use tercet_common::{Body, Content, Key, Refusal, ReplicaRequest, Row};
+use tercet_common::{Body, Content, Key, Piece, Refusal, ReplicaRequest, Row};
 use tercet_core::op::OpError;
 use tercet_core::{Completion, Group, Lacking, Moved, Payload, Transfer, WorkerIx};
-use tercet_worker::store::{MemoryStore, PieceOf, Store};
+use tercet_worker::engine::verify;
+use tercet_worker::store::{MemoryStore, PieceOf, Store, StoreError};
 
 use crate::world::World;
 
@@ -21,7 +22,7 @@ fn piece(key: &Key, body: Body) -> PieceOf {
 }
 
 fn read(store: &MemoryStore, key: &Key, body: Body) -> Option<Bytes> {
-    store.read_piece(piece(key, body), 0..PIECE_BYTES).now_or_never()?.ok()?
+    Some(store.read_piece(piece(key, body)).now_or_never()?.ok()??.data)
 }
 
 impl World {
@@ -50,36 +51,49 @@ impl World {
     fn bring(&mut self, frontend: usize, group: &Group, key: &Key, body: Body, bytes: Bytes) -> Moved {
         self.answers.note_body(body.id, bytes.clone());
         let mut holders = group.everyone();
-        holders.retain(|worker| self.give(frontend, *worker, piece(key, body), bytes.clone()));
+        let checked = Piece::new(key.hash(), body.id, 0, bytes.clone());
+        holders.retain(|worker| self.give(frontend, *worker, piece(key, body), checked.clone()));
         if group.is_quorum(|worker| holders.contains(&worker)) { Moved::Done(bytes) } else { Moved::Stalled }
     }
 
-    fn give(&mut self, frontend: usize, worker: WorkerIx, at: PieceOf, bytes: Bytes) -> bool {
-        let kept = self.reach(frontend, worker).and_then(|store| store.keep_piece(at, bytes).now_or_never());
+    fn give(&mut self, frontend: usize, worker: WorkerIx, at: PieceOf, piece: Piece) -> bool {
+        let kept = self.reach(frontend, worker).and_then(|store| store.keep_piece(at, piece).now_or_never());
         matches!(kept, Some(Ok(())))
     }
 
     fn fetch(&mut self, frontend: usize, key: &Key, body: Body) -> Moved {
-        let Some(configuration) = self.frontends[frontend].configuration.clone() else {
-            return Moved::Stalled;
-        };
-        let mut missing = Moved::Stalled;
-        for worker in configuration.groups[key.partition().index()].everyone() {
-            match self.reach(frontend, worker).map(|store| read(store, key, body)) {
-                Some(Some(bytes)) => return Moved::Done(bytes),
-                Some(None) => missing = Moved::Gone,
-                None => {}
-            }
-        }
-        missing
+        self.fetch_piece(frontend, key, body).map_or_else(|missing| missing, |piece| Moved::Done(piece.data))
     }
 
-    /// Copies a body from the other replicas to one that lacks it.
-    pub(crate) fn provide(&mut self, frontend: usize, Lacking { worker, key, body }: Lacking) {
-        if let Moved::Done(bytes) = self.fetch(frontend, &key, body) {
-            let root = if body.id.is_log() { body.id.copy() } else { body.root };
-            self.give(frontend, worker, piece(&key, Body { root, ..body }), bytes);
+    fn fetch_piece(&mut self, frontend: usize, key: &Key, body: Body) -> Result<Piece, Moved> {
+        let configuration = self.frontends[frontend].configuration.clone().ok_or(Moved::Stalled)?;
+        let (mut missing, mut copies) = (Moved::Stalled, PieceCopies::new(key.hash(), body.id, 0));
+        for worker in configuration.groups[key.partition().index()].everyone() {
+            match self
+                .reach(frontend, worker)
+                .and_then(|store| verify::piece(store, piece(key, body)).now_or_never())
+            {
+                Some(Ok(Some(copy))) => {
+                    if let Some(piece) = copies.add(copy) {
+                        return Ok(piece);
+                    }
+                }
+                Some(Ok(None)) => missing = Moved::Gone,
+                Some(Err(StoreError::Damaged(damaged))) => {
+                    let replica = self.workers[usize::from(worker)].replica().expect("it has just answered");
+                    damaged.into_iter().for_each(|(row_id, damage)| replica.found(row_id, damage));
+                }
+                Some(Err(_)) | None => {}
+            }
         }
+        copies.only().ok_or(missing)
+    }
+
+    /// Copies a body from the other replicas to one that lacks it. Returns whether that succeeded.
+    pub(crate) fn provide(&mut self, frontend: usize, Lacking { worker, key, body }: Lacking) -> bool {
+        let root = if body.id.is_log() { body.id.copy() } else { body.root };
+        self.fetch_piece(frontend, &key, body)
+            .is_ok_and(|copy| self.give(frontend, worker, piece(&key, Body { root, ..body }), copy))
     }
 
     /// Ends an operation. A read fetches the value's bytes first.
@@ -117,9 +131,9 @@ impl World {
         Ok(())
     }
 
-    /// The rows on a worker's disk have the bytes that their frontend wrote.
+    /// The rows on a worker's disk have the bytes that their frontend wrote. With damage, that is checked only at the end.
     pub(crate) fn check_bodies(&mut self, worker: usize) {
-        if !self.answers.has_bodies() {
+        if !self.answers.has_bodies() || self.plan.victims.is_some() {
             return;
         }
         for key in self.keys.clone() {

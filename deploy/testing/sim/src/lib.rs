@@ -26,6 +26,7 @@ pub mod campaign;
 mod change;
 mod client;
 mod clients;
+mod damage;
 mod decide;
 mod driver;
 mod exit;

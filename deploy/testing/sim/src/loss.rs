@@ -18,6 +18,7 @@ use tercet_common::quorum::majority;
 use tercet_worker::store::memory::Snapshot;
 
 use crate::agenda::Time;
+use crate::damage::Victims;
 use crate::ring::Configuration;
 use crate::worker::Worker;
 use crate::world::World;
@@ -49,6 +50,12 @@ impl World {
 
     /// A worker's disk is lost.
     pub(crate) fn lose_disk(&mut self, slot: usize, until: Time) {
+        // Beside another worker's damage, it would be a second lost copy.
+        let slot = match self.plan.victims {
+            Some(Victims::ByKey) => return,
+            Some(Victims::One(victim)) => victim,
+            None => slot,
+        };
         let Some(newest) = self.newest() else { return };
         let Some(spare) = self.workers.iter().position(|w| w.life == 0 && !w.is_reserved) else { return };
         if !self.can_lose(slot, &newest) {
@@ -57,7 +64,9 @@ impl World {
         let backup = self.backups[slot].take();
         let recognised = backup.filter(|backup| self.is_recognised(slot, backup, &newest));
         self.crash_worker(slot, until);
-        if let Some(Backup { snapshot, .. }) = recognised {
+        if self.plan.victims.is_some() {
+            self.damage_promises(slot, spare);
+        } else if let Some(Backup { snapshot, .. }) = recognised {
             let name = self.workers[spare].voter.uuid.clone();
             self.trace.say(self.now, || format!("the disk of w{} is set back", slot + 1));
             self.workers[slot].restore(&snapshot, spare, &name, self.plan.partitions);

@@ -30,6 +30,9 @@ struct Arguments {
     /// Only the seeds of this kind. Those of `shards` begin at 10^12, which is added to a lower --from
     #[arg(long)]
     kind: Option<Kind>,
+    /// Damage one copy of each key, too. This adds 5 * 10^11 to the seeds
+    #[arg(long)]
+    damage: bool,
     /// End after this many seconds
     #[arg(long)]
     seconds: Option<u64>,
@@ -70,7 +73,9 @@ fn main() -> ExitCode {
     let threads = arguments.threads.or_else(|| Some(std::thread::available_parallelism().ok()?.get()));
     let is_relative = arguments.kind == Some(Kind::Shards) && arguments.from < Kind::SHARDS_FROM;
     let campaign = Campaign {
-        from: arguments.from + if is_relative { Kind::SHARDS_FROM } else { 0 },
+        from: arguments.from
+            + if is_relative { Kind::SHARDS_FROM } else { 0 }
+            + if arguments.damage { Kind::DAMAGE_FROM } else { 0 },
         seeds: arguments.seeds,
         kind: arguments.kind,
         time: arguments.seconds.map(Duration::from_secs),

@@ -38,7 +38,7 @@ impl World {
     }
 
     /// The partition, if the frontend considers it stable.
-    fn stable(&self, frontend: usize, partition: usize) -> Option<Stable> {
+    pub(crate) fn stable(&self, frontend: usize, partition: usize) -> Option<Stable> {
         let frontend = &self.frontends[frontend];
         frontend.core.as_ref().filter(|_| !frontend.has_ended())?;
         let group = &frontend.configuration.as_ref()?.groups[partition];
@@ -72,6 +72,7 @@ impl World {
             for partition in 0..self.plan.partitions {
                 let owner = self.owner(self.partition_id(partition));
                 match self.stable(owner, partition) {
+                    Some(group) if self.plan.victims.is_some() => self.start_task(owner, Job::Scrub(group)),
                     Some(group) => self.start_task(owner, Job::Compare(group)),
                     None => return self.violate(format!("partition {partition} is still changing hands")),
                 }

@@ -13,6 +13,7 @@ use tercet_core::rare::Branch;
 
 use crate::agenda::{MILLISECOND, SECOND, Time};
 use crate::aim::Aim;
+use crate::damage::Victims;
 use crate::random::Random;
 
 /// The kinds of schedules. Consecutive seeds take turns, up to those of [`Kind::Shards`].
@@ -33,6 +34,9 @@ pub enum Kind {
 impl Kind {
     /// All seeds from this one on have shards.
     pub const SHARDS_FROM: u64 = 1_000_000_000_000;
+
+    /// Added to a seed of any kind, it makes one whose schedule also damages copies.
+    pub const DAMAGE_FROM: u64 = Self::SHARDS_FROM / 2;
 
     pub fn of(seed: u64) -> Self {
         let turns = [Self::Registers, Self::Transactions, Self::Recoveries, Self::Databases];
@@ -132,6 +136,7 @@ pub(crate) struct Plan {
     /// Of 1,000 commits, those that fail or end with an unknown outcome.
     pub failing_commits: u64,
     pub faults: Vec<Fault>,
+    pub victims: Option<Victims>,
     /// Slow disks are the only trouble, so commands may fail only where transactions are in their way.
     pub is_only_slow: bool,
     /// The longest gap between two faults.
@@ -407,6 +412,7 @@ impl Plan {
             commit_time: random.spread(500, 40 * MILLISECOND),
             failing_commits: if random.percent(30) { random.below(60) } else { 0 },
             faults,
+            victims: None,
             is_only_slow: false,
             fault_interval: random.spread(10 * MILLISECOND, 400 * MILLISECOND),
             fault_duration: random.spread(10 * MILLISECOND, 2 * SECOND),

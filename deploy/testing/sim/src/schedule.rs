@@ -112,6 +112,10 @@ impl World {
             self.check_roots();
             self.check_archive();
         }
+        if self.violation.is_none() && self.plan.victims.is_some() {
+            self.check_whole();
+            self.meet_unchecked_rows();
+        }
         self.use_every_key(Command::Incr, ReadLevel::Quorum);
         self.use_every_key(Command::Get, ReadLevel::Quorum);
         if self.violation.is_none() {
@@ -127,7 +131,7 @@ impl World {
     }
 
     /// Checks that a command succeeds on every key, through every frontend that serves it.
-    fn use_every_key(&mut self, command: Command, level: ReadLevel) {
+    pub(crate) fn use_every_key(&mut self, command: Command, level: ReadLevel) {
         for frontend in 0..if self.plan.transactions { 1 } else { self.frontends.len() } {
             for key in 0..self.keys.len() {
                 let frontend =

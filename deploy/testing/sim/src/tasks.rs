@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tercet_common::{
-    Epoch, Key, PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest, Row, SyncReply, SyncRequest,
+    Body, Epoch, Key, PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest, Row, SyncReply,
+    SyncRequest,
 };
 use tercet_coordinator::engine::Settling;
 use tercet_core::op::OpError;
@@ -17,6 +18,7 @@ use tercet_healing::compare::{Compared, compare};
 use tercet_healing::copy::{Copied, CopyJob, copy};
 use tercet_healing::delta::{Delta, DeltaJob, delta};
 use tercet_healing::leftovers::{Owner, settle, settle_unknown};
+use tercet_healing::scrub::{Scrubbed, scrub};
 use tercet_healing::{ChosenFlush, HealError, OwnerView, Peers, Stable, Unanswered};
 use tokio::sync::oneshot;
 
@@ -35,6 +37,7 @@ pub(crate) fn is_ask(call: CallId) -> bool {
 pub(crate) enum Job {
     Copy(CopyJob),
     Compare(Stable),
+    Scrub(Stable),
     Collect(Stable),
     Delta(DeltaJob),
     Settle(Vec<PartitionId>, Settling, oneshot::Sender<Result<(), OpError>>),
@@ -57,7 +60,7 @@ enum Order {
     Ask(WorkerIx, ReplicaRequest, oneshot::Sender<Answer>),
     Rewrite(Key, oneshot::Sender<Result<(), OpError>>),
     Passed(PartitionId, Promise),
-    Provide(Lacking),
+    Provide(Lacking, oneshot::Sender<bool>),
     Core(Box<dyn FnOnce(&mut Core) + Send>),
 }
 
@@ -85,7 +88,7 @@ impl SharedTaskState {
             return answer;
         }
         for (key, body) in request.bodies() {
-            self.task_state().orders.push(Order::Provide(Lacking { worker, key: key.clone(), body }));
+            self.provide(worker, key, body).await;
         }
         self.send_once(worker, request).await
     }
@@ -145,6 +148,12 @@ impl Peers for SharedTaskState {
 }
 
 impl Owner for SharedTaskState {
+    async fn provide(&self, worker: WorkerIx, key: &Key, body: Body) -> bool {
+        let (tell, told) = oneshot::channel();
+        self.task_state().orders.push(Order::Provide(Lacking { worker, key: key.clone(), body }, tell));
+        told.await.unwrap_or(false)
+    }
+
     async fn in_core<T: Send + 'static>(
         &self,
         _: PartitionId,
@@ -192,6 +201,12 @@ impl Tasks {
                     let mut compared = Compared::default();
                     let result = compare(&shared_state, &group, &mut compared).await;
                     Done::Compare { compared, result }
+                }
+                Job::Scrub(group) => {
+                    let mut scrubbed = Scrubbed::default();
+                    let result = scrub(&shared_state, &group, &mut scrubbed).await;
+                    let result = if scrubbed.left > 0 { Err(HealError::Damaged) } else { result };
+                    Done::Compare { compared: scrubbed.compared, result }
                 }
                 Job::Collect(group) => {
                     let _ = collect(&shared_state, &group, &mut Collected::default()).await;
@@ -293,7 +308,7 @@ impl World {
                 self.with_core(nth, |core| core.passed(partition, promise));
             }
             Order::Core(event) => self.with_core(nth, event),
-            Order::Provide(lacking) => self.provide(nth, lacking),
+            Order::Provide(lacking, tell) => _ = tell.send(self.provide(nth, lacking)),
             Order::Rewrite(..) if !self.frontends[nth].serves() => {}
             Order::Rewrite(key, done) => {
                 let done = Box::new(move |result| {

@@ -70,6 +70,7 @@ pub fn show_reply(reply: &ReplicaReply) -> String {
         ReplicaReply::Version(held) => {
             held.row.as_ref().map_or_else(|| format!("holds {}", held.ballot), show_row)
         }
+        ReplicaReply::Flawed(flaw, held) => format!("flawed ({flaw:?}) at {}", held.ballot),
         ReplicaReply::Promises(promises) => {
             let raised = promises.raised.iter();
             let raised =

@@ -187,6 +187,10 @@ impl Worker {
         self.process.as_ref().filter(|_| self.is_open()).map(|process| &*process.store)
     }
 
+    pub(crate) fn replica(&mut self) -> Option<&mut Replica> {
+        self.process.as_mut().map(|process| &mut process.replica)
+    }
+
     /// Running, open, and with nothing under way.
     pub(crate) fn is_idle(&self) -> bool {
         if self.is_gone || self.life == 0 {

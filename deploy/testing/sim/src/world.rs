@@ -143,6 +143,8 @@ pub(crate) enum Event {
     },
     /// Some healing procedure begins somewhere.
     Maintenance,
+    /// Some copy is damaged.
+    Damage,
     Fault,
     Strike(Fault),
     /// A frontend dies, and starts again at once.
@@ -240,7 +242,9 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(seed: u64, trace: Trace) -> Self {
         let mut random = Random::new(seed);
-        let plan = Plan::draw(Kind::of(seed), &mut random).with_slow_disks(seed, &mut random);
+        let plan = Plan::draw(Kind::of(seed), &mut random)
+            .with_slow_disks(seed, &mut random)
+            .with_damage(seed, &mut random);
         let runtime = plan.gateways.then(Runtime::new);
         plan.page_sizes.use_on_this_thread();
         tercet_core::rare::take_reached();
@@ -308,6 +312,9 @@ impl World {
         }
         if self.plan.has_shards() && self.random.percent(70) {
             self.order_shards();
+        }
+        if self.plan.victims.is_some() {
+            self.plan_damage();
         }
         if self.plan.maintenance {
             self.plan_maintenance();
@@ -431,6 +438,7 @@ impl World {
             }
             Event::Look { .. } | Event::Report { .. } | Event::DropTenure { .. } => {}
             Event::Maintenance => self.maintenance_job(),
+            Event::Damage => self.damage(),
             Event::Fault => self.fault(),
             Event::Strike(fault) => self.strike(fault),
         }

@@ -48,6 +48,11 @@ const SEEDS_MAX: usize = 2_000;
 /// module covers them.
 const DIRECTED: &[Mutant] = &[
     Mutant::ForgetPromises,
+    Mutant::RowUnverified,
+    Mutant::DamagedAsMissing,
+    Mutant::DamagedOverwritten,
+    Mutant::HoleIgnored,
+    Mutant::DamagedPromisesKept,
     Mutant::ExpiryWithoutTombstone,
     Mutant::RememberUnpromised,
     Mutant::FilterIncomplete,

@@ -21,6 +21,11 @@ fn schedules_break_no_promise() {
 }
 
 #[test]
+fn damage_to_one_copy_breaks_no_promise() {
+    survive(Kind::DAMAGE_FROM, 200);
+}
+
+#[test]
 fn shards_break_no_promise() {
     let mut unpassed = survive(Kind::SHARDS_FROM, 100).unpassed();
     // These need a gateway, which few schedules have.

@@ -1,17 +1,16 @@
 //! A worker's database: the store in memory, made to take time and to stall.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tercet_common::sync::{Changes, DigestEntry, RecoveryNotes};
-use tercet_common::{Body, BodyId, KeyHash, PartitionId, Promise, Row, UnixMillis};
+use tercet_common::{Body, BodyId, KeyHash, PartitionId, Piece, Promise, Row, UnixMillis};
 use tercet_worker::store::{
     CommitBatch, CommitOutcome, Conflict, Counts, ListOptions, Listing, Loaded, MemoryDisk, MemoryStore,
-    Page, PartitionChange, PieceOf, Place, RingRegister, RowId, ScanOptions, Store, StoreError, Stretch,
+    Page, PartitionChange, PieceOf, Place, RingRegister, RowId, ScanOptions, Share, Store, StoreError,
+    Stretch,
 };
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -108,8 +107,9 @@ impl Store for SlowStore {
         fn keep_register(register: RingRegister) -> ();
         fn renew_identity() -> String;
         fn drop_leftovers(partitions: Vec<PartitionId>, limit: usize) -> u64;
-        fn keep_piece(at: PieceOf, data: Bytes) -> ();
-        fn read_piece(at: PieceOf, range: Range<usize>) -> Option<Bytes>;
+        fn keep_piece(at: PieceOf, piece: Piece) -> ();
+        fn read_piece(at: PieceOf) -> Option<Piece>;
+        fn check_files(share: Share) -> ();
         fn find_body(place: Place, body: Body) -> Option<Body>;
         fn loose_bodies() -> Vec<(Place, BodyId)>;
         fn drop_body(place: Place, root: BodyId) -> ();

@@ -14,6 +14,7 @@ use tercet_common::metrics::PAGES;
 use tercet_common::pages::{self, Pager, Source};
 use tercet_common::value::Open;
 use tercet_common::{Content, Incarnation, Key, KeyHash, Row, RowId};
+use tercet_coordinator::OpError;
 use tercet_coordinator::api::data_of;
 use tercet_coordinator::with_pages;
 use tercet_core::op::Found;
@@ -84,7 +85,8 @@ impl Source for Replicas {
         }
         for _ in 0..pages.len() {
             let (nth, found) = cluster.await_page(&told)?;
-            match found.ok()? {
+            // A page without an intact copy is as good as lost.
+            match if found == Err(OpError::Damaged) { None } else { found.ok()? } {
                 Some(Found { row, .. }) => pages[nth] = data_of(&row),
                 // The reader was held up between getting its root and pinning it.
                 None if cluster.pages.swept.lock().contains(&names[nth].hash()) => return None,

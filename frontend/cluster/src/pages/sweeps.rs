@@ -98,12 +98,21 @@ impl Cluster {
         }
     }
 
+    /// The key that these pages belong to, from the first that is not damaged.
+    async fn owner_of(&self, pages: &[PageName]) -> Option<Key> {
+        // The newest page is likely to be a short one.
+        for page in pages.iter().max().into_iter().chain(pages) {
+            match self.on_core(page.key(), |core, page, done| core.read_page(page, done)).await {
+                Err(OpError::Damaged) => {}
+                found => return owner_of(found.ok()??.row.content.inline_data()).ok(),
+            }
+        }
+        None
+    }
+
     /// Begins the sweep of one key's pages. `None` if all are in use, or after an error.
     async fn mark(&self, pages: Vec<PageName>) -> Option<Sweep> {
-        // The newest page is likely to be a short one.
-        let page = pages.iter().max()?.key();
-        let found = self.on_core(page, |core, page, done| core.read_page(page, done)).await.ok()??;
-        let key = owner_of(found.row.content.inline_data()).ok()?;
+        let key = self.owner_of(&pages).await?;
         let mut sweep = Sweep::begin(&self.pages.pager, &key, pages);
         if !self.transactor.is_running() {
             return None;

@@ -16,7 +16,6 @@ use tercet_common::quorum::majority;
 use tercet_common::ring_config::Assignment;
 use tercet_common::{KeyFilter, ListedKey, PartitionId, Row, UnixMillis};
 use tercet_coordinator::api::{Coordinator, KeyPage, OpError, RowId};
-use tercet_links::link::Link;
 use tercet_proto::listing::{keys_from_wire, with_filter};
 use tercet_proto::v1;
 use tokio::sync::Semaphore;
@@ -52,15 +51,12 @@ pub(crate) async fn list(
     let (from, partitions) = pages::rest_of(cluster.partitions, from);
     let request = with_filter(pages::request(from, partitions, limit.min(PAGE_KEYS_MAX)), filter);
     let request = v1::ScanRequest { live_at_ms: Some(now.0), ..request };
-    let page = |link: Arc<Link>| {
-        let reply = pages::ask(link, request.clone());
-        async move { worker_page(reply.await?, filter) }
-    };
+    let decode = |reply| worker_page(reply, filter);
     let ask = |asked, hedge_after| Plan { partitions, asked, hedge_after, grace: Duration::ZERO };
     let available = view.available(partitions)?;
     let turn = TURN.fetch_add(1, Ordering::Relaxed);
     let few = pages::few(&view.ring, partitions, available.clone(), turn);
-    let mut pages = view.gather(ask(few, cluster.config.replica_timeout), &page).await?;
+    let mut pages = view.gather(ask(few, cluster.config.replica_timeout), &request, decode).await?;
     let assignment = |id| view.ring.config.assignment(id);
     let mut merged = merge(pages.clone(), assignment);
     if merged.in_doubt.len() > IN_DOUBT_MAX {
@@ -68,8 +64,11 @@ pub(crate) async fn list(
         let others = available.into_iter().filter(|ix| !answered.contains(ix));
         // If they do not answer, the keys stay in doubt.
         let others = others.map(|ix| {
-            let page = tokio::time::timeout(cluster.config.replica_timeout, page(view.links[ix].clone()));
-            async move { Some((ix, page.await.ok()?.ok()?)) }
+            let page = tokio::time::timeout(
+                cluster.config.replica_timeout,
+                pages::ask(view.links[ix].clone(), request.clone()),
+            );
+            async move { Some((ix, page.await.ok()?.and_then(decode).ok()?)) }
         });
         pages.extend(join_all(others).await.into_iter().flatten());
         merged = merge(pages, assignment);
@@ -139,13 +138,19 @@ fn listed_as(row: Option<&Row>, listed: &ListedKey) -> Option<ListedKey> {
 #[derive(Clone)]
 struct WorkerPage {
     keys: Vec<ListedKey>,
+    /// Keys whose rows are damaged there.
+    damaged: Vec<ListedKey>,
     next: Option<RowId>,
 }
 
 fn worker_page(reply: v1::ScanReply, filter: &KeyFilter) -> Result<WorkerPage, String> {
     let keys = reply.keys.ok_or("the worker has listed no keys")?;
     let keys = keys_from_wire(keys, filter.database).map_err(|e| e.to_string())?;
-    Ok(WorkerPage { keys, next: reply.next.map(pages::position).transpose()? })
+    let damaged = reply.damaged.into_iter().filter_map(|row| Row::try_from(row).ok());
+    let damaged = damaged.filter(|row| row.key.database() == filter.database);
+    let damaged =
+        damaged.filter_map(|row| ListedKey::of(&row, (row.key.partition(), row.key.hash()))).collect();
+    Ok(WorkerPage { keys, damaged, next: reply.next.map(pages::position).transpose()? })
 }
 
 /// The merged pages of one range.
@@ -164,6 +169,9 @@ fn merge<'a>(pages: Vec<(usize, WorkerPage)>, assignment: impl Fn(PartitionId) -
     for (worker, page) in pages {
         let here = page.keys.into_iter().take_while(|key| end.is_none_or(|end| key.place < end));
         all.extend(here.map(|key| (worker, key)));
+        // They count for no worker, so they are read unless a quorum of the others lists them.
+        let damaged = page.damaged.into_iter().filter(|key| end.is_none_or(|end| key.place < end));
+        all.extend(damaged.map(|key| (usize::MAX, key)));
     }
     // The stable sort is fast on presorted runs.
     all.sort_by_key(|(_, key)| key.place);
@@ -174,7 +182,11 @@ fn merge<'a>(pages: Vec<(usize, WorkerPage)>, assignment: impl Fn(PartitionId) -
         let mut agree = true;
         while let Some((worker, other)) = all.next_if(|(_, other)| other.place == key.place) {
             shown_by.push(worker);
-            agree &= other.data_type == key.data_type;
+            agree &= other.data_type == key.data_type && other.key == key.key;
+            // A row without a checksum may have a damaged key.
+            if !agree && other.key.hash() == other.place.1 {
+                key.key = other.key;
+            }
             // Keep the later expiry: listing a key too long is allowed, missing it is not.
             key.expires_at = key.expires_at.zip(other.expires_at).map(|(one, other)| one.max(other));
         }
@@ -209,7 +221,7 @@ mod tests {
     }
 
     fn page(worker: usize, keys: Vec<ListedKey>) -> (usize, WorkerPage) {
-        (worker, WorkerPage { keys, next: None })
+        (worker, WorkerPage { keys, damaged: Vec::new(), next: None })
     }
 
     fn held_by(replicas: &[u16], next: Option<&[u16]>) -> Assignment {
@@ -244,7 +256,7 @@ mod tests {
         let cut = |worker, len: usize| {
             let (partition, hash) = all[len].place;
             let next = Some(RowId { partition, hash });
-            (worker, WorkerPage { keys: all[..len].to_vec(), next })
+            (worker, WorkerPage { keys: all[..len].to_vec(), next, damaged: Vec::new() })
         };
         let stable = held_by(&[0, 1, 2], None);
         let merged = merge(vec![cut(0, 12), cut(1, 5)], |_| &stable);

@@ -11,13 +11,11 @@ pub(super) mod listing;
 mod pages;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use tercet_common::{Database, Row, UnixMillis};
+use tercet_common::{Ballot, Database, Row, UnixMillis};
 use tercet_coordinator::api::{OpError, RowId, ScanFilter, ScanPage, WorkerReadError};
 use tercet_coordinator::databases::copies::may_have_value;
 use tercet_core::op::ReadLevel;
-use tercet_links::link::Link;
 use tercet_proto::v1;
 
 use crate::Cluster;
@@ -57,7 +55,7 @@ pub(super) async fn copies(
     let next = pages.iter().filter_map(|(_, page)| page.next).min();
     let mut keys: BTreeMap<RowId, Vec<_>> = BTreeMap::new();
     for (member, page) in pages {
-        // A worker that knows of database 0 only answers its keys.
+        // Damaged rows may be of any database.
         for row in page.rows.into_iter().filter(|row| databases.has(row.key.database())) {
             keys.entry(RowId::of(&row.key)).or_default().push((view.ring.workers[member], row));
         }
@@ -92,7 +90,7 @@ async fn pages_of_all(
         // A worker that hangs delays the scan by at most this.
         grace: cluster.config.replica_timeout,
     };
-    view.gather(plan, |link| page(link, request.clone())).await
+    view.gather(plan, &request, page).await
 }
 
 /// Merges pages of the same range. What lies past the end of the shortest unfinished page is not
@@ -100,7 +98,7 @@ async fn pages_of_all(
 fn merge(pages: Vec<ScanPage>, filter: ScanFilter, now: UnixMillis) -> ScanPage {
     let next = pages.iter().filter_map(|page| page.next).min();
     let mut newest: BTreeMap<RowId, Row> = BTreeMap::new();
-    for row in pages.into_iter().flat_map(|page| page.rows) {
+    for row in pages.into_iter().flat_map(|page| page.rows).filter(|row| row.ballot > Ballot::ZERO) {
         let place = RowId { partition: row.key.partition(), hash: row.key.hash() };
         if next.is_some_and(|next| place >= next) {
             continue;
@@ -117,11 +115,20 @@ fn merge(pages: Vec<ScanPage>, filter: ScanFilter, now: UnixMillis) -> ScanPage 
     ScanPage { rows: newest.into_values().filter(wanted).collect(), next }
 }
 
-async fn page(link: Arc<Link>, request: v1::ScanRequest) -> Result<ScanPage, String> {
-    let reply = pages::ask(link, request).await?;
-    let rows = reply.rows.into_iter().map(Row::try_from);
-    let rows = rows.collect::<Result<_, _>>().map_err(|e| e.to_string())?;
-    Ok(ScanPage { rows, next: reply.next.map(pages::position).transpose()? })
+/// Damaged rows come as quarantined values at ballot zero, so that a flush deletes their keys.
+fn page(reply: v1::ScanReply) -> Result<ScanPage, String> {
+    let (has_damage, next) = (!reply.damaged.is_empty(), reply.next.map(pages::position).transpose()?);
+    let rows = reply.rows.into_iter().chain(reply.damaged).map(Row::try_from);
+    let mut rows = rows.collect::<Result<Vec<_>, _>>().map_err(|e| e.to_string())?;
+    if rows.iter().any(Row::is_damaged) {
+        return Err("a row fails its checksum".to_owned());
+    }
+    if has_damage {
+        rows.retain(|row| next.is_none_or(|next| RowId::of(&row.key) < next));
+        rows.sort_by_cached_key(|row| RowId::of(&row.key));
+        rows.dedup_by(|later, first| later.key == first.key);
+    }
+    Ok(ScanPage { rows, next })
 }
 
 pub(super) async fn worker_page(
@@ -144,8 +151,10 @@ pub(super) async fn worker_page(
         last_database: database.get().into(),
         ..pages::request(from, cluster.partitions, limit.min(PAGE_ROWS_MAX))
     };
-    let mut page =
-        page(link.clone(), request).await.map_err(|error| WorkerReadError::Failed(worker, error))?;
+    let mut page = pages::ask(link.clone(), request)
+        .await
+        .and_then(page)
+        .map_err(|error| WorkerReadError::Failed(worker, error))?;
     let now = UnixMillis::now();
     page.rows.retain(|row| row.key.database() == database && row.content.is_live(now));
     cluster
@@ -165,7 +174,13 @@ mod tests {
 
     fn row(key: &str, seq: u64, content: Content) -> Row {
         let key = Key::new(Database::ZERO, key.to_owned()).unwrap();
-        Row { key, ballot: Ballot { seq, ..Ballot::ZERO }, clock: VectorClock::new(), content }
+        Row {
+            key,
+            ballot: Ballot { seq, ..Ballot::ZERO },
+            clock: VectorClock::new(),
+            content,
+            checksum: None,
+        }
     }
 
     fn value(text: &'static str) -> Content {

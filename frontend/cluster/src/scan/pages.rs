@@ -3,15 +3,19 @@
 //! If the answering workers include a quorum of every partition, their pages show every
 //! acknowledged key at least once.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tercet_common::Partitions;
+use tercet_common::damage::{Flaw, Holes, Tally, Vote};
 use tercet_common::quorum::majority;
+use tercet_common::{Assignment, Ballot, PartitionId, Partitions};
 use tercet_coordinator::api::{OpError, RowId};
 use tercet_links::link::Link;
+use tercet_proto::convert::{WireError, partition_from_wire};
+use tercet_proto::sync::holes_from_wire;
 use tercet_proto::v1;
 
 use crate::Formed;
@@ -58,32 +62,42 @@ impl View {
     }
 
     /// Collects pages until they cover every partition.
-    pub(super) async fn gather<T, Page>(
+    pub(super) async fn gather<T>(
         &self,
         plan: Plan,
-        page: impl Fn(Arc<Link>) -> Page,
-    ) -> Result<Vec<(usize, T)>, OpError>
-    where
-        Page: Future<Output = Result<T, String>>,
-    {
+        request: &v1::ScanRequest,
+        decode: impl Fn(v1::ScanReply) -> Result<T, String>,
+    ) -> Result<Vec<(usize, T)>, OpError> {
         let Plan { partitions, mut asked, hedge_after, grace } = plan;
         let ask = |ix: usize| {
-            let page = page(self.links[ix].clone());
-            async move { (ix, page.await) }
+            let (reply, decode) = (ask(self.links[ix].clone(), request.clone()), &decode);
+            async move { (ix, reply.await.and_then(|reply| Ok((holes_of(&reply)?, decode(reply)?)))) }
         };
         let mut calls: FuturesUnordered<_> = asked.iter().copied().map(&ask).collect();
         let mut answered = vec![false; self.links.len()];
-        let mut pages = Vec::new();
+        let (mut pages, mut holes) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
         let deadline = Instant::now() + PAGE_TIMEOUT;
         loop {
-            let covered = covers(&self.ring, partitions, &answered);
+            let has_quorums = covers(&self.ring, partitions, &answered);
+            let covered = has_quorums
+                && holes
+                    .iter()
+                    .all(|(id, holes)| covers_holes(self.ring.config.assignment(*id), &answered, holes));
             let timeout = match covered {
                 true if grace.is_zero() => return Ok(pages),
                 true => grace,
+                // Those that have answered cannot vouch for some keys.
+                false
+                    if has_quorums
+                        && self.up().iter().enumerate().any(|(ix, up)| *up && !asked.contains(&ix)) =>
+                {
+                    Duration::ZERO
+                }
                 false => hedge_after,
             };
             match tokio::time::timeout(timeout, calls.next()).await {
-                Ok(Some((ix, Ok(page)))) => {
+                Ok(Some((ix, Ok((own, page))))) => {
+                    own.into_iter().for_each(|(id, own)| holes.entry(id).or_default().push((ix, own)));
                     answered[ix] = true;
                     pages.push((ix, page));
                     continue;
@@ -101,7 +115,11 @@ impl View {
             asked.extend(others);
             if !covered && (calls.is_empty() || Instant::now() >= deadline) {
                 tracing::warn!("too few workers answered a scan");
-                return Err(OpError::ReadUnavailable);
+                return Err(match (has_quorums, answered.contains(&false)) {
+                    (true, false) => OpError::Damaged,
+                    (true, true) => OpError::Abstained,
+                    (false, _) => OpError::ReadUnavailable,
+                });
             }
         }
     }
@@ -115,6 +133,33 @@ fn covers(ring: &RingState, partitions: Partitions, workers: &[bool]) -> bool {
             .chain(&row.next)
             .all(|set| set.iter().filter(|ix| workers[usize::from(**ix)]).count() >= majority(set.len()))
     })
+}
+
+fn holes_of(reply: &v1::ScanReply) -> Result<Vec<(PartitionId, Holes)>, String> {
+    let decode =
+        |wire: &v1::ScanHoles| Ok((partition_from_wire(wire.partition)?, holes_from_wire(&wire.ranges)?));
+    reply.holes.iter().map(decode).collect::<Result<_, WireError>>().map_err(|error| error.to_string())
+}
+
+/// Whether enough of the replicas that have answered vouch for each place where one of them has a hole.
+fn covers_holes(row: &Assignment, answered: &[bool], holes: &[(usize, Holes)]) -> bool {
+    let is_covered = |hash| {
+        let vote = |&worker: &u16| {
+            let is_in_hole =
+                holes.iter().any(|(ix, holes)| *ix == usize::from(worker) && holes.contains(hash));
+            Vote {
+                worker,
+                ballot: Ballot::ZERO,
+                flaw: Flaw::combined(None, is_in_hole),
+                unchecked: None,
+                checksum: None,
+            }
+        };
+        // The old replicas have every key, also in a joint epoch.
+        let votes = Vec::from_iter(row.replicas.iter().filter(|ix| answered[usize::from(**ix)]).map(vote));
+        Tally::of(&votes, votes.len() == row.replicas.len()).voters.len() >= majority(row.replicas.len())
+    };
+    holes.iter().flat_map(|(_, holes)| holes.starts()).all(is_covered)
 }
 
 /// A minimal subset of `workers` that covers the partitions. `turn` rotates the

@@ -41,6 +41,7 @@ mod tests {
             ballot: Ballot { seq, ..Ballot::ZERO },
             clock: VectorClock::new(),
             content: if seq == VALUE { Content::string("v", None) } else { Content::Tombstone },
+            checksum: None,
         };
         for held @ [a, b, c] in (0..125).map(|n| [n % 5, n / 5 % 5, n / 25]) {
             let copies: Vec<_> = [(0, a), (1, b)]

@@ -96,8 +96,13 @@ impl Inspect for Workers {
         _: PartitionId,
         hashes: &'a [KeyHash],
     ) -> BoxFuture<'a, Option<Vec<Option<Row>>>> {
-        let row =
-            |key| Row { key, ballot: Ballot::ZERO, clock: VectorClock::new(), content: Content::Tombstone };
+        let row = |key| Row {
+            key,
+            ballot: Ballot::ZERO,
+            clock: VectorClock::new(),
+            content: Content::Tombstone,
+            checksum: None,
+        };
         let first = self.ask(worker, |disk| vec![disk.keys.get(&hashes[0]).cloned().map(row)]);
         Box::pin(std::future::ready(first))
     }

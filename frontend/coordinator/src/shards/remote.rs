@@ -108,7 +108,7 @@ async fn write(
     let Change::Write(content) = op.update.apply(base.filter(|_| !op.blind), UnixMillis::now()) else {
         return Ok(Some(Written { ballot, ..Written::default() }));
     };
-    let row = Row { key: op.key.clone(), ballot, clock: VectorClock::new(), content };
+    let row = Row { key: op.key.clone(), ballot, clock: VectorClock::new(), content, checksum: None };
     let request = neighbour.peer.request(ReplaceRequest { row: Some(row.into()) });
     let reply =
         shards.unless_moved(op.key.partition(), neighbour, neighbour.peer.client().replace(request)).await;

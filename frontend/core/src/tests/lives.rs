@@ -168,7 +168,7 @@ fn held(n: u64, incarnation: u64, seq: u64, seen: &[(u64, u64)]) -> Row {
     let mut clock = VectorClock::new().with_dot(Incarnation(incarnation), seq);
     seen.iter().for_each(|(incarnation, seq)| clock.observe(Incarnation(*incarnation), *seq));
     let ballot: Ballot = Promise { epoch: Epoch(1), term }.ballot(seq);
-    Row { key: key("k"), ballot, clock, content: Content::string(seq.to_string(), None) }
+    Row { key: key("k"), ballot, clock, content: Content::string(seq.to_string(), None), checksum: None }
 }
 
 /// The conflicts counted by a read-modify-write that finds these versions, and the rows that it sends

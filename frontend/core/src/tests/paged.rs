@@ -76,8 +76,9 @@ fn a_collection_in_a_body_moves_into_pages_when_it_is_read_or_written() {
         world.set(0, "k", "");
         world.run_all();
         for replica in &mut world.replicas {
-            replica.rows.get_mut(&key("k")).unwrap().content =
-                Content::Large { data_type: DataType::Set, body, expires_at: None };
+            let row = replica.rows.get_mut(&key("k")).unwrap();
+            (row.content, row.checksum) =
+                (Content::Large { data_type: DataType::Set, body, expires_at: None }, None);
         }
         let (row, open) = (
             world.replicas[0].rows[&key("k")].clone(),

@@ -235,6 +235,7 @@ impl Replica {
                     ballot: row.ballot,
                     tombstone: row.content == Content::Tombstone,
                     flushable: true,
+                    condition: Default::default(),
                 };
                 let mut entries: Vec<_> =
                     rows.values().map(entry).filter(|e| e.ballot > flush && e.hash >= from).collect();

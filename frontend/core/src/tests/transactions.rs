@@ -298,7 +298,7 @@ fn edits_that_do_not_fit_quarantine_their_key_and_leave_the_log() {
     all.checkpoint(0);
     all.edit(0, &["z"], &[]).take().unwrap().unwrap();
     for row in all.world.replicas.iter_mut().filter_map(|replica| replica.rows.get_mut(&key("a"))) {
-        row.content = Content::string("no set", None);
+        (row.content, row.checksum) = (Content::string("no set", None), None);
     }
     let [first, second] = [1, 2].map(|nth| {
         all.claim(&[]);

@@ -62,8 +62,13 @@ impl Entry {
             None => Write::Edit { base: None, edits, expires_at, unless },
             Some(content) if whole == Some(steps.len() - 1) => Write::Put(content),
             Some(content) => {
-                let base =
-                    Row { key: self.key.clone(), ballot: Ballot::ZERO, clock: VectorClock::new(), content };
+                let base = Row {
+                    key: self.key.clone(),
+                    ballot: Ballot::ZERO,
+                    clock: VectorClock::new(),
+                    content,
+                    checksum: None,
+                };
                 Write::Edit { base: Some(Box::new(base)), edits, expires_at, unless: None }
             }
         })

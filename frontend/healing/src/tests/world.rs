@@ -90,6 +90,7 @@ impl Held {
             ballot: row.ballot,
             tombstone: row.content == Content::Tombstone,
             flushable: row.key.database() == Database::ZERO,
+            condition: Default::default(),
         };
         self.rows.range(from..).filter(|(_, row)| !self.is_hidden(row)).map(entry)
     }
@@ -271,6 +272,10 @@ impl Worker {
                 }
                 SyncReply::Done
             }
+            // Like release 0.3. The simulation has workers that verify.
+            SyncRequest::Verify { .. } | SyncRequest::CheckFiles { .. } | SyncRequest::Mend { .. } => {
+                return Err(Refusal::Invalid);
+            }
             SyncRequest::Recall => SyncReply::Remembered(self.memory.clone()),
         })
     }
@@ -302,6 +307,7 @@ fn name(request: &SyncRequest) -> &'static str {
         SyncRequest::Changes { .. } => "changes",
         SyncRequest::Remember { .. } => "remember",
         SyncRequest::Recall => "recall",
+        SyncRequest::Verify { .. } | SyncRequest::CheckFiles { .. } | SyncRequest::Mend { .. } => "scrub",
     }
 }
 
@@ -373,8 +379,14 @@ impl State {
     /// A put of the owner that reaches these workers.
     pub(super) fn put(&mut self, epoch: u64, key: Key, content: Content, to: &[WorkerIx]) -> Row {
         self.seq += 1;
-        let row =
-            Row { key, ballot: self.promise(epoch).ballot(self.seq), clock: VectorClock::new(), content };
+        let row = Row {
+            key,
+            ballot: self.promise(epoch).ballot(self.seq),
+            clock: VectorClock::new(),
+            content,
+            checksum: None,
+        }
+        .with_checksum();
         for worker in to {
             // A refusal is as good as not having been reached.
             let _ = self.workers[usize::from(*worker)].put(row.clone(), false);
@@ -410,7 +422,8 @@ impl State {
         self.rewritten += 1;
         self.seq += 1;
         let ballot = self.promise(group.epoch.0).ballot(self.seq);
-        let row = Row { key, ballot, clock: VectorClock::new(), content: highest.1 };
+        let row = Row { key, ballot, clock: VectorClock::new(), content: highest.1, checksum: None }
+            .with_checksum();
         for worker in up {
             self.workers[usize::from(worker)].put(row.clone(), false).map_err(|_| OpError::Uncertain)?;
         }
@@ -514,5 +527,5 @@ pub(super) fn promise(epoch: u64, n: u64) -> Promise {
 }
 
 pub(super) fn row(n: usize, ballot: Ballot, content: Content) -> Row {
-    Row { key: key(n), ballot, clock: VectorClock::new(), content }
+    Row { key: key(n), ballot, clock: VectorClock::new(), content, checksum: None }.with_checksum()
 }

@@ -151,7 +151,13 @@ mod tests {
         let content = Content::string(value.to_vec(), expires_at);
         let mut clock = VectorClock::new();
         clock.observe(Incarnation(0xab), 7);
-        Row { key: Key::new(Database::ZERO, key.to_vec()).unwrap(), ballot: Ballot::ZERO, clock, content }
+        Row {
+            key: Key::new(Database::ZERO, key.to_vec()).unwrap(),
+            ballot: Ballot::ZERO,
+            clock,
+            content,
+            checksum: None,
+        }
     }
 
     fn written(format: Format, rows: &[Row]) -> String {

@@ -113,6 +113,7 @@ enum Asked {
     Other,
 }
 
+#[expect(clippy::large_enum_variant, reason = "few exist at a time")]
 enum Call {
     Commit(CommitId, CommitBatch),
     Change(ChangeId, PartitionChange),

@@ -3,7 +3,7 @@ use super::*;
 #[test]
 fn the_first_read_asks_the_database_and_the_second_the_cache() {
     let mut rig = Rig::new();
-    let row = row_at("a", term(1).ballot(1));
+    let row = row_at("a", term(1).ballot(1)).with_checksum();
     rig.submit(get("a"));
     rig.read(Some(row.clone()));
     assert_eq!(rig.answers(), [(1, version(row.clone()))]);

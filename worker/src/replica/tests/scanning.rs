@@ -33,7 +33,13 @@ fn synced(reply: SyncReply) -> ReplicaReply {
 }
 
 fn entry(row: &Row) -> DigestEntry {
-    DigestEntry { hash: row.key.hash(), ballot: row.ballot, tombstone: false, flushable: true }
+    DigestEntry {
+        hash: row.key.hash(),
+        ballot: row.ballot,
+        tombstone: false,
+        flushable: true,
+        condition: Default::default(),
+    }
 }
 
 fn failed() -> StoreError {
@@ -47,9 +53,10 @@ fn rig_with_state() -> (Rig, PartitionState) {
         floor: term(1).ballot(2),
         vector: VectorClock::new().with_dot(Incarnation(1), 9),
         highest: term(1).ballot(9),
+        holes: Default::default(),
     };
     let mut rig = Rig::new();
-    let PartitionState { flush, flush_clock, floor, vector, highest } = state.clone();
+    let PartitionState { flush, flush_clock, floor, vector, highest, .. } = state.clone();
     rig.open(PartitionRecord {
         promise: term(1),
         floor,
@@ -246,6 +253,7 @@ fn a_checksum_depends_on_the_rows_and_not_on_how_they_are_cut() {
             ballot: term(1).ballot(n.into()),
             tombstone: n == 2,
             flushable: true,
+            condition: Default::default(),
         })
         .collect();
     let stretch =
@@ -276,7 +284,13 @@ fn a_checksum_depends_on_the_rows_and_not_on_how_they_are_cut() {
 fn a_summary_ends_at_its_bound() {
     let stretch = Stretch {
         entries: vec![
-            DigestEntry { hash: FROM, ballot: term(1).ballot(1), tombstone: false, flushable: true };
+            DigestEntry {
+                hash: FROM,
+                ballot: term(1).ballot(1),
+                tombstone: false,
+                flushable: true,
+                condition: Default::default()
+            };
             SYNC_ENTRIES_MAX - 1
         ],
         next: Some(FROM),

@@ -1,12 +1,10 @@
 //! A memory disk's contents, and the effect of a commit on them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use tercet_common::sync::{Changes, DigestEntry, JournalMark, Position, RecoveryNotes};
-use tercet_common::{Ballot, Body, BodyId, Content, KeyHash, PartitionId, Promise, Row, WorkerId};
+use tercet_common::{Ballot, Body, BodyId, Content, KeyHash, PartitionId, Piece, Promise, Row, WorkerId};
 
 use super::super::{
     CONFLICT_BYTES_MAX, CONFLICTS_MAX, CommitBatch, Conflict, PartitionChange, PartitionRecord, PieceOf,
@@ -14,6 +12,7 @@ use super::super::{
 };
 
 /// A durable transaction.
+#[expect(clippy::large_enum_variant, reason = "few exist at a time")]
 pub(super) enum Work {
     Commit(CommitBatch),
     Change(PartitionChange),
@@ -34,7 +33,7 @@ pub(super) struct Durable {
     /// The seq of the newest transaction.
     pub(super) journal_seq: u64,
     pub(super) rows: BTreeMap<(PartitionId, KeyHash), Row>,
-    partitions: BTreeMap<PartitionId, PartitionRecord>,
+    pub(super) partitions: BTreeMap<PartitionId, PartitionRecord>,
     journal: BTreeMap<u64, JournalRow>,
     /// The highest seq that was pruned from the journal.
     pruned_seq: u64,
@@ -42,7 +41,12 @@ pub(super) struct Durable {
     witnesses: BTreeMap<WorkerId, JournalMark>,
     conflicts: Vec<Conflict>,
     /// The pieces of each body, by number.
-    pieces: BTreeMap<(Place, BodyId), BTreeMap<u32, Bytes>>,
+    pub(super) pieces: BTreeMap<(Place, BodyId), BTreeMap<u32, Piece>>,
+    /// What damaged rows were. They stand in for the checksums of headers.
+    pub(super) originals: BTreeMap<Place, Row>,
+    /// The rows that open holes have taken.
+    pub(super) lost: BTreeMap<Place, Row>,
+    pub(super) has_damaged_promises: bool,
 }
 
 impl Durable {
@@ -60,11 +64,17 @@ impl Durable {
             witnesses: BTreeMap::new(),
             conflicts: Vec::new(),
             pieces: BTreeMap::new(),
+            originals: BTreeMap::new(),
+            lost: BTreeMap::new(),
+            has_damaged_promises: false,
         }
     }
 
-    pub(super) fn keep_piece(&mut self, PieceOf { place, body, nth }: PieceOf, data: Bytes) {
-        self.pieces.entry((place, body.root)).or_default().entry(nth).or_insert(data);
+    pub(super) fn keep_piece(&mut self, PieceOf { place, body, nth }: PieceOf, piece: Piece) {
+        let pieces = self.pieces.entry((place, body.root)).or_default();
+        if piece.checksum.is_some() || !pieces.contains_key(&nth) {
+            pieces.insert(nth, piece);
+        }
     }
 
     /// The body as each file that may hold it would, starting with the file that it names.
@@ -75,27 +85,26 @@ impl Durable {
             .filter(|body| !body.is_grown())
     }
 
-    pub(super) fn read_piece(&self, at: PieceOf, range: Range<usize>) -> Option<Bytes> {
+    pub(super) fn read_piece(&self, at: PieceOf) -> Option<Piece> {
         let mut bodies = Self::in_each_file(at.body);
-        bodies.find_map(|body| self.read_in_file(PieceOf { body, ..at }, range.clone()))
+        bodies.find_map(|body| self.read_in_file(PieceOf { body, ..at }))
     }
 
-    fn read_in_file(&self, at: PieceOf, range: Range<usize>) -> Option<Bytes> {
+    fn read_in_file(&self, at: PieceOf) -> Option<Piece> {
         let PieceOf { place, body, nth } = at;
-        let cut = |bytes: &Bytes| bytes.slice(range.start.min(bytes.len())..range.end.min(bytes.len()));
         if let Some(piece) = self.pieces.get(&(place, body.root)).and_then(|pieces| pieces.get(&nth)) {
-            return Some(cut(piece));
+            return Some(piece.clone());
         }
         let row = self.rows.get(&place).filter(|row| BodyId::in_row(row.ballot) == body.id)?;
         let Content::Value { data, .. } = &row.content else { return None };
         let piece = body.piece(nth);
-        (data.len() as u64 == body.len).then(|| cut(&data.slice(piece.start as usize..piece.end as usize)))
+        (data.len() as u64 == body.len).then(|| data.slice(piece.start as usize..piece.end as usize).into())
     }
 
     pub(super) fn find_body(&self, place: Place, body: Body) -> Option<Body> {
         Self::in_each_file(body).find(|body| {
             let pieces = self.pieces.get(&(place, body.root)).into_iter().flat_map(BTreeMap::values);
-            pieces.map(|piece| piece.len() as u64).sum::<u64>() == body.len
+            pieces.map(|piece| piece.data.len() as u64).sum::<u64>() == body.len
         })
     }
 
@@ -145,8 +154,8 @@ impl Durable {
             }
             self.observe(partition, ballot, &clock);
         }
-        let write = |Write { place, row, known }| {
-            if known {
+        let write = |Write { place, row, known, replaces_damage }| {
+            if replaces_damage || known && !self.has_damaged_header(place) {
                 // Overwrite without checking, so that tests notice a write wrongly marked as known.
                 self.rows.remove(&place);
             }
@@ -173,9 +182,17 @@ impl Durable {
         }
         for (hash, ballot) in change.evict {
             let at = (partition, hash);
-            if self.rows.get(&at).is_some_and(|row| row.ballot == ballot) {
-                self.rows.remove(&at);
+            if self.entry(at).is_some_and(|entry| entry.ballot == ballot) {
+                self.delete(at);
             }
+        }
+        for (hash, ballot, checksum) in change.checksums {
+            if let Some(row) = self.rows.get_mut(&(partition, hash)).filter(|row| row.ballot == ballot) {
+                row.checksum.get_or_insert(checksum);
+            }
+        }
+        if change.closes_holes {
+            self.close_holes(partition);
         }
         change.rows.into_iter().map(|row| self.write(row)).collect()
     }
@@ -195,7 +212,7 @@ impl Durable {
         self.partitions.get(&partition).cloned().unwrap_or_default()
     }
 
-    fn record(&mut self, partition: PartitionId) -> &mut PartitionRecord {
+    pub(super) fn record(&mut self, partition: PartitionId) -> &mut PartitionRecord {
         self.partitions.entry(partition).or_default()
     }
 
@@ -213,11 +230,11 @@ impl Durable {
         let record = self.record(partition);
         (record.flush, record.flush_clock) = (ballot, clock);
         let below: Vec<_> = stretch(&self.rows, partition, KeyHash([0; 16]))
-            .filter(|(_, row)| row.is_flushed_by(ballot))
+            .filter(|(hash, row)| row.is_flushed_by(ballot) && !self.has_damaged_header((partition, *hash)))
             .map(|(hash, _)| hash)
             .collect();
         for hash in below {
-            self.rows.remove(&(partition, hash));
+            self.delete((partition, hash));
         }
     }
 
@@ -225,10 +242,12 @@ impl Durable {
         let place = place_of(&row);
         self.observe(place.0, row.ballot, &row.clock);
         match self.rows.get(&place) {
+            Some(_) if self.has_damaged_header(place) => RowOutcome::Damaged,
             Some(stored) if stored.key != row.key => RowOutcome::KeyCollision,
             Some(stored) if stored.ballot > row.ballot => RowOutcome::Superseded { ballot: stored.ballot },
-            Some(stored) if stored.ballot == row.ballot => RowOutcome::Stored,
+            Some(stored) if stored.ballot == row.ballot && row.checksum.is_none() => RowOutcome::Stored,
             _ => {
+                self.originals.remove(&place);
                 self.rows.insert(place, row);
                 RowOutcome::Stored
             }
@@ -238,17 +257,32 @@ impl Durable {
     pub(super) fn digest(&self, partition: PartitionId, from: KeyHash, limit: usize) -> Stretch {
         let mut rows = stretch(&self.rows, partition, from);
         let looked_at = rows.by_ref().take(limit.max(1));
-        let entries = looked_at
-            .filter(|(_, row)| !self.flushed(row))
-            .map(|(hash, row)| digest_entry(hash, row))
-            .collect();
+        let entries = looked_at.filter_map(|(hash, _)| self.shown((partition, hash))).collect();
         Stretch { entries, next: rows.next().map(|(hash, _)| hash) }
     }
 
     pub(super) fn look(&self, partition: PartitionId, hashes: &[KeyHash]) -> Vec<DigestEntry> {
         let hashes: BTreeSet<_> = hashes.iter().copied().collect();
-        let found = hashes.into_iter().filter_map(|hash| Some((hash, self.rows.get(&(partition, hash))?)));
-        found.filter(|(_, row)| !self.flushed(row)).map(|(hash, row)| digest_entry(hash, row)).collect()
+        hashes.into_iter().filter_map(|hash| self.shown((partition, hash))).collect()
+    }
+
+    fn entry(&self, place: Place) -> Option<DigestEntry> {
+        let row = self.rows.get(&place)?;
+        Some(if self.has_damaged_header(place) {
+            DigestEntry::damaged(place.1)
+        } else {
+            digest_entry(place.1, row)
+        })
+    }
+
+    /// The entry of a row that is not known to be flushed.
+    fn shown(&self, place: Place) -> Option<DigestEntry> {
+        self.entry(place).filter(|_| self.has_damaged_header(place) || !self.flushed(&self.rows[&place]))
+    }
+
+    fn delete(&mut self, place: Place) {
+        self.rows.remove(&place);
+        self.originals.remove(&place);
     }
 
     /// The changes committed after `since`, up to `settled`.
@@ -321,7 +355,7 @@ impl Durable {
         });
         let places: Vec<_> = places.take(limit).collect();
         for place in &places {
-            self.rows.remove(place);
+            self.delete(*place);
         }
         places.len() as u64
     }

@@ -1,28 +1,29 @@
 //! The pieces of large values: see `tercet_common::body`.
 
 use bytes::Bytes;
-use std::ops::Range;
 
-use tercet_common::{Body, BodyId, Incarnation, KeyHash};
+use tercet_common::body::PIECE_BYTES;
+use tercet_common::{Body, BodyId, Incarnation, KeyHash, Piece};
 use tokio_postgres::types::ToSql;
 
 use super::super::{PieceOf, Place, StoreError};
 use super::Session;
-use super::columns::{HashColumn, partition_id, signed, smallint};
+use super::columns::{HashColumn, checksum_at, checksum_column, partition_id, signed, smallint};
 use super::commit::execute_or_reopen;
 use super::connect::within;
 use super::read::query;
 
-/// All copies of a piece are identical, so a duplicate is ignored.
-pub(super) const KEEP: &str = "INSERT INTO tercet.piece (partition, key_hash, body, nth, data) \
-     VALUES ($1::smallint, $2::bytea, $3::bytea, $4::integer, $5::bytea) ON CONFLICT DO NOTHING";
+/// Intact copies of a piece are identical, so one with a checksum may replace the stored one, which repairs that.
+pub(super) const KEEP: &str = "INSERT INTO tercet.piece (partition, key_hash, body, nth, data, checksum) \
+    VALUES ($1::smallint, $2::bytea, $3::bytea, $4::integer, $5::bytea, $6::bigint) \
+    ON CONFLICT (partition, key_hash, body, nth) DO UPDATE SET data = excluded.data, checksum = excluded.checksum \
+    WHERE excluded.checksum IS NOT NULL";
 
-/// `$5` first byte, from 1, and `$6` how many.
-pub(super) const READ: &str = "SELECT substr(data, $5::integer, $6::integer) FROM tercet.piece \
-     WHERE partition = $1::smallint AND key_hash = $2::bytea AND body = $3::bytea AND nth = $4::integer";
+pub(super) const READ: &str = "SELECT data, checksum FROM tercet.piece \
+    WHERE partition = $1::smallint AND key_hash = $2::bytea AND body = $3::bytea AND nth = $4::integer";
 
 /// Reads from an inline value: `$3` incarnation and `$4` seq of its ballot, `$5` its length, `$6`
-/// and `$7` as above.
+/// the first byte, from 1, and `$7` how many.
 pub(super) const READ_INLINE: &str = "SELECT substr(value, $6::integer, $7::integer) FROM tercet.entry \
      WHERE partition = $1::smallint AND key_hash = $2::bytea AND incarnation = $3::bigint AND seq = $4::bigint \
        AND octet_length(value) = $5::integer";
@@ -75,13 +76,14 @@ fn id_of(column: HashColumn) -> BodyId {
     BodyId { incarnation: Incarnation((both >> 64) as u64), seq: both as u64 }
 }
 
-pub(super) async fn keep(session: &Session, at: PieceOf, data: &[u8]) -> Result<(), StoreError> {
+pub(super) async fn keep(session: &Session, at: PieceOf, piece: &Piece) -> Result<(), StoreError> {
     let PieceOf { place, body, nth } = at;
     let (partition, hash, body, nth) =
         (smallint(place.0), HashColumn(place.1.0), id_column(body.root), signed(nth.into())? as i32);
     let client = session.writers.get().await?;
     let statement = within(session.timeout, client.prepare_cached(KEEP)).await?;
-    let params: [&(dyn ToSql + Sync); 5] = [&partition, &hash, &body, &nth, &data];
+    let (data, checksum) = (&piece.data[..], piece.checksum.map(checksum_column));
+    let params: [&(dyn ToSql + Sync); 6] = [&partition, &hash, &body, &nth, &data, &checksum];
     // Also before, in case the caller goes away.
     session.memo.lock().tick();
     let kept = within(session.timeout, client.execute(&statement, &params)).await;
@@ -89,57 +91,47 @@ pub(super) async fn keep(session: &Session, at: PieceOf, data: &[u8]) -> Result<
     kept.map(drop)
 }
 
-pub(super) async fn read(
-    session: &Session,
-    at: PieceOf,
-    range: Range<usize>,
-) -> Result<Option<Bytes>, StoreError> {
-    let bytes = read_in_file(session, at, range.clone()).await?;
+pub(super) async fn read(session: &Session, at: PieceOf) -> Result<Option<Piece>, StoreError> {
+    let bytes = read_in_file(session, at).await?;
     if bytes.is_some() || !at.body.id.is_log() {
         return Ok(bytes);
     }
     // The caller may have learned the file's name from another replica.
     let Some(body) = find(session, at.place, at.body).await? else { return Ok(None) };
-    read_in_file(session, PieceOf { body, ..at }, range).await
+    read_in_file(session, PieceOf { body, ..at }).await
 }
 
-async fn read_in_file(
-    session: &Session,
-    at: PieceOf,
-    range: Range<usize>,
-) -> Result<Option<Bytes>, StoreError> {
+async fn read_in_file(session: &Session, at: PieceOf) -> Result<Option<Piece>, StoreError> {
     let PieceOf { place, body, nth } = at;
     if body.is_grown() {
-        return read_grown(session, at, range).await;
+        return read_grown(session, at).await;
     }
     let (partition, hash, id) = (smallint(place.0), HashColumn(place.1.0), id_column(body.root));
-    let number = |n: usize| i32::try_from(n).unwrap_or(i32::MAX);
-    let (first, len, nth) = (number(range.start) + 1, number(range.len()), number(nth as usize));
-    let found = query(session, READ, &[&partition, &hash, &id, &nth, &first, &len]).await?;
-    if let Some(piece) = found.first() {
-        return Ok(Some(Bytes::copy_from_slice(piece.get(0))));
+    let number = |n: u64| i32::try_from(n).unwrap_or(i32::MAX);
+    if let Some(piece) = query(session, READ, &[&partition, &hash, &id, &number(nth.into())]).await?.first() {
+        return Ok(Some(Piece {
+            data: Bytes::copy_from_slice(piece.get(0)),
+            checksum: checksum_at(piece, 1),
+        }));
     }
     if !body.id.is_in_row() {
         return Ok(None);
     }
-    let start = usize::try_from(body.piece(at.nth).start).unwrap_or(usize::MAX);
-    let first = number(start.saturating_add(range.start)).saturating_add(1);
+    let (first, len) = (number(body.piece(nth).start + 1), PIECE_BYTES as i32);
     let (incarnation, seq) = (signed(body.id.incarnation.0)?, signed(body.id.seq)?);
-    let whole = number(usize::try_from(body.len).unwrap_or(usize::MAX));
+    let whole = number(body.len);
     let params: [&(dyn ToSql + Sync); 7] = [&partition, &hash, &incarnation, &seq, &whole, &first, &len];
     let found = query(session, READ_INLINE, &params).await?;
-    Ok(found.first().map(|value| Bytes::copy_from_slice(value.get(0))))
+    Ok(found.first().map(|value| Bytes::copy_from_slice(value.get(0)).into()))
 }
 
 async fn read_grown(
     session: &Session,
     PieceOf { place, body, nth }: PieceOf,
-    range: Range<usize>,
-) -> Result<Option<Bytes>, StoreError> {
+) -> Result<Option<Piece>, StoreError> {
     let (partition, hash, root) = (smallint(place.0), HashColumn(place.1.0), id_column(body.root));
     let piece = body.piece(nth);
-    let at = |offset: usize| signed((piece.start + offset as u64).min(piece.end));
-    let (first, end, len) = (at(range.start)?, at(range.end)?, signed(body.len)?);
+    let (first, end, len) = (signed(piece.start)?, signed(piece.end)?, signed(body.len)?);
     let params: [&(dyn ToSql + Sync); 6] = [&partition, &hash, &root, &first, &end, &len];
     let found = query(session, READ_GROWN, &params).await?;
     let Some(found) = found.first() else { return Ok(None) };
@@ -147,7 +139,7 @@ async fn read_grown(
     let is_it = found.get::<_, Option<HashColumn>>(2) == Some(id_column(body.id));
     let wanted = start.filter(|start| is_it && *start <= first).map(|start| (first - start) as usize);
     let wanted = wanted.and_then(|offset| bytes?.get(offset..offset + (end - first) as usize));
-    Ok(wanted.map(Bytes::copy_from_slice))
+    Ok(wanted.map(|bytes| Bytes::copy_from_slice(bytes).into()))
 }
 
 pub(super) async fn find(session: &Session, place: Place, body: Body) -> Result<Option<Body>, StoreError> {

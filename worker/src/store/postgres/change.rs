@@ -14,15 +14,19 @@ use tercet_common::{Ballot, Databases, KeyHash};
 use tokio_postgres::Error as DriverError;
 use tokio_postgres::types::ToSql;
 
-use super::super::codec::{encode_advances, encode_clock, encode_places};
+use super::super::codec::{encode_clock, encode_places};
 use super::super::ledger::Seen;
 use super::super::{CommitOutcome, PartitionChange, RowOutcome, StoreError, place_of};
 use super::Session;
-use super::columns::{Ballots, HashColumn, PLACEHOLDER, RowColumns, ballot_numbers, signed, smallint};
+use super::columns::{
+    Ballots, HEADER_CHECKSUM, HashColumn, PLACEHOLDER, RowColumns, ballot_numbers, checksum_column,
+    has_damaged_header, signed, smallint,
+};
 use super::commit::{COMMIT_ROWS, Part, execute, outcomes, prepared, together, upsert_rows};
 use super::connect::within;
 use super::error::{is_clean_abort, statement_error};
 use super::flight::InFlight;
+use super::journal::JournalRow;
 use super::redo;
 
 /// `$1` partition, `$2` hashes, `$3` to `$6` the ballots. One index look-up per hash, whatever the
@@ -32,10 +36,26 @@ pub(super) static EVICT: LazyLock<String> = LazyLock::new(|| {
         "DELETE FROM tercet.entry WHERE ctid = ANY (ARRAY(SELECT e.ctid \
            FROM unnest($2::bytea[], $3::bigint[], $4::bigint[], $5::bigint[], $6::bigint[]) \
              AS u (hash, epoch, n, incarnation, seq) \
-           CROSS JOIN LATERAL (SELECT ctid, kind, epoch, n, incarnation, seq FROM tercet.entry \
+           CROSS JOIN LATERAL (SELECT ctid, * FROM tercet.entry \
              WHERE partition = $1::smallint AND key_hash = u.hash LIMIT 1) AS e \
            WHERE e.kind = {PLACEHOLDER} \
-             OR (e.epoch, e.n, e.incarnation, e.seq) = (u.epoch, u.n, u.incarnation, u.seq)))"
+             OR (e.epoch, e.n, e.incarnation, e.seq) = (u.epoch, u.n, u.incarnation, u.seq) AND NOT {damaged} \
+             OR (u.epoch, u.seq) = (0, 0) AND (e.header_checksum IS NULL OR {damaged})))",
+        damaged = has_damaged_header()
+    )
+});
+
+/// The parameters of [`EVICT`], and `$7` the checksums. It waits for no lock, so it cannot deadlock.
+static SET_CHECKSUMS: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "UPDATE tercet.entry AS e SET checksum = ($7::bigint[])[array_position($2::bytea[], e.key_hash)], \
+           header_checksum = coalesce(e.header_checksum, {HEADER_CHECKSUM}) \
+         WHERE ctid = ANY (ARRAY(SELECT f.ctid \
+           FROM unnest($2::bytea[], $3::bigint[], $4::bigint[], $5::bigint[], $6::bigint[]) \
+             AS u (hash, epoch, n, incarnation, seq) \
+           CROSS JOIN LATERAL (SELECT ctid FROM tercet.entry WHERE partition = $1::smallint AND key_hash = u.hash \
+             AND (epoch, n, incarnation, seq) = (u.epoch, u.n, u.incarnation, u.seq) AND checksum IS NULL \
+             LIMIT 1 FOR UPDATE SKIP LOCKED) AS f))"
     )
 });
 
@@ -96,6 +116,7 @@ pub(super) async fn change(session: &Session, change: &PartitionChange) -> Commi
 async fn run(session: &Session, change: &PartitionChange) -> Result<CommitOutcome, StoreError> {
     debug_assert!(change.is_sorted(), "rows and evictions must be sorted by hash, each once");
     let statements = Statements::new(change)?;
+    mend(session, change).await?;
     if change.evict.is_empty() {
         return statements.run_at_once(session).await;
     }
@@ -123,6 +144,33 @@ async fn run(session: &Session, change: &PartitionChange) -> Result<CommitOutcom
     let error = flight.unknown(error);
     drop(Object::take(client));
     Ok(CommitOutcome::Unknown(error))
+}
+
+/// Sets checksums and closes holes. Both are right whenever they take effect, so they need no journal row.
+async fn mend(session: &Session, change: &PartitionChange) -> Result<(), StoreError> {
+    let partition = smallint(change.partition);
+    if !change.checksums.is_empty() {
+        let mut ballots = Ballots::default();
+        change.checksums.iter().try_for_each(|version| ballots.push(version.1))?;
+        let (hashes, checksums): (Vec<_>, Vec<_>) =
+            change.checksums.iter().map(|(hash, _, sum)| (HashColumn(hash.0), checksum_column(*sum))).unzip();
+        let Ballots { epoch, n, incarnation, seq } = &ballots;
+        let (client, statement) = prepared(session, &SET_CHECKSUMS).await?;
+        within(
+            session.timeout,
+            client.execute(&statement, &[&partition, &hashes, epoch, n, incarnation, seq, &checksums]),
+        )
+        .await?;
+    }
+    if change.closes_holes {
+        let client = session.writers.get().await?;
+        within(
+            session.timeout,
+            client.execute("DELETE FROM tercet.hole WHERE partition = $1", &[&partition]),
+        )
+        .await?;
+    }
+    Ok(())
 }
 
 /// The change as parameters.
@@ -181,8 +229,8 @@ impl<'a> Statements<'a> {
     async fn run_at_once(&self, session: &Session) -> Result<CommitOutcome, StoreError> {
         let (client, statement) = prepared(session, &CHANGE_AT_ONCE).await?;
         let flight = InFlight::begin(session, Seen::sum_of(self.change))?;
-        let (seq, advances) = (flight.seq(), encode_advances(flight.advances()));
-        let mut params = self.journal_params(&seq, &advances);
+        let (seq, journal) = (flight.seq(), self.journal(&flight));
+        let mut params = journal.params();
         params.extend(self.all.params());
         params.extend(self.partition_params(&seq));
         Ok(execute(session, client, &statement, &params, flight, &self.all, |_| {}).await)
@@ -197,8 +245,8 @@ impl<'a> Statements<'a> {
     ) -> Result<Vec<RowOutcome>, StoreError> {
         let timeout = session.timeout;
         within(timeout, client.batch_execute("BEGIN")).await?;
-        let (seq, advances) = (flight.seq(), encode_advances(flight.advances()));
-        let mut params = self.journal_params(&seq, &advances);
+        let (seq, journal) = (flight.seq(), self.journal(flight));
+        let mut params = journal.params();
         params.extend(self.all.params());
         let statement = within(timeout, client.prepare_cached(&COMMIT_ROWS)).await?;
         let written = within(timeout, client.query_one(&statement, &params)).await?;
@@ -242,9 +290,8 @@ impl<'a> Statements<'a> {
         client.execute(&statement, &self.partition_params(&seq)).await.map(drop)
     }
 
-    /// The parameters of [`Part::journal`].
-    fn journal_params<'p>(&'p self, seq: &'p i64, advances: &'p Vec<u8>) -> Vec<&'p (dyn ToSql + Sync)> {
-        vec![seq, &self.places, &self.flushed, advances]
+    fn journal(&self, flight: &InFlight<'_>) -> JournalRow {
+        JournalRow::new(flight, self.places.clone(), self.flushed.clone())
     }
 
     /// The parameters of [`SET_PARTITION`].

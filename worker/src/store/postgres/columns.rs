@@ -7,15 +7,15 @@
 use bytes::{Bytes, BytesMut};
 use tercet_common::body::INLINE_BYTES_MAX;
 use tercet_common::{
-    Ballot, Body, BodyId, Content, DataType, Database, Epoch, Incarnation, Key, KeyHash, PartitionId,
-    Promise, Row, Term, UnixMillis, VectorClock,
+    Ballot, Body, BodyId, Checksum, Content, DataType, Database, Epoch, Incarnation, Key, KeyHash,
+    PartitionId, Promise, Row, Term, UnixMillis, VectorClock,
 };
 use tokio_postgres::Row as Stored;
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 
 use super::super::codec::{decode_clock, encode_clock};
 use super::super::size::outer_len;
-use super::super::{CommitBatch, Place, StoreError, place_of};
+use super::super::{CommitBatch, Damage, Place, StoreError, place_of};
 use super::bodies::id_column;
 
 /// `entry.kind` of a tombstone; other numbers are [`DataType`] codes.
@@ -45,7 +45,10 @@ impl ToSql for HashColumn {
 
 impl<'a> FromSql<'a> for HashColumn {
     fn from_sql(_: &Type, raw: &'a [u8]) -> Result<Self, DriverError> {
-        Ok(Self(raw.try_into()?))
+        // A damaged hash may have any length. Its row then fails its checksum.
+        Ok(Self(
+            raw.try_into().unwrap_or_else(|_| std::array::from_fn(|at| raw.get(at).copied().unwrap_or(0))),
+        ))
     }
 
     fn accepts(ty: &Type) -> bool {
@@ -97,43 +100,85 @@ pub(super) fn ballot_at(row: &Stored, column: usize) -> Result<Ballot, StoreErro
     Ok(promise_at(row, column)?.ballot(unsigned(row.get(column + 3))?))
 }
 
+/// The checksum that the header of the entry `e` should have.
+pub(super) const HEADER_CHECKSUM: &str = "tercet.header_checksum(e.partition, e.key_hash, e.key, e.database, e.kind, \
+    e.epoch, e.n, e.incarnation, e.seq, e.expires_at)";
+
+/// Whether the header of the entry `e` fails its checksum. A statement decides nothing by such a header.
+pub(super) fn has_damaged_header() -> String {
+    format!("(e.header_checksum = {HEADER_CHECKSUM}) IS FALSE")
+}
+
 /// The columns of a whole row, in the order that [`row_at`] expects. `e` is the entry.
-pub(super) const ROW_COLUMNS: &str = "e.epoch, e.n, e.incarnation, e.seq, e.key, e.clock, e.kind, \
-     e.expires_at, e.body, octet_length(e.value), e.database";
-/// The index of the value's length in [`ROW_COLUMNS`].
+pub(super) fn row_columns() -> String {
+    format!(
+        "e.epoch, e.n, e.incarnation, e.seq, e.key, e.clock, e.kind, e.expires_at, e.body, octet_length(e.value), \
+         e.database, e.checksum, e.header_checksum = {HEADER_CHECKSUM}"
+    )
+}
+
+/// The index of the value's length in [`row_columns`].
 pub(super) const VALUE_LEN_COLUMN: usize = 9;
 
-/// A row from the columns of [`ROW_COLUMNS`], beginning at `column`, and its value.
-pub(super) fn row_at(row: &Stored, column: usize, value: Option<&[u8]>) -> Result<Row, StoreError> {
-    let damaged = |what: &str| StoreError::Failed(format!("a stored row is damaged: {what}"));
-    let key: &[u8] = row.get(column + 4);
-    let kind: i16 = row.get(column + 6);
-    let ballot = ballot_at(row, column)?;
+/// The row at `place`, from the [`row_columns`] that begin at `column`. Its value is in the column `value`; without
+/// that, it comes empty, and only its header is checked.
+pub(super) fn row_at(
+    stored: &Stored,
+    place: Place,
+    column: usize,
+    value: Option<usize>,
+) -> Result<Row, Damage> {
+    let is_header_intact: Option<bool> = stored.get(column + 12);
+    let ballot =
+        ballot_at(stored, column).ok().filter(|_| is_header_intact != Some(false)).ok_or(Damage::Header)?;
+    let row = decode_row(stored, column, ballot, value).filter(|row| !row.is_damaged());
+    match is_header_intact {
+        Some(_) => row.ok_or(Damage::Value(ballot)),
+        None => row.filter(|row| place_of(row) == place).ok_or(Damage::Header),
+    }
+}
+
+fn decode_row(stored: &Stored, column: usize, ballot: Ballot, value: Option<usize>) -> Option<Row> {
+    let kind: i16 = stored.get(column + 6);
     let content = if kind == TOMBSTONE {
         Content::Tombstone
     } else {
-        let data_type = u8::try_from(kind).ok().and_then(DataType::from_code);
-        let data_type = data_type.ok_or_else(|| damaged("its type is unknown"))?;
-        let expires_at = row.get::<_, Option<i64>>(column + 7).map(UnixMillis);
-        let len: Option<i32> = row.get(column + VALUE_LEN_COLUMN);
-        let len = u64::try_from(len.unwrap_or_default()).unwrap_or_default();
-        match row.get::<_, Option<&[u8]>>(column + 8) {
-            Some(body) => {
-                let body = decode_body(body).ok_or_else(|| damaged("its body has no name"))?;
-                Content::Large { data_type, body, expires_at }
-            }
+        let data_type = DataType::from_code(kind.try_into().ok()?)?;
+        let expires_at = stored.get::<_, Option<i64>>(column + 7).map(UnixMillis);
+        let len: Option<i32> = stored.get(column + VALUE_LEN_COLUMN);
+        let len = u64::try_from(len.unwrap_or_default()).ok()?;
+        match stored.get(column + 8) {
+            Some(body) => Content::Large { data_type, body: decode_body(body)?, expires_at },
             None if len > INLINE_BYTES_MAX as u64 => {
                 Content::Large { data_type, body: Body::new(BodyId::in_row(ballot), len), expires_at }
             }
             None => {
-                let data = Bytes::copy_from_slice(value.unwrap_or_default());
+                let data =
+                    Bytes::copy_from_slice(value.and_then(|value| stored.get(value)).unwrap_or_default());
                 Content::Value { data_type, data, expires_at }
             }
         }
     };
-    let key = Key::new(database_at(row, column + 10)?, Bytes::copy_from_slice(key))
-        .map_err(|_| damaged("its key is too long"))?;
-    Ok(Row { key, ballot, clock: decode_clock(row.get(column + 5))?, content })
+    let key = key_at(stored, column + 4, column + 10)?;
+    let checksum = value.and(checksum_at(stored, column + 11));
+    Some(Row { key, ballot, clock: decode_clock(stored.get(column + 5)).ok()?, content, checksum })
+}
+
+pub(super) fn key_at(stored: &Stored, bytes: usize, database: usize) -> Option<Key> {
+    Key::new(database_at(stored, database).ok()?, Bytes::copy_from_slice(stored.get(bytes))).ok()
+}
+
+pub(super) fn checksum_at(stored: &Stored, column: usize) -> Option<Checksum> {
+    stored.get::<_, Option<i64>>(column).map(|number| Checksum(number.cast_unsigned()))
+}
+
+pub(super) fn checksum_column(checksum: Checksum) -> i64 {
+    checksum.0.cast_signed()
+}
+
+/// A place from two columns.
+pub(super) fn place_at(stored: &Stored, column: usize) -> Result<Place, StoreError> {
+    Ok((partition_id(stored.get(column))?, KeyHash(stored.get::<_, HashColumn>(column + 1).0)))
 }
 
 /// `entry.body`: the name of the file and the length of the value; the body's own name, if it is
@@ -198,6 +243,9 @@ pub(super) struct RowColumns<'a> {
     pub(super) database: Vec<i16>,
     body: Vec<Option<Vec<u8>>>,
     outer_len: Vec<Option<i64>>,
+    checksum: Vec<Option<i64>>,
+    /// The hashes of those that replace a row whose header is damaged, or has no checksum.
+    pub(super) replacing: Vec<HashColumn>,
     bytes: usize,
 }
 
@@ -258,6 +306,8 @@ impl<'a> RowColumns<'a> {
             database: Vec::with_capacity(len),
             body: Vec::with_capacity(len),
             outer_len: Vec::with_capacity(len),
+            checksum: Vec::with_capacity(len),
+            replacing: Vec::new(),
             bytes: 0,
         }
     }
@@ -281,6 +331,7 @@ impl<'a> RowColumns<'a> {
         self.database.push(database_column(row.key.database()));
         self.body.push(row.content.body().map(encode_body));
         self.outer_len.push(outer_len(row).map(signed).transpose()?);
+        self.checksum.push(row.checksum.map(checksum_column));
         Ok(())
     }
 
@@ -296,6 +347,7 @@ impl<'a> RowColumns<'a> {
         self.database.push(0);
         self.body.push(None);
         self.outer_len.push(None);
+        self.checksum.push(None);
         Ok(())
     }
 
@@ -307,8 +359,8 @@ impl<'a> RowColumns<'a> {
         Ok(self)
     }
 
-    /// `$1` to `$14`: partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value,
-    /// expires_at, database, body, outer_len.
+    /// `$1` to `$15`: partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value,
+    /// expires_at, database, body, outer_len, checksum. `$16` is `replacing`.
     pub(super) fn params(&self) -> Vec<&(dyn ToSql + Sync)> {
         let Ballots { epoch, n, incarnation, seq } = &self.ballot;
         vec![
@@ -326,6 +378,8 @@ impl<'a> RowColumns<'a> {
             &self.database,
             &self.body,
             &self.outer_len,
+            &self.checksum,
+            &self.replacing,
         ]
     }
 }

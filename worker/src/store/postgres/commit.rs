@@ -18,14 +18,18 @@ use tercet_common::{Ballot, Database};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Statement, ToStatement};
 
-use super::super::codec::{encode_advances, encode_places, encode_rows};
+use super::super::codec::{encode_places, encode_rows};
 use super::super::ledger::Seen;
 use super::super::{CommitBatch, CommitOutcome, Place, RowOutcome, StoreError, Write};
 use super::Session;
-use super::columns::{HashColumn, PartitionColumns, RowColumns, ballot_at, ballot_numbers, flushed};
+use super::columns::{
+    HEADER_CHECKSUM, HashColumn, PartitionColumns, RowColumns, ballot_at, ballot_numbers, flushed,
+    has_damaged_header,
+};
 use super::connect::within;
 use super::error::{is_clean_abort, statement_error};
 use super::flight::InFlight;
+use super::journal::JournalRow;
 
 /// The weight up to which a row may go to the redo log. To write the bytes of large values twice
 /// costs more than it saves.
@@ -42,22 +46,22 @@ pub(super) struct Part {
 }
 
 impl Part {
-    /// `$1` seq, `$2` places, `$3` flushed, `$4` advances.
+    /// [`JournalRow::params`].
     pub(super) fn journal() -> Self {
-        let sql = "INSERT INTO tercet.journal (seq, places, flushed, advances) \
-             VALUES ($1::bigint, $2::bytea, $3::smallint[], $4::bytea)";
-        Self { name: "journal", sql: sql.to_owned(), params: 4 }
+        let sql = "INSERT INTO tercet.journal (seq, places, flushed, advances, checksum) \
+             VALUES ($1::bigint, $2::bytea, $3::smallint[], $4::bytea, $5::bigint)";
+        Self { name: "journal", sql: sql.to_owned(), params: 5 }
     }
 
     /// [`RowColumns::params`].
     pub(super) fn rows() -> Self {
-        Self { name: WRITTEN, sql: upsert_rows(), params: 14 }
+        Self { name: WRITTEN, sql: upsert_rows(), params: 16 }
     }
 
-    /// `$1` seq, `$2` rows.
+    /// `$1` seq, `$2` rows, `$3` checksum.
     fn redo() -> Self {
-        let sql = "INSERT INTO tercet.redo (seq, rows) VALUES ($1::bigint, $2::bytea)";
-        Self { name: "redo", sql: sql.to_owned(), params: 2 }
+        let sql = "INSERT INTO tercet.redo (seq, rows, checksum) VALUES ($1::bigint, $2::bytea, $3::bigint)";
+        Self { name: "redo", sql: sql.to_owned(), params: 3 }
     }
 
     /// [`PartitionColumns::params`].
@@ -101,26 +105,41 @@ fn commit_statement(rows: bool, redo: bool, raised: bool) -> &'static str {
 pub(super) static COMMIT_ROWS: LazyLock<String> =
     LazyLock::new(|| together(&[Part::journal(), Part::rows()]));
 
-/// Fails if a key is there. Its parameters are [`RowColumns::params`].
-pub(super) const INSERT_ROWS: &str = "INSERT INTO tercet.entry AS e \
-       (partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value, expires_at, database, body, \
-        outer_len) \
-     SELECT unnest($1::smallint[]), unnest($2::bytea[]), unnest($3::bytea[]), unnest($4::bigint[]), \
-       unnest($5::bigint[]), unnest($6::bigint[]), unnest($7::bigint[]), unnest($8::bytea[]), \
-       unnest($9::smallint[]), unnest($10::bytea[]), unnest($11::bigint[]), \
-       unnest($12::smallint[]), unnest($13::bytea[]), unnest($14::bigint[])";
+/// Fails if a key is there. Its parameters are [`RowColumns::params`] without the last.
+pub(super) static INSERT_ROWS: LazyLock<String> = LazyLock::new(|| {
+    const COLUMNS: &str = "partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value, expires_at, \
+        database, body, outer_len, checksum";
+    format!(
+        "INSERT INTO tercet.entry AS e ({COLUMNS}, header_checksum) SELECT e.*, {HEADER_CHECKSUM} FROM ( \
+           SELECT unnest($1::smallint[]), unnest($2::bytea[]), unnest($3::bytea[]), unnest($4::bigint[]), \
+             unnest($5::bigint[]), unnest($6::bigint[]), unnest($7::bigint[]), unnest($8::bytea[]), \
+             unnest($9::smallint[]), unnest($10::bytea[]), unnest($11::bigint[]), \
+             unnest($12::smallint[]), unnest($13::bytea[]), unnest($14::bigint[]), unnest($15::bigint[]) \
+         ) AS e ({COLUMNS})"
+    )
+});
 
-/// Makes [`INSERT_ROWS`] an upsert that writes only over a lower ballot of the same key.
-pub(super) const OVER_LOWER: &str = "ON CONFLICT (partition, key_hash) DO UPDATE SET \
-       epoch = excluded.epoch, n = excluded.n, incarnation = excluded.incarnation, seq = excluded.seq, \
-       clock = excluded.clock, kind = excluded.kind, value = excluded.value, \
-       expires_at = excluded.expires_at, body = excluded.body, outer_len = excluded.outer_len \
-     WHERE (e.key, e.database) = (excluded.key, excluded.database) AND (e.epoch, e.n, e.incarnation, e.seq) \
-       < (excluded.epoch, excluded.n, excluded.incarnation, excluded.seq)";
+/// Writes rows, each only over a lower ballot of the same key. One with a checksum also replaces the same ballot,
+/// which repairs a damaged value. Its parameters are [`RowColumns::params`].
+pub(super) static UPSERT_ROWS: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "{} ON CONFLICT (partition, key_hash) DO UPDATE SET key = excluded.key, database = excluded.database, \
+           epoch = excluded.epoch, n = excluded.n, incarnation = excluded.incarnation, seq = excluded.seq, \
+           clock = excluded.clock, kind = excluded.kind, value = excluded.value, \
+           expires_at = excluded.expires_at, body = excluded.body, outer_len = excluded.outer_len, \
+           checksum = excluded.checksum, header_checksum = excluded.header_checksum \
+         WHERE (e.key, e.database) = (excluded.key, excluded.database) AND (e.epoch, e.n, e.incarnation, e.seq, false) \
+             < (excluded.epoch, excluded.n, excluded.incarnation, excluded.seq, excluded.checksum IS NOT NULL) \
+           AND NOT {damaged} \
+           OR e.key_hash = ANY ($16::bytea[]) AND (e.header_checksum IS NULL OR {damaged})",
+        *INSERT_ROWS,
+        damaged = has_damaged_header()
+    )
+});
 
 /// Upserts rows, and answers the hashes of those that were written.
 pub(super) fn upsert_rows() -> String {
-    format!("{INSERT_ROWS} {OVER_LOWER} RETURNING e.key_hash")
+    format!("{} RETURNING e.key_hash", *UPSERT_ROWS)
 }
 
 /// Raises promises and flushes, never lowering them. Its parameters are
@@ -148,11 +167,17 @@ fn params_from(first: usize, sql: &str) -> String {
 }
 
 /// Finds the stored rows that blocked writes.
-const STANDING: &str = "SELECT k.ord, (e.key, e.database) = (k.key, k.database), e.epoch, e.n, e.incarnation, e.seq \
-     FROM unnest($1::smallint[], $2::bytea[], $3::bytea[], $4::smallint[]) WITH ORDINALITY \
-       AS k (partition, hash, key, database, ord) \
-     CROSS JOIN LATERAL (SELECT * FROM tercet.entry AS e \
-       WHERE e.partition = k.partition AND e.key_hash = k.hash LIMIT 1) AS e";
+static STANDING: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "SELECT k.ord, (e.key, e.database) = (k.key, k.database), e.epoch, e.n, e.incarnation, e.seq, \
+           {} OR e.header_checksum IS NULL AND (e.key, e.database) <> (k.key, k.database) \
+         FROM unnest($1::smallint[], $2::bytea[], $3::bytea[], $4::smallint[]) WITH ORDINALITY \
+           AS k (partition, hash, key, database, ord) \
+         CROSS JOIN LATERAL (SELECT * FROM tercet.entry AS e \
+           WHERE e.partition = k.partition AND e.key_hash = k.hash LIMIT 1) AS e",
+        has_damaged_header()
+    )
+});
 
 pub(super) async fn commit(session: &Session, batch: &CommitBatch) -> CommitOutcome {
     let started = Instant::now();
@@ -193,12 +218,12 @@ impl<'a> Routes<'a> {
         let memtable = session.memtable.lock();
         let has_capacity = memtable.has_capacity();
         for write in &batch.rows {
-            let Write { place, row, known, .. } = write;
+            let Write { place, row, known, replaces_damage } = write;
             ballot_numbers(row.ballot)?;
             let is_batch = row.key.database() == Database::TRANSACTIONS;
             let is_worth_it =
                 row.weight() <= if is_batch { REDO_BATCH_BYTES_MAX } else { REDO_ROW_BYTES_MAX };
-            if *known && has_capacity && is_worth_it && row.content.body().is_none() {
+            if *known && !replaces_damage && has_capacity && is_worth_it && row.content.body().is_none() {
                 routes.redo.push(write);
                 routes.outcomes.push(Some(RowOutcome::Stored));
                 continue;
@@ -232,7 +257,10 @@ impl<'a> Routes<'a> {
 async fn run(session: &Session, batch: &CommitBatch) -> Result<CommitOutcome, StoreError> {
     debug_assert!(batch.is_sorted(), "rows must be sorted by their places, each once");
     let routes = Routes::new(session, batch)?;
-    let rows = RowColumns::new(routes.table.iter().map(|write| (write.place, &*write.row)))?;
+    let mut rows = RowColumns::new(routes.table.iter().map(|write| (write.place, &*write.row)))?;
+    rows.replacing.extend(
+        routes.table.iter().filter(|write| write.replaces_damage).map(|write| HashColumn(write.place.1.0)),
+    );
     let redo = match routes.redo.is_empty() {
         true => Vec::new(),
         false => encode_rows(routes.redo.iter().map(|write| &*write.row)),
@@ -243,13 +271,14 @@ async fn run(session: &Session, batch: &CommitBatch) -> Result<CommitOutcome, St
     let flight = InFlight::begin(session, Seen::sums_of(batch))?;
     let seq = flight.seq();
     let places = encode_places(batch.rows.iter().map(|write| write.place));
-    let (flushed, advances) = (flushed(batch), encode_advances(flight.advances()));
-    let mut params: Vec<&(dyn ToSql + Sync)> = vec![&seq, &places, &flushed, &advances];
+    let (journal, checksum) =
+        (JournalRow::new(&flight, places, flushed(batch)), super::redo::checksum(seq, &redo));
+    let mut params = journal.params();
     if rows.len() > 0 {
         params.extend(rows.params());
     }
     if !redo.is_empty() {
-        params.extend([&seq as &(dyn ToSql + Sync), &redo]);
+        params.extend([&seq as &(dyn ToSql + Sync), &redo, &checksum]);
     }
     if !raised.id.is_empty() {
         params.extend(raised.params());
@@ -358,15 +387,15 @@ fn unknown(client: Client, flight: InFlight<'_>, error: StoreError) -> CommitOut
     CommitOutcome::Unknown(error)
 }
 
-/// Finds out why rows were not written. The stored row has an equal or higher ballot, or a
-/// different key.
+/// Finds out why rows were not written. The stored row has an equal or higher ballot, a
+/// different key, or a damaged header.
 pub(super) async fn outcomes(
     session: &Session,
     client: &Client,
     rows: &RowColumns<'_>,
     written: HashSet<HashColumn>,
 ) -> Result<Vec<RowOutcome>, StoreError> {
-    let statement = within(session.timeout, client.prepare_cached(STANDING)).await?;
+    let statement = within(session.timeout, client.prepare_cached(&STANDING)).await?;
     let params: [&(dyn ToSql + Sync); 4] = [&rows.partition, &rows.hash, &rows.key, &rows.database];
     let standing = within(session.timeout, client.query(&statement, &params)).await?;
     let mut outcomes = vec![RowOutcome::Stored; rows.len()];
@@ -376,7 +405,10 @@ pub(super) async fn outcomes(
         if written.contains(&rows.hash[at]) {
             continue;
         }
-        let ballot = ballot_at(&found, 2)?;
+        let (Ok(ballot), false) = (ballot_at(&found, 2), found.get(6)) else {
+            *outcome = RowOutcome::Damaged;
+            continue;
+        };
         *outcome = match found.get(1) {
             false => RowOutcome::KeyCollision,
             true if ballot_numbers(ballot)? == rows.ballot(at) => RowOutcome::Stored,

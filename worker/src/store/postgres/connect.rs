@@ -173,7 +173,7 @@ fn session_settings(role: Role, statement_timeout: Duration) -> String {
     // lz4 came with version 15 and is left out of some builds; only superusers may ask for it.
     // `remote_apply` waits for standbys longer than `on`, and is kept.
     format!(
-        "SELECT pg_catalog.set_config(s.name, v.value, false) \
+        "SET tercet.is_worker = on; SELECT pg_catalog.set_config(s.name, v.value, false) \
          FROM (VALUES {}) AS v (name, value) JOIN pg_catalog.pg_settings AS s ON s.name = v.name \
          WHERE (v.name <> 'wal_compression' \
            OR (v.value = ANY (s.enumvals) AND pg_catalog.current_setting('is_superuser') = 'on')) \

@@ -12,6 +12,7 @@ use super::commit::{Part, together};
 use super::connect::within;
 use super::error::{is_clean_abort, statement_error};
 use super::flight::InFlight;
+use super::journal::JournalRow;
 
 /// Prepared once, so that a prepare of the protocol costs one round trip.
 pub(super) struct ControlStatements {
@@ -89,9 +90,8 @@ async fn journaled(
 ) -> Result<(), StoreError> {
     session.lost.check()?;
     let flight = InFlight::begin(session, Default::default())?;
-    let seq = flight.seq();
-    let (none, nothing): (&[u8], &[i16]) = (&[], &[]);
-    let mut params: Vec<&(dyn ToSql + Sync)> = vec![&seq, &none, &nothing, &none];
+    let journal = JournalRow::new(&flight, Vec::new(), Vec::new());
+    let mut params = journal.params();
     params.extend(rest);
     match tokio::time::timeout(session.timeout, session.control.execute(statement, &params)).await {
         Ok(Ok(_)) => {

@@ -2,15 +2,16 @@
 
 use std::sync::LazyLock;
 
+use tercet_common::damage::Condition;
 use tercet_common::sync::{DigestEntry, SUMMARY_ROWS_MAX};
-use tercet_common::{KeyHash, PartitionId};
+use tercet_common::{Ballot, KeyHash, PartitionId};
 use tokio_postgres::Row as Stored;
 use tokio_postgres::types::ToSql;
 
 use super::super::{StoreError, Stretch, merge};
 use super::Session;
-use super::columns::{HashColumn, ballot_at, smallint};
-use super::read::{NOT_FLUSHED, Reading, query};
+use super::columns::{HashColumn, ballot_at, has_damaged_header, smallint};
+use super::read::{Reading, query};
 
 /// Rows that one call looks at.
 const DIGEST_ROWS_MAX: usize = SUMMARY_ROWS_MAX;
@@ -18,26 +19,28 @@ const DIGEST_ROWS_MAX: usize = SUMMARY_ROWS_MAX;
 const LOOKUP_HASHES_MAX: usize = 4_096;
 
 /// The columns that [`entry`] expects.
-const COLUMNS: &str = "e.epoch, e.n, e.incarnation, e.seq, e.key_hash, e.kind = 0, e.database = 0";
+fn columns() -> String {
+    format!(
+        "e.epoch, e.n, e.incarnation, e.seq, e.key_hash, e.kind = 0, e.database = 0, {}",
+        has_damaged_header()
+    )
+}
 
-/// `$1` partition, `$2` first hash, `$3` rows. Walks the primary key. The needed columns precede
-/// the value, so no value is read.
+/// `$1` partition, `$2` first hash, `$3` rows. Walks the primary key. No value is read.
 pub(super) static DIGEST: LazyLock<String> = LazyLock::new(|| {
     format!(
-        "SELECT {COLUMNS}, {NOT_FLUSHED} FROM (SELECT * FROM tercet.entry AS e \
-           WHERE e.partition = $1::smallint AND e.key_hash >= $2::bytea ORDER BY e.key_hash LIMIT $3::bigint) AS e \
-         CROSS JOIN (SELECT flush FROM tercet.partition WHERE id = $1) AS p ORDER BY e.key_hash"
+        "SELECT {} FROM tercet.entry AS e \
+         WHERE e.partition = $1::smallint AND e.key_hash >= $2::bytea ORDER BY e.key_hash LIMIT $3::bigint",
+        columns()
     )
 });
 
 /// `$1` partition, `$2` hashes. One index look-up per hash, as in [`super::read::READ`].
 pub(super) static LOOKUP: LazyLock<String> = LazyLock::new(|| {
     format!(
-        "SELECT {COLUMNS} FROM unnest($2::bytea[]) AS k (hash) \
-         CROSS JOIN (SELECT flush FROM tercet.partition WHERE id = $1::smallint) AS p \
-         CROSS JOIN LATERAL (SELECT * FROM tercet.entry AS e \
-           WHERE e.partition = $1 AND e.key_hash = k.hash LIMIT 1) AS e \
-         WHERE {NOT_FLUSHED}"
+        "SELECT {} FROM unnest($2::bytea[]) AS k (hash) CROSS JOIN LATERAL (SELECT * FROM tercet.entry AS e \
+           WHERE e.partition = $1::smallint AND e.key_hash = k.hash LIMIT 1) AS e",
+        columns().replacen("e.key_hash", "k.hash", 1)
     )
 });
 
@@ -53,12 +56,12 @@ pub(super) async fn digest(
     let params: [&(dyn ToSql + Sync); 3] = [&id, &first, &rows];
     let reading = Reading::begin(session).await;
     let found = query(session, &DIGEST, &params).await?;
-    let mut stretch = Stretch::default();
+    let (mut stretch, flush) = (Stretch::default(), session.purge.lock().flush_of(partition));
     for (nth, stored) in found.iter().enumerate() {
         if nth == limit {
             stretch.next = Some(KeyHash(stored.get::<_, HashColumn>(4).0));
-        } else if stored.get(7) {
-            stretch.entries.push(entry(stored)?);
+        } else {
+            stretch.entries.extend(entry(stored, flush));
         }
     }
     Ok(reading.merged(stretch, |stretch, memtable, flush| {
@@ -83,7 +86,7 @@ pub(super) async fn look(
     let mut found = Vec::new();
     for chunk in hashes.chunks(LOOKUP_HASHES_MAX) {
         for stored in query(session, &LOOKUP, &[&id, &chunk]).await? {
-            found.push(entry(&stored)?);
+            found.extend(entry(&stored, session.purge.lock().flush_of(partition)));
         }
     }
     found.sort_unstable_by_key(|entry| entry.hash);
@@ -93,12 +96,18 @@ pub(super) async fn look(
     }))
 }
 
-fn entry(stored: &Stored) -> Result<DigestEntry, StoreError> {
+/// `None` if the row is below the flush. That ballot comes from memory, where damage to the table cannot raise it.
+fn entry(stored: &Stored, flush: Ballot) -> Option<DigestEntry> {
     let hash = KeyHash(stored.get::<_, HashColumn>(4).0);
-    Ok(DigestEntry {
+    let (Ok(ballot), false) = (ballot_at(stored, 0), stored.get(7)) else {
+        return Some(DigestEntry::damaged(hash));
+    };
+    let entry = DigestEntry {
         hash,
-        ballot: ballot_at(stored, 0)?,
+        ballot,
         tombstone: stored.get(5),
         flushable: stored.get(6),
-    })
+        condition: Condition::Unread,
+    };
+    (!entry.flushable || ballot >= flush).then_some(entry)
 }

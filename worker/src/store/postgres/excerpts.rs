@@ -10,7 +10,7 @@ use super::super::memo::{EXCERPT_KEY_BYTES_MAX, EXCERPT_ROWS_MAX};
 use super::super::memtable::View;
 use super::super::{ListOptions, Lister, Listing, Page, Place, RowId, ScanOptions, StoreError, merge};
 use super::Session;
-use super::columns::{HashColumn, ROW_COLUMNS, database_column, partition_id, row_at, smallint};
+use super::columns::{database_column, has_damaged_header, place_at, row_at, row_columns, smallint};
 use super::read::query;
 
 pub(super) static LOAD: LazyLock<String> = LazyLock::new(|| load_statement("true"));
@@ -19,13 +19,13 @@ pub(super) static LOAD_NUMBERED: LazyLock<String> = LazyLock::new(|| load_statem
 /// `$1` partitions, `$2` and `$3` first and last database. One in 16 of the other databases' rows is
 /// returned as a milestone, as in [`super::list`].
 fn load_statement(among: &str) -> String {
-    const WANTED: &str = "e.database BETWEEN $2::smallint AND $3::smallint";
+    let wanted = format!("(e.database BETWEEN $2::smallint AND $3::smallint OR {})", has_damaged_header());
     let fits = format!("octet_length(e.key) <= {EXCERPT_KEY_BYTES_MAX}");
-    let columns = ROW_COLUMNS.replace("e.key", &format!("CASE WHEN {fits} THEN e.key END"));
+    let columns = row_columns().replacen("e.key", &format!("CASE WHEN {fits} THEN e.key END"), 1);
     format!(
-        "SELECT e.partition, e.key_hash, {WANTED}, {fits}, {columns} FROM unnest($1::smallint[]) AS p (id), \
+        "SELECT e.partition, e.key_hash, {wanted}, {fits}, {columns} FROM unnest($1::smallint[]) AS p (id), \
          LATERAL (SELECT * FROM tercet.entry AS e WHERE e.partition = p.id AND {among} \
-           AND ({WANTED} OR get_byte(e.key_hash, 15) < 16) OFFSET 0) AS e LIMIT {EXCERPT_ROWS_MAX} + 1"
+           AND ({wanted} OR get_byte(e.key_hash, 15) < 16) OFFSET 0) AS e LIMIT {EXCERPT_ROWS_MAX} + 1"
     )
 }
 
@@ -43,7 +43,9 @@ pub(super) async fn scan(
     span.load().await?;
     Ok(span.read(
         |_, row| options.wants(row).then(|| row.clone()),
-        |rows, next, memtable, flush| merge::page(Page { rows, next }, from, options, memtable, flush),
+        |rows, next, memtable, flush| {
+            merge::page(Page { rows, next, damaged: Vec::new() }, from, options, memtable, flush)
+        },
     ))
 }
 
@@ -142,8 +144,8 @@ impl Span<'_> {
     }
 }
 
-/// `None` if the key is too long, or the row is damaged: that must fail only the pages that show it.
+/// `None` if the key is too long, or the row is damaged. Pages then come from the table.
 fn placed_row(stored: &Stored) -> Option<(Place, Row)> {
-    let row = stored.get::<_, bool>(3).then(|| row_at(stored, 4, None))?.ok()?;
-    Some(((partition_id(stored.get(0)).ok()?, KeyHash(stored.get::<_, HashColumn>(1).0)), row))
+    let place = place_at(stored, 0).ok().filter(|_| stored.get(3))?;
+    Some((place, row_at(stored, place, 4, None).ok()?))
 }

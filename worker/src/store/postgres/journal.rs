@@ -1,13 +1,17 @@
-//! Reads from the journal which keys were written after a seq.
+//! The rows of the journal, and reading from it which keys were written after a seq.
 
 use std::collections::BTreeSet;
 
+use tercet_common::Checksum;
 use tercet_common::sync::Changes;
+use tokio_postgres::Row as Stored;
+use tokio_postgres::types::ToSql;
 
 use super::super::StoreError;
-use super::super::codec::decode_places;
+use super::super::codec::{Advance, decode_advances, decode_places, encode_advances};
 use super::Session;
-use super::columns::{partition_id, signed, unsigned};
+use super::columns::{checksum_column, partition_id, signed, unsigned};
+use super::flight::InFlight;
 use super::read::query;
 
 /// Journal rows of one statement. Each may name thousands of keys.
@@ -17,10 +21,50 @@ const ROWS_MAX: u64 = 8_192;
 
 /// `$1` the seq to start after, `$2` the last seq, `$3` rows. The pruned seq is read in the same
 /// snapshot. Without journal rows it returns one row of nulls.
-const CHANGES: &str = "SELECT i.pruned_seq, j.seq, j.places, j.flushed \
+const CHANGES: &str = "SELECT i.pruned_seq, j.seq, j.places, j.flushed, j.advances, j.checksum \
      FROM tercet.identity AS i LEFT JOIN LATERAL (SELECT * FROM tercet.journal AS j \
        WHERE j.seq > $1::bigint AND j.seq <= $2::bigint ORDER BY j.seq LIMIT $3::bigint) AS j ON true \
      ORDER BY j.seq";
+
+/// The columns that [`check`] expects.
+pub(super) const COLUMNS: &str = "seq, places, flushed, advances, checksum";
+
+pub(super) struct JournalRow {
+    seq: i64,
+    places: Vec<u8>,
+    flushed: Vec<i16>,
+    advances: Vec<u8>,
+    checksum: i64,
+}
+
+impl JournalRow {
+    pub(super) fn new(flight: &InFlight<'_>, places: Vec<u8>, flushed: Vec<i16>) -> Self {
+        let (seq, advances) = (flight.seq(), encode_advances(flight.advances()));
+        Self { checksum: checksum(seq, &places, &flushed, &advances), seq, places, flushed, advances }
+    }
+
+    /// In the order of [`COLUMNS`].
+    pub(super) fn params(&self) -> Vec<&(dyn ToSql + Sync)> {
+        vec![&self.seq, &self.places, &self.flushed, &self.advances, &self.checksum]
+    }
+}
+
+fn checksum(seq: i64, places: &[u8], flushed: &[i16], advances: &[u8]) -> i64 {
+    let sum = Checksum(seq.cast_unsigned()).and(places).and(advances);
+    checksum_column(flushed.iter().fold(sum, |sum, id| sum.and(&id.to_le_bytes())))
+}
+
+/// Checks the row whose [`COLUMNS`] begin at `at`, and returns its advances.
+pub(super) fn check(stored: &Stored, at: usize) -> Result<Vec<Advance>, StoreError> {
+    let (places, advances) = (stored.get(at + 1), stored.get(at + 3));
+    let sum =
+        stored.try_get(at + 2).map(|flushed: Vec<i16>| checksum(stored.get(at), places, &flushed, advances));
+    match (sum, stored.get::<_, Option<i64>>(at + 4)) {
+        (Ok(sum), Some(expected)) if sum == expected => decode_advances(advances),
+        (Ok(_), None) => decode_places(places).and(decode_advances(advances)),
+        _ => Err(StoreError::Broken("a row of tercet.journal fails its checksum".to_owned())),
+    }
+}
 
 pub(super) async fn changes(session: &Session, since: u64, limit: usize) -> Result<Changes, StoreError> {
     // Commits that begin from now on have higher seqs, and all up to this one are there to be read.
@@ -35,6 +79,7 @@ pub(super) async fn changes(session: &Session, since: u64, limit: usize) -> Resu
                 break 'reading;
             }
             let Some(seq) = stored.get::<_, Option<i64>>(1) else { break 'reading };
+            check(stored, 1)?;
             let places = decode_places(stored.get(2))?;
             if rows > 0 && (entries.len() + places.len() > limit || rows == ROWS_MAX) {
                 changes.more = true;

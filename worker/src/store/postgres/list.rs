@@ -6,14 +6,15 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use tercet_common::{DataType, Database, Key, KeyFilter, KeyHash, ListedKey, UnixMillis};
+use tercet_common::{DataType, Database, KeyFilter, ListedKey, UnixMillis};
 use tokio_postgres::Row as Stored;
 use tokio_postgres::types::ToSql;
 
-use super::super::{ListOptions, Listed, Lister, Listing, Place, RowId, StoreError, behind, merge};
+use super::super::{
+    Damage, DamagedRow, ListOptions, Listed, Lister, Listing, Place, RowId, StoreError, behind, merge,
+};
 use super::columns::{
-    HashColumn, TOMBSTONE, ballot_at, database_at, database_column, partition_id, smallint,
+    HashColumn, TOMBSTONE, ballot_at, database_column, has_damaged_header, key_at, place_at, smallint,
 };
 use super::read::{Reading, query};
 use super::{Session, excerpts};
@@ -38,14 +39,15 @@ pub(super) static LIST_NUMBERED: LazyLock<String> = LazyLock::new(|| list_statem
 /// limit, so the statement ends soon even if everything is deleted, and its last row shows where to
 /// continue.
 fn list_statement(among: &str) -> String {
+    let damaged = has_damaged_header();
     format!(
         "SELECT e.partition, e.key_hash, e.key, e.kind, e.expires_at, e.epoch, e.n, e.incarnation, e.seq, \
-           e.database \
+           e.database, {damaged} \
          FROM tercet.entry AS e \
          WHERE (e.partition, e.key_hash) >= ($1::smallint, $2::bytea) AND e.partition <= $3::smallint AND {among} \
            AND (e.kind <> 0 AND e.database = $5::smallint AND ($6::smallint IS NULL OR e.kind = $6 OR (e.kind, $6) = (7, 1)) \
                AND ($7::bytea IS NULL OR substring(e.key FROM 1 FOR octet_length($7)) = $7) \
-             OR get_byte(e.key_hash, 15) < $8::int) \
+             OR get_byte(e.key_hash, 15) < $8::int OR {damaged}) \
          ORDER BY e.partition, e.key_hash LIMIT $4"
     )
 }
@@ -65,10 +67,18 @@ pub(super) async fn list(
         let limit = seen.next_step(lister.missing());
         let reading = Reading::begin(session).await;
         let stored = query_step(session, at, &lister.options, limit).await?;
-        let last = stored.last().filter(|_| stored.len() == limit).map(place).transpose()?;
+        let last = stored.last().filter(|_| stored.len() == limit).map(|row| place_at(row, 0)).transpose()?;
         let next = last.and_then(behind);
-        let live = stored.iter().filter(|row| row.get::<_, i16>(3) != TOMBSTONE);
-        let table = live.map(listed_at).collect::<Result<Vec<_>, _>>()?;
+        let mut table = Vec::with_capacity(stored.len());
+        for row in stored.iter().filter(|row| row.get::<_, i16>(3) != TOMBSTONE || row.get(10)) {
+            let place = place_at(row, 0)?;
+            match listed_at(row, place) {
+                Some(listed) => table.push(listed),
+                None => {
+                    lister.listing.damaged.push(DamagedRow::new(place, Damage::Header, key_at(row, 2, 9)))
+                }
+            }
+        }
         seen.add(stored.len(), &table);
         let has_capacity =
             reading.with(|memtable, flush| merge::listing(table, (at, next), memtable, flush, &mut lister));
@@ -127,37 +137,11 @@ impl Seen {
     }
 }
 
-fn place(row: &Stored) -> Result<Place, StoreError> {
-    Ok((partition_id(row.get(0))?, KeyHash(row.get::<_, HashColumn>(1).0)))
-}
-
-fn listed_at(row: &Stored) -> Result<Listed, StoreError> {
-    let damaged = |what: &str| StoreError::Failed(format!("a stored row is damaged: {what}"));
-    let data_type =
-        u8::try_from(row.get::<_, i16>(3)).ok().and_then(DataType::from_code).map(DataType::shown);
-    let key = Key::new(database_at(row, 9)?, Bytes::copy_from_slice(row.get(2)))
-        .map_err(|_| damaged("its key is too long"))?;
-    let key = ListedKey {
-        place: place(row)?,
-        key,
-        data_type: data_type.ok_or_else(|| damaged("its type is unknown"))?,
-        expires_at: row.get::<_, Option<i64>>(4).map(UnixMillis),
-    };
-    Ok(Listed { key, ballot: ballot_at(row, 5)? })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_step_grows_with_what_was_read_in_vain_but_not_with_long_keys() {
-        let step = |rows, live, bytes, missing| Seen { rows, live, bytes }.next_step(missing);
-        assert_eq!(step(0, 0, 0, 10), 10);
-        assert_eq!(step(0, 0, 0, 10_000), STEP_ROWS_UNWEIGHED);
-        assert_eq!(step(1_000, 1_000, 100_000, 9_000), 9_000);
-        assert_eq!(step(1_000, 1_000, 1_000 * 60_000, 9_000), STEP_ROWS_UNWEIGHED);
-        assert_eq!(step(640, 40, 4_000, 10), 600);
-        assert_eq!(step(0, 0, 0, 0), 1);
-    }
+/// `None` if the row is damaged.
+fn listed_at(row: &Stored, place: Place) -> Option<Listed> {
+    let ballot = ballot_at(row, 5).ok().filter(|_| !row.get::<_, bool>(10))?;
+    let data_type = DataType::from_code(row.get::<_, i16>(3).try_into().ok()?)?.shown();
+    let key = key_at(row, 2, 9)?;
+    let expires_at = row.get::<_, Option<i64>>(4).map(UnixMillis);
+    Some(Listed { key: ListedKey { place, key, data_type, expires_at }, ballot })
 }

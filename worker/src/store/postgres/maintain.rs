@@ -112,7 +112,7 @@ async fn keep_vacuuming(session: &Session) {
     let mut idle_tracker = IdleTracker::default();
     loop {
         idle_tracker.wait(session).await;
-        if let Err(error) = vacuum::vacuum(session).await {
+        if let Err(error) = session.watch(vacuum::vacuum(session).await) {
             tracing::debug!(%error, "vacuuming is left to autovacuum for a while");
             tokio::time::sleep(VACUUM_RETRY_AFTER).await;
         }
@@ -122,7 +122,7 @@ async fn keep_vacuuming(session: &Session) {
 async fn update_counts(session: &Session) {
     let mut idle_tracker = IdleTracker::default();
     loop {
-        if let Err(error) = super::count::fold(session).await {
+        if let Err(error) = session.watch(super::count::fold(session).await) {
             tracing::debug!(%error, "the key counters could not be folded");
         }
         match estimate(session).await {
@@ -146,7 +146,7 @@ async fn estimate(session: &Session) -> Result<u64, StoreError> {
 async fn make_rollups(session: &Session) {
     loop {
         session.rollup_due.notified().await;
-        if let Err(error) = pass(session, RETENTION).await {
+        if let Err(error) = session.watch(pass(session, RETENTION).await) {
             // The journal just grows until the next pass succeeds.
             tracing::warn!(%error, "a rollup of the journal failed");
         }

@@ -40,6 +40,8 @@ mod open;
 mod pool;
 mod purge;
 mod read;
+mod rebuild;
+mod records;
 mod recovery_notes;
 mod redo;
 mod socket;
@@ -48,17 +50,15 @@ mod tests;
 mod vacuum;
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use tercet_common::sync::{Changes, DigestEntry, RecoveryNotes};
-use tercet_common::{Body, BodyId, KeyHash, PartitionId, Promise, Row, UnixMillis};
+use tercet_common::{Body, BodyId, KeyHash, PartitionId, Piece, Promise, Row, UnixMillis};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinHandle;
 use tokio_postgres::Client;
@@ -76,7 +76,7 @@ use super::memo::{Memo, Moment};
 use super::memtable::Memtable;
 use super::{
     CommitBatch, CommitOutcome, Conflict, Counts, ListOptions, Listing, Loaded, Page, PartitionChange,
-    PieceOf, Place, RingRegister, RowId, ScanOptions, Store, StoreError, Stretch, Usage,
+    PieceOf, Place, RingRegister, RowId, ScanOptions, Share, Store, StoreError, Stretch, Usage,
 };
 use crate::Config;
 
@@ -96,6 +96,27 @@ pub struct PostgresStore {
     lock_timeout: Duration,
     metrics: Arc<Metrics>,
     opened: RwLock<Option<Opened>>,
+    breakage: Arc<Breakage>,
+}
+
+/// Outlives the session that has found the database [broken](StoreError::Broken).
+#[derive(Default)]
+struct Breakage {
+    /// Set until the store is open again.
+    is_found: AtomicBool,
+    count: AtomicU64,
+}
+
+impl Breakage {
+    /// Returns whether the error calls for a rebuild.
+    fn note(&self, error: &StoreError) -> bool {
+        let is_broken = matches!(error, StoreError::Broken(_));
+        if is_broken && !self.is_found.swap(true, Ordering::SeqCst) {
+            self.count.fetch_add(1, Ordering::Relaxed);
+            tracing::error!(%error, "rebuilding the database from what can be read: check this worker's disk");
+        }
+        is_broken
+    }
 }
 
 /// The tasks of a session end with it.
@@ -150,6 +171,7 @@ struct Session {
     /// An estimate of the rows.
     rows: AtomicU64,
     lost: Lost,
+    breakage: Arc<Breakage>,
     /// How long one statement may take, its answer included.
     timeout: Duration,
     /// The database's directory, if the worker can see it.
@@ -166,6 +188,7 @@ impl PostgresStore {
             lock_timeout: LOCK_TIMEOUT,
             metrics: Arc::new(Metrics::new()),
             opened: RwLock::new(None),
+            breakage: Arc::default(),
         })
     }
 
@@ -174,6 +197,19 @@ impl PostgresStore {
             Some(opened) => opened.session.lost.check().map(|()| opened.session.clone()),
             None => Err(StoreError::Unreachable("the store is not open".to_owned())),
         }
+    }
+
+    fn call<'a, T, Call>(
+        &'a self,
+        call: impl FnOnce(Arc<Session>) -> Call + Send + 'a,
+    ) -> BoxFuture<'a, Result<T, StoreError>>
+    where
+        Call: Future<Output = Result<T, StoreError>> + Send,
+    {
+        Box::pin(async move {
+            let session = self.session()?;
+            session.watch(call(session.clone()).await)
+        })
     }
 
     async fn connect_and_load(&self) -> Result<(Opened, Loaded), StoreError> {
@@ -191,7 +227,11 @@ impl PostgresStore {
         let (mut control, control_driver) = connect_within(target, on_end).await?;
 
         checks::own_backend(&control, target).await?;
-        checks::database(&control, &self.owner, timeout).await?;
+        let is_broken = self.breakage.is_found.load(Ordering::SeqCst);
+        match checks::database(&control, &self.owner, timeout).await {
+            Err(StoreError::Broken(_)) if is_broken => {}
+            checked => checked?,
+        }
         if checks::stops_at_drive_cache(&control, timeout).await? {
             tracing::warn!(
                 "a power cut can lose acknowledged writes: set wal_sync_method = fsync_writethrough in PostgreSQL"
@@ -200,7 +240,13 @@ impl PostgresStore {
         within(timeout, set_up(&control, Role::Control, target)).await?;
         open::lock(&control, target, self.lock_timeout).await?;
         open::end_other_backends(&control, timeout).await?;
+        if is_broken {
+            rebuild::restore_history(&control).await?;
+        }
         open::migrate(&mut control, target).await?;
+        if is_broken {
+            Box::pin(rebuild::rebuild(&control)).await?;
+        }
         let generation = open::start_generation(&control, &self.owner, timeout).await?;
         open::end_other_backends(&control, timeout).await?;
         let (loaded, ledger) = open::load(&control, timeout).await?;
@@ -228,17 +274,37 @@ impl PostgresStore {
             fold_due: Notify::new(),
             rows: AtomicU64::new(0),
             lost,
+            breakage: self.breakage.clone(),
             timeout,
             data_directory,
             metrics: self.metrics.clone(),
         });
         self.metrics.journal_seq.set(loaded.identity.journal_seq as f64);
+        let loaded = Loaded { was_rebuilt: self.breakage.is_found.swap(false, Ordering::SeqCst), ..loaded };
         let maintenance = tokio::spawn(maintain::run(session.clone()));
         Ok((Opened { session, control_driver, maintenance }, loaded))
     }
 }
 
 impl Session {
+    /// Passes a result on. If it shows that the database is broken, the store is lost.
+    fn watch<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
+        result.inspect_err(|error| self.failed(error))
+    }
+
+    fn failed(&self, error: &StoreError) {
+        if self.breakage.note(error) {
+            self.lost.close();
+        }
+    }
+
+    fn watch_commit(&self, outcome: CommitOutcome) -> CommitOutcome {
+        if let CommitOutcome::Aborted(error) | CommitOutcome::Unknown(error) = &outcome {
+            self.failed(error);
+        }
+        outcome
+    }
+
     /// Reports a change of the table, [in time](super::memo): the rows that may have been written, and in
     /// `rest` any flushes and deletions.
     fn table_changed<'a>(
@@ -269,7 +335,7 @@ impl Session {
         }
         let keys = self.rows.load(Ordering::Relaxed);
         let journal_seq = self.ledger.lock().durable_seq();
-        Usage { disk, pool_in_use: in_use, pool_size: in_use + idle, keys, journal_seq }
+        Usage { disk, pool_in_use: in_use, pool_size: in_use + idle, keys, journal_seq, rebuilds: 0 }
     }
 }
 
@@ -289,6 +355,7 @@ impl Store for PostgresStore {
                     Ok(loaded)
                 }
                 Err(error) => {
+                    self.breakage.note(&error);
                     self.metrics.connected.set(0.0);
                     Err(error)
                 }
@@ -299,22 +366,22 @@ impl Store for PostgresStore {
     fn commit(&self, batch: CommitBatch) -> BoxFuture<'_, CommitOutcome> {
         Box::pin(async move {
             match self.session() {
-                Ok(session) => commit::commit(&session, &batch).await,
+                Ok(session) => session.watch_commit(commit::commit(&session, &batch).await),
                 Err(error) => CommitOutcome::Aborted(error),
             }
         })
     }
 
     fn read(&self, keys: Vec<(PartitionId, KeyHash)>) -> BoxFuture<'_, Result<Vec<Option<Row>>, StoreError>> {
-        Box::pin(async move { read::read(&*self.session()?, &keys).await })
+        self.call(move |session| async move { read::read(&session, &keys).await })
     }
 
     fn scan(&self, from: RowId, options: ScanOptions) -> BoxFuture<'_, Result<Page, StoreError>> {
-        Box::pin(async move { read::scan(&*self.session()?, from, options).await })
+        self.call(move |session| async move { read::scan(&session, from, options).await })
     }
 
     fn list(&self, from: RowId, options: ListOptions) -> BoxFuture<'_, Result<Listing, StoreError>> {
-        Box::pin(async move { list::list(&*self.session()?, from, options).await })
+        self.call(move |session| async move { list::list(&session, from, options).await })
     }
 
     fn count(
@@ -323,7 +390,7 @@ impl Store for PostgresStore {
         except: BTreeSet<RowId>,
         now: UnixMillis,
     ) -> BoxFuture<'_, Result<Counts, StoreError>> {
-        Box::pin(async move { count::count(&*self.session()?, &partitions, &except, now).await })
+        self.call(move |session| async move { count::count(&session, &partitions, &except, now).await })
     }
 
     fn estimate_count(
@@ -331,13 +398,13 @@ impl Store for PostgresStore {
         partitions: Vec<PartitionId>,
         now: UnixMillis,
     ) -> BoxFuture<'_, Result<Counts, StoreError>> {
-        Box::pin(async move { count::estimate(&*self.session()?, &partitions, now).await })
+        self.call(move |session| async move { count::estimate(&session, &partitions, now).await })
     }
 
     fn change(&self, change: PartitionChange) -> BoxFuture<'_, CommitOutcome> {
         Box::pin(async move {
             match self.session() {
-                Ok(session) => change::change(&session, &change).await,
+                Ok(session) => session.watch_commit(change::change(&session, &change).await),
                 Err(error) => CommitOutcome::Aborted(error),
             }
         })
@@ -349,7 +416,7 @@ impl Store for PostgresStore {
         from: KeyHash,
         limit: usize,
     ) -> BoxFuture<'_, Result<Stretch, StoreError>> {
-        Box::pin(async move { digest::digest(&*self.session()?, partition, from, limit).await })
+        self.call(move |session| async move { digest::digest(&session, partition, from, limit).await })
     }
 
     fn look(
@@ -357,27 +424,27 @@ impl Store for PostgresStore {
         partition: PartitionId,
         hashes: Vec<KeyHash>,
     ) -> BoxFuture<'_, Result<Vec<DigestEntry>, StoreError>> {
-        Box::pin(async move { digest::look(&*self.session()?, partition, &hashes).await })
+        self.call(move |session| async move { digest::look(&session, partition, &hashes).await })
     }
 
     fn changes(&self, since: u64, limit: usize) -> BoxFuture<'_, Result<Changes, StoreError>> {
-        Box::pin(async move { journal::changes(&*self.session()?, since, limit).await })
+        self.call(move |session| async move { journal::changes(&session, since, limit).await })
     }
 
     fn remember(&self, memory: RecoveryNotes) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async move { recovery_notes::remember(&*self.session()?, &memory).await })
+        self.call(move |session| async move { recovery_notes::remember(&session, &memory).await })
     }
 
     fn recall(&self) -> BoxFuture<'_, Result<RecoveryNotes, StoreError>> {
-        Box::pin(async move { recovery_notes::recall(&*self.session()?).await })
+        self.call(move |session| async move { recovery_notes::recall(&session).await })
     }
 
     fn keep_register(&self, register: RingRegister) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async move { control::keep_register(&*self.session()?, &register).await })
+        self.call(move |session| async move { control::keep_register(&session, &register).await })
     }
 
     fn renew_identity(&self) -> BoxFuture<'_, Result<String, StoreError>> {
-        Box::pin(async move { control::renew_identity(&*self.session()?).await })
+        self.call(move |session| async move { control::renew_identity(&session).await })
     }
 
     fn drop_leftovers(
@@ -385,43 +452,43 @@ impl Store for PostgresStore {
         partitions: Vec<PartitionId>,
         limit: usize,
     ) -> BoxFuture<'_, Result<u64, StoreError>> {
-        Box::pin(async move { leftovers::drop_leftovers(&*self.session()?, &partitions, limit).await })
+        self.call(move |session| async move { leftovers::drop_leftovers(&session, &partitions, limit).await })
     }
 
-    fn keep_piece(&self, at: PieceOf, data: Bytes) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async move { bodies::keep(&*self.session()?, at, &data).await })
+    fn keep_piece(&self, at: PieceOf, piece: Piece) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.call(move |session| async move { bodies::keep(&session, at, &piece).await })
     }
 
-    fn read_piece(
-        &self,
-        at: PieceOf,
-        range: Range<usize>,
-    ) -> BoxFuture<'_, Result<Option<Bytes>, StoreError>> {
-        Box::pin(async move { bodies::read(&*self.session()?, at, range).await })
+    fn read_piece(&self, at: PieceOf) -> BoxFuture<'_, Result<Option<Piece>, StoreError>> {
+        self.call(move |session| async move { bodies::read(&session, at).await })
+    }
+
+    fn check_files(&self, share: Share) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.call(move |session| async move { records::check_files(&session, share).await })
     }
 
     fn find_body(&self, place: Place, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>> {
-        Box::pin(async move { bodies::find(&*self.session()?, place, body).await })
+        self.call(move |session| async move { bodies::find(&session, place, body).await })
     }
 
     fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<(Place, BodyId)>, StoreError>> {
-        Box::pin(async move { bodies::loose(&*self.session()?).await })
+        self.call(move |session| async move { bodies::loose(&session).await })
     }
 
     fn drop_body(&self, place: Place, root: BodyId) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async move { bodies::delete(&*self.session()?, place, root).await })
+        self.call(move |session| async move { bodies::delete(&session, place, root).await })
     }
 
     fn keep_conflict(&self, conflict: Conflict) -> BoxFuture<'_, Result<bool, StoreError>> {
-        Box::pin(async move { conflict::keep(&*self.session()?, &conflict).await })
+        self.call(move |session| async move { conflict::keep(&session, &conflict).await })
     }
 
     fn probe_commit(&self) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async move { control::probe_commit(&*self.session()?).await })
+        self.call(move |session| async move { control::probe_commit(&session).await })
     }
 
     fn keep_promises(&self, promises: Vec<(PartitionId, Promise)>) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async move { control::keep_promises(&*self.session()?, &promises).await })
+        self.call(move |session| async move { control::keep_promises(&session, &promises).await })
     }
 
     fn lost(&self) -> BoxFuture<'_, ()> {
@@ -436,7 +503,8 @@ impl Store for PostgresStore {
     }
 
     fn usage(&self) -> Usage {
-        self.session().map(|session| session.usage()).unwrap_or_default()
+        let usage = self.session().map(|session| session.usage()).unwrap_or_default();
+        Usage { rebuilds: self.breakage.count.load(Ordering::Relaxed), ..usage }
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {

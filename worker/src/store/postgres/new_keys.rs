@@ -41,8 +41,8 @@ pub(super) async fn insert<'a>(
         return Ok(rows.to_vec());
     }
     let columns = RowColumns::new(new)?;
-    let (client, statement) = prepared(session, INSERT_ROWS).await?;
-    match execute_or_reopen(session, client, &statement, &columns.params()).await {
+    let (client, statement) = prepared(session, &INSERT_ROWS).await?;
+    match execute_or_reopen(session, client, &statement, &columns.params()[..15]).await {
         Ok(_) => Ok(others),
         Err(StoreError::Failed(reason)) => {
             tracing::debug!(reason, "keys that seemed new could not be inserted");

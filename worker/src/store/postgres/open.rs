@@ -10,18 +10,19 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{TryStreamExt, pin_mut};
-use tercet_common::{Ballot, Epoch, Incarnation, PARTITIONS, Promise, Term};
+use tercet_common::{Ballot, Epoch, Incarnation, KeyHash, PARTITIONS, Promise, Term};
 use tokio::time::{Instant, sleep};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Row};
 
-use super::super::codec::{FORMAT_VERSION, decode_advances, decode_clock};
+use super::super::codec::{FORMAT_VERSION, decode_clock};
 use super::super::ledger::{Ledger, Seen};
 use super::super::{Identity, Loaded, PartitionRecord, RingRegister, StoreError};
 use super::checks::Owner;
-use super::columns::{ballot_at, promise_at, unsigned};
+use super::columns::{HashColumn, ballot_at, place_at, promise_at, unsigned};
 use super::connect::{APPLICATION, Role, Target, set_up, within};
 use super::error::statement_error;
+use super::records;
 use super::redo;
 
 /// `pg_advisory_lock` key: "tercet" in ASCII.
@@ -141,7 +142,12 @@ pub(super) async fn load(client: &Client, timeout: Duration) -> Result<(Loaded, 
          (flush).epoch, (flush).n, (flush).incarnation, (flush).seq, \
          (highest).epoch, (highest).n, (highest).incarnation, (highest).seq, flush_clock, copied, applied_seq \
          FROM tercet.partition ORDER BY id";
-    const JOURNAL: &str = "SELECT seq, advances FROM tercet.journal WHERE seq > $1 ORDER BY seq";
+    const JOURNAL: &str =
+        "SELECT seq, places, flushed, advances, checksum FROM tercet.journal WHERE seq > $1 ORDER BY seq";
+    const HOLES: &str = "SELECT partition, first, last FROM tercet.hole ORDER BY first";
+    for table in ["identity", "partition", "hole"] {
+        records::check(client, table, "true", timeout).await?;
+    }
 
     let identity = within(timeout, client.query_one(IDENTITY, &[])).await?;
     let rollup: i64 = identity.get(2);
@@ -149,12 +155,15 @@ pub(super) async fn load(client: &Client, timeout: Duration) -> Result<(Loaded, 
 
     let rows = within(timeout, client.query(PARTITION_ROWS, &[])).await?;
     if rows.len() != usize::from(PARTITIONS) {
-        return Err(StoreError::Refused(format!(
-            "the database has {} partitions, not {PARTITIONS}",
-            rows.len()
-        )));
+        return Err(StoreError::Broken(format!("it has {} partitions, not {PARTITIONS}", rows.len())));
     }
     let mut partitions = rows.iter().map(partition).collect::<Result<Vec<_>, _>>()?;
+    for hole in within(timeout, client.query(HOLES, &[])).await? {
+        let (id, first) = place_at(&hole, 0)?;
+        let holes = &mut partitions[id.index()].holes;
+        holes.ranges.push(first..=KeyHash(hole.get::<_, HashColumn>(2).0));
+        holes.generation = unsigned(identity.get(1))?;
+    }
     let applied = rows.iter().map(|row| unsigned(row.get(19))).collect::<Result<Vec<_>, _>>()?;
     redo::replay(client, &applied, timeout).await?;
 
@@ -163,7 +172,7 @@ pub(super) async fn load(client: &Client, timeout: Duration) -> Result<(Loaded, 
         let journal = client.query_raw(JOURNAL, [rollup]).await.map_err(|e| statement_error(&e))?;
         pin_mut!(journal);
         while let Some(row) = journal.try_next().await.map_err(|e| statement_error(&e))? {
-            for advance in decode_advances(row.get(1))? {
+            for advance in super::journal::check(&row, 0)? {
                 let record = &mut partitions[advance.partition.index()];
                 record.vector.follow(&mut record.highest, advance.highest, &advance.vector);
                 replayed.insert(advance.partition);
@@ -183,7 +192,7 @@ pub(super) async fn load(client: &Client, timeout: Duration) -> Result<(Loaded, 
         journal_seq: last_seq,
         register: register(&identity)?,
     };
-    Ok((Loaded { identity, partitions }, ledger))
+    Ok((Loaded { identity, partitions, was_rebuilt: false }, ledger))
 }
 
 /// From the columns 4 to 9 of the identity.
@@ -210,5 +219,6 @@ fn partition(row: &Row) -> Result<PartitionRecord, StoreError> {
         vector: decode_clock(row.get(1))?,
         flush_clock: decode_clock(row.get(17))?,
         copied: Epoch(unsigned(row.get(18))?),
+        holes: Default::default(),
     })
 }

@@ -9,6 +9,7 @@
 //! flushed.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use tercet_common::{Ballot, Database, PartitionId, Row};
@@ -16,7 +17,7 @@ use tokio_postgres::types::ToSql;
 
 use super::super::{PartitionRecord, StoreError};
 use super::Session;
-use super::columns::{HashColumn, partition_id, smallint};
+use super::columns::{HashColumn, has_damaged_header, partition_id, smallint};
 use super::connect::within;
 
 /// Rows that one statement looks at. How long that takes depends on their values, so the number
@@ -36,11 +37,15 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// it may have been lowered. Answers the partitions that lost rows, and the last place if more may follow.
 ///
 /// Locks rows in the order of commits. A row that a commit overwrites meanwhile has another `ctid`, and stays.
-pub(super) const PURGE: &str = "WITH stretch AS MATERIALIZED ( \
+pub(super) static PURGE: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "WITH stretch AS MATERIALIZED ( \
        SELECT e.ctid AS at, e.partition, e.key_hash, \
-         e.database = 0 AND (e.epoch, e.n, e.incarnation, e.seq) < (p.epoch, p.n, p.incarnation, p.seq) AS dead \
+         e.database = 0 AND (e.epoch, e.n, e.incarnation, e.seq) < (p.epoch, p.n, p.incarnation, p.seq) \
+        AND p.is_intact AND NOT {} AS dead \
        FROM unnest($1::smallint[]) AS u (id), \
-       LATERAL (SELECT id, (flush).* FROM tercet.partition WHERE id = u.id LIMIT 1) AS p, \
+       LATERAL (SELECT id, (flush).*, checksum = tercet.checksum_of(p) AS is_intact \
+        FROM tercet.partition AS p WHERE id = u.id LIMIT 1) AS p, \
        LATERAL (SELECT ctid, * FROM tercet.entry WHERE partition = p.id \
          AND key_hash > CASE WHEN p.id = $1[1] THEN $2::bytea ELSE '' END ORDER BY key_hash LIMIT $3::bigint) AS e \
        LIMIT $3 \
@@ -49,7 +54,10 @@ pub(super) const PURGE: &str = "WITH stretch AS MATERIALIZED ( \
          LATERAL (SELECT ctid FROM tercet.entry WHERE ctid = s.at FOR UPDATE) AS e WHERE s.dead AND e.ctid = s.at)) \
        RETURNING partition \
      ) SELECT ARRAY(SELECT DISTINCT partition FROM gone), last.partition, last.key_hash \
-     FROM (SELECT) AS one LEFT JOIN (SELECT * FROM stretch OFFSET $3 - 1) AS last ON true";
+     FROM (SELECT) AS one LEFT JOIN (SELECT * FROM stretch OFFSET $3 - 1) AS last ON true",
+        has_damaged_header()
+    )
+});
 
 /// The data to delete.
 #[derive(Debug)]
@@ -138,7 +146,7 @@ pub(super) async fn run(session: &Session) {
             tokio::time::sleep(START_AFTER).await;
             continue;
         }
-        match walk(session).await {
+        match session.watch(walk(session).await) {
             Ok(()) => tracing::debug!("deleted flushed rows"),
             Err(_) if session.lost.check().is_err() => return,
             Err(error) => {
@@ -161,7 +169,7 @@ async fn walk(session: &Session) -> Result<(), StoreError> {
         let client = session.writers.get().await?;
         let began = Instant::now();
         // Plan it afresh each time, because the table may shrink drastically.
-        let answer = within(session.timeout, client.query_one(PURGE, &params)).await;
+        let answer = within(session.timeout, client.query_one(&*PURGE, &params)).await;
         drop(client);
         drop(turn);
         let took = began.elapsed();

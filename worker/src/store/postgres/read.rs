@@ -1,5 +1,6 @@
 //! Rows by key, and pages in the order of (partition, hash). All on read-only connections.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::time::Instant;
 
@@ -11,9 +12,10 @@ use tokio_postgres::Row as Stored;
 use tokio_postgres::types::ToSql;
 
 use super::super::memtable::{Since, View};
-use super::super::{Page, RowId, ScanOptions, StoreError, merge};
+use super::super::{Damage, DamagedRow, Page, RowId, ScanOptions, StoreError, merge, row_id};
 use super::columns::{
-    HashColumn, ROW_COLUMNS, VALUE_LEN_COLUMN, database_column, partition_id, row_at, smallint, unsigned,
+    HashColumn, VALUE_LEN_COLUMN, database_column, has_damaged_header, key_at, partition_id, place_at,
+    row_at, row_columns, smallint, unsigned,
 };
 use super::connect::within;
 use super::{Session, excerpts};
@@ -37,8 +39,9 @@ pub(super) const NOT_FLUSHED: &str = "(e.database <> 0 OR (e.epoch, e.n, e.incar
 
 /// The lateral join with a limit leaves the planner one choice: one index look-up per key.
 pub(super) static READ: LazyLock<String> = LazyLock::new(|| {
+    let columns = row_columns();
     format!(
-        "SELECT k.ord, CASE WHEN octet_length(e.value) <= $3::int THEN e.value END, {ROW_COLUMNS} \
+        "SELECT k.ord, CASE WHEN octet_length(e.value) <= $3::int THEN e.value END, {columns} \
          FROM unnest($1::smallint[], $2::bytea[]) WITH ORDINALITY AS k (partition, hash, ord) \
          CROSS JOIN LATERAL (SELECT * FROM tercet.entry AS e \
            WHERE e.partition = k.partition AND e.key_hash = k.hash LIMIT 1) AS e"
@@ -90,13 +93,14 @@ fn scan_statement(stretch: &str) -> String {
     // As `Row::weight`.
     const WEIGHT: &str = "160 + octet_length(e.key) + coalesce(octet_length(e.value), 0)";
     const FITS: &str = "wanted AND nth <= $5 AND (total <= $6 OR nth = 1)";
+    let (columns, damaged) = (row_columns(), has_damaged_header());
     format!(
         "SELECT {FITS}, e.partition, e.key_hash, \
-           CASE WHEN {FITS} AND $7::boolean AND octet_length(e.value) <= {INLINE_BYTES_MAX} THEN e.value END, {ROW_COLUMNS} \
+           CASE WHEN {FITS} AND $7::boolean AND octet_length(e.value) <= {INLINE_BYTES_MAX} THEN e.value END, {columns} \
          FROM (SELECT e.*, row_number() OVER stretch AS examined, \
              count(*) FILTER (WHERE wanted) OVER stretch AS nth, \
              sum(weight) FILTER (WHERE wanted) OVER stretch AS total \
-           FROM (SELECT e.*, {WANTED} AND {NOT_FLUSHED} AS wanted, {WEIGHT} AS weight \
+           FROM (SELECT e.*, {WANTED} AND {NOT_FLUSHED} OR {damaged} AS wanted, {WEIGHT} AS weight \
              FROM ({stretch}) AS e JOIN tercet.partition AS p ON p.id = e.partition) AS e \
            WINDOW stretch AS (ORDER BY e.partition, e.key_hash ROWS UNBOUNDED PRECEDING)) AS e \
          WHERE (wanted AND nth <= $5 + 1) OR examined = $4 \
@@ -115,6 +119,10 @@ pub(super) async fn read(
     };
     let missing: Vec<usize> = (0..keys.len()).filter(|at| found[*at].is_none()).collect();
     let mut large: Vec<(usize, usize)> = Vec::new();
+    let mut damaged = BTreeMap::new();
+    let mut checked = |place, stored: &Stored| {
+        row_at(stored, place, 2, Some(1)).map_err(|damage| damaged.insert(row_id(place), damage)).ok()
+    };
     for chunk in missing.chunks(READ_KEYS_MAX) {
         let partitions: Vec<i16> = chunk.iter().map(|at| smallint(keys[*at].0)).collect();
         let hashes: Vec<HashColumn> = chunk.iter().map(|at| HashColumn(keys[*at].1.0)).collect();
@@ -125,7 +133,7 @@ pub(super) async fn read(
                 Some(bytes) if (AT_ONCE_BYTES_MAX + 1..=INLINE_BYTES_MAX as i32).contains(&bytes) => {
                     large.push((at, bytes as usize));
                 }
-                _ => found[at] = Some(row_at(&stored, 2, stored.get(1))?),
+                _ => found[at] = checked(keys[at], &stored),
             }
         }
     }
@@ -139,10 +147,14 @@ pub(super) async fn read(
         bytes_left = bytes_left.saturating_sub(bytes);
         let (partition, hash) = (smallint(keys[at].0), HashColumn(keys[at].1.0));
         let stored = query(session, &READ, &[&[partition].as_slice(), &[hash].as_slice(), &i32::MAX]).await?;
-        found[at] = stored.first().map(|stored| row_at(stored, 2, stored.get(1))).transpose()?;
+        found[at] = stored.first().and_then(|stored| checked(keys[at], stored));
     }
     session.metrics.read_seconds.record(started.elapsed());
-    Ok(found)
+    // Rows of the memtable are checked too.
+    for (place, row) in keys.iter().zip(&found).filter(|_| missing.len() < keys.len()) {
+        damaged.extend(row.as_ref().filter(|row| row.is_damaged()).map(|_| (row_id(*place), Damage::Header)));
+    }
+    if damaged.is_empty() { Ok(found) } else { Err(StoreError::Damaged(damaged)) }
 }
 
 pub(super) async fn scan(session: &Session, from: RowId, options: ScanOptions) -> Result<Page, StoreError> {
@@ -210,11 +222,15 @@ async fn scan_table(session: &Session, from: RowId, options: ScanOptions) -> Res
     };
     let mut page = Page::default();
     for stored in query(session, sql, &params).await? {
+        let place = place_at(&stored, 1)?;
         if !stored.get::<_, bool>(0) {
-            page.next = Some(place(&stored)?);
+            page.next = Some(place);
             break;
         }
-        page.rows.push(row_at(&stored, 4, stored.get(3))?);
+        match row_at(&stored, place, 4, options.with_data.then_some(3)) {
+            Ok(row) => page.rows.push(row),
+            Err(damage) => page.damaged.push(DamagedRow::new(place, damage, key_at(&stored, 8, 14))),
+        }
     }
     Ok(page)
 }
@@ -247,10 +263,6 @@ impl<'a> Reading<'a> {
         let purge = self.session.purge.lock();
         see(memtable.since(self.since), &|partition| purge.flush_of(partition))
     }
-}
-
-fn place(stored: &Stored) -> Result<(PartitionId, KeyHash), StoreError> {
-    Ok((partition_id(stored.get(1))?, KeyHash(stored.get::<_, HashColumn>(2).0)))
 }
 
 /// Runs a query, on another connection if the first one turns out to be dead: reading twice does no

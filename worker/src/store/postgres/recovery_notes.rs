@@ -46,6 +46,9 @@ pub(super) async fn recall(session: &Session) -> Result<RecoveryNotes, StoreErro
     const POSITIONS: &str = "SELECT peer, seq FROM tercet.peer_position ORDER BY peer COLLATE \"C\"";
     const WITNESSES: &str = "SELECT worker, uuid, boot_generation, journal_seq FROM tercet.witness \
          ORDER BY worker COLLATE \"C\"";
+    for table in ["peer_position", "witness"] {
+        super::records::check(&*session.readers.get().await?, table, "true", session.timeout).await?;
+    }
     let mut memory = RecoveryNotes::default();
     for stored in query(session, POSITIONS, &[]).await? {
         memory.positions.push(Position { peer: stored.get(0), seq: unsigned(stored.get(1))? });

@@ -14,21 +14,21 @@
 //! ([`super::super::Write::known`]).
 
 use std::collections::HashSet;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use deadpool_postgres::Client as Pooled;
 use futures_util::{TryStreamExt, pin_mut};
-use tercet_common::{PARTITIONS, PartitionId, Row};
+use tercet_common::{Checksum, PARTITIONS, PartitionId, Row};
 use tokio::sync::oneshot;
-use tokio_postgres::Client;
 use tokio_postgres::types::ToSql;
+use tokio_postgres::{Client, Statement};
 
 use super::super::codec::decode_rows;
 use super::super::memtable::Memtable;
 use super::super::{Place, RowOutcome, StoreError, place_of};
-use super::columns::{RowColumns, signed, unsigned};
-use super::commit::{INSERT_ROWS, OVER_LOWER, execute_or_reopen, outcomes, prepared};
+use super::columns::{HashColumn, RowColumns, checksum_column, signed, unsigned};
+use super::commit::{UPSERT_ROWS, execute_or_reopen, outcomes, prepared};
 use super::connect::within;
 use super::{Session, count, new_keys};
 
@@ -49,8 +49,6 @@ const TRIM_ROWS_MIN: u64 = 64;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// A startup that applies this many rows logs it.
 const MANY_ROWS: usize = 10_000;
-
-static APPLY: LazyLock<String> = LazyLock::new(|| format!("{INSERT_ROWS} {OVER_LOWER}"));
 
 /// An array, and not `IN`: planned while the table is empty, a join would run the subquery once for each row.
 pub(super) const TRIM: &str = "DELETE FROM tercet.redo WHERE seq = ANY (ARRAY( \
@@ -93,7 +91,7 @@ fn gone() -> StoreError {
 pub(super) async fn run(session: &Session) {
     let mut trimmed = 0;
     loop {
-        let outcome = step(session, &mut trimmed).await;
+        let outcome = session.watch(step(session, &mut trimmed).await);
         if session.lost.check().is_err() {
             return;
         }
@@ -196,27 +194,37 @@ async fn write(session: &Session, batch: &[(Place, &Row)]) -> Result<(), StoreEr
         return Ok(());
     }
     let rows = RowColumns::new(batch.iter().copied())?;
-    let (client, statement) = prepared(session, &APPLY).await?;
-    let params = rows.params();
-    let (written, client) = execute_or_reopen(session, client, &statement, &params).await?;
+    let (client, statement) = prepared(session, &UPSERT_ROWS).await?;
+    let (written, client) = execute_or_reopen(session, client, &statement, &rows.params()).await?;
     if written < batch.len() as u64 {
-        report_collisions(session, &client, &rows, batch).await?;
+        write_blocked(session, client, &statement, rows, batch).await?;
     }
     Ok(())
 }
 
-/// Logs hash collisions. A row that the table rejected is either superseded or shares its hash with
-/// another key, which has never been observed.
-async fn report_collisions(
+/// Deals with the rows that the table rejected. Most are superseded. One that is still its key's newest replaces a
+/// damaged header. A hash collision, which has never been observed, is logged.
+async fn write_blocked(
     session: &Session,
-    client: &Pooled,
-    rows: &RowColumns<'_>,
+    client: Pooled,
+    upsert: &Statement,
+    mut rows: RowColumns<'_>,
     batch: &[(Place, &Row)],
 ) -> Result<(), StoreError> {
-    let outcomes = outcomes(session, client, rows, HashSet::new()).await?;
-    for ((place, row), _) in batch.iter().zip(outcomes).filter(|(_, o)| *o == RowOutcome::KeyCollision) {
-        let hash = format_args!("{:032x}", u128::from_be_bytes(place.1.0));
-        tracing::error!(key = ?row.key, key_hash = %hash, "key hash collision: the value was not stored");
+    for ((place, row), outcome) in batch.iter().zip(outcomes(session, &client, &rows, HashSet::new()).await?)
+    {
+        let key_hash = || format!("{:032x}", u128::from_be_bytes(place.1.0));
+        if outcome == RowOutcome::KeyCollision {
+            tracing::error!(key = ?row.key, key_hash = key_hash(), "key hash collision: the value was not stored");
+        } else if outcome == RowOutcome::Damaged
+            && session.memtable.lock().get(place).is_some_and(|newest| newest.ballot == row.ballot)
+        {
+            tracing::warn!(key_hash = key_hash(), "a write replaces a damaged row");
+            rows.replacing.push(HashColumn(place.1.0));
+        }
+    }
+    if !rows.replacing.is_empty() {
+        execute_or_reopen(session, client, upsert, &rows.params()).await.map(drop)?;
     }
     Ok(())
 }
@@ -247,18 +255,33 @@ async fn trim(session: &Session, trimmed: &mut u64) -> Result<(), StoreError> {
     }
 }
 
+pub(super) fn checksum(seq: i64, rows: &[u8]) -> i64 {
+    checksum_column(Checksum(seq.cast_unsigned()).and(rows))
+}
+
+/// Checks a row of the log, given as seq, rows and checksum, and returns its rows.
+pub(super) fn check(stored: &tokio_postgres::Row) -> Result<Vec<Row>, StoreError> {
+    if stored
+        .get::<_, Option<i64>>(2)
+        .is_some_and(|expected| expected != checksum(stored.get(0), stored.get(1)))
+    {
+        return Err(StoreError::Broken("a row of tercet.redo fails its checksum".to_owned()));
+    }
+    decode_rows(stored.get(1))
+}
+
 /// Applies the whole log. Must run before any table read. `applied` gives, per partition, the seq
 /// up to which the log is obsolete.
 pub(super) async fn replay(client: &Client, applied: &[u64], timeout: Duration) -> Result<(), StoreError> {
     debug_assert_eq!(applied.len(), usize::from(PARTITIONS));
-    const LOG: &str = "SELECT seq, rows FROM tercet.redo ORDER BY seq";
+    const LOG: &str = "SELECT seq, rows, checksum FROM tercet.redo ORDER BY seq";
     let (mut memtable, now) = (Memtable::new(), Instant::now());
     let log = within(timeout, client.query_raw(LOG, std::iter::empty::<i64>())).await?;
     pin_mut!(log);
     while let Some(stored) = within(timeout, log.try_next()).await? {
         let (seq, bytes): (i64, &[u8]) = (stored.get(0), stored.get(1));
         let seq = unsigned(seq)?;
-        let rows = decode_rows(bytes)?.into_iter().map(|row| (place_of(&row), Arc::new(row)));
+        let rows = check(&stored)?.into_iter().map(|row| (place_of(&row), Arc::new(row)));
         let rows = rows.filter(|(place, _)| seq > applied[place.0.index()]);
         memtable.insert(seq, rows, bytes.len(), now);
     }
@@ -269,7 +292,7 @@ pub(super) async fn replay(client: &Client, applied: &[u64], timeout: Duration) 
     if rows >= MANY_ROWS {
         tracing::info!(rows, "applying the redo log");
     }
-    let statement = within(timeout, client.prepare(&APPLY)).await?;
+    let statement = within(timeout, client.prepare(&UPSERT_ROWS)).await?;
     let all: Vec<_> = PartitionId::all().collect();
     for part in memtable.all_of(&all).chunks(APPLY_ROWS) {
         let rows = RowColumns::new(part.iter().map(|(place, row)| (*place, &**row)))?;

@@ -28,6 +28,7 @@ use super::{
 use crate::Config;
 use crate::testing::TestPostgres;
 
+mod damage;
 mod formats;
 mod limits;
 mod memo;
@@ -58,8 +59,9 @@ impl Fixture for OnPostgres {
             let (key, partition) = (row.key.as_bytes(), smallint(row.key.partition()));
             let (seq, n) = (row.ballot.seq.cast_signed(), row.ballot.term.n.cast_signed());
             let (epoch, incarnation) = (1i64, row.ballot.term.incarnation.0.cast_signed());
-            let sql = "INSERT INTO tercet.entry (partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value) \
-                       VALUES ($1, $2, $3, $4, $5, $6, $7, $8, 1, 'mine')";
+            let sql = "INSERT INTO tercet.entry (partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value, \
+                       header_checksum) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, 1, 'mine', \
+                       tercet.header_checksum($1, $2, $3, '0', '1', $4, $5, $6, $7, NULL))";
             client
                 .execute(sql, &[&partition, &&hash.0[..], &key, &epoch, &n, &incarnation, &seq, &clock])
                 .await
@@ -326,7 +328,7 @@ async fn a_schema_from_the_future_is_refused() {
                  VALUES (999, 'future', '2026-01-01T00:00:00Z', '1')";
     admin.batch_execute(newer).await.unwrap();
     let reason = refusal(&store).await;
-    assert_eq!(reason, "the database has schema version 999, this binary knows up to 14");
+    assert_eq!(reason, "the database has schema version 999, this binary knows up to 15");
 }
 
 #[tokio::test]
@@ -397,7 +399,12 @@ async fn a_store_that_was_taken_over_makes_no_new_connection() {
     let (database, admin) = database().await;
     let store = opened(&database).await;
     let (session, mut earlier) = (store.session().unwrap(), Vec::new());
-    admin.batch_execute("UPDATE tercet.identity SET boot_generation = boot_generation + 1").await.unwrap();
+    admin
+        .batch_execute(
+            "SET tercet.is_worker = on; UPDATE tercet.identity SET boot_generation = boot_generation + 1",
+        )
+        .await
+        .unwrap();
     // Background work may have left idle connections, which a real take-over would end.
     while let (_, 1..) = session.writers.occupancy() {
         earlier.push(session.writers.get().await.unwrap());
@@ -791,7 +798,7 @@ async fn every_statement_by_key_goes_through_its_index() {
             (&reader, "numbered", &excerpts::LOAD_NUMBERED, "'{1,2}', 1, 1".to_owned(), "entry_database"),
             (&reader, "expiry", read::FIRST_EXPIRY, "'{1,2}'".to_owned(), "entry_expiry"),
             (&reader, "hashes", new_keys::HASHES, "'{1,2}', 500".to_owned(), "entry_pkey"),
-            (&writer, "purge", purge::PURGE, "'{1,2}', '', 500".to_owned(), "entry_pkey"),
+            (&writer, "purge", &*purge::PURGE, "'{1,2}', '', 500".to_owned(), "entry_pkey"),
             (&writer, "evict", &change::EVICT, evict, "entry_pkey"),
             (&writer, "drop", leftovers::DROP, "'{1,2}', 500".to_owned(), "entry_pkey"),
         ] {
@@ -904,7 +911,8 @@ async fn data_that_was_set_back_starts_in_no_generation_that_there_was() {
         generation
     };
     let (backup, lost) = (generation().await, generation().await);
-    let set_back = format!("UPDATE tercet.identity SET boot_generation = {backup}");
+    let set_back =
+        format!("SET tercet.is_worker = on; UPDATE tercet.identity SET boot_generation = {backup}");
     admin.batch_execute(&set_back).await.unwrap();
     assert_ne!(generation().await, lost);
 }
@@ -1153,7 +1161,10 @@ async fn the_view_of_elements_shows_only_live_ones() {
     let sql = "SELECT string_agg(key || '.' || name, ' ' ORDER BY key, name) FROM tercet.element";
     let shown = async || admin.query_one(sql, &[]).await.unwrap().get::<_, Option<String>>(0);
     assert_eq!(shown().await.unwrap(), "future.future future.none none.future none.none");
-    admin.batch_execute("UPDATE tercet.partition SET flush.epoch = 9").await.unwrap();
+    admin
+        .batch_execute("SET tercet.is_worker = on; UPDATE tercet.partition SET flush.epoch = 9")
+        .await
+        .unwrap();
     assert_eq!(shown().await, None);
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
-use tercet_common::{PartitionId, Partitions, ReplicaReply, ReplicaRequest};
+use tercet_common::{Body, Key, PartitionId, Partitions, ReplicaReply, ReplicaRequest};
 use tercet_coordinator::OpError;
 use tercet_coordinator::engine::Settling;
 use tercet_core::{Core, WorkerIx};
@@ -23,6 +23,10 @@ const ROWS_PER_SECOND: f64 = 50_000.0;
 const ROUND_PAUSE: Duration = Duration::from_secs(2);
 
 impl Owner for Cluster {
+    async fn provide(&self, worker: WorkerIx, key: &Key, body: Body) -> bool {
+        Cluster::provide(self, worker, key, body).await
+    }
+
     async fn in_core<T: Send + 'static>(
         &self,
         partition: PartitionId,

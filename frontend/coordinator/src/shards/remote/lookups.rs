@@ -140,6 +140,8 @@ pub async fn serve_keys(shards: Option<Arc<Shards>>, request: ScanRequest) -> Re
     let visit = visit(shards, from.partition).ok_or_else(|| failed(OpError::OtherShard))?;
     let page = visit.coordinator().keys_onward(from, limit, filter).await.map_err(failed)?;
     Ok(ScanReply {
+        holes: Vec::new(),
+        damaged: Vec::new(),
         keys: Some(keys_to_wire(page.keys.iter())),
         next: page.next.map(Into::into),
         rows: Vec::new(),

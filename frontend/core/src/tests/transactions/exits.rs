@@ -33,8 +33,13 @@ impl Tenures {
 
     /// A put of frontend 0 that reaches these workers.
     fn plant(&mut self, key: Key, content: Content, workers: &[WorkerIx]) {
-        let row =
-            Row { key, ballot: self.next_ballot(), clock: Default::default(), content: content.packed() };
+        let row = Row {
+            key,
+            ballot: self.next_ballot(),
+            clock: Default::default(),
+            content: content.packed(),
+            checksum: None,
+        };
         for worker in workers {
             self.world.replicas[usize::from(*worker)].rows.insert(row.key.clone(), row.clone());
         }

@@ -7,7 +7,7 @@ use tercet_common::value::{Open, StreamId};
 use tercet_common::{Body, BodyId, DataType, Database, Incarnation, Key, Value};
 
 use super::super::super::PieceOf;
-use super::super::super::suite::{drop_loose_bodies, large, put};
+use super::super::super::suite::{drop_loose_bodies, large, put, read_part};
 use super::super::bodies::id_column;
 use super::*;
 
@@ -40,7 +40,7 @@ async fn value(store: &PostgresStore, key: &str) -> Value {
     let mut data = row.content.inline_data().to_vec();
     if let Some(body) = row.content.body() {
         for nth in 0..body.pieces() {
-            let piece = store.read_piece(PieceOf { place: place_of(&row), body, nth }, 0..PIECE_BYTES).await;
+            let piece = read_part(store, PieceOf { place: place_of(&row), body, nth }, 0..PIECE_BYTES).await;
             data.extend_from_slice(&piece.unwrap().unwrap());
         }
     }
@@ -111,7 +111,7 @@ async fn data_with_collections_and_bodies_is_opened_whole() {
     let body = large.content.body().unwrap();
     assert_eq!((body.len, store.find_body(place_of(&large), body).await), (1_048_577, Ok(Some(body))));
     let last = PieceOf { place: place_of(&large), body, nth: 2 };
-    assert_eq!(store.read_piece(last, 0..1).await, Ok(Some("x".into())));
+    assert_eq!(read_part(&store, last, 0..1).await, Ok(Some("x".into())));
 }
 
 /// A key is found in its own database only. Collections of this format lie whole, however large
@@ -281,8 +281,8 @@ async fn bodies_of_format_2_that_share_a_file_are_read_copied_and_dropped() {
     let id = |seq| BodyId::of_log(Incarnation(1), seq);
     let first = Bytes::from(vec![b'x'; PIECE_BYTES]);
     let root = Body::new(id(1), PIECE_BYTES as u64 + 3);
-    store.keep_piece(PieceOf { place, body: root, nth: 0 }, first).await.unwrap();
-    store.keep_piece(PieceOf { place, body: root, nth: 1 }, Bytes::from_static(b"abc")).await.unwrap();
+    store.keep_piece(PieceOf { place, body: root, nth: 0 }, first.into()).await.unwrap();
+    store.keep_piece(PieceOf { place, body: root, nth: 1 }, Bytes::from_static(b"abc").into()).await.unwrap();
     let append = async |seq, from: Body, more: &[u8]| {
         let sql = "INSERT INTO tercet.tail (partition, key_hash, root, start, body, data) \
                    VALUES ($1, $2, $3, $4, $5, $6)";
@@ -297,33 +297,36 @@ async fn bodies_of_format_2_that_share_a_file_are_read_copied_and_dropped() {
     assert_eq!(read_one(&store, "k").await, Some(large("k", 7, third)));
     for (body, bytes) in [(root, "abc"), (second, "abcdefg"), (third, "abcdefghi")] {
         let at = PieceOf { place, body, nth: 1 };
-        assert_eq!(store.read_piece(at, 0..bytes.len()).await.unwrap().unwrap(), bytes);
+        assert_eq!(read_part(&store, at, 0..bytes.len()).await.unwrap().unwrap(), bytes);
         assert_eq!(store.find_body(place, body).await, Ok(Some(body)));
         // Another replica has it in a file of another name.
         let elsewhere = Body { root: body.id.copy(), ..body };
         assert_eq!(store.find_body(place, elsewhere).await, Ok(Some(body)));
         let at = PieceOf { body: elsewhere, ..at };
-        assert_eq!(store.read_piece(at, 0..bytes.len()).await.unwrap().unwrap(), bytes);
+        assert_eq!(read_part(&store, at, 0..bytes.len()).await.unwrap().unwrap(), bytes);
     }
     assert_eq!(
-        store.read_piece(PieceOf { place, body: third, nth: 1 }, 4..8).await.unwrap().unwrap(),
+        read_part(&store, PieceOf { place, body: third, nth: 1 }, 4..8).await.unwrap().unwrap(),
         "efgh"
     );
     let stranger = Body { id: id(9), ..second };
-    assert_eq!(store.read_piece(PieceOf { place, body: stranger, nth: 1 }, 0..7).await, Ok(None));
+    assert_eq!(read_part(&store, PieceOf { place, body: stranger, nth: 1 }, 0..7).await, Ok(None));
     assert_eq!(store.find_body(place, stranger).await, Ok(None));
     assert_eq!(drop_loose_bodies(&store).await, 0);
     // The version that was chosen is another replica's, and is copied here.
     let copy = Body { root: stranger.id.copy(), ..stranger };
     store
-        .keep_piece(PieceOf { place, body: copy, nth: 0 }, Bytes::from(vec![b'x'; PIECE_BYTES]))
+        .keep_piece(PieceOf { place, body: copy, nth: 0 }, Bytes::from(vec![b'x'; PIECE_BYTES]).into())
         .await
         .unwrap();
-    store.keep_piece(PieceOf { place, body: copy, nth: 1 }, Bytes::from_static(b"abcWXYZ")).await.unwrap();
+    store
+        .keep_piece(PieceOf { place, body: copy, nth: 1 }, Bytes::from_static(b"abcWXYZ").into())
+        .await
+        .unwrap();
     assert_eq!(store.find_body(place, stranger).await, Ok(Some(copy)));
     put(&store, [large("k", 22, copy)]).await;
     assert_eq!(drop_loose_bodies(&store).await, 1);
-    let read = async |body| store.read_piece(PieceOf { place, body, nth: 1 }, 2..7).await.unwrap();
+    let read = async |body| read_part(&store, PieceOf { place, body, nth: 1 }, 2..7).await.unwrap();
     assert_eq!((read(third).await, read(stranger).await), (None, Some("cWXYZ".into())));
     assert!(client.query("TABLE tercet.tail", &[]).await.unwrap().is_empty());
 }

@@ -1,0 +1,270 @@
+//! What the answer of a damaged copy is worth. The rules: `docs/protocol.md#damaged-copies`.
+
+use std::ops::RangeInclusive;
+
+use smallvec::SmallVec;
+
+use crate::mutants::{self, Mutant};
+use crate::{Ballot, BodyId, Checksum, KeyHash, Piece, WorkerIx};
+
+/// Why a replica cannot vouch for its version of a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Flaw {
+    /// The ballot is known, but the value is damaged.
+    Value,
+    /// Not even the ballot is known.
+    Header,
+    /// The key lies in a hole: the replica may have lost a later version than it shows.
+    Hole,
+}
+
+impl Flaw {
+    /// The flaw of a copy that may have one of its own, and may lie in a hole.
+    pub fn combined(own: Option<Self>, is_in_hole: bool) -> Option<Self> {
+        match (own, is_in_hole) {
+            (Some(_), true) => Some(Self::Header),
+            (None, true) => Some(Self::Hole),
+            (own, false) => own,
+        }
+    }
+}
+
+/// The ranges of a partition in which a worker may have lost rows to unreadable files.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Holes {
+    pub ranges: Vec<RangeInclusive<KeyHash>>,
+    /// The boot generation that loaded them, which tells them from later ones.
+    pub generation: u64,
+    /// No lost version is above this.
+    pub upto: Ballot,
+}
+
+impl Holes {
+    pub const EVERYTHING: RangeInclusive<KeyHash> = KeyHash([0; 16])..=KeyHash([0xff; 16]);
+
+    pub fn is_empty(&self) -> bool {
+        self.ranges.is_empty()
+    }
+
+    pub fn contains(&self, hash: KeyHash) -> bool {
+        self.ranges.iter().any(|range| range.contains(&hash))
+    }
+
+    /// Whether a version of the key at or above `ballot` may have been lost.
+    pub fn may_hide(&self, hash: KeyHash, ballot: Ballot) -> bool {
+        self.contains(hash) && ballot <= self.upto
+    }
+
+    /// If holes of several replicas overlap anywhere, they do so at one of these.
+    pub fn starts(&self) -> impl Iterator<Item = KeyHash> {
+        self.ranges.iter().map(|range| *range.start())
+    }
+}
+
+/// What a replica has found out about one of its rows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Condition {
+    /// Only its header was read, which is intact.
+    #[default]
+    Unread,
+    Intact,
+    /// It has no checksum. This is the sum of its present bytes.
+    Unchecked(Checksum),
+    /// The row can be read, but its body has pieces without a checksum.
+    UncheckedPieces,
+    /// The row can be read, but pieces of its body are damaged or missing.
+    DamagedPieces,
+    DamagedValue,
+    DamagedHeader,
+}
+
+impl Condition {
+    pub fn flaw(self) -> Option<Flaw> {
+        match self {
+            Self::DamagedPieces | Self::DamagedValue => Some(Flaw::Value),
+            Self::DamagedHeader => Some(Flaw::Header),
+            Self::Unread | Self::Intact | Self::Unchecked(_) | Self::UncheckedPieces => None,
+        }
+    }
+
+    pub fn unchecked(self) -> Option<Checksum> {
+        if let Self::Unchecked(sum) = self { Some(sum) } else { None }
+    }
+
+    /// Whether the row can be fetched.
+    pub fn is_readable(self) -> bool {
+        !matches!(self, Self::DamagedValue | Self::DamagedHeader)
+    }
+}
+
+/// One replica's answer about one key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Vote {
+    pub worker: WorkerIx,
+    pub ballot: Ballot,
+    pub flaw: Option<Flaw>,
+    /// The sum of a row that has no checksum.
+    pub unchecked: Option<Checksum>,
+    /// The checksum of a row that came with the answer.
+    pub checksum: Option<Checksum>,
+}
+
+/// The replicas whose answers count.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Tally {
+    /// Those that count towards a quorum. None of them has acknowledged a version above that of the `sources`.
+    pub voters: SmallVec<[WorkerIx; 4]>,
+    /// Those among them whose bytes may be used.
+    pub sources: SmallVec<[WorkerIx; 4]>,
+}
+
+impl Tally {
+    /// `is_complete`: every replica has answered.
+    pub fn of(votes: &[Vote], is_complete: bool) -> Self {
+        let flaw = |vote: &Vote| match is_outvoted(vote, votes) {
+            true => Flaw::combined(Some(Flaw::Value), vote.flaw.is_some()),
+            false => vote.flaw,
+        };
+        let intact = votes.iter().filter(|vote| flaw(vote).is_none()).map(|vote| vote.ballot).max();
+        let is_source = |vote: &&Vote| match flaw(vote) {
+            None => true,
+            // No intact copy suggests that this one has lost anything.
+            Some(Flaw::Hole) => is_complete && intact.is_some_and(|intact| vote.ballot >= intact),
+            Some(Flaw::Value | Flaw::Header) => false,
+        };
+        let highest = votes.iter().filter(is_source).map(|vote| vote.ballot).max();
+        let is_covered = |vote: &Vote| {
+            highest.is_some_and(|highest| vote.ballot <= highest || mutants::on(Mutant::DamagedValueVotes))
+        };
+        let is_voter = |vote: &&Vote| is_source(vote) || flaw(vote) == Some(Flaw::Value) && is_covered(vote);
+        Self {
+            voters: votes.iter().filter(is_voter).map(|vote| vote.worker).collect(),
+            sources: votes.iter().filter(is_source).map(|vote| vote.worker).collect(),
+        }
+    }
+}
+
+/// Whether the highest version has no checksum, and only one replica has shown it.
+pub fn is_unconfirmed(votes: &[Vote]) -> bool {
+    let highest = votes.iter().filter(|vote| vote.flaw.is_none()).max_by_key(|vote| vote.ballot);
+    highest.is_some_and(|highest| {
+        highest.unchecked.is_some()
+            && votes.iter().filter(|vote| vote.ballot == highest.ballot && vote.flaw.is_none()).count() == 1
+    })
+}
+
+/// Whether a row without a checksum must not be used: a copy of its version has another one, or most copies differ.
+fn is_outvoted(vote: &Vote, votes: &[Vote]) -> bool {
+    if vote.unchecked.is_none() || mutants::on(Mutant::UncheckedFromOne) {
+        return false;
+    }
+    let copies = || {
+        votes
+            .iter()
+            .filter(|other| other.ballot == vote.ballot && matches!(other.flaw, None | Some(Flaw::Hole)))
+    };
+    if let Some(checked) = copies().find(|copy| copy.unchecked.is_none() && copy.flaw.is_none()) {
+        return checked.checksum != vote.unchecked;
+    }
+    2 * copies().filter(|copy| copy.unchecked == vote.unchecked).count()
+        <= copies().filter(|copy| copy.unchecked.is_some()).count()
+}
+
+/// The copies of one piece that replicas have sent.
+pub struct PieceCopies {
+    name: (KeyHash, BodyId, u32),
+    /// Those without a checksum. No two are equal.
+    unchecked: Vec<Piece>,
+}
+
+impl PieceCopies {
+    pub fn new(key: KeyHash, body: BodyId, nth: u32) -> Self {
+        Self { name: (key, body, nth), unchecked: Vec::new() }
+    }
+
+    /// Returns the piece, with a checksum, once a copy passes its own or two agree.
+    pub fn add(&mut self, copy: Piece) -> Option<Piece> {
+        let (key, body, nth) = self.name;
+        if copy.checksum.is_some() {
+            return Some(copy).filter(|copy| !copy.is_damaged(key, body, nth));
+        }
+        if self.unchecked.contains(&copy) || mutants::on(Mutant::UncheckedFromOne) {
+            return Some(Piece::new(key, body, nth, copy.data));
+        }
+        self.unchecked.push(copy);
+        None
+    }
+
+    /// A copy without a checksum that no other one confirms or contradicts.
+    pub fn only(&self) -> Option<Piece> {
+        self.unchecked.first().filter(|_| self.unchecked.len() == 1).cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each answer is a ballot and a letter: a flaw's initial (`o` for a hole), `x` or `y` for unchecked bytes,
+    /// `X` for the former with their checksum.
+    fn tally(answers: &str) -> (Vec<WorkerIx>, Vec<WorkerIx>) {
+        let vote = |(worker, answer): (WorkerIx, &str)| {
+            let (seq, letter) = answer.split_at(1);
+            let flaws = [("v", Flaw::Value), ("h", Flaw::Header), ("o", Flaw::Hole)];
+            Vote {
+                worker,
+                checksum: (letter == "X").then(|| Checksum::default().and(b"x")),
+                ballot: Ballot { seq: seq.parse().unwrap(), ..Ballot::ZERO },
+                flaw: flaws.into_iter().find(|(name, _)| *name == letter).map(|(_, flaw)| flaw),
+                unchecked: matches!(letter, "x" | "y").then(|| Checksum::default().and(letter.as_bytes())),
+            }
+        };
+        let votes: Vec<_> = (0..).zip(answers.split(' ')).map(vote).collect();
+        let Tally { voters, sources } = Tally::of(&votes, votes.len() == 3);
+        (voters.to_vec(), sources.to_vec())
+    }
+
+    #[test]
+    fn a_piece_without_a_checksum_needs_a_second_copy() {
+        let (key, body) = (KeyHash([1; 16]), BodyId::in_row(Ballot::ZERO));
+        let (good, mut copies) = (Piece::new(key, body, 0, "good".into()), PieceCopies::new(key, body, 0));
+        let bad = Piece { data: "evil".into(), ..good.clone() };
+        assert_eq!((copies.add(bad.clone()), copies.only()), (None, None));
+        assert_eq!(
+            (copies.add(bad.data.into()), copies.add(good.data.clone().into()), copies.only()),
+            (None, None, None)
+        );
+        assert_eq!(copies.add(good.data.clone().into()), Some(good));
+    }
+
+    #[test]
+    fn a_damaged_value_votes_only_for_a_version_that_is_at_hand() {
+        assert_eq!(tally("5v 5"), (vec![0, 1], vec![1]));
+        assert_eq!(tally("5v 5v 6"), (vec![0, 1, 2], vec![2]));
+        assert_eq!(tally("5v 3"), (vec![1], vec![1]));
+        assert_eq!(tally("5v 5v 5v"), (vec![], vec![]));
+    }
+
+    #[test]
+    fn a_damaged_header_never_votes() {
+        assert_eq!(tally("0h 0h 5"), (vec![2], vec![2]));
+    }
+
+    #[test]
+    fn a_hole_votes_only_if_all_have_answered_and_no_intact_copy_is_ahead() {
+        assert_eq!(tally("5o 5").0, [1]);
+        assert_eq!(tally("0o 5o 5").0, [1, 2]);
+        assert_eq!(tally("0o 0o 5").0, [2]);
+        assert!(tally("0o 0o 0o").0.is_empty());
+    }
+
+    #[test]
+    fn among_rows_without_a_checksum_two_of_three_win() {
+        assert_eq!(tally("5x 5x").1, [0, 1]);
+        assert_eq!(tally("5x 5y"), (vec![], vec![]));
+        assert_eq!(tally("5x 5y 5y"), (vec![0, 1, 2], vec![1, 2]));
+        assert_eq!(tally("5x 5y 3x").0, [2]);
+        assert_eq!(tally("5y 5X"), (vec![0, 1], vec![1]));
+        assert_eq!(tally("5x 5X").1, [0, 1]);
+    }
+}

@@ -1,0 +1,80 @@
+//! Has replicas read the rows of their digests, and weighs what they find.
+
+use smallvec::SmallVec;
+use tercet_common::damage::{Condition, Flaw, Tally, Vote};
+use tercet_common::sync::DigestEntry;
+use tercet_common::{Ballot, KeyHash, Refusal, SyncReply, SyncRequest};
+
+use super::{HASHES_MAX, HealError, Part, Peers, Scope, Unanswered};
+
+/// Replaces each entry by one that says its row's condition. The workers take turns, so that the others are
+/// free for clients.
+pub(super) async fn verify<P: Peers>(peers: &P, scope: Scope, parts: &mut [Part]) -> Result<(), HealError> {
+    let mut has_old_worker = false;
+    for part in parts.iter_mut() {
+        match verify_part(peers, scope, part).await {
+            Err(HealError::Worker { why: Unanswered::Refused(Refusal::Invalid), .. }) => {
+                has_old_worker = true
+            }
+            outcome => outcome?,
+        }
+    }
+    if has_old_worker {
+        // Releases before 0.4 cannot say what bytes they have, so there is no majority to go by.
+        let entries = parts.iter_mut().flat_map(|part| &mut part.entries);
+        entries
+            .filter(|entry| entry.condition.flaw().is_none())
+            .for_each(|entry| entry.condition = Condition::Unread);
+    }
+    Ok(())
+}
+
+async fn verify_part<P: Peers>(
+    peers: &P,
+    Scope { partition, epoch }: Scope,
+    part: &mut Part,
+) -> Result<(), HealError> {
+    let (worker, mut rest, mut verified) = (part.worker, &part.entries[..], Vec::new());
+    while !rest.is_empty() {
+        let mut hashes = Vec::from_iter(rest.iter().take(HASHES_MAX).map(|entry| entry.hash));
+        let reply = peers.ask(worker, SyncRequest::Verify { partition, epoch, hashes: hashes.clone() }).await;
+        let SyncReply::Digested(digest) = reply.map_err(|why| HealError::of(worker, why))? else {
+            return Err(HealError::Malformed { worker });
+        };
+        hashes.retain(|hash| digest.next.is_none_or(|next| *hash < next));
+        if hashes.is_empty() || digest.entries.iter().any(|entry| hashes.binary_search(&entry.hash).is_err())
+        {
+            return Err(HealError::Malformed { worker });
+        }
+        // Rows that were put into a hole since the digest are not among these.
+        if digest.state.holes != part.state.holes {
+            return Err(HealError::of(worker, Unanswered::Lost));
+        }
+        verified.extend(digest.entries);
+        (rest, part.state) = (&rest[hashes.len()..], digest.state);
+    }
+    part.entries = verified;
+    Ok(())
+}
+
+/// Whose answers count for one key. `across` has each part's entry, or is empty for a key that none has.
+pub(super) fn tally(
+    parts: &[Part],
+    hash: KeyHash,
+    across: &[Option<DigestEntry>],
+    is_complete: bool,
+) -> Tally {
+    let flushable = across.iter().flatten().all(|entry| entry.flushable);
+    let vote = |(nth, part): (usize, &Part)| {
+        let flush = if flushable { part.state.flush } else { Ballot::ZERO };
+        let (ballot, condition) = across
+            .get(nth)
+            .copied()
+            .flatten()
+            .map_or((flush, Condition::Unread), |entry| (entry.ballot, entry.condition));
+        let flaw = Flaw::combined(condition.flaw(), part.state.holes.may_hide(hash, ballot));
+        Vote { worker: part.worker, ballot, flaw, unchecked: condition.unchecked(), checksum: None }
+    };
+    let votes: SmallVec<[Vote; 3]> = parts.iter().enumerate().map(vote).collect();
+    Tally::of(&votes, is_complete)
+}

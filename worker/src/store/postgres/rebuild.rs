@@ -1,0 +1,232 @@
+//! Rebuilds a broken database from what can still be read. The rules: `docs/protocol.md#broken-databases`.
+//!
+//! PostgreSQL can neither read nor overwrite a damaged block, so the readable rows of its table move to new
+//! files. That is one transaction together with the record of what is lost, and the old files stay until it commits.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use tercet_common::PARTITIONS;
+use tercet_common::mutants::{self, Mutant};
+use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
+
+use super::super::StoreError;
+use super::columns::{has_damaged_header, unsigned};
+use super::connect::within;
+use super::error::statement_error;
+use super::open::migrations;
+use super::records::{self, in_blocks};
+use super::redo;
+
+/// Statements here read whole tables.
+const TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
+const BLOCKS_AT_ONCE: u64 = 1_024;
+/// Holes are located by this many leading bits of key hashes, with at most so many halvings in all.
+const HOLE_BITS: u32 = 20;
+const HOLE_HALVINGS_MAX: usize = 2_048;
+
+const RECOUNT: &str = "TRUNCATE tercet.key_count, tercet.key_count_change; \
+    INSERT INTO tercet.key_count SELECT tercet.counter_of(database, partition, expires_at), count(*), \
+      sum(tercet.size_of(key, value, outer_len)) FROM tercet.entry WHERE kind > 0 AND database BETWEEN 0 AND 16383 GROUP BY 1";
+
+const LACKS_PROMISES: &str =
+    "SELECT count(*) < 1024 OR NOT EXISTS (TABLE tercet.identity) FROM tercet.partition";
+
+const RESTORE_MISSING_ROWS: &str = "INSERT INTO tercet.proof DEFAULT VALUES ON CONFLICT DO NOTHING; \
+    INSERT INTO tercet.partition (id) SELECT generate_series(0, 1023) ON CONFLICT DO NOTHING; \
+    SET LOCAL tercet.is_worker = off; \
+    UPDATE tercet.partition AS p SET checksum = tercet.checksum_of(p) WHERE checksum IS NULL; \
+    SET LOCAL tercet.is_worker = on";
+
+/// The journal goes on far beyond any seq that it may have lost. `highest` gets an upper bound, because the journal
+/// had its latest advances.
+const RESTART_JOURNAL: &str = "UPDATE tercet.identity SET checkpoint_seq = \
+      greatest(checkpoint_seq, (SELECT max(seq) FROM tercet.journal)) + (1::bigint << 32); \
+    UPDATE tercet.identity SET pruned_seq = checkpoint_seq; \
+    UPDATE tercet.partition SET highest = greatest(highest, \
+      ROW((promised).epoch, (promised).n, (promised).incarnation, 1::bigint << 62)::tercet.ballot) WHERE (promised).n > 0";
+
+/// The next start draws a new identity. The rows stay, to save copying.
+const GIVE_UP_IDENTITY: &str = "TRUNCATE tercet.identity, tercet.hole, tercet.peer_position; \
+    UPDATE tercet.partition SET applied_seq = 0, copied = 0";
+
+/// Writes the list of migrations anew, if the schema can say its version.
+pub(super) async fn restore_history(client: &Client) -> Result<(), StoreError> {
+    let Ok(version) = client.query_one("SELECT tercet.schema_version()", &[]).await else { return Ok(()) };
+    let (version, runner): (i32, _) = (version.get(0), migrations::migrations::runner());
+    let applied =
+        Vec::from_iter(runner.get_migrations().iter().filter(|migration| migration.version() <= version));
+    if applied.iter().all(|migration| migration.version() < version) {
+        return Ok(());
+    }
+    let row = |m: &&refinery::Migration| {
+        format!("({}, '{}', '1970-01-01T00:00:00Z', '{}')", m.version(), m.name(), m.checksum())
+    };
+    let rows = Vec::from_iter(applied.iter().map(row)).join(", ");
+    run(client, &format!("TRUNCATE tercet.schema_history; INSERT INTO tercet.schema_history VALUES {rows}"))
+        .await
+}
+
+/// The caller is the only writer, and the schema is current. After an error the connection has to end.
+pub(super) async fn rebuild(client: &Client) -> Result<(), StoreError> {
+    run(client, "BEGIN; SET LOCAL statement_timeout = 0; SET LOCAL enable_seqscan = off; SET LOCAL client_min_messages = error").await?;
+    let tables = within(TIMEOUT, client.query(records::TABLES, &[])).await?;
+    if tables.is_empty() {
+        let advice =
+            "the database is damaged, and PostgreSQL 13 cannot rebuild it: give this worker an empty one";
+        return Err(StoreError::Refused(advice.to_owned()));
+    }
+    // The old index knows which keys lay in the unreadable blocks.
+    let mut holes = failing(client, whole_partitions(), HOLE_HALVINGS_MAX, read_keys).await?;
+    let mut lossy = BTreeSet::new();
+    for table in &tables {
+        let name: &str = table.get(0);
+        let has_lost_blocks = salvage(client, name, unsigned(table.get(1))?).await?;
+        if drop_damaged(client, name).await? || has_lost_blocks {
+            lossy.insert(name);
+        }
+    }
+    let has_lost_promises: bool = within(TIMEOUT, client.query_one(LACKS_PROMISES, &[])).await?.get(0);
+    run(client, RESTORE_MISSING_ROWS).await?;
+    if has_lost_promises && !mutants::on(Mutant::DamagedPromisesKept) {
+        restart_logs(client, GIVE_UP_IDENTITY).await?;
+        holes.clear();
+    } else if lossy.contains("redo") || lossy.contains("journal") {
+        restart_logs(client, RESTART_JOURNAL).await?;
+    }
+    if !has_lost_promises && (lossy.contains("redo") || lossy.contains("hole")) {
+        holes = whole_partitions().into();
+    }
+    if !holes.is_empty() {
+        let row =
+            |&(first, last): &Span| format!("({}, {})", first >> HOLE_BITS, hashes((first, last)).join(", "));
+        run(
+            client,
+            &format!("INSERT INTO tercet.hole VALUES {}", Vec::from_iter(holes.iter().map(row)).join(", ")),
+        )
+        .await?;
+    }
+    run(client, &format!("{RECOUNT}; COMMIT")).await?;
+    tracing::warn!(damaged_tables = ?lossy, holes = holes.len(), new_identity = has_lost_promises, "rebuilt the database");
+    Ok(())
+}
+
+/// Applies what is left of the redo log, runs `records`, and empties both logs.
+async fn restart_logs(client: &Client, records: &str) -> Result<(), StoreError> {
+    let applied =
+        within(TIMEOUT, client.query("SELECT applied_seq FROM tercet.partition ORDER BY id", &[])).await?;
+    let applied = applied.iter().map(|row| unsigned(row.get(0))).collect::<Result<Vec<_>, _>>()?;
+    redo::replay(client, &applied, TIMEOUT).await?;
+    let highest = format!(
+        "UPDATE tercet.partition AS p SET highest = greatest(highest, flush, floor, \
+           (SELECT ROW(e.epoch, e.n, e.incarnation, e.seq)::tercet.ballot FROM tercet.entry AS e \
+            WHERE e.partition = p.id AND NOT {} ORDER BY 1 DESC LIMIT 1))",
+        has_damaged_header()
+    );
+    run(client, &format!("{highest}; {records}; TRUNCATE tercet.redo, tercet.journal")).await
+}
+
+/// Gives a table new indexes, and new files if need be. Returns whether any block could not be read.
+async fn salvage(client: &Client, table: &str, blocks: u64) -> Result<bool, StoreError> {
+    let table = format!("tercet.{table}");
+    if succeeds(client, &format!("REINDEX TABLE {table}; SELECT sum(pg_column_size(t.*)) FROM {table} AS t"))
+        .await?
+    {
+        return Ok(false);
+    }
+    run(client, &format!("CREATE UNLOGGED TABLE tercet.salvaged (LIKE {table} INCLUDING CONSTRAINTS)"))
+        .await?;
+    let copy = |among: String| format!("INSERT INTO tercet.salvaged SELECT * FROM {table} WHERE {among}");
+    let spans = (0..blocks)
+        .step_by(BLOCKS_AT_ONCE as usize)
+        .map(|first| (first, blocks.min(first + BLOCKS_AT_ONCE) - 1));
+    for (block, _) in
+        failing(client, spans.collect(), usize::MAX, |(first, last)| copy(in_blocks(first, last))).await?
+    {
+        // The block itself may be intact, and only one of its values not.
+        let list = format!("SELECT ctid::text FROM {table} WHERE {}", in_blocks(block, block));
+        if succeeds(client, &list).await? {
+            for row in within(TIMEOUT, client.query(&list, &[])).await? {
+                succeeds(client, &copy(format!("ctid = '{}'", row.get::<_, &str>(0)))).await?;
+            }
+        }
+    }
+    let refill = format!(
+        "TRUNCATE {table}; ALTER TABLE {table} DISABLE TRIGGER USER; \
+         INSERT INTO {table} OVERRIDING SYSTEM VALUE SELECT * FROM tercet.salvaged ON CONFLICT DO NOTHING; \
+         ALTER TABLE {table} ENABLE TRIGGER USER; DROP TABLE tercet.salvaged"
+    );
+    run(client, &refill).await.map(|()| true)
+}
+
+/// Deletes the records that fail their checksums, and returns whether there were any.
+async fn drop_damaged(client: &Client, table: &str) -> Result<bool, StoreError> {
+    let damaged = records::damaged(client, table, "true", TIMEOUT).await?;
+    let delete = format!("DELETE FROM tercet.{table} WHERE ctid = ANY ($1::text[]::tid[])");
+    Ok(within(TIMEOUT, client.execute(&delete, &[&damaged])).await? > 0)
+}
+
+/// The first and the last of some numbers: of blocks, or of a partition followed by [`HOLE_BITS`] of a key hash.
+type Span = (u64, u64);
+
+fn whole_partitions() -> VecDeque<Span> {
+    (0..u64::from(PARTITIONS)).map(|id| (id << HOLE_BITS, ((id + 1) << HOLE_BITS) - 1)).collect()
+}
+
+/// The first and the last key hash of a span, in SQL.
+fn hashes((first, last): Span) -> [String; 2] {
+    let hash = |number: u64| u128::from(number) << (u128::BITS - HOLE_BITS);
+    [hash(first), hash(last) | u128::MAX >> HOLE_BITS].map(|hash| format!("decode('{hash:032x}', 'hex')"))
+}
+
+/// A damaged header fails it too, by a division by zero: a new index may have that row in another place.
+fn read_keys(span: Span) -> String {
+    let (partition, hashes) = (span.0 >> HOLE_BITS, hashes(span).join(" AND "));
+    format!(
+        "SELECT sum(pg_column_size(e.*) / (NOT {})::int) FROM tercet.entry AS e \
+         WHERE partition = {partition} AND key_hash BETWEEN {hashes}",
+        has_damaged_header()
+    )
+}
+
+/// Runs a statement for each span, and for both halves of one that fails. Returns the failures that are not halved.
+async fn failing(
+    client: &Client,
+    mut spans: VecDeque<Span>,
+    mut halvings: usize,
+    statement: impl Fn(Span) -> String,
+) -> Result<Vec<Span>, StoreError> {
+    let mut failed = Vec::new();
+    while let Some((first, last)) = spans.pop_front() {
+        if succeeds(client, &statement((first, last))).await? {
+            continue;
+        }
+        if first < last && halvings > 0 {
+            halvings -= 1;
+            spans.extend([(first, first.midpoint(last)), (first.midpoint(last) + 1, last)]);
+        } else {
+            failed.push((first, last));
+        }
+    }
+    Ok(failed)
+}
+
+/// Runs statements, or none of them if they meet damage.
+async fn succeeds(client: &Client, sql: &str) -> Result<bool, StoreError> {
+    // Without data checksums, damage also shows as an internal error or as a broken constraint.
+    let is_damage = |code: &SqlState| {
+        matches!(&code.code()[..2], "XX" | "22" | "23") || *code == SqlState::UNDEFINED_FILE
+    };
+    match client.batch_execute(&format!("SAVEPOINT attempt; {sql}; RELEASE attempt")).await {
+        Ok(()) => Ok(true),
+        Err(error) if error.code().is_some_and(is_damage) => {
+            run(client, "ROLLBACK TO attempt; RELEASE attempt").await.map(|()| false)
+        }
+        Err(error) => Err(statement_error(&error)),
+    }
+}
+
+async fn run(client: &Client, sql: &str) -> Result<(), StoreError> {
+    within(TIMEOUT, client.batch_execute(sql)).await
+}

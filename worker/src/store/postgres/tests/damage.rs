@@ -1,0 +1,277 @@
+//! Damage to rows, to the worker's own records, and to PostgreSQL's files.
+
+use std::os::unix::fs::FileExt;
+
+use tercet_common::damage::Condition;
+use tercet_common::mutants::{Mutant, fails_without};
+use tercet_common::sync::DigestEntry;
+use tercet_common::{Ballot, Body, BodyId, Incarnation, KeyFilter, PartitionId, Piece, RowId};
+
+use super::*;
+use crate::engine::scans;
+use crate::replica::{ScanJob, ScanResult};
+use crate::store::{Damage, DamagedRow, Loaded, PieceOf, Share};
+
+const ALL: Share = Share { nth: 0, of: 1 };
+
+fn checked(key: &str, seq: u64) -> Row {
+    row(key, seq, "value").with_checksum()
+}
+
+async fn condition(store: &PostgresStore, row: &Row) -> Condition {
+    let job = ScanJob::Verify { partition: row.key.partition(), hashes: vec![row.key.hash()] };
+    let Ok(ScanResult::Stretch(stretch)) = scans::run(store, job).await else { panic!("no answer") };
+    stretch.entries[0].condition
+}
+
+/// Opens the store after it has found its database broken.
+async fn rebuilt(store: &PostgresStore) -> Loaded {
+    let loaded = store.open().await.unwrap();
+    assert!(loaded.was_rebuilt);
+    assert_eq!(store.check_files(ALL).await, Ok(()));
+    loaded
+}
+
+#[tokio::test]
+async fn a_damaged_value_is_not_returned_and_the_same_version_repairs_it() {
+    let (database, admin) = database().await;
+    let (store, row) = (opened(&database).await, checked("k", 5));
+    for change in ["value = 'valve'", "value = NULL", "clock = 'x'", "body = 'x'", "checksum = checksum + 1"]
+    {
+        put(&store, row.clone()).await;
+        assert_eq!(condition(&store, &row).await, Condition::Intact);
+        admin.batch_execute(&format!("UPDATE tercet.entry SET {change}")).await.unwrap();
+        let damaged = [(RowId::of(&row.key), Damage::Value(row.ballot))];
+        assert_eq!(
+            store.read(vec![place_of(&row)]).await,
+            Err(StoreError::Damaged(damaged.into())),
+            "{change}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn no_statement_decides_anything_by_a_damaged_header() {
+    let (database, admin) = database().await;
+    let (store, row) = (opened(&database).await, checked("k", 5));
+    let (id, replacing) = (RowId::of(&row.key), Write { replaces_damage: true, ..row.clone().into() });
+    let list = ListOptions {
+        last_partition: PartitionId::MAX,
+        limit: 10,
+        bytes_max: 1 << 20,
+        now: UnixMillis(9),
+        filter: KeyFilter::default(),
+    };
+    for change in [
+        "seq = 1",
+        "seq = 99",
+        "epoch = 0, n = 0",
+        "incarnation = -1",
+        "kind = 0",
+        "kind = 77",
+        "expires_at = 1",
+        "key = 'x'",
+        "database = 3",
+    ] {
+        store.commit(CommitBatch { rows: vec![replacing.clone()], ..CommitBatch::default() }).await;
+        assert_eq!(read_one(&store, "k").await, Some(row.clone()));
+        admin.batch_execute(&format!("UPDATE tercet.entry SET {change}")).await.unwrap();
+        assert_eq!(
+            store.read(vec![place_of(&row)]).await,
+            Err(StoreError::Damaged([(id, Damage::Header)].into())),
+            "{change}"
+        );
+        assert_eq!(store.look(id.partition, vec![id.hash]).await, Ok(vec![DigestEntry::damaged(id.hash)]));
+        let key = (!change.starts_with("key") && !change.starts_with("database")).then(|| row.key.clone());
+        let listing = store.list(RowId::start_of(PartitionId::MIN), list.clone()).await.unwrap();
+        assert_eq!(
+            (listing.keys, listing.damaged),
+            (vec![], vec![DamagedRow { id, damage: Damage::Header, key }]),
+            "{change}"
+        );
+        let late = store.commit(batch([checked("k", 3)])).await;
+        assert!(
+            matches!(&late, CommitOutcome::Committed { rows, .. } if rows == &[RowOutcome::Damaged]),
+            "{late:?}"
+        );
+    }
+    store
+        .change(PartitionChange {
+            evict: vec![(id.hash, Ballot::ZERO)],
+            ..PartitionChange::none(id.partition)
+        })
+        .await;
+    assert_eq!(read_one(&store, "k").await, None);
+}
+
+#[tokio::test]
+async fn an_acknowledged_write_is_not_lost_to_a_damaged_header_beneath_it() {
+    let (database, admin) = database().await;
+    let store = opened(&database).await;
+    put(&store, checked("k", 5)).await;
+    admin.batch_execute("UPDATE tercet.entry SET seq = 99").await.unwrap();
+    log(&store, [checked("k", 6)]).await;
+    redo::settle(&store.session().unwrap(), &[checked("k", 6).key.partition()]).await.unwrap();
+    assert_eq!(read_one(&store, "k").await, Some(checked("k", 6)));
+}
+
+#[tokio::test]
+async fn the_checksum_of_the_majority_exposes_an_earlier_row_that_differs() {
+    let (database, admin) = database().await;
+    let store = opened(&database).await;
+    for (key, value, expected) in [("a", "value", Condition::Intact), ("b", "valve", Condition::DamagedValue)]
+    {
+        let stored = row(key, 5, value);
+        put(&store, stored.clone()).await;
+        admin.batch_execute("UPDATE tercet.entry SET header_checksum = NULL").await.unwrap();
+        assert_eq!(condition(&store, &stored).await, Condition::Unchecked(stored.sum()));
+        let checksums = vec![(stored.key.hash(), stored.ballot, checked(key, 5).sum())];
+        store.change(PartitionChange { checksums, ..PartitionChange::none(stored.key.partition()) }).await;
+        assert_eq!(condition(&store, &stored).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn pieces_that_are_changed_or_missing_are_found_and_replaced() {
+    let (database, admin) = database().await;
+    let (store, body) = (opened(&database).await, Body::new(BodyId::new(Incarnation(1), 1), 3));
+    let row = suite::large("k", 5, body).with_checksum();
+    let (at, piece) = (
+        PieceOf { place: place_of(&row), body, nth: 0 },
+        Piece::new(row.key.hash(), body.id, 0, "abc".into()),
+    );
+    put(&store, row.clone()).await;
+    for change in [
+        "UPDATE tercet.piece SET data = 'abd'",
+        "DELETE FROM tercet.piece",
+        "UPDATE tercet.piece SET nth = 1",
+    ] {
+        store.keep_piece(at, piece.clone()).await.unwrap();
+        assert_eq!(condition(&store, &row).await, Condition::Intact);
+        admin.batch_execute(change).await.unwrap();
+        assert_eq!(condition(&store, &row).await, Condition::DamagedPieces, "{change}");
+    }
+}
+
+#[tokio::test]
+async fn damaged_promises_or_votes_cost_the_identity_and_no_row() {
+    let (database, admin) = database().await;
+    let (store, row) = (store(&database), checked("k", 5));
+    let mut uuid = store.open().await.unwrap().identity.worker_uuid;
+    put(&store, row.clone()).await;
+    for change in [
+        "UPDATE tercet.partition SET promised.n = 7",
+        "UPDATE tercet.identity SET register_promised.n = 7",
+        "DELETE FROM tercet.partition WHERE id = 9",
+    ] {
+        admin.batch_execute(change).await.unwrap();
+        assert!(matches!(store.open().await, Err(StoreError::Broken(_))), "{change}");
+        let loaded = rebuilt(&store).await;
+        assert_ne!(std::mem::replace(&mut uuid, loaded.identity.worker_uuid), uuid);
+        assert_eq!(loaded.partitions[row.key.partition().index()].highest, row.ballot);
+        assert_eq!(read_one(&store, "k").await, Some(row.clone()));
+    }
+}
+
+#[test]
+fn a_worker_that_kept_its_identity_would_be_noticed() {
+    assert!(fails_without(
+        Mutant::DamagedPromisesKept,
+        damaged_promises_or_votes_cost_the_identity_and_no_row
+    ));
+}
+
+#[tokio::test]
+async fn a_new_promise_does_not_cover_up_a_damaged_record() {
+    let (database, admin) = database().await;
+    let store = opened(&database).await;
+    admin.batch_execute("UPDATE tercet.partition SET floor.seq = 7 WHERE id = 0").await.unwrap();
+    let kept = store.keep_promises(vec![(PartitionId::MIN, promise(1, 2, 3))]).await;
+    assert!(matches!(kept, Err(StoreError::Broken(_))), "{kept:?}");
+    store.lost().await;
+}
+
+#[tokio::test]
+async fn damaged_logs_begin_again_and_lost_redo_rows_leave_holes_everywhere() {
+    let (database, admin) = database().await;
+    let store = store(&database);
+    let first = store.open().await.unwrap().identity;
+    for (seq, change) in [
+        (5, "UPDATE tercet.journal SET advances = ''"),
+        (6, "INSERT INTO tercet.redo VALUES (1e15, '\\x00', 0)"),
+    ] {
+        let row = checked("k", seq);
+        let id = row.key.partition();
+        put(&store, row.clone()).await;
+        let journal_seq = store.usage().journal_seq;
+        admin.batch_execute(change).await.unwrap();
+        assert!(matches!(store.check_files(ALL).await, Err(StoreError::Broken(_))), "{change}");
+        let Loaded { identity, partitions, .. } = rebuilt(&store).await;
+        assert!(identity.worker_uuid == first.worker_uuid && identity.journal_seq > journal_seq);
+        assert!(
+            partitions
+                .iter()
+                .all(|partition| partition.holes.contains(row.key.hash()) == change.contains("redo"))
+        );
+        assert!(partitions[id.index()].highest >= row.ballot);
+        assert!(store.changes(0, 10).await.unwrap().pruned);
+        store.change(PartitionChange { closes_holes: true, ..PartitionChange::none(id) }).await;
+        assert!(store.open().await.unwrap().partitions[id.index()].holes.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn an_unreadable_block_costs_only_its_rows_and_each_lies_in_a_hole() {
+    const TOAST: &str = "(SELECT reltoastrelid FROM pg_class WHERE relname = 'entry')";
+    let mut server = TestPostgres::start(&[]);
+    let rows = Vec::from_iter(
+        (0..200)
+            .map(|n| row(&format!("k{n}"), 5, &"v".repeat(if n < 9 { 9_000 } else { 900 })).with_checksum()),
+    );
+    let places = Vec::from_iter(rows.iter().map(place_of));
+    for (relation, block, losses) in [
+        ("'tercet.entry'", 1, 1..20),
+        (TOAST, 1, 1..3),
+        ("'tercet.entry_pkey'", 1, 0..1),
+        ("'tercet.schema_history'", 0, 0..1),
+    ] {
+        let database = server.create_database();
+        let (store, admin) = (store(&database), connect(&server.as_superuser(&database)).await);
+        let uuid = store.open().await.unwrap().identity.worker_uuid;
+        suite::put(&store, rows.clone()).await;
+        store.close().await;
+        let path: String =
+            admin.query_one(&format!("SELECT pg_relation_filepath({relation})"), &[]).await.unwrap().get(0);
+        admin.batch_execute("CHECKPOINT").await.unwrap();
+        server.kill();
+        let file = std::fs::File::options().write(true).open(server.data().join(path)).unwrap();
+        file.write_all_at(b"damage", block * 8_192 + 8_000).unwrap();
+        server.resume();
+
+        let read = async {
+            store.open().await?;
+            store.read(places.clone()).await
+        };
+        assert!(matches!(read.await, Err(StoreError::Broken(_))), "{relation}");
+        let Loaded { identity, partitions, .. } = rebuilt(&store).await;
+        assert_eq!(identity.worker_uuid, uuid);
+        let found = store.read(places.clone()).await.unwrap();
+        let lost = found.iter().filter(|row| row.is_none()).count();
+        assert!(losses.contains(&lost), "{relation}: {lost}");
+        for (row, found) in rows.iter().zip(found) {
+            let is_in_hole = partitions[row.key.partition().index()].holes.contains(row.key.hash());
+            assert_eq!(found, Some(row.clone()).filter(|_| !is_in_hole || lost == 0), "{relation}");
+        }
+        let counts =
+            store.count(PartitionId::all().collect(), Default::default(), UnixMillis(0)).await.unwrap();
+        assert_eq!(counts[&Database::ZERO].live as usize, rows.len() - lost);
+    }
+}
+
+#[tokio::test]
+async fn the_schema_knows_its_version() {
+    let (database, admin) = database().await;
+    opened(&database).await;
+    let sql = "SELECT tercet.schema_version() = max(version) FROM tercet.schema_history";
+    assert!(admin.query_one(sql, &[]).await.unwrap().get::<_, bool>(0));
+}
