@@ -1,6 +1,7 @@
 //! Keys with damaged copies: `docs/protocol.md#damaged-copies`.
 
 use tercet_common::damage::Flaw;
+use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, PartitionId, ReplicaReply, Row};
 
 use crate::Core;
@@ -62,7 +63,7 @@ impl Core {
     /// Takes the partition over again. Once `done` is called, any term in which it is owned has made no put
     /// before this call.
     pub fn renew_term(&mut self, id: PartitionId, done: impl FnOnce() + Send + 'static) {
-        if let Some(promise) = self.promise_of(id) {
+        if let Some(promise) = self.promise_of(id).filter(|_| !mutants::on(Mutant::HoleClosedUnfenced)) {
             self.retake(id, promise);
         }
         // A base read waits for the take-over.

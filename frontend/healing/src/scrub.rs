@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_channel::oneshot;
 use tercet_common::damage::Condition;
-use tercet_common::mutants::{self, Mutant};
 use tercet_common::quorum::majority;
 use tercet_common::sync::{DigestEntry, Mending};
 use tercet_common::{Checksum, KeyHash, Promise, Refusal, SyncRequest, WorkerIx};
@@ -92,12 +91,8 @@ impl<O: Owner> Run<'_, O> {
     /// copy would make it chosen. And raises all floors to the highest, in place of any lost tombstones.
     async fn fence(&mut self) -> Result<(), HealError> {
         let (Scope { partition, epoch }, (tell, told)) = (self.group.scope(), oneshot::channel());
-        if !mutants::on(Mutant::HoleClosedUnfenced) {
-            self.owner
-                .in_core(partition, move |core| core.renew_term(partition, || _ = tell.send(())))
-                .await?;
-            told.await.map_err(|_| HealError::NotOwned)?;
-        }
+        self.owner.in_core(partition, move |core| core.renew_term(partition, || _ = tell.send(()))).await?;
+        told.await.map_err(|_| HealError::NotOwned)?;
         let promise = self.owner.owner_view(partition).ok_or(HealError::NotOwned)?.promise;
         if promise.epoch != epoch {
             return Err(HealError::Moved);

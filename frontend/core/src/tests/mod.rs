@@ -3,6 +3,7 @@
 
 mod cached;
 mod contended;
+mod damaged;
 mod directed;
 mod filtered;
 mod large;

@@ -2,7 +2,7 @@
 
 use tercet_common::mutants::{Mutant, fails_without};
 
-use super::{cached, contended, directed, filtered, large, overtaken, paged, reconfigured};
+use super::{cached, contended, damaged, directed, filtered, large, overtaken, paged, reconfigured};
 
 const NOTICED_BY: &[(Mutant, fn())] = &[
     (Mutant::GetFromOwnerMemory, overtaken::a_read_behind_a_put_that_was_written_over_sees_what_did),
@@ -34,6 +34,7 @@ const NOTICED_BY: &[(Mutant, fn())] = &[
         Mutant::FlushSparedUnproven,
         contended::a_flush_deletes_what_another_frontend_has_written_since_the_last_one,
     ),
+    (Mutant::HoleClosedUnfenced, damaged::a_put_that_a_replica_has_lost_lands_nowhere_after_the_fence),
 ];
 
 #[test]

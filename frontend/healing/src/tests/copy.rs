@@ -316,3 +316,15 @@ fn a_second_copy_leaves_a_newcomer_alone_whose_copy_has_finished() {
     assert_eq!(done, Copied::default());
     assert_eq!(shown(&world), before);
 }
+
+#[test]
+pub(super) fn a_source_with_a_hole_is_not_taken_to_lack_its_keys() {
+    // Worker 0 has lost the row, and worker 1 has missed it.
+    let world = world(&[(2, row(1, old(3), value("v")))]);
+    world.0.lock().held(0).state.holes.ranges.push(hash(1)..=hash(1));
+    world.0.lock().workers[2].down = true;
+    assert_eq!(copied(&world), Err(HealError::Damaged));
+    world.0.lock().workers[2].down = false;
+    copied(&world).unwrap();
+    assert_eq!(shown(&world), [(hash(1), old(3))].into());
+}

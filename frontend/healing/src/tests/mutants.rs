@@ -8,6 +8,7 @@ const NOTICED_BY: &[(Mutant, fn())] = &[
     (Mutant::CopyFromOne, copy::absence_at_one_source_hides_nothing_of_the_other),
     (Mutant::StaleRowsKept, copy::the_dead_stay_dead),
     (Mutant::CollectWithoutAll, collect::tombstones_that_all_hold_go_and_the_others_stay),
+    (Mutant::CopyPastDamage, copy::a_source_with_a_hole_is_not_taken_to_lack_its_keys),
 ];
 
 #[test]
